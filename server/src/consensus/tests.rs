@@ -26,7 +26,7 @@ use tokio_stream::wrappers::TcpListenerStream;
 
 use super::*;
 use crate::clock::Moment;
-use crate::cluster::{PATIENCE, consensus_config, listen, member, poll_pause, until, until_some, within};
+use crate::cluster::{TEST_TIMEOUT, consensus_config, listen, member, poll_pause, until, until_some, within};
 use crate::config::RaftNodeConfig;
 use crate::engine::{CustomEngine, ReadPolicy};
 use crate::log_reader::read_log;
@@ -288,7 +288,7 @@ impl Cluster {
     /// Proposes a command to the current leader until one acknowledges it. If leadership moves meanwhile, it may be
     /// applied more than once, with nothing in between.
     async fn write(&self, command: &Bytes) {
-        let deadline = tokio::time::Instant::now() + PATIENCE;
+        let deadline = tokio::time::Instant::now() + TEST_TIMEOUT;
         while let Err(error) = within(self.leader().await.consensus.propose(command.clone())).await {
             let moved = matches!(error, ProposeError::NotLeader | ProposeError::LeadershipLost);
             assert!(moved && tokio::time::Instant::now() < deadline, "{error}");

@@ -14,8 +14,8 @@ use super::watch::after_prefix;
 use super::{EventReceiver, LocalClientError, SnapshotWatch, WatchReceiver, WatchRequest};
 use crate::consensus::{Consensus, Poison, StartError};
 use crate::engine::{CustomEngine, Deadline, Engine, EngineError};
-use crate::node::Door;
-use crate::work::{deliver, read_may_return};
+use crate::node::AnyEngine;
+use crate::work::{read_may_return, return_cooperatively};
 
 /// An alias of [`EmbeddedClient`] for older applications.
 pub type LocalKvClient = EmbeddedClient;
@@ -24,7 +24,7 @@ const NOT_THE_STORE: &str = "this engine runs a custom state machine; use propos
 const TYPED: &str = "this engine belongs to a Replica; use Replica::execute and Replica::read";
 const THE_STORE: &str = "this engine runs the key-value store; use put, get and the other key-value methods";
 
-/// How often the keys are read at most, if their revision is compacted before the watch begins.
+/// The most attempts to read the keys, if their revision is compacted before the watch begins.
 const ATTEMPTS: u32 = 5;
 
 /// A client for the engine in the same process. It reads from the engine's memory and writes to its Raft log.
@@ -39,20 +39,20 @@ const ATTEMPTS: u32 = 5;
 /// [`LocalClientError::Stopped`], or [`LocalClientError::Failed`] if the node has failed.
 pub struct EmbeddedClient {
     /// `None` once the engine has stopped.
-    door: ArcSwapOption<Door>,
-    /// What calls return once there is no engine.
+    any_engine: ArcSwapOption<AnyEngine>,
+    /// The error that requests return once the engine is gone.
     closed: OnceLock<LocalClientError>,
-    /// Tells whether the node has failed; it keeps nothing else of the node.
+    /// Tells whether the node has failed, without keeping the node alive.
     poison: Poison,
     call_timeout: Duration,
     is_typed: AtomicBool,
 }
 
 impl EmbeddedClient {
-    pub(super) fn new(door: Door, call_timeout: Duration) -> Self {
-        let poison = door.consensus().poison().clone();
+    pub(super) fn new(any_engine: AnyEngine, call_timeout: Duration) -> Self {
+        let poison = any_engine.consensus().poison().clone();
         Self {
-            door: ArcSwapOption::from_pointee(door),
+            any_engine: ArcSwapOption::from_pointee(any_engine),
             closed: OnceLock::new(),
             poison,
             call_timeout,
@@ -65,40 +65,43 @@ impl EmbeddedClient {
         self.is_typed.store(true, Ordering::Relaxed);
     }
 
-    /// Releases the engine. Calls return the first reason that is given.
+    /// Releases the engine. From now on, requests return the `reason` of the first call to this method.
     pub(super) fn close(&self, reason: LocalClientError) {
         self.closed.get_or_init(|| reason);
-        self.door.store(None);
+        self.any_engine.store(None);
     }
 
-    /// As [`close`](Self::close), for an engine that is told to stop. One that has failed keeps saying why.
+    /// As [`close`](Self::close), for an engine that is asked to stop. An engine that has failed keeps reporting its
+    /// failure.
     pub(super) fn stop(&self) {
-        self.close(self.door().err().unwrap_or(LocalClientError::Stopped));
+        self.close(self.any_engine().err().unwrap_or(LocalClientError::Stopped));
     }
 
-    pub(super) fn door(&self) -> Result<Arc<Door>, LocalClientError> {
-        match self.door.load_full() {
+    pub(super) fn any_engine(&self) -> Result<Arc<AnyEngine>, LocalClientError> {
+        match self.any_engine.load_full() {
             None => Err(self.closed.get().cloned().unwrap_or(LocalClientError::Stopped)),
             Some(_) if self.poison.has_failed() => Err(LocalClientError::failed(&self.poison)),
-            Some(door) => Ok(door),
+            Some(any_engine) => Ok(any_engine),
         }
     }
 
-    /// Why the node cannot go on, if it has failed.
+    /// The node's fatal error, if it has failed.
     pub(super) fn failure(&self) -> Option<StartError> {
         self.poison.failure().borrow().clone()
     }
 
-    /// Whether this node leads, by the clock of this moment.
+    /// Whether this node is the leader and its leader lease is valid right now.
     pub(super) fn is_leader(&self) -> bool {
-        !self.poison.has_failed() && self.door.load().as_ref().is_some_and(|door| door.consensus().is_leader())
+        !self.poison.has_failed()
+            && self.any_engine.load().as_ref().is_some_and(|any_engine| any_engine.consensus().is_leader())
     }
 
     /// As [`is_leader`](Self::is_leader), in this term.
     pub(super) fn leads_in(&self, term: u64) -> bool {
         // In this order: a term is published before its lease.
         let leads = |consensus: &Consensus| consensus.is_leader() && consensus.term().get() == term;
-        !self.poison.has_failed() && self.door.load().as_ref().is_some_and(|door| leads(door.consensus()))
+        !self.poison.has_failed()
+            && self.any_engine.load().as_ref().is_some_and(|any_engine| leads(any_engine.consensus()))
     }
 
     /// Returns the full key-value API, which takes protocol messages: transactions, leases, reads at past revisions,
@@ -107,9 +110,9 @@ impl EmbeddedClient {
     /// # Errors
     /// [`LocalClientError::Stopped`], [`LocalClientError::Failed`] and [`LocalClientError::Unsupported`].
     pub fn engine(&self) -> Result<Engine, LocalClientError> {
-        match &*self.door()? {
-            Door::Kv(engine) => Ok(engine.clone()),
-            Door::Custom(_) => {
+        match &*self.any_engine()? {
+            AnyEngine::Kv(engine) => Ok(engine.clone()),
+            AnyEngine::Custom(_) => {
                 Err(LocalClientError::Unsupported { operation: "this operation", remedy: NOT_THE_STORE })
             }
         }
@@ -121,49 +124,49 @@ impl EmbeddedClient {
         Deadline::now() + self.call_timeout
     }
 
-    /// Runs a call of the key-value store.
+    /// Runs a request on the key-value store.
     async fn on_store<T>(
         &self,
         operation: &'static str,
         call: impl AsyncFnOnce(&Engine, Deadline) -> Result<T, EngineError>,
     ) -> Result<T, LocalClientError> {
-        let result = match self.door().as_deref() {
-            Ok(door @ Door::Kv(engine)) => {
-                call(engine, self.deadline()).await.map_err(|error| self.explain(error, door))
+        let result = match self.any_engine().as_deref() {
+            Ok(any_engine @ AnyEngine::Kv(engine)) => {
+                call(engine, self.deadline()).await.map_err(|error| self.explain(error, any_engine))
             }
             Ok(_) => Err(LocalClientError::Unsupported { operation, remedy: NOT_THE_STORE }),
             Err(ended) => Err(ended.clone()),
         };
-        deliver(result).await
+        return_cooperatively(result).await
     }
 
-    /// A call during which the engine ended returns the same reason as every later one.
-    pub(super) fn explain(&self, error: EngineError, door: &Door) -> LocalClientError {
-        let met_the_end =
+    /// Converts an error. A request during which the engine stopped returns the same error as every later request.
+    pub(super) fn explain(&self, error: EngineError, any_engine: &AnyEngine) -> LocalClientError {
+        let may_be_due_to_stop =
             matches!(error, EngineError::NotLeader { .. } | EngineError::Unavailable { .. } | EngineError::Storage(_));
         match self.closed.get() {
-            Some(reason) if met_the_end => reason.clone(),
-            _ => LocalClientError::explain(error, door),
+            Some(reason) if may_be_due_to_stop => reason.clone(),
+            _ => LocalClientError::explain(error, any_engine),
         }
     }
 
-    /// Runs a call of an application's state machine.
+    /// Runs a request on a custom state machine.
     async fn on_custom<T>(
         &self,
         operation: &'static str,
         call: impl AsyncFnOnce(&CustomEngine, Deadline) -> Result<T, EngineError>,
     ) -> Result<T, LocalClientError> {
-        let result = match self.door().as_deref() {
+        let result = match self.any_engine().as_deref() {
             Ok(_) if self.is_typed.load(Ordering::Relaxed) => {
                 Err(LocalClientError::Unsupported { operation, remedy: TYPED })
             }
-            Ok(door @ Door::Custom(engine)) => {
-                call(engine, self.deadline()).await.map_err(|error| self.explain(error, door))
+            Ok(any_engine @ AnyEngine::Custom(engine)) => {
+                call(engine, self.deadline()).await.map_err(|error| self.explain(error, any_engine))
             }
             Ok(_) => Err(LocalClientError::Unsupported { operation, remedy: THE_STORE }),
             Err(ended) => Err(ended.clone()),
         };
-        deliver(result).await
+        return_cooperatively(result).await
     }
 
     /// Writes a key. On success, the write is committed and visible to reads on this node.
@@ -232,18 +235,18 @@ impl EmbeddedClient {
     async fn get_with(&self, key: &[u8], consistency: Consistency) -> Result<Option<Bytes>, LocalClientError> {
         let result = 'read: {
             if !self.poison.has_failed()
-                && let Some(door @ Door::Kv(engine)) = self.door.load().as_deref()
+                && let Some(any_engine @ AnyEngine::Kv(engine)) = self.any_engine.load().as_deref()
             {
                 match engine.value_now(key, consistency) {
                     Ok(Some(found)) if read_may_return() => return Ok(found),
                     Ok(Some(found)) => break 'read Ok(found),
                     Ok(None) => {}
-                    Err(error) => break 'read Err(self.explain(error, door)),
+                    Err(error) => break 'read Err(self.explain(error, any_engine)),
                 }
             }
             return self.on_store("get", async |engine, deadline| engine.value(key, consistency, deadline).await).await;
         };
-        deliver(result).await
+        return_cooperatively(result).await
     }
 
     /// Reads several keys at one revision, with the consistency of [`get`](Self::get), and returns one result per key
@@ -304,8 +307,8 @@ impl EmbeddedClient {
         Ok(swapped.await?.succeeded)
     }
 
-    /// Atomically adds `delta` to a counter and returns its new value. A missing key counts as 0. The value is stored as
-    /// decimal text.
+    /// Atomically adds `delta` to a counter and returns its new value. A missing key counts as 0. The value is stored
+    /// as decimal text.
     ///
     /// # Errors
     /// As [`put`](Self::put). The code is `NotANumber` if the key holds something else than a signed 64-bit integer,
@@ -431,8 +434,8 @@ impl EmbeddedClient {
 /// Shows no key and no value.
 impl fmt::Debug for EmbeddedClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let door = self.door();
-        let node = door.as_ref().map(|door| door.consensus().node_id().get());
+        let any_engine = self.any_engine();
+        let node = any_engine.as_ref().map(|any_engine| any_engine.consensus().node_id().get());
         f.debug_struct("EmbeddedClient").field("node", &node).finish_non_exhaustive()
     }
 }

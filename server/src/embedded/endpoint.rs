@@ -54,8 +54,8 @@ impl InProcessEndpoint {
     /// Returns whether `address` is this node's client address or peer address in the member list.
     #[must_use]
     pub fn has_address(&self, address: &str) -> bool {
-        let Ok(door) = self.client.door() else { return false };
-        let consensus = door.consensus();
+        let Ok(any_engine) = self.client.any_engine() else { return false };
+        let consensus = any_engine.consensus();
         let membership = consensus.membership();
         let own = membership.get(consensus.node_id());
         own.is_some_and(|own| own.client_address == address || own.peer_address == address)
@@ -70,7 +70,7 @@ impl InProcessEndpoint {
     /// Returns why the node has stopped, once it has.
     #[must_use]
     pub fn stop_reason(&self) -> String {
-        self.client.door().err().unwrap_or(LocalClientError::Stopped).to_string()
+        self.client.any_engine().err().unwrap_or(LocalClientError::Stopped).to_string()
     }
 
     /// Returns the runtime of the node.

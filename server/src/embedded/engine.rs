@@ -1,4 +1,4 @@
-//! The life of an embedded engine: started, ready, leading or not, stopped.
+//! The lifecycle of an embedded engine: startup, readiness, leadership and shutdown.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -14,14 +14,15 @@ use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
+use super::engine_task::{Ended, EngineTask};
 use super::leader::LeaderPublisher;
-use super::life::{Ended, Life, Tenant};
+use super::open_engines::OpenEngine;
 use super::runtime::NodeRuntime;
 use super::{EmbeddedClient, EmbeddedError, InProcessEndpoint, LocalClientError};
 use crate::config::RaftNodeConfig;
 use crate::consensus::{Consensus, LeaderInfo, Membership, StartError};
 use crate::node::{NodeBuilder, NodeError, StateMachineHandle, StorageHandle};
-use crate::work::{cooperate, deliver};
+use crate::work::{cooperate, return_cooperatively};
 
 /// The default of `runtime.worker_threads` in [`EmbeddedEngine::start_machine`].
 const WORKER_THREADS: usize = 2;
@@ -34,8 +35,8 @@ const WORKER_THREADS: usize = 2;
 /// a later start on the same directory in the same process waits for that shutdown.
 ///
 /// The engine is bound to the tokio runtime that started it. Once that runtime is dropped, every request fails with a
-/// stopped error and the data directory is released. With [`RaftNodeConfig::worker_threads`], the engine runs on threads of
-/// its own until then, so that a task of the application that blocks cannot cause a failover.
+/// stopped error and the data directory is released. With [`RaftNodeConfig::worker_threads`], the engine runs on
+/// threads of its own until then, so that a task of the application that blocks cannot cause a failover.
 ///
 /// ```
 /// use d_engine_server::embedded::EmbeddedEngine;
@@ -78,7 +79,7 @@ struct Inner {
     stopped: CancellationToken,
     ended: watch::Receiver<Option<Ended>>,
     /// Closed once the node has nothing open.
-    presence: watch::Receiver<()>,
+    released: watch::Receiver<()>,
 }
 
 impl EmbeddedEngine {
@@ -178,8 +179,8 @@ impl EmbeddedEngine {
         Self::launch(config, Some(storage.into()), Some(state_machine.into())).await
     }
 
-    /// Starts a node with a state machine that has its own storage, and which may be wrapped in an [`Arc`]. For state in
-    /// memory, use [`Replica::start`](super::Replica::start).
+    /// Starts a node with a state machine that has its own storage, and which may be wrapped in an [`Arc`]. For state
+    /// in memory, use [`Replica::start`](super::Replica::start).
     ///
     /// It reads no configuration file or environment variable, and keeps the log and the snapshots in
     /// `cluster.db_root_dir`. The node runs on its own threads: two, unless `runtime.worker_threads` is set.
@@ -207,9 +208,9 @@ impl EmbeddedEngine {
         let runtime = NodeRuntime::new(config.worker_threads).map_err(|error| {
             NodeError::from(StartError::Raft(format!("cannot start the engine's runtime: {error}")))
         })?;
-        let (stop, told_to_stop) = watch::channel(false);
+        let (stop, stop_requested) = watch::channel(false);
         let (ending, ended) = watch::channel(None);
-        let told = config.clone();
+        let original_config = config.clone();
         let mut builder = NodeBuilder::new(config);
         if let Some(storage) = storage {
             builder = builder.storage_engine(storage);
@@ -217,26 +218,30 @@ impl EmbeddedEngine {
         if let Some(state_machine) = state_machine {
             builder = builder.state_machine(state_machine);
         }
-        let present = builder.presence();
-        let (directory, presence) = (told.cluster.db_root_dir.clone(), present.subscribe());
-        let tenant =
-            Tenant { directory, told_to_stop: told_to_stop.clone(), ended: ended.clone(), presence: presence.clone() };
-        tenant.wait_for_turn().await;
+        let open_guard = builder.open_guard();
+        let (directory, released) = (original_config.cluster.db_root_dir.clone(), open_guard.subscribe());
+        let engine = OpenEngine {
+            directory,
+            stop_requested: stop_requested.clone(),
+            ended: ended.clone(),
+            released: released.clone(),
+        };
+        engine.wait_for_directory().await;
         // In a task, so that a start whose future is dropped is completed, and the node then stops.
         let (answer, started) = oneshot::channel();
         let handle = runtime.handle().clone();
         handle.spawn(async move {
-            let _present = present;
+            let _open_guard = open_guard;
             let node = match builder.start_serving(serves).await {
                 Ok(node) => node,
                 Err(error) => {
-                    // The error itself does not know where the setting at fault was made.
-                    tracing::error!("the embedded engine failed to start: {}", error.explain(&told));
+                    // The error itself does not know where the offending setting was made.
+                    tracing::error!("the embedded engine failed to start: {}", error.explain(&original_config));
                     return drop(answer.send(Err(error)));
                 }
             };
-            let client = Arc::new(EmbeddedClient::new(node.door().clone(), call_timeout));
-            let consensus = node.door().consensus();
+            let client = Arc::new(EmbeddedClient::new(node.any_engine().clone(), call_timeout));
+            let consensus = node.any_engine().consensus();
             let addresses = (node.listen_address(), node.monitoring_address());
             let stopped = CancellationToken::new();
             let (publisher, leader) = match LeaderPublisher::start(consensus.clone(), stopped.clone()) {
@@ -249,10 +254,10 @@ impl EmbeddedEngine {
             let following = (leader, consensus.membership_changes());
             let endpoint =
                 Arc::new(InProcessEndpoint::new(client.clone(), call_timeout, stopped.clone(), runtime.clone()));
-            let life = Life::new(client.clone(), stopped.clone(), publisher, ending);
-            // If nobody receives it, the sender of `told_to_stop` is gone too.
+            let task = EngineTask::new(client.clone(), stopped.clone(), publisher, ending);
+            // If the receiver is gone, the sender of `stop_requested` is gone too, and the node stops.
             let _ = answer.send(Ok((client, endpoint, stopped, following, addresses)));
-            life.run(node, told_to_stop).await;
+            task.run(node, stop_requested).await;
         });
         let (client, endpoint, stopped, (leader, membership), (listen_address, monitoring_address)) =
             started.await.unwrap_or(Err(NodeError::Panicked { what: "node startup" }))?;
@@ -268,7 +273,7 @@ impl EmbeddedEngine {
             stop,
             stopped,
             ended,
-            presence,
+            released,
         };
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -303,7 +308,7 @@ impl EmbeddedEngine {
                 found = serving => found,
             }
         };
-        match deliver(tokio::time::timeout(timeout, ready).await).await {
+        match return_cooperatively(tokio::time::timeout(timeout, ready).await).await {
             Ok(Some(leader)) if !*self.inner.stop.borrow() && self.inner.client.failure().is_none() => Ok(leader),
             Ok(_) => Err(match (&*self.inner.ended.borrow(), self.inner.client.failure()) {
                 (Some(Err(error)), _) => error.clone(),
@@ -335,8 +340,8 @@ impl EmbeddedEngine {
     /// ```
     #[must_use]
     pub fn problem(&self) -> Option<String> {
-        match self.inner.client.door() {
-            Ok(door) => door.problem(),
+        match self.inner.client.any_engine() {
+            Ok(any_engine) => any_engine.problem(),
             Err(ended) => Some(ended.to_string()),
         }
     }
@@ -355,8 +360,8 @@ impl EmbeddedEngine {
         self.inner.leader.clone()
     }
 
-    /// Waits until this node is the leader, and runs `work` for as long as it stays the leader in that term. Returns the
-    /// output of `work`, or `None` if leadership ended first; `work` is then dropped, as it is with this future.
+    /// Waits until this node is the leader, and runs `work` for as long as it stays the leader in that term. Returns
+    /// the output of `work`, or `None` if leadership ended first; `work` is then dropped, as it is with this future.
     ///
     /// Once leadership has ended, by the clock, `work` stops at the first of these:
     ///
@@ -365,8 +370,9 @@ impl EmbeddedEngine {
     /// - It awaits any other future that suspends it. A future that is ready at once does not; Tokio's channels and
     ///   sockets are ready at most 128 times in a row. In a loop over those, check [`is_leader`](Self::is_leader).
     ///
-    /// Code between two awaits, including a `block_on`, and tasks that `work` spawns, are not interrupted: protect their
-    /// side effects with a fencing token. The only voter of a cluster stays its leader however long `work` blocks.
+    /// Code between two awaits, including a `block_on`, and tasks that `work` spawns, are not interrupted: protect
+    /// their side effects with a fencing token. The only voter of a cluster stays its leader however long `work`
+    /// blocks.
     ///
     /// # Errors
     /// [`LocalClientError::Stopped`] or [`LocalClientError::Failed`], if the engine ends before `work` has begun.
@@ -438,7 +444,7 @@ impl EmbeddedEngine {
     /// Returns the current leader, or `None` if no leader is known or the engine has stopped.
     #[must_use]
     pub fn leader_info(&self) -> Option<LeaderInfo> {
-        self.inner.client.door().ok()?.consensus().leader()
+        self.inner.client.any_engine().ok()?.consensus().leader()
     }
 
     /// Returns the consensus layer, which is the same for every state machine. On the leader, use it to change the
@@ -465,7 +471,7 @@ impl EmbeddedEngine {
     /// # Errors
     /// [`LocalClientError::Stopped`] and [`LocalClientError::Failed`].
     pub fn consensus(&self) -> Result<Consensus, LocalClientError> {
-        Ok(self.inner.client.door()?.consensus().clone())
+        Ok(self.inner.client.any_engine()?.consensus().clone())
     }
 
     /// Returns the client for this engine, which never forwards a write. For one that does, call `connect()` of the
@@ -525,16 +531,16 @@ impl EmbeddedEngine {
     /// [`LocalClientError::Stopped`]. Calling it again, on any clone, waits for the same shutdown. Dropping the future
     /// does not cancel the shutdown.
     ///
-    /// On return, even with an error, no call into the state machine or the storage engine is running, and none follows,
-    /// and no thread of the engine has a file open. So it waits for as long as such a call or a file system hangs. To
-    /// bound the shutdown, use a timeout and then [`exit_immediately`](crate::node::exit_immediately).
+    /// On return, even with an error, no call into the state machine or the storage engine is running, and none
+    /// follows, and no thread of the engine has a file open. So it waits for as long as such a call or a file system
+    /// hangs. To bound the shutdown, use a timeout and then [`exit_immediately`](crate::node::exit_immediately).
     ///
     /// # Errors
     /// The error that stopped the node, if it failed; the error of the last sync of the log or flush of the state
     /// machine; [`EmbeddedError::Stopped`] if its runtime shut down first.
     pub async fn stop(&self) -> Result<(), EmbeddedError> {
         self.inner.begin_stop();
-        let _ = self.inner.presence.clone().changed().await;
+        let _ = self.inner.released.clone().changed().await;
         self.ended().await
     }
 
@@ -550,7 +556,7 @@ impl EmbeddedEngine {
     /// # let engine = EmbeddedEngine::start_in(directory.path()).await?;
     /// tokio::select! {
     ///     () = serve_requests() => engine.stop().await?,
-    ///     // After a fault the program has to end too, for its supervisor to start it anew.
+    ///     // After a failure the process has to exit too, so that its supervisor restarts it.
     ///     ended = engine.ended() => ended?,
     /// }
     /// # Ok(()) }
@@ -631,14 +637,14 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
-    use crate::cluster::PATIENCE;
+    use crate::cluster::TEST_TIMEOUT;
 
     /// A ready engine for which the test stands in as the task that publishes the membership, and has not run yet.
     async fn without_membership(directory: &Path) -> (EmbeddedEngine, watch::Sender<Membership>) {
         let mut config = RaftNodeConfig::dev(directory);
         config.raft.read_consistency.lease_duration = Duration::from_secs(8);
         let mut engine = EmbeddedEngine::start_configured(config).await.unwrap();
-        engine.wait_ready(PATIENCE).await.unwrap();
+        engine.wait_ready(TEST_TIMEOUT).await.unwrap();
         let (publisher, membership) = watch::channel(Membership::default());
         Arc::get_mut(&mut engine.inner).unwrap().membership = membership;
         (engine, publisher)
@@ -648,7 +654,7 @@ mod tests {
     async fn wait_ready_waits_for_a_membership_that_is_published_after_the_leader() {
         let directory = tempfile::tempdir().unwrap();
         let (engine, publisher) = without_membership(directory.path()).await;
-        let mut ready = pin!(engine.wait_ready(PATIENCE));
+        let mut ready = pin!(engine.wait_ready(TEST_TIMEOUT));
         assert!(ready.as_mut().now_or_never().is_none());
         publisher.send_replace(engine.consensus().unwrap().membership());
         ready.await.unwrap();
@@ -660,7 +666,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let (engine, publisher) = without_membership(directory.path()).await;
         drop(publisher);
-        let mut ready = pin!(engine.wait_ready(PATIENCE));
+        let mut ready = pin!(engine.wait_ready(TEST_TIMEOUT));
         assert!(ready.as_mut().now_or_never().is_none());
         engine.consensus().unwrap().poison().fail(StartError::Panicked { task: "the test's task" });
         let error = ready.await.unwrap_err();

@@ -8,7 +8,7 @@ use d_engine_proto::{ErrorCode, NodeId, v1};
 use crate::config::ConfigError;
 use crate::consensus::{Consensus, Poison};
 use crate::engine::EngineError;
-use crate::node::{Door, NodeError};
+use crate::node::{AnyEngine, NodeError};
 
 /// An error from starting an embedded engine, waiting for it, or stopping it.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -94,7 +94,7 @@ pub enum LocalClientError {
     Unsupported {
         /// The requested operation.
         operation: &'static str,
-        /// What to use instead.
+        /// A suggestion of what to use instead.
         remedy: &'static str,
     },
     /// Any other error of the engine.
@@ -128,8 +128,8 @@ impl LocalClientError {
             Self::Engine(error) => {
                 let detail = error.detail();
                 // Only a limit that may soon allow the request comes with a backoff.
-                let may_pass = detail.code != ErrorCode::ResourceExhausted.number() || detail.backoff_ms > 0;
-                detail.retry_safe && may_pass
+                let is_temporary = detail.code != ErrorCode::ResourceExhausted.number() || detail.backoff_ms > 0;
+                detail.retry_safe && is_temporary
             }
         }
     }
@@ -186,17 +186,17 @@ impl LocalClientError {
         }
     }
 
-    /// What an error means to a client of this node.
-    pub(super) fn explain(error: EngineError, door: &Door) -> Self {
-        let formed = door.consensus().cluster_id().is_some();
+    /// Converts an error of the engine into the error for an embedded client.
+    pub(super) fn explain(error: EngineError, any_engine: &AnyEngine) -> Self {
+        let formed = any_engine.consensus().cluster_id().is_some();
         match error {
             EngineError::NotLeader { .. } | EngineError::Unavailable { .. }
-                if door.consensus().poison().has_failed() =>
+                if any_engine.consensus().poison().has_failed() =>
             {
-                Self::failed(door.consensus().poison())
+                Self::failed(any_engine.consensus().poison())
             }
-            EngineError::NotLeader { .. } if !formed => Self::not_ready(door),
-            EngineError::NotLeader { hint, .. } => Self::not_leader(hint, door.consensus()),
+            EngineError::NotLeader { .. } if !formed => Self::not_ready(any_engine),
+            EngineError::NotLeader { hint, .. } => Self::not_leader(hint, any_engine.consensus()),
             EngineError::Unavailable { reason, .. } => Self::NotReady { problem: reason },
             error => Self::Engine(error),
         }
@@ -208,8 +208,8 @@ impl LocalClientError {
         Self::Failed { reason }
     }
 
-    fn not_ready(door: &Door) -> Self {
-        Self::NotReady { problem: door.problem().unwrap_or_else(|| "the node has just become ready".to_owned()) }
+    fn not_ready(any_engine: &AnyEngine) -> Self {
+        Self::NotReady { problem: any_engine.problem().unwrap_or_else(|| "the node has just become ready".to_owned()) }
     }
 
     fn not_leader(hint: Option<v1::LeaderHint>, consensus: &Consensus) -> Self {
@@ -237,16 +237,16 @@ mod tests {
     use crate::services::ServeError;
     use crate::storage::StorageError;
 
-    /// For programs that map the errors of [`engine`](crate::embedded::EmbeddedClient::engine).
+    /// For applications that map the errors of [`engine`](crate::embedded::EmbeddedClient::engine).
     #[test]
     fn a_call_of_the_engine_tells_who_leads_as_other_calls_do() {
         let hint =
             v1::LeaderHint { node_id: 2, application_address: "app-2:80".to_owned(), ..v1::LeaderHint::default() };
-        let refused = |hint| LocalClientError::Engine(EngineError::NotLeader { node: NodeId(1), hint });
-        let error = refused(Some(hint));
+        let rejected = |hint| LocalClientError::Engine(EngineError::NotLeader { node: NodeId(1), hint });
+        let error = rejected(Some(hint));
         assert!(error.is_not_leader() && !error.is_retryable(), "another node answers");
         assert_eq!((error.leader_id(), error.application_address()), (Some(2), Some("app-2:80")));
-        let error = refused(None);
+        let error = rejected(None);
         assert!(error.is_not_leader() && error.is_retryable(), "there may be a leader soon");
         assert_eq!((error.leader_id(), error.application_address()), (None, None));
     }
@@ -272,7 +272,7 @@ mod tests {
         }
     }
 
-    /// As programs do that show the sources of an error behind its text.
+    /// Some applications print the sources of an error after its message.
     #[test]
     fn an_error_says_its_cause_once_however_it_is_shown() {
         let denied = || io::Error::other("permission denied");

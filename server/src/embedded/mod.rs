@@ -19,9 +19,10 @@
 mod client;
 mod endpoint;
 mod engine;
+mod engine_task;
 mod error;
 mod leader;
-mod life;
+mod open_engines;
 mod replica;
 mod replica_leader;
 mod runtime;

@@ -12,16 +12,18 @@ use tokio::task::JoinSet;
 
 use super::{EmbeddedEngine, EmbeddedError, Leader, LocalClientError};
 use crate::config::RaftNodeConfig;
-use crate::engine::{Deadline, Duties, EngineError, ReadPolicy, Submission, Submitter};
+use crate::engine::{Deadline, EngineError, LeaderTasks, ReadPolicy, Submission, Submitter};
 use crate::limits::FORWARD_RETRY_PAUSE;
 use crate::node::{NodeError, Restore};
 use crate::state_machine::Machine;
 use crate::state_machine::typed::{Adapter, codec};
-use crate::work::deliver;
+use crate::work::return_cooperatively;
 
-/// A node in this process that replicates a [`Machine`]. Commands and reads work on every member. Clones share the node.
+/// A node in this process that replicates a [`Machine`]. Commands and reads work on every member. Clones share the
+/// node.
 ///
-/// Only [`start`](Self::start) and [`restore`](Self::restore) need a Tokio runtime. Any executor can run the other methods.
+/// Only [`start`](Self::start) and [`restore`](Self::restore) need a Tokio runtime. Any executor can run the other
+/// methods.
 ///
 /// ```
 /// use d_engine_server::config::RaftNodeConfig;
@@ -62,8 +64,8 @@ pub struct Replica<M> {
 impl<M: Machine> Replica<M> {
     /// Starts a node, as [`EmbeddedEngine::start_machine`] does. It does not wait for a leader; requests do.
     ///
-    /// `machine` is the state before the first command, and must be the same on every member and at every start. The node
-    /// brings it up to date from its snapshot and log.
+    /// `machine` is the state before the first command, and must be the same on every member and at every start. The
+    /// node brings it up to date from its snapshot and log.
     ///
     /// # Errors
     /// [`EmbeddedError::Config`] if the configuration is invalid; [`EmbeddedError::Node`] if the node cannot start.
@@ -103,10 +105,14 @@ impl<M: Machine> Replica<M> {
         engine.client().reject_untyped_requests();
         let (submitter, client) =
             (Arc::new(Submitter::new(consensus.clone(), policy)), Arc::downgrade(&engine.client()));
-        submitter.serve_forwarded::<M>(move || Some(client.upgrade()?.door().ok()?.consensus().clone()));
-        let duties =
-            Duties { consensus: consensus.clone(), adapter: adapter.clone(), submitter: submitter.clone(), timeout };
-        engine.runtime().spawn(consensus.poison().guard("the machine's timers", duties.run()));
+        submitter.serve_forwarded::<M>(move || Some(client.upgrade()?.any_engine().ok()?.consensus().clone()));
+        let leader_tasks = LeaderTasks {
+            consensus: consensus.clone(),
+            adapter: adapter.clone(),
+            submitter: submitter.clone(),
+            timeout,
+        };
+        engine.runtime().spawn(consensus.poison().guard("the machine's timers", leader_tasks.run()));
         Ok(Self { engine, adapter, submitter })
     }
 
@@ -121,13 +127,13 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Replicates a command and returns the response of [`Machine::apply`]. It forwards the command to the leader and
-    /// retries it for up to `network.call_timeout_ms`, and the command is applied once. Within that timeout it also waits
-    /// until this node has applied the command. If the future is dropped, the command may still be applied.
+    /// retries it for up to `network.call_timeout_ms`, and the command is applied once. Within that timeout it also
+    /// waits until this node has applied the command. If the future is dropped, the command may still be applied.
     ///
     /// # Errors
-    /// [`LocalClientError::outcome`] tells whether the command was applied. Calling `execute` again makes a new command,
-    /// which is safe only after [`Outcome::NotApplied`]. A command whose [version](Machine::required_version) some member
-    /// lacks fails with the code `Unsupported`, and is not applied.
+    /// [`LocalClientError::outcome`] tells whether the command was applied. Calling `execute` again makes a new
+    /// command, which is safe only after [`Outcome::NotApplied`]. A command whose [version](Machine::required_version)
+    /// some member lacks fails with the code `Unsupported`, and is not applied.
     pub async fn execute(&self, command: M::Command) -> Result<M::Response, LocalClientError> {
         self.execute_in(None, command).await
     }
@@ -147,7 +153,7 @@ impl<M: Machine> Replica<M> {
             let _ = submitter.wait(adapter.until_applied(reply.index), deadline).await;
             Ok(reply.response)
         });
-        let response = deliver(submitted.await).await?;
+        let response = return_cooperatively(submitted.await).await?;
         codec::read_response(&response[..]).map_err(|error| {
             let message = match response.is_empty() {
                 true => "the command was applied, but its response cannot be encoded: see the log".to_owned(),
@@ -157,17 +163,18 @@ impl<M: Machine> Replica<M> {
         })
     }
 
-    /// Runs a request on the node's threads, which have the timers that the caller's may lack. Dropping the future ends it.
+    /// Runs a request on the node's threads, which have the timers that the caller's may lack. Dropping the future ends
+    /// it.
     async fn on_node<T: Send + 'static, F: Future<Output = Result<T, EngineError>> + Send>(
         &self,
         request: impl FnOnce(Arc<Submitter>, Deadline) -> F + Send + 'static,
     ) -> Result<T, LocalClientError> {
         let (client, submitter) = (self.engine.client(), self.submitter.clone());
-        let (door, mut task) = (client.door()?, JoinSet::new());
+        let (any_engine, mut task) = (client.any_engine()?, JoinSet::new());
         let timing = client.clone();
         task.spawn_on(async move { request(submitter, timing.deadline()).await }, self.engine.runtime());
         let result = task.join_next().await.and_then(Result::ok).unwrap_or(Err(EngineError::Stopped));
-        result.map_err(|error| client.explain(error, &door))
+        result.map_err(|error| client.explain(error, &any_engine))
     }
 
     /// Calls `read` with this node's state, on the caller's thread. Commands wait meanwhile, so keep it short.
@@ -199,11 +206,11 @@ impl<M: Machine> Replica<M> {
                 failed = timeout => failed.map(|never: Infallible| match never {}),
             }
         };
-        deliver(result.await).await
+        return_cooperatively(result.await).await
     }
 
     async fn confirm_read(&self, consistency: Consistency) -> Result<(), LocalClientError> {
-        if self.engine.client().door().is_ok() && self.submitter.is_readable(consistency) {
+        if self.engine.client().any_engine().is_ok() && self.submitter.is_readable(consistency) {
             return Ok(());
         }
         self.on_node(move |submitter, deadline| async move { submitter.confirm_read(consistency, deadline).await })
@@ -212,13 +219,14 @@ impl<M: Machine> Replica<M> {
 
     /// Waits until `condition` returns something for this node's state, and returns that. It has no timeout.
     ///
-    /// The first state is as current as that of a [`read`](Self::read), so by default it waits for a quorum. Then `condition` is called after each change, on
-    /// the caller's thread. It misses a state that has already changed again by then, or that a snapshot has skipped.
+    /// The first state is as current as that of a [`read`](Self::read), so by default it waits for a quorum. Then
+    /// `condition` is called after each change, on the caller's thread. It misses a state that has already changed
+    /// again by then, or that a snapshot has skipped.
     ///
     /// # Errors
     /// If the node stops or fails.
     pub async fn wait_for<T>(&self, condition: impl FnMut(&M) -> Option<T>) -> Result<T, LocalClientError> {
-        deliver(self.follow(true, condition).await).await
+        return_cooperatively(self.follow(true, condition).await).await
     }
 
     /// Returns a stream of what `view` returns for this node's state: first the current value, and then each one that
@@ -234,7 +242,7 @@ impl<M: Machine> Replica<M> {
             |(replica, mut view, last): (Self, V, Option<T>)| async move {
                 let is_first = last.is_none();
                 let changed = |machine: &M| Some(view(machine)).filter(|value| last.as_ref() != Some(value));
-                let value = deliver(replica.follow(is_first, changed).await).await.ok()?;
+                let value = return_cooperatively(replica.follow(is_first, changed).await).await.ok()?;
                 Some((value.clone(), (replica, view, Some(value))))
             },
         ))
@@ -249,7 +257,7 @@ impl<M: Machine> Replica<M> {
         };
         tokio::select! {
             biased;
-            _ = self.engine.ended() => Err(self.engine.client().door().err().unwrap_or(LocalClientError::Stopped)),
+            _ = self.engine.ended() => Err(self.engine.client().any_engine().err().unwrap_or(LocalClientError::Stopped)),
             found = found => found,
         }
     }
@@ -266,8 +274,8 @@ impl<M: Machine> Replica<M> {
         self.engine.while_leader_in(|term| work(Leader { replica: self.clone(), term })).await
     }
 
-    /// Returns the node, to [stop](EmbeddedEngine::stop) it, to learn of its [failure](EmbeddedEngine::ended), or to follow
-    /// its readiness, leadership and membership.
+    /// Returns the node, to [stop](EmbeddedEngine::stop) it, to learn of its [failure](EmbeddedEngine::ended), or to
+    /// follow its readiness, leadership and membership.
     #[must_use]
     pub fn engine(&self) -> &EmbeddedEngine {
         &self.engine

@@ -21,8 +21,8 @@ impl<M: Machine> Leader<M> {
         self.replica.execute_in(Some(self.term), command).await
     }
 
-    /// The Raft term, which `apply` sees as [`Context::term`](crate::state_machine::Context::term). Each later leader has a
-    /// higher one, so it can serve as a fencing token.
+    /// The Raft term, which `apply` sees as [`Context::term`](crate::state_machine::Context::term). Each later leader
+    /// has a higher one, so it can serve as a fencing token.
     #[must_use]
     pub fn term(&self) -> u64 {
         self.term

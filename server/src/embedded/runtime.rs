@@ -6,8 +6,8 @@ use std::{io, thread};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 
-/// Shared by the task that runs the node and by the in-process transport, whose clients need the runtime to close. A
-/// runtime of the node's own ends after the last of them, or with the application's runtime.
+/// Shared by the task that runs the node and by the in-process transport, whose clients need the runtime in order to
+/// close. A dedicated runtime ends after the last of these, or with the application's runtime.
 #[derive(Debug)]
 pub(super) struct NodeRuntime {
     handle: Handle,

@@ -63,7 +63,7 @@ impl<K: AsRef<[u8]>> From<K> for WatchRequest {
 
 /// The first key after all that begin with `prefix`; empty if there is none.
 pub(super) fn after_prefix(prefix: &[u8]) -> Bytes {
-    // The last byte that is not 0xFF is increased, and what follows it is cut off.
+    // The last byte that is not 0xFF is incremented, and the bytes after it are dropped.
     let keep = prefix.iter().rposition(|&byte| byte != u8::MAX).map_or(0, |last| last + 1);
     let mut end = prefix[..keep].to_vec();
     if let Some(last) = end.last_mut() {
@@ -75,7 +75,7 @@ pub(super) fn after_prefix(prefix: &[u8]) -> Bytes {
 /// Receives the full events of a watch in revision order, each exactly once. It is also a [`Stream`]. Dropping it
 /// cancels the watch; keeping it after the engine has stopped only costs memory.
 pub struct EventReceiver {
-    /// `None` once it has ended: it keeps nothing of the engine then.
+    /// `None` once the watch has ended, so that the receiver keeps nothing of the engine alive.
     watch: Option<Watch>,
     /// A delivery, and how many of its events have been returned.
     delivery: Option<(Arc<Delivery>, usize)>,

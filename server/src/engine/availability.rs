@@ -1,8 +1,8 @@
-//! Whether a node can serve, and the errors of one that cannot, whatever state machine it runs.
+//! Readiness checks, and the errors of a node that cannot serve a request. They apply to every state machine.
 
 use d_engine_proto::{NodeId, limits, v1};
 
-use super::{CONFIRMATION, Deadline, EngineError, deadline_exceeded};
+use super::{Deadline, EngineError, WAITING_FOR_QUORUM, deadline_exceeded};
 use crate::consensus::{Consensus, LeaderInfo, ProposeError, ReadIndexError, Role};
 
 pub(super) fn leader_hint(consensus: &Consensus) -> Option<v1::LeaderHint> {
@@ -25,7 +25,7 @@ pub(super) fn not_leader(consensus: &Consensus) -> EngineError {
     EngineError::NotLeader { node, hint: leader_hint(consensus).filter(|hint| hint.node_id != node.get()) }
 }
 
-/// The error for a call that only a confirmed leader can serve.
+/// The error for a request that only a confirmed leader can serve.
 pub(super) fn not_leading(consensus: &Consensus) -> EngineError {
     match consensus.role() {
         Role::Leader => unavailable(consensus, "its leadership is not confirmed by a quorum"),
@@ -37,8 +37,8 @@ pub(super) fn not_leading(consensus: &Consensus) -> EngineError {
 pub(super) async fn confirm_leadership(consensus: &Consensus, deadline: Deadline) -> Result<(), EngineError> {
     match tokio::time::timeout_at(deadline, consensus.confirm_leadership()).await {
         Ok(Err(ReadIndexError::NoLeader)) => Err(not_leading(consensus)),
-        Ok(confirmed) => confirmed.map_err(|error| explain_read(consensus, error)),
-        Err(_) => Err(deadline_exceeded(CONFIRMATION)),
+        Ok(confirmed) => confirmed.map_err(|error| read_error(consensus, error)),
+        Err(_) => Err(deadline_exceeded(WAITING_FOR_QUORUM)),
     }
 }
 
@@ -46,7 +46,8 @@ pub(super) fn unavailable(consensus: &Consensus, reason: impl Into<String>) -> E
     EngineError::Unavailable { node: consensus.node_id(), reason: reason.into() }
 }
 
-pub(super) fn without_data(consensus: &Consensus) -> EngineError {
+/// The error of a member that has not received the cluster's data yet.
+pub(super) fn no_data_error(consensus: &Consensus) -> EngineError {
     unavailable(consensus, "it has no data yet, or is still receiving it: send the request to another member")
 }
 
@@ -58,12 +59,13 @@ pub(super) async fn until_joined(consensus: &Consensus, deadline: Deadline) -> R
     let mut failure = consensus.failure();
     tokio::select! {
         biased;
-        joined = tokio::time::timeout_at(deadline, consensus.until_joined()) => joined.map_err(|_| without_data(consensus)),
+        joined = tokio::time::timeout_at(deadline, consensus.until_joined()) => joined.map_err(|_| no_data_error(consensus)),
         _ = failure.wait_for(Option::is_some) => Err(unavailable(consensus, "it is shutting down")),
     }
 }
 
-pub(super) fn explain_propose(consensus: &Consensus, error: ProposeError) -> EngineError {
+/// Converts a failed proposal into the error that the client gets.
+pub(super) fn propose_error(consensus: &Consensus, error: ProposeError) -> EngineError {
     match error {
         ProposeError::NotLeader => not_leading(consensus),
         ProposeError::Overloaded { .. } => {
@@ -75,7 +77,8 @@ pub(super) fn explain_propose(consensus: &Consensus, error: ProposeError) -> Eng
     }
 }
 
-pub(super) fn explain_read(consensus: &Consensus, error: ReadIndexError) -> EngineError {
+/// Converts a failed `ReadIndex` request into the error that the client gets.
+pub(super) fn read_error(consensus: &Consensus, error: ReadIndexError) -> EngineError {
     match error {
         ReadIndexError::NoLeader => unavailable(consensus, error.to_string()),
         ReadIndexError::Unconfirmed { reason } => unavailable(consensus, reason),
@@ -83,13 +86,13 @@ pub(super) fn explain_read(consensus: &Consensus, error: ReadIndexError) -> Engi
     }
 }
 
-/// Why a node does not serve; `None` if it does.
+/// The reason why a node is not ready; `None` if it is ready.
 pub(super) fn problem(consensus: &Consensus) -> Option<String> {
     first_problem(consensus, consensus.replication_problem().or_else(|| consensus.apply_problem()))
         .or_else(|| consensus.connectivity_problem())
 }
 
-/// Why the state of this node may be stale. That of a leader which cannot replicate is still current.
+/// The reason why this node's state may be stale. The state of a leader that cannot replicate is still current.
 pub(super) fn staleness(consensus: &Consensus) -> Option<String> {
     first_problem(consensus, None)
 }

@@ -31,21 +31,22 @@ impl CustomEngine {
         Self { consensus, state_machine, read_policy, admin: None }
     }
 
-    /// The consensus node below.
+    /// The node's consensus layer.
     #[must_use]
     pub fn consensus(&self) -> &Consensus {
         &self.consensus
     }
 
-    /// Replicates a command and returns what the state machine answers once it is committed and applied here.
+    /// Replicates a command, and returns the state machine's response once the command is committed and applied on this
+    /// node.
     ///
     /// # Errors
-    /// See [`EngineError`]; its detail tells whether the command can have taken effect. Dropping the future does not
+    /// See [`EngineError`]; its detail tells whether the command may have taken effect. Dropping the future does not
     /// withdraw the command.
     pub async fn propose(&self, command: Bytes, deadline: Deadline) -> Result<Bytes, EngineError> {
         check_size(command.len())?;
         match tokio::time::timeout_at(deadline, self.consensus.propose(command)).await {
-            Ok(answer) => answer.map_err(|error| availability::explain_propose(&self.consensus, error)),
+            Ok(answer) => answer.map_err(|error| availability::propose_error(&self.consensus, error)),
             Err(_) => Err(write::uncommitted()),
         }
     }
@@ -53,7 +54,7 @@ impl CustomEngine {
     /// Queries the state machine after the read barrier of the policy, on the caller's thread.
     ///
     /// # Errors
-    /// See [`EngineError`]; a query can always be repeated.
+    /// See [`EngineError`]; a query is always safe to retry.
     pub async fn query(
         &self,
         query: Bytes,
@@ -66,7 +67,7 @@ impl CustomEngine {
         self.state_machine.query(query).map_err(|error| EngineError::Storage(Arc::new(error)))
     }
 
-    /// Why this node does not serve; `None` if it does.
+    /// The reason why this node is not ready; `None` if it is ready.
     #[must_use]
     pub fn problem(&self) -> Option<String> {
         availability::problem(&self.consensus)

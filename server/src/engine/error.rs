@@ -16,19 +16,19 @@ const QUOTA_EXCEEDED: &str = "storage quota exceeded";
 /// Why a request failed. Each variant determines the error code and the outcome.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum EngineError {
-    /// The request breaks a rule of the data model, or asks for a revision that is not there.
+    /// The request violates a rule of the data model, or asks for a revision that is not available.
     #[error(transparent)]
     Refused(#[from] KvError),
-    /// The command was applied and refused by every replica alike.
+    /// The command reached the state machine, and every replica rejected it in the same way.
     #[error("{message}")]
     Rejected {
-        /// Why, as a code.
+        /// The error code.
         code: ErrorCode,
-        /// Why, in words.
+        /// The error message.
         message: String,
-        /// Whether it was applied: a repetition is refused although the first attempt may have been applied.
+        /// Whether the command was applied: a retry can be rejected although the first attempt may have been applied.
         outcome: v1::Outcome,
-        /// For a refused revision: the oldest or the newest one that can be read.
+        /// For a rejected revision: the oldest or the newest revision that can be read.
         revision: Option<Revision>,
     },
     /// Leases are disabled on this node.
@@ -37,21 +37,21 @@ pub enum EngineError {
     /// A compaction without a target.
     #[error("the compaction has no target: specify the oldest revision to keep, or an age")]
     NoTarget,
-    /// A change of the membership that names no member.
+    /// A membership change that names no member.
     #[error(
         "the membership change names no member: specify a member ID other than 0, or the peer address of a new node"
     )]
     NoMemberNamed,
-    /// The state of the cluster forbids a change of the membership or of the leader.
+    /// The state of the cluster forbids a membership change or a leadership transfer.
     #[error("{reason}")]
     MembersForbid {
-        /// What is missing.
+        /// The precondition that is not met.
         reason: String,
     },
     /// Permission is denied by `tls.access_file`, or by the leader that the request was forwarded to.
     #[error("{reason}")]
     Forbidden {
-        /// Who may not do what, and what would allow it.
+        /// The caller, the denied action, and the permission that would allow it.
         reason: String,
     },
     /// An attempt to authenticate while authentication is disabled.
@@ -60,13 +60,13 @@ pub enum EngineError {
     /// The user is unknown or the password is wrong.
     #[error("authentication failed: invalid user name or password")]
     LoginFailed,
-    /// A change of the membership that was interrupted and may still take effect.
+    /// A membership change that was interrupted and may still take effect.
     #[error(transparent)]
     MemberChangeInterrupted(ChangeError),
     /// The encoded request is too large.
     #[error("the request has {bytes} bytes, the limit is {max} (request_bytes_max)")]
     TooLarge {
-        /// Its size.
+        /// The size of the request.
         bytes: usize,
         /// The limit.
         max: u64,
@@ -76,61 +76,61 @@ pub enum EngineError {
         "{QUOTA_EXCEEDED}: the store has {bytes} bytes, the quota is {max} (store.max_bytes); delete keys or raise the quota"
     )]
     StoreFull {
-        /// Its size.
+        /// The size of the store.
         bytes: u64,
-        /// The limit.
+        /// The quota.
         max: u64,
     },
-    /// The policy asked for is not the server's.
+    /// The request asks for a read consistency that the server does not allow.
     #[error("this server allows only {} reads (raft.read_consistency.allow_client_override is false)", name_of(*default))]
     PolicyFixed {
-        /// The policy it serves.
+        /// The only read consistency that the server allows.
         default: v1::Consistency,
     },
     /// The operation needs the leader.
     #[error("node {node} is not the leader{}", hint.as_ref().map_or_else(String::new, |hint| format!("; the leader is node {} at {}", hint.node_id, hint.client_address)))]
     NotLeader {
-        /// The answering node.
+        /// The responding node.
         node: NodeId,
         /// The leader, if known.
         hint: Option<v1::LeaderHint>,
     },
-    /// No leader, no quorum, or stopping.
+    /// The node has no leader or no quorum, or is shutting down.
     #[error("node {node} is unavailable: {reason}")]
     Unavailable {
-        /// The answering node.
+        /// The responding node.
         node: NodeId,
-        /// What is missing.
+        /// The reason why the node is unavailable.
         reason: String,
     },
-    /// A bound on waiting work is reached.
+    /// A limit on queued work is reached.
     #[error("{reason}")]
     Overloaded {
-        /// Which bound.
+        /// The limit that was reached.
         reason: String,
     },
     /// The deadline passed.
     #[error("timed out while waiting for {waiting_for}")]
     DeadlineExceeded {
-        /// What was not ready.
+        /// The event that the request was waiting for.
         waiting_for: &'static str,
-        /// Whether the call may still take effect.
+        /// Whether the request may still take effect.
         outcome: v1::Outcome,
     },
-    /// The node has not applied the revision asked for.
+    /// The node has not applied the requested revision.
     #[error("node {node} has applied revision {applied}, but the request needs at least {minimum}")]
     Behind {
-        /// The answering node.
+        /// The responding node.
         node: NodeId,
-        /// Where it is.
+        /// The revision that the node has applied.
         applied: Revision,
-        /// Where it should be.
+        /// The lowest revision that the request accepts.
         minimum: Revision,
     },
-    /// Leadership was lost with the write under way.
+    /// Leadership was lost while the write was in flight.
     #[error("leadership was lost after the write was accepted; the next leader may still commit it")]
     LeadershipLost,
-    /// The node stopped with the write under way.
+    /// The node stopped while the write was in flight.
     #[error("the node stopped after it had accepted the write, which may still take effect")]
     Stopped,
     /// A backup cannot be made.
@@ -139,7 +139,7 @@ pub enum EngineError {
     /// The disk failed.
     #[error("{0}")]
     Storage(Arc<StorageError>),
-    /// A watch that cannot begin or go on.
+    /// A watch cannot start or continue.
     #[error("{0}")]
     Watch(WatchError),
 }
@@ -147,7 +147,7 @@ pub enum EngineError {
 impl From<WatchError> for EngineError {
     fn from(error: WatchError) -> Self {
         match error {
-            WatchError::Refused(refused) => Self::Refused(refused),
+            WatchError::Refused(rejected) => Self::Refused(rejected),
             WatchError::Storage(error) => Self::Storage(error),
             error => Self::Watch(error),
         }
@@ -170,7 +170,7 @@ impl EngineError {
         Self::rejected(v1::ErrorDetail::of(ErrorCode::Internal, v1::Outcome::Unknown), message)
     }
 
-    /// The state machine or the leader has responded with something that does not belong to the request.
+    /// The state machine or the leader has sent a response that does not match the request.
     pub(crate) fn unexpected_reply() -> Self {
         Self::internal("the response does not match the request")
     }
@@ -205,12 +205,12 @@ impl EngineError {
             if message.starts_with(DISK_FULL) || message.starts_with(MEMORY_FULL))
     }
 
-    /// The code, the outcome and the rest that a program needs.
+    /// The machine-readable part of the error: its code, its outcome, and hints for a retry.
     #[must_use]
     pub fn detail(&self) -> v1::ErrorDetail {
         use v1::Outcome::{NotApplied, Unknown};
         let (code, outcome) = match self {
-            Self::Refused(refused) => (refused.code(), NotApplied),
+            Self::Refused(rejected) => (rejected.code(), NotApplied),
             Self::Rejected { code, outcome, .. } => (*code, *outcome),
             Self::NoTarget | Self::NoMemberNamed => (ErrorCode::InvalidArgument, NotApplied),
             Self::TooLarge { .. } | Self::StoreFull { .. } => (ErrorCode::ResourceExhausted, NotApplied),
@@ -242,7 +242,7 @@ impl EngineError {
                 _ => None,
             },
             revision: match self {
-                Self::Refused(refused) => refused.revision().map_or(0, Revision::get),
+                Self::Refused(rejected) => rejected.revision().map_or(0, Revision::get),
                 Self::Rejected { revision, .. } => revision.map_or(0, Revision::get),
                 Self::Behind { applied, .. } => applied.get(),
                 _ => 0,

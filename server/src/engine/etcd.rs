@@ -1,5 +1,5 @@
-//! What clients of etcd ask for, in this engine's own terms: plans (transactions), selections (range reads) and the
-//! rest. Any member answers.
+//! The operations behind etcd's API. A *plan* is a transaction with etcd's semantics, a *selection* is a range read,
+//! and *forget* is a compaction. Any member serves them.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -11,25 +11,25 @@ use tokio::sync::SemaphorePermit;
 
 use super::auth::audit::is_denial;
 use super::read::responses::{Allowance, WHOLE_POOL};
-use super::read::{Reading, read_barrier};
+use super::read::{RangeRead, read_barrier};
 use super::write::OnFollower;
-use super::{Deadline, Engine, EngineError, TURN, deadline_exceeded};
+use super::{Deadline, Engine, EngineError, WAITING_IN_QUEUE, deadline_exceeded};
 use crate::config::Profile;
 use crate::consensus::Member;
 use crate::limits::{ACCEPT_PLANS_PAUSE, CALL_TIMEOUT_MAX, REQUEST_BYTES_MAX};
 use crate::state_machine::kv::{self, KvError, Need, Picked, ReadPoint, Room};
-use crate::work::{cooperate, deliver};
+use crate::work::{cooperate, return_cooperatively};
 
 /// Bytes that a range at a past revision holds before it leaves further values on disk until they are sent.
 const DEFER_AFTER_BYTES: usize = 16 << 20;
-/// Bytes of all selections at past revisions in one plan, which are held whole. That is about what a plan takes at
-/// both `PLAN_ANSWER_BYTES_MAX` and `PLAN_KEYS_MAX`.
+/// Bytes of all selections at past revisions in one plan, which are held in memory in full. A plan that reaches both
+/// `PLAN_ANSWER_BYTES_MAX` and `PLAN_KEYS_MAX` takes about as much.
 const PLAN_PAST_BYTES_MAX: usize = 64 << 20;
 
 #[doc(hidden)]
 impl Engine {
-    /// Makes sure that the store has a revision. If it has none yet, an empty plan uses up the first one, unless the
-    /// caller may not send even that: its request will be denied, and must change nothing.
+    /// Ensures that the store's revision is at least 1. If it is 0, an empty plan uses up the first revision, unless
+    /// the caller may not even send an empty plan: that caller's request will be denied, and must change nothing.
     ///
     /// # Errors
     /// As [`plan`](Self::plan).
@@ -38,7 +38,7 @@ impl Engine {
         if self.revision() > Revision(0) {
             return Ok(());
         }
-        // Boxed, as every call of etcd's clients begins with this, and would carry its size.
+        // Boxed, because every request of etcd's API starts here, and its future would otherwise include this one.
         Box::pin(async {
             match self.recheck_denial(deadline, || ready(self.permit_need(Need::Name))).await {
                 Ok(_) if self.revision() == Revision(0) => {
@@ -51,7 +51,7 @@ impl Engine {
         .await
     }
 
-    /// Returns once this node has applied what was committed when this was called.
+    /// Returns once this node has applied every entry that was committed when this was called.
     ///
     /// # Errors
     /// As [`get`](Self::get).
@@ -61,14 +61,14 @@ impl Engine {
         self.retry(deadline, || read_barrier(self.consensus(), policy(true), deadline)).await.map(drop)
     }
 
-    /// Linearizable if asked for, or if the server's fixed policy promises more than a local read: etcd's clients
-    /// cannot be told about the policy.
+    /// Linearizable if the request asks for it, or if the server's fixed policy promises more than a local read: etcd's
+    /// API has no way to tell clients about the policy.
     fn policy_of(&self, linearizable: bool) -> v1::Consistency {
         policy(linearizable || self.inner.config.read_policy.choose(policy(false)).is_err())
     }
 
-    /// Reads a range of any size, linearizably or from this node's own state. `finish` builds the answer on a thread
-    /// where it blocks nobody. The header has the current revision even if a past one is read.
+    /// Reads a range of any size, linearizably or from this node's own state. `finish` builds the response on a thread
+    /// where it blocks no other task. The header has the current revision even if a past revision is read.
     ///
     /// # Errors
     /// As [`get`](Self::get).
@@ -82,7 +82,7 @@ impl Engine {
         cooperate().await;
         let options = v1::ReadOptions { revision: selection.revision, ..v1::ReadOptions::default() };
         let is_small = kv::names_one_key(&selection);
-        let read = Reading::<v1::Selection, _, _> {
+        let read = RangeRead::<v1::Selection, _, _> {
             current: |store, selection, _| store.select(selection),
             past: |store, selection, _| store.select(selection),
             finish,
@@ -110,7 +110,7 @@ impl Engine {
         let bytes_max = allowance.bytes_max;
         let options = v1::ReadOptions { revision: selection.revision, ..v1::ReadOptions::default() };
         let is_small = kv::names_one_key(&selection);
-        let read = Reading::<v1::Selection, _, _> {
+        let read = RangeRead::<v1::Selection, _, _> {
             current: |store, selection, allowance| store.pick(selection, Room::of(allowance.bytes_max)),
             past: |store, selection, allowance| {
                 store.pick(selection, Room { bytes_max: allowance.bytes_max, defer_after_bytes: DEFER_AFTER_BYTES })
@@ -147,7 +147,7 @@ impl Engine {
         cooperate().await;
         self.permit_admin()?;
         let options = v1::ReadOptions { revision: revision.get(), ..v1::ReadOptions::default() };
-        let read = Reading::<(), _, _> {
+        let read = RangeRead::<(), _, _> {
             current: |store, (), _| Ok(store.hash_keys()),
             past: |store, (), _| store.hash_keys(),
             allowance: Allowance::UNLIMITED,
@@ -160,32 +160,33 @@ impl Engine {
     /// Applies a plan.
     ///
     /// # Errors
-    /// As [`put`](Self::put), but any member may be asked; `Unavailable` as long as a member is too old to apply it.
+    /// As [`put`](Self::put), but any member accepts the request; `Unavailable` while a member is too old to apply it.
     pub async fn plan(
         &self,
         plan: v1::Plan,
         deadline: Deadline,
     ) -> Result<(Option<v1::ResponseHeader>, v1::PlanReply), EngineError> {
-        let reads_the_past = reads_the_past(&plan);
-        let kept = reads_the_past.then(|| plan.clone());
+        let reads_past_revision = reads_past_revision(&plan);
+        let plan_copy = reads_past_revision.then(|| plan.clone());
         let (header, reply) =
-            deliver(self.propose(Command::Plan(plan), OnFollower::ForwardAndRetry, deadline).await).await?;
+            return_cooperatively(self.propose(Command::Plan(plan), OnFollower::ForwardAndRetry, deadline).await)
+                .await?;
         let Reply::Plan(mut reply) = reply else { return Err(EngineError::unexpected_reply()) };
-        if let Some(plan) = kept {
-            let (selections, places) = past_selections(&plan, &mut reply);
+        if let Some(plan) = plan_copy {
+            let (selections, result_slots) = past_selections(&plan, &mut reply);
             let selections = &selections;
             let read = |allowance| async move {
-                let _slot = self.past_plan_slot(deadline).await?;
-                self.read_the_past(selections, allowance, deadline).await
+                let _slot = self.acquire_past_plan_slot(deadline).await?;
+                self.read_past_selections(selections, allowance, deadline).await
             };
             // The caller charges the whole response.
             let (selected, _) =
                 Box::pin(self.responses().read_any_size(deadline, read, |_| None)).await.map_err(|error| {
-                    // What it wrote stays, and only its answer is missing.
+                    // The plan's writes have been applied, and only its response is lost.
                     let detail = v1::ErrorDetail::of(ErrorCode::Unavailable, v1::Outcome::Applied);
                     EngineError::rejected(detail, error.to_string())
                 })?;
-            places.into_iter().zip(selected).for_each(|(place, selected)| *place = selected);
+            result_slots.into_iter().zip(selected).for_each(|(slot, selected)| *slot = selected);
         }
         Ok((header, reply))
     }
@@ -194,10 +195,10 @@ impl Engine {
     pub(crate) async fn permit_plan(&self, plan: &v1::Plan, deadline: Deadline) -> Result<(), EngineError> {
         let permit = || self.inner.kv.with_store(|store| self.permit_accesses(store, plan)).map(drop);
         let permitted = self.permit_current(deadline, permit).await;
-        permitted.inspect_err(|error| self.write_check("Kv/Txn", Some(plan), Err(error)))
+        permitted.inspect_err(|error| self.audit_permission_check("Kv/Txn", Some(plan), Err(error)))
     }
 
-    /// Answers a plan that cannot write, from a single state: linearizably, or from this node's own.
+    /// Evaluates a read-only plan against a single state: linearizably, or from this node's own state.
     ///
     /// # Errors
     /// As [`get`](Self::get).
@@ -207,7 +208,8 @@ impl Engine {
         linearizable: bool,
         deadline: Deadline,
     ) -> Result<(Option<v1::ResponseHeader>, v1::PlanReply), EngineError> {
-        deliver(self.read_shared_plan(Arc::new(plan), linearizable, deadline, Allowance::UNLIMITED).await).await
+        return_cooperatively(self.read_shared_plan(Arc::new(plan), linearizable, deadline, Allowance::UNLIMITED).await)
+            .await
     }
 
     /// As [`read_plan`](Self::read_plan), for a caller that may read again: no attempt copies the plan.
@@ -219,27 +221,27 @@ impl Engine {
         allowance: Allowance,
     ) -> Result<(Option<v1::ResponseHeader>, v1::PlanReply), EngineError> {
         self.check_request_size(prost::Message::encoded_len(&*plan))?;
-        let kept = reads_the_past(&plan).then(|| Arc::clone(&plan));
-        let read = Reading::<Arc<v1::Plan>, _, _> {
+        let plan_copy = reads_past_revision(&plan).then(|| Arc::clone(&plan));
+        let read = RangeRead::<Arc<v1::Plan>, _, _> {
             current: |store, plan, allowance| store.read_plan_within(plan, allowance.bytes_max),
             past: |_, _, _| Err(KvError::NotReadOnly.into()),
             allowance: allowance.clone(),
             finish: |header, reply| (header, reply),
             is_small: false,
         };
-        let _slot = if kept.is_some() { Some(self.past_plan_slot(deadline).await?) } else { None };
+        let _slot = if plan_copy.is_some() { Some(self.acquire_past_plan_slot(deadline).await?) } else { None };
         let options = v1::ReadOptions::default();
         let policy = self.policy_of(linearizable);
         let (header, mut reply) = self.read_with_retry(policy, options, deadline, plan, read).await?;
-        if let Some(plan) = kept {
-            let (selections, places) = past_selections(&plan, &mut reply);
-            let selected = self.read_the_past(&selections, allowance, deadline).await?;
-            places.into_iter().zip(selected).for_each(|(place, selected)| *place = selected);
+        if let Some(plan) = plan_copy {
+            let (selections, result_slots) = past_selections(&plan, &mut reply);
+            let selected = self.read_past_selections(&selections, allowance, deadline).await?;
+            result_slots.into_iter().zip(selected).for_each(|(slot, selected)| *slot = selected);
         }
         Ok((header, reply))
     }
 
-    /// Forgets the history before a revision, which must not be the oldest one left already.
+    /// Compacts the history before a revision, which must be later than the oldest remaining revision.
     ///
     /// # Errors
     /// As [`plan`](Self::plan); `Compacted` and `FutureRevision`.
@@ -249,7 +251,7 @@ impl Engine {
         deadline: Deadline,
     ) -> Result<Option<v1::ResponseHeader>, EngineError> {
         let forget = v1::Forget { before: before.get(), raise: false };
-        deliver(self.propose(Command::Forget(forget), OnFollower::ForwardAndRetry, deadline).await)
+        return_cooperatively(self.propose(Command::Forget(forget), OnFollower::ForwardAndRetry, deadline).await)
             .await
             .map(|(header, _)| header)
     }
@@ -274,11 +276,11 @@ impl Engine {
         }
     }
 
-    /// Has the members of a cluster that this node has just formed accept plans, while all of them are up: otherwise the
-    /// first plan would need an answer from each, whenever it comes. Returns once that is done, or is not for this node
-    /// to do.
+    /// Enables plans on a cluster that this node has just formed, while all members are up. Otherwise the first plan
+    /// would need a response from every member, however late it comes. Returns once plans are enabled, or once that is
+    /// not this node's job.
     pub(crate) async fn accept_plans(&self) {
-        // Until there is a leader, the members may be unknown here, and nobody would be asked.
+        // Until there is a leader, this node may not know the members, and would check none of them.
         if self.consensus().leader_changes().wait_for(Option::is_some).await.is_err() {
             return;
         }
@@ -295,7 +297,7 @@ impl Engine {
     }
 
     /// Checks a request against `etcd.request_bytes_max`. A raised limit applies only while every member has a name:
-    /// versions that know no names could not receive the log entry.
+    /// versions that predate member names could not receive the log entry.
     pub(super) fn check_request_size(&self, bytes: usize) -> Result<(), EngineError> {
         let is_current = |(member, _): &(Member, bool)| {
             !member.has_started() || Profile::parse(&member.application_address).is_some()
@@ -307,13 +309,13 @@ impl Engine {
         if bytes > max { Err(EngineError::TooLarge { bytes, max: max as u64 }) } else { Ok(()) }
     }
 
-    async fn past_plan_slot(&self, deadline: Deadline) -> Result<SemaphorePermit<'_>, EngineError> {
-        let slot = tokio::time::timeout_at(deadline, self.inner.past_plans.acquire()).await;
-        slot.ok().and_then(Result::ok).ok_or_else(|| deadline_exceeded(TURN))
+    async fn acquire_past_plan_slot(&self, deadline: Deadline) -> Result<SemaphorePermit<'_>, EngineError> {
+        let slot = tokio::time::timeout_at(deadline, self.inner.past_plan_slots.acquire()).await;
+        slot.ok().and_then(Result::ok).ok_or_else(|| deadline_exceeded(WAITING_IN_QUEUE))
     }
 
-    /// Answers the selections of past revisions that a plan left out. They share the allowance.
-    async fn read_the_past(
+    /// Reads the selections at past revisions, which a plan's reply leaves empty. They share the allowance.
+    async fn read_past_selections(
         &self,
         selections: &[v1::Selection],
         mut allowance: Allowance,
@@ -325,7 +327,7 @@ impl Engine {
         for selection in selections {
             let revision = selection.revision;
             let options = v1::ReadOptions { revision, min_revision: revision, ..v1::ReadOptions::default() };
-            let read = Reading::<v1::Selection, (v1::Selected, usize), _> {
+            let read = RangeRead::<v1::Selection, (v1::Selected, usize), _> {
                 current: |store, selection, &Allowance { bytes_max, .. }| {
                     store.pick(selection, Room::of(bytes_max))?.into_selected(selection.keys_only, bytes_max)
                 },
@@ -352,38 +354,38 @@ fn policy(linearizable: bool) -> v1::Consistency {
     if linearizable { v1::Consistency::Linearizable } else { v1::Consistency::Eventual }
 }
 
-fn reads_the_past(plan: &v1::Plan) -> bool {
+fn reads_past_revision(plan: &v1::Plan) -> bool {
     plan.then.iter().chain(&plan.otherwise).any(|step| match &step.step {
         Some(Step::Select(selection)) => selection.revision != 0,
-        Some(Step::Plan(nested)) => reads_the_past(nested),
+        Some(Step::Plan(nested)) => reads_past_revision(nested),
         _ => false,
     })
 }
 
-/// The selections of past revisions among the steps that were applied, with the places of their answers.
+/// The selections at past revisions among the executed steps, and the slots in `reply` that receive their results.
 fn past_selections<'a>(
     plan: &v1::Plan,
     reply: &'a mut v1::PlanReply,
 ) -> (Vec<v1::Selection>, Vec<&'a mut v1::Selected>) {
-    let (mut selections, mut places) = (Vec::new(), Vec::new());
+    let (mut selections, mut result_slots) = (Vec::new(), Vec::new());
     let steps = if reply.succeeded { &plan.then } else { &plan.otherwise };
     for (step, result) in steps.iter().zip(&mut reply.results) {
         match &step.step {
             Some(Step::Select(selection)) if selection.revision != 0 => {
                 if let Some(Outcome::Select(selected)) = &mut result.result {
                     selections.push(selection.clone());
-                    places.push(selected);
+                    result_slots.push(selected);
                 }
             }
             Some(Step::Plan(nested)) => {
                 if let Some(Outcome::Plan(reply)) = &mut result.result {
-                    let (nested_selections, nested_places) = past_selections(nested, reply);
+                    let (nested_selections, nested_slots) = past_selections(nested, reply);
                     selections.extend(nested_selections);
-                    places.extend(nested_places);
+                    result_slots.extend(nested_slots);
                 }
             }
             _ => {}
         }
     }
-    (selections, places)
+    (selections, result_slots)
 }

@@ -1,15 +1,15 @@
-//! The one internal interface, used by the gRPC services and by embedded clients.
+//! The engine: the single internal interface behind the gRPC services and the embedded clients.
 //!
-//! Requests are checked here, so that every way in has the same limits. A read first passes a barrier that depends on
-//! its consistency, and is then answered from memory, without consensus:
+//! Requests are validated here, so that every API has the same limits. A read first passes a read barrier that depends
+//! on its consistency, and is then served from memory, without a log entry:
 //!
 //! | consistency | barrier |
 //! | --- | --- |
 //! | linearizable | a quorum confirms the leader, after the read arrived |
-//! | lease | the leader's lease is valid, and all that any member may show is applied; else as linearizable |
+//! | lease | the leader lease is valid, and every entry that any member may expose is applied; else as linearizable |
 //! | eventual | none |
 //!
-//! Writes, and reads of the first two kinds, then wait until everything due has expired: see `lease::expiry`.
+//! Writes, linearizable reads and lease reads then wait until every overdue lease has expired: see `lease::expiry`.
 
 mod admin;
 mod auth;
@@ -47,7 +47,7 @@ pub(crate) use auth::jwt::Issuer;
 pub use custom::CustomEngine;
 pub use error::EngineError;
 pub(crate) use lease::streams::KeepAliveApi;
-pub(crate) use machine::{Duties, Submission, Submitter};
+pub(crate) use machine::{LeaderTasks, Submission, Submitter};
 pub(crate) use operation::{OPERATIONS, decode, encode};
 pub(crate) use pipeline::{Answered, ENVELOPE_BYTES, Message, Pipeline};
 pub(crate) use read::responses::{Cost, Permit, Responses, SMALL_RESPONSE_BYTES_MAX};
@@ -71,48 +71,48 @@ use lease::keeper::LeaseKeeper;
 use lease::renewals::Renewals;
 use write::pacing::Pacing;
 
-/// When a call must have its answer.
+/// The time by which a request must have its response.
 pub type Deadline = tokio::time::Instant;
 
-/// The consistency of reads that do not ask for one, and whether they may ask for another.
+/// The default read consistency, and whether a request may override it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadPolicy {
     /// The consistency of a request that names none.
     pub default: v1::Consistency,
-    /// Whether a request may ask for another.
+    /// Whether a request may ask for another consistency.
     pub allow_client_override: bool,
 }
 
 impl ReadPolicy {
-    /// The policy for a read that asks for `asked`.
-    fn choose(self, asked: v1::Consistency) -> Result<v1::Consistency, EngineError> {
+    /// The consistency with which a read that asks for `requested` is served.
+    fn choose(self, requested: v1::Consistency) -> Result<v1::Consistency, EngineError> {
         let Self { default, allow_client_override } = self;
-        match asked {
+        match requested {
             v1::Consistency::Unspecified => Ok(default),
-            asked if asked == default || allow_client_override => Ok(asked),
+            requested if requested == default || allow_client_override => Ok(requested),
             _ => Err(EngineError::PolicyFixed { default }),
         }
     }
 }
 
-/// What an engine does by itself, and what it lets its callers do.
+/// The settings of an engine: its background tasks, and the features that it offers to callers.
 #[derive(Clone, Debug)]
 pub struct EngineConfig {
     /// How reads are served.
     pub read_policy: ReadPolicy,
     /// Whether this node serves watches.
     pub watches_enabled: bool,
-    /// Whether leases, and keys with a time to live, may be made through this node.
+    /// Whether leases, and keys with a TTL, may be created through this node.
     pub leases_enabled: bool,
-    /// For how long past revisions are kept, in store time; `None`: until they are compacted by a request.
+    /// How long past revisions are kept, in store time; `None`: until a client compacts them.
     pub history_retention: Option<Duration>,
-    /// How often the leader has the members compare their states; `None`: only by request.
+    /// How often the leader runs a consistency check of the members' states; `None`: only on request.
     pub check_interval: Option<Duration>,
-    /// Directories whose size is part of the status. The first one is marked if its state turns out to be wrong.
+    /// Directories whose size is part of the status. The first one is marked if the node's state has diverged.
     pub data_directories: Vec<PathBuf>,
 }
 
-/// Settings beyond [`EngineConfig`], whose fields applications may list.
+/// Settings beyond [`EngineConfig`], which cannot gain fields because applications may list them all.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Tuning {
     /// `etcd.request_bytes_max`
@@ -127,34 +127,35 @@ pub(crate) struct Tuning {
 
 /// A running node, as its services and embedded clients use it. Clones share it.
 ///
-/// Its tasks see to expiry, renewals, history, the comparison of states and disk failures. They end with the node, or
-/// when the last clone is dropped.
+/// Its background tasks handle lease expiry and renewal, compaction, consistency checks and disk failures. They end
+/// with the node, or when the last clone is dropped.
 #[derive(Clone)]
 pub struct Engine {
     inner: Arc<Inner>,
-    /// On whose behalf it acts; `None`: of the program around it, which may do everything.
+    /// The client on whose behalf this handle acts; `None`: the node itself or the embedding application, which have
+    /// all permissions.
     caller: Option<Arc<Caller>>,
 }
 
 struct Inner {
     consensus: Consensus,
     kv: Arc<KvStateMachine>,
-    /// `None`: switched off.
+    /// `None`: watches are disabled.
     watches: Option<Hub>,
     config: EngineConfig,
     tuning: Tuning,
-    /// The store is full once it has this many bytes; 0: there is no limit.
+    /// The storage quota; 0: there is none.
     store_bytes_max: AtomicU64,
     expirer: Expirer,
     lease_keeper: Arc<LeaseKeeper>,
     renewals: Renewals,
     holders: Mutex<Holders>,
-    /// Bounds the reads under way whose answers may be large.
-    ranges: Arc<Semaphore>,
-    /// The same for reads of past revisions, which may wait for the disk.
-    past_ranges: Arc<Semaphore>,
-    /// The same for plans that read past revisions: they hold a part of their response between two reads.
-    past_plans: Semaphore,
+    /// Limits the concurrent reads whose responses may be large.
+    range_slots: Arc<Semaphore>,
+    /// Limits the concurrent reads at past revisions, which may wait for the disk.
+    past_range_slots: Arc<Semaphore>,
+    /// Limits the concurrent plans that read past revisions: they hold a part of their response between two reads.
+    past_plan_slots: Semaphore,
     responses: Responses,
     pacing: Pacing,
     headroom: Arc<Headroom>,
@@ -162,18 +163,18 @@ struct Inner {
     checks: Checks,
     backups: Backups,
     logins: Logins,
-    /// The second in which the last refusal of a rehearsal was logged.
-    rehearsal_logged: AtomicU64,
+    /// The Unix second in which the authentication dry run last logged a denial.
+    dry_run_logged_at: AtomicU64,
     /// Unset: there is no audit log.
     audit: OnceLock<Audit>,
-    /// Whose tokens count, too; unset: nobody's.
+    /// The issuer whose JWTs are accepted; unset: JWT authentication is disabled.
     issuer: OnceLock<Issuer>,
     certificates: OnceLock<OwnCertificates>,
-    /// Whether somebody has disarmed the alarm of a full store, and no write was refused since.
+    /// Whether an operator has disarmed the quota alarm, and no write has been rejected since.
     alarm_disarmed: AtomicBool,
     metrics: Arc<Metrics>,
     started: Instant,
-    /// Set when the node ends: clones of the engine may live on, but answer no more reads.
+    /// Set when the node stops: clones of the engine may outlive the node, but serve no more reads.
     ended: AtomicBool,
     /// Aborted when the node ends or this is dropped.
     tasks: Mutex<JoinSet<()>>,
@@ -185,11 +186,11 @@ impl Engine {
     #[doc(hidden)]
     pub fn new(consensus: Consensus, kv: Arc<KvStateMachine>, config: EngineConfig, metrics: Arc<Metrics>) -> Self {
         let tuning = Tuning { request_bytes_max: crate::limits::REQUEST_BYTES_MAX, ..Tuning::default() };
-        Self::tuned(consensus, kv, config, tuning, metrics)
+        Self::with_tuning(consensus, kv, config, tuning, metrics)
     }
 
     /// As [`new`](Self::new), with further settings.
-    pub(crate) fn tuned(
+    pub(crate) fn with_tuning(
         consensus: Consensus,
         kv: Arc<KvStateMachine>,
         config: EngineConfig,
@@ -220,7 +221,7 @@ impl Engine {
             tasks.spawn(poison.guard("disk space monitoring", headroom.clone().run()));
             tasks.spawn(poison.guard("state hashing", check::hash_states(kv.clone(), consensus.clone())));
             let directory = config.data_directories.first().cloned();
-            tasks.spawn(poison.guard("divergence detection", check::stop_if_wrong(consensus.clone(), directory)));
+            tasks.spawn(poison.guard("divergence detection", check::stop_if_diverged(consensus.clone(), directory)));
             if let Some(interval) = config.check_interval {
                 let checking = check::check_periodically(engine.clone(), interval);
                 tasks.spawn(poison.guard("the periodic consistency check", checking));
@@ -230,7 +231,7 @@ impl Engine {
             let checks = Checks::new(consensus.clone(), metrics.clone());
             let backups = Backups::new(metrics.clone(), config.data_directories.first());
             tasks.spawn(poison.guard("freeing recent changes", free_idle_changes(Arc::downgrade(&kv))));
-            tasks.spawn(watch_writing(Arc::downgrade(&kv), poison.clone()));
+            tasks.spawn(fail_on_write_error(Arc::downgrade(&kv), poison.clone()));
             Inner {
                 consensus,
                 kv,
@@ -242,9 +243,9 @@ impl Engine {
                 lease_keeper,
                 renewals,
                 holders: Mutex::default(),
-                ranges: Arc::new(Semaphore::new(RANGES_AT_ONCE_MAX)),
-                past_plans: Semaphore::new(RANGES_AT_ONCE_MAX),
-                past_ranges: Arc::new(Semaphore::new(RANGES_AT_ONCE_MAX)),
+                range_slots: Arc::new(Semaphore::new(RANGES_AT_ONCE_MAX)),
+                past_plan_slots: Semaphore::new(RANGES_AT_ONCE_MAX),
+                past_range_slots: Arc::new(Semaphore::new(RANGES_AT_ONCE_MAX)),
                 pacing: Pacing::default(),
                 responses,
                 headroom,
@@ -252,7 +253,7 @@ impl Engine {
                 checks,
                 backups,
                 logins: Logins::new(&tuning),
-                rehearsal_logged: AtomicU64::new(0),
+                dry_run_logged_at: AtomicU64::new(0),
                 audit: OnceLock::new(),
                 issuer: OnceLock::new(),
                 certificates: OnceLock::new(),
@@ -265,12 +266,12 @@ impl Engine {
         };
         let engine = Self { inner: Arc::new_cyclic(inner), caller: None };
         engine.serve_forwarded();
-        engine.keep_confirmed();
+        engine.start_confirmation_task();
         engine.publish_alarms();
         engine
     }
 
-    /// Ends its tasks, a backup and all watches, and refuses every read from now on.
+    /// Aborts the background tasks and a running backup, ends all watches, and rejects every read from now on.
     pub(crate) fn end(&self) {
         self.inner.ended.store(true, Ordering::Release);
         if let Some(watches) = &self.inner.watches {
@@ -280,22 +281,22 @@ impl Engine {
         self.inner.tasks.lock().abort_all();
     }
 
-    /// Waits until the tasks that [`end`](Self::end) has aborted are gone. They hold the store, which the application may
-    /// want to drop and open again.
+    /// Waits until the tasks that [`end`](Self::end) has aborted are gone. They hold the store, which the application
+    /// may want to drop and open again.
     pub(crate) async fn tasks_ended(&self) {
         let mut tasks = std::mem::take(&mut *self.inner.tasks.lock());
         tasks.shutdown().await;
     }
 
-    /// Writes the waiting lines of the audit log, and closes it. Blocks.
+    /// Flushes the queued lines of the audit log, and closes it. Blocks.
     pub(crate) fn close_audit_log(&self) {
         if let Some(audit) = self.inner.audit.get() {
             audit.close();
         }
     }
 
-    /// Accepts tokens of this issuer. Only the first call counts.
-    pub(crate) fn trust(&self, mut issuer: Issuer) {
+    /// Accepts the JWTs of this issuer. Only the first call has an effect.
+    pub(crate) fn trust_issuer(&self, mut issuer: Issuer) {
         issuer.file_access = self.inner.consensus.file_access().clone();
         let _ = self.inner.issuer.set(issuer);
     }
@@ -308,20 +309,20 @@ impl Engine {
         self.inner.issuer.get()
     }
 
-    /// The watches of this node, unless they are switched off.
+    /// The watches of this node, unless they are disabled.
     #[must_use]
     #[doc(hidden)]
     pub fn watches(&self) -> Option<&Hub> {
         self.inner.watches.as_ref()
     }
 
-    /// The consensus node below.
+    /// The node's consensus layer.
     #[must_use]
     pub fn consensus(&self) -> &Consensus {
         &self.inner.consensus
     }
 
-    /// Whether this node leads and its lease is valid at this very moment.
+    /// Whether this node is the leader and its leader lease is valid right now.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         self.inner.consensus.is_leader()
@@ -337,7 +338,7 @@ impl Engine {
         self.header_in(self.inner.kv.with_store(|store| store.state().epoch), revision)
     }
 
-    /// The header of what is read from `store`.
+    /// The header of a response that is read from `store`.
     fn header_of(&self, store: &Store) -> Option<v1::ResponseHeader> {
         self.header_in(store.state().epoch, store.revision())
     }
@@ -376,9 +377,9 @@ fn header(consensus: &Consensus, epoch: Epoch, revision: Revision) -> Option<v1:
     })
 }
 
-/// Fails the node once the state machine can no longer write to disk. Its next entry would find out too, but may be
-/// long in coming.
-async fn watch_writing(kv: Weak<KvStateMachine>, poison: Poison) {
+/// Fails the node once the state machine can no longer write to disk. Applying the next entry would detect that too,
+/// but there may be no entry for a long time.
+async fn fail_on_write_error(kv: Weak<KvStateMachine>, poison: Poison) {
     // An installed snapshot brings its own history, and the channel of the old one closes.
     while let Some(mut failure) = kv.upgrade().map(|kv| kv.failure()) {
         if let Ok(failure) = failure.wait_for(Option::is_some).await
@@ -390,7 +391,7 @@ async fn watch_writing(kv: Weak<KvStateMachine>, poison: Poison) {
     }
 }
 
-/// Frees the recent changes one or two periods after a load has ended. Ends with the store.
+/// Frees the cache of recent changes one or two periods after writes have stopped. Ends with the store.
 async fn free_idle_changes(kv: Weak<KvStateMachine>) {
     /// Longer than an election, after which many watches resume.
     const PERIOD: Duration = Duration::from_secs(3);
@@ -406,17 +407,18 @@ fn check_size(bytes: usize) -> Result<(), EngineError> {
     if bytes as u64 > max { Err(EngineError::TooLarge { bytes, max }) } else { Ok(()) }
 }
 
-/// What a call that has not begun waits for.
-const TURN: &str = "the request to leave the queue";
+/// The `waiting_for` text of a request that timed out before it started.
+const WAITING_IN_QUEUE: &str = "the request to leave the queue";
 
-/// What a read waits for that promises the latest state.
-const CONFIRMATION: &str = "a quorum to confirm the leader";
+/// The `waiting_for` text of a read that timed out at its read barrier.
+const WAITING_FOR_QUORUM: &str = "a quorum to confirm the leader";
 
+/// The error of a request that timed out without any effect.
 fn deadline_exceeded(waiting_for: &'static str) -> EngineError {
     EngineError::DeadlineExceeded { waiting_for, outcome: v1::Outcome::NotApplied }
 }
 
-/// The deadline passed, and the call may still take effect.
-fn undecided(waiting_for: &'static str) -> EngineError {
+/// The error of a request that timed out and may still take effect.
+fn timed_out_in_doubt(waiting_for: &'static str) -> EngineError {
     EngineError::DeadlineExceeded { waiting_for, outcome: v1::Outcome::Unknown }
 }

@@ -1,7 +1,7 @@
-//! Every operation of the protocol: its messages, its unary method, and how the engine does it.
+//! Every operation of the protocol: its messages, its unary method, and how the engine executes it.
 //!
-//! Unary calls, pipelines, calls that another member forwards, and programs that embed the engine all come through
-//! here. So an operation has the same checks and the same answer whichever way it takes:
+//! Unary requests, pipelines, requests that another member forwards, and embedding applications all come through here.
+//! So an operation has the same checks and the same response on every path:
 //!
 //! ```text
 //!           ┌─ Command ── propose ─────► the log ─────┐
@@ -9,7 +9,8 @@
 //!           └─ Other ──── a method of the engine ─────┘
 //! ```
 //!
-//! A new operation gets a line in [`operations`] below, and says in [`AccessesKeys`] which keys it reads and writes.
+//! A new operation gets a line in [`operations`] below, and declares in [`AccessesKeys`] which keys it reads and
+//! writes.
 
 use std::future::ready;
 
@@ -25,15 +26,15 @@ use prost::{DecodeError, Message};
 use super::write::{OnFollower, revision_of};
 use super::{Deadline, Engine, EngineError, check_size};
 use crate::state_machine::kv::{self, AccessesKeys, KvError, PastStore, ReadError, ReadPoint, Store};
-use crate::work::deliver;
+use crate::work::return_cooperatively;
 
-/// What an operation is to the engine.
-pub(super) enum Work {
+/// An operation, classified by how the engine executes it.
+pub(super) enum OperationKind {
     /// Goes through the log.
     Command(Command),
     /// Reads keys, from memory or from the history.
     Query(Query),
-    /// Is done by a method of its own.
+    /// Has its own method on the engine.
     Other(Request),
 }
 
@@ -46,7 +47,7 @@ pub(super) enum Query {
     Txn(Box<v1::TxnRequest>),
 }
 
-/// Makes what follows from the table below.
+/// Generates the engine's methods and the dispatch functions from the table below.
 macro_rules! operations {
     (
         commands { $(
@@ -66,13 +67,13 @@ macro_rules! operations {
                 $(#[$command_doc])+
                 ///
                 /// # Errors
-                /// See [`EngineError`]; its detail tells whether the write can have taken effect.
+                /// See [`EngineError`]; its detail tells whether the write may have taken effect.
                 pub async fn $command_call(
                     &self,
                     request: v1::$command_request,
                     deadline: Deadline,
                 ) -> Result<v1::$command_response, EngineError> {
-                    match deliver(self.run(Request::$command(request), deadline).await).await? {
+                    match return_cooperatively(self.run(Request::$command(request), deadline).await).await? {
                         Reply::$command(response) => Ok(response),
                         _ => Err(EngineError::unexpected_reply()),
                     }
@@ -83,13 +84,13 @@ macro_rules! operations {
                 $(#[$query_doc])+
                 ///
                 /// # Errors
-                /// See [`EngineError`]; a read can always be repeated.
+                /// See [`EngineError`]; a read is always safe to retry.
                 pub async fn $query_call(
                     &self,
                     request: v1::$query_request,
                     deadline: Deadline,
                 ) -> Result<v1::$query_response, EngineError> {
-                    match deliver(self.run(Request::$query(request), deadline).await).await? {
+                    match return_cooperatively(self.run(Request::$query(request), deadline).await).await? {
                         Reply::$query(response) => Ok(response),
                         _ => Err(EngineError::unexpected_reply()),
                     }
@@ -108,7 +109,7 @@ macro_rules! operations {
             }
         }
 
-        impl Work {
+        impl OperationKind {
             pub(super) fn of(request: Request) -> Self {
                 match request {
                     Request::Txn(request) if !kv::is_read_only(&request) => Self::Command(Command::Txn(request)),
@@ -129,7 +130,7 @@ macro_rules! operations {
                 read.unwrap_or_default()
             }
 
-            /// The answer, without a header.
+            /// Evaluates the read against `store`. The response has no header yet.
             pub(super) fn answer(&self, store: &Store) -> Result<Reply, KvError> {
                 match self { $(Self::$query(request) => store.$query_call(request).map(Reply::$query),)+ }
             }
@@ -138,7 +139,7 @@ macro_rules! operations {
                 match self { $(Self::$query(_) => $query_method,)+ }
             }
 
-            /// What the read does with keys.
+            /// The keys that the read accesses.
             pub(super) fn keys(&self) -> &dyn AccessesKeys {
                 match self { $(Self::$query(request) => request,)+ }
             }
@@ -147,7 +148,7 @@ macro_rules! operations {
                 match self { $(Self::$query(request) => store.$query_call(request).map(Reply::$query),)+ }
             }
 
-            /// A copy with memory of its own: a read that waits must not keep the message that it came in.
+            /// A copy that owns its memory: a waiting read must not keep alive the buffer in which it arrived.
             pub(super) fn detached(self) -> Self {
                 if let Self::Get(request) = self {
                     return Self::Get(v1::GetRequest { key: Bytes::copy_from_slice(&request.key), ..request });
@@ -156,7 +157,8 @@ macro_rules! operations {
             }
         }
 
-        /// The answer to an operation, made of the reply to its command. Fails if clients cannot send such a command.
+        /// Converts the state machine's reply to a command into the response to the operation. Fails if clients cannot
+        /// send such a command.
         pub(super) fn answer_to(
             header: Option<v1::ResponseHeader>,
             applied: Applied,
@@ -176,8 +178,8 @@ macro_rules! operations {
             Ok(with_header(reply, header))
         }
 
-        /// Takes the session out of a request: the command carries it. Sessions of nested requests stay, and are
-        /// refused.
+        /// Takes the session out of a request, because the enclosing command carries it. Sessions of nested requests
+        /// stay, and are rejected.
         pub(super) fn take_session(command: &mut Command) -> Option<v1::SessionCall> {
             match command {
                 $(Command::$command(v1::$command_request { $($session,)? .. }) => { $(return $session.take();)? })+
@@ -187,7 +189,7 @@ macro_rules! operations {
             None
         }
 
-        /// What a request does with keys. `None`: it is about something else.
+        /// The keys that a request accesses. `None`: the request is not about keys.
         pub(super) fn keys_of(request: &Request) -> Option<&dyn AccessesKeys> {
             match request {
                 $(Request::$command(request) => Some(request),)+
@@ -196,7 +198,7 @@ macro_rules! operations {
             }
         }
 
-        /// The method that a command came from, or that does the same.
+        /// The unary method that a command came from, or an equivalent one.
         pub(super) fn method_of_command(command: &Command) -> &'static str {
             match command {
                 $(Command::$command(_) => $command_method,)+
@@ -221,7 +223,7 @@ macro_rules! operations {
         /// The unary methods that are operations.
         pub(crate) const OPERATIONS: &[&str] = &[$($method),+];
 
-        /// The unary method that does the same as a request.
+        /// The unary method that is equivalent to a request.
         pub(super) fn method_of(request: &Request) -> &'static str {
             match request {
                 $(Request::$operation(_) => $method,)+
@@ -229,7 +231,7 @@ macro_rules! operations {
             }
         }
 
-        /// The request that a unary method is called with. `None`: there is no such method.
+        /// Decodes the request of a unary method. `None`: there is no such method.
         pub(crate) fn decode(method: &str, message: Bytes) -> Option<Result<Request, DecodeError>> {
             match method {
                 $($method => Some(v1::$request::decode(message).map(Request::$operation)),)+
@@ -237,7 +239,7 @@ macro_rules! operations {
             }
         }
 
-        /// The response of the unary method.
+        /// Encodes the response of a unary method.
         pub(crate) fn encode(reply: &Reply) -> Vec<u8> {
             match reply {
                 $(Reply::$operation(response) => response.encode_to_vec(),)+
@@ -263,42 +265,42 @@ macro_rules! operations {
 }
 
 operations! {
-    // Named as their commands. `session`: one that a session makes exactly-once.
+    // Named after their commands. `session` marks a command that a client session makes exactly-once.
     commands {
         /// Writes one key.
         Put = put(PutRequest session) -> PutResponse, "Kv/Put";
         /// Deletes one key.
         Delete = delete(DeleteRequest session) -> DeleteResponse, "Kv/Delete";
-        /// Deletes an interval of keys.
+        /// Deletes a range of keys.
         DeleteRange = delete_range(DeleteRangeRequest session) -> DeleteRangeResponse, "Kv/DeleteRange";
-        /// Writes one key if it holds the expected value. A value that differs is an answer, not an error.
+        /// Writes one key if it holds the expected value. A failed comparison is a normal response, not an error.
         CompareAndSwap = compare_and_swap(CompareAndSwapRequest session) -> CompareAndSwapResponse, "Kv/CompareAndSwap";
         /// Adds to a counter. The error has the code `NotANumber`, `OutOfBounds` or `CounterOverflow` if that fails.
         Increment = increment(IncrementRequest session) -> IncrementResponse, "Kv/Increment";
-        /// Grants a lease. If the id asked for is taken, the error has the code `LeaseExists`.
+        /// Grants a lease. If the requested ID is taken, the error has the code `LeaseExists`.
         LeaseGrant = grant_lease(LeaseGrantRequest session) -> LeaseGrantResponse, "Lease/Grant";
-        /// Ends a lease and deletes its keys. If there is no such lease, the error has the code `LeaseNotFound`.
+        /// Revokes a lease and deletes its keys. If there is no such lease, the error has the code `LeaseNotFound`.
         LeaseRevoke = revoke_lease(LeaseRevokeRequest session) -> LeaseRevokeResponse, "Lease/Revoke";
         /// Opens a session.
         SessionRegister = register_session(SessionRegisterRequest) -> SessionRegisterResponse, "Session/Register";
         /// Renews a session. If there is no such session, the error has the code `SessionExpired`.
         SessionRenew = renew_session(SessionRenewRequest) -> SessionRenewResponse, "Session/Renew";
-        /// Ends a session.
+        /// Closes a session.
         SessionClose = close_session(SessionCloseRequest) -> SessionCloseResponse, "Session/Close";
     }
-    // Named as the methods of `Store` that answer them; the last is the check of a request.
+    // Named after the methods of `Store` that evaluate them. The last column validates a request.
     queries {
         /// Reads one key.
         Get = get(GetRequest) -> GetResponse, "Kv/Get", kv::validate_get;
         /// Reads several keys at one revision.
         GetMany = get_many(GetManyRequest) -> GetManyResponse, "Kv/GetMany", check_get_many;
-        /// Reads an interval of keys at one revision.
+        /// Reads a range of keys at one revision.
         Range = range(RangeRequest) -> RangeResponse, "Kv/Range", kv::validate_range;
-        /// Applies a transaction; one that cannot write is served as a read. The detail of an error tells whether the
-        /// transaction can have taken effect.
+        /// Applies a transaction; a read-only transaction is served as a read. The detail of an error tells whether the
+        /// transaction may have taken effect.
         Txn = txn(TxnRequest) -> TxnResponse, "Kv/Txn", check_txn;
     }
-    // Done by these methods of the engine.
+    // Executed by these methods of the engine.
     others {
         LeaseRenew = renew_lease(LeaseRenewRequest), "Lease/Renew";
         LeaseTimeToLive = lease_time_to_live(LeaseTimeToLiveRequest), "Lease/TimeToLive";
@@ -315,17 +317,17 @@ operations! {
 }
 
 impl Engine {
-    /// Does an operation, whatever it is, if the caller may do it.
+    /// Executes any operation, if the caller has the permission.
     pub(crate) async fn run(&self, request: Request, deadline: Deadline) -> Result<Reply, EngineError> {
         #[cfg(fault_points)]
         let method = method_of(&request);
         #[cfg(fault_points)]
         crate::faults::reached(crate::faults::RECEIVED, method).await?;
-        let reply = match Work::of(request) {
-            Work::Command(command) => self.write(command, OnFollower::Redirect, deadline).await,
-            Work::Query(query) => self.read(query, deadline).await,
-            // Boxed, so that frequent calls take no memory for what only these need.
-            Work::Other(request) => Box::pin(self.permit_and_run(request, deadline)).await,
+        let reply = match OperationKind::of(request) {
+            OperationKind::Command(command) => self.write(command, OnFollower::Redirect, deadline).await,
+            OperationKind::Query(query) => self.read(query, deadline).await,
+            // Boxed, so that the futures of frequent requests do not include the state of these operations.
+            OperationKind::Other(request) => Box::pin(self.permit_and_run(request, deadline)).await,
         };
         #[cfg(fault_points)]
         crate::faults::reached(crate::faults::BEFORE_REPLY, method).await?;
@@ -333,7 +335,7 @@ impl Engine {
     }
 
     async fn permit_and_run(&self, request: Request, deadline: Deadline) -> Result<Reply, EngineError> {
-        let event = self.audited_request(&request);
+        let event = self.request_audit_event(&request);
         let permitted = match request {
             // They need no quorum.
             Request::Members(_) | Request::Status(_) => self.permit_other(&request).map(drop),
@@ -349,16 +351,16 @@ impl Engine {
             Ok(()) => self.run_other(request, deadline).await,
             Err(error) => Err(error),
         };
-        self.write_event(event, done.as_ref().map(|reply| revision_of(header_of(reply).as_ref())));
+        self.write_audit_event(event, done.as_ref().map(|reply| revision_of(header_of(reply).as_ref())));
         done
     }
 
-    /// Reads keys. The current state is read on this thread, since the size of the answer is bounded; a past revision may
-    /// need the disk, and another thread.
+    /// Reads keys. The current state is read on this thread, since the size of the response is bounded; a past revision
+    /// may need the disk, and another thread.
     pub(super) async fn read(&self, query: Query, deadline: Deadline) -> Result<Reply, EngineError> {
-        let event = self.audited(query.method(), Some(query.keys()));
+        let event = self.audit_event(query.method(), Some(query.keys()));
         let read = self.read_unaudited(query, deadline).await;
-        self.write_event(event, read.as_ref().map(|reply| revision_of(header_of(reply).as_ref())));
+        self.write_audit_event(event, read.as_ref().map(|reply| revision_of(header_of(reply).as_ref())));
         read
     }
 
@@ -387,7 +389,7 @@ pub(super) fn methods_of_keys() -> (Vec<&'static str>, Vec<&'static str>) {
     methods.partition(|method| QUERIES.contains(method) && **method != "Kv/Txn")
 }
 
-/// Whether an operation changes nothing: it can be abandoned at any time. Needs to know only those of `others`.
+/// Whether an operation is read-only, so that it can be cancelled at any time. Covers only the `others` of the table.
 pub(super) fn is_read(request: &Request) -> bool {
     matches!(
         request,
@@ -405,7 +407,7 @@ fn check_get_many(request: &v1::GetManyRequest) -> Result<(), EngineError> {
     Ok(kv::validate_get_many(request)?)
 }
 
-/// Checks a transaction that cannot write.
+/// Validates a read-only transaction.
 fn check_txn(request: &v1::TxnRequest) -> Result<(), EngineError> {
     check_size(request.encoded_len())?;
     Ok(kv::validate_txn(request)?)

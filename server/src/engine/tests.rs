@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 
 use super::*;
 use crate::cluster::{
-    PATIENCE, consensus_config, engine_config as config, listen, member, poll_pause, stable_config, until,
+    TEST_TIMEOUT, consensus_config, engine_config as config, listen, member, poll_pause, stable_config, until,
     until_plans_are_accepted, until_some, within,
 };
 use crate::services::serve;
@@ -30,7 +30,7 @@ use crate::state_machine::{StateMachine, StoreTime};
 use crate::storage::MemoryStorageEngine;
 use crate::storage::layout::BACKUP_DIRECTORY;
 
-/// Time to live of what shall not end during a test.
+/// The TTL of leases that must not expire during a test.
 const LONG_MS: u64 = 3_600_000;
 
 struct Node {
@@ -52,19 +52,19 @@ impl Cluster {
         Self::start_beside(None, nodes, config, None).await
     }
 
-    /// Starts a cluster; `silent` is the port of a further member that never answers. With a `hold`, the last node is a
-    /// learner, and the node with that id can be held up.
+    /// Starts a cluster; `silent` is the port of a further member that never responds. With a `gate`, the last node is
+    /// a learner, and the state machine of the node with that ID can be paused.
     async fn start_beside(
         silent: Option<&TcpListener>,
         nodes: usize,
         config: &EngineConfig,
-        hold: Option<(u32, &behind::Hold)>,
+        gate: Option<(u32, &behind::ApplyGate)>,
     ) -> Self {
         let mut listeners = Vec::new();
         for _ in 0..nodes {
             listeners.push(listen().await);
         }
-        let is_learner = |id: u32| hold.is_some() && id as usize == nodes;
+        let is_learner = |id: u32| gate.is_some() && id as usize == nodes;
         let member = |(id, listener)| v1::InitialMember { learner: is_learner(id), ..member(id, listener) };
         let members: Vec<_> = (1..).zip(listeners.iter().chain(silent)).map(member).collect();
         let mut started = Vec::new();
@@ -76,8 +76,8 @@ impl Cluster {
             let address = consensus_config.client_address.clone();
             let metrics = Arc::new(Metrics::new());
             let storage = Arc::new(MemoryStorageEngine::default());
-            let machine: Arc<dyn StateMachine> = match hold {
-                Some((held, hold)) if held == id => Arc::new(behind::Held::new(kv.clone(), hold.clone())),
+            let machine: Arc<dyn StateMachine> = match gate {
+                Some((held, gate)) if held == id => Arc::new(behind::PausableStore::new(kv.clone(), gate.clone())),
                 _ => kv.clone(),
             };
             let (consensus, peers) =
@@ -93,7 +93,7 @@ impl Cluster {
         Self(started)
     }
 
-    /// The leader, once it serves, and the others, once they know it and have joined.
+    /// The leader, once it is ready, and the other nodes, once they know the leader and have joined.
     async fn roles(&self) -> (&Node, Vec<&Node>) {
         let leads = |node: &&Node| node.engine.is_leader() && node.engine.consensus().store_time().is_some();
         let leader = until_some("a leader", || self.0.iter().find(leads)).await;
@@ -124,9 +124,9 @@ impl Node {
         LeaseId(self.engine.grant_lease(request, soon()).await.unwrap().lease)
     }
 
-    /// Puts more keys than one entry may end, so that memory holds keys that are due for a while. Returns when the last
-    /// one is due.
-    async fn put_what_ends_together(&self) -> StoreTime {
+    /// Puts more keys with a TTL than one log entry may expire, so that overdue keys stay in memory for a while.
+    /// Returns the deadline of the last key.
+    async fn put_keys_expiring_together(&self) -> StoreTime {
         const TXNS: u32 = 40;
         const KEYS_PER_TXN: u32 = 100;
         let txn = |number: u32| {
@@ -146,7 +146,7 @@ impl Node {
                 Some(v1::txn_result::Result::Put(put)) => Some(LeaseId(put.lease)),
                 _ => None,
             })
-            // Leases that have ended already were due earlier.
+            // Leases that have already expired were due earlier.
             .filter_map(|lease| self.kv.current().lease(lease).map(|lease| lease.deadline))
             .max()
             .unwrap_or_default()
@@ -170,7 +170,7 @@ fn put(key: &'static str) -> v1::PutRequest {
 }
 
 fn soon() -> Deadline {
-    Deadline::now() + PATIENCE
+    Deadline::now() + TEST_TIMEOUT
 }
 
 fn code<T>(result: Result<T, EngineError>) -> Option<ErrorCode> {
@@ -206,17 +206,17 @@ async fn many_keep_alives_are_answered_in_their_order() {
     let cluster = Cluster::start(1).await;
     let (leader, _) = cluster.roles().await;
     let lease = leader.grant(LONG_MS).await.get();
-    // Each stream names other leases that do not exist. Together they are more than a command takes, and do not fill it
+    // Each stream names different leases that do not exist. Together they exceed one command, and do not fill it
     // evenly.
-    let asked =
+    let requested =
         |stream: u64| (1..=300).map(move |number| if number % 3 == 0 { lease } else { lease + number + stream });
     let keep = |stream| {
-        let requests = stream::iter(asked(stream)).map(|lease| v1::LeaseRenewRequest { lease });
+        let requests = stream::iter(requested(stream)).map(|lease| v1::LeaseRenewRequest { lease });
         leader.engine.keep_leases(requests).map(Result::unwrap).collect::<Vec<_>>()
     };
     for (stream, answers) in (0..).zip(within(join_all((0..20).map(keep))).await) {
         let answered: Vec<_> = answers.into_iter().map(|answer| (answer.lease, answer.ttl_ms)).collect();
-        let expected: Vec<_> = asked(stream).map(|id| (id, if id == lease { LONG_MS } else { 0 })).collect();
+        let expected: Vec<_> = requested(stream).map(|id| (id, if id == lease { LONG_MS } else { 0 })).collect();
         assert_eq!(answered, expected);
     }
 }
@@ -287,14 +287,14 @@ async fn a_follower_refuses_what_only_a_leader_does_and_names_it() {
     }
     let answers: Vec<_> = within(follower.keep_leases(stream::repeat(renew)).collect()).await;
     assert_eq!(answers.len(), 1, "the error ends the stream");
-    let refused = answers.into_iter().next().unwrap().unwrap_err().detail();
-    assert_eq!(ErrorCode::from_number(refused.code), Some(ErrorCode::NotLeader));
-    assert_eq!(refused.leader.unwrap().node_id, leader.engine.consensus().node_id().get());
+    let rejected = answers.into_iter().next().unwrap().unwrap_err().detail();
+    assert_eq!(ErrorCode::from_number(rejected.code), Some(ErrorCode::NotLeader));
+    assert_eq!(rejected.leader.unwrap().node_id, leader.engine.consensus().node_id().get());
 }
 
-/// The port of a member stays open until its state is on the disk, so clients that wait there ask nobody else.
+/// A member's port stays open until its state is on disk, so clients that wait there try no other member.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_stops_keeps_nobody_waiting_for_what_the_leader_does() {
+async fn a_member_that_stops_fails_forwarded_writes_promptly() {
     const WRITERS: u64 = 50;
     let cluster = Cluster::start(3).await;
     let (_, followers) = cluster.roles().await;
@@ -369,13 +369,13 @@ async fn no_entry_ends_a_lease_that_was_renewed_in_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_renewal_that_only_the_leader_knew_of_outlives_its_reign() {
+async fn a_renewal_that_only_the_leader_knew_of_outlives_its_term() {
     const TTL: Duration = Duration::from_secs(8);
     let cluster = Cluster::start(3).await;
     let (old, _) = cluster.roles().await;
     let lease = old.grant(8000).await;
     old.engine.put(v1::PutRequest { lease: lease.get(), ..put("k") }, soon()).await.unwrap();
-    // The first one goes through the log.
+    // The first renewal goes through the log.
     renew(old, lease).await.unwrap();
     let logged = old.kv.current().lease(lease).unwrap().deadline;
     let mut pace = tokio::time::interval(Duration::from_millis(10));
@@ -447,16 +447,16 @@ async fn a_call_under_a_session_is_applied_once() {
     assert_eq!(code(leader.engine.put(other, soon()).await), Some(ErrorCode::InvalidArgument));
     let second = v1::PutRequest { session: call(2, 1), ..put("k") };
     leader.engine.put(second, soon()).await.unwrap();
-    let refused = leader.engine.put(first, soon()).await.unwrap_err().detail();
-    assert_eq!(ErrorCode::from_number(refused.code), Some(ErrorCode::AlreadyAcknowledged));
-    assert_eq!(refused.outcome(), Outcome::Unknown);
+    let rejected = leader.engine.put(first, soon()).await.unwrap_err().detail();
+    assert_eq!(ErrorCode::from_number(rejected.code), Some(ErrorCode::AlreadyAcknowledged));
+    assert_eq!(rejected.outcome(), Outcome::Unknown);
 
     let session = registered.session;
     leader.engine.close_session(v1::SessionCloseRequest { session }, soon()).await.unwrap();
     let late = v1::PutRequest { session: call(3, 0), ..put("k") };
-    let refused = leader.engine.put(late, soon()).await.unwrap_err().detail();
-    assert_eq!(ErrorCode::from_number(refused.code), Some(ErrorCode::SessionExpired));
-    assert_eq!(refused.outcome(), Outcome::NotApplied);
+    let rejected = leader.engine.put(late, soon()).await.unwrap_err().detail();
+    assert_eq!(ErrorCode::from_number(rejected.code), Some(ErrorCode::SessionExpired));
+    assert_eq!(rejected.outcome(), Outcome::NotApplied);
     let renew = v1::SessionRenewRequest { session };
     assert_eq!(code(leader.engine.renew_session(renew, soon()).await), Some(ErrorCode::SessionExpired));
     assert_eq!(leader.get("k", Consistency::Linearizable).await.unwrap().version, 2);
@@ -482,8 +482,8 @@ async fn compaction_by_age_removes_only_what_is_older() {
 
     let read = v1::ReadOptions { revision: 2, ..Default::default() };
     let get = v1::GetRequest { key: "a".into(), read: Some(read) };
-    let refused = leader.engine.get(get, soon()).await.unwrap_err().detail();
-    assert_eq!((ErrorCode::from_number(refused.code), refused.revision), (Some(ErrorCode::Compacted), 3));
+    let rejected = leader.engine.get(get, soon()).await.unwrap_err().detail();
+    assert_eq!((ErrorCode::from_number(rejected.code), rejected.revision), (Some(ErrorCode::Compacted), 3));
     assert!(leader.get("a", Consistency::Linearizable).await.is_some());
     let future = compact(Some(Target::Revision(9))).await.unwrap_err().detail();
     assert_eq!((ErrorCode::from_number(future.code), future.revision), (Some(ErrorCode::FutureRevision), 3));
@@ -517,7 +517,7 @@ async fn a_node_makes_one_backup_at_a_time() {
     assert_eq!(code(leader.engine.backup().await), Some(ErrorCode::ResourceExhausted));
 
     drop(unread);
-    // The files that it was read from are removed with it.
+    // The files that the backup was read from are removed with it.
     let copy = data.path().join(BACKUP_DIRECTORY);
     let next = within(async {
         loop {
@@ -547,9 +547,9 @@ async fn a_node_without_leases_makes_none_and_says_why() {
     let outer =
         v1::TxnRequest { then: vec![operation(v1::txn_operation::Operation::Txn(inner))], ..Default::default() };
     let grant = v1::LeaseGrantRequest { ttl_ms: LONG_MS, ..Default::default() };
-    let refused = leader.engine.grant_lease(grant, soon()).await.unwrap_err();
-    assert!(refused.to_string().contains("raft.state_machine.lease.enabled"), "{refused}");
-    assert_eq!(ErrorCode::from_number(refused.detail().code), Some(ErrorCode::FailedPrecondition));
+    let rejected = leader.engine.grant_lease(grant, soon()).await.unwrap_err();
+    assert!(rejected.to_string().contains("raft.state_machine.lease.enabled"), "{rejected}");
+    assert_eq!(ErrorCode::from_number(rejected.detail().code), Some(ErrorCode::FailedPrecondition));
     assert_eq!(code(leader.engine.put(leased, soon()).await), Some(ErrorCode::FailedPrecondition));
     assert_eq!(code(leader.engine.txn(outer, soon()).await), Some(ErrorCode::FailedPrecondition));
     leader.put("k").await;

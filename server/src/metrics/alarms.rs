@@ -36,7 +36,7 @@ impl Metrics {
         self.alarms.raised.get_or_create(&AlarmLabels { name }).set(i64::from(is_raised)) == 1
     }
 
-    pub(crate) fn refused_connection_within(&self, time: Duration) -> bool {
+    pub(crate) fn rejected_connection_within(&self, time: Duration) -> bool {
         self.alarms.connection_refused.lock().is_some_and(|at| Moment::now().since(at) < time)
     }
 

@@ -1,5 +1,5 @@
-//! The metrics that etcd's dashboards and alerts ask for, under etcd's names. `docs/reference/etcd-metrics.md` lists
-//! them, and those without a counterpart; a test compares the two.
+//! The metrics that etcd's dashboards and alerts use, under etcd's names. `docs/reference/etcd-metrics.md` lists them,
+//! and those without a counterpart; a test compares the two.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -40,7 +40,7 @@ const CODES: [&str; 17] = [
 
 /// The requests that etcd proposes to Raft, apart from those of administrators.
 const PROPOSALS: [&str; 6] = ["Put", "DeleteRange", "Txn", "Compact", "LeaseGrant", "LeaseRevoke"];
-/// How a request ends whose proposal was dropped or not committed in time.
+/// The status codes of a request whose proposal was dropped or not committed in time.
 const PROPOSAL_FAILURES: [&str; 3] = ["Canceled", "DeadlineExceeded", "Unavailable"];
 /// The default buckets of Prometheus' Go client, which etcd uses for requests.
 const HANDLING_SECONDS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
@@ -63,7 +63,7 @@ static METHODS: LazyLock<BTreeMap<&'static str, GrpcMethod>> = LazyLock::new(|| 
     pool.services().flat_map(|service| service.methods().collect::<Vec<_>>()).filter_map(labelled).collect()
 });
 
-/// What is counted only for etcd's names. The other series share their values with d-engine's own.
+/// The series that exist only under etcd's names. The other series share their values with d-engine's own.
 #[derive(Debug)]
 pub(crate) struct EtcdMetrics {
     has_leader: Gauge,
@@ -174,7 +174,8 @@ impl Metrics {
 }
 
 impl EtcdMetrics {
-    /// This node knows the leader of this term now, or no leader. A leader that is heard again is no new one.
+    /// Records the term of the leader that this node knows now; `None`: no leader. Hearing from the same leader again
+    /// is not a leader change.
     pub(crate) fn leader_known(&self, term: Option<u64>) {
         self.has_leader.set(i64::from(term.is_some()));
         if term.is_some_and(|term| self.leader_term.fetch_max(term, Ordering::Relaxed) < term) {

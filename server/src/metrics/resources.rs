@@ -19,7 +19,7 @@ impl Metrics {
         self.early_compactions.inc();
     }
 
-    /// A large read has to wait its turn.
+    /// A large read has to wait for a memory permit.
     pub(crate) fn response_delayed(&self) {
         self.responses_delayed.inc();
     }

@@ -17,7 +17,7 @@ pub(crate) enum ReplacementStep {
     Requested,
     /// As the leader, this node has rejected a request, or has found another reason to reject it.
     Rejected,
-    /// As the leader, this node has taken the vote from the lost member.
+    /// As the leader, this node has demoted the lost member.
     Demoted,
     /// As the leader, this node has recorded the new data directory.
     Replaced,

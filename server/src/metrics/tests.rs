@@ -47,7 +47,7 @@ fn recorded_metrics_are_exported() {
     }
 }
 
-/// `increase()` compares a counter with what it was: an event that begins a series is not seen.
+/// `increase()` compares a counter with its earlier value, so it does not see the first event of a series.
 #[test]
 fn every_counter_is_at_zero_before_its_first_event() {
     let metrics = Metrics::new();

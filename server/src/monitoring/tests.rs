@@ -1,4 +1,4 @@
-//! Over a real port, with the node's state made up.
+//! Tests over a real port, with a fake node state.
 
 use d_engine_proto::Revision;
 use parking_lot::Mutex;
@@ -26,8 +26,8 @@ impl Server {
         let shutdown = async {
             let _ = stopped.await;
         };
-        let subject = Subject::observed_by(move || observed.lock().clone());
-        let serving = tokio::spawn(serve_subject(listener, subject, Arc::new(Metrics::new()), shutdown));
+        let node = MonitoredNode::observed_by(move || observed.lock().clone());
+        let serving = tokio::spawn(serve_node(listener, node, Arc::new(Metrics::new()), shutdown));
         Self { address, state, stop, serving }
     }
 
@@ -64,9 +64,9 @@ async fn each_probe_tells_what_a_load_balancer_needs_in_every_state_of_a_node() 
     let leading = NodeState { node_id: 1, leader: leader_is(1), is_leader: true, ..NodeState::default() };
     let following = NodeState { node_id: 1, leader: leader_is(2), ..NodeState::default() };
     let waiting = NodeState { node_id: 1, problem: Some("no leader is known".into()), ..NodeState::default() };
-    // The lease ended between two looks at the node: neither primary nor replica.
+    // The leader lease expired between two reads of the node's state: neither primary nor replica.
     let lapsed = NodeState { is_leader: false, ..leading.clone() };
-    let broken = NodeState { fault: Some("the disk failed".into()), ..leading.clone() };
+    let broken = NodeState { failure: Some("the disk failed".into()), ..leading.clone() };
     for (state, codes) in [
         (leading, [200, 200, 200, 503]),
         (following, [200, 200, 503, 200]),
@@ -97,7 +97,7 @@ async fn livez_and_readyz_report_liveness_and_readiness() {
     for (state, codes) in [
         (NodeState::default(), (200, 200)),
         (NodeState { problem: Some("no leader is known".into()), ..NodeState::default() }, (200, 503)),
-        (NodeState { fault: Some("the disk failed".into()), ..NodeState::default() }, (503, 503)),
+        (NodeState { failure: Some("the disk failed".into()), ..NodeState::default() }, (503, 503)),
     ] {
         *server.state.lock() = state.clone();
         assert_eq!((server.get("/livez").await.0, server.get("/readyz").await.0), codes, "{state:?}");
@@ -121,10 +121,10 @@ async fn connections_that_say_nothing_do_not_hold_up_the_end() {
     let mut silent = TcpStream::connect(server.address).await.unwrap();
     assert_eq!(server.get("/health").await.0, 200);
     server.stop.send(()).unwrap();
-    let patience = std::time::Duration::from_secs(60);
-    tokio::time::timeout(patience, server.serving).await.expect("in time").unwrap().unwrap();
+    let timeout = std::time::Duration::from_secs(60);
+    tokio::time::timeout(timeout, server.serving).await.expect("in time").unwrap().unwrap();
     let mut rest = Vec::new();
-    let closed = tokio::time::timeout(patience, silent.read_to_end(&mut rest)).await.expect("in time");
+    let closed = tokio::time::timeout(timeout, silent.read_to_end(&mut rest)).await.expect("in time");
     assert!(closed.is_err() || rest.is_empty());
 }
 

@@ -7,9 +7,9 @@
 //! | none | `existing` | the member that the cluster has at this node's peer address | no |
 //!
 //! If the member at that address has run before, the handshake stops the node. From then on it counts as `existing`.
-//! Otherwise its supervisor would restart it until the operator has removed that member, and it would then form a second
-//! cluster. Only a node that lists other members may start as `new` again, while none of them has a leader: it forms no
-//! cluster unless they are all empty.
+//! Otherwise its supervisor would restart it until the operator has removed that member, and it would then form a
+//! second cluster. Only a node that lists other members may start as `new` again, while none of them has a leader: it
+//! forms no cluster unless they are all empty.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -32,7 +32,8 @@ const PAUSE: Duration = Duration::from_millis(250);
 /// Rounds between two log lines about the wait.
 const ROUNDS_PER_REPORT: u32 = 20;
 
-/// Sets the IDs in `config`. Waits for as long as the cluster cannot be reached, or has no member at this node's address.
+/// Sets the IDs in `config`. Waits for as long as the cluster cannot be reached, or has no member at this node's
+/// address.
 pub(super) async fn assign(
     config: &mut RaftNodeConfig,
     log: &StorageState,
@@ -64,14 +65,14 @@ pub(super) async fn assign(
         _ => {
             let discovery = DiscoveryClient::new(AddressBook::load(&cluster.db_root_dir).await, tls);
             let addresses: Vec<_> = others.into_iter().map(|other| other.address).collect();
-            let way_out = match is_new {
+            let remedy = match is_new {
                 true if !addresses.is_empty() => None,
                 true => Some(format!("delete {} and restart this node", text::path(&marker))),
                 false => {
                     Some("restart this node with the initial cluster state `new` and all members listed".to_owned())
                 }
             };
-            let Some((member, members)) = find(&discovery, &addresses, &own.address, way_out).await else { return };
+            let Some((member, members)) = find(&discovery, &addresses, &own.address, remedy).await else { return };
             let voters = members.into_iter().filter(|other| !other.learner && other.id != member.id);
             let (role, status) = (MemberRole::Voter, MemberStatus::Active);
             let voters = voters.map(|voter| InitialMember { id: voter.id, address: voter.address, role, status });
@@ -91,8 +92,8 @@ fn id_by_name(recorded: &Membership, name: &str) -> Option<u32> {
         .find_map(|(id, (member, _))| (Profile::parse(&member.application_address)?.name == name).then_some(id.get()))
 }
 
-/// Marks the data directory if the node has stopped because its cluster knows it by another one.
-pub(super) async fn remember(failure: &NodeError, data_directory: PathBuf, access: &FileAccess) {
+/// Marks the data directory if the node has stopped because its cluster knows it with another data directory.
+pub(super) async fn record_failure(failure: &NodeError, data_directory: PathBuf, access: &FileAccess) {
     let NodeError::Consensus(StartError::Refused(MembershipRefused::LostDirectory { cluster_id, .. })) = failure else {
         return;
     };
@@ -105,13 +106,13 @@ pub(super) async fn remember(failure: &NodeError, data_directory: PathBuf, acces
     }
 }
 
-/// Returns the member at `own_address`, and all members. `way_out` says how the operator can form a new cluster instead.
-/// Without one, this returns `None` as soon as no cluster responds.
+/// Returns the member at `own_address`, and all members. `remedy` says how the operator can form a new cluster instead.
+/// Without a remedy, this returns `None` as soon as no cluster responds.
 async fn find(
     discovery: &DiscoveryClient,
     addresses: &[String],
     own_address: &str,
-    way_out: Option<String>,
+    remedy: Option<String>,
 ) -> Option<(v1::InitialMember, Vec<v1::InitialMember>)> {
     let mut round = 0;
     loop {
@@ -119,7 +120,7 @@ async fn find(
         let own = members.iter().flatten().find(|member| member.address == own_address).cloned();
         match (own, members) {
             (Some(own), Ok(members)) => return Some((own, members)),
-            (_, Err(_)) if way_out.is_none() => return None,
+            (_, Err(_)) if remedy.is_none() => return None,
             _ if round != 0 => {}
             (_, Ok(_)) => tracing::warn!(
                 "this node has no data, and the cluster has no member at its peer address, {own_address}: add it with \
@@ -129,7 +130,7 @@ async fn find(
                 reasons,
                 "this node has no data, and waits for a member of its existing cluster: mount its volume, or list a \
                  running member in the initial cluster; if that cluster is gone and you want a new, empty one, {}",
-                way_out.as_deref().unwrap_or_default()
+                remedy.as_deref().unwrap_or_default()
             ),
         }
         round = (round + 1) % ROUNDS_PER_REPORT;

@@ -1,4 +1,4 @@
-//! Builds a node from the program's own parts: storage, state machine, and the signal to stop.
+//! Builds a node from the application's own components: storage engine, state machine and shutdown signal.
 
 use std::any::Any;
 use std::fmt;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use super::{Machine, Node, NodeError, Parts, Presence, self_replacement};
+use super::{Components, Machine, Node, NodeError, OpenGuard, self_replacement};
 use crate::config::RaftNodeConfig;
 use crate::state_machine::StateMachine;
 use crate::state_machine::kv::KvStateMachine;
@@ -27,8 +27,8 @@ impl<T: StorageEngine> From<Arc<T>> for StorageHandle {
     }
 }
 
-/// A state machine to run a node with: any [`StateMachine`], or an [`Arc`] of one. With the key-value store the node
-/// does everything; with another one it replicates, answers `propose` and `query`, and serves operators.
+/// A state machine to run a node with: any [`StateMachine`], or an [`Arc`] of one. With the key-value store, the node
+/// has all features. With another state machine, it replicates, serves `propose` and `query`, and serves operators.
 pub struct StateMachineHandle(pub(super) Machine);
 
 impl<T: StateMachine> From<T> for StateMachineHandle {
@@ -77,8 +77,8 @@ impl<T: StateMachine> From<Arc<T>> for StateMachineHandle {
 /// ```
 pub struct NodeBuilder {
     config: RaftNodeConfig,
-    parts: Parts,
-    told_to_stop: Option<futures_util::future::BoxFuture<'static, ()>>,
+    components: Components,
+    stop_requested: Option<futures_util::future::BoxFuture<'static, ()>>,
 }
 
 impl NodeBuilder {
@@ -87,37 +87,37 @@ impl NodeBuilder {
     #[must_use]
     pub fn new(mut config: RaftNodeConfig) -> Self {
         config.resolve_paths();
-        Self { config, parts: Parts::default(), told_to_stop: None }
+        Self { config, components: Components::default(), stop_requested: None }
     }
 
     /// As [`new`](Self::new), with the signal for [`Node::run`]: the node stops when something is sent, or when the
     /// sender is dropped.
     #[must_use]
     pub fn init<T: Send + Sync + 'static>(config: RaftNodeConfig, mut shutdown: watch::Receiver<T>) -> Self {
-        let told_to_stop = async move {
-            // A dropped sender means the same.
+        let stop_requested = async move {
+            // A dropped sender also means "stop".
             let _ = shutdown.changed().await;
         };
-        Self { told_to_stop: Some(Box::pin(told_to_stop)), ..Self::new(config) }
+        Self { stop_requested: Some(Box::pin(stop_requested)), ..Self::new(config) }
     }
 
     /// Sets the storage engine for log, vote and identity.
     #[must_use]
     pub fn storage_engine(mut self, storage: impl Into<StorageHandle>) -> Self {
-        self.parts.storage = Some(storage.into());
+        self.components.storage = Some(storage.into());
         self
     }
 
     /// Sets the state machine that committed entries are applied to.
     #[must_use]
     pub fn state_machine(mut self, state_machine: impl Into<StateMachineHandle>) -> Self {
-        self.parts.state_machine = Some(state_machine.into());
+        self.components.state_machine = Some(state_machine.into());
         self
     }
 
-    /// What the node holds until it has closed everything.
-    pub(crate) fn presence(&self) -> Presence {
-        self.parts.presence.clone()
+    /// The guard that the node holds until it has closed everything.
+    pub(crate) fn open_guard(&self) -> OpenGuard {
+        self.components.open_guard.clone()
     }
 
     /// Starts the node: it serves its port and takes part in its cluster when this returns.
@@ -128,14 +128,14 @@ impl NodeBuilder {
         self.start_serving(true).await
     }
 
-    /// As [`start`](Self::start); with a port only if it `serves`.
+    /// As [`start`](Self::start). The node binds a gRPC port only if `serves` is set.
     pub(crate) async fn start_serving(self, serves: bool) -> Result<Node, NodeError> {
-        let mut node = match self.parts.are_built_in() {
-            true => self_replacement::start(self.config, self.parts.presence, serves).await?,
-            false => Node::assemble(self.config, self.parts, serves).await?,
+        let mut node = match self.components.are_built_in() {
+            true => self_replacement::start(self.config, self.components.open_guard, serves).await?,
+            false => Node::assemble(self.config, self.components, serves).await?,
         };
-        if let Some(told_to_stop) = self.told_to_stop {
-            node.told_to_stop = told_to_stop;
+        if let Some(stop_requested) = self.stop_requested {
+            node.stop_requested = stop_requested;
         }
         Ok(node)
     }

@@ -20,8 +20,8 @@ use crate::storage::quarantine;
 /// warnings in addition to [those of the configuration](RaftNodeConfig::warnings). Blocks.
 ///
 /// It can run beside the running node, so it neither takes the node's ports nor opens its data. A listen IP address
-/// that this machine lacks, and a data directory that this user cannot write, are only warnings: a configuration is often
-/// checked on another machine or by another user.
+/// that this machine lacks, and a data directory that this user cannot write, are only warnings: a configuration is
+/// often checked on another machine or by another user.
 ///
 /// # Errors
 /// The first error that [`Node::start`](super::Node::start) would return for these files, or that `cluster.log_dir`
@@ -118,11 +118,11 @@ pub(super) fn data_directory(root: &Path) -> Result<Option<String>, NodeError> {
             remedy: "start `d-engine etcd` on it again",
         });
     }
-    placement(root, etcd_marker::is_marked_as_nested)?;
+    data_location(root, etcd_marker::is_marked_as_nested)?;
     if etcd_marker::etcd_data(root).is_none() || etcd_marker::is_corrupt(root) {
         return Ok(None);
     }
-    // Earlier releases started here, and their nodes must go on.
+    // Earlier releases started on such a directory, and their nodes must keep starting.
     if has_node_data(&node_directory(root)) {
         return Ok(Some(format!(
             "the data directory {} also contains etcd's data, which d-engine does not serve, and on which etcd could \
@@ -140,7 +140,7 @@ pub(super) fn data_directory(root: &Path) -> Result<Option<String>, NodeError> {
 }
 
 /// Checks that the node's data is in at most one place, and in one if the marker `promises_data`.
-pub(super) fn placement(root: &Path, promises_data: fn(&Path) -> bool) -> Result<(), NodeError> {
+pub(super) fn data_location(root: &Path, promises_data: fn(&Path) -> bool) -> Result<(), NodeError> {
     let node = node_directory(root);
     let is_lost = || {
         let was_moved_aside = node.join(QUARANTINE_DIRECTORY).exists() || quarantine::is_unfinished(&node);

@@ -1,4 +1,4 @@
-//! Why a node does not start, and where the setting at fault was made.
+//! The errors of a node that does not start or has failed, and the origin of the offending setting.
 
 use std::path::PathBuf;
 
@@ -34,15 +34,15 @@ pub enum NodeError {
         key: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The problem with the file or directory.
         problem: String,
-        /// What to do.
+        /// The action that fixes the problem.
         remedy: &'static str,
     },
     /// A task of the node panicked: a bug.
     #[error("{what} panicked, which is a bug; please report it and include the log")]
     Panicked {
-        /// Which task.
+        /// The name of the task.
         what: &'static str,
     },
     /// The configuration that was passed to a restore is invalid.
@@ -51,7 +51,7 @@ pub enum NodeError {
 }
 
 impl NodeError {
-    /// The message of a node that did not start with `config`, with the key that it is about and where that was set:
+    /// The error message for a node that did not start with `config`. It names the offending setting and its origin:
     /// file and line, variable, flag or default.
     #[must_use]
     pub fn explain(&self, config: &RaftNodeConfig) -> String {

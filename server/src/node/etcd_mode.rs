@@ -1,11 +1,11 @@
-//! What etcd's recovery procedures expect of a start.
+//! The startup behaviour that etcd's recovery procedures expect.
 //!
 //! | found | action |
 //! | --- | --- |
 //! | `member`, as `etcdutl snapshot restore` has written it | converts it |
 //! | the node's data without the marker, or the marker without the data | rejects the start |
 //! | the node's data beside `member` | moves it [inside](nesting) |
-//! | `--force-new-cluster`, which the previous start of this member did not have | recovers a cluster of one from the node's data |
+//! | `--force-new-cluster`, unless the previous start had it too | recovers a cluster of one from the node's data |
 //!
 //! etcd obeys that flag at every start. Left in a unit file, it splits a cluster that has grown since.
 
@@ -67,8 +67,8 @@ pub(super) fn prepare(config: &RaftNodeConfig, tls: Option<Arc<Tls>>) -> Result<
     Ok(())
 }
 
-/// Whether the previous start of this data, at this address or in this data directory, had `--force-new-cluster`. Releases
-/// up to 0.6.0 recorded that beside `member` and without an address, so their record counts for any data.
+/// Whether the previous start of this data, at this address or in this data directory, had `--force-new-cluster`.
+/// Releases up to 0.6.0 recorded that beside `member` and without an address, so their record counts for any data.
 fn was_forced(config: &RaftNodeConfig) -> bool {
     let root = &config.cluster.db_root_dir;
     let [inside, beside] = [node_directory(root), root.clone()].map(|directory| {
@@ -119,8 +119,8 @@ fn nest(root: &Path) -> Result<(), StorageError> {
     }
 }
 
-/// Records a start, once the node holds the lock of its data. A second process that fails to get that lock must not make
-/// the running node's `--force-new-cluster` count again.
+/// Records a start, once the node holds the lock of its data. A second process that fails to get that lock must not
+/// make the running node's `--force-new-cluster` count again.
 pub(super) fn note_start(config: &RaftNodeConfig, root: &Path, log: &dyn StorageEngine) -> Result<(), StorageError> {
     note_force_flag(config, root)?;
     let node = node_directory(root);
@@ -147,9 +147,10 @@ fn has_force_flag(config: &RaftNodeConfig) -> bool {
     config.etcd.mode.as_ref().is_some_and(|mode| mode.force_new_cluster)
 }
 
-/// Deleting etcd's files empties a member of etcd. If the members that a forced cluster has left behind started with their
-/// data after that, they would form the old cluster again. The data stays, because a downgrade deletes those files too.
-fn refuse_if_half_emptied(root: &Path) -> Result<(), NodeError> {
+/// Deleting etcd's files wipes a member of etcd. If the members that a forced cluster has left behind started with
+/// their data after that, they would form the old cluster again. The data is kept, because a downgrade deletes those
+/// files too.
+fn reject_if_partly_deleted(root: &Path) -> Result<(), NodeError> {
     if !has_node_data(root) || !etcd_marker::is_deleted(root) || !root.join(ETCD_MODE_FILE).exists() {
         return Ok(());
     }
@@ -164,8 +165,8 @@ fn refuse_if_half_emptied(root: &Path) -> Result<(), NodeError> {
 fn restored_by_etcdutl(config: &RaftNodeConfig) -> Result<Option<EtcdutlRestore>, NodeError> {
     let root = &config.cluster.db_root_dir;
     let Some(mode) = &config.etcd.mode else { return Ok(None) };
-    check::placement(root, etcd_marker::is_marked)?;
-    refuse_if_half_emptied(root)?;
+    check::data_location(root, etcd_marker::is_marked)?;
+    reject_if_partly_deleted(root)?;
     let member = etcd_marker::etcd_data(root).filter(|member| member != root && !etcd_marker::is_corrupt(root));
     let Some(member) = member else { return Ok(None) };
     // Earlier releases ran beside etcd's data, so the node's own may be newer.

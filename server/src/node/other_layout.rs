@@ -16,8 +16,8 @@ use crate::storage::owner_file::Owner;
 use crate::storage::versions::{VersionStore, is_history};
 use crate::storage::{StorageEngine, StorageError, StorageState, is_log};
 
-/// Checks the parts with which a node is about to start in `root`. `None` stands for a built-in part that is not open
-/// yet, which for the log means that it does not exist. Blocks.
+/// Checks the components with which a node is about to start in `root`. `None` stands for a built-in component that is
+/// not open yet, which for the log means that it does not exist. Blocks.
 pub(super) fn check(root: &Path, log: Option<&dyn StorageEngine>, machine: Option<&Machine>) -> Result<(), NodeError> {
     let owner = Owner::read(&root.join(SNAPSHOT_DIRECTORY));
     let is_empty = !log.map(StorageEngine::state).transpose()?.as_ref().is_some_and(has_cluster);
@@ -53,7 +53,8 @@ pub(super) fn find(root: &Path, skipped: impl Fn(&Path) -> bool) -> Option<PathB
     paths.into_iter().find(|path| !skipped(path) && has_unopened_data(path))
 }
 
-/// A start that was rejected leaves empty directories behind, so only their content tells. What cannot be read counts.
+/// A rejected start leaves empty directories behind, so only their content counts. An unreadable directory counts as
+/// having data.
 fn has_unopened_data(path: &Path) -> bool {
     let has_data = if is_log(path) {
         open_log(None, path).and_then(|log| log.state()).map(|state| has_cluster(&state))

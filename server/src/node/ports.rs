@@ -1,4 +1,4 @@
-//! The ports of a node: binds all of its addresses, and serves each with what belongs there.
+//! The ports of a node: binds all of its addresses, and serves the right services on each.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -7,30 +7,30 @@ use d_engine_common::net::TcpListener;
 use futures_util::future::{BoxFuture, FutureExt, TryFutureExt, try_join_all};
 use tokio::sync::watch;
 
-use super::{Door, Presence, asked};
+use super::{AnyEngine, OpenGuard, stop_signal};
 use crate::config::RaftNodeConfig;
 use crate::consensus::PeerServer;
 use crate::metrics::Metrics;
-use crate::monitoring::{self, Subject};
+use crate::monitoring::{self, MonitoredNode};
 use crate::services::{self, ServeError, Socket};
 use crate::tls::{PortsTls, Tls};
 
-/// Serves some ports until the node is told to stop, or one of them fails.
+/// Serves some ports until the node is asked to stop, or one of the ports fails.
 pub(super) type Serving = BoxFuture<'static, Result<(), ServeError>>;
 
-/// The bound addresses of a node. In each list, the one with a key of its own comes first.
+/// The listeners of a node. In each list, the address that has its own configuration key comes first.
 #[derive(Default)]
 pub(super) struct Ports {
     client: Vec<TcpListener>,
     plain: Vec<TcpListener>,
     peer: Vec<TcpListener>,
     monitoring: Vec<TcpListener>,
-    /// What `cluster.listen_address` was bound to.
+    /// The address that `cluster.listen_address` was bound to.
     pub(super) address: Option<SocketAddr>,
-    /// What `monitoring.listen_address` was bound to.
+    /// The address that `monitoring.listen_address` was bound to.
     pub(super) monitoring_address: Option<SocketAddr>,
     /// Outlives the listeners, so that the next start waits until their ports are free.
-    presence: Presence,
+    open_guard: OpenGuard,
 }
 
 impl Ports {
@@ -38,9 +38,9 @@ impl Ports {
     pub(super) async fn bind(
         config: &RaftNodeConfig,
         listen_address: Option<&str>,
-        presence: Presence,
+        open_guard: OpenGuard,
     ) -> Result<Self, ServeError> {
-        let mut ports = Self { presence, ..Self::default() };
+        let mut ports = Self { open_guard, ..Self::default() };
         if let Some(address) = listen_address {
             ports.address = Some(bind(&mut ports.client, address).await?);
             bind_all(&mut ports.client, &config.extra_addresses.client).await?;
@@ -57,20 +57,20 @@ impl Ports {
     /// Serves metrics and health checks; `None` if there is no port for them.
     pub(super) fn serve_monitoring(
         &mut self,
-        subject: &Subject,
+        monitored: &MonitoredNode,
         metrics: &Arc<Metrics>,
         stopped: &watch::Receiver<bool>,
     ) -> Option<Serving> {
         let serve = |listener| {
-            monitoring::serve_subject(listener, subject.clone(), metrics.clone(), asked(stopped.clone())).boxed()
+            monitoring::serve_node(listener, monitored.clone(), metrics.clone(), stop_signal(stopped.clone())).boxed()
         };
-        together(self.monitoring.drain(..).map(serve).collect(), self.presence.clone())
+        serve_all(self.monitoring.drain(..).map(serve).collect(), self.open_guard.clone())
     }
 
     /// Serves peers, operators, and clients if the node has the key-value store; `None` if it has no port.
     pub(super) fn serve(
         self,
-        door: &Door,
+        any_engine: &AnyEngine,
         peers: PeerServer,
         config: &RaftNodeConfig,
         tls: &PortsTls,
@@ -83,22 +83,23 @@ impl Ports {
         let mut serving = Vec::new();
         let peers = match config.peer.is_separate() {
             true => {
-                let (sockets, told_to_stop) = (sockets(self.peer, tls.peers.as_ref()), asked(stopped.clone()));
-                serving.push(services::serve_only_peers(sockets, peers, config, metrics.clone(), told_to_stop).boxed());
+                let (sockets, stop_requested) = (sockets(self.peer, tls.peers.as_ref()), stop_signal(stopped.clone()));
+                serving
+                    .push(services::serve_only_peers(sockets, peers, config, metrics.clone(), stop_requested).boxed());
                 None
             }
             false => Some(peers),
         };
-        let (metrics, told_to_stop) = (metrics.clone(), asked(stopped.clone()));
-        serving.push(match door.clone() {
-            Door::Kv(engine) => {
-                services::serve_clients(for_clients, engine, peers, config, metrics, told_to_stop).boxed()
+        let (metrics, stop_requested) = (metrics.clone(), stop_signal(stopped.clone()));
+        serving.push(match any_engine.clone() {
+            AnyEngine::Kv(engine) => {
+                services::serve_clients(for_clients, engine, peers, config, metrics, stop_requested).boxed()
             }
-            Door::Custom(engine) => {
-                services::serve_operators(for_clients, engine.admin?, peers, config, metrics, told_to_stop).boxed()
+            AnyEngine::Custom(engine) => {
+                services::serve_operators(for_clients, engine.admin?, peers, config, metrics, stop_requested).boxed()
             }
         });
-        together(serving, self.presence)
+        serve_all(serving, self.open_guard)
     }
 }
 
@@ -121,7 +122,7 @@ fn sockets(listeners: Vec<TcpListener>, tls: Option<&Arc<Tls>>) -> Vec<Socket> {
     listeners.into_iter().map(|listener| Socket { listener, tls: tls.cloned() }).collect()
 }
 
-fn together(serving: Vec<Serving>, presence: Presence) -> Option<Serving> {
+fn serve_all(serving: Vec<Serving>, open_guard: OpenGuard) -> Option<Serving> {
     // The closure is dropped after the futures, also if they fail or are cancelled.
-    (!serving.is_empty()).then(|| try_join_all(serving).map_ok(move |_| drop(presence)).boxed())
+    (!serving.is_empty()).then(|| try_join_all(serving).map_ok(move |_| drop(open_guard)).boxed())
 }

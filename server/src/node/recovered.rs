@@ -12,7 +12,7 @@ use crate::consensus::{AddressBook, DiscoveryClient, FormerCluster};
 use crate::storage::layout::node_directory;
 use crate::tls::Tls;
 
-/// What a node is about to do.
+/// The action that a node is about to take.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Attempt {
     /// Replace its data, for `--force-new-cluster`.

@@ -89,7 +89,7 @@ impl Restore {
         Ok(target.recover(&self.source, self.survivor_log.as_ref().map(|log| &*log.0))?)
     }
 
-    /// The directory itself need not be empty: the application has opened its parts, perhaps in there.
+    /// The directory itself need not be empty: the application has opened its components, perhaps in there.
     fn check_empty(&self, root: &Path, machine: &dyn StateMachine) -> Result<(), NodeError> {
         check::data_directory(root)?;
         let snapshots = root.join(SNAPSHOT_DIRECTORY);

@@ -1,5 +1,5 @@
-//! Starts a node with `cluster.self_replacement`: if its data is corrupt or has diverged, and the cluster can do without
-//! it, the data is moved aside and the node starts empty. `consensus::membership::replacement` does the rest.
+//! Starts a node with `cluster.self_replacement`: if its data is corrupt or has diverged, and the cluster can do
+//! without it, the data is moved aside and the node starts empty. `consensus::membership::replacement` does the rest.
 //!
 //! A node that finds corruption while it runs marks its data directory and stops; its next start moves the data. If the
 //! cluster needs that node, the next start ignores the mark and uses the data as far as it can.
@@ -12,7 +12,7 @@ use d_engine_common::quorum::Quorum;
 use d_engine_proto::v1;
 use futures_util::future::BoxFuture;
 
-use super::{Node, NodeError, Parts, Presence, blocking};
+use super::{Components, Node, NodeError, OpenGuard, blocking};
 use crate::clock::Moment;
 use crate::config::{MemberStatus, RaftNodeConfig};
 use crate::consensus::{AddressBook, DiscoveryClient, StartError};
@@ -43,20 +43,21 @@ pub(super) fn may_quarantine(config: &RaftNodeConfig) -> bool {
 /// Starts a node that keeps its log and its state in its data directory. Boxed for the same reason as `Node::assemble`.
 pub(super) fn start(
     config: RaftNodeConfig,
-    presence: Presence,
+    open_guard: OpenGuard,
     serves: bool,
 ) -> BoxFuture<'static, Result<Node, NodeError>> {
     Box::pin(async move {
         let root = node_directory(&config.cluster.db_root_dir);
-        let parts = |was_quarantined| Parts { was_quarantined, presence: presence.clone(), ..Parts::default() };
-        let assemble = |was_quarantined| Node::assemble(config.clone(), parts(was_quarantined), serves);
+        let components =
+            |was_quarantined| Components { was_quarantined, open_guard: open_guard.clone(), ..Components::default() };
+        let assemble = |was_quarantined| Node::assemble(config.clone(), components(was_quarantined), serves);
         // Even if the setting was disabled since.
         if quarantine::is_unfinished(&root) {
-            while_present(&presence, move || quarantine::resume(&root)).await??;
+            blocking_with_guard(&open_guard, move || quarantine::resume(&root)).await??;
             return assemble(true).await;
         }
         if let Some(reason) = quarantine::marked(&root) {
-            if move_aside_if_spare(&config, &presence, reason).await? {
+            if quarantine_if_expendable(&config, &open_guard, reason).await? {
                 return assemble(true).await;
             }
             quarantine::unmark(&root)?;
@@ -68,7 +69,7 @@ pub(super) fn start(
         match assemble(false).await {
             Err(error)
                 if is_corruption(&error, &root)
-                    && move_aside_if_spare(&config, &presence, error.to_string()).await? =>
+                    && quarantine_if_expendable(&config, &open_guard, error.to_string()).await? =>
             {
                 assemble(true).await
             }
@@ -78,20 +79,20 @@ pub(super) fn start(
 }
 
 /// Runs work that locks the data before the node has opened it. The next start waits for it, even if the runtime ends.
-async fn while_present<T: Send + 'static>(
-    presence: &Presence,
+async fn blocking_with_guard<T: Send + 'static>(
+    open_guard: &OpenGuard,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, NodeError> {
-    let presence = presence.clone();
+    let open_guard = open_guard.clone();
     blocking(TASK, move || {
-        let _presence = presence;
+        let _open_guard = open_guard;
         work()
     })
     .await
 }
 
 /// Marks the data directory if the node has stopped because of its data.
-pub(super) async fn remember(failure: &NodeError, root: PathBuf, access: &FileAccess) {
+pub(super) async fn record_failure(failure: &NodeError, root: PathBuf, access: &FileAccess) {
     if !is_corruption(failure, &root) {
         return;
     }
@@ -103,9 +104,9 @@ pub(super) async fn remember(failure: &NodeError, root: PathBuf, access: &FileAc
 
 /// Whether the error says that files in `root` are corrupt, or that their state has diverged.
 ///
-/// A log that is missing, or that contradicts the state or the leader's log, does not count: a volume may not be mounted,
-/// or this node may have the only copy of writes that the other members have lost. Once it has recorded that, no error
-/// counts.
+/// A log that is missing, or that contradicts the state or the leader's log, does not count: a volume may not be
+/// mounted, or this node may have the only copy of writes that the other members have lost. Once it has recorded that,
+/// no error counts.
 fn is_corruption(error: &NodeError, root: &Path) -> bool {
     if root.join(LOG_CONFLICT_FILE).exists() {
         return false;
@@ -122,7 +123,11 @@ fn is_corruption(error: &NodeError, root: &Path) -> bool {
 }
 
 /// Returns whether the data was moved aside.
-async fn move_aside_if_spare(config: &RaftNodeConfig, presence: &Presence, reason: String) -> Result<bool, NodeError> {
+async fn quarantine_if_expendable(
+    config: &RaftNodeConfig,
+    open_guard: &OpenGuard,
+    reason: String,
+) -> Result<bool, NodeError> {
     if !may_quarantine(config) {
         return Ok(false);
     }
@@ -130,25 +135,28 @@ async fn move_aside_if_spare(config: &RaftNodeConfig, presence: &Presence, reaso
         reason,
         "self-replacement: this node's data is corrupt; checking that the cluster can do without it"
     );
-    if let Err(obstacle) = wait_until_spare(config, presence).await? {
+    if let Err(obstacle) = wait_until_expendable(config, open_guard).await? {
         tracing::error!("self-replacement: the corrupt data stays in place, because {obstacle}");
         return Ok(false);
     }
     let root = node_directory(&config.cluster.db_root_dir);
-    while_present(presence, move || quarantine::move_aside(&root, &reason)).await??;
+    blocking_with_guard(open_guard, move || quarantine::move_aside(&root, &reason)).await??;
     Ok(true)
 }
 
 /// The inner error says why the cluster cannot do without this node's data. It waits, since the other members may have
 /// to elect a leader first.
-async fn wait_until_spare(config: &RaftNodeConfig, presence: &Presence) -> Result<Result<(), String>, NodeError> {
+async fn wait_until_expendable(
+    config: &RaftNodeConfig,
+    open_guard: &OpenGuard,
+) -> Result<Result<(), String>, NodeError> {
     let cluster = &config.cluster;
     let (own, others): (Vec<_>, Vec<_>) =
         cluster.initial_cluster.iter().partition(|member| member.id == cluster.node_id);
     let own_address = own.first().map_or("", |own| &own.address);
     let addresses: Vec<_> = others.into_iter().map(|other| other.address.clone()).collect();
     let loaded = config.clone();
-    let (tls, identity) = while_present(presence, move || {
+    let (tls, identity) = blocking_with_guard(open_guard, move || {
         let has_tls = loaded.tls.is_on() || loaded.peer.cert_file.is_some();
         let tls = has_tls.then(|| PortsTls::load(&loaded, &Arc::<Metrics>::default()));
         (tls.transpose(), read_log_state(&loaded.cluster.db_root_dir).and_then(|log| log.identity))
@@ -162,16 +170,21 @@ async fn wait_until_spare(config: &RaftNodeConfig, presence: &Presence) -> Resul
     loop {
         let hellos =
             discovery.query_all_members(&addresses).await.map_err(|reasons| format!("no leader is known ({reasons})"));
-        let spare = hellos.and_then(|hellos| check_spare(cluster.node_id, own_address, identity, &hellos));
-        if spare.is_ok() || Moment::now() >= deadline {
-            return Ok(spare);
+        let expendable = hellos.and_then(|hellos| check_expendable(cluster.node_id, own_address, identity, &hellos));
+        if expendable.is_ok() || Moment::now() >= deadline {
+            return Ok(expendable);
         }
         tokio::time::sleep(PAUSE).await;
     }
 }
 
-/// Checks that the members that gave these responses have all committed writes without node `id`, and would replace it.
-fn check_spare(id: u32, address: &str, identity: Option<Identity>, hellos: &[v1::HelloResponse]) -> Result<(), String> {
+/// Checks that the members that sent these responses have all committed writes without node `id`, and would replace it.
+fn check_expendable(
+    id: u32,
+    address: &str,
+    identity: Option<Identity>,
+    hellos: &[v1::HelloResponse],
+) -> Result<(), String> {
     let others = || hellos.iter().filter(|hello| hello.node_id != id);
     let leader = others().find(|hello| hello.node_id == hello.leader_id).ok_or("no leader responds")?;
     let is_foreign = |identity: Identity| {
@@ -270,7 +283,7 @@ mod tests {
             let mut hellos = vec![hello(1), hello(2)];
             let mut identity = Identity { node_id: NodeId(3), incarnation: 33, cluster_id: Some(7) };
             change(&mut hellos, &mut identity);
-            let obstacle = check_spare(3, "n3", Some(identity), &hellos).err().unwrap_or_default();
+            let obstacle = check_expendable(3, "n3", Some(identity), &hellos).err().unwrap_or_default();
             assert!(
                 obstacle.contains(expected) && obstacle.is_empty() == expected.is_empty(),
                 "{expected}: {obstacle}"

@@ -86,7 +86,7 @@ impl Control {
 }
 
 fn announcement(engine: &Engine) -> Result<v1::ControlResponse, EngineError> {
-    engine.audit_denial(METHOD, engine.permit_anybody())?;
+    engine.audit_denial(METHOD, engine.permit_any_user())?;
     engine.check_membership()?;
     let members = engine.members();
     Ok(v1::ControlResponse { header: members.header, results: Vec::new(), members: Some(members) })

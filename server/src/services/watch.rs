@@ -135,7 +135,7 @@ struct Events {
     /// Ready when this node can no longer serve any watch.
     over: Pin<Box<dyn Future<Output = EngineError> + Send>>,
     /// Ready when the caller may have lost the right to some of the watches.
-    rights_changed: Pin<Box<dyn Future<Output = ()> + Send>>,
+    permissions_changed: Pin<Box<dyn Future<Output = ()> + Send>>,
     ended: bool,
 }
 
@@ -154,8 +154,8 @@ impl Events {
         });
         let (ids, groups, lane) = (HashMap::new(), SelectAll::new(), Lane::default());
         let (open, held, next, ended) = (true, None, None, false);
-        let rights_changed = Box::pin(engine.rights_changed());
-        Ok(Self { engine, requests, open, ids, groups, held, next, lane, over, rights_changed, ended })
+        let permissions_changed = Box::pin(engine.permissions_changed());
+        Ok(Self { engine, requests, open, ids, groups, held, next, lane, over, permissions_changed, ended })
     }
 
     /// The answer to a request, if it has one.
@@ -286,17 +286,17 @@ impl Stream for Events {
         if let Some(answer) = this.next.take() {
             return Poll::Ready(Some(Ok(answer)));
         }
-        if this.rights_changed.as_mut().poll(context).is_ready() {
+        if this.permissions_changed.as_mut().poll(context).is_ready() {
             // Before the check, so that no change during it is missed.
-            let changed_again = this.engine.rights_changed();
+            let changed_again = this.engine.permissions_changed();
             match this.end_unpermitted() {
                 // There may be more.
                 Some(answer) => {
-                    this.rights_changed = Box::pin(future::ready(()));
+                    this.permissions_changed = Box::pin(future::ready(()));
                     return Poll::Ready(Some(Ok(answer)));
                 }
                 None => {
-                    this.rights_changed = Box::pin(changed_again);
+                    this.permissions_changed = Box::pin(changed_again);
                     context.waker().wake_by_ref();
                 }
             }

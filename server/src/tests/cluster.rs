@@ -1,4 +1,4 @@
-//! What the tests of several modules start nodes with, and how they wait for them.
+//! Helpers with which the tests of several modules start nodes and wait for them.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -18,21 +18,21 @@ use crate::state_machine::kv::KvStateMachine;
 use crate::state_machine::{AppliedState, CommittedEntry, StateMachine};
 use crate::storage::{LogPosition, StorageError};
 
-/// How long a test waits for something that comes soon if it comes.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+/// How long a test waits for an event that normally comes at once.
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) async fn within<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, future).await.expect("in time")
+    tokio::time::timeout(TEST_TIMEOUT, future).await.expect("in time")
 }
 
-/// Waits until something holds that nothing announces.
+/// Polls a condition for which there is no notification.
 pub(crate) async fn until(what: &str, holds: impl Fn() -> bool) {
     until_some(what, || holds().then_some(())).await;
 }
 
 /// Polls `find` until it returns a value.
 pub(crate) async fn until_some<T>(what: &str, find: impl Fn() -> Option<T>) -> T {
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + TEST_TIMEOUT;
     loop {
         if let Some(found) = find() {
             return found;
@@ -42,7 +42,7 @@ pub(crate) async fn until_some<T>(what: &str, find: impl Fn() -> Option<T>) -> T
     }
 }
 
-/// The pause between two polls. Spinning would take the processor from the nodes that the test waits for.
+/// The pause between two polls. Spinning would take the CPU from the nodes that the test waits for.
 pub(crate) async fn poll_pause() {
     tokio::time::sleep_until(tokio::time::Instant::now() + Duration::from_millis(1)).await;
 }
@@ -58,7 +58,7 @@ pub(crate) fn stable_config() -> RaftNodeConfig {
     let mut config = RaftNodeConfig::default();
     config.raft.read_consistency.lease_duration = Duration::from_secs(10);
     config.raft.election.heartbeat_interval = Some(Duration::from_secs(1));
-    config.network.call_timeout = PATIENCE;
+    config.network.call_timeout = TEST_TIMEOUT;
     config
 }
 
@@ -82,12 +82,12 @@ pub(crate) async fn listen() -> TcpListener {
     TcpListener::bind((host, 0)).await.unwrap()
 }
 
-/// The voter that answers at this port.
+/// The voter that listens on this port.
 pub(crate) fn member(id: u32, listener: &TcpListener) -> v1::InitialMember {
     v1::InitialMember { id, address: listener.local_addr().unwrap().to_string(), learner: false, joining: false }
 }
 
-/// A node with the times and limits of `config`. It has its snapshots in `directory`, and makes none by itself.
+/// A node with the timeouts and limits of `config`. It keeps its snapshots in `directory`, and builds none by itself.
 pub(crate) fn consensus_config(
     id: u32,
     members: &[v1::InitialMember],
@@ -109,22 +109,23 @@ pub(crate) fn consensus_config(
     }
 }
 
-/// With a channel in it, the next entry from that index on is not applied until the other end is dropped.
-pub(crate) type Hold = Arc<Mutex<Option<(LogIndex, Receiver<()>)>>>;
+/// While it holds a channel, the next entry from that index on is not applied until the channel's sender is dropped.
+pub(crate) type ApplyGate = Arc<Mutex<Option<(LogIndex, Receiver<()>)>>>;
 
-/// A store that can be held up. Like a wrapper written for a release, it has no name, and runs beside plain stores.
-pub(crate) struct Held {
+/// A store that can be paused. Like a wrapper written for an earlier release, it has no name, and runs beside plain
+/// stores.
+pub(crate) struct PausableStore {
     kv: Arc<KvStateMachine>,
-    hold: Hold,
+    gate: ApplyGate,
 }
 
-impl Held {
-    pub(crate) fn new(kv: Arc<KvStateMachine>, hold: Hold) -> Self {
-        Self { kv, hold }
+impl PausableStore {
+    pub(crate) fn new(kv: Arc<KvStateMachine>, gate: ApplyGate) -> Self {
+        Self { kv, gate }
     }
 }
 
-impl StateMachine for Held {
+impl StateMachine for PausableStore {
     fn applied(&self) -> AppliedState {
         self.kv.applied()
     }
@@ -134,10 +135,10 @@ impl StateMachine for Held {
     }
 
     fn apply(&self, entry: &CommittedEntry) -> Result<Vec<Bytes>, StorageError> {
-        let hold = self.hold.lock().take_if(|(from, _)| entry.position.index >= *from);
-        if let Some((_, hold)) = hold {
+        let gate = self.gate.lock().take_if(|(from, _)| entry.position.index >= *from);
+        if let Some((_, gate)) = gate {
             // Nothing is ever sent.
-            let _ = hold.recv();
+            let _ = gate.recv();
         }
         self.kv.apply(entry)
     }
@@ -163,14 +164,14 @@ impl StateMachine for Held {
     }
 }
 
-/// Holds up the store until the result is dropped.
-pub(crate) fn hold_up(hold: &Hold) -> SyncSender<()> {
-    hold_up_from(hold, LogIndex(0))
+/// Pauses the store until the result is dropped.
+pub(crate) fn pause_apply(gate: &ApplyGate) -> SyncSender<()> {
+    pause_apply_from(gate, LogIndex(0))
 }
 
-/// The same once the store has applied all entries before `index`.
-pub(crate) fn hold_up_from(hold: &Hold, index: LogIndex) -> SyncSender<()> {
+/// As [`pause_apply`], once the store has applied all entries before `index`.
+pub(crate) fn pause_apply_from(gate: &ApplyGate, index: LogIndex) -> SyncSender<()> {
     let (release, held) = sync_channel(1);
-    *hold.lock() = Some((index, held));
+    *gate.lock() = Some((index, held));
     release
 }

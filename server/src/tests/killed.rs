@@ -10,7 +10,7 @@ use crate::storage::LogPosition;
 const DIRECTORY: &str = "D_ENGINE_TEST_CRASH_DIRECTORY";
 const SEED: &str = "D_ENGINE_TEST_CRASH_SEED";
 
-/// The last entries that a process said it had written and made durable.
+/// The last entries that the child process reported as written and as durable.
 #[derive(Debug, Default)]
 pub(crate) struct Reached {
     pub(crate) written: u64,
@@ -50,7 +50,7 @@ pub(crate) fn task() -> (PathBuf, u64) {
     (directory.into(), env::var(SEED).unwrap().parse().unwrap())
 }
 
-/// Has the child say how far it is.
+/// Reports the child's progress to the parent.
 pub(crate) fn tell(written: Option<LogPosition>, durable: Option<LogPosition>) {
     println!("written {} durable {}", index_of(written), index_of(durable));
 }

@@ -1,4 +1,4 @@
-//! What the server logs, for tests that read it as an operator does.
+//! Captures the server's log, for tests that read it as an operator does.
 
 use tokio::sync::watch;
 use tracing::subscriber::{DefaultGuard, NoSubscriber};
@@ -7,7 +7,7 @@ use tracing::{Dispatch, Event, Level, Metadata, Subscriber, span};
 /// Gathers a line for each event.
 struct LogReader(watch::Sender<String>);
 
-/// The log of all that runs on this thread until the guard is dropped.
+/// Captures the log of everything that runs on this thread until the guard is dropped.
 pub(crate) fn read_log() -> (watch::Receiver<String>, DefaultGuard) {
     let (log, logged) = watch::channel(String::new());
     // While tracing knows only one subscriber, a test on another thread can disable a callsite for all threads.

@@ -2,14 +2,14 @@
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-/// Going through more changes than this, or encoding them, takes more than a few milliseconds. Tests exceed it all the
-/// time.
+/// Processing or encoding more changes than this takes more than a few milliseconds. Tests exceed it all the time.
 pub(super) const CHANGES_AT_ONCE_MAX: usize = if cfg!(test) { 8 } else { 10_000 };
 
-/// Does work that takes longer the more changes there are. If there are many, another thread takes over this thread's
-/// other tasks meanwhile: this one may be the only worker, and a leader that sends no heartbeats loses its leadership.
+/// Runs work whose duration grows with the number of changes. If there are many, another thread takes over this
+/// thread's other tasks meanwhile: this thread may be the only worker, and a leader that sends no heartbeats loses its
+/// leadership.
 ///
-/// For tasks of the server only: those of an application may run in a `LocalSet`, where this would panic.
+/// Only for tasks of the server: an application's tasks may run in a `LocalSet`, where this would panic.
 pub(crate) fn block_if_many<T>(changes: usize, work: impl FnOnce() -> T) -> T {
     let has_workers = || Handle::try_current().is_ok_and(|on| on.runtime_flavor() == RuntimeFlavor::MultiThread);
     if changes > CHANGES_AT_ONCE_MAX && has_workers() { tokio::task::block_in_place(work) } else { work() }

@@ -10,12 +10,12 @@ use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, k
 
 use super::blocking::block_if_many;
 use super::interest::Options;
-use super::selection::Selection;
+use super::selection::SelectedChanges;
 use crate::limits::WATCH_FRAME_BYTES_MAX;
 use crate::state_machine::kv::{key_only, key_value};
 use crate::storage::versions::Change;
 
-/// What an event costs in memory besides its keys and values.
+/// The memory that an event takes besides its keys and values.
 const EVENT_OVERHEAD_BYTES: usize = 256;
 
 /// Field numbers of the protocol. These messages are encoded by hand, since watches share everything but the
@@ -24,18 +24,18 @@ const RESPONSE_EVENTS: u32 = 3;
 const EVENTS_EVENT: u32 = 1;
 const EVENTS_INCOMPLETE: u32 = 2;
 
-/// Room for the tag and the length of a frame, which is known only at its end.
+/// Space for the tag and the length of a frame. The length is known only at the frame's end.
 const FRAME_HEADER_BYTES_MAX: usize = 11;
 
 /// The events of whole revisions, in the order of revisions and, within one, of keys. Never empty.
 #[derive(Debug)]
 pub struct Delivery {
-    changes: Selection,
+    changes: SelectedChanges,
     options: Options,
     first: Revision,
     last: Revision,
     bytes: usize,
-    /// Whether several watches may send it, so that its frames are worth keeping.
+    /// Whether several watches may send this delivery, so that its frames are worth caching.
     is_for_group: bool,
     frames: OnceLock<Vec<Bytes>>,
 }
@@ -43,11 +43,11 @@ pub struct Delivery {
 impl Delivery {
     /// For all watches of a group. `None` without changes.
     pub(super) fn new(changes: Vec<Change>, options: Options) -> Option<Self> {
-        Some(Self { is_for_group: true, ..Self::for_one(Selection::Copied(changes), options)? })
+        Some(Self { is_for_group: true, ..Self::for_one(SelectedChanges::Copied(changes), options)? })
     }
 
     /// For one watch that catches up. `None` without changes.
-    pub(super) fn for_one(changes: Selection, options: Options) -> Option<Self> {
+    pub(super) fn for_one(changes: SelectedChanges, options: Options) -> Option<Self> {
         let (first, last) = (changes.get(0)?.revision(), changes.get(changes.len() - 1)?.revision());
         let bytes = changes.iter().map(|change| cost(change, options)).sum();
         Some(Self { changes, options, first, last, bytes, is_for_group: false, frames: OnceLock::new() })
@@ -59,7 +59,7 @@ impl Delivery {
         self.first
     }
 
-    /// Revision of the last event: all of its events are here.
+    /// Revision of the last event. The delivery has all events of that revision.
     #[must_use]
     pub fn last_revision(&self) -> Revision {
         self.last
@@ -71,13 +71,13 @@ impl Delivery {
         self.changes.len()
     }
 
-    /// What it keeps in memory.
+    /// The changes that the delivery keeps in memory.
     #[cfg(test)]
-    pub(super) fn changes(&self) -> &Selection {
+    pub(super) fn changes(&self) -> &SelectedChanges {
         &self.changes
     }
 
-    /// The events, as the protocol has them. Skipping events costs nothing.
+    /// The events, as protocol messages. Skipping events costs nothing.
     pub fn events(&self) -> impl Iterator<Item = v1::WatchEvent> + '_ {
         Events { delivery: self, numbers: 0..self.changes.len() }
     }
@@ -143,13 +143,13 @@ impl Iterator for Events<'_> {
 }
 
 /// Encodes changes in frames of limited size, far below the 4 MiB that generated stubs accept.
-fn encode(changes: &Selection, options: Options, frame_bytes_max: usize) -> Vec<Bytes> {
+fn encode(changes: &SelectedChanges, options: Options, frame_bytes_max: usize) -> Vec<Bytes> {
     let mut next = 0;
     iter::from_fn(|| encode_frame(changes, &mut next, options, frame_bytes_max)).collect()
 }
 
-/// Encodes the frame that begins with change `next`, and advances that. Only a revision that fits no frame is split.
-fn encode_frame(changes: &Selection, next: &mut usize, options: Options, bytes_max: usize) -> Option<Bytes> {
+/// Encodes the frame that begins with change `next`, and advances `next`. Only a revision that fits no frame is split.
+fn encode_frame(changes: &SelectedChanges, next: &mut usize, options: Options, bytes_max: usize) -> Option<Bytes> {
     let (first, mut revision) = (*next, changes.get(*next)?.revision());
     let mut buffer = vec![0; FRAME_HEADER_BYTES_MAX];
     // Where the last complete revision ends, in the changes and in the buffer.

@@ -1,4 +1,5 @@
-//! Watches with the same interest: they read the same deliveries, each at its own pace.
+//! A group of watches with the same keys and options: they read the same deliveries, each at its own pace. The group's
+//! *window* buffers the most recent deliveries.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -20,7 +21,7 @@ pub(super) struct Group {
 }
 
 struct Window {
-    /// Everything after this revision that was dispatched and matches is in `deliveries`.
+    /// Every matching change after this revision that was dispatched is in `deliveries`.
     after: Revision,
     /// In the order of revisions.
     deliveries: VecDeque<Arc<Delivery>>,
@@ -29,9 +30,9 @@ struct Window {
     members: usize,
 }
 
-/// What a watch finds at its cursor.
+/// The result of looking up a watch's cursor in the window.
 pub(super) enum Next {
-    /// What comes next; its beginning may lie before the cursor.
+    /// The next delivery, which may begin before the cursor.
     Delivery(Arc<Delivery>),
     /// The window begins after the cursor.
     Behind,
@@ -40,7 +41,7 @@ pub(super) enum Next {
 }
 
 impl Group {
-    /// A group without members, which holds what is dispatched from now on.
+    /// A group without members, whose window holds the changes that are dispatched from now on.
     pub(super) fn new(interest: Interest, dispatched: Revision) -> Self {
         let (deliveries, waiting) = (VecDeque::new(), HashMap::new());
         Self { interest, window: Mutex::new(Window { after: dispatched, deliveries, waiting, members: 0 }) }
@@ -57,8 +58,8 @@ impl Group {
         window.members == 0
     }
 
-    /// Does not wake this watch any more.
-    pub(super) fn forget(&self, watch: WatchNumber) {
+    /// Removes the waker of this watch.
+    pub(super) fn remove_waker(&self, watch: WatchNumber) {
         self.window.lock().waiting.remove(&watch);
     }
 
@@ -70,7 +71,7 @@ impl Group {
     }
 
     /// Removes the oldest delivery and returns it: it may be large, and must not be dropped under a lock.
-    pub(super) fn shorten(&self) -> Option<Arc<Delivery>> {
+    pub(super) fn evict_oldest(&self) -> Option<Arc<Delivery>> {
         let mut window = self.window.lock();
         let oldest = window.deliveries.pop_front()?;
         window.after = window.after.max(oldest.last_revision());
@@ -84,8 +85,8 @@ impl Group {
         woken.extend(window.waiting.drain().map(|(_, waker)| waker));
     }
 
-    /// Empties the window, which now begins after a revision: not everything up to there was dispatched.
-    pub(super) fn start_over(&self, revision: Revision, woken: &mut Vec<Waker>) {
+    /// Empties the window, which now begins after a revision, because some changes up to there were not dispatched.
+    pub(super) fn reset(&self, revision: Revision, woken: &mut Vec<Waker>) {
         let mut window = self.window.lock();
         window.deliveries.clear();
         window.after = revision;
@@ -97,8 +98,8 @@ impl Group {
         woken.extend(self.window.lock().waiting.drain().map(|(_, waker)| waker));
     }
 
-    /// What follows a cursor. If nothing does, `idle` decides whether to wait. It runs under the window's lock, so that
-    /// no wake-up is missed.
+    /// Returns the delivery after a cursor. If there is none, `idle` decides whether to wait. It runs under the
+    /// window's lock, so that no wake-up is missed.
     pub(super) fn next(&self, cursor: Revision, watch: WatchNumber, idle: impl FnOnce() -> Option<Waker>) -> Next {
         let mut window = self.window.lock();
         if cursor < window.after {

@@ -30,27 +30,28 @@ use crate::metrics::Metrics;
 use crate::state_machine::kv::{KvError, KvStateMachine};
 use crate::storage::versions::{Change, is_mass_deletion};
 
-/// Bytes of changes that are taken from the store in one step. Other tasks get their turn between the steps.
+/// Bytes of changes that are taken from the store in one step. Other tasks run between the steps.
 const STEP_BYTES: usize = 128 << 10;
 
 /// How long a mass deletion stays in memory for the watches that have not begun to send it.
 const MASS_DELETION_GRACE: Duration = Duration::from_secs(2);
 
+/// Keeps a mass deletion in memory for [`MASS_DELETION_GRACE`].
 async fn keep_for_watches(changes: Arc<Vec<Change>>) {
     tokio::time::sleep(MASS_DELETION_GRACE).await;
     block_if_many(changes.len(), || drop(changes));
 }
 
-/// Bounds of a hub.
+/// The limits of a hub.
 #[derive(Clone, Debug)]
 pub struct HubSettings {
-    /// Watches at the same time.
+    /// The most concurrent watches.
     pub watches_max: usize,
     /// Bytes that the windows of all groups keep.
     pub window_bytes_max: usize,
     /// Bytes that a watch which fell behind reads in one step.
     pub chunk_bytes: usize,
-    /// How often an idle watch gets a bookmark, which tells how far the store has come.
+    /// How often an idle watch gets a bookmark (a progress notification), which reports the store's revision.
     pub bookmark_period: Duration,
 }
 
@@ -65,40 +66,41 @@ impl Default for HubSettings {
     }
 }
 
-/// All watches of a node. Clones share it; it ends when the last one and the last watch are gone.
+/// All watches of a node. Clones share the hub, which ends when the last clone and the last watch are gone.
 #[derive(Clone)]
 pub struct Hub {
     shared: Arc<Shared>,
 }
 
-/// What watches and the dispatching task share.
+/// The state that the watches and the dispatching task share.
 pub(super) struct Shared {
     pub(super) kv: Arc<KvStateMachine>,
     pub(super) settings: HubSettings,
     pub(super) metrics: Arc<Metrics>,
     /// Limits how many watches read the history on disk at the same time.
     pub(super) readers: Arc<Semaphore>,
-    live: Mutex<Live>,
-    /// Follows `live.dispatched`: once seen here, the windows hold everything up to it.
+    state: Mutex<HubState>,
+    /// Follows `state.dispatched`: once a revision is visible here, the windows hold everything up to it.
     dispatched: AtomicU64,
     /// Counts the rounds in which idle watches get bookmarks.
     bookmarks: AtomicU64,
-    /// Whether a waiting watch is further than its consumer knows.
+    /// Whether a waiting watch has progress that its consumer has not been told about.
     wants_bookmark: AtomicBool,
     stopping: watch::Sender<bool>,
 }
 
-struct Live {
+/// The mutable state of a hub, under one lock.
+struct HubState {
     /// Shared while very many changes are dispatched: a watch that begins or ends meanwhile changes a copy.
     index: Arc<Index>,
-    /// Everything up to here is in the windows of the groups it concerns, or was, or is on its way there.
+    /// Every change up to this revision is in the windows of the matching groups, or was there, or is being added.
     dispatched: Revision,
     watches: usize,
     next_number: WatchNumber,
     windows: Windows,
 }
 
-/// What the windows of all groups hold together. Only the dispatching task touches it.
+/// The deliveries in the windows of all groups. Only the dispatching task accesses this.
 #[derive(Default)]
 struct Windows {
     /// For each delivery in a window, oldest first: its group, and its bytes.
@@ -113,20 +115,21 @@ impl Hub {
     pub fn start(kv: Arc<KvStateMachine>, settings: HubSettings, metrics: Arc<Metrics>, poison: &Poison) -> Self {
         let revisions = kv.revisions();
         let dispatched = *revisions.borrow();
-        let live = Live { index: Arc::default(), dispatched, watches: 0, next_number: 0, windows: Windows::default() };
+        let state =
+            HubState { index: Arc::default(), dispatched, watches: 0, next_number: 0, windows: Windows::default() };
         let period = settings.bookmark_period;
         let shared = Arc::new(Shared {
             kv,
             settings,
             metrics,
             readers: Arc::new(Semaphore::new(limits::WATCH_READERS_MAX)),
-            live: Mutex::new(live),
+            state: Mutex::new(state),
             dispatched: AtomicU64::new(dispatched.get()),
             bookmarks: AtomicU64::new(0),
             wants_bookmark: AtomicBool::new(false),
             stopping: watch::channel(false).0,
         });
-        let dispatching = dispatch_all(StopAtEnd(Arc::downgrade(&shared)), revisions, period);
+        let dispatching = dispatch_all(StopOnDrop(Arc::downgrade(&shared)), revisions, period);
         tokio::spawn(poison.guard("watch delivery", dispatching));
         Self { shared }
     }
@@ -134,7 +137,7 @@ impl Hub {
     /// Begins a watch. Watches that have one consumer share a lane.
     ///
     /// # Errors
-    /// [`WatchError`], when the request makes no sense, begins in what is compacted, or is one too many.
+    /// [`WatchError`], if the request is invalid, starts at a compacted revision, or exceeds the limit on watches.
     pub fn watch(&self, create: &v1::WatchCreate, lane: &Lane) -> Result<Watch, WatchError> {
         let interest = Interest::of(create)?;
         if self.shared.is_stopping() {
@@ -157,31 +160,31 @@ impl Hub {
         Ok(Watch::new(Arc::clone(&self.shared), group, number, applied, from, cursor, lane.clone()))
     }
 
-    /// Ends all watches with [`WatchError::Stopping`], and refuses new ones.
+    /// Ends all watches with [`WatchError::Stopping`], and rejects new ones.
     pub fn stop(&self) {
         self.shared.stop();
     }
 
-    /// Watches there are, and bytes that the windows of their groups keep.
+    /// The number of watches, and the bytes that the windows of their groups keep.
     #[cfg(test)]
     pub(super) fn size(&self) -> (usize, usize) {
-        let live = self.shared.live.lock();
-        (live.watches, live.windows.bytes)
+        let state = self.shared.state.lock();
+        (state.watches, state.windows.bytes)
     }
 
-    /// The groups there are.
+    /// All groups.
     #[cfg(test)]
     pub(super) fn groups(&self) -> Vec<Arc<Group>> {
-        self.shared.live.lock().index.groups().cloned().collect()
+        self.shared.state.lock().index.groups().cloned().collect()
     }
 
-    /// Up to where changes were taken from the store; `None` while no watch can begin or end.
+    /// The revision up to which changes were taken from the store; `None` while no watch can begin or end.
     #[cfg(test)]
     pub(super) fn taken(&self) -> Option<Revision> {
-        self.shared.live.try_lock().map(|live| live.dispatched)
+        self.shared.state.try_lock().map(|state| state.dispatched)
     }
 
-    /// Everything up to here was dispatched to the watches it concerns: see [`Watch::progress`].
+    /// Every change up to this revision was dispatched to the matching watches: see [`Watch::progress`].
     #[must_use]
     pub fn dispatched(&self) -> Revision {
         self.shared.dispatched()
@@ -199,42 +202,42 @@ impl Hub {
 
 impl fmt::Debug for Hub {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (watches, stopped) = (self.shared.live.lock().watches, self.shared.is_stopping());
+        let (watches, stopped) = (self.shared.state.lock().watches, self.shared.is_stopping());
         f.debug_struct("Hub").field("watches", &watches).field("stopped", &stopped).finish_non_exhaustive()
     }
 }
 
 impl Shared {
     fn join(&self, interest: Interest) -> Result<(Arc<Group>, WatchNumber), WatchError> {
-        let mut live = self.live.lock();
-        if live.watches >= self.settings.watches_max {
+        let mut state = self.state.lock();
+        if state.watches >= self.settings.watches_max {
             return Err(WatchError::TooMany { max: self.settings.watches_max, limit: "watches_max" });
         }
-        let group = match live.index.find(&interest) {
+        let group = match state.index.find(&interest) {
             Some(group) => Arc::clone(group),
             None => {
-                let group = Arc::new(Group::new(interest, live.dispatched));
-                Arc::make_mut(&mut live.index).insert(Arc::clone(&group));
+                let group = Arc::new(Group::new(interest, state.dispatched));
+                Arc::make_mut(&mut state.index).insert(Arc::clone(&group));
                 group
             }
         };
         group.join();
-        live.watches += 1;
-        live.next_number += 1;
-        Ok((group, live.next_number))
+        state.watches += 1;
+        state.next_number += 1;
+        Ok((group, state.next_number))
     }
 
     /// Ends some watches of a group.
     pub(super) fn leave(&self, group: &Arc<Group>, watches: usize) {
-        let mut live = self.live.lock();
-        live.watches -= watches;
+        let mut state = self.state.lock();
+        state.watches -= watches;
         if group.leave(watches) {
-            Arc::make_mut(&mut live.index).remove(group);
+            Arc::make_mut(&mut state.index).remove(group);
         }
         (0..watches).for_each(|_| self.metrics.watch_closed());
     }
 
-    /// Everything up to here was put into the windows of the groups it concerns.
+    /// Every change up to this revision was put into the windows of the matching groups.
     pub(super) fn dispatched(&self) -> Revision {
         Revision(self.dispatched.load(Ordering::Acquire))
     }
@@ -243,7 +246,7 @@ impl Shared {
         self.bookmarks.load(Ordering::Acquire)
     }
 
-    /// Makes sure that there is another round of bookmarks: a waiting watch is further than its consumer knows.
+    /// Requests another round of bookmarks: a waiting watch has progress that its consumer has not been told about.
     pub(super) fn request_bookmark(&self) {
         self.wants_bookmark.store(true, Ordering::Release);
     }
@@ -254,33 +257,32 @@ impl Shared {
 
     /// Takes the next changes from the store. Returns whether there were any.
     fn dispatch(&self) -> bool {
-        let mut live = self.live.lock();
-        if live.watches == 0 {
-            // The window of a watch that begins later starts here. What came before, the watch reads like one that is
-            // behind.
-            live.dispatched = *self.kv.revisions().borrow();
-            self.dispatched.store(live.dispatched.get(), Ordering::Release);
+        let mut state = self.state.lock();
+        if state.watches == 0 {
+            // The window of a later watch starts here. Such a watch reads earlier changes by catching up.
+            state.dispatched = *self.kv.revisions().borrow();
+            self.dispatched.store(state.dispatched.get(), Ordering::Release);
             return false;
         }
         let (mut woken, mut dropped) = (Vec::new(), Vec::new());
-        let any = match self.kv.shared_changes_after(live.dispatched, STEP_BYTES) {
+        let any = match self.kv.shared_changes_after(state.dispatched, STEP_BYTES) {
             Some(entries) => {
                 let any = !entries.is_empty();
                 for changes in entries {
-                    Live::dispatch_entry(&mut live, changes, &mut woken);
-                    live.windows.shorten(self.settings.window_bytes_max, &mut dropped);
+                    HubState::dispatch_entry(&mut state, changes, &mut woken);
+                    state.windows.evict(self.settings.window_bytes_max, &mut dropped);
                 }
                 any
             }
             // The store no longer has these changes in memory, or was replaced: all watches have to catch up.
             None => {
                 let revision = *self.kv.revisions().borrow();
-                live.start_over(revision, &mut woken);
+                state.reset(revision, &mut woken);
                 true
             }
         };
-        self.dispatched.store(live.dispatched.get(), Ordering::Release);
-        drop(live);
+        self.dispatched.store(state.dispatched.get(), Ordering::Release);
+        drop(state);
         wake(woken);
         // Dropping large deliveries takes time.
         let events: usize = dropped.iter().map(|delivery| delivery.event_count()).sum();
@@ -301,38 +303,38 @@ impl Shared {
 
     fn wake_all(&self) {
         let mut woken = Vec::new();
-        self.live.lock().index.groups().for_each(|group| group.take_waiting(&mut woken));
+        self.state.lock().index.groups().for_each(|group| group.take_waiting(&mut woken));
         wake(woken);
     }
 }
 
-impl Live {
-    /// Dispatches the changes of one log entry to the groups that watch them. While there are very many, `live` is
+impl HubState {
+    /// Dispatches the changes of one log entry to the groups that watch them. While there are very many, `state` is
     /// unlocked, so that watches can begin and end.
-    fn dispatch_entry(live: &mut MutexGuard<'_, Self>, changes: Arc<Vec<Change>>, woken: &mut Vec<Waker>) {
-        let (index, after) = (Arc::clone(&live.index), live.dispatched);
+    fn dispatch_entry(state: &mut MutexGuard<'_, Self>, changes: Arc<Vec<Change>>, woken: &mut Vec<Waker>) {
+        let (index, after) = (Arc::clone(&state.index), state.dispatched);
         // Set first: the window of a group that is created meanwhile begins after these changes, and a watch that needs
         // them there catches up.
         if let Some(last) = changes.last() {
-            live.dispatched = after.max(last.revision());
+            state.dispatched = after.max(last.revision());
         }
         if changes.len() <= CHANGES_AT_ONCE_MAX {
-            return live.windows.add(&index, after, &changes, woken);
+            return state.windows.add(&index, after, &changes, woken);
         }
-        let mut windows = std::mem::take(&mut live.windows);
-        let windows = MutexGuard::unlocked(live, move || {
+        let mut windows = std::mem::take(&mut state.windows);
+        let windows = MutexGuard::unlocked(state, move || {
             block_if_many(changes.len(), move || {
                 windows.add(&index, after, &changes, woken);
                 windows
             })
         });
-        live.windows = windows;
+        state.windows = windows;
     }
 
-    fn start_over(&mut self, revision: Revision, woken: &mut Vec<Waker>) {
+    fn reset(&mut self, revision: Revision, woken: &mut Vec<Waker>) {
         self.windows = Windows::default();
         self.dispatched = revision;
-        self.index.groups().for_each(|group| group.start_over(revision, woken));
+        self.index.groups().for_each(|group| group.reset(revision, woken));
     }
 }
 
@@ -377,33 +379,33 @@ impl Windows {
     }
 
     /// Moves the oldest deliveries to `dropped`, until the others are within a bound.
-    fn shorten(&mut self, bytes_max: usize, dropped: &mut Vec<Arc<Delivery>>) {
+    fn evict(&mut self, bytes_max: usize, dropped: &mut Vec<Arc<Delivery>>) {
         while self.bytes > bytes_max
             && let Some((group, bytes)) = self.deliveries.pop_front()
         {
             self.bytes -= bytes;
-            dropped.extend(group.upgrade().and_then(|group| group.shorten()));
+            dropped.extend(group.upgrade().and_then(|group| group.evict_oldest()));
         }
     }
 }
 
-/// Not to be called under a lock: what is woken may run at once.
+/// Must not be called under a lock: a woken task may run at once.
 fn wake(woken: Vec<Waker>) {
     woken.into_iter().for_each(Waker::wake);
 }
 
-/// The hub, as its task holds it: weakly, so that the hub can end while the task waits. When the task ends, so do all
-/// watches.
-struct StopAtEnd(Weak<Shared>);
+/// The dispatching task's reference to the hub. It is weak, so that the hub can end while the task waits. When the task
+/// ends, so do all watches.
+struct StopOnDrop(Weak<Shared>);
 
-impl StopAtEnd {
+impl StopOnDrop {
     /// `None` once the hub is gone or stopping.
-    fn working(&self) -> Option<Arc<Shared>> {
+    fn upgrade_if_running(&self) -> Option<Arc<Shared>> {
         self.0.upgrade().filter(|shared| !shared.is_stopping())
     }
 }
 
-impl Drop for StopAtEnd {
+impl Drop for StopOnDrop {
     fn drop(&mut self) {
         if let Some(shared) = self.0.upgrade() {
             shared.stop();
@@ -411,7 +413,7 @@ impl Drop for StopAtEnd {
     }
 }
 
-async fn dispatch_all(hub: StopAtEnd, mut revisions: watch::Receiver<Revision>, bookmark_period: Duration) {
+async fn dispatch_all(hub: StopOnDrop, mut revisions: watch::Receiver<Revision>, bookmark_period: Duration) {
     let mut bookmarks = tokio::time::interval(bookmark_period);
     bookmarks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut bookmarked = Revision(0);
@@ -421,12 +423,12 @@ async fn dispatch_all(hub: StopAtEnd, mut revisions: watch::Receiver<Revision>, 
                 if changed.is_err() {
                     return;
                 }
-                while hub.working().is_some_and(|hub| hub.dispatch()) {
+                while hub.upgrade_if_running().is_some_and(|hub| hub.dispatch()) {
                     tokio::task::yield_now().await;
                 }
             }
             _ = bookmarks.tick() => {
-                let Some(hub) = hub.working() else { return };
+                let Some(hub) = hub.upgrade_if_running() else { return };
                 let dispatched = hub.dispatched();
                 if hub.wants_bookmark.swap(false, Ordering::AcqRel) || dispatched != bookmarked {
                     hub.bookmark();

@@ -15,7 +15,7 @@ use crate::state_machine::kv::Interval;
 pub(super) struct Index {
     keys: HashMap<Bytes, usize>,
     intervals: Tree,
-    /// The groups of one interval each: one for each combination of options in use.
+    /// Each slot holds the groups of one interval: one group for each combination of options in use.
     slots: Vec<Vec<Arc<Group>>>,
     /// Slots without groups.
     free: Vec<usize>,
@@ -59,10 +59,10 @@ impl Index {
         }
     }
 
-    /// Adds the slots whose interval holds a key.
+    /// Adds the slots whose interval contains a key.
     pub(super) fn slots_with(&self, key: &[u8], found: &mut Vec<usize>) {
         found.extend(self.keys.get(key));
-        self.intervals.holding(key, found);
+        self.intervals.containing(key, found);
     }
 
     pub(super) fn groups_of(&self, slot: usize) -> &[Arc<Group>] {
@@ -81,8 +81,8 @@ impl Index {
     }
 }
 
-/// An interval tree: intervals in the order of their starts, and in each node, how far those of its subtree reach. It
-/// is balanced by random priorities (a treap), so that no choice of intervals makes it deep.
+/// An interval tree: intervals in the order of their starts, and in each node, the greatest end in its subtree. It is
+/// balanced by random priorities (a treap), so that no choice of intervals makes it deep.
 #[derive(Clone, Default)]
 struct Tree {
     root: Link,
@@ -97,7 +97,7 @@ struct Node {
     /// Never smaller than its children's.
     priority: u64,
     /// The greatest end in this subtree; `None` if one of its intervals has no end.
-    reach: Option<Bytes>,
+    max_end: Option<Bytes>,
     left: Link,
     right: Link,
 }
@@ -117,8 +117,8 @@ impl Tree {
 
     fn insert(&mut self, interval: Interval, slot: usize) {
         let (left, right) = split(self.root.take(), &interval);
-        let reach = interval.end.clone();
-        let node = Box::new(Node { interval, slot, priority: fastrand::u64(..), reach, left: None, right: None });
+        let max_end = interval.end.clone();
+        let node = Box::new(Node { interval, slot, priority: fastrand::u64(..), max_end, left: None, right: None });
         self.root = join(join(left, Some(node)), right);
     }
 
@@ -126,33 +126,33 @@ impl Tree {
         self.root = without(self.root.take(), interval);
     }
 
-    fn holding(&self, key: &[u8], found: &mut Vec<usize>) {
-        holding(&self.root, key, found);
+    fn containing(&self, key: &[u8], found: &mut Vec<usize>) {
+        containing(&self.root, key, found);
     }
 }
 
 impl Node {
     fn with(mut self: Box<Self>, left: Link, right: Link) -> Link {
-        let below = [&left, &right].into_iter().flatten().map(|node| &node.reach);
-        let reach = below.fold(&self.interval.end, |furthest, reach| match (furthest, reach) {
+        let below = [&left, &right].into_iter().flatten().map(|node| &node.max_end);
+        let max_end = below.fold(&self.interval.end, |furthest, max_end| match (furthest, max_end) {
             (Some(a), Some(b)) => {
                 if a < b {
-                    reach
+                    max_end
                 } else {
                     furthest
                 }
             }
             (None, _) => furthest,
-            (_, None) => reach,
+            (_, None) => max_end,
         });
-        self.reach = reach.clone();
+        self.max_end = max_end.clone();
         self.left = left;
         self.right = right;
         Some(self)
     }
 }
 
-/// By start, then by end, where none is the greatest.
+/// Orders by start, then by end. An unbounded end is the greatest.
 fn order(a: &Interval, b: &Interval) -> Ordering {
     let ends = || match (&a.end, &b.end) {
         (Some(a), Some(b)) => a.cmp(b),
@@ -161,7 +161,7 @@ fn order(a: &Interval, b: &Interval) -> Ordering {
     a.start.cmp(&b.start).then_with(ends)
 }
 
-/// Splits a tree into what comes before an interval, and what does not.
+/// Splits a tree into the intervals before `interval`, and the rest.
 fn split(link: Link, interval: &Interval) -> (Link, Link) {
     let Some(mut node) = link else { return (None, None) };
     let (left, right) = (node.left.take(), node.right.take());
@@ -200,17 +200,17 @@ fn without(link: Link, interval: &Interval) -> Link {
     }
 }
 
-fn holding(link: &Link, key: &[u8], found: &mut Vec<usize>) {
+fn containing(link: &Link, key: &[u8], found: &mut Vec<usize>) {
     let Some(node) = link else { return };
-    if node.reach.as_ref().is_some_and(|reach| **reach <= *key) {
+    if node.max_end.as_ref().is_some_and(|max_end| **max_end <= *key) {
         return;
     }
-    holding(&node.left, key, found);
+    containing(&node.left, key, found);
     if *node.interval.start <= *key {
         if node.interval.contains(key) {
             found.push(node.slot);
         }
-        holding(&node.right, key, found);
+        containing(&node.right, key, found);
     }
 }
 

@@ -1,4 +1,4 @@
-//! What a watch asks for, and which changes match that.
+//! The filter of a watch: its keys and options, and the changes that match them.
 
 use bytes::Bytes;
 use d_engine_proto::{Revision, v1};
@@ -7,7 +7,7 @@ use super::WatchError;
 use crate::state_machine::kv::{self, Interval, KvError, Store};
 use crate::storage::versions::Change;
 
-/// What a watch asks for, apart from where it begins. Watches with equal interests share what is delivered to them.
+/// The keys and options of a watch, without its start revision. Watches with equal interests share their deliveries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Interest {
     /// Never empty.
@@ -15,7 +15,7 @@ pub(super) struct Interest {
     pub(super) options: Options,
 }
 
-/// Which changes of the keys to deliver, and what of each. At least one of `puts` and `deletes` is set.
+/// The kinds of changes to deliver, and the fields of each event. At least one of `puts` and `deletes` is set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Options {
     pub(super) previous: bool,
@@ -25,7 +25,7 @@ pub(super) struct Options {
 }
 
 impl Interest {
-    /// Checks a request.
+    /// Validates a request.
     pub(super) fn of(create: &v1::WatchCreate) -> Result<Self, WatchError> {
         // The rules of an interval are those of a read.
         let read = v1::RangeRequest { range: create.range.clone(), ..v1::RangeRequest::default() };
@@ -46,9 +46,9 @@ impl Interest {
         Ok(Self { interval: Interval { start, end }, options })
     }
 
-    /// Whether this is a watch of one key that exists and was last changed before `first`. Then it has missed nothing
-    /// since, whatever happened to other keys or was compacted. A key that does not exist proves nothing: it may have
-    /// been deleted, or put and deleted.
+    /// Whether this is a watch of one key that exists and was last changed before `first`. Then the watch has missed
+    /// nothing since, whatever happened to other keys or was compacted. A key that does not exist proves nothing: it
+    /// may have been deleted, or put and deleted.
     pub(super) fn is_unchanged_from(&self, first: Revision, store: &Store) -> bool {
         let version = self.interval.one_key().and_then(|key| store.version(key));
         // A restore loses the end of the history: the key may have gone back to an older value.

@@ -7,15 +7,16 @@
 //!        └── memory, then the history on disk ◀── a cursor the window does not reach ──┘
 //! ```
 //!
-//! Consumers pull. The hub matches a log entry once for each group of equal watches and keeps the result for a while,
-//! bounded in bytes for all groups together; a delivery is encoded when the first consumer takes it. A watch keeps only
-//! a cursor, so a slow one costs the others nothing: it reads the state machine's memory or the history until its
-//! cursor is within its group's window again, or learns that what it needs was compacted.
+//! Consumers pull. A *group* is a set of watches with the same keys and options, and a *delivery* is a batch of their
+//! events. The hub matches a log entry once for each group, and buffers the delivery in the group's *window*. The
+//! windows of all groups together are bounded in bytes; a delivery is encoded when the first consumer takes it. A watch
+//! keeps only a cursor, so a slow watch costs the others nothing: it reads the state machine's memory or the history
+//! until its cursor is within its group's window again, or learns that its next revision was compacted.
 //!
-//! A mass deletion may be as large as the store, so it enters no window. Its watches share it with the state machine, and
-//! encode it one frame at a time.
+//! A mass deletion may be as large as the store, so it enters no window. Its watches share it with the state machine,
+//! and encode it one frame at a time.
 //!
-//! Knows nothing of gRPC, and never makes the state machine wait.
+//! This module knows nothing of gRPC, and never makes the state machine wait.
 
 mod blocking;
 mod catch_up;
@@ -42,33 +43,33 @@ pub use stream::{Update, Watch};
 use crate::state_machine::kv::KvError;
 use crate::storage::StorageError;
 
-/// Why a watch does not begin, or ends.
+/// The reason why a watch cannot start, or ends.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum WatchError {
-    /// The range makes no sense, or a revision that is needed is compacted.
+    /// The range is invalid, or a required revision is compacted.
     #[error(transparent)]
     Refused(#[from] KvError),
-    /// Neither puts nor deletions are asked for.
+    /// The request filters out both puts and deletions.
     #[error("no_puts and no_deletes are mutually exclusive: together they filter out every event")]
     NothingLeft,
-    /// A bound on watches is reached.
+    /// A limit on watches is reached.
     #[error(
         "the limit of {max} watches is reached ({limit}): cancel unused watches, or watch a prefix instead of many \
          keys"
     )]
     TooMany {
-        /// The bound.
+        /// The limit.
         max: usize,
-        /// Its name.
+        /// The name of the limit.
         limit: &'static str,
     },
-    /// The operator switched watches off.
+    /// Watches are disabled on this node.
     #[error("watches are disabled on this server (raft.watch.enabled is false)")]
     Disabled,
     /// The node is stopping.
     #[error("the node is shutting down: watch through another node")]
     Stopping,
-    /// The node may be cut off from a cluster that goes on without it.
+    /// The node may be partitioned from a cluster that continues without it.
     #[error("the node has lost contact with the leader: watch through another node")]
     CutOff,
     /// The history cannot be read.
@@ -97,7 +98,7 @@ impl WatchError {
     #[must_use]
     pub fn code(&self) -> ErrorCode {
         match self {
-            Self::Refused(refused) => refused.code(),
+            Self::Refused(rejected) => rejected.code(),
             Self::NothingLeft => ErrorCode::InvalidArgument,
             Self::TooMany { .. } => ErrorCode::ResourceExhausted,
             Self::Disabled => ErrorCode::FailedPrecondition,

@@ -7,12 +7,13 @@ use d_engine_proto::Revision;
 use super::interest::Interest;
 use crate::storage::versions::{Change, by_revision};
 
-/// So few changes of a mass deletion are copied, so that a slow watch of a few keys does not keep all others in memory.
+/// Up to this many changes of a mass deletion are copied, so that a slow watch of a few keys does not keep all other
+/// changes in memory.
 const COPIES_MAX: usize = if cfg!(test) { 2 } else { 64 };
 
 /// Changes in the order of revisions and, within one, of keys.
 #[derive(Debug)]
-pub(super) enum Selection {
+pub(super) enum SelectedChanges {
     Copied(Vec<Change>),
     Shared { entry: Arc<Vec<Change>>, runs: Vec<Run> },
 }
@@ -26,15 +27,16 @@ pub(super) struct Run {
     skipped: usize,
 }
 
-impl Selection {
+impl SelectedChanges {
     /// The changes of a mass deletion that match and were made after a revision.
     pub(super) fn of(entry: &Arc<Vec<Change>>, interest: &Interest, after: Revision) -> Self {
         let Interest { interval, options } = interest;
         let (mut runs, mut selected) = (Vec::<Run>::new(), 0);
         let mut offset = entry.partition_point(|change| change.revision() <= after);
         for changes in by_revision(&entry[offset..]) {
-            let place = |key: &[u8]| offset + changes.partition_point(|change| change.key() < key);
-            let within = place(&interval.start)..interval.end.as_deref().map_or(offset + changes.len(), place);
+            let position_of = |key: &[u8]| offset + changes.partition_point(|change| change.key() < key);
+            let within =
+                position_of(&interval.start)..interval.end.as_deref().map_or(offset + changes.len(), position_of);
             for position in within.filter(|position| options.wants(&entry[*position])) {
                 let skipped = position - selected;
                 selected += 1;

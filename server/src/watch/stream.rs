@@ -6,8 +6,8 @@
 //!               └── neither does ──────────────────────────────────────▶ the history on disk, in steps
 //! ```
 //!
-//! The cursor is all that a watch keeps: the next read begins there, whatever serves it, and nothing at or before it is
-//! ever handed out again. A slow watch is only served from a lower line of the drawing.
+//! The cursor is all that a watch keeps: the next read begins there, from any source, and nothing at or before the
+//! cursor is ever delivered again. A slow watch is merely served from a lower line of the drawing.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -24,12 +24,12 @@ use super::delivery::Delivery;
 use super::group::{Group, Next, WatchNumber};
 use super::hub::Shared;
 
-/// What a watch hands out.
+/// An item of a watch's stream.
 #[derive(Clone, Debug)]
 pub enum Update {
     /// Events of whole revisions.
     Events(Arc<Delivery>),
-    /// Everything that matches up to this revision was handed out.
+    /// Every matching event up to this revision was delivered.
     Bookmark(Revision),
 }
 
@@ -38,14 +38,14 @@ pub struct Watch {
     hub: Arc<Shared>,
     group: Arc<Group>,
     number: WatchNumber,
-    /// How many watches it stands for: itself, and those that joined it.
+    /// The number of watches that this one represents: itself, and those that joined it.
     count: usize,
     lane: Lane,
     applied: Revision,
     from: Revision,
-    /// Everything that matches from `from` up to here was handed out.
+    /// Every matching event from `from` up to this revision was delivered.
     cursor: Revision,
-    /// The greatest revision that the consumer knows of. Never after `cursor`, once something was handed out.
+    /// The greatest revision that the consumer was told about. Never after `cursor`, once something was delivered.
     known: Revision,
     /// The last round of bookmarks that this watch took part in.
     bookmark_round: u64,
@@ -55,7 +55,7 @@ pub struct Watch {
 enum State {
     /// Not yet within its group's window.
     Beginning,
-    /// Within its group's window at the last look.
+    /// Within its group's window at the last poll.
     Following,
     /// Fell behind its group's window.
     Behind,
@@ -79,18 +79,18 @@ impl Watch {
         Self { hub, group, number, count, lane, applied, from, cursor, known, bookmark_round, state }
     }
 
-    /// Merges another watch of the same keys, which has handed out the same, into this one. What this one hands out
-    /// from now on is for both, and the other one hands out nothing more.
+    /// Merges another watch of the same keys, which has delivered the same events, into this one. From now on this
+    /// watch delivers for both, and the other one delivers nothing more.
     pub fn join(&mut self, other: &mut Self) {
         debug_assert!(Arc::ptr_eq(&self.group, &other.group), "watches of different keys cannot be one");
         if !matches!(other.state, State::Ended) {
             other.state = State::Ended;
-            other.group.forget(other.number);
+            other.group.remove_waker(other.number);
             self.count += other.count;
         }
     }
 
-    /// Ends one of the watches that this one stands for; the last one ends it.
+    /// Ends one of the watches that this one represents. Ending the last of them ends this watch.
     pub fn part(&mut self) {
         if self.count > 1 {
             self.count -= 1;
@@ -112,19 +112,19 @@ impl Watch {
         self.from
     }
 
-    /// Everything that matches up to here was handed out: resume after it.
+    /// Every matching event up to this revision was delivered: resume after it.
     #[must_use]
     pub fn cursor(&self) -> Revision {
         self.cursor
     }
 
-    /// As [`cursor`](Self::cursor), and further if nothing that matches waits to be handed out.
+    /// As [`cursor`](Self::cursor), or a later revision if no matching event waits to be delivered.
     #[must_use]
     pub fn progress(&self) -> Revision {
         let mut progress = self.cursor;
         if matches!(self.state, State::Beginning | State::Following) {
-            // Read under the window's lock. Whatever matches, of everything dispatched so far, is in the window, and
-            // that has nothing after the cursor.
+            // Read under the window's lock. Every matching change that was dispatched so far is in the window, and the
+            // window has nothing after the cursor.
             self.group.next(self.cursor, self.number, || {
                 progress = progress.max(self.hub.dispatched());
                 None
@@ -170,15 +170,15 @@ impl Watch {
         }
     }
 
-    /// Takes what comes next from the group's window, or, if that begins after the cursor, from memory. If this is
+    /// Takes the next update from the group's window or, if the window begins after the cursor, from memory. If this is
     /// ready with `None`, it has to be called again.
     fn poll_window(&mut self, context: &mut Context<'_>) -> Poll<Option<Update>> {
         let (hub, round, known) = (&self.hub, self.bookmark_round, self.known);
         let mut cursor = self.cursor;
         let mut waits = false;
         let next = self.group.next(self.cursor, self.number, || {
-            // All of this is read under the window's lock, so that whatever happens later wakes this watch. Whatever
-            // matches, of everything dispatched so far, is in the window, and that has nothing after the cursor.
+            // All of this is read under the window's lock, so that any later change wakes this watch. Every matching
+            // change that was dispatched so far is in the window, and the window has nothing after the cursor.
             cursor = cursor.max(hub.dispatched());
             waits = !hub.is_stopping() && (hub.bookmarks() == round || cursor <= known);
             waits.then(|| context.waker().clone())
@@ -223,7 +223,7 @@ impl Watch {
         match self.advance(delivery, through) {
             Some(update) => Poll::Ready(Some(update)),
             None => {
-                // Other tasks get their turn between two steps.
+                // Other tasks run between two steps.
                 context.waker().wake_by_ref();
                 Poll::Pending
             }
@@ -237,7 +237,7 @@ impl Watch {
         self.hub.kv.with_store(|store| self.group.interest.is_unchanged_from(first, store).then(|| store.revision()))
     }
 
-    /// Moves the cursor, and hands out what lies between.
+    /// Advances the cursor, and returns the events up to it.
     fn advance(&mut self, delivery: Option<Arc<Delivery>>, through: Revision) -> Option<Update> {
         self.cursor = self.cursor.max(through);
         let Some(delivery) = delivery else { return self.bookmark() };
@@ -261,7 +261,7 @@ impl Watch {
     fn end(&mut self) {
         if !matches!(self.state, State::Ended) {
             self.state = State::Ended;
-            self.group.forget(self.number);
+            self.group.remove_waker(self.number);
             self.hub.leave(&self.group, self.count);
         }
     }

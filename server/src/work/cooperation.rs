@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker};
 use d_engine_common::exclusive;
 use tokio::task::coop;
 
-/// So many reads from memory share a unit of Tokio's budget. Taking one for each would add 3 % to their instructions.
+/// This many reads from memory share a unit of Tokio's budget. Taking one for each would add 3 % to their instructions.
 const READS_PER_UNIT: u8 = 8;
 
 thread_local! {
@@ -33,8 +33,8 @@ fn take_budget() -> bool {
 
 /// Yields if the task has used up its budget, and does not return to [`exclusive`] work that must stop.
 ///
-/// Synchronous code reads with `now_or_never` or another crate's `block_on`, also within a task. Tokio's own way to yield
-/// would fail the first and hang the second.
+/// Synchronous code reads with `now_or_never` or another crate's `block_on`, also within a task. Tokio's own way to
+/// yield would fail the first and hang the second.
 pub(crate) async fn cooperate() {
     if !exclusive::must_stop() && take_budget() {
         return;
@@ -51,7 +51,7 @@ pub(crate) async fn cooperate() {
 }
 
 /// Returns the result of a request after [`cooperate`]. Yielding before a write would reorder concurrent writes.
-pub(crate) async fn deliver<T>(result: T) -> T {
+pub(crate) async fn return_cooperatively<T>(result: T) -> T {
     cooperate().await;
     result
 }

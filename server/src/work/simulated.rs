@@ -1,4 +1,4 @@
-//! Tasks that stand for threads: a simulation decides their order.
+//! Tasks that stand in for threads, so that a simulation decides their order.
 
 use std::future::poll_fn;
 use std::io;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinHandle;
 
-/// Does `work` at once when its turn comes.
+/// Runs `work` in one step, when the simulation schedules it.
 pub(crate) fn spawn_blocking<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> JoinHandle<R> {
     tokio::spawn(preemptible("blocking work", async { work() }))
 }
@@ -30,8 +30,8 @@ pub(crate) fn preemptible<F: Future>(task: &'static str, future: F) -> impl Futu
     })
 }
 
-/// Has `work` send all its messages while everything else stands still, so any number of them may wait.
-pub(crate) fn produce<T: Send + 'static>(
+/// Runs `work` to completion while everything else is paused, so the channel must hold any number of messages.
+pub(crate) fn spawn_producer<T: Send + 'static>(
     name: &str,
     _waiting_max: usize,
     work: impl FnOnce(mpsc::Sender<T>) + Send + 'static,
@@ -45,7 +45,7 @@ pub(crate) fn produce<T: Send + 'static>(
 /// The simulation sets this before it starts a node.
 pub static HOST: OnceLock<Host> = OnceLock::new();
 
-/// What a node asks the simulation about the machine that it runs on.
+/// The hooks through which a node queries the simulation about its machine.
 #[derive(Debug)]
 pub struct Host {
     /// How long the next write to the log's disk takes.
@@ -85,7 +85,7 @@ pub(crate) async fn install_takes_time() {
     }
 }
 
-/// Stands for a thread. It ends with the node.
+/// Stands in for a thread. It ends with the node.
 pub(crate) struct Thread(JoinHandle<()>);
 
 impl Thread {

@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 
 /// Starts a thread without a runtime, and returns what `work` sends from there. It blocks while `waiting_max` messages
 /// wait.
-pub(crate) fn produce<T: Send + 'static>(
+pub(crate) fn spawn_producer<T: Send + 'static>(
     name: &str,
     waiting_max: usize,
     work: impl FnOnce(mpsc::Sender<T>) + Send + 'static,
@@ -44,7 +44,8 @@ impl Thread {
     }
 }
 
-/// May be dropped in a task, if the thread cannot start. A runtime itself may not.
+/// A runtime that may be dropped in a task, which happens if the thread cannot start. Dropping a plain `Runtime` there
+/// would panic.
 struct Timer(Option<Runtime>);
 
 impl Drop for Timer {

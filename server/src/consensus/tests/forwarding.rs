@@ -58,7 +58,7 @@ fn client(address: &str) -> PeerClient<Channel> {
 }
 
 async fn forward(forwarder: &Forwarder, call: &'static str) -> Result<Bytes, ForwardError> {
-    forwarder.forward(call.into(), PATIENCE).await
+    forwarder.forward(call.into(), TEST_TIMEOUT).await
 }
 
 async fn ended(forwarder: &Forwarder) {
@@ -73,7 +73,7 @@ async fn each_call_gets_its_own_answer_as_soon_as_it_is_ready() {
     // "go" is sent after "wait", whose response would block it if responses were ordered.
     let slow = async { tokio::join!(biased; forward(&forwarder, "wait"), forward(&forwarder, "go")) };
     let quick =
-        futures_util::future::join_all(numbers.iter().map(|number| forwarder.forward(number.clone(), PATIENCE)));
+        futures_util::future::join_all(numbers.iter().map(|number| forwarder.forward(number.clone(), TEST_TIMEOUT)));
     let ((wait, go), quick) = within(async { tokio::join!(slow, quick) }).await;
     assert_eq!((wait.unwrap(), go.unwrap()), ("wait".into(), "go".into()));
     assert_eq!(quick.into_iter().map(Result::unwrap).collect::<Vec<_>>(), numbers);

@@ -54,7 +54,7 @@ fn voters(node: &Node) -> Vec<u32> {
 /// Asks the current leader, until one has made the change.
 async fn change(cluster: &Cluster, change: MemberChange) -> Result<(), ChangeError> {
     use ChangeError::*;
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + TEST_TIMEOUT;
     let mut interrupted = false;
     loop {
         let leader = cluster.leader().await;
@@ -269,7 +269,7 @@ async fn a_running_member_corrects_the_addresses_in_the_membership() {
     for _ in 0..3 {
         let wrong = Member { client_address: "elsewhere:1".to_owned(), ..own.clone() };
         let change = openraft::ChangeMembers::SetNodes([(2, wrong)].into());
-        let position = change_membership(&leader.inner.raft, change, None, PATIENCE).await.unwrap().log_id;
+        let position = change_membership(&leader.inner.raft, change, None, TEST_TIMEOUT).await.unwrap().log_id;
         for node in &cluster.nodes {
             until("another change", || node.consensus.progress().applied > LogIndex(position.index())).await;
         }

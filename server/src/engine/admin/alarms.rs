@@ -1,7 +1,8 @@
-//! The one list of the conditions that need an operator although the node is ready. The status, and with it the CLI and
-//! the console, the log and the metric `d_engine_alarm` all follow from it. `availability` says why a node is not ready.
+//! The single list of alarms: conditions that need an operator although the node is ready. The status (and with it the
+//! CLI and the console), the log and the metric `d_engine_alarm` all derive from this list. `availability` reports why
+//! a node is not ready.
 //!
-//! An alarm is computed when it is asked for, so it ends with its cause.
+//! An alarm is computed on demand, so it clears when its cause is gone.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -19,7 +20,8 @@ pub(crate) const QUOTA_ALARM: &str = "storage_quota";
 
 /// How often the log and the metric are updated.
 pub(super) const PERIOD: Duration = Duration::from_secs(1);
-/// How long a rejected connection is reported: the operator's own connection gets through only when there is room again.
+/// How long a rejected connection is reported: the operator's own connection succeeds only once the node is below the
+/// limit again.
 const REJECTION_MEMORY: Duration = Duration::from_secs(60);
 
 pub(super) struct Condition<T> {
@@ -51,7 +53,7 @@ const CONDITIONS: &[Condition<Engine>] = &[
     },
 ];
 
-/// Those that do not depend on the key-value store.
+/// The conditions that do not depend on the key-value store.
 pub(super) const CUSTOM_CONDITIONS: &[Condition<CustomAdmin>] = &[
     alarm("connection_limit", |admin| connection_limit(&admin.metrics)),
     alarm("divergence", |admin| Some(admin.checks.as_ref()?.alarm()).filter(|found| !found.is_empty())),
@@ -64,8 +66,8 @@ fn storage_quota(engine: &Engine) -> Option<String> {
     engine.is_over_quota().then(|| error().to_string())
 }
 
-/// The one reaction to corruption that the node can run with. Stopping could cost the quorum, or the last intact copy of the
-/// store. The message names no record: every user may read the status, but not every key.
+/// For corruption that the node can run with, this alarm is the only reaction. Stopping could cost the quorum, or the
+/// last intact copy of the store. The message names no record: every user may read the status, but not every key.
 fn corruption(engine: &Engine) -> Option<String> {
     let Inner { kv, consensus, .. } = &*engine.inner;
     (kv.corruption().is_found() || consensus.is_state_corrupt()).then(|| {
@@ -90,7 +92,7 @@ fn watch_limit(engine: &Engine) -> Option<String> {
 }
 
 fn connection_limit(metrics: &Metrics) -> Option<String> {
-    metrics.refused_connection_within(REJECTION_MEMORY).then(|| {
+    metrics.rejected_connection_within(REJECTION_MEMORY).then(|| {
         format!(
             "connections were rejected in the last {} seconds: close unused clients, or raise network.connections_max \
              and the open file limit",
@@ -100,7 +102,7 @@ fn connection_limit(metrics: &Metrics) -> Option<String> {
 }
 
 impl Engine {
-    /// Includes these certificates in the alarms. Only the first call counts.
+    /// Includes these certificates in the alarms. Only the first call has an effect.
     pub(crate) fn monitor_certificates(&self, certificates: OwnCertificates) {
         let _ = self.inner.certificates.set(certificates);
     }

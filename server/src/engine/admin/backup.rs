@@ -1,4 +1,4 @@
-//! Backups of this node's state, as a stream that goes as fast as its receiver takes it.
+//! Backups of this node's state, streamed at the pace of the receiver.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -21,14 +21,14 @@ use crate::engine::{Engine, EngineError};
 use crate::limits::{BACKUP_PIECE_BYTES, BACKUP_PIECES_WAITING_MAX, BACKUP_STALL_TIMEOUT};
 use crate::metrics::Metrics;
 use crate::storage::layout::BACKUP_DIRECTORY;
-use crate::work::deliver;
+use crate::work::return_cooperatively;
 
-/// What backups share.
+/// The state that all backups of a node share.
 pub(in crate::engine) struct Backups {
-    /// One at a time: each keeps files on the disk that the store no longer needs.
-    turn: Arc<Semaphore>,
-    /// Notified every second while a backup waits for its turn. A backup's thread cannot use a timer itself, because it may
-    /// outlive the runtime.
+    /// Allows one backup at a time: each one keeps files on disk that the store no longer needs.
+    slot: Arc<Semaphore>,
+    /// Notified every second while a backup waits for the slot. A backup's thread cannot use a timer itself, because it
+    /// may outlive the runtime.
     waiting: Arc<Notify>,
     /// `None`: this engine has no directory of its own.
     directory: Option<PathBuf>,
@@ -40,7 +40,7 @@ impl Backups {
     pub(in crate::engine) fn new(metrics: Arc<Metrics>, data_directory: Option<&PathBuf>) -> Self {
         let directory = data_directory.map(|data| data.join(BACKUP_DIRECTORY));
         Self {
-            turn: Arc::new(Semaphore::new(1)),
+            slot: Arc::new(Semaphore::new(1)),
             waiting: Arc::new(Notify::new()),
             directory,
             metrics,
@@ -55,66 +55,66 @@ impl Backups {
 }
 
 impl Engine {
-    /// A backup of this node's state, in pieces. Dropping the stream ends it.
+    /// Streams a backup of this node's state, in chunks. Dropping the stream aborts the backup.
     ///
     /// # Errors
-    /// [`EngineError::Overloaded`] while another one is made, [`EngineError::Backup`], or what keeps the node from
-    /// serving. The stream itself may end with an error too: then what was received is no backup.
+    /// [`EngineError::Overloaded`] while another backup is running, [`EngineError::Backup`], or the error that makes
+    /// the node unavailable. The stream itself may end with an error too: the received data is then not a valid backup.
     pub async fn backup(
         &self,
     ) -> Result<impl Stream<Item = Result<v1::SnapshotPiece, EngineError>> + use<>, EngineError> {
-        let turn = async { self.inner.backups.try_turn() };
-        deliver(self.backup_as(Backup::write_archive, turn).await).await
+        let slot = async { self.inner.backups.try_acquire_slot() };
+        return_cooperatively(self.backup_as(Backup::write_archive, slot).await).await
     }
 
     /// As [`backup`](Self::backup), in any format. It waits for earlier backups, because etcd's clients do not retry.
-    pub(crate) async fn backup_in_turn(&self, format: Format) -> Result<PieceStream, EngineError> {
-        let Backups { turn, waiting, stopped, .. } = &self.inner.backups;
-        let turn = async {
-            if turn.available_permits() == 0 {
+    pub(crate) async fn backup_queued(&self, format: Format) -> Result<PieceStream, EngineError> {
+        let Backups { slot, waiting, stopped, .. } = &self.inner.backups;
+        let slot = async {
+            if slot.available_permits() == 0 {
                 tracing::info!("a backup waits until the client of an earlier one has received all of it");
             }
-            let mut acquiring = Box::pin(stopped.run_until_cancelled(turn.clone().acquire_owned()));
-            let turn = loop {
+            let mut acquiring = Box::pin(stopped.run_until_cancelled(slot.clone().acquire_owned()));
+            let slot = loop {
                 match tokio::time::timeout(Duration::from_secs(1), acquiring.as_mut()).await {
-                    Ok(turn) => break turn,
+                    Ok(slot) => break slot,
                     Err(_) => waiting.notify_waiters(),
                 }
             };
-            let turn = turn.and_then(Result::ok).ok_or(EngineError::Stopped)?;
-            // The backup has the writes up to now, so the permissions of now count.
+            let slot = slot.and_then(Result::ok).ok_or(EngineError::Stopped)?;
+            // The backup contains the writes up to now, so the current permissions apply.
             self.audit_denial("Maintenance/Snapshot", self.permit_admin())?;
             // A new member that has not caught up has only the beginning of the cluster's history.
-            if self.is_joining() { Err(self.unavailable("it has no data to back up yet")) } else { Ok(turn) }
+            if self.is_joining() { Err(self.unavailable("it has no data to back up yet")) } else { Ok(slot) }
         };
-        self.backup_as(format, turn).await
+        self.backup_as(format, slot).await
     }
 
     async fn backup_as(
         &self,
         format: Format,
-        turn: impl Future<Output = Result<OwnedSemaphorePermit, EngineError>>,
+        slot: impl Future<Output = Result<OwnedSemaphorePermit, EngineError>>,
     ) -> Result<PieceStream, EngineError> {
         let permitted = self.permit_admin();
-        self.write_check("Maintenance/Snapshot", None, permitted.as_ref().copied());
+        self.audit_permission_check("Maintenance/Snapshot", None, permitted.as_ref().copied());
         permitted?;
-        let (turn, kv) = (turn.await?, self.inner.kv.clone());
+        let (slot, kv) = (slot.await?, self.inner.kv.clone());
         let copy = move |into: &Path, origin| Backup::begin(&kv, into, origin);
-        self.inner.backups.stream(self.consensus(), turn, copy, format).await
+        self.inner.backups.stream(self.consensus(), slot, copy, format).await
     }
 }
 
 impl Backups {
-    pub(super) fn try_turn(&self) -> Result<OwnedSemaphorePermit, EngineError> {
+    pub(super) fn try_acquire_slot(&self) -> Result<OwnedSemaphorePermit, EngineError> {
         let reason = "another backup of this node is under way: wait for its end, or ask another member".to_owned();
-        self.turn.clone().try_acquire_owned().map_err(|_| EngineError::Overloaded { reason })
+        self.slot.clone().try_acquire_owned().map_err(|_| EngineError::Overloaded { reason })
     }
 
     /// Sends the backup that `copy` makes in the directory that it is given.
     pub(super) async fn stream(
         &self,
         consensus: &Consensus,
-        turn: OwnedSemaphorePermit,
+        slot: OwnedSemaphorePermit,
         copy: impl FnOnce(&Path, Origin) -> Result<Backup, crate::backup::BackupError> + Send + 'static,
         format: Format,
     ) -> Result<PieceStream, EngineError> {
@@ -132,12 +132,12 @@ impl Backups {
         let access = consensus.file_access().clone();
         let (stopped, waiting, runtime) = (self.stopped.clone(), self.waiting.clone(), Handle::current());
         let (begin, begun) = oneshot::channel();
-        // Not a thread of the runtime: that could not shut down while a receiver holds the stream and reads nothing.
-        let sending = crate::work::produce("d-engine-backup", BACKUP_PIECES_WAITING_MAX + 1, move |pieces| {
+        // Not a thread of the runtime, which could not shut down while a receiver holds the stream and reads nothing.
+        let sending = crate::work::spawn_producer("d-engine-backup", BACKUP_PIECES_WAITING_MAX + 1, move |pieces| {
             // Dropped after the backup: the next one uses the same directory.
-            let _turn = turn;
+            let _slot = slot;
             let Ok(_access) = access.enter() else { return };
-            // Left by a run that was killed: it is our turn, so nobody else uses the directory.
+            // A killed process may have left files. This backup holds the slot, so no other one uses the directory.
             let backup = match remove_left(&directory).and_then(|()| copy(&directory, origin)) {
                 Ok(backup) => backup,
                 Err(error) => return drop(begin.send(Err(error))),
@@ -156,13 +156,13 @@ impl Backups {
         });
         let pieces = sending
             .map_err(|error| unavailable(consensus, format!("it cannot start a thread for the backup: {error}")))?;
-        begun.await.map_err(|_| EngineError::Stopped)?.map_err(explain)?;
+        begun.await.map_err(|_| EngineError::Stopped)?.map_err(backup_error)?;
         Ok(ReceiverStream::new(pieces))
     }
 }
 
 /// A node without disk space counts as busy, so that `snapshot save` goes on to the next member.
-fn explain(error: crate::backup::BackupError) -> EngineError {
+fn backup_error(error: crate::backup::BackupError) -> EngineError {
     match error {
         crate::backup::BackupError::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull => {
             EngineError::Overloaded { reason: source.to_string() }
@@ -175,7 +175,7 @@ pub(super) type PieceStream = ReceiverStream<Result<v1::SnapshotPiece, EngineErr
 type Pieces = mpsc::Sender<Result<v1::SnapshotPiece, EngineError>>;
 
 fn send(backup: &Backup, format: Format, mut sender: Sender, metrics: &Metrics, now: Duration) {
-    // Room for an error, which must not wait for the receiver.
+    // Reserves space in the channel for an error, which must not wait for the receiver.
     let Ok(last) = sender.pieces.clone().try_reserve_owned() else { return };
     match backup.write_as(format, &mut sender) {
         Ok(()) => metrics.snapshot_saved(now),
@@ -189,12 +189,12 @@ fn send(backup: &Backup, format: Format, mut sender: Sender, metrics: &Metrics, 
     }
 }
 
-/// Cuts what is written into pieces, and waits for their receiver.
+/// Splits the written bytes into chunks, and blocks while the receiver is behind.
 struct Sender {
     pieces: Pieces,
     stopped: CancellationToken,
     waiting: Arc<Notify>,
-    /// Only to block on the three above, which also works after it has shut down.
+    /// Used only to block on the three fields above, which also works after the runtime has shut down.
     runtime: Handle,
     /// Stays set after a failure, so that a writer that flushes when it is dropped does not wait again.
     blocked_since: Option<Instant>,

@@ -1,19 +1,19 @@
-//! Compares the states of all members. They are equal by construction, but a defect, a bad disk or bad memory can break
-//! that silently, and reads would then depend on which member answers.
+//! The consistency check, which compares the states of all members. They are equal by construction, but a bug, a bad
+//! disk or bad memory can break that silently, and reads would then depend on which member responds.
 //!
 //! ```text
-//! leader     proposes a check ──► entry i ──────────────► asks all: the hash after i? ──► compares, judges
+//! leader     proposes a check ──► entry i ──────────────► asks all for the hash after i ──► compares the hashes
 //! member     applies entry i, keeps that state (a copy costs nothing), hashes it in the background
 //! ```
-//! A member whose state is not the cluster's stops, and its data directory is marked, so that no restart serves from
-//! it. That destroys the last good copy if the premise is wrong. So a state is the cluster's only if a quorum of the
-//! voters holds it, and more members hold it than any other state, learners included: one voter against one learner
-//! proves nothing. The members that keep running are then a quorum. Otherwise nobody can tell who is right, the leader
-//! least of all: the check raises the alarm, and stops no member.
+//! A member whose state differs from the *reference state* stops, and its data directory is marked, so that no restart
+//! serves from it. That destroys the last good copy if the reference is wrong. So a state is the reference only if a
+//! quorum of the voters holds it, and more members hold it than any other state, learners included: one voter against
+//! one learner proves nothing. The members that keep running are then a quorum. Otherwise no member can tell which
+//! state is correct, the leader least of all: the check raises the alarm, and stops no member.
 //!
-//! A member that has caught up from the leader's snapshot agrees with the leader even if that is corrupt. So it does not
-//! count for the leader's state until a check has found all voters the same. Only the process that sent the snapshot
-//! knows of it.
+//! A member that has caught up from the leader's snapshot (a *copy*) agrees with the leader even if the leader's state
+//! is corrupt. So a copy does not count in favour of the leader's state until a check has found all voters equal. Only
+//! the process that sent the snapshot knows about the copy.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -33,17 +33,17 @@ use crate::metrics::{CheckOutcome, Metrics};
 use crate::state_machine::kv::{KvStateMachine, STATE_HASH_KIND, Store};
 use crate::work::cooperate;
 
-/// What checks share.
+/// The state that all consistency checks of a node share.
 pub(in crate::engine) struct Checks {
-    /// One at a time: members keep one hash.
-    turn: tokio::sync::Mutex<()>,
-    /// What the last check by this node as the leader found.
+    /// Allows one check at a time, because each member keeps only one hash.
+    running: tokio::sync::Mutex<()>,
+    /// The divergence that this node found in its last check as the leader.
     alarm: Mutex<Option<Alarm>>,
     consensus: Consensus,
     metrics: Arc<Metrics>,
 }
 
-/// A difference, and the check that found it.
+/// A divergence, and the check that found it.
 struct Alarm {
     term: Term,
     index: LogIndex,
@@ -52,10 +52,11 @@ struct Alarm {
 
 impl Checks {
     pub(in crate::engine) fn new(consensus: Consensus, metrics: Arc<Metrics>) -> Self {
-        Self { turn: tokio::sync::Mutex::default(), alarm: Mutex::default(), consensus, metrics }
+        Self { running: tokio::sync::Mutex::default(), alarm: Mutex::default(), consensus, metrics }
     }
 
-    /// What this node's last check found; empty if nothing, or if a later leader has checked since.
+    /// The alarm text of this node's last check; empty if the states were equal, or if a later leader has checked
+    /// since.
     pub(in crate::engine) fn alarm(&self) -> String {
         let (term, hashed) = (self.consensus.term(), self.consensus.state_hash().map(|state| state.index));
         let alarm = self.alarm.lock();
@@ -88,22 +89,22 @@ impl Checks {
         propose: impl Future<Output = Result<(Option<v1::ResponseHeader>, LogIndex), EngineError>>,
         deadline: Deadline,
     ) -> Result<v1::CheckResponse, EngineError> {
-        let _turn = tokio::time::timeout_at(deadline, self.turn.lock())
+        let _running = tokio::time::timeout_at(deadline, self.running.lock())
             .await
             .map_err(|_| deadline_exceeded("another consistency check to finish"))?;
         let consensus = &self.consensus;
         let (term, members) = (consensus.term(), consensus.membership());
         let (header, index) = propose.await?;
-        let patience = CHECK_PATIENCE.min(deadline.saturating_duration_since(Deadline::now()));
-        let hashes = consensus.state_hashes(index, patience).await;
+        let timeout = CHECK_PATIENCE.min(deadline.saturating_duration_since(Deadline::now()));
+        let hashes = consensus.state_hashes(index, timeout).await;
         let is_quorum = |holders: &[NodeId]| consensus.is_quorum(holders);
-        let judgement = Judgement::of(&hashes, consensus.node_id(), &consensus.snapshot_recipients(), is_quorum);
-        let different = judgement.found(CheckFinding::Different);
-        self.metrics.state_checked(judgement.outcome(), different.len());
-        let response = v1::CheckResponse { header, index: index.get(), members: judgement.report(&hashes) };
+        let result = CheckResult::of(&hashes, consensus.node_id(), &consensus.snapshot_recipients(), is_quorum);
+        let different = result.found(CheckFinding::Different);
+        self.metrics.state_checked(result.outcome(), different.len());
+        let response = v1::CheckResponse { header, index: index.get(), members: result.report(&hashes) };
         if different.is_empty() {
             *self.alarm.lock() = None;
-            let same = judgement.found(CheckFinding::Same);
+            let same = result.found(CheckFinding::Same);
             if members.voters().all(|voter| same.contains(&voter)) {
                 consensus.confirm_snapshot_recipients(&same);
             }
@@ -114,7 +115,7 @@ impl Checks {
             *self.alarm.lock() = Some(Alarm { term, index, text });
         };
         let nodes = different.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-        let Some(right) = judgement.right else {
+        let Some(reference) = result.reference else {
             raise(format!(
                 "after log entry {index} the states of nodes {nodes} differed, and no majority agrees on a state, so \
                  no member stops by itself (a member that has just copied the leader's snapshot does not count): \
@@ -124,11 +125,11 @@ impl Checks {
             return Ok(response);
         };
         let diverged = format!("after log entry {index} the state of node {nodes} diverged from the cluster's");
-        // Hashing takes long. The hashes stay true under another leader, but this node may have missed changes of the
-        // members since, and the holders of the right state may no longer be a quorum.
+        // Hashing takes long. The hashes stay valid under another leader, but this node may have missed membership
+        // changes since, and the holders of the reference state may no longer be a quorum.
         let confirmed = tokio::time::timeout(CHECK_PATIENCE, consensus.confirm_read()).await;
         let is_current = matches!(confirmed, Ok(Ok(_))) && consensus.membership() == members;
-        if !is_current || !guard!("check-majority", consensus.is_quorum(&judgement.found(CheckFinding::Same))) {
+        if !is_current || !guard!("check-majority", consensus.is_quorum(&result.found(CheckFinding::Same))) {
             let text = format!(
                 "{diverged}, but the quorum was lost or the members changed during the check, so no member was \
                  stopped: run `d-engine check` again"
@@ -137,10 +138,10 @@ impl Checks {
             return Err(availability::unavailable(consensus, text));
         }
         raise(format!("{diverged}; a diverged member stops: remove the member, move its data aside and add it again"));
-        // This node last: once it stops, it can tell no other.
+        // This node comes last: once it stops, it cannot notify the others.
         let (own, others): (Vec<_>, Vec<_>) = different.into_iter().partition(|id| *id == consensus.node_id());
         for id in others.into_iter().chain(own) {
-            consensus.tell_diverged(id, right).await;
+            consensus.tell_diverged(id, reference).await;
         }
         Ok(response)
     }
@@ -148,17 +149,17 @@ impl Checks {
 
 type Hashes = BTreeMap<NodeId, Option<StateHash>>;
 
-/// Which members hold the cluster's state.
+/// The result of comparing the hashes: the reference state, and which members hold it.
 #[derive(Debug, PartialEq, Eq)]
-struct Judgement {
-    /// The cluster's state; `None` if no majority agrees on one.
-    right: Option<StateHash>,
-    /// If states differ and none is right, all that contradict another are `Different`, and none is `Same`. Clients
-    /// tell by that whether members stop.
+struct CheckResult {
+    /// The reference state; `None` if no majority agrees on a state.
+    reference: Option<StateHash>,
+    /// If the states differ and there is no reference, every member that contradicts another is `Different`, and none
+    /// is `Same`. Clients infer from this whether members stop.
     findings: BTreeMap<NodeId, CheckFinding>,
 }
 
-impl Judgement {
+impl CheckResult {
     fn of(hashes: &Hashes, leader: NodeId, copies: &[NodeId], is_quorum: impl Fn(&[NodeId]) -> bool) -> Self {
         let states = || hashes.values().flatten().copied();
         let of_leader = hashes.get(&leader).copied().flatten();
@@ -168,22 +169,22 @@ impl Judgement {
             hashes.iter().filter(|(_, hash)| **hash == Some(state)).map(|(id, _)| *id).filter(counts).collect()
         };
         let rivals = |state: StateHash| states().filter(move |other| other.contradicts(state));
-        let right = states().find(|state| {
+        let reference = states().find(|state| {
             let agreeing = holders(*state);
             let outnumbers = |rival| holders(rival).len() < agreeing.len();
             guard!("check-majority", is_quorum(&agreeing) && rivals(*state).all(outnumbers))
         });
-        let is_different = |state: StateHash| match right {
-            Some(right) => state.contradicts(right),
+        let is_different = |state: StateHash| match reference {
+            Some(reference) => state.contradicts(reference),
             None => rivals(state).next().is_some(),
         };
         let undisputed = of_leader.filter(|_| !states().any(&is_different));
         let finding = |hash: Option<StateHash>| match hash {
             Some(state) if is_different(state) => CheckFinding::Different,
-            Some(_) if hash == right.or(undisputed) => CheckFinding::Same,
+            Some(_) if hash == reference.or(undisputed) => CheckFinding::Same,
             _ => CheckFinding::Unknown,
         };
-        Self { right, findings: hashes.iter().map(|(id, hash)| (*id, finding(*hash))).collect() }
+        Self { reference, findings: hashes.iter().map(|(id, hash)| (*id, finding(*hash))).collect() }
     }
 
     fn found(&self, finding: CheckFinding) -> Vec<NodeId> {
@@ -207,7 +208,7 @@ impl Judgement {
     }
 }
 
-/// Checks at every interval while this node leads. Ends with the engine.
+/// Runs a check at every interval while this node is the leader. Ends with the engine.
 pub(in crate::engine) async fn check_periodically(engine: Weak<Inner>, interval: Duration) {
     loop {
         tokio::time::sleep(interval).await;
@@ -229,18 +230,18 @@ pub(in crate::engine) async fn hash_states(kv: Arc<KvStateMachine>, consensus: C
         match hash {
             Ok(hash) => consensus.publish_state_hash(StateHash { index, kind: STATE_HASH_KIND, hash }),
             Err(ended) if ended.is_panic() => std::panic::resume_unwind(ended.into_panic()),
-            // The runtime ends.
+            // The runtime is shutting down.
             Err(_) => return,
         }
     }
 }
 
-/// Stops this node once its state is found to be wrong.
-pub(in crate::engine) async fn stop_if_wrong(consensus: Consensus, directory: Option<PathBuf>) {
-    let mut accused = consensus.state_mismatch();
-    let Ok(right) = accused.wait_for(Option::is_some).await.map(|right| *right) else { return };
-    let (Some(right), Some(own)) = (right, consensus.state_hash()) else { return };
-    let failure = StartError::Diverged { index: own.index, ours: own.hash, right: right.hash };
+/// Stops this node once the leader reports that its state has diverged.
+pub(in crate::engine) async fn stop_if_diverged(consensus: Consensus, directory: Option<PathBuf>) {
+    let mut divergence = consensus.state_mismatch();
+    let Ok(reference) = divergence.wait_for(Option::is_some).await.map(|reference| *reference) else { return };
+    let (Some(reference), Some(own)) = (reference, consensus.state_hash()) else { return };
+    let failure = StartError::Diverged { index: own.index, ours: own.hash, right: reference.hash };
     if let Some(directory) = directory {
         StopRecord { directory, ..consensus.stop_record().clone() }
             .save(StopReason::Diverged(failure.to_string()))
@@ -253,25 +254,25 @@ pub(in crate::engine) async fn stop_if_wrong(consensus: Consensus, directory: Op
 mod tests {
     use super::*;
 
-    /// Judges members of which the first leads and the first `voters` vote. A letter is a state, a capital one is
-    /// hashed by another version, and `-` did not respond. Returns whether a state is right, and the findings: `=` for
-    /// the same, `!` for different, and `?` for unknown.
-    fn judge(states: &str, voters: u32) -> (bool, String) {
-        judge_with_copies(states, voters, &[])
+    /// Classifies members of which the first leads and the first `voters` vote. A letter is a state, a capital letter
+    /// is hashed by another version, and `-` did not respond. Returns whether there is a reference state, and the
+    /// findings: `=` for the same, `!` for different, and `?` for unknown.
+    fn classify(states: &str, voters: u32) -> (bool, String) {
+        classify_with_copies(states, voters, &[])
     }
 
-    fn judge_with_copies(states: &str, voters: u32, copies: &[NodeId]) -> (bool, String) {
+    fn classify_with_copies(states: &str, voters: u32, copies: &[NodeId]) -> (bool, String) {
         let hash =
             |state: char| StateHash { index: LogIndex(9), kind: state.is_uppercase().into(), hash: state.into() };
         let hashes = (1..).map(NodeId).zip(states.chars().map(|state| (state != '-').then(|| hash(state)))).collect();
         let is_quorum = |ids: &[NodeId]| 2 * ids.iter().filter(|id| id.get() <= voters).count() > voters as usize;
-        let judgement = Judgement::of(&hashes, NodeId(1), copies, is_quorum);
+        let result = CheckResult::of(&hashes, NodeId(1), copies, is_quorum);
         let sign = |finding: &CheckFinding| match finding {
             CheckFinding::Same => '=',
             CheckFinding::Different => '!',
             _ => '?',
         };
-        (judgement.right.is_some(), judgement.findings.values().map(sign).collect())
+        (result.reference.is_some(), result.findings.values().map(sign).collect())
     }
 
     #[test]
@@ -290,7 +291,7 @@ mod tests {
             ("aa-b", 3, "==?!"),
             ("aAa", 3, "=?="),
         ] {
-            assert_eq!(judge(states, voters), (true, findings.to_owned()), "{states} with {voters} voters");
+            assert_eq!(classify(states, voters), (true, findings.to_owned()), "{states} with {voters} voters");
         }
     }
 
@@ -305,7 +306,11 @@ mod tests {
             ("abb", 3, true, "!=="),
             ("abaaa", 5, true, "=!==="),
         ] {
-            assert_eq!(judge_with_copies(states, voters, &[NodeId(3)]), (is_decided, findings.to_owned()), "{states}");
+            assert_eq!(
+                classify_with_copies(states, voters, &[NodeId(3)]),
+                (is_decided, findings.to_owned()),
+                "{states}"
+            );
         }
     }
 
@@ -330,7 +335,7 @@ mod tests {
             ("a--", 3, "=??"),
             ("-a-", 3, "???"),
         ] {
-            assert_eq!(judge(states, voters), (false, findings.to_owned()), "{states} with {voters} voters");
+            assert_eq!(classify(states, voters), (false, findings.to_owned()), "{states} with {voters} voters");
         }
     }
 }

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 
 use super::alarms::{self, CUSTOM_CONDITIONS};
 use super::backup::{Backups, PieceStream};
-use super::check::{Checks, stop_if_wrong};
+use super::check::{Checks, stop_if_diverged};
 use super::{members, status};
 use crate::backup::Backup;
 use crate::consensus::Consensus;
@@ -22,10 +22,11 @@ use crate::metrics::Metrics;
 use crate::state_machine::StateMachine;
 use crate::tls::OwnCertificates;
 
-/// How long a backup waits for what the leader has committed.
+/// How long a backup waits for this node to apply the entries that the leader has committed.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Its methods do what those of [`Engine`](crate::engine::Engine) with the same names do.
+/// The admin API of such a node. Its methods do the same as those of [`Engine`](crate::engine::Engine) with the same
+/// names.
 pub(crate) struct CustomAdmin {
     consensus: Consensus,
     state_machine: Arc<dyn StateMachine>,
@@ -65,7 +66,7 @@ impl CustomAdmin {
         if has_digest {
             metrics.compares_states();
             tasks.spawn(poison.guard("state hashing", consensus.clone().publish_digests()));
-            tasks.spawn(poison.guard("divergence detection", stop_if_wrong(consensus.clone(), directory)));
+            tasks.spawn(poison.guard("divergence detection", stop_if_diverged(consensus.clone(), directory)));
             if let Some(interval) = admin.config.check_interval {
                 let checking = check_periodically(Arc::downgrade(&admin), interval);
                 tasks.spawn(poison.guard("the periodic consistency check", checking));
@@ -130,7 +131,7 @@ impl CustomAdmin {
         }
         let machine = self.state_machine.clone();
         let copy = move |into: &Path, origin| Backup::begin_custom(&*machine, into, origin);
-        self.backups.stream(&self.consensus, self.backups.try_turn()?, copy, Backup::write_archive).await
+        self.backups.stream(&self.consensus, self.backups.try_acquire_slot()?, copy, Backup::write_archive).await
     }
 
     pub(crate) async fn check(&self, deadline: Deadline) -> Result<v1::CheckResponse, EngineError> {

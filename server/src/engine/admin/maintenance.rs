@@ -9,8 +9,8 @@ use crate::engine::{Deadline, Engine, EngineError};
 use crate::work::cooperate;
 
 impl Engine {
-    /// Forgets the history before a revision, or before the one that was current some time ago; if that one is not
-    /// known, nothing is forgotten. Can also raise the store's revision and forget everything before it.
+    /// Compacts the history before a revision, or before the revision that was current some time ago; if that revision
+    /// is unknown, nothing is compacted. Can also raise the store's revision and compact everything before it.
     ///
     /// # Errors
     /// As [`put`](Self::put).
@@ -23,7 +23,10 @@ impl Engine {
         let command = self.compaction(request);
         let Ok(Some(command)) = command else {
             let revision = self.revision();
-            self.write_event(self.audited_request(&Request::Compact(request)), command.as_ref().map(|_| revision));
+            self.write_audit_event(
+                self.request_audit_event(&Request::Compact(request)),
+                command.as_ref().map(|_| revision),
+            );
             let compacted_revision = self.compacted().get();
             return command.map(|_| v1::CompactResponse { header: self.header(revision), compacted_revision });
         };

@@ -1,10 +1,10 @@
-//! Changes of the membership and of the leader, on request.
+//! Membership changes and leadership transfers that an operator requests.
 
 use d_engine_proto::{NodeId, v1, v1::change_member_request::Change};
 
 use crate::consensus::{ChangeError, Consensus, MemberChange, ReportedMembers, TransferError};
 use crate::engine::availability::{hint_of, not_leading, unavailable};
-use crate::engine::{Deadline, Engine, EngineError, deadline_exceeded, undecided};
+use crate::engine::{Deadline, Engine, EngineError, deadline_exceeded, timed_out_in_doubt};
 use crate::work::cooperate;
 
 impl Engine {
@@ -19,7 +19,8 @@ impl Engine {
     ///
     /// # Errors
     /// `NotLeader` on another node, and on a leader that is itself to be removed or demoted, after it has transferred
-    /// leadership; `FailedPrecondition` with the reason; `LeadershipLost` and `DeadlineExceeded` if it may still take effect.
+    /// leadership; `FailedPrecondition` with the reason; `LeadershipLost` and `DeadlineExceeded` if it may still take
+    /// effect.
     pub async fn change_member(
         &self,
         request: v1::ChangeMemberRequest,
@@ -38,8 +39,8 @@ impl Engine {
         deadline: Deadline,
     ) -> Result<(), EngineError> {
         match tokio::time::timeout_at(deadline, self.inner.consensus.place_member(placement)).await {
-            Ok(placed) => placed.map_err(|error| explain_change(self.consensus(), error)),
-            Err(_) => Err(undecided("the membership change to be committed")),
+            Ok(placed) => placed.map_err(|error| change_error(self.consensus(), error)),
+            Err(_) => Err(timed_out_in_doubt("the membership change to be committed")),
         }
     }
 
@@ -77,8 +78,8 @@ pub(super) async fn change(
     };
     let changed = consensus.change_members(change, request.force);
     match tokio::time::timeout_at(deadline, changed).await {
-        Ok(changed) => changed.map_err(|error| explain_change(consensus, error)),
-        Err(_) => Err(undecided("the membership change to be committed")),
+        Ok(changed) => changed.map_err(|error| change_error(consensus, error)),
+        Err(_) => Err(timed_out_in_doubt("the membership change to be committed")),
     }
 }
 
@@ -91,8 +92,8 @@ pub(super) async fn transfer(
     let to = Some(NodeId(request.to)).filter(|to| to.get() != 0);
     let transferred = consensus.transfer_leadership(to);
     let info = match tokio::time::timeout_at(deadline, transferred).await {
-        Ok(transferred) => transferred.map_err(|error| explain_transfer(consensus, &error))?,
-        Err(_) => return Err(undecided("the new leader to take over")),
+        Ok(transferred) => transferred.map_err(|error| transfer_error(consensus, &error))?,
+        Err(_) => return Err(timed_out_in_doubt("the new leader to take over")),
     };
     if let Some(to) = to.filter(|to| to.get() != info.leader_id) {
         // Not `Unavailable`: clients retry that, and each attempt would cause another election.
@@ -106,10 +107,10 @@ pub(super) async fn transfer(
     Ok(hint_of(consensus, info))
 }
 
-fn explain_change(consensus: &Consensus, error: ChangeError) -> EngineError {
+fn change_error(consensus: &Consensus, error: ChangeError) -> EngineError {
     match error {
         ChangeError::NotLeader => not_leading(consensus),
-        ChangeError::HandOver(error) => explain_transfer(consensus, &error),
+        ChangeError::HandOver(error) => transfer_error(consensus, &error),
         ChangeError::InProgress | ChangeError::Unreachable { .. } => unavailable(consensus, error.to_string()),
         ChangeError::Overloaded => EngineError::Overloaded { reason: error.to_string() },
         ChangeError::Interrupted { .. } => EngineError::MemberChangeInterrupted(error),
@@ -122,7 +123,7 @@ fn explain_change(consensus: &Consensus, error: ChangeError) -> EngineError {
     }
 }
 
-fn explain_transfer(consensus: &Consensus, error: &TransferError) -> EngineError {
+fn transfer_error(consensus: &Consensus, error: &TransferError) -> EngineError {
     match error {
         TransferError::NotLeader => not_leading(consensus),
         TransferError::NoVoter { .. } | TransferError::NotReady { .. } | TransferError::Nobody => {

@@ -1,7 +1,7 @@
-//! How old a revision is: samples of store time and revision, and the compaction that follows from them.
+//! The age of revisions: samples of store time and revision, and the time-based compaction that uses them.
 //!
-//! Every node takes samples for itself, from what it applies, so that a leader change loses none. They are kept in
-//! memory only: a node does not know the age of revisions from before its start.
+//! Every node takes its own samples, from the entries that it applies, so that a leader change loses none. They are
+//! kept in memory only: a node does not know the age of revisions from before its start.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -25,16 +25,16 @@ use crate::state_machine::kv::{Author, KvStateMachine, Store};
 /// remain.
 const GAPS_PER_AGE: u32 = 64;
 
-/// Which revision was current when.
+/// Maps a store time to the revision that was current then.
 pub(in crate::engine) struct RevisionTimes {
     samples: Mutex<Samples>,
 }
 
-/// Times and revisions ascend, both.
+/// Sorted: both times and revisions ascend.
 #[derive(Default)]
 struct Samples(VecDeque<Sample>);
 
-/// At this store time this revision was current.
+/// A store time, and the revision that was current then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Sample {
     time: StoreTime,
@@ -63,11 +63,11 @@ impl RevisionTimes {
             (Sample { time, revision: store.revision() }, store.compacted())
         });
         let mut samples = self.samples.lock();
-        samples.forget_before(compacted);
+        samples.drop_before(compacted);
         samples.add(sample);
     }
 
-    /// All that is known, for the status.
+    /// All samples, for the status.
     pub(in crate::engine) fn known(&self) -> Vec<v1::RevisionTime> {
         let samples = self.samples.lock();
         let known = samples.0.iter().map(|sample| v1::RevisionTime {
@@ -94,7 +94,8 @@ impl Samples {
         self.0.push_back(sample);
     }
 
-    /// Makes room. The older a moment is, the less exactly it is known, but always within a small fraction of its age.
+    /// Drops samples to free space. Older times become less precise, but always stay within a small fraction of their
+    /// age.
     fn thin(&mut self, now: StoreTime) {
         let mut samples = mem::take(&mut self.0).into_iter().peekable();
         while let Some(sample) = samples.next() {
@@ -117,8 +118,8 @@ impl Samples {
         }
     }
 
-    /// Drops what is of no use once `compacted` is the oldest revision.
-    fn forget_before(&mut self, compacted: Revision) {
+    /// Drops the samples that are useless once `compacted` is the oldest revision.
+    fn drop_before(&mut self, compacted: Revision) {
         while self.0.get(1).is_some_and(|second| second.revision <= compacted) {
             self.0.pop_front();
         }
@@ -130,7 +131,7 @@ impl Samples {
     }
 }
 
-/// Compacts by age, while this node leads.
+/// Compacts the history by age, while this node is the leader.
 pub(in crate::engine) struct Compactor {
     pub(in crate::engine) consensus: Consensus,
     pub(in crate::engine) kv: Arc<KvStateMachine>,
@@ -232,9 +233,9 @@ mod tests {
         for revision in 1..=10 {
             samples.add(sample(revision, revision));
         }
-        samples.forget_before(Revision(7));
+        samples.drop_before(Revision(7));
         assert_eq!(samples.0.front(), Some(&sample(7, 7)));
-        samples.forget_before(Revision(20));
+        samples.drop_before(Revision(20));
         assert_eq!(samples.0.len(), 1, "the current one stays");
     }
 }

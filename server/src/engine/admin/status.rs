@@ -1,4 +1,4 @@
-//! What a node reports about itself.
+//! The status and the member list that a node reports.
 
 use std::future::{Ready, ready};
 use std::time::Instant;
@@ -18,7 +18,7 @@ use crate::storage::disk_bytes;
 pub const VERSION: &str = crate::VERSION;
 
 impl Engine {
-    /// The members and the leader, as this node knows them. A change of the members shows once it is committed.
+    /// The members and the leader, as this node knows them. A membership change shows once it is committed.
     #[must_use]
     pub fn members(&self) -> v1::MembersResponse {
         members(self.consensus(), self.header(self.revision()))
@@ -85,14 +85,14 @@ impl Engine {
         in_background(self.consensus(), deadline, move || engine.status_with(request)).await
     }
 
-    /// Why this node is not ready; `None` if it is.
+    /// The reason why this node is not ready; `None` if it is ready.
     #[must_use]
     pub fn problem(&self) -> Option<String> {
         let joining = || self.is_joining().then(|| "this node is new: it is receiving the cluster's data".to_owned());
         availability::problem(&self.inner.consensus).or_else(joining)
     }
 
-    /// Why the state of this node may be stale; `None` if it is current.
+    /// The reason why this node's state may be stale; `None` if it is current.
     pub(crate) fn staleness(&self) -> Option<String> {
         availability::staleness(&self.inner.consensus)
     }
@@ -155,7 +155,7 @@ pub(super) fn status(
             _ if leads => v1::NodeRole::Leader,
             Role::Learner => v1::NodeRole::Learner,
             Role::Candidate => v1::NodeRole::Candidate,
-            // To Raft, a leader that no majority answers is still one.
+            // Raft still regards a leader without a responding quorum as the leader.
             Role::Follower | Role::Leader => v1::NodeRole::Follower,
         } as i32,
         leader,

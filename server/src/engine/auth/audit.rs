@@ -2,7 +2,7 @@
 //! values nor secrets.
 //!
 //! The node that received a request writes its line once the outcome is known, also if it forwarded the request. A
-//! thread of its own does the writing. If the disk is slow or full, lines are lost and counted, and no request waits.
+//! dedicated thread does the writing. If the disk is slow or full, lines are lost and counted, and no request waits.
 
 mod writer;
 
@@ -26,7 +26,7 @@ use crate::engine::{Engine, EngineError};
 use crate::limits::{AUDIT_KEY_BYTES_MAX, AUDIT_KEYS_MAX, AUDIT_LINES_WAITING_MAX};
 use crate::metrics::Metrics;
 use crate::state_machine::kv::{AccessesKeys, Denied, KeyAccess, Keys, KvError, keys_of_command};
-use writer::{Losses, Writer};
+use writer::{LostLines, Writer};
 
 const LOGIN: &str = "Access/Login";
 
@@ -35,14 +35,14 @@ pub(in crate::engine) struct Audit {
     scope: AuditScope,
     node: NodeId,
     lines: SyncSender<Vec<u8>>,
-    losses: Arc<Losses>,
+    lost_lines: Arc<LostLines>,
     /// `None` once it was joined.
     writer: Mutex<Option<JoinHandle<()>>>,
 }
 
-/// A call, until its outcome is known.
-pub(crate) struct Event {
-    /// From which scope on it is written, if it is not refused.
+/// The audit record of a request whose outcome is not known yet.
+pub(crate) struct AuditEvent {
+    /// The narrowest scope in which the event is logged. A denial is logged in every scope.
     scope: AuditScope,
     line: Map<String, Value>,
 }
@@ -59,13 +59,13 @@ impl Audit {
         metrics: Arc<Metrics>,
     ) -> io::Result<Self> {
         let (lines, waiting) = sync_channel(AUDIT_LINES_WAITING_MAX);
-        let losses = Arc::new(Losses::new(metrics));
-        let writer = Writer::open(path, Arc::clone(&losses))?;
+        let lost_lines = Arc::new(LostLines::new(metrics));
+        let writer = Writer::open(path, Arc::clone(&lost_lines))?;
         let writer = std::thread::Builder::new().name("d-engine-audit".into()).spawn(move || writer.run(&waiting))?;
-        Ok(Self { scope, node, lines, losses, writer: Mutex::new(Some(writer)) })
+        Ok(Self { scope, node, lines, lost_lines, writer: Mutex::new(Some(writer)) })
     }
 
-    /// Writes the waiting lines and closes the file. Blocks.
+    /// Flushes the queued lines and closes the file. Blocks.
     pub(in crate::engine) fn close(&self) {
         if let Some(writer) = self.writer.lock().take() {
             // An empty line ends the writer. Both calls fail only if it has panicked.
@@ -78,12 +78,12 @@ impl Audit {
         let mut line = Value::Object(line).to_string().into_bytes();
         line.push(b'\n');
         if self.lines.try_send(line).is_err() {
-            self.losses.count(1);
+            self.lost_lines.count(1);
         }
     }
 }
 
-/// As `2026-12-01T09:14:07.120Z`.
+/// The current time, formatted as `2026-12-01T09:14:07.120Z`.
 fn now() -> String {
     let now = unix_time();
     let seconds = DateTime::from_unix_duration(now).map(|time| time.to_string()).unwrap_or_default();
@@ -91,17 +91,17 @@ fn now() -> String {
 }
 
 impl Engine {
-    /// Begins the audit log of this node. Without this call, there is none.
-    pub(crate) fn audit_to(&self, path: &Path, scope: AuditScope) -> io::Result<()> {
+    /// Opens the audit log of this node. Without this call, there is none.
+    pub(crate) fn open_audit_log(&self, path: &Path, scope: AuditScope) -> io::Result<()> {
         let metrics = Arc::clone(&self.inner.metrics);
         let audit = Audit::open(path, scope, self.inner.consensus.node_id(), metrics)?;
-        // Only the first call counts.
+        // Only the first call has an effect.
         let _ = self.inner.audit.set(audit);
         Ok(())
     }
 
-    /// What the audit log has of a command; `None`: there is no such log.
-    pub(in crate::engine) fn audited_command(&self, command: &Command) -> Option<Box<Event>> {
+    /// The audit event of a command; `None` if there is no audit log, or the command is internal.
+    pub(in crate::engine) fn command_audit_event(&self, command: &Command) -> Option<Box<AuditEvent>> {
         let audit = self.inner.audit.get()?;
         let is_own = matches!(command, Command::Tick(_) | Command::StateCheck(_) | Command::LeaseRenewals(_));
         // `accept_plans` proposes this in a new cluster. It compacts nothing, and no client has requested it.
@@ -112,51 +112,55 @@ impl Engine {
         let scope = if matches!(command, Command::Access(_)) { AuditScope::Changes } else { AuditScope::Writes };
         let mut event = self.event(audit, method_of_command(command), keys_of_command(command), scope);
         match command {
-            Command::Access(change) => drop(event.line.insert("change".to_owned(), change_in_words(change).into())),
+            Command::Access(change) => drop(event.line.insert("change".to_owned(), describe_change(change).into())),
             Command::LeaseRevoke(revoke) => drop(event.line.insert("lease".to_owned(), revoke.lease.into())),
             _ => {}
         }
         Some(Box::new(event))
     }
 
-    /// The same for a call that changes nothing in the store.
-    // Inlined, so that a read costs nothing more without such a log.
+    /// The audit event of a request that changes nothing in the store.
+    // Inlined, so that a read has no overhead without an audit log.
     #[inline(always)]
-    pub(in crate::engine) fn audited(&self, call: &'static str, keys: Option<&dyn AccessesKeys>) -> Option<Box<Event>> {
+    pub(in crate::engine) fn audit_event(
+        &self,
+        call: &'static str,
+        keys: Option<&dyn AccessesKeys>,
+    ) -> Option<Box<AuditEvent>> {
         let audit = self.inner.audit.get()?;
         Some(Box::new(self.event(audit, call, keys, AuditScope::All)))
     }
 
-    /// The same for an operation that is not proposed as it is.
-    pub(in crate::engine) fn audited_request(&self, request: &Request) -> Option<Box<Event>> {
+    /// The audit event of an operation that is not proposed in this form.
+    pub(in crate::engine) fn request_audit_event(&self, request: &Request) -> Option<Box<AuditEvent>> {
         let scope = if matches!(request, Request::Compact(_)) { AuditScope::Writes } else { AuditScope::All };
         Some(Box::new(self.event(self.inner.audit.get()?, method_of(request), keys_of(request), scope)))
     }
 
-    /// Writes the line of a login as `user`. A failed one is written in every scope, also if it was throttled or the
+    /// Writes the line of a login as `user`. A failed login is logged in every scope, also if it was throttled or the
     /// member has no quorum.
     pub(super) fn audit_login(&self, user: &str, outcome: Result<(), &EngineError>) {
-        let Some(mut event) = self.audited(LOGIN, None) else { return };
+        let Some(mut event) = self.audit_event(LOGIN, None) else { return };
         event.line.insert("user".to_owned(), user.into());
         if outcome.is_err_and(|error| !matches!(error, EngineError::UsersOff)) {
             event.scope = AuditScope::Changes;
         }
-        self.write_event(Some(event), outcome.map(|()| self.revision()));
+        self.write_audit_event(Some(event), outcome.map(|()| self.revision()));
     }
 
-    /// Writes the line of a call that was only checked so far: what follows is a stream, or has a line of its own.
-    pub(crate) fn write_check(
+    /// Writes the line for the permission check of a request. The rest of the request is a stream, or has its own line.
+    pub(crate) fn audit_permission_check(
         &self,
         call: &'static str,
         keys: Option<&dyn AccessesKeys>,
         checked: Result<(), &EngineError>,
     ) {
-        self.write_event(self.audited(call, keys), checked.map(|()| self.revision()));
+        self.write_audit_event(self.audit_event(call, keys), checked.map(|()| self.revision()));
     }
 
     /// Writes the line of a request that has no other way into the audit log, and passes its result on.
     pub(crate) fn audit<T>(&self, call: &'static str, result: Result<T, EngineError>) -> Result<T, EngineError> {
-        self.write_check(call, None, result.as_ref().map(drop));
+        self.audit_permission_check(call, None, result.as_ref().map(drop));
         result
     }
 
@@ -165,7 +169,13 @@ impl Engine {
         if result.as_ref().is_err_and(is_denial) { self.audit(call, result) } else { result }
     }
 
-    fn event(&self, audit: &Audit, call: &'static str, touched: Option<&dyn AccessesKeys>, scope: AuditScope) -> Event {
+    fn event(
+        &self,
+        audit: &Audit,
+        call: &'static str,
+        touched: Option<&dyn AccessesKeys>,
+        scope: AuditScope,
+    ) -> AuditEvent {
         let (user, by) = match &self.caller {
             Some(caller) => self.inner.kv.with_store(|store| caller.name(store.access())),
             None => (None, "program"),
@@ -193,16 +203,20 @@ impl Engine {
             ("keys", keys.into()),
             ("keys_left_out", left_out.into()),
         ];
-        let is_told = |value: &Value| !value.is_null() && *value != json!(0) && *value != json!([]);
-        let line = line.into_iter().filter(|(name, value)| *name == "time" || is_told(value));
-        Event { scope, line: line.map(|(name, value)| (name.to_owned(), value)).collect() }
+        let is_set = |value: &Value| !value.is_null() && *value != json!(0) && *value != json!([]);
+        let line = line.into_iter().filter(|(name, value)| *name == "time" || is_set(value));
+        AuditEvent { scope, line: line.map(|(name, value)| (name.to_owned(), value)).collect() }
     }
 
-    /// Writes the line of a call that has ended.
-    pub(in crate::engine) fn write_event(&self, event: Option<Box<Event>>, outcome: Result<Revision, &EngineError>) {
+    /// Writes the line of a completed request.
+    pub(in crate::engine) fn write_audit_event(
+        &self,
+        event: Option<Box<AuditEvent>>,
+        outcome: Result<Revision, &EngineError>,
+    ) {
         let (Some(audit), Some(event)) = (self.inner.audit.get(), event) else { return };
         let is_denied = outcome.is_err_and(is_denial);
-        // Such a client only asks whether it has to authenticate.
+        // Such a client is only probing whether it has to authenticate.
         let is_repeated = matches!(outcome, Err(EngineError::Refused(KvError::Denied(Denied::Nobody))))
             && self.caller.as_ref().is_some_and(|caller| caller.will_log_in());
         let is_audited_elsewhere = self.caller.as_ref().is_some_and(|caller| caller.is_audited_elsewhere());
@@ -210,8 +224,8 @@ impl Engine {
             return;
         }
         let mut line = event.line;
-        // This member may have caught up since the call began. A permitted call keeps the user of its token, which it
-        // may have revoked. A login has the user that it names.
+        // This member may have caught up since the request began. A permitted request keeps the user of its token,
+        // which the request itself may have revoked. A login has the user that it names.
         if let Some(caller) = self.caller.as_ref().filter(|_| line["call"] != LOGIN)
             && (is_denied || !line.contains_key("user") || line["by"] == "certificate")
         {
@@ -246,12 +260,12 @@ impl Engine {
     }
 }
 
-/// Whether somebody was refused because of who it is.
+/// Whether an error is a failure of authentication or authorization.
 pub(in crate::engine) fn is_denial(error: &EngineError) -> bool {
     matches!(error, EngineError::Forbidden { .. } | EngineError::LoginFailed | EngineError::Refused(KvError::Denied(_)))
 }
 
-/// A key, or the first key of a range and the first one after it.
+/// Formats a key, or the start and the exclusive end of a range.
 fn text(keys: Keys<'_>) -> String {
     let shown = |key: &[u8]| match key.split_at_checked(AUDIT_KEY_BYTES_MAX) {
         Some((first, rest)) if !rest.is_empty() => format!("{} ({} more bytes)", first.escape_ascii(), rest.len()),
@@ -263,12 +277,12 @@ fn text(keys: Keys<'_>) -> String {
     }
 }
 
-fn change_in_words(change: &v1::AccessChange) -> String {
+fn describe_change(change: &v1::AccessChange) -> String {
     let grant = |v1::RoleGrant { role, grant }: &v1::RoleGrant| {
         let grant = grant.clone().unwrap_or_default();
-        let rights =
+        let permissions =
             [(grant.read, "read"), (grant.write, "write")].map(|(has, name)| if has { name } else { "" }).concat();
-        format!("{role} {rights} {}", text(Keys::range(grant.range.as_ref())))
+        format!("{role} {permissions} {}", text(Keys::range(grant.range.as_ref())))
     };
     match &change.change {
         Some(Change::SetMode(mode)) => match AccessMode::try_from(*mode) {

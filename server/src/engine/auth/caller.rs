@@ -1,4 +1,4 @@
-//! Who makes a call: a user with a token, the holder of a certificate, or nobody.
+//! The sender of a request: a user with a token, the holder of a certificate, or an anonymous client.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -13,37 +13,37 @@ use crate::engine::Engine;
 use crate::state_machine::kv::{Access, Author, Denied};
 use crate::tls::{Caller as Connection, Identity, Permissions};
 
-/// On whose behalf an [`Engine`] acts.
+/// The client on whose behalf an [`Engine`] acts.
 pub(crate) struct Caller {
-    /// What `tls.access_file` allows. `None`: there is no such file, or `tls.allow_plain` lets the caller pass it by.
+    /// The permissions from `tls.access_file`. `None`: there is no such file, or `tls.allow_plain` exempts the caller.
     pub(super) file: Option<Permissions>,
-    claim: Claim,
-    /// Its certificate, also if it has a token.
+    credentials: Credentials,
+    /// The caller's certificate, even if it also has a token.
     pub(super) certificate: Option<Arc<Identity>>,
     address: Option<SocketAddr>,
 }
 
-/// Who the caller says to be.
-enum Claim {
-    Nobody,
-    /// Somebody with a password, who logs in once this is asked for.
+/// The credentials that a request presents.
+enum Credentials {
+    Anonymous,
+    /// A client with a password, which authenticates once the server requires it.
     WillLogIn,
     /// `None`: the token is malformed.
     Token(Option<Token>),
     Jwt(Result<Verified, Rejection>),
     Certificate(Arc<Identity>),
-    /// The member that forwards the call has authenticated it.
-    Checked {
+    /// The member that forwards the request has authenticated the caller.
+    Forwarded {
         author: Author,
-        /// Whether that member writes the call to its audit log.
+        /// Whether that member writes the request to its audit log.
         is_audited: bool,
     },
 }
 
 impl Caller {
-    /// `None`: the caller may do everything, as a member may. Of a token and a certificate, the token counts, even if it
-    /// is wrong. Only `root` need not get one with a member's certificate: the Helm chart passes both, and must be able to
-    /// reset an outdated password.
+    /// Returns `None` for a caller with all permissions, such as another member. A token takes precedence over a
+    /// certificate, even if the token is invalid. Only `root` need not get a token when it has a peer certificate: the
+    /// Helm chart passes both, and must be able to reset an outdated password.
     pub(crate) fn new(
         file: Option<Permissions>,
         connection: Option<&Connection>,
@@ -52,69 +52,74 @@ impl Caller {
     ) -> Option<Arc<Self>> {
         let identity = connection.and_then(|connection| connection.identity.as_ref());
         let is_member = identity.is_some_and(|identity| identity.is_member);
-        let claim = match (token, identity) {
+        let credentials = match (token, identity) {
             (None | Some(WILL_LOG_IN), _) if is_member => return None,
-            (Some(WILL_LOG_IN | MUST_LOG_IN), _) => Claim::WillLogIn,
+            (Some(WILL_LOG_IN | MUST_LOG_IN), _) => Credentials::WillLogIn,
             (Some(token), _) if is_jwt(token) => {
-                Claim::Jwt(issuer.map_or(Err(Rejection::NotConfigured), |issuer| issuer.verify(token)))
+                Credentials::Jwt(issuer.map_or(Err(Rejection::NotConfigured), |issuer| issuer.verify(token)))
             }
-            (Some(token), _) => Claim::Token(Token::parse(token)),
-            (None, Some(identity)) => Claim::Certificate(Arc::clone(identity)),
-            (None, None) => Claim::Nobody,
+            (Some(token), _) => Credentials::Token(Token::parse(token)),
+            (None, Some(identity)) => Credentials::Certificate(Arc::clone(identity)),
+            (None, None) => Credentials::Anonymous,
         };
         let address = connection.and_then(|connection| connection.address);
-        // The file lets a member do everything, which would override the user's roles.
+        // The file grants a member all permissions, which would override the user's roles.
         let file = file.filter(|_| !is_member);
-        Some(Arc::new(Self { file, claim, certificate: identity.cloned(), address }))
+        Some(Arc::new(Self { file, credentials, certificate: identity.cloned(), address }))
     }
 
-    /// Whoever another member has found to be the author.
+    /// The caller of a forwarded request, whom another member has authenticated as `author`.
     pub(in crate::engine) fn forwarded(author: Author, is_audited: bool) -> Arc<Self> {
-        Arc::new(Self { file: None, claim: Claim::Checked { author, is_audited }, certificate: None, address: None })
+        Arc::new(Self {
+            file: None,
+            credentials: Credentials::Forwarded { author, is_audited },
+            certificate: None,
+            address: None,
+        })
     }
 
-    /// Whether the member that forwards the call writes it to its audit log.
+    /// Whether the member that forwards the request writes it to its audit log.
     pub(super) fn is_audited_elsewhere(&self) -> bool {
-        matches!(self.claim, Claim::Checked { is_audited: true, .. })
+        matches!(self.credentials, Credentials::Forwarded { is_audited: true, .. })
     }
 
-    /// Whether another member has checked the call.
+    /// Whether another member has authenticated the caller.
     pub(super) fn is_forwarded(&self) -> bool {
-        matches!(self.claim, Claim::Checked { .. })
+        matches!(self.credentials, Credentials::Forwarded { .. })
     }
 
-    /// Who a caller was found to be, by [`forwarded`](Self::forwarded).
-    pub(in crate::engine) fn checked_author(&self) -> Author {
-        if let Claim::Checked { author, .. } = self.claim { author } else { Author::default() }
+    /// The author that was passed to [`forwarded`](Self::forwarded); the default for any other caller.
+    pub(in crate::engine) fn forwarded_author(&self) -> Author {
+        if let Credentials::Forwarded { author, .. } = self.credentials { author } else { Author::default() }
     }
 
-    /// Whether it repeats a call that is refused because it is not logged in.
+    /// Whether the client will authenticate and retry if the request is denied for lack of credentials.
     pub(super) fn will_log_in(&self) -> bool {
-        matches!(self.claim, Claim::WillLogIn)
+        matches!(self.credentials, Credentials::WillLogIn)
     }
 
-    /// The name of the user, or that in the certificate, and how it is known.
+    /// The name of the user, or the name in the certificate, and the authentication method.
     pub(in crate::engine) fn name(&self, access: &Access) -> (Option<String>, &'static str) {
         let user = || Some(access.login(self.login(access).ok()?.0)?.name.to_string());
-        match &self.claim {
-            Claim::Nobody | Claim::WillLogIn => (None, "nobody"),
-            Claim::Token(_) => (user(), "password"),
-            Claim::Jwt(token) => (token.as_ref().ok().map(|token| token.user.clone()), "jwt"),
-            Claim::Certificate(identity) => (user().or_else(|| Some(identity.subject.clone())), "certificate"),
-            Claim::Checked { .. } => (user(), "member"),
+        match &self.credentials {
+            Credentials::Anonymous | Credentials::WillLogIn => (None, "nobody"),
+            Credentials::Token(_) => (user(), "password"),
+            Credentials::Jwt(token) => (token.as_ref().ok().map(|token| token.user.clone()), "jwt"),
+            Credentials::Certificate(identity) => (user().or_else(|| Some(identity.subject.clone())), "certificate"),
+            Credentials::Forwarded { .. } => (user(), "member"),
         }
     }
 
-    /// Why the caller's JWT is rejected, if it has one and that is so.
+    /// The reason why the caller's JWT is rejected; `None` if the caller has no JWT, or a valid one.
     pub(super) fn jwt_rejection(&self, access: &Access) -> Option<Rejection> {
-        let Claim::Jwt(token) = &self.claim else { return None };
+        let Credentials::Jwt(token) = &self.credentials else { return None };
         jwt_author(token, access).err()
     }
 
     /// Returns when the key that signed the caller's JWT is removed; never for other callers.
     pub(in crate::engine) async fn jwt_key_removed(&self) {
-        match &self.claim {
-            Claim::Jwt(Ok(token)) => token.key_removed().await,
+        match &self.credentials {
+            Credentials::Jwt(Ok(token)) => token.key_removed().await,
             _ => std::future::pending().await,
         }
     }
@@ -126,12 +131,12 @@ impl Caller {
 
     /// The token of the caller's password.
     pub(super) fn token(&self) -> Option<&Token> {
-        if let Claim::Token(token) = &self.claim { token.as_ref() } else { None }
+        if let Credentials::Token(token) = &self.credentials { token.as_ref() } else { None }
     }
 
     /// Whether the caller authenticated on a member without a quorum.
     pub(super) fn has_provisional_token(&self) -> bool {
-        matches!(&self.claim, Claim::Token(Some(token)) if token.is_provisional())
+        matches!(&self.credentials, Credentials::Token(Some(token)) if token.is_provisional())
     }
 
     pub(in crate::engine) fn address(&self) -> Option<IpAddr> {
@@ -140,36 +145,36 @@ impl Caller {
 
     /// Whether the request has a token or a certificate, valid or not.
     pub(crate) fn has_credentials(&self) -> bool {
-        !matches!(self.claim, Claim::Nobody | Claim::WillLogIn)
+        !matches!(self.credentials, Credentials::Anonymous | Credentials::WillLogIn)
     }
 
-    /// The user, or the user's password, by which the caller is known.
+    /// Authenticates the caller, and returns the number of its user or of that user's password.
     pub(super) fn login(&self, access: &Access) -> Result<Author, Denied> {
-        match &self.claim {
-            Claim::Nobody | Claim::WillLogIn => Err(Denied::Nobody),
-            Claim::Token(token) => {
+        match &self.credentials {
+            Credentials::Anonymous | Credentials::WillLogIn => Err(Denied::Nobody),
+            Credentials::Token(token) => {
                 let known = token.as_ref().filter(|token| token.is_known(access));
                 known.map(|token| Author(token.number)).ok_or(Denied::Token)
             }
-            Claim::Jwt(token) => jwt_author(token, access).map_err(|rejection| {
+            Credentials::Jwt(token) => jwt_author(token, access).map_err(|rejection| {
                 rejection.log(self.address());
                 Denied::Token
             }),
-            Claim::Certificate(identity) if identity.common_name.is_none() && identity.names.is_empty() => {
+            Credentials::Certificate(identity) if identity.common_name.is_none() && identity.names.is_empty() => {
                 Err(Denied::Nobody)
             }
-            Claim::Certificate(identity) => {
+            Credentials::Certificate(identity) => {
                 let mut names = identity.common_name.iter().chain(&identity.names);
                 let user = names.find_map(|name| access.user(name));
                 user.map(|user| Author(user.number)).ok_or(Denied::UnknownUser)
             }
-            Claim::Checked { author, .. } => Ok(*author),
+            Credentials::Forwarded { author, .. } => Ok(*author),
         }
     }
 }
 
 impl Engine {
-    /// The flow of the caller's writes.
+    /// The flow of the caller's writes: the unit among which the leader shares the log fairly.
     pub(in crate::engine) fn flow(&self) -> Flow {
         self.caller.as_ref().and_then(|caller| caller.address).map_or(Flow::Local, Flow::Connection)
     }

@@ -1,7 +1,7 @@
 //! JWT authentication (RFC 7519): tokens that an identity provider, or the operator, signs with a private key.
 //!
-//! The signature, the audience and the issuer are checked once, when a request or a stream begins. What can change
-//! while a stream is open is checked again for every operation: the time, the signing key and the user.
+//! The signature, the audience and the issuer are checked once, when a request or a stream begins. The time, the
+//! signing key and the user can change while a stream is open, so they are checked again for every operation.
 
 mod key_file;
 mod rejection;
@@ -37,7 +37,7 @@ pub(crate) struct Issuer {
     /// The claim that names the user.
     user_claim: String,
     expected: JwtConfig,
-    /// That of the node, once it trusts this issuer.
+    /// The node's `FileAccess`, once the node trusts this issuer.
     pub(in crate::engine) file_access: FileAccess,
 }
 
@@ -69,7 +69,7 @@ impl Issuer {
         Ok(Self { keys, user_claim: user_claim.to_owned(), expected: expected.clone(), file_access })
     }
 
-    /// Follows the changes of the key file. Never returns.
+    /// Reloads the key file whenever it changes. Never returns.
     pub(crate) async fn follow_key_file(self) {
         self.keys.follow(&self.file_access).await;
     }
@@ -93,12 +93,12 @@ impl Issuer {
         if let Some(issuer) = &self.expected.issuer
             && claims.get("iss").and_then(Value::as_str) != Some(issuer.as_str())
         {
-            return Err(Rejection::Issuer { found: shown(claims.get("iss")) });
+            return Err(Rejection::Issuer { found: for_log(claims.get("iss")) });
         }
         if let Some(audience) = &self.expected.audience
             && !has_audience(&claims, audience)
         {
-            return Err(Rejection::Audience { found: shown(claims.get("aud")) });
+            return Err(Rejection::Audience { found: for_log(claims.get("aud")) });
         }
         let user = claims.get(&self.user_claim).and_then(Value::as_str);
         Ok(Verified {
@@ -114,13 +114,14 @@ impl Issuer {
 }
 
 impl Verified {
-    /// The user that the token stands for at this moment.
+    /// The user that the token authenticates at this moment.
     pub(in crate::engine) fn author(&self, access: &Access) -> Result<Author, Rejection> {
         self.check_at(unix_time().as_secs())?;
         let user = access.user(&self.user).ok_or_else(|| Rejection::UnknownUser { user: self.user.clone() })?;
         match self.revision {
             Some(revision) if revision < user.since => Err(Rejection::OldRevision { revision, needed: user.since }),
-            // A change of the password revokes this token. Under the password's number, the leader sees that too.
+            // A password change revokes this token. With the password's number as the author, the leader notices that
+            // too.
             Some(_) => Ok(Author(user.passwords.first().map_or(user.number, |password| password.number))),
             None => Ok(Author(user.number)),
         }
@@ -156,7 +157,7 @@ impl Engine {
     /// Makes the node reload `access.jwt_key_file` now, and not only at its next periodic check. Does not wait for the
     /// result, which is logged. Returns `false` if JWT authentication is not configured.
     pub fn reload_jwt_keys(&self) -> bool {
-        self.issuer().inspect(|issuer| issuer.keys.ask_for_reload()).is_some()
+        self.issuer().inspect(|issuer| issuer.keys.request_reload()).is_some()
     }
 }
 
@@ -176,7 +177,7 @@ fn number(claims: &Claims, claim: &'static str) -> Result<Option<u64>, Rejection
 }
 
 /// A value from a token, for the log: short, and without control characters.
-fn shown(value: Option<&Value>) -> String {
+fn for_log(value: Option<&Value>) -> String {
     const CHARACTERS_MAX: usize = 200;
     let Some(value) = value else { return "missing".to_owned() };
     d_engine_common::text::visible(&value.to_string().chars().take(CHARACTERS_MAX).collect::<String>())

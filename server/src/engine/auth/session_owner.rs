@@ -1,9 +1,9 @@
 //! A session belongs to the caller that opened it. To any other caller, except one with all permissions, it does not
 //! exist.
 //!
-//! The member that receives a request checks that, because only it knows the caller's certificate. It may do so even if
-//! it is behind: a session never changes its owner, and no ID is given twice. The check cannot be part of applying a
-//! command, because members of version 0.4.0 and older would apply the command differently.
+//! The member that receives a request checks the owner, because only that member knows the caller's certificate. It may
+//! do so even if it lags: a session never changes its owner, and no ID is reused. The check cannot be part of applying
+//! a command, because members of version 0.4.0 and older would apply the command differently.
 
 use d_engine_common::guard;
 use d_engine_proto::SessionId;
@@ -13,7 +13,7 @@ use super::caller::{Caller, sha256};
 use crate::engine::{Engine, EngineError};
 use crate::state_machine::kv::{Access, Author, KvError, Store};
 
-/// Set in the owner that stands for a certificate, and in the number of no user.
+/// This bit is set in an owner that stands for a certificate, and never in the number of a user.
 const CERTIFICATE: u64 = 1 << 63;
 
 /// An ID that no session ever has.
@@ -27,12 +27,12 @@ impl Engine {
         user.or_else(|| certificate_number(caller)).unwrap_or(0)
     }
 
-    /// Rejects a command in a session that is not the caller's. The command must have its author.
+    /// Rejects a command in a session that is not the caller's. The command's author must be set.
     pub(super) fn permit_session(&self, store: &Store, command: &mut v1::Command) -> Result<(), EngineError> {
         let Some(caller) = &self.caller else { return Ok(()) };
         let is_of_user = ![0, Author::TRUSTED.0].contains(&command.author);
-        // A user is checked in the dry run too: the leader, which may have ended that, would accept the command.
-        if store.access().mode() != AccessMode::On && !self.has_file() && !is_of_user {
+        // A user is checked in the dry run too: the leader may have ended the dry run, and would accept the command.
+        if store.access().mode() != AccessMode::On && !self.has_access_file() && !is_of_user {
             return Ok(());
         }
         let may_use = |session| match store.session_owner(SessionId(session)) {

@@ -1,8 +1,9 @@
-//! Decisions of a member that may be behind the leader.
+//! Authorization on a member that may lag behind the leader.
 //!
-//! What such a member permits, the leader checks again, under the author that the forwarded request names. What it
-//! would deny, or the leader has denied, it checks again itself once it has caught up. So the caller gets the leader's
-//! decision, in the same words and with the same audit line on every member, or is told that the member is unavailable.
+//! If such a member permits a request, the leader checks it again, under the author that the forwarded request names.
+//! If the member would deny a request, or the leader has denied it, the member catches up and checks it again itself.
+//! So the caller gets the leader's decision, with the same message and the same audit line on every member, or is told
+//! that the member is unavailable.
 //!
 //! A leader without a valid lease may be behind too: it was just elected, or has been deposed.
 //!
@@ -19,7 +20,7 @@ use crate::state_machine::kv::{Author, Denied, KvError};
 
 impl Engine {
     /// Whether an error may only mean that this member lacks recent entries. A caller without credentials gains nothing
-    /// from them, and must not make the cluster work.
+    /// from those entries, and must not cause load on the cluster.
     fn may_be_stale(&self, error: &EngineError) -> bool {
         let depends_on_state = match error {
             EngineError::Refused(KvError::SessionExpired { .. }) => true,
@@ -29,14 +30,14 @@ impl Engine {
         depends_on_state && !self.is_leader() && !without!("stale-denial")
     }
 
-    /// Passes on the result of a request that only the leader serves. Another member names the leader instead of
-    /// denying the request.
+    /// Passes on the result of a request that only the leader serves. Any other member redirects to the leader instead
+    /// of denying the request.
     #[inline]
     pub(crate) fn leave_denial_to_leader<T>(&self, result: Result<T, EngineError>) -> Result<T, EngineError> {
         result.map_err(|error| if self.may_be_stale(&error) { self.not_leading() } else { error })
     }
 
-    /// Makes an attempt, and if that is denied although this member may be behind, catches up and makes one more.
+    /// Makes an attempt. If it is denied while this member may be behind, catches up and makes one more attempt.
     pub(in crate::engine) async fn recheck_denial<T, F: Future<Output = Result<T, EngineError>>>(
         &self,
         deadline: Deadline,
@@ -48,14 +49,14 @@ impl Engine {
                 Err(error) if !has_caught_up && self.may_be_stale(&error) => {}
                 done => return done,
             }
-            // Boxed, so that permitted requests do not carry its size.
+            // Boxed, to keep the futures of permitted requests small.
             Box::pin(read_barrier(self.consensus(), Consistency::Linearizable, deadline)).await?;
             has_caught_up = true;
         }
     }
 
-    /// Denies a forwarded request that a user's roles have permitted, if authentication has been disabled since. Only the
-    /// other member's access file counts then, so that member has to decide again.
+    /// Denies a forwarded request that a user's roles have permitted, if authentication has been disabled since. Only
+    /// the forwarding member's access file applies then, so that member has to decide again.
     pub(in crate::engine) async fn check_roles_apply(
         &self,
         author: Author,
@@ -71,14 +72,14 @@ impl Engine {
         if is_outdated() { Err(Denied::Token.into()) } else { Ok(()) }
     }
 
-    /// Makes a check by the permissions that are in force now: a member that may be behind catches up first. For
+    /// Runs a check against the latest committed permissions: a member that may be behind catches up first. For
     /// requests that would do work, or change something, before the leader has checked them.
     pub(in crate::engine) async fn permit_current(
         &self,
         deadline: Deadline,
         check: impl Fn() -> Result<(), EngineError>,
     ) -> Result<(), EngineError> {
-        // Before the check, which must not be older than the lease.
+        // The leader lease is read first, so that the check sees a state at least as recent.
         let is_current = self.is_leader();
         match check() {
             Err(error) if !self.may_be_stale(&error) => return Err(error),
@@ -90,8 +91,8 @@ impl Engine {
     }
 
     /// Makes the last check of a request that only the leader serves, and that may leave no author in the log. A leader
-    /// without a valid lease checks again once a quorum has confirmed it. Other members permit nothing, because they may
-    /// be elected before the request is served.
+    /// without a valid lease checks again once a quorum has confirmed it. Other members permit nothing, because they
+    /// may be elected before the request is served.
     pub(in crate::engine) async fn permit_as_leader(
         &self,
         deadline: Deadline,
@@ -100,14 +101,14 @@ impl Engine {
         // This check would hide that one of these guards is missing.
         let is_skipped = [without!("renewal-lease"), without!("change-lease")].contains(&true);
         if self.caller.is_some() && !guard!("leader-permissions", self.is_leader()) && !is_skipped {
-            // A caller who is denied must not make the cluster work.
+            // A caller who is denied must not cause load on the cluster.
             check()?;
             Box::pin(confirm_leadership(self.consensus(), deadline)).await?;
         }
         check()
     }
 
-    /// As [`permit_admin`](Self::permit_admin), by the permissions that are in force now.
+    /// As [`permit_admin`](Self::permit_admin), against the latest committed permissions.
     pub(crate) async fn permit_current_admin(&self, deadline: Deadline) -> Result<(), EngineError> {
         self.permit_current(deadline, || self.permit_admin()).await
     }

@@ -1,4 +1,4 @@
-//! How many more bytes of commands the disks of all members can take.
+//! The write budget: how many more bytes of commands the disks of all members can take.
 //!
 //! A fast client writes much between two measurements. So each measurement is turned into a limit on the running count
 //! of accepted bytes, and writes stop at the lowest limit until a new measurement raises it.
@@ -20,23 +20,24 @@ const COST_PER_BYTE: u64 = 3;
 const REPORT_LIFETIME: Duration = Duration::from_secs(3);
 
 pub(super) struct Budget {
-    members: Mutex<BTreeMap<u32, Allowance>>,
-    /// The lowest limit in `members`, or the greatest number while all have much headroom.
+    members: Mutex<BTreeMap<u32, MemberBudget>>,
+    /// The lowest limit in `members`, or `u64::MAX` while all members have plenty of headroom.
     limit: AtomicU64,
-    /// The lowest of the [`capacities`](Self::capacities), or the greatest number.
+    /// The lowest of the [`capacities`](Self::capacities), or `u64::MAX`.
     capacity: AtomicU64,
 }
 
-struct Allowance {
+/// The latest disk report of one member, from which its write limit follows.
+struct MemberBudget {
     report: DiskReport,
     /// Bytes applied at the time of the measurement.
     applied_bytes: u64,
-    /// `None`: it is this node's own.
+    /// `None`: the report is this node's own.
     expires: Option<Moment>,
 }
 
-impl Allowance {
-    /// `None` for this node, whose memory is measured apart from its disk.
+impl MemberBudget {
+    /// `None` for this node, whose memory is measured separately from its disk.
     fn capacity(&self) -> Option<u64> {
         self.expires.and(self.report.store_capacity_bytes)
     }
@@ -55,15 +56,15 @@ impl Default for Budget {
 
 impl Budget {
     pub(super) fn set_own(&self, report: DiskReport, applied_bytes: u64) {
-        self.set(Allowance { report, applied_bytes, expires: None });
+        self.set(MemberBudget { report, applied_bytes, expires: None });
     }
 
     pub(super) fn set_reported(&self, report: DiskReport, applied_bytes: u64, now: Moment) {
-        self.set(Allowance { report, applied_bytes, expires: Some(now + REPORT_LIFETIME) });
+        self.set(MemberBudget { report, applied_bytes, expires: Some(now + REPORT_LIFETIME) });
     }
 
-    fn set(&self, allowance: Allowance) {
-        self.with_members(|members| members.insert(allowance.report.node, allowance));
+    fn set(&self, member: MemberBudget) {
+        self.with_members(|members| members.insert(member.report.node, member));
     }
 
     /// Whether [`exhausted`](Self::exhausted) may find a member. Takes no lock.
@@ -75,17 +76,17 @@ impl Budget {
     /// The report of the member with the least space, if it cannot take another command.
     pub(super) fn exhausted(&self, accepted_bytes: u64, adds_data: bool) -> Option<DiskReport> {
         self.with_members(|members| {
-            let tightest = members.values().min_by_key(|allowance| allowance.limit(adds_data))?;
+            let tightest = members.values().min_by_key(|member| member.limit(adds_data))?;
             (accepted_bytes >= tightest.limit(adds_data)).then_some(tightest.report)
         })
     }
 
     /// The reports of the members that have no headroom.
     pub(super) fn full(&self) -> Vec<DiskReport> {
-        self.with_members(|members| members.values().map(|allowance| allowance.report).filter(is_full).collect())
+        self.with_members(|members| members.values().map(|member| member.report).filter(is_full).collect())
     }
 
-    /// The sizes of the store at which the followers' memory is full, each with its member.
+    /// The store sizes at which the followers run out of memory, each with the follower's ID.
     pub(super) fn capacities(&self) -> Vec<(u64, u32)> {
         self.with_members(|members| {
             members.iter().filter_map(|(node, known)| Some((known.capacity()?, *node))).collect()
@@ -97,13 +98,13 @@ impl Budget {
         self.capacity.load(Ordering::Relaxed)
     }
 
-    fn with_members<T>(&self, action: impl FnOnce(&mut BTreeMap<u32, Allowance>) -> T) -> T {
+    fn with_members<T>(&self, action: impl FnOnce(&mut BTreeMap<u32, MemberBudget>) -> T) -> T {
         let (mut members, now) = (self.members.lock(), Moment::now());
-        members.retain(|_, allowance| allowance.expires.is_none_or(|expires| now < expires));
+        members.retain(|_, member| member.expires.is_none_or(|expires| now < expires));
         let result = action(&mut members);
-        let tight = members.values().filter(|allowance| allowance.report.headroom_bytes < REPORT_BELOW_BYTES);
-        self.limit.store(tight.map(|allowance| allowance.limit(true)).min().unwrap_or(u64::MAX), Ordering::Relaxed);
-        let capacity = members.values().filter_map(Allowance::capacity).min();
+        let tight = members.values().filter(|member| member.report.headroom_bytes < REPORT_BELOW_BYTES);
+        self.limit.store(tight.map(|member| member.limit(true)).min().unwrap_or(u64::MAX), Ordering::Relaxed);
+        let capacity = members.values().filter_map(MemberBudget::capacity).min();
         self.capacity.store(capacity.unwrap_or(u64::MAX), Ordering::Relaxed);
         result
     }
@@ -136,7 +137,7 @@ mod tests {
     fn a_member_that_stops_reporting_no_longer_blocks_writes() {
         let budget = Budget::default();
         let report = DiskReport { store_capacity_bytes: Some(7), ..report(2, 0) };
-        budget.set(Allowance { report, applied_bytes: 0, expires: Some(Moment::now()) });
+        budget.set(MemberBudget { report, applied_bytes: 0, expires: Some(Moment::now()) });
         assert!(budget.may_be_spent(|| 0) && budget.lowest_capacity() == 7);
         assert_eq!(budget.exhausted(0, true), None);
         assert!(!budget.may_be_spent(|| 0) && budget.lowest_capacity() == u64::MAX);

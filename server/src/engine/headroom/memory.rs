@@ -1,7 +1,8 @@
 //! Keeps clients from growing the store beyond the memory of any voter.
 //!
-//! Each member turns its free memory into a capacity: the size up to which the store may grow (see `storage::memory_limit`). All
-//! members have the same store, so the leader compares its own with the smallest capacity, however late a report is.
+//! Each member turns its free memory into a capacity: the size up to which the store may grow (see
+//! `storage::memory_limit`). All members have the same store, so the leader compares its own with the smallest
+//! capacity, however late a report is.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,7 +13,7 @@ use crate::consensus::Role;
 use crate::engine::{Engine, EngineError};
 use crate::storage::memory_limit::{MemoryLimit, StoreUsage};
 
-/// How the message of a write that was rejected for lack of memory begins.
+/// The prefix of the error message for a write that was rejected for lack of memory.
 pub(in crate::engine) const MEMORY_FULL: &str = "memory exhausted";
 
 /// The next measurement comes before a store that grows by this much in a millisecond reaches its capacity.
@@ -25,7 +26,7 @@ const COST_PER_PENDING_BYTE: u64 = 2;
 const PENDING_COST_MIN: u64 = 8 << 20;
 
 impl Engine {
-    /// The bytes that one response may take. Measures anew: the allocator may still hold the previous response.
+    /// The bytes that one response may take. Measures again: the allocator may still hold the previous response.
     pub(crate) fn response_capacity(&self) -> usize {
         let measured = self.inner.headroom.memory_limit.get().map(|limit| limit.measure()).unwrap_or_default();
         let capacity = measured.iter().map(|ram| ram.response_capacity()).min();
@@ -84,7 +85,7 @@ impl Headroom {
         capacity != u64::MAX && self.store_bytes() + self.pending_cost() >= capacity
     }
 
-    /// Rejects a put for which a member has no memory. One that does not grow the store needs memory only in flight.
+    /// Rejects a put for which a member has no memory. A put that does not grow the store needs memory only in flight.
     pub(super) fn admit_to_memory(&self, grows_store: impl FnOnce() -> bool) -> Result<(), EngineError> {
         let Some((capacity, node)) = self.capacities().min() else { return Ok(()) };
         let headroom_bytes = capacity.saturating_sub(self.store_bytes());

@@ -1,5 +1,5 @@
-//! Keeps clients from filling the disk of any voter, and with the same reports its [`memory`]. A learner raises its
-//! own alarms, and restricts no client.
+//! Keeps clients from filling the disk of any voter and, using the same reports, its [`memory`]. *Headroom* is the
+//! space that writes may still take. A learner raises its own alarms, and restricts no client.
 //!
 //! Each member measures its own disk, more often the less headroom it has (see `storage::space`).
 //!
@@ -60,7 +60,7 @@ const RECENT_HISTORY: Duration = Duration::from_secs(5);
 /// size that does not make the store larger may use the reserve.
 const SMALL_COMMAND_BYTES_MAX: usize = 8 << 10;
 
-/// What a node knows about the disks and the memory of the cluster.
+/// A node's view of the free disk space and memory of the cluster.
 pub(super) struct Headroom {
     consensus: Consensus,
     kv: Weak<KvStateMachine>,
@@ -71,7 +71,7 @@ pub(super) struct Headroom {
     /// Whether the configuration lets the node compact the history by itself.
     may_compact: bool,
     budget: Budget,
-    /// The size of the store at which this node's memory is full, or the greatest number while it has much headroom.
+    /// The store size at which this node runs out of memory, or `u64::MAX` while it has plenty of headroom.
     store_capacity: AtomicU64,
     /// The largest size that the store has had in this process.
     peak_store_bytes: AtomicU64,
@@ -88,7 +88,7 @@ pub(super) struct Headroom {
 struct Measurement {
     space: Space,
     history: HistoryUsage,
-    /// Whether the disk that holds the history is low. A smaller history does not help any other.
+    /// Whether the disk that holds the history is low. A smaller history does not help any other disk.
     is_history_low: bool,
 }
 
@@ -138,7 +138,7 @@ impl Headroom {
         tokio::join!(self.keep_measuring(), self.keep_reporting(), self.keep_reclaiming(), self.keep_compacting());
     }
 
-    /// Whether writes have to pass [`admit`](Self::admit). Asked before every write.
+    /// Whether writes have to pass [`admit`](Self::admit). Called before every write.
     pub(super) fn is_tight(&self) -> bool {
         self.budget.may_be_spent(|| self.accepted_bytes()) || self.is_memory_tight()
     }
@@ -323,7 +323,7 @@ impl Headroom {
     /// Halves the history whenever a member has freed all that the last compaction allows, and is still low.
     async fn keep_compacting(&self) {
         let mut requests = self.compaction_request.subscribe();
-        // The last revision that was used up here.
+        // The last revision that this task used up only to compact at it.
         let mut skipped = None;
         while requests.changed().await.is_ok() {
             let (Some(request), Some(kv)) = (*requests.borrow(), self.kv.upgrade()) else { continue };
@@ -340,8 +340,8 @@ impl Headroom {
                 Some(oldest) => {
                     (oldest, Command::Compact(v1::CompactRequest { target: Some(Target::Revision(oldest)) }))
                 }
-                // What the last revision has deleted is freed only by compacting a later one, and a full cluster admits
-                // no put that would make one.
+                // The keys that the last revision deleted are freed only by compacting at a later revision, and a full
+                // cluster admits no put that would create one.
                 None if may_skip && report::is_full(&request) => {
                     (revision + 1, Command::Forget(v1::Forget { before: revision + 1, raise: true }))
                 }

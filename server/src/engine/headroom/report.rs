@@ -12,15 +12,15 @@ use crate::clock::Moment;
 /// How long a follower waits for the leader's response.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How the message of a write that was rejected for lack of disk space begins. A member recognizes the leader's error
-/// by it.
+/// The prefix of the error message for a write that was rejected for lack of disk space. A member recognizes the
+/// leader's error by this prefix.
 pub(in crate::engine) const DISK_FULL: &str = "disk space exhausted";
 
 pub(super) fn is_full(report: &DiskReport) -> bool {
     report.headroom_bytes == 0
 }
 
-/// What clients and operators are told while a disk is full.
+/// The message for clients and operators while a disk is full.
 pub(super) fn alarm(DiskReport { node, free_bytes, .. }: &DiskReport) -> String {
     format!(
         "{DISK_FULL}: node {node} has only {free_bytes} bytes free, which it reserves for deletes and compaction; \

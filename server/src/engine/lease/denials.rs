@@ -1,8 +1,8 @@
-//! Whether an error ends a keep-alive stream of either API.
+//! Decides whether a denied renewal ends a keep-alive stream of either API.
 //!
-//! A client may renew all its leases on one stream, and another user can make it lose the permission for one of them, by
-//! attaching a key. Neither protocol has an error for one lease, so a denied lease gets the TTL 0, at which clients give it
-//! up. Only a stream with several leases needs that; any other ends with the denial, as in etcd.
+//! A client may renew all its leases on one stream, and another user can make it lose the permission for one of them,
+//! by attaching a key. Neither protocol has an error for a single lease, so a denied lease gets the TTL 0, at which
+//! clients give it up. Only a stream with several leases needs that; any other stream ends with the denial, as in etcd.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ pub(super) struct KeepAliveDenials {
 }
 
 impl KeepAliveDenials {
-    /// Follows the leases that a stream asks for. The returned stream must be read on while a decision is pending.
+    /// Tracks the leases that a stream renews. The returned stream must be polled further while a decision is pending.
     pub(super) fn follow(leases: impl Stream<Item = u64>) -> (Self, impl Stream<Item = u64>) {
         let (mut first, several) = (None, watch::Sender::new(false));
         let denials = Self { has_several_leases: several.subscribe() };

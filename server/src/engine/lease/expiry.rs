@@ -1,15 +1,15 @@
-//! Makes sure that leases and sessions end on time.
+//! Expires leases and sessions on time.
 //!
-//! Every log entry carries store time, and first expires what is due by then; leases that the leader renews in memory
-//! end by its proposal, see [`keeper`](super::keeper). When no entries flow, the leader's [`Expirer`]
-//! proposes a tick. Until that is applied, a due key is still in memory; so writes, and reads that promise the present,
-//! wait for it:
+//! Every log entry carries store time, and first expires every lease and session that is due by then. Leases that the
+//! leader renews in memory expire only on the leader's proposal: see [`keeper`](super::keeper). When no entries flow,
+//! the leader's [`Expirer`] proposes a *tick*, a command that only advances store time. Until the tick is applied, an
+//! overdue key is still in memory, so writes, linearizable reads and lease reads wait for it:
 //! ```text
-//! store time      t ──── read arrives ──── deadline of k ≤ t: pokes the expirer, waits
-//! expirer                                  tick, stamped ≥ t ──► committed ──► applied: k is gone ──► read answers
+//! store time      t ──── read arrives ──── deadline of k ≤ t: wakes the expirer, waits
+//! expirer                                  tick, stamped ≥ t ──► committed ──► applied: k is gone ──► read returns
 //! ```
-//! The deadline of the call bounds the wait, and a call does not wait for what becomes due after it has arrived. The
-//! state machine alone decides what expires, on every node alike.
+//! The request's deadline bounds the wait, and a request does not wait for leases that become due after its arrival.
+//! The state machine alone decides what expires, in the same way on every node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,7 +41,7 @@ impl Engine {
         }
     }
 
-    /// The current store time, if something is due. `None` on a node that does not lead, or is handing leadership over.
+    /// The current store time, if something is due. `None` on a node that does not lead, or is transferring leadership.
     pub(in crate::engine) fn due_now(&self) -> Option<StoreTime> {
         let due = self.inner.kv.due()?;
         let now = self.inner.consensus.store_time().filter(|now| due <= *now)?;
@@ -56,7 +56,7 @@ impl Engine {
     ) -> Result<(), EngineError> {
         let mut due = self.inner.kv.due_changes();
         let mut leader = self.inner.consensus.leader_changes();
-        self.inner.expirer.poke();
+        self.inner.expirer.wake();
         let expired = async {
             tokio::select! {
                 expired = due.wait_for(|due| !is_due(*due, now)) => {
@@ -75,7 +75,7 @@ impl Engine {
 
 /// The handle of the task that proposes ticks.
 pub(in crate::engine) struct Expirer {
-    poked: Arc<Notify>,
+    wakeup: Arc<Notify>,
 }
 
 impl Expirer {
@@ -85,11 +85,11 @@ impl Expirer {
         lease_keeper: Arc<LeaseKeeper>,
         tasks: &mut JoinSet<()>,
     ) -> Self {
-        let poked = Arc::new(Notify::new());
+        let wakeup = Arc::new(Notify::new());
         let task = Task {
-            reigning: consensus.leading_changes(),
+            is_leading: consensus.leading_changes(),
             due: kv.due_changes(),
-            poked: poked.clone(),
+            wakeup: wakeup.clone(),
             failure: consensus.failure(),
             consensus,
             kv,
@@ -97,12 +97,12 @@ impl Expirer {
         };
         let poison = task.consensus.poison().clone();
         tasks.spawn(poison.guard("lease expiry", task.run()));
-        Self { poked }
+        Self { wakeup }
     }
 
     /// Wakes the task because something is due: its timer is late by up to a millisecond.
-    fn poke(&self) {
-        self.poked.notify_one();
+    fn wake(&self) {
+        self.wakeup.notify_one();
     }
 }
 
@@ -110,9 +110,9 @@ struct Task {
     consensus: Consensus,
     kv: Arc<KvStateMachine>,
     lease_keeper: Arc<LeaseKeeper>,
-    reigning: watch::Receiver<bool>,
+    is_leading: watch::Receiver<bool>,
     due: watch::Receiver<Option<StoreTime>>,
-    poked: Arc<Notify>,
+    wakeup: Arc<Notify>,
     failure: watch::Receiver<Option<StartError>>,
 }
 
@@ -130,7 +130,7 @@ impl Task {
         let tick: Bytes = v1::Command::from(Command::Tick(v1::Tick {})).encode_to_vec().into();
         let mut pause = TICK_PAUSE_MIN;
         loop {
-            if self.reigning.wait_for(|reigning| *reigning).await.is_err() {
+            if self.is_leading.wait_for(|is_leading| *is_leading).await.is_err() {
                 return;
             }
             // Changes from here on end the sleep.
@@ -138,7 +138,7 @@ impl Task {
             let applied = StoreTime(self.kv.with_store(|store| store.state().store_time));
             let wait = match self.consensus.store_time() {
                 Some(now) => next_tick(self.lease_keeper.next_due(), applied, now),
-                // The reign is ending: the next turn waits for another one.
+                // This term of leadership is ending: the next iteration waits for another one.
                 None => None,
             };
             if wait != Some(Duration::ZERO) {
@@ -155,8 +155,8 @@ impl Task {
                     tracing::debug!(%error, "a log entry that advances the lease clock was not applied");
                     tokio::select! {
                         () = tokio::time::sleep(pause) => pause = (2 * pause).min(TICK_PAUSE_MAX),
-                        // A new reign is a reason to try at once.
-                        _ = self.reigning.changed() => pause = TICK_PAUSE_MIN,
+                        // A new term of leadership is a reason to retry at once.
+                        _ = self.is_leading.changed() => pause = TICK_PAUSE_MIN,
                     }
                 }
             }
@@ -173,15 +173,15 @@ impl Task {
         };
         tokio::select! {
             () = timer => {}
-            () = self.poked.notified() => {}
+            () = self.wakeup.notified() => {}
             _ = self.due.changed() => {}
-            _ = self.reigning.changed() => {}
+            _ = self.is_leading.changed() => {}
         }
     }
 }
 
-/// How long until the next tick: something is due then, or the leader would hold more store time that no entry has
-/// recorded than may be lost with it. `None`: nothing ever expires.
+/// The time until the next tick: until something is due, or until the store time that no entry has recorded reaches the
+/// amount that may be lost with the leader. `None`: nothing ever expires.
 fn next_tick(due: Option<StoreTime>, applied: StoreTime, now: StoreTime) -> Option<Duration> {
     let until = |time: Duration| time.saturating_sub(now.0);
     due.map(|due| until(due.0).min(until(applied.0 + STORE_TIME_LOST_MAX)))

@@ -1,14 +1,15 @@
 //! The grace period in which a new leader expires no lease that is being kept alive.
 //!
-//! It lasts one TTL. But thousands of clients may need longer to reconnect, so it starts again whenever a holder *returns*
-//! late: first renews its lease in this term after more than half of its TTL. It also covers holders that have returned,
-//! which may lose their connections again in the crowd.
+//! It lasts one TTL. But thousands of clients may need longer to reconnect, so it starts again whenever a holder
+//! *returns* late: first renews its lease in this term after more than half of its TTL. It also covers holders that
+//! have returned, which may lose their connections again in the reconnect storm.
 //!
-//! Clients renew after a third of the TTL, so an ordinary failover extends nothing. Otherwise a dead holder would keep its
-//! lease for as long as no leader stays for much longer than the TTL.
+//! Clients renew after a third of the TTL, so an ordinary failover extends nothing. Otherwise a dead holder would keep
+//! its lease for as long as no leader stays for much longer than the TTL.
 //!
-//! A return counts only for leases with the same or a longer TTL. So the period of a longer TTL never ends before that of
-//! a shorter one, a return restarts no period that has ended, and a lease that the leader has found over stays over.
+//! A return counts only for leases with the same or a longer TTL. So the period of a longer TTL never ends before that
+//! of a shorter one, a return restarts no period that has ended, and a lease that the leader has found expired stays
+//! expired.
 
 use std::time::Duration;
 
@@ -21,13 +22,14 @@ const EXTENSION_TTLS_MAX: u32 = 5;
 
 /// The grace periods of one term, for all TTLs.
 #[derive(Default)]
-pub(super) struct Grace {
+pub(super) struct GracePeriod {
     began: StoreTime,
-    /// The latest return with at most this TTL. Both ascend. There is at most one entry for each lease.
+    /// Pairs of a TTL and the latest return with at most that TTL. Both ascend. There is at most one pair for each
+    /// lease.
     returns: Vec<(Duration, StoreTime)>,
 }
 
-impl Grace {
+impl GracePeriod {
     pub(super) fn new(began: StoreTime) -> Self {
         Self { began, returns: Vec::new() }
     }
@@ -56,7 +58,7 @@ mod tests {
     /// The ends for the TTLs 5, 10 and 60, after returns given as (TTL, time). All in seconds since the term began.
     fn ends(returns: impl IntoIterator<Item = (u64, u64)>) -> [u64; 3] {
         let began = StoreTime(Duration::from_secs(1000));
-        let mut grace = Grace::new(began);
+        let mut grace = GracePeriod::new(began);
         for (ttl, time) in returns {
             grace.note_return(Duration::from_secs(ttl), began.after(Duration::from_secs(time)));
         }

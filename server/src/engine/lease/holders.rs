@@ -1,7 +1,7 @@
-//! Renewals that also tell whether the key of a lock is still its holder's.
+//! Lease renewals that also confirm that a lock's key still belongs to its holder.
 //!
-//! The leader checks the key, because a follower that is behind would go on confirming one that was deleted. The
-//! leader can be behind too, so it confirms no key that an unapplied command may take away. Its holder then reads the key.
+//! The leader checks the key, because a lagging follower would keep confirming a deleted key. The leader's state can
+//! lag too, so it confirms no key that an unapplied command may take away. The holder then reads the key itself.
 //!
 //! A key alone does not identify its holder:
 //! ```text
@@ -18,7 +18,7 @@ use d_engine_proto::LeaseId;
 use d_engine_proto::v1::{self, HolderState};
 use prost::Message;
 
-use super::keeper::REMEMBERED_MIN;
+use super::keeper::SWEEP_THRESHOLD_MIN;
 use crate::clock::Moment;
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::state_machine::kv::{Interval, KeyAccess, Keys, Need, Right, Store, any_access, key_of_put};
@@ -33,14 +33,14 @@ const APPLY_TIMEOUT: Duration = Duration::from_millis(10);
 #[derive(Default)]
 pub(in crate::engine) struct Holders {
     by_lease: HashMap<LeaseId, Holder>,
-    /// When more are known, those whose leases have ended are dropped.
+    /// Above this many holders, those whose leases have ended are dropped.
     sweep_above: usize,
 }
 
 struct Holder {
     create_revision: u64,
     nonce: u64,
-    /// Its age at the moment `seen`.
+    /// The holder's age at the moment `seen`.
     age: Duration,
     seen: Moment,
 }
@@ -65,7 +65,7 @@ impl Holders {
         self.by_lease.insert(lease, Holder { create_revision, nonce, age, seen: now });
         if self.by_lease.len() > self.sweep_above {
             self.by_lease.retain(|lease, _| store.lease(*lease).is_some());
-            self.sweep_above = REMEMBERED_MIN.max(2 * self.by_lease.len());
+            self.sweep_above = SWEEP_THRESHOLD_MIN.max(2 * self.by_lease.len());
         }
         HolderState::Confirmed
     }
@@ -75,7 +75,7 @@ pub(in crate::engine) fn leases_of(renewals: &[v1::Renewal]) -> Vec<u64> {
     renewals.iter().map(|renewal| renewal.lease).collect()
 }
 
-/// The renewal of a lease alone. Its ID is that of the lease.
+/// A renewal that checks no holder. Its ID is that of the lease.
 pub(in crate::engine) fn without_holder(lease: u64) -> v1::Renewal {
     v1::Renewal { id: lease, lease, holder: None }
 }
@@ -89,7 +89,7 @@ impl Engine {
     ) -> Result<Vec<v1::RenewalResult>, EngineError> {
         let renewed = self.renew_here(&leases_of(&renewals), deadline).await?;
         self.drop_unpermitted_holders(&mut renewals);
-        // Before the store is read, so that a deletion is found either in the log or there.
+        // This comes before the store is read, so that a deletion is found either in the log or in the store.
         let applied = tokio::time::timeout(APPLY_TIMEOUT, self.inner.consensus.confirm_read_by_lease()).await;
         if !matches!(applied, Ok(Ok(Some(_)))) {
             self.inner.consensus.visit_unapplied(|command| drop_endangered_holders(command, &mut renewals));
@@ -102,8 +102,8 @@ impl Engine {
         Ok(results.collect())
     }
 
-    /// A follower forwards the renewals of all its clients at the same moments, so that they share a packet. Short leases
-    /// cannot spare the time.
+    /// A follower forwards the renewals of all its clients at the same moments, so that they share a packet. Short
+    /// leases cannot spare the time.
     pub(super) async fn wait_for_next_batch(&self, renewals: &[v1::Renewal]) {
         let can_wait = |store: &Store, renewal: &v1::Renewal| {
             store.lease(LeaseId(renewal.lease)).is_some_and(|lease| lease.ttl >= BATCHED_TTL_MIN)

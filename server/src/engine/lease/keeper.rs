@@ -1,32 +1,32 @@
-//! Lets the leader renew leases in its own memory, without a log entry.
+//! Lets the leader renew leases in its own memory, without a log entry, like etcd's lessor.
 //!
-//! The first renewal goes through the log and hands the lease to the leader. From then on its deadline in the log is
-//! only the earliest moment at which it can end. When that comes, the leader proposes a review, which either records
-//! the later deadline or ends the lease. Reads wait for whatever is due by the log, on every node, and so never show a
-//! key whose lease is over.
+//! The first renewal goes through the log and transfers the lease to the leader, which then *keeps* it. From then on,
+//! the deadline in the log is only the earliest moment at which the lease can expire. At that moment the leader
+//! proposes a *review*, which either records the later deadline or expires the lease. On every node, reads wait for
+//! whatever is due according to the log, and so never show a key whose lease has expired.
 //!
-//! A lease lives for its time to live from the latest of: its last renewal in the log, its last one in memory, and the
-//! beginning of the reign, since what an earlier leader remembered is lost. That [grace period](super::grace) is extended
+//! A lease lasts for its TTL from the latest of: its last renewal in the log, its last renewal in memory, and the start
+//! of the leader's term, since the memory of an earlier leader is lost. That [grace period](super::grace) is extended
 //! while holders are returning late.
 //! ```text
-//! leader A    renewal 0: logged ── renewal 1: remembered, answered ── killed
-//! log         due at 0 + TTL                                           that passes, and ends nothing
-//! leader B                                             reign begins at b: the lease lives until b + TTL, or longer
+//! leader A    renewal 0: logged ── renewal 1: in memory, confirmed ─── killed
+//! log         due at 0 + TTL                                           that passes, and expires nothing
+//! leader B                                             term begins at b: the lease lasts until b + TTL, or longer
 //! ```
-//! It never ends before its time to live has passed since the client sent a renewal that was answered:
+//! A lease never expires before its TTL has passed since the client sent a renewal that was confirmed:
 //!
-//! - *By the leader that answered.* Renewals and reviews read the clock under one lock. A review ends a lease only once
-//!   its last deadline has passed; a renewal after that finds it over too, and goes through the log.
-//! - *By a later leader.* A renewal is answered from memory only if this node's read lease was valid after the renewal
-//!   had arrived. No other node led by then, so `b` is later.
-//! - *By an earlier leader.* A review names its leader's term and has no effect in an entry of another one. In its own
-//!   term it comes before the later leader's first entry, and a lease that it ended is not there to be renewed.
-//! - *By a review that was under way while the log renewed the lease.* The review names the deadline that it found. The
-//!   lease has another one now, so the review has no effect.
+//! - *Not by the confirming leader.* Renewals and reviews read the clock under one lock. A review expires a lease only
+//!   after its last deadline; a renewal after that also finds the lease expired, and goes through the log.
+//! - *Not by a later leader.* A renewal is confirmed from memory only if this node's leader lease was valid after the
+//!   renewal had arrived. No other node led by then, so `b` is later.
+//! - *Not by an earlier leader.* A review names its leader's term, and has no effect in an entry of another term. In
+//!   its own term it precedes the later leader's first entry, and a lease that it expired cannot be renewed.
+//! - *Not by a review that was in flight while the log renewed the lease.* The review names the deadline that it found.
+//!   The lease has another deadline now, so the review has no effect.
 //!
 //! A granted lease is renewed without the state machine, which may be busy with another command for seconds. Only a
-//! revocation can end a lease that is alive in memory, so a renewal goes through the log if one is still to be applied.
-//! And a first renewal hands the lease over once it is committed before the lease's deadline, applied or not.
+//! revocation can end a lease that is alive in memory, so a renewal goes through the log while a revocation is
+//! unapplied. And a first renewal transfers the lease once it is committed before the lease's deadline, applied or not.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -36,7 +36,7 @@ use d_engine_common::{guard, without};
 use d_engine_proto::{LeaseId, Revision, v1};
 use parking_lot::{Mutex, MutexGuard};
 
-use super::grace::Grace;
+use super::grace::GracePeriod;
 use crate::clock::milliseconds;
 use crate::consensus::{Consensus, Stamp};
 use crate::limits::{EXPIRIES_PER_ENTRY_MAX, LEASE_REVIEW_LEAD, LEASE_REVIEW_SPAN};
@@ -48,35 +48,36 @@ pub(in crate::engine) struct LeaseKeeper {
     consensus: Consensus,
     kv: Arc<KvStateMachine>,
     /// Lock order: this before the store.
-    memory: Mutex<Memory>,
+    state: Mutex<TermState>,
 }
 
-/// Leases as they were before a renewal of them was proposed.
-pub(in crate::engine) struct HandOver {
+/// The leases whose first renewal is in flight, as they were before that renewal was proposed.
+pub(in crate::engine) struct FirstRenewals {
     term: u64,
     /// No later than the store time of the renewal's entry.
     began: StoreTime,
     leases: Vec<(LeaseId, Grant)>,
 }
 
-/// The deadline and the TTL of a lease that the leader does not keep. They tell it from a later lease with the same id.
+/// The deadline and the TTL of a lease that the leader does not keep. They distinguish it from a later lease with the
+/// same ID.
 type Grant = (StoreTime, Duration);
 
 impl LeaseKeeper {
     pub(in crate::engine) fn new(consensus: Consensus, kv: Arc<KvStateMachine>) -> Self {
-        Self { consensus, kv, memory: Mutex::default() }
+        Self { consensus, kv, state: Mutex::default() }
     }
 
-    /// The memory of this reign, and store time as of now; `None` on a node that does not lead.
-    fn now(&self) -> Option<(MutexGuard<'_, Memory>, StoreTime)> {
-        let mut memory = self.memory.lock();
-        // Read under the lock, so that a lease that was found over stays over.
+    /// The state of this term of leadership, and the current store time; `None` on a node that does not lead.
+    fn now(&self) -> Option<(MutexGuard<'_, TermState>, StoreTime)> {
+        let mut state = self.state.lock();
+        // Read under the lock, so that a lease that was found expired stays expired.
         let stamp = self.consensus.stamp();
-        memory.keep_to(stamp);
-        Some((memory, stamp?.store_time))
+        state.reset_for_term(stamp);
+        Some((state, stamp?.store_time))
     }
 
-    /// Renews leases, and returns their times to live in their order; 0: only the log can tell.
+    /// Renews leases in memory, and returns their TTLs in the same order; 0: the renewal has to go through the log.
     pub(in crate::engine) fn renew(&self, leases: &[u64]) -> Vec<u64> {
         let mut ttls_ms = vec![0; leases.len()];
         let mut revoked = BTreeSet::new();
@@ -84,15 +85,15 @@ impl LeaseKeeper {
             if !guard!("renewal-lease", self.consensus.is_leader()) {
                 return ttls_ms;
             }
-            // Another member may already show what is not applied here. Before the store is read, so that a revocation
-            // is found in one of the two.
+            // Another member may already expose entries that are not applied here. This comes before the store is read,
+            // so that a revocation is found either in the log or in the store.
             self.consensus.visit_unapplied(|command| revoked.extend(revoked_lease(command)));
         }
-        if let Some((mut memory, now)) = self.now() {
+        if let Some((mut state, now)) = self.now() {
             self.kv.with_store(|store| {
                 for (lease, ttl_ms) in leases.iter().map(|lease| LeaseId(*lease)).zip(&mut ttls_ms) {
-                    // Remembered in any case, because the revocation may yet be denied.
-                    let renewed = memory.renew(store, lease, now);
+                    // The renewal is recorded in any case, because the revocation may yet be denied.
+                    let renewed = state.renew(store, lease, now);
                     *ttl_ms = renewed.filter(|_| !revoked.contains(&lease)).unwrap_or(0);
                 }
             });
@@ -101,33 +102,33 @@ impl LeaseKeeper {
     }
 
     /// Whether a lease is past its deadline, but still in the store.
-    pub(super) fn is_over(&self, lease: u64) -> bool {
-        let Some((memory, now)) = self.now() else { return false };
-        self.kv.with_store(|store| store.lease(LeaseId(lease)).is_some_and(|lease| memory.deadline(&lease) <= now))
+    pub(super) fn is_expired(&self, lease: u64) -> bool {
+        let Some((state, now)) = self.now() else { return false };
+        self.kv.with_store(|store| store.lease(LeaseId(lease)).is_some_and(|lease| state.deadline(&lease) <= now))
     }
 
-    /// To be called before a renewal of these leases is proposed.
-    pub(super) fn begin_hand_over(&self, leases: &[u64]) -> Option<HandOver> {
+    /// Finds the leases for which this is the first renewal. Must be called before the renewal is proposed.
+    pub(super) fn begin_first_renewals(&self, leases: &[u64]) -> Option<FirstRenewals> {
         let Stamp { term, store_time: began } = self.consensus.stamp()?;
         let leases = self.kv.with_store(|store| {
             let found = leases.iter().filter_map(|id| store.lease(LeaseId(*id)));
             let granted = found.filter(|lease| !lease.kept && !store.is_lease_of_one_key(lease.id));
             granted.map(|lease| (lease.id, (lease.deadline, lease.ttl))).collect()
         });
-        Some(HandOver { term, began, leases })
+        Some(FirstRenewals { term, began, leases })
     }
 
-    /// To be called once that renewal is committed. A lease whose deadline is still ahead had not expired when the
-    /// renewal was stamped, so every future leader keeps it.
-    pub(super) fn end_hand_over(&self, hand_over: HandOver) {
-        if let Some((mut memory, now)) = self.now().filter(|(memory, _)| memory.term == hand_over.term) {
+    /// Starts to keep those leases. Must be called once their renewal is committed. A lease whose deadline is still
+    /// ahead had not expired when the renewal was stamped, so every future leader keeps it.
+    pub(super) fn commit_first_renewals(&self, first_renewals: FirstRenewals) {
+        if let Some((mut state, now)) = self.now().filter(|(state, _)| state.term == first_renewals.term) {
             self.kv.with_store(|store| {
                 let is_unapplied = |id: &LeaseId, _: &mut Grant| store.lease(*id).is_some_and(|lease| !lease.kept);
-                memory.handed_over.retain(is_unapplied);
+                state.unapplied_first_renewals.retain(is_unapplied);
                 let is_in_time = |(_, (deadline, _)): &(LeaseId, Grant)| guard!("hand-over", *deadline > now);
-                for (id, grant) in hand_over.leases.into_iter().filter(is_in_time) {
-                    memory.handed_over.insert(id, grant);
-                    memory.remember(store, id, hand_over.began);
+                for (id, grant) in first_renewals.leases.into_iter().filter(is_in_time) {
+                    state.unapplied_first_renewals.insert(id, grant);
+                    state.record_renewal(store, id, first_renewals.began);
                 }
             });
         }
@@ -135,7 +136,7 @@ impl LeaseKeeper {
 
     /// When a lease is due, as far as this node knows.
     pub(in crate::engine) fn deadline(&self, lease: &LeaseView<'_>) -> StoreTime {
-        self.now().map_or(lease.deadline, |(memory, _)| memory.deadline(lease))
+        self.now().map_or(lease.deadline, |(state, _)| state.deadline(lease))
     }
 
     /// The remaining TTL of the key that was written at `revision`, as `IncrementResponse` reports it. `None` unless this
@@ -155,50 +156,50 @@ impl LeaseKeeper {
 
     /// When the next lease or session ends or has to be reviewed.
     pub(super) fn next_due(&self) -> Option<StoreTime> {
-        let memory = self.now();
+        let state = self.now();
         self.kv.with_store(|store| {
-            let review = store.to_review().next().map(|lease| match &memory {
-                // Reviewed early, so that nobody waits for a lease that lives on.
-                Some((memory, _)) if memory.deadline(&lease) > lease.deadline => {
-                    lease.deadline.before(LEASE_REVIEW_LEAD)
-                }
+            let review = store.to_review().next().map(|lease| match &state {
+                // Reviewed early, so that no request waits for a lease that was renewed.
+                Some((state, _)) if state.deadline(&lease) > lease.deadline => lease.deadline.before(LEASE_REVIEW_LEAD),
                 _ => lease.deadline,
             });
             store.ends_next().into_iter().chain(review).min()
         })
     }
 
-    /// The review of the leases that are due by the log, or soon will be; `None` if it has nothing to say.
+    /// The review of the leases that are due according to the log, or soon will be; `None` if it would be empty.
     pub(in crate::engine) fn review(&self) -> Option<v1::LeaseReview> {
-        let (memory, now) = self.now()?;
-        let leases = self.kv.with_store(|store| memory.review(store, now));
-        (!leases.is_empty()).then_some(v1::LeaseReview { term: memory.term, leases })
+        let (state, now) = self.now()?;
+        let leases = self.kv.with_store(|store| state.review(store, now));
+        (!leases.is_empty()).then_some(v1::LeaseReview { term: state.term, leases })
     }
 }
 
-/// What is remembered in one reign.
+/// The leader's in-memory lease state for one term of leadership.
 #[derive(Default)]
-struct Memory {
+struct TermState {
     term: u64,
-    grace: Grace,
-    /// Leases that have ended stay until `renewed_max` is exceeded.
+    grace: GracePeriod,
+    /// The time of each lease's last renewal. Leases that have ended stay until `renewed_max` is exceeded.
     renewed: HashMap<LeaseId, StoreTime>,
-    /// When more are remembered, those that have ended are dropped.
+    /// Above this many entries in `renewed`, the leases that have ended are dropped.
     renewed_max: usize,
     /// Leases whose first renewal is committed, but may not be applied yet.
-    handed_over: HashMap<LeaseId, Grant>,
+    unapplied_first_renewals: HashMap<LeaseId, Grant>,
 }
 
-/// Fewer are not worth a search for leases that have ended.
-pub(super) const REMEMBERED_MIN: usize = 1024;
+/// A map with fewer leases is not worth a sweep for those that have ended.
+pub(super) const SWEEP_THRESHOLD_MIN: usize = 1024;
 
-impl Memory {
-    /// Forgets everything when another reign has begun, or this one has ended.
-    fn keep_to(&mut self, reign: Option<Stamp>) {
-        match reign {
+impl TermState {
+    /// Clears the state when another term of leadership has begun, or this one has ended.
+    fn reset_for_term(&mut self, stamp: Option<Stamp>) {
+        match stamp {
             Some(Stamp { term, .. }) if term == self.term => {}
             Some(Stamp { term, .. }) if without!("renewals") => *self = Self { term, ..Self::default() },
-            Some(Stamp { term, store_time }) => *self = Self { term, grace: Grace::new(store_time), ..Self::default() },
+            Some(Stamp { term, store_time }) => {
+                *self = Self { term, grace: GracePeriod::new(store_time), ..Self::default() }
+            }
             None if self.term == 0 => {}
             None => *self = Self::default(),
         }
@@ -206,7 +207,7 @@ impl Memory {
 
     /// Whether the leader renews a lease in its memory.
     fn keeps(&self, lease: &LeaseView<'_>) -> bool {
-        lease.kept || self.handed_over.get(&lease.id) == Some(&(lease.deadline, lease.ttl))
+        lease.kept || self.unapplied_first_renewals.get(&lease.id) == Some(&(lease.deadline, lease.ttl))
     }
 
     /// When a lease is due, renewals in memory included.
@@ -218,25 +219,25 @@ impl Memory {
         lease.deadline.max(renewed.after(lease.ttl)).max(self.grace.end(lease.ttl))
     }
 
-    /// Renews a lease and returns its time to live in milliseconds; `None` if it is over, or not kept by the leader.
+    /// Renews a lease and returns its TTL in milliseconds; `None` if it has expired, or the leader does not keep it.
     fn renew(&mut self, store: &Store, id: LeaseId, now: StoreTime) -> Option<u64> {
         let lease = store
             .lease(id)
             .filter(|lease| self.keeps(lease) && guard!("renewal-in-time", self.deadline(lease) > now))?;
-        // A lease that was granted in this term has been remembered since its hand-over.
+        // A lease that was granted in this term has been in `renewed` since its first renewal.
         if !self.renewed.contains_key(&id) {
             self.grace.note_return(lease.ttl, now);
         }
-        self.remember(store, id, now);
+        self.record_renewal(store, id, now);
         u64::try_from(lease.ttl.as_millis()).ok()
     }
 
     /// Records a renewal, unless a later one is known.
-    fn remember(&mut self, store: &Store, id: LeaseId, time: StoreTime) {
+    fn record_renewal(&mut self, store: &Store, id: LeaseId, time: StoreTime) {
         self.renewed.entry(id).and_modify(|known| *known = time.max(*known)).or_insert(time);
         if self.renewed.len() > self.renewed_max {
             self.renewed.retain(|id, _| store.lease(*id).is_some());
-            self.renewed_max = REMEMBERED_MIN.max(2 * self.renewed.len());
+            self.renewed_max = SWEEP_THRESHOLD_MIN.max(2 * self.renewed.len());
         }
     }
 

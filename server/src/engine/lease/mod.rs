@@ -1,6 +1,6 @@
-//! Leases: the [`requests`] and keep-alive [`streams`] of clients, renewals in the leader's memory ([`keeper`]) or through
-//! the log ([`renewals`]), a new leader's [`grace`] period, the [`holders`] of locks, the [`denials`] on a stream, and the
-//! [`expiry`] of leases and sessions.
+//! Leases: the [`requests`] and keep-alive [`streams`] of clients, renewals in the leader's memory ([`keeper`]) or
+//! through the log ([`renewals`]), a new leader's [`grace`] period, the [`holders`] of locks, the [`denials`] on a
+//! stream, and the [`expiry`] of leases and sessions.
 
 mod denials;
 pub(super) mod expiry;

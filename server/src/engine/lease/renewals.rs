@@ -1,8 +1,8 @@
-//! Renewals of leases. Most are confirmed from the leader's memory, see [`keeper`](super::keeper). The
-//! others go through the log: all that wait, from whatever stream or request, share one command.
+//! Lease renewals. Most are confirmed from the leader's memory: see [`keeper`](super::keeper). The others go through
+//! the log: all waiting renewals, from any stream or request, share one command.
 //!
-//! Like the proposer, this never waits for more to arrive: an idle node proposes a renewal at once, a busy one gathers
-//! what arrives while earlier commands are in flight.
+//! Like the proposer, this never waits for more to arrive: an idle node proposes a renewal at once, and a busy node
+//! batches the renewals that arrive while earlier commands are in flight.
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 
 use crate::consensus::{Poison, ProposeError, Proposed};
 use crate::engine::write::admission::Source;
-use crate::engine::{Deadline, Engine, EngineError, Inner, undecided};
+use crate::engine::{Deadline, Engine, EngineError, Inner, timed_out_in_doubt};
 use crate::limits::{CALL_TIMEOUT_MAX, RENEWALS_IN_FLIGHT_MAX, RENEWALS_PER_COMMAND_MAX, RENEWALS_WAITING_MAX};
 use crate::metrics::Metrics;
 
@@ -25,7 +25,7 @@ const NAME: &str = "lease renewal";
 /// How long a committed renewal waits to be applied, before it is confirmed from the leader's memory.
 const APPLY_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// Times to live in milliseconds.
+/// The TTLs of the renewed leases, in milliseconds.
 type Answer = Result<Vec<u64>, EngineError>;
 
 /// The queue of renewals.
@@ -48,7 +48,7 @@ impl Renewals {
         tasks: &mut JoinSet<()>,
     ) -> Self {
         let (queue, waiting) = mpsc::channel(RENEWALS_WAITING_MAX);
-        tasks.spawn(poison.guard(NAME, gather(engine, waiting)));
+        tasks.spawn(poison.guard(NAME, batch_renewals(engine, waiting)));
         Self { queue, metrics }
     }
 }
@@ -63,7 +63,7 @@ impl Engine {
         let mut ttls_ms = self.inner.lease_keeper.renew(leases);
         let unconfirmed = leases.iter().zip(&mut ttls_ms).filter(|(_, ttl_ms)| **ttl_ms == 0);
         let (late, on_time): (Vec<_>, Vec<_>) =
-            unconfirmed.partition(|(lease, _)| self.inner.lease_keeper.is_over(**lease));
+            unconfirmed.partition(|(lease, _)| self.inner.lease_keeper.is_expired(**lease));
         // A late renewal must not revive its lease. One that is on time does not wait for the expiry of other leases.
         let after_expiry = async {
             if !late.is_empty() {
@@ -96,7 +96,7 @@ impl Engine {
     /// Proposes the renewal of `leases`, which are those of `renewals` in their order, and sends the responses.
     async fn renew_all(&self, renewals: Vec<Renewal>, leases: Vec<u64>, slot: OwnedSemaphorePermit) {
         let keeper = &self.inner.lease_keeper;
-        let hand_over = keeper.begin_hand_over(&leases);
+        let first_renewals = keeper.begin_first_renewals(&leases);
         let command = Command::LeaseRenewals(v1::LeaseRenewals { leases, kept: true });
         let mut waiting: Vec<_> = renewals.into_iter().map(|renewal| (renewal.leases, Some(renewal.answer))).collect();
         let renewed = async {
@@ -104,8 +104,8 @@ impl Engine {
                 Source::Caller { forwards: false, trace: None, audit: &OnceLock::new(), buffer: &mut BytesMut::new() };
             let Proposed { committed, mut answer } = self.propose_renewals(self.admit(command.into(), source)?);
             let is_committed = committed.await.is_ok();
-            if let Some(hand_over) = hand_over.filter(|_| is_committed) {
-                keeper.end_hand_over(hand_over);
+            if let Some(first_renewals) = first_renewals.filter(|_| is_committed) {
+                keeper.commit_first_renewals(first_renewals);
             }
             let applied = tokio::time::timeout(APPLY_TIMEOUT, &mut answer).await;
             // Only now, so that few entries pile up while the state machine is busy.
@@ -116,24 +116,25 @@ impl Engine {
                     for (leases, caller) in &mut waiting {
                         let ttls_ms = keeper.renew(leases);
                         if let Some(caller) = caller.take_if(|_| !ttls_ms.contains(&0)) {
-                            // The caller may have stopped waiting; so below.
+                            // The caller may have stopped waiting, here and below.
                             let _ = caller.send(Ok(ttls_ms));
                         }
                     }
                     answer.await
                 }
             };
-            let reply = applied.unwrap_or(Err(ProposeError::Stopped)).map_err(|error| self.explain_propose(error))?;
+            let reply = applied.unwrap_or(Err(ProposeError::Stopped)).map_err(|error| self.propose_error(error))?;
             match self.read_reply(reply)? {
                 (_, Reply::LeaseRenewed(renewed)) => Ok(renewed.ttl_ms),
                 _ => Err(EngineError::unexpected_reply()),
             }
         };
-        // Longer than the callers wait: without the hand-over, their next renewals would need a slow commit again.
+        // Longer than the callers wait: unless the leases are transferred to the leader, their next renewals would need
+        // a slow commit again.
         let renewed = tokio::time::timeout(CALL_TIMEOUT_MAX, renewed).await;
         let mut ttls_ms = renewed.unwrap_or_else(|_| Err(uncommitted())).map(Vec::into_iter);
         for (leases, caller) in waiting {
-            // One time to live per lease: the state machine's contract.
+            // The state machine's contract is one TTL per lease.
             let own = ttls_ms.as_mut().map(|all| all.take(leases.len()).collect()).map_err(|error| error.clone());
             let _ = caller.map(|caller| caller.send(own));
         }
@@ -141,16 +142,16 @@ impl Engine {
 }
 
 fn uncommitted() -> EngineError {
-    undecided("the lease renewal to be committed")
+    timed_out_in_doubt("the lease renewal to be committed")
 }
 
-/// Ends when the engine is gone.
-async fn gather(engine: Weak<Inner>, mut waiting: mpsc::Receiver<Renewal>) {
+/// Batches the queued renewals into commands. Ends when the engine is gone.
+async fn batch_renewals(engine: Weak<Inner>, mut waiting: mpsc::Receiver<Renewal>) {
     let in_flight = Arc::new(Semaphore::new(RENEWALS_IN_FLIGHT_MAX));
-    // Did not fit into the last command.
+    // The renewal that did not fit into the last command.
     let mut held_back = None;
     loop {
-        // First the slot, then the renewals: what arrives while every slot is taken joins them.
+        // First the slot, then the renewals: those that arrive while every slot is taken join the batch.
         let Ok(slot) = in_flight.clone().acquire_owned().await else { return };
         let first = match held_back.take() {
             Some(renewal) => renewal,

@@ -12,10 +12,10 @@ use crate::engine::write::{OnFollower, revision_of};
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::state_machine::StoreTime;
 use crate::state_machine::kv::{KvError, LeaseView, Need, ReadPoint, Store};
-use crate::work::{cooperate, deliver};
+use crate::work::{cooperate, return_cooperatively};
 
 impl Engine {
-    /// Renews a lease for its full time to live from now on.
+    /// Renews a lease for its full TTL from now on.
     ///
     /// # Errors
     /// As [`put`](Self::put); with the code `LeaseNotFound` when there is no such lease.
@@ -70,7 +70,7 @@ impl Engine {
         v1::LeaseRenewResponse { header: self.header(self.revision()), lease, ttl_ms }
     }
 
-    /// How long a lease has left, and its keys.
+    /// The remaining TTL of a lease, and its keys.
     ///
     /// # Errors
     /// As [`get`](Self::get); with the code `LeaseNotFound` when there is no such lease.
@@ -79,7 +79,7 @@ impl Engine {
         request: v1::LeaseTimeToLiveRequest,
         deadline: Deadline,
     ) -> Result<v1::LeaseTimeToLiveResponse, EngineError> {
-        deliver(self.time_to_live(request, limits::ANSWER_BYTES_MAX, deadline).await).await
+        return_cooperatively(self.time_to_live(request, limits::ANSWER_BYTES_MAX, deadline).await).await
     }
 
     /// As [`lease_time_to_live`](Self::lease_time_to_live), with at most `bytes_max` bytes of keys.

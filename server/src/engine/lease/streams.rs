@@ -27,10 +27,10 @@ pub(crate) enum KeepAliveApi {
 }
 
 impl Engine {
-    /// Renews leases for as long as requests come: one answer for each, in their order; a time to live of 0 means that
-    /// there is no such lease, or that the caller may not renew this one of its several leases. Only so many requests are
-    /// under way at a time; the others wait in their stream. The answers end with the first error, which also comes when
-    /// this node no longer leads.
+    /// Renews leases for as long as requests come, with one response for each request, in order. A TTL of 0 means that
+    /// there is no such lease, or that the caller may not renew this one of its several leases. The number of requests
+    /// in flight is limited; the others wait in their stream. The responses end with the first error, which also comes
+    /// when this node loses leadership.
     pub fn keep_leases<Requests>(
         &self,
         requests: Requests,
@@ -40,11 +40,11 @@ impl Engine {
     {
         let responses = self.clone().keep_alive(KeepAliveApi::Lease, requests.map(|request| request.lease)).boxed();
         stream::try_unfold((self.clone(), responses), |(engine, mut responses)| async {
-            let mut reigning = engine.inner.consensus.leading_changes();
+            let mut is_leading = engine.inner.consensus.leading_changes();
             let response = tokio::select! {
                 biased;
                 response = responses.next() => response.transpose()?,
-                _ = reigning.wait_for(|reigning| !reigning) => return Err(engine.not_leading()),
+                _ = is_leading.wait_for(|is_leading| !is_leading) => return Err(engine.not_leading()),
             };
             Ok(response.map(|response| (response, (engine, responses))))
         })
@@ -85,9 +85,9 @@ impl Engine {
 
     /// Renews the leases that have arrived as one batch, and yields the ID of each renewal with its result.
     ///
-    /// If a batch takes longer than [`BATCH_TIMEOUT`], its leases are renewed one by one, and their results may overtake
-    /// each other, because clients give up a lease whose response is late. The same goes for a batch that is denied, which
-    /// may be due to only one of its leases.
+    /// If a batch takes longer than [`BATCH_TIMEOUT`], its leases are renewed one by one, and their results may
+    /// overtake each other, because clients give up a lease whose response is late. The same goes for a batch that is
+    /// denied, which may be due to only one of its leases.
     fn renew_stream(
         self,
         api: KeepAliveApi,

@@ -1,19 +1,19 @@
-//! What a node does for a [`Machine`](crate::state_machine::Machine), besides applying its commands.
+//! The node's support for a [`Machine`](crate::state_machine::Machine), besides applying its commands.
 //!
 //! ```text
-//! version      how the members agree on the machine's version
-//! submitter    commands and reads on any member
-//! duties       what the leader does by itself: it raises the version, and runs the timers
+//! version        how the members agree on the machine's version
+//! submitter      commands and reads on any member
+//! leader_tasks   the leader's background tasks: it raises the version, and runs the timers
 //! ```
 
-mod duties;
+mod leader_tasks;
 mod submitter;
 mod version;
 
 use bytes::Bytes;
 use tokio::time::timeout_at;
 
-pub(crate) use self::duties::Duties;
+pub(crate) use self::leader_tasks::LeaderTasks;
 pub(crate) use self::submitter::{Submission, Submitter};
 use super::{Deadline, EngineError, availability, write};
 use crate::consensus::{Consensus, EntryNeeds, Flow};
@@ -27,5 +27,5 @@ async fn propose(
 ) -> Result<Bytes, EngineError> {
     let proposed = consensus.propose_with(Flow::Local, request, EntryNeeds { term, ..EntryNeeds::NOTHING });
     let reply = timeout_at(deadline, proposed).await.map_err(|_| write::uncommitted())?;
-    reply.map_err(|error| availability::explain_propose(consensus, error))
+    reply.map_err(|error| availability::propose_error(consensus, error))
 }

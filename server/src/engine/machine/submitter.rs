@@ -1,7 +1,8 @@
-//! Commands and reads of a [`Machine`] on any member: what a client does for the store, done inside the node.
+//! Commands and reads of a [`Machine`] on any member: the forwarding, retries and deduplication that a client does for
+//! the key-value store, done inside the node.
 //!
 //! The process has one session. A command is retried under the same sequence number until its deadline, on whichever
-//! member leads, and the state machine applies it once.
+//! member leads, and the state machine applies it exactly once.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,8 +21,8 @@ use tokio::time::timeout_at;
 use super::{propose, version};
 use crate::consensus::{Consensus, FeatureLevel, ForwardHandler, Role};
 use crate::engine::read::read_barrier;
-use crate::engine::write::forwarding::{explain_forward, is_temporary, pause_before_retry};
-use crate::engine::{Deadline, EngineError, ReadPolicy, TURN, availability, check_size, deadline_exceeded};
+use crate::engine::write::forwarding::{forward_error, is_temporary, pause_before_retry};
+use crate::engine::{Deadline, EngineError, ReadPolicy, WAITING_IN_QUEUE, availability, check_size, deadline_exceeded};
 use crate::limits::FORWARD_RETRY_PAUSE;
 use crate::state_machine::typed::format::{self, Action, Reply, Request};
 use crate::state_machine::{Machine, MachineVersions, codec};
@@ -30,7 +31,7 @@ use crate::state_machine::{Machine, MachineVersions, codec};
 const IN_FLIGHT_MAX: usize = 1024;
 const _: () = assert!(IN_FLIGHT_MAX as u64 <= d_engine_proto::limits::SESSION_WINDOW_CALLS);
 
-/// An encoded command, and what it needs.
+/// An encoded command, and the conditions for applying it.
 pub(crate) struct Submission {
     pub(crate) command: Bytes,
     /// Its [`Machine::required_version`].
@@ -49,6 +50,7 @@ impl Submission {
     }
 }
 
+/// Submits the commands of this node to the leader, and runs the read barriers of its reads.
 pub(crate) struct Submitter {
     consensus: Consensus,
     read_policy: ReadPolicy,
@@ -92,12 +94,13 @@ impl Submitter {
         self.consensus.serve_forwarded(handler, || FeatureLevel::Base);
     }
 
-    /// Has a command applied at most once. The outcome of an error covers all attempts.
+    /// Submits a command, which is applied at most once. The outcome of an error covers all attempts.
     pub(crate) async fn submit(&self, submission: Submission, deadline: Deadline) -> Result<Reply, EngineError> {
         check_size(submission.command.len())?;
-        let _permit = timeout_at(deadline, self.in_flight.acquire()).await.map_err(|_| deadline_exceeded(TURN))?;
-        // Set once an attempt may have been applied. Until then, each attempt takes a new number: an old one would keep
-        // the responses to later commands in the cache, whose being full may be why the attempt was rejected.
+        let _permit =
+            timeout_at(deadline, self.in_flight.acquire()).await.map_err(|_| deadline_exceeded(WAITING_IN_QUEUE))?;
+        // Set once an attempt may have been applied. Until then, each attempt takes a new number: an old number would
+        // keep the responses to later commands in the cache, and a full cache may be why the attempt was rejected.
         let mut in_doubt: Option<Sequence> = None;
         let mut pause = FORWARD_RETRY_PAUSE;
         loop {
@@ -105,14 +108,14 @@ impl Submitter {
                 Ok(reply) => return Ok(reply),
                 Err(error) => error,
             };
-            let may_pass = match error.code() {
+            let is_retryable = match error.code() {
                 ErrorCode::ResourceExhausted => true,
                 // A new session would not recognize the earlier attempt.
                 ErrorCode::SessionExpired => in_doubt.is_none(),
                 _ => is_temporary(&error),
             };
-            if !may_pass || !pause_before_retry(&self.consensus, &mut pause, deadline).await {
-                return Err(self.explain(error, in_doubt.is_some()));
+            if !is_retryable || !pause_before_retry(&self.consensus, &mut pause, deadline).await {
+                return Err(self.final_error(error, in_doubt.is_some()));
             }
         }
     }
@@ -154,7 +157,8 @@ impl Submitter {
             return Ok(session.clone());
         }
         let opened = self.prepare(&Request::default(), "its session", deadline).await?;
-        // The first command of a new cluster should not meet the rules of version 0. During an upgrade, this fails.
+        // The first command of a new cluster should not run under the rules of version 0. During an upgrade, this
+        // fails.
         let MachineVersions { supported, agreed } = self.consensus.machine_versions();
         if supported > agreed {
             let _ = self.send(&Request::agreement(supported), None, deadline).await;
@@ -162,7 +166,8 @@ impl Submitter {
         Ok(current.insert(Arc::new(Session { id: opened.session, state: Mutex::default() })).clone())
     }
 
-    /// Sends a request for `what` a command needs. Whatever becomes of that, the command is not sent.
+    /// Sends a request that must precede a command; `what` names its purpose. The command itself is not sent yet, so
+    /// any error has the outcome `NotApplied`.
     async fn prepare(&self, request: &Request, what: &str, deadline: Deadline) -> Result<Reply, EngineError> {
         self.send(request, None, deadline).await.map_err(|error| match error.detail().outcome() {
             Outcome::NotApplied => error,
@@ -174,15 +179,16 @@ impl Submitter {
     async fn send(&self, request: &Request, term: Option<u64>, deadline: Deadline) -> Result<Reply, EngineError> {
         let (consensus, timeout) = (&self.consensus, deadline.saturating_duration_since(Deadline::now()));
         if timeout.is_zero() {
-            return Err(deadline_exceeded(TURN));
+            return Err(deadline_exceeded(WAITING_IN_QUEUE));
         }
         let mut leader = consensus.leader_changes();
-        let asked = *leader.borrow();
-        let replaced = leader.wait_for(|leader| leader.is_some() && *leader != asked).map(|changed| changed.is_ok());
+        let initial_leader = *leader.borrow();
+        let replaced =
+            leader.wait_for(|leader| leader.is_some() && *leader != initial_leader).map(|changed| changed.is_ok());
         let sent = async {
             if consensus.role() != Role::Leader && term.is_none() {
                 let forwarded = consensus.forward(request.to_bytes(), timeout).await;
-                return forwarded.map_err(|error| explain_forward(consensus, error));
+                return forwarded.map_err(|error| forward_error(consensus, error));
             }
             match request.version {
                 0 => propose(consensus, request.to_bytes(), term, deadline).await,
@@ -206,7 +212,7 @@ impl Submitter {
     }
 
     /// The error of a command whose last attempt has failed with `error`.
-    fn explain(&self, error: EngineError, is_in_doubt: bool) -> EngineError {
+    fn final_error(&self, error: EngineError, is_in_doubt: bool) -> EngineError {
         let error = match error.code() {
             // Callers need not know who leads.
             ErrorCode::NotLeader => availability::unavailable(&self.consensus, "no leader is known"),

@@ -1,10 +1,10 @@
 //! The version that all members support takes effect through a log entry, so at the same entry on every member.
 //!
-//! Members of 0.7.0 cannot decode that entry. They count as version 0, and the entry is only for higher ones. So the version
-//! also serves as the [feature level](crate::feature_level) of a machine.
+//! Members of 0.7.0 cannot decode that entry. They count as version 0, and the entry is only for higher ones. So the
+//! version also serves as the [feature level](crate::feature_level) of a machine.
 //!
-//! Every member has to respond, learners too. The last response of one that is down does not count, because the operator
-//! may be rolling it back.
+//! Every member has to respond, learners too. The last response of one that is down does not count, because the
+//! operator may be rolling it back.
 
 use std::time::Duration;
 
@@ -16,15 +16,15 @@ use futures_util::future::join_all;
 use tokio::time::timeout_at;
 
 use crate::consensus::{Consensus, Membership};
-use crate::engine::availability::{explain_propose, unavailable};
+use crate::engine::availability::{propose_error, unavailable};
 use crate::engine::{Deadline, EngineError, write};
 use crate::state_machine::typed::format::Request;
 
 /// How long a member may take to report its version.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Commits an entry with the highest version that all members support, unless that is below `needed`. Only on the leader.
-/// Returns an encoded reply.
+/// Commits an entry with the highest version that all members support, unless that is below `needed`. Only on the
+/// leader. Returns an encoded reply.
 pub(super) async fn agree(consensus: &Consensus, needed: u32, deadline: Deadline) -> Result<Bytes, EngineError> {
     if consensus.machine_versions().agreed >= needed {
         return Ok(Bytes::new());
@@ -32,7 +32,7 @@ pub(super) async fn agree(consensus: &Consensus, needed: u32, deadline: Deadline
     let members = consensus.membership();
     let request = Request::agreement(supported_by_all(consensus, &members, needed, deadline).await?).to_bytes();
     let proposed = timeout_at(deadline, consensus.propose_for_members(members, request)).await;
-    let reply = proposed.map_err(|_| write::uncommitted())?.map_err(|error| explain_propose(consensus, error))?;
+    let reply = proposed.map_err(|_| write::uncommitted())?.map_err(|error| propose_error(consensus, error))?;
     reply.ok_or_else(|| unavailable(consensus, "the members are changing"))
 }
 

@@ -1,4 +1,4 @@
-//! Answers that wait to be sent. Each is encoded as soon as it is known, into the message that will carry it.
+//! The output buffer of a pipeline. Each answer is encoded as soon as it is known, into the message that will carry it.
 
 use std::collections::VecDeque;
 use std::ptr;
@@ -9,7 +9,7 @@ use d_engine_proto::fields::{put_message, put_number};
 use d_engine_proto::v1::{self, answer::Reply};
 use prost::Message as _;
 
-use super::table::Origin;
+use super::table::Telemetry;
 use crate::engine::{Cost, Deadline};
 use crate::limits::PIPELINE_BATCH_BYTES_MAX;
 use crate::state_machine::kv::{Page, answered};
@@ -22,16 +22,16 @@ const PUT: u32 = 5;
 const GET: u32 = 6;
 const RANGE: u32 = 8;
 
-/// What a read of memory found.
-pub(super) enum Found {
-    /// The version of a key, if it exists: the usual get, which costs no more than this.
+/// The result of a read from memory.
+pub(super) enum ReadResult {
+    /// The version of a key, if it exists. This is the common get, which needs no further allocation.
     Key(Option<v1::ResponseHeader>, Option<KeyVersion>),
-    /// The versions of an interval.
+    /// The versions of a range of keys.
     Page(Option<v1::ResponseHeader>, Page),
     Other(Box<Reply>),
 }
 
-impl Found {
+impl ReadResult {
     /// The memory of its response; `None` if that is small.
     pub(super) fn cost(&self) -> Option<Cost> {
         Cost::of(match self {
@@ -45,15 +45,15 @@ impl Found {
     }
 }
 
-/// Answers of one message that are alike, as most are.
+/// A count of consecutive answers in one message with the same metric labels and start time, as most have.
 pub(crate) struct Answered {
-    /// The unary method that does the same.
+    /// The equivalent unary method.
     pub(crate) method: &'static str,
     /// When the operations began.
     pub(crate) began: Deadline,
     /// `Ok`, or the name of the error.
     pub(crate) code: &'static str,
-    /// How many there are.
+    /// The number of answers.
     pub(crate) count: u64,
 }
 
@@ -64,18 +64,18 @@ pub(crate) const ENVELOPE_BYTES: usize = 5;
 pub(crate) struct Message {
     /// A `v1::AnswerBatch` behind its envelope.
     pub(crate) bytes: Vec<u8>,
-    /// What is in it.
+    /// Its answers, for the metrics.
     pub(crate) answered: Vec<Answered>,
 }
 
 /// All answers that wait to be sent.
 #[derive(Default)]
 pub(super) struct Answers {
-    /// None is empty, and only one with a single answer may have more than [`PIPELINE_BATCH_BYTES_MAX`].
+    /// No message is empty, and only a message with a single answer may exceed [`PIPELINE_BATCH_BYTES_MAX`].
     messages: VecDeque<Message>,
     bytes: usize,
-    /// Room for the next message: the last one was nearly as long.
-    typical: usize,
+    /// The initial capacity of the next message: slightly more than the length of the last one.
+    next_capacity: usize,
     header: EncodedHeader,
 }
 
@@ -84,7 +84,7 @@ impl Answers {
         self.messages.is_empty()
     }
 
-    /// Whether a whole message waits.
+    /// Whether a full message is waiting to be sent.
     pub(super) fn is_full(&self) -> bool {
         self.bytes >= PIPELINE_BATCH_BYTES_MAX
     }
@@ -93,16 +93,16 @@ impl Answers {
     pub(super) fn take(&mut self) -> Option<Message> {
         let message = self.messages.pop_front()?;
         self.bytes -= message.bytes.len() - ENVELOPE_BYTES;
-        // A little more, since one that does not fit is copied.
-        self.typical = (message.bytes.len() / 8 * 9).min(PIPELINE_BATCH_BYTES_MAX);
+        // Slightly more, because a message that outgrows its buffer is copied.
+        self.next_capacity = (message.bytes.len() / 8 * 9).min(PIPELINE_BATCH_BYTES_MAX);
         Some(message)
     }
 
-    /// Answers an operation with what a read found.
-    pub(super) fn found(&mut self, id: u64, origin: Origin, found: &Found) {
+    /// Answers an operation with the result of its read.
+    pub(super) fn found(&mut self, id: u64, telemetry: Telemetry, found: &ReadResult) {
         match found {
-            Found::Key(header, version) => {
-                self.push(id, &origin, "Ok", |answer, encoded| {
+            ReadResult::Key(header, version) => {
+                self.push(id, &telemetry, "Ok", |answer, encoded| {
                     put_message(answer, GET, |get| {
                         encoded.put(get, header.as_ref());
                         if let Some(version) = version {
@@ -111,25 +111,25 @@ impl Answers {
                     });
                 });
             }
-            Found::Page(header, page) => {
-                self.push(id, &origin, "Ok", |answer, encoded| {
+            ReadResult::Page(header, page) => {
+                self.push(id, &telemetry, "Ok", |answer, encoded| {
                     put_message(answer, RANGE, |range| {
                         encoded.put(range, header.as_ref());
                         put_page(range, page);
                     });
                 });
             }
-            Found::Other(reply) => self.reply(id, origin, reply),
+            ReadResult::Other(reply) => self.reply(id, telemetry, reply),
         }
     }
 
-    /// Answers a put that has nothing to tell but its revision.
-    pub(super) fn put(&mut self, id: u64, origin: &Origin, header: Option<&v1::ResponseHeader>) {
-        self.push(id, origin, "Ok", |answer, encoded| put_message(answer, PUT, |put| encoded.put(put, header)));
+    /// Answers a put whose response has only a header.
+    pub(super) fn put(&mut self, id: u64, telemetry: &Telemetry, header: Option<&v1::ResponseHeader>) {
+        self.push(id, telemetry, "Ok", |answer, encoded| put_message(answer, PUT, |put| encoded.put(put, header)));
     }
 
     /// Answers an operation.
-    pub(super) fn reply(&mut self, id: u64, origin: Origin, reply: &Reply) {
+    pub(super) fn reply(&mut self, id: u64, telemetry: Telemetry, reply: &Reply) {
         let code = match reply {
             Reply::Error(error) => {
                 let code = error.detail.as_ref().and_then(|detail| ErrorCode::from_number(detail.code));
@@ -137,19 +137,19 @@ impl Answers {
             }
             _ => "Ok",
         };
-        self.push(id, &origin, code, |answer, _| reply.encode(answer));
+        self.push(id, &telemetry, code, |answer, _| reply.encode(answer));
     }
 
     fn push(
         &mut self,
         id: u64,
-        origin: &Origin,
+        telemetry: &Telemetry,
         code: &'static str,
         write: impl FnOnce(&mut Vec<u8>, &mut EncodedHeader),
     ) {
-        origin.ended(code);
+        telemetry.record_result(code);
         if self.messages.is_empty() {
-            self.messages.push_back(Message::with_capacity(self.typical));
+            self.messages.push_back(Message::with_capacity(self.next_capacity));
         }
         let Some(message) = self.messages.back_mut() else { return };
         let start = message.bytes.len();
@@ -162,10 +162,10 @@ impl Answers {
             let mut next = Message::with_capacity(message.bytes.len());
             next.bytes.extend_from_slice(&message.bytes[start..]);
             message.bytes.truncate(start);
-            next.count(origin, code);
+            next.count(telemetry, code);
             self.messages.push_back(next);
         } else {
-            message.count(origin, code);
+            message.count(telemetry, code);
         }
     }
 }
@@ -177,15 +177,17 @@ impl Message {
         Self { bytes: message, answered: Vec::new() }
     }
 
-    fn count(&mut self, origin: &Origin, code: &'static str) {
+    fn count(&mut self, telemetry: &Telemetry, code: &'static str) {
         match self.answered.last_mut() {
-            // Names are constants, so comparing addresses suffices: at worst, equal ones are counted apart.
+            // The names are constants, so comparing addresses suffices: at worst, equal names are counted separately.
             Some(last)
-                if ptr::eq(last.method, origin.method) && ptr::eq(last.code, code) && last.began == origin.began =>
+                if ptr::eq(last.method, telemetry.method)
+                    && ptr::eq(last.code, code)
+                    && last.began == telemetry.began =>
             {
                 last.count += 1;
             }
-            _ => self.answered.push(Answered { method: origin.method, began: origin.began, code, count: 1 }),
+            _ => self.answered.push(Answered { method: telemetry.method, began: telemetry.began, code, count: 1 }),
         }
     }
 }
@@ -194,7 +196,7 @@ impl Message {
 #[derive(Default)]
 struct EncodedHeader {
     header: v1::ResponseHeader,
-    /// As a field of a response.
+    /// The header, encoded as a field of a response.
     bytes: Vec<u8>,
 }
 
@@ -224,8 +226,8 @@ mod tests {
     use super::*;
     use crate::storage::versions::VersionNumbers;
 
-    fn origin() -> Origin {
-        Origin::new("Kv/Get", Deadline::now(), None)
+    fn telemetry() -> Telemetry {
+        Telemetry::new("Kv/Get", Deadline::now(), None)
     }
 
     #[test]
@@ -243,13 +245,13 @@ mod tests {
             lease: 9,
         };
         let mut answers = Answers::default();
-        answers.found(7, origin(), &Found::Key(Some(header), Some(version.clone())));
-        answers.found(8, origin(), &Found::Key(None, None));
+        answers.found(7, telemetry(), &ReadResult::Key(Some(header), Some(version.clone())));
+        answers.found(8, telemetry(), &ReadResult::Key(None, None));
         let page = |with_values, count, next| Page { versions: vec![version.clone(); 2], with_values, count, next };
         let next_header = Some(v1::ResponseHeader { revision: 301, ..header });
-        answers.found(9, origin(), &Found::Page(next_header, page(true, None, Some("next".into()))));
-        answers.found(10, origin(), &Found::Page(Some(header), page(false, Some(0), None)));
-        answers.put(11, &origin(), Some(&header));
+        answers.found(9, telemetry(), &ReadResult::Page(next_header, page(true, None, Some("next".into()))));
+        answers.found(10, telemetry(), &ReadResult::Page(Some(header), page(false, Some(0), None)));
+        answers.put(11, &telemetry(), Some(&header));
         let message = answers.take().unwrap();
         assert!(answers.is_empty() && answers.bytes == 0);
         let found = v1::AnswerBatch::decode(&message.bytes[ENVELOPE_BYTES..]).unwrap().answers;
@@ -274,19 +276,19 @@ mod tests {
         };
         let mut answers = Answers::default();
         for (id, bytes) in (1..).zip([10, PIPELINE_BATCH_BYTES_MAX, 10, 20, PIPELINE_BATCH_BYTES_MAX / 2]) {
-            answers.reply(id, origin(), &value(bytes));
+            answers.reply(id, telemetry(), &value(bytes));
         }
         let detail = v1::ErrorDetail { code: ErrorCode::Cancelled.number(), ..Default::default() };
         let error = v1::OperationError { detail: Some(detail), message: "cancelled".to_owned() };
-        answers.reply(6, origin(), &Reply::Error(error));
+        answers.reply(6, telemetry(), &Reply::Error(error));
         assert!(answers.is_full());
         let mut ids = Vec::new();
         while let Some(message) = answers.take() {
             let batch = v1::AnswerBatch::decode(&message.bytes[ENVELOPE_BYTES..]).unwrap().answers;
             ids.push(batch.iter().map(|answer| answer.id).collect::<Vec<_>>());
-            let refused =
+            let rejected =
                 message.answered.iter().flat_map(|answered| (0..answered.count).map(|_| answered.code != "Ok"));
-            assert!(refused.eq(batch.iter().map(|answer| answer.id == 6)));
+            assert!(rejected.eq(batch.iter().map(|answer| answer.id == 6)));
         }
         assert_eq!(ids, [vec![1], vec![2], vec![3, 4, 5, 6]]);
         assert_eq!(answers.bytes, 0);

@@ -7,11 +7,11 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 
 use super::Pipeline;
-use super::table::{Flight, Origin, Stage};
+use super::table::{PendingOperation, Stage, Telemetry};
 use crate::consensus::Ticket;
 use crate::engine::EngineError;
 
-type Resume = Box<dyn FnOnce(&mut Pipeline, Origin) + Send>;
+type Resume = Box<dyn FnOnce(&mut Pipeline, Telemetry) + Send>;
 
 pub(super) type Paused = FuturesUnordered<Abortable<BoxFuture<'static, (Ticket, Result<Resume, EngineError>)>>>;
 
@@ -20,14 +20,15 @@ impl Pipeline {
         &mut self,
         point: &str,
         id: u64,
-        origin: Origin,
-        resume: impl FnOnce(&mut Self, Origin) + Send + 'static,
+        telemetry: Telemetry,
+        resume: impl FnOnce(&mut Self, Telemetry) + Send + 'static,
     ) {
-        let Some(fault) = crate::faults::armed(point, origin.method) else { return resume(self, origin) };
+        let Some(fault) = crate::faults::armed(point, telemetry.method) else { return resume(self, telemetry) };
         let (handle, registration) = AbortHandle::new_pair();
         // A test that silences an operation must be able to cancel it.
-        let ticket =
-            self.table.insert(id, Flight::new(self.now, origin, 0, Stage::Call { handle, withdrawable: true }));
+        let ticket = self
+            .table
+            .insert(id, PendingOperation::new(self.now, telemetry, 0, Stage::Call { handle, withdrawable: true }));
         let resume: Resume = Box::new(resume);
         self.paused
             .push(Abortable::new(fault.map(move |passed| (ticket, passed.map(|()| resume))).boxed(), registration));
@@ -37,11 +38,11 @@ impl Pipeline {
     pub(super) fn poll_paused(&mut self, context: &mut Context<'_>) -> bool {
         let Poll::Ready(Some(ended)) = self.paused.poll_next_unpin(context) else { return false };
         if let Ok((ticket, passed)) = ended
-            && let Some(flight) = self.table.remove_held(ticket)
+            && let Some(pending) = self.table.remove_by_ticket(ticket)
         {
             match passed {
-                Ok(resume) => resume(self, flight.origin),
-                Err(error) => self.push(ticket.id, flight.origin, Err(error)),
+                Ok(resume) => resume(self, pending.telemetry),
+                Err(error) => self.push(ticket.id, pending.telemetry, Err(error)),
             }
         }
         true

@@ -1,28 +1,29 @@
-//! Runs many operations of one caller at a time: keeps them until their deadlines, and answers each exactly once.
+//! Runs many operations of one caller concurrently: tracks them until their deadlines, and answers each exactly once.
 //!
 //! An operation needs no task, timer or wake-up of its own:
 //!
 //! ```text
-//! begin ─┬─ reads that may be answered now ───────────────────────────────┐   the lease is checked once per message
+//! begin ─┬─ reads that can be served now ─────────────────────────────────┐   the lease is checked once per message
 //!        ├─ other reads ──► one round for all that wait ──► ready ────────┼─► answers
 //!        ├─ writes ──► one message to the proposer ──► one wake-up per entry ┤
-//!        └─ the rest ──► a call of its own ───────────────────────────────┘
+//!        └─ the rest ──► a call: its own future ──────────────────────────┘
 //! ```
 //!
-//! Operations in flight are in a table by id. Rounds and log entries refer to them by ticket. Once an operation has
-//! been answered, cancelled or timed out, its ticket is stale, and whatever arrives for it is dropped.
+//! A *round* is one read barrier that several reads share. Operations in flight are in a table by ID. Rounds and log
+//! entries refer to them by *ticket*: the ID and a serial number. Once an operation has been answered, cancelled or
+//! timed out, its ticket is stale, and any result that arrives for it is dropped.
 //!
 //! Nothing here blocks or spawns: the owner polls the pipeline.
 
-/// Passes a fault point, and continues with a closure that gets the pipeline and the origin. Without the feature
-/// `fault-points`, only the closure's body remains.
+/// Passes a fault point, and continues with a closure that gets the pipeline and the operation's telemetry. Without the
+/// feature `fault-points`, only the closure's body remains.
 macro_rules! pass {
-    ($pipeline:expr, $point:ident, $id:expr, $from:expr, |$this:ident, $origin:ident| $resume:expr) => {{
+    ($pipeline:expr, $point:ident, $id:expr, $from:expr, |$this:ident, $telemetry:ident| $resume:expr) => {{
         #[cfg(fault_points)]
-        $pipeline.pass(crate::faults::$point, $id, $from, move |$this, $origin| $resume);
+        $pipeline.pass(crate::faults::$point, $id, $from, move |$this, $telemetry| $resume);
         #[cfg(not(fault_points))]
         {
-            let ($origin, $this) = ($from, &mut *$pipeline);
+            let ($telemetry, $this) = ($from, &mut *$pipeline);
             $resume;
         }
     }};
@@ -51,23 +52,23 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tracing::Instrument;
 
-use super::operation::{Query, Work, header_of, method_of};
+use super::operation::{OperationKind, Query, header_of, method_of};
 use super::write::admission::Admitted;
 use super::write::{revision_of, uncommitted};
-use super::{CONFIRMATION, Deadline, Engine, EngineError, TURN, deadline_exceeded};
+use super::{Deadline, Engine, EngineError, WAITING_FOR_QUORUM, WAITING_IN_QUEUE, deadline_exceeded};
 use crate::consensus::{Answer as Applied, Gathering, Role, Ticket};
 use crate::limits::PIPELINE_CALLS_MAX;
 pub(crate) use answers::{Answered, ENVELOPE_BYTES, Message};
-use answers::{Answers, Found};
+use answers::{Answers, ReadResult};
 use calls::Call;
 use reads::Reads;
-use table::{Flight, Origin, Stage, Table};
+use table::{PendingOperation, Stage, Table, Telemetry};
 use timer::Timer;
 use writes::HeldWrites;
 
-/// A mistake after which nobody can tell which answer belongs to which operation.
+/// A client error after which answers could no longer be matched to operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Misuse {
+pub(crate) enum ProtocolViolation {
     /// An operation with the id 0.
     #[error("an operation has no id: give each operation a unique id greater than 0")]
     NoId,
@@ -85,21 +86,22 @@ pub(crate) enum Misuse {
     },
 }
 
-/// The operations of one caller. Dropping it withdraws what can be withdrawn.
+/// The operations of one caller. Dropping it cancels those that can still be cancelled.
 pub(crate) struct Pipeline {
     engine: Engine,
     table: Table,
     reads: Reads,
-    /// When the message at hand arrived.
+    /// When the current message arrived.
     now: Deadline,
     /// Writes to be proposed, in the order of their serials.
     writes: Vec<(Ticket, Admitted)>,
     /// Memory for encoded commands, which are split off: always empty.
     buffer: BytesMut,
     held_writes: Option<HeldWrites>,
+    /// Collects the replies to the proposed writes.
     gathering: Gathering,
     applied: Vec<(Ticket, Applied)>,
-    /// Operations that wait for a place among the calls.
+    /// Operations that wait for a free slot in `calls`.
     waiting: VecDeque<Ticket>,
     calls: FuturesUnordered<Abortable<Answering>>,
     calls_max: usize,
@@ -149,7 +151,7 @@ impl Pipeline {
         self.table.bytes()
     }
 
-    /// Whether a whole message of answers waits to be sent.
+    /// Whether a full message of answers is waiting to be sent.
     pub(crate) fn is_full(&self) -> bool {
         self.answers.is_full()
     }
@@ -159,47 +161,53 @@ impl Pipeline {
         self.table.len() == 0 && self.answers.is_empty()
     }
 
-    /// Notes the arrival of operations, and returns its time. Read barriers passed before do not count for them.
+    /// Records the arrival of a message of operations, and returns its time. Earlier read barriers do not count for
+    /// these operations.
     pub(crate) fn arrive(&mut self) -> Deadline {
-        self.reads.forget_barrier();
+        self.reads.reset_barrier();
         self.now = Deadline::now();
         self.now
     }
 
-    /// Begins an operation of `bytes` bytes, to be answered within `timeout`. Its answer is there at once, or comes
-    /// with [`poll`](Self::poll).
+    /// Begins an operation of `bytes` bytes, to be answered within `timeout`. Its answer is queued at once, or by a
+    /// later [`poll`](Self::poll).
     ///
     /// # Errors
-    /// When the operation cannot be answered. The pipeline is of no use after that.
-    pub(crate) fn begin(&mut self, operation: v1::Operation, bytes: usize, timeout: Duration) -> Result<(), Misuse> {
+    /// If the operation violates the protocol. The pipeline is unusable after that.
+    pub(crate) fn begin(
+        &mut self,
+        operation: v1::Operation,
+        bytes: usize,
+        timeout: Duration,
+    ) -> Result<(), ProtocolViolation> {
         let v1::Operation { id, request, trace, forward, timeout_us: _ } = operation;
         if id == 0 {
-            return Err(Misuse::NoId);
+            return Err(ProtocolViolation::NoId);
         }
-        let request = request.ok_or(Misuse::NoRequest { id })?;
+        let request = request.ok_or(ProtocolViolation::NoRequest { id })?;
         if matches!(request, v1::operation::Request::Cancel(_)) {
             self.cancel(id);
             return Ok(());
         }
         if self.table.contains(id) {
-            return Err(Misuse::InFlight { id });
+            return Err(ProtocolViolation::InFlight { id });
         }
         let deadline = self.now + timeout;
-        let origin = Origin::new(method_of(&request), self.now, trace.as_ref());
+        let telemetry = Telemetry::new(method_of(&request), self.now, trace.as_ref());
         let forward = forward && self.engine.consensus().role() != Role::Leader;
         if forward && let Some(call) = Call::to_leader(&self.engine, &request) {
-            self.wait_for_call(id, origin, call, bytes, deadline);
+            self.queue_call(id, telemetry, call, bytes, deadline);
             return Ok(());
         }
-        pass!(self, RECEIVED, id, origin, |this, origin| match Work::of(request) {
-            Work::Command(command) => this.begin_write(id, origin, command, bytes, deadline),
-            Work::Query(query) => this.begin_read(id, origin, query, bytes, deadline),
-            Work::Other(request) => this.wait_for_call(id, origin, Call::Rare(request), bytes, deadline),
+        pass!(self, RECEIVED, id, telemetry, |this, telemetry| match OperationKind::of(request) {
+            OperationKind::Command(command) => this.begin_write(id, telemetry, command, bytes, deadline),
+            OperationKind::Query(query) => this.begin_read(id, telemetry, query, bytes, deadline),
+            OperationKind::Other(request) => this.queue_call(id, telemetry, Call::Other(request), bytes, deadline),
         });
         Ok(())
     }
 
-    /// As [`begin`](Self::begin), for a get without a trace. Gets are so many that a shorter path for them pays.
+    /// As [`begin`](Self::begin), for a get without a trace. Gets are frequent enough to justify a fast path.
     ///
     /// # Errors
     /// As [`begin`](Self::begin).
@@ -209,17 +217,17 @@ impl Pipeline {
         request: v1::GetRequest,
         bytes: usize,
         timeout: Duration,
-    ) -> Result<(), Misuse> {
+    ) -> Result<(), ProtocolViolation> {
         if id == 0 {
-            return Err(Misuse::NoId);
+            return Err(ProtocolViolation::NoId);
         }
         if self.table.contains(id) {
-            return Err(Misuse::InFlight { id });
+            return Err(ProtocolViolation::InFlight { id });
         }
-        let (origin, deadline) = (Origin::new("Kv/Get", self.now, None), self.now + timeout);
-        pass!(self, RECEIVED, id, origin, |this, origin| this.begin_read(
+        let (telemetry, deadline) = (Telemetry::new("Kv/Get", self.now, None), self.now + timeout);
+        pass!(self, RECEIVED, id, telemetry, |this, telemetry| this.begin_read(
             id,
-            origin,
+            telemetry,
             Query::Get(request),
             bytes,
             deadline
@@ -231,65 +239,65 @@ impl Pipeline {
     ///
     /// # Errors
     /// As [`begin`](Self::begin).
-    pub(crate) fn reject(&mut self, operation: v1::Operation, error: EngineError) -> Result<(), Misuse> {
+    pub(crate) fn reject(&mut self, operation: v1::Operation, error: EngineError) -> Result<(), ProtocolViolation> {
         let (id, method) = (operation.id, operation.request.as_ref().map_or("", method_of));
         if method.is_empty() || id == 0 || self.table.contains(id) {
-            // A cancellation or a misuse, neither of which has an answer of its own.
+            // A cancellation or a protocol violation, neither of which has an answer of its own.
             return self.begin(operation, 0, Duration::ZERO);
         }
-        self.engine.write_check(method, None, Err(&error));
-        self.push(id, Origin::new(method, self.now, None), Err(error));
+        self.engine.audit_permission_check(method, None, Err(&error));
+        self.push(id, Telemetry::new(method, self.now, None), Err(error));
         Ok(())
     }
 
-    fn begin_read(&mut self, id: u64, mut origin: Origin, query: Query, bytes: usize, deadline: Deadline) {
-        if let Some(event) = self.engine.audited(origin.method, Some(query.keys())) {
-            origin.keep_event(event);
+    fn begin_read(&mut self, id: u64, mut telemetry: Telemetry, query: Query, bytes: usize, deadline: Deadline) {
+        if let Some(event) = self.engine.audit_event(telemetry.method, Some(query.keys())) {
+            telemetry.set_audit_event(event);
         }
         match self.reads.begin(&self.engine, &query, self.answers.is_full()) {
-            reads::Attempt::Answered(result) => self.push_found(id, origin, result),
+            reads::Attempt::Answered(result) => self.push_found(id, telemetry, result),
             reads::Attempt::Waits(wait) => {
                 let stage = Stage::Read(query.detached());
-                let ticket = self.insert(id, Flight::new(deadline, origin, bytes, stage));
+                let ticket = self.insert(id, PendingOperation::new(deadline, telemetry, bytes, stage));
                 self.reads.park(ticket, deadline, wait);
             }
             reads::Attempt::Past => {
-                self.wait_for_call(id, origin, Call::Past(query.detached()), bytes, deadline);
+                self.queue_call(id, telemetry, Call::Past(query.detached()), bytes, deadline);
             }
         }
     }
 
-    fn wait_for_call(&mut self, id: u64, origin: Origin, call: Call, bytes: usize, deadline: Deadline) {
-        let stage = Stage::Waits(Box::new(call));
-        let ticket = self.insert(id, Flight::new(deadline, origin, bytes, stage));
+    fn queue_call(&mut self, id: u64, telemetry: Telemetry, call: Call, bytes: usize, deadline: Deadline) {
+        let stage = Stage::Queued(Box::new(call));
+        let ticket = self.insert(id, PendingOperation::new(deadline, telemetry, bytes, stage));
         self.waiting.push_back(ticket);
     }
 
-    fn insert(&mut self, id: u64, flight: Flight) -> Ticket {
-        self.timer.expect(flight.deadline);
-        self.table.insert(id, flight)
+    fn insert(&mut self, id: u64, pending: PendingOperation) -> Ticket {
+        self.timer.add_deadline(pending.deadline);
+        self.table.insert(id, pending)
     }
 
-    /// Ends an operation if it has changed nothing and no longer can. Others, and unknown ones, are left alone.
+    /// Cancels an operation if it has had no effect and can still be stopped. Any other ID is ignored.
     fn cancel(&mut self, id: u64) {
         let cancelled = match self.table.get(id) {
-            Some(Flight { stage: Stage::Read(_) | Stage::Waits(_), .. }) => true,
-            Some(Flight { stage: Stage::Write, serial, .. }) => self.gathering.withdraw(*serial),
-            Some(Flight { stage: Stage::Call { handle, withdrawable: true }, .. }) => {
+            Some(PendingOperation { stage: Stage::Read(_) | Stage::Queued(_), .. }) => true,
+            Some(PendingOperation { stage: Stage::Write, serial, .. }) => self.gathering.withdraw(*serial),
+            Some(PendingOperation { stage: Stage::Call { handle, withdrawable: true }, .. }) => {
                 handle.abort();
                 true
             }
-            Some(Flight { stage: Stage::Call { .. }, .. }) | None => false,
+            Some(PendingOperation { stage: Stage::Call { .. }, .. }) | None => false,
         };
-        if cancelled && let Some(flight) = self.table.remove(id) {
+        if cancelled && let Some(pending) = self.table.remove(id) {
             let detail = v1::ErrorDetail::of(ErrorCode::Cancelled, Outcome::NotApplied);
             let message = "the operation was cancelled".to_owned();
             let error = v1::OperationError { detail: Some(detail), message };
-            self.answers.reply(id, flight.origin, &Reply::Error(error));
+            self.answers.reply(id, pending.telemetry, &Reply::Error(error));
         }
     }
 
-    /// Drives all operations, and takes answers for as long as there is room for more.
+    /// Drives all operations, and collects their answers while the output buffer has space.
     pub(crate) fn poll(&mut self, context: &mut Context<'_>) {
         loop {
             self.propose();
@@ -309,13 +317,13 @@ impl Pipeline {
                 continue;
             }
             let has_more = self.poll_deadlines(context);
-            // Operations that ended may have made room for others, which have to be polled too.
+            // Completed operations may have unblocked others, which have to be polled too.
             if !has_more && !self.reads.can_start_round() && (self.writes.is_empty() || self.held_writes.is_some()) {
                 break;
             }
         }
         // The term may change before the next poll.
-        self.reads.forget_barrier();
+        self.reads.reset_barrier();
     }
 
     /// Takes the next message of answers.
@@ -323,24 +331,26 @@ impl Pipeline {
         self.answers.take()
     }
 
-    /// Answers reads that may be answered, while there is room.
+    /// Serves the reads that are ready, while the output buffer has space.
     fn read(&mut self) {
         while !self.is_full()
             && let Some((ticket, read_time)) = self.reads.next_ready()
         {
-            let Some(Flight { stage: Stage::Read(query), deadline, .. }) = self.table.find(ticket) else { continue };
+            let Some(PendingOperation { stage: Stage::Read(query), deadline, .. }) = self.table.find(ticket) else {
+                continue;
+            };
             match self.reads.read(&self.engine, query, read_time) {
                 reads::Attempt::Answered(result) => {
-                    if let Some(flight) = self.table.remove_held(ticket) {
-                        self.push_found(ticket.id, flight.origin, result);
+                    if let Some(pending) = self.table.remove_by_ticket(ticket) {
+                        self.push_found(ticket.id, pending.telemetry, result);
                     }
                 }
                 reads::Attempt::Waits(wait) => self.reads.park(ticket, *deadline, wait),
                 reads::Attempt::Past => {
-                    if let Some(Flight { stage, .. }) = self.table.find_mut(ticket)
+                    if let Some(PendingOperation { stage, .. }) = self.table.find_mut(ticket)
                         && let Stage::Read(query) = mem::take(stage)
                     {
-                        *stage = Stage::Waits(Box::new(Call::Past(query)));
+                        *stage = Stage::Queued(Box::new(Call::Past(query)));
                         self.waiting.push_back(ticket);
                     }
                 }
@@ -348,7 +358,7 @@ impl Pipeline {
         }
     }
 
-    /// Starts waiting calls while there is room, and takes their answers.
+    /// Starts queued calls while there are free slots, and collects their answers.
     fn poll_calls(&mut self, context: &mut Context<'_>) {
         loop {
             while self.calls.len() < self.calls_max
@@ -362,7 +372,7 @@ impl Pipeline {
                 Poll::Ready(Some(Ok((ticket, result)))) => self.finish(ticket, result),
                 Poll::Ready(None) | Poll::Pending => return,
             }
-            // Answers that wait here are not charged. The owner polls again once it has sent them.
+            // Answers that wait here are not charged to the memory pool. The owner polls again once it has sent them.
             if self.is_full() {
                 return;
             }
@@ -371,11 +381,11 @@ impl Pipeline {
 
     /// Begins the call of an operation, if it is still in flight.
     fn call(&mut self, ticket: Ticket) {
-        let Some(Flight { stage, deadline, origin, .. }) = self.table.find_mut(ticket) else { return };
+        let Some(PendingOperation { stage, deadline, telemetry, .. }) = self.table.find_mut(ticket) else { return };
         let (handle, registration) = AbortHandle::new_pair();
-        if let Stage::Waits(call) = mem::take(stage) {
+        if let Stage::Queued(call) = mem::take(stage) {
             *stage = Stage::Call { handle, withdrawable: call.is_read() };
-            let run = call.run(self.engine.clone(), *deadline).instrument(origin.call());
+            let run = call.run(self.engine.clone(), *deadline).instrument(telemetry.span());
             let answered = run.map(move |result| (ticket, result)).boxed();
             self.calls.push(Abortable::new(answered, registration));
         }
@@ -398,24 +408,24 @@ impl Pipeline {
 
     fn check_deadlines(&mut self, now: Deadline) {
         let (due, earliest) = self.table.take_due(now);
-        self.reads.forget_behind(&self.table);
+        self.reads.drop_stale_behind(&self.table);
         self.timer.earliest = earliest;
         self.timer.checked = now;
-        for (id, flight) in due {
-            let error = match &flight.stage {
+        for (id, pending) in due {
+            let error = match &pending.stage {
                 Stage::Read(query) => {
                     let minimum = Revision(query.options().min_revision);
                     let applied = self.engine.revision();
-                    if minimum > applied { self.engine.behind(minimum) } else { deadline_exceeded(CONFIRMATION) }
+                    if minimum > applied { self.engine.behind(minimum) } else { deadline_exceeded(WAITING_FOR_QUORUM) }
                 }
-                Stage::Waits(_) => deadline_exceeded(TURN),
-                Stage::Write if self.gathering.withdraw(flight.serial) => deadline_exceeded(TURN),
+                Stage::Queued(_) => deadline_exceeded(WAITING_IN_QUEUE),
+                Stage::Write if self.gathering.withdraw(pending.serial) => deadline_exceeded(WAITING_IN_QUEUE),
                 Stage::Write | Stage::Call { .. } => uncommitted(),
             };
-            self.push(id, flight.origin, Err(error));
+            self.push(id, pending.telemetry, Err(error));
         }
         if self.is_idle() {
-            // Gives back the memory of a burst: the timer fires once more after the last operation.
+            // Frees the memory of a burst: the timer fires once more after the last operation.
             (self.writes, self.applied, self.waiting) = Default::default();
             self.gathering.shrink();
             self.reads.shrink();
@@ -424,26 +434,27 @@ impl Pipeline {
 
     /// Answers an operation, if it is still in flight.
     fn finish(&mut self, ticket: Ticket, result: Result<Reply, EngineError>) {
-        if let Some(flight) = self.table.remove_held(ticket) {
-            pass!(self, BEFORE_REPLY, ticket.id, flight.origin, |this, origin| this.push(ticket.id, origin, result));
+        if let Some(pending) = self.table.remove_by_ticket(ticket) {
+            pass!(self, BEFORE_REPLY, ticket.id, pending.telemetry, |this, telemetry| this
+                .push(ticket.id, telemetry, result));
         }
     }
 
-    fn push(&mut self, id: u64, mut origin: Origin, result: Result<Reply, EngineError>) {
-        if let Some(event) = origin.take_event() {
+    fn push(&mut self, id: u64, mut telemetry: Telemetry, result: Result<Reply, EngineError>) {
+        if let Some(event) = telemetry.take_audit_event() {
             let outcome = result.as_ref().map(|reply| revision_of(header_of(reply).as_ref()));
-            self.engine.write_event(Some(event), outcome);
+            self.engine.write_audit_event(Some(event), outcome);
         }
-        self.answers.reply(id, origin, &result.unwrap_or_else(|error| error_reply(&error)));
+        self.answers.reply(id, telemetry, &result.unwrap_or_else(|error| error_reply(&error)));
     }
 
-    fn push_found(&mut self, id: u64, mut origin: Origin, result: Result<Found, EngineError>) {
-        if let Some(event) = origin.take_event() {
-            self.engine.write_event(Some(event), result.as_ref().map(|_| self.engine.revision()));
+    fn push_found(&mut self, id: u64, mut telemetry: Telemetry, result: Result<ReadResult, EngineError>) {
+        if let Some(event) = telemetry.take_audit_event() {
+            self.engine.write_audit_event(Some(event), result.as_ref().map(|_| self.engine.revision()));
         }
-        pass!(self, BEFORE_REPLY, id, origin, |this, origin| match result {
-            Ok(found) => this.answers.found(id, origin, &found),
-            Err(error) => this.answers.reply(id, origin, &error_reply(&error)),
+        pass!(self, BEFORE_REPLY, id, telemetry, |this, telemetry| match result {
+            Ok(found) => this.answers.found(id, telemetry, &found),
+            Err(error) => this.answers.reply(id, telemetry, &error_reply(&error)),
         });
     }
 }

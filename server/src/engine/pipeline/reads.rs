@@ -1,4 +1,4 @@
-//! Reads of a pipeline. All that may share a read barrier do, and those that have to wait for it wait together.
+//! The reads of a pipeline. All reads that may share a read barrier do so, and wait for it together.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -12,44 +12,44 @@ use futures_util::{FutureExt, StreamExt};
 use tokio::sync::{oneshot, watch};
 use tokio_stream::wrappers::WatchStream;
 
-use super::answers::Found;
+use super::answers::ReadResult;
 use super::table::Table;
 use crate::consensus::{Role, Ticket};
 use crate::engine::operation::{Query, with_header};
 use crate::engine::read::read_barrier;
-use crate::engine::read::rule::{Lack, Next, ReadTime, next};
+use crate::engine::read::rule::{ReadAction, ReadBlocker, ReadTime, next_action};
 use crate::engine::{Cost, Deadline, Engine, EngineError, Permit};
 use crate::limits::{PIPELINE_OPERATIONS_MAX, PIPELINE_ROUNDS_MAX};
 use crate::state_machine::StoreTime;
 use crate::state_machine::kv::{KvError, Store, fitting};
 
-/// What a read waits for.
+/// The event that a read waits for.
 #[derive(Clone, Copy)]
 pub(super) enum Wait {
-    /// Room for its answer.
-    Room(ReadTime),
-    /// Its turn for the node's memory, because its response is large.
+    /// Space for its answer in the output buffer.
+    OutputSpace(ReadTime),
+    /// A permit from the node's memory pool, because its response is large.
     Memory(Cost, ReadTime),
-    /// The read barrier: a quorum, or for a lease read that enough is applied here.
+    /// The read barrier: a quorum's confirmation or, for a lease read, that enough entries are applied here.
     Barrier(Consistency),
-    /// What the store lacks for it.
-    Store(Lack, ReadTime),
+    /// A change of the store.
+    Store(ReadBlocker, ReadTime),
 }
 
 /// The result of trying to answer a read at once.
 pub(super) enum Attempt {
-    Answered(Result<Found, EngineError>),
+    Answered(Result<ReadResult, EngineError>),
     Waits(Wait),
-    /// It needs the history.
+    /// The read is at a past revision, and needs the history.
     Past,
 }
 
-/// The reads that wait, by their tickets, and what the reads of one message share.
+/// The waiting reads, by their tickets, and the state that the reads of one message share.
 pub(super) struct Reads {
     /// The header of answers at the revision that was read last.
     header: Option<(Revision, Option<v1::ResponseHeader>)>,
-    /// The read time by the lease, `Ok(None)` if reads have to wait for it, or why this node has none. Checked when the
-    /// first read of a message needs it.
+    /// The read time under the leader lease, `Ok(None)` if reads have to wait for the lease, or the reason why this
+    /// node has none. Checked when the first read of a message needs it.
     lease: Option<Result<ReadTime, EngineError>>,
     ready: VecDeque<(Ticket, ReadTime)>,
     /// Reads for the next round.
@@ -59,7 +59,7 @@ pub(super) struct Reads {
     /// Reads that wait until what is due at `due_at` has expired.
     due: Vec<Ticket>,
     due_at: StoreTime,
-    /// The latest deadline of the reads for the next round. The pipeline sees to each operation's own.
+    /// The latest deadline of the reads for the next round. The pipeline enforces each operation's own deadline.
     latest: Option<Deadline>,
     rounds: FuturesUnordered<BoxFuture<'static, Round>>,
     /// The reads of failed rounds.
@@ -67,13 +67,15 @@ pub(super) struct Reads {
     /// Reads that wait for a revision.
     pub(super) behind: Vec<(Revision, Ticket, ReadTime)>,
     revisions: WatchStream<Revision>,
-    /// Reads that wait for memory. Only the first is in the node's queue, as `turn`.
+    /// Reads that wait for memory. Only the first is in the node's queue, as `pending_permit`.
     large: VecDeque<(Ticket, Cost, ReadTime)>,
-    turn: Option<oneshot::Receiver<Permit>>,
-    /// For the first read in `ready`. It lasts until the response is built: the message is counted when it is sent.
+    pending_permit: Option<oneshot::Receiver<Permit>>,
+    /// The permit for the first read in `ready`. It lasts until the response is built: the message is counted when it
+    /// is sent.
     permit: Option<Permit>,
 }
 
+/// The reads that shared one read barrier or one wait for expiry, and the result of that wait.
 struct Round {
     reads: Vec<Ticket>,
     read_time: Result<ReadTime, EngineError>,
@@ -96,17 +98,17 @@ impl Reads {
             behind: Vec::new(),
             revisions: WatchStream::from_changes(revisions),
             large: VecDeque::new(),
-            turn: None,
+            pending_permit: None,
             permit: None,
         }
     }
 
-    /// Forgets the lease check and the header: reads that arrive later need new ones.
-    pub(super) fn forget_barrier(&mut self) {
+    /// Clears the cached lease check and header: reads that arrive later need new ones.
+    pub(super) fn reset_barrier(&mut self) {
         (self.header, self.lease) = (None, None);
     }
 
-    /// Answers a read that may be answered now, unless there is no room for more answers.
+    /// Serves a read at once if it needs no barrier, unless the output buffer is `full`.
     pub(super) fn begin(&mut self, engine: &Engine, query: &Query, full: bool) -> Attempt {
         let read_time = match query.check().and_then(|()| engine.policy(query.options().consistency())) {
             Ok(Consistency::Eventual) => None,
@@ -118,38 +120,38 @@ impl Reads {
             Ok(policy) => return Attempt::Waits(Wait::Barrier(policy)),
             Err(error) => return Attempt::Answered(Err(error)),
         };
-        if full { Attempt::Waits(Wait::Room(read_time)) } else { self.read(engine, query, read_time) }
+        if full { Attempt::Waits(Wait::OutputSpace(read_time)) } else { self.read(engine, query, read_time) }
     }
 
-    /// Answers a read that has passed its barrier from memory, if that has what it asks for.
+    /// Serves a read that has passed its barrier from memory, if the store has the requested state.
     pub(super) fn read(&mut self, engine: &Engine, query: &Query, read_time: ReadTime) -> Attempt {
         let kv = &engine.inner.kv;
         match query {
             Query::Get(_) => kv.with_store(|store| self.read_from(store, engine, query, read_time)),
-            // From a copy, since these may take long.
+            // From a snapshot of the store, since these reads may take long.
             _ => self.read_from(&kv.current(), engine, query, read_time),
         }
     }
 
     fn read_from(&mut self, store: &Store, engine: &Engine, query: &Query, read_time: ReadTime) -> Attempt {
-        match next(store, query.options(), read_time) {
-            Next::Answer => {
+        match next_action(store, query.options(), read_time) {
+            ReadAction::Answer => {
                 if let Err(error) = engine.permit_accesses(store, query.keys()) {
                     return Attempt::Answered(Err(error));
                 }
                 let header = self.header(store, engine);
                 let found = find(query, store, header).map_err(EngineError::from);
-                if let Some(cost) = found.as_ref().ok().and_then(Found::cost)
+                if let Some(cost) = found.as_ref().ok().and_then(ReadResult::cost)
                     && self.permit.take().or_else(|| engine.responses().try_acquire(cost)).is_none()
                 {
                     return Attempt::Waits(Wait::Memory(cost, read_time));
                 }
                 Attempt::Answered(found)
             }
-            Next::Wait(lack) => Attempt::Waits(Wait::Store(lack, read_time)),
-            Next::Past => Attempt::Past,
+            ReadAction::Wait(blocker) => Attempt::Waits(Wait::Store(blocker, read_time)),
+            ReadAction::Past => Attempt::Past,
             // Clients can ask other members, even while this node still waits to become one.
-            Next::NoData => Attempt::Answered(Err(engine.without_data())),
+            ReadAction::NoData => Attempt::Answered(Err(engine.no_data_error())),
         }
     }
 
@@ -164,18 +166,18 @@ impl Reads {
         }
     }
 
-    /// Lets an operation of the table wait.
+    /// Queues an operation of the table until the event that it waits for.
     pub(super) fn park(&mut self, ticket: Ticket, deadline: Deadline, wait: Wait) {
         self.latest = self.latest.max(Some(deadline));
         match wait {
-            Wait::Room(read_time) => self.ready.push_back((ticket, read_time)),
+            Wait::OutputSpace(read_time) => self.ready.push_back((ticket, read_time)),
             Wait::Memory(cost, read_time) => self.large.push_back((ticket, cost, read_time)),
             Wait::Barrier(policy) => {
                 self.needs_quorum |= policy != Consistency::Lease;
                 self.round.push(ticket);
             }
-            Wait::Store(Lack::Revision(minimum), read_time) => self.behind.push((minimum, ticket, read_time)),
-            Wait::Store(Lack::Expiry(now), _) => {
+            Wait::Store(ReadBlocker::Revision(minimum), read_time) => self.behind.push((minimum, ticket, read_time)),
+            Wait::Store(ReadBlocker::Expiry(now), _) => {
                 self.due_at = self.due_at.max(now);
                 self.due.push(ticket);
             }
@@ -198,11 +200,11 @@ impl Reads {
 
     /// Whether [`start_rounds`](Self::start_rounds) has something to do.
     pub(super) fn can_start_round(&self) -> bool {
-        self.has_round() || self.needs_turn()
+        self.has_round() || self.needs_permit()
     }
 
-    fn needs_turn(&self) -> bool {
-        !self.large.is_empty() && self.turn.is_none() && self.permit.is_none()
+    fn needs_permit(&self) -> bool {
+        !self.large.is_empty() && self.pending_permit.is_none() && self.permit.is_none()
     }
 
     /// Whether something waits for a round that can begin.
@@ -211,14 +213,15 @@ impl Reads {
         waits && self.rounds.len() < PIPELINE_ROUNDS_MAX
     }
 
-    /// Begins a round for all that wait for one, unless enough are under way, and queues for memory.
+    /// Begins a round for all reads that wait for one, unless too many rounds are in flight. Also requests a memory
+    /// permit.
     pub(super) fn start_rounds(&mut self, engine: &Engine, table: &Table) {
-        self.forget_gone(table);
-        if self.needs_turn() {
-            while self.large.front().is_some_and(|(ticket, ..)| !table.holds(*ticket)) {
+        self.drop_stale_tickets(table);
+        if self.needs_permit() {
+            while self.large.front().is_some_and(|(ticket, ..)| !table.is_pending(*ticket)) {
                 self.large.pop_front();
             }
-            self.turn = self.large.front().map(|(_, cost, _)| engine.responses().acquire_for_pipeline(*cost));
+            self.pending_permit = self.large.front().map(|(_, cost, _)| engine.responses().acquire_for_pipeline(*cost));
         }
         if !self.has_round() {
             return;
@@ -246,10 +249,10 @@ impl Reads {
 
     /// Takes the results of finished rounds, and the permit that a large read waits for.
     pub(super) fn poll(&mut self, context: &mut Context<'_>) {
-        if let Some(turn) = &mut self.turn
-            && let Poll::Ready(permit) = turn.poll_unpin(context)
+        if let Some(pending_permit) = &mut self.pending_permit
+            && let Poll::Ready(permit) = pending_permit.poll_unpin(context)
         {
-            (self.turn, self.permit) = (None, permit.ok());
+            (self.pending_permit, self.permit) = (None, permit.ok());
             if let Some((ticket, _, read_time)) = self.large.pop_front() {
                 self.ready.push_front((ticket, read_time));
             }
@@ -262,56 +265,56 @@ impl Reads {
         }
     }
 
-    /// Lets reads be tried again whose revision has been applied.
+    /// Makes those reads ready whose revision has been applied.
     pub(super) fn poll_behind(&mut self, context: &mut Context<'_>) {
-        // The first poll reports a change since they were tried. The next change wakes only after a poll that found
-        // none.
+        // The first poll reports any change since the reads were tried. The next change wakes the task only after a
+        // poll that found none.
         while !self.behind.is_empty()
             && let Poll::Ready(Some(current)) = self.revisions.poll_next_unpin(context)
         {
-            let come = self.behind.extract_if(.., |(minimum, ..)| *minimum <= current);
-            self.ready.extend(come.map(|(_, ticket, read_time)| (ticket, read_time)));
+            let reached = self.behind.extract_if(.., |(minimum, ..)| *minimum <= current);
+            self.ready.extend(reached.map(|(_, ticket, read_time)| (ticket, read_time)));
         }
     }
 
-    /// Forgets reads that were answered otherwise while they waited for a revision: it may never come, and until then
-    /// each new revision wakes the pipeline.
-    pub(super) fn forget_behind(&mut self, table: &Table) {
-        self.behind.retain(|(_, ticket, _)| table.holds(*ticket));
+    /// Drops reads that timed out or were cancelled while they waited for a revision: that revision may never come, and
+    /// until then each new revision wakes the pipeline.
+    pub(super) fn drop_stale_behind(&mut self, table: &Table) {
+        self.behind.retain(|(_, ticket, _)| table.is_pending(*ticket));
     }
 
-    /// Gives back the memory of the queues. Only while no operation is in flight: any tickets left in them are stale.
+    /// Frees the memory of the queues. Only while no operation is in flight: any tickets left in them are stale.
     pub(super) fn shrink(&mut self) {
         (self.ready, self.round, self.due, self.behind) = Default::default();
-        (self.large, self.turn, self.permit) = Default::default();
+        (self.large, self.pending_permit, self.permit) = Default::default();
     }
 
-    /// Bounds the stale tickets that are left of operations which were answered otherwise.
-    fn forget_gone(&mut self, table: &Table) {
+    /// Bounds the number of stale tickets, which operations leave behind when they time out or are cancelled.
+    fn drop_stale_tickets(&mut self, table: &Table) {
         const MANY: usize = 2 * PIPELINE_OPERATIONS_MAX;
         for tickets in [&mut self.round, &mut self.due] {
             if tickets.len() > MANY {
-                tickets.retain(|ticket| table.holds(*ticket));
+                tickets.retain(|ticket| table.is_pending(*ticket));
             }
         }
         if self.behind.len() > MANY {
-            self.forget_behind(table);
+            self.drop_stale_behind(table);
         }
         if self.large.len() > MANY {
-            self.large.retain(|(ticket, ..)| table.holds(*ticket));
+            self.large.retain(|(ticket, ..)| table.is_pending(*ticket));
         }
         if self.ready.len() > MANY {
-            self.ready.retain(|(ticket, _)| table.holds(*ticket));
+            self.ready.retain(|(ticket, _)| table.is_pending(*ticket));
         }
     }
 }
 
-/// Answers a read from memory. The most frequent ones are encoded without a message in between.
-fn find(query: &Query, store: &Store, header: Option<v1::ResponseHeader>) -> Result<Found, KvError> {
+/// Evaluates a read in memory. The most frequent kinds are later encoded without an intermediate message.
+fn find(query: &Query, store: &Store, header: Option<v1::ResponseHeader>) -> Result<ReadResult, KvError> {
     Ok(match query {
-        Query::Get(request) => Found::Key(header, store.version(&request.key).map(fitting).transpose()?.cloned()),
-        Query::Range(request) => Found::Page(header, store.page(request)?),
-        query => Found::Other(Box::new(with_header(query.answer(store)?, header))),
+        Query::Get(request) => ReadResult::Key(header, store.version(&request.key).map(fitting).transpose()?.cloned()),
+        Query::Range(request) => ReadResult::Page(header, store.page(request)?),
+        query => ReadResult::Other(Box::new(with_header(query.answer(store)?, header))),
     })
 }
 
@@ -334,7 +337,7 @@ mod tests {
         let mut reads = Reads::new(revisions.subscribe());
         for minimum in [3, 5, 4] {
             let ticket = Ticket { id: minimum, serial: minimum };
-            reads.park(ticket, Deadline::now(), Wait::Store(Lack::Revision(Revision(minimum)), None));
+            reads.park(ticket, Deadline::now(), Wait::Store(ReadBlocker::Revision(Revision(minimum)), None));
         }
         for (current, expected) in [(2, vec![]), (4, vec![3, 4]), (9, vec![5])] {
             revisions.send_replace(Revision(current));

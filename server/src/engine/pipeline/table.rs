@@ -1,4 +1,4 @@
-//! The operations in flight, by id.
+//! The table of a pipeline's operations in flight, by ID.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -11,61 +11,61 @@ use tracing::Span;
 use super::calls::Call;
 use crate::consensus::Ticket;
 use crate::engine::Deadline;
-use crate::engine::auth::audit::Event;
+use crate::engine::auth::audit::AuditEvent;
 use crate::engine::operation::Query;
 use crate::limits::{PIPELINE_BYTES_MAX, PIPELINE_OPERATIONS_MAX, PIPELINE_RETURNING_MAX};
 use crate::trace;
 
-/// A table that was once full keeps memory for this many operations when it is nearly empty.
-const KEPT: usize = 256;
+/// After a burst, a nearly empty table shrinks to the capacity for this many operations.
+const RETAINED_CAPACITY: usize = 256;
 
-/// What metrics and traces need to know of an operation when it ends.
-pub(crate) struct Origin {
-    /// The unary method that does the same.
+/// The data that metrics, traces and the audit log need when an operation completes.
+pub(crate) struct Telemetry {
+    /// The equivalent unary method.
     pub(crate) method: &'static str,
-    /// When it began.
+    /// When the operation began.
     pub(crate) began: Deadline,
-    /// If it is traced or audited: hardly ever.
-    records: Option<Box<Records>>,
+    /// Set only if the operation is traced or audited, which is rare.
+    records: Option<Box<TraceAndAudit>>,
 }
 
-/// What is recorded of an operation besides its metrics.
-struct Records {
+/// The spans and the audit event of an operation.
+struct TraceAndAudit {
     call: Span,
     proposal: Span,
-    event: Option<Box<Event>>,
+    event: Option<Box<AuditEvent>>,
 }
 
-impl Default for Records {
+impl Default for TraceAndAudit {
     fn default() -> Self {
         Self { call: Span::none(), proposal: Span::none(), event: None }
     }
 }
 
-impl Origin {
+impl Telemetry {
     pub(super) fn new(method: &'static str, began: Deadline, parent: Option<&v1::TraceContext>) -> Self {
         let call = trace::call(method, parent);
-        let records = (!call.is_disabled()).then(|| Box::new(Records { call, ..Records::default() }));
+        let records = (!call.is_disabled()).then(|| Box::new(TraceAndAudit { call, ..TraceAndAudit::default() }));
         Self { method, began, records }
     }
 
-    /// Keeps the line of the operation for the audit log.
-    pub(super) fn keep_event(&mut self, event: Box<Event>) {
+    /// Stores the operation's audit event until the operation completes.
+    pub(super) fn set_audit_event(&mut self, event: Box<AuditEvent>) {
         self.records.get_or_insert_default().event = Some(event);
     }
 
-    /// That line, once.
-    pub(super) fn take_event(&mut self) -> Option<Box<Event>> {
+    /// Takes the audit event, so that it is written only once.
+    pub(super) fn take_audit_event(&mut self) -> Option<Box<AuditEvent>> {
         self.records.as_mut()?.event.take()
     }
 
-    /// The span of the call.
-    pub(super) fn call(&self) -> Span {
+    /// The span of the whole operation.
+    pub(super) fn span(&self) -> Span {
         self.records.as_ref().map_or_else(Span::none, |records| records.call.clone())
     }
 
     /// Begins the span of the proposal, and returns its context if it is recorded.
-    pub(super) fn proposing(mut self) -> (Self, Option<v1::TraceContext>) {
+    pub(super) fn begin_proposal(mut self) -> (Self, Option<v1::TraceContext>) {
         let context = self.records.as_mut().and_then(|records| {
             records.proposal = records.call.in_scope(trace::propose);
             trace::context(&records.proposal)
@@ -73,8 +73,8 @@ impl Origin {
         (self, context)
     }
 
-    /// Records how the operation ended.
-    pub(super) fn ended(&self, code: &'static str) {
+    /// Records the operation's result code in its span.
+    pub(super) fn record_result(&self, code: &'static str) {
         if let Some(records) = &self.records {
             trace::ended(&records.call, code);
         }
@@ -82,55 +82,56 @@ impl Origin {
 }
 
 /// An operation in flight.
-pub(super) struct Flight {
-    /// Distinguishes it from others that had its id. Set by [`Table::insert`].
+pub(super) struct PendingOperation {
+    /// Distinguishes this operation from earlier ones with the same ID. Set by [`Table::insert`].
     pub(super) serial: u64,
     pub(super) deadline: Deadline,
-    pub(super) origin: Origin,
-    /// What it counts for in [`PIPELINE_BYTES_MAX`].
+    pub(super) telemetry: Telemetry,
+    /// The size that counts towards [`PIPELINE_BYTES_MAX`].
     pub(super) bytes: usize,
-    /// Whether it is a write whose answer has values of keys, and so may be as large as an answer can be.
+    /// Whether this is a write whose answer contains values, and so may reach the maximum size of an answer.
     pub(super) returns_values: bool,
     /// The key of an increment, whose response has its TTL.
     pub(super) counter: Option<Box<[u8]>>,
     pub(super) stage: Stage,
 }
 
-impl Flight {
-    pub(super) fn new(deadline: Deadline, origin: Origin, bytes: usize, stage: Stage) -> Self {
-        Self { serial: 0, deadline, origin, bytes, returns_values: false, counter: None, stage }
+impl PendingOperation {
+    pub(super) fn new(deadline: Deadline, telemetry: Telemetry, bytes: usize, stage: Stage) -> Self {
+        Self { serial: 0, deadline, telemetry, bytes, returns_values: false, counter: None, stage }
     }
 }
 
-/// What an operation waits for.
+/// The stage of an operation in flight.
 #[derive(Default)]
 pub(super) enum Stage {
-    /// Its read barrier, or whatever else a read waits for.
+    /// A read that waits for its read barrier, for the store or for memory.
     Read(Query),
-    /// Its turn in the log, or its answer from there.
+    /// A write that waits to be proposed, or for the state machine's reply.
     #[default]
     Write,
-    /// A place among the calls.
-    Waits(Box<Call>),
-    /// The answer of its own call, which ends at the deadline.
+    /// A call that waits for a free slot.
+    Queued(Box<Call>),
+    /// A running call, which enforces its own deadline.
     Call {
         handle: AbortHandle,
-        /// Whether it can be dropped at any time without having changed anything.
+        /// Whether the call is read-only, so that it can be dropped at any time.
         withdrawable: bool,
     },
 }
 
-/// Hashes ids by a random odd factor: clients choose the ids, and must not be able to cause collisions.
+/// Hashes IDs by multiplying with a random odd factor: clients choose the IDs, and must not be able to cause
+/// collisions.
 #[derive(Clone, Copy)]
-struct Spread(u64);
+struct IdHasher(u64);
 
-impl Default for Spread {
+impl Default for IdHasher {
     fn default() -> Self {
         Self(fastrand::u64(..) | 1)
     }
 }
 
-impl BuildHasher for Spread {
+impl BuildHasher for IdHasher {
     type Hasher = Self;
 
     fn build_hasher(&self) -> Self {
@@ -138,7 +139,7 @@ impl BuildHasher for Spread {
     }
 }
 
-impl Hasher for Spread {
+impl Hasher for IdHasher {
     fn write_u64(&mut self, id: u64) {
         // The higher a bit of the product, the more bits of the id it depends on; the table looks at the lowest first.
         self.0 = self.0.wrapping_mul(id).swap_bytes();
@@ -156,17 +157,17 @@ impl Hasher for Spread {
 /// The operations in flight.
 #[derive(Default)]
 pub(super) struct Table {
-    flights: HashMap<u64, Flight, Spread>,
-    /// Sum of the bytes of all.
+    operations: HashMap<u64, PendingOperation, IdHasher>,
+    /// The sum of the sizes of all operations.
     bytes: usize,
-    /// Writes whose answers may be large.
-    returning: usize,
+    /// The number of writes whose answers may be large.
+    returning_values: usize,
     last_serial: u64,
 }
 
 impl Table {
     pub(super) fn len(&self) -> usize {
-        self.flights.len()
+        self.operations.len()
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -174,83 +175,83 @@ impl Table {
     }
 
     pub(super) fn has_room(&self) -> bool {
-        self.flights.len() < PIPELINE_OPERATIONS_MAX
+        self.operations.len() < PIPELINE_OPERATIONS_MAX
             && self.bytes < PIPELINE_BYTES_MAX
-            && self.returning < PIPELINE_RETURNING_MAX
+            && self.returning_values < PIPELINE_RETURNING_MAX
     }
 
     pub(super) fn contains(&self, id: u64) -> bool {
-        self.flights.contains_key(&id)
+        self.operations.contains_key(&id)
     }
 
-    pub(super) fn get(&self, id: u64) -> Option<&Flight> {
-        self.flights.get(&id)
+    pub(super) fn get(&self, id: u64) -> Option<&PendingOperation> {
+        self.operations.get(&id)
     }
 
     /// Adds an operation, whose id must be free, and gives it the next serial.
-    pub(super) fn insert(&mut self, id: u64, flight: Flight) -> Ticket {
+    pub(super) fn insert(&mut self, id: u64, pending: PendingOperation) -> Ticket {
         self.last_serial += 1;
         let serial = self.last_serial;
-        self.bytes += flight.bytes;
-        self.returning += usize::from(flight.returns_values);
-        self.flights.insert(id, Flight { serial, ..flight });
+        self.bytes += pending.bytes;
+        self.returning_values += usize::from(pending.returns_values);
+        self.operations.insert(id, PendingOperation { serial, ..pending });
         Ticket { id, serial }
     }
 
     /// Whether the operation is still in flight.
-    pub(super) fn holds(&self, ticket: Ticket) -> bool {
+    pub(super) fn is_pending(&self, ticket: Ticket) -> bool {
         self.find(ticket).is_some()
     }
 
-    pub(super) fn find(&self, ticket: Ticket) -> Option<&Flight> {
-        self.flights.get(&ticket.id).filter(|flight| flight.serial == ticket.serial)
+    pub(super) fn find(&self, ticket: Ticket) -> Option<&PendingOperation> {
+        self.operations.get(&ticket.id).filter(|pending| pending.serial == ticket.serial)
     }
 
-    pub(super) fn find_mut(&mut self, ticket: Ticket) -> Option<&mut Flight> {
-        self.flights.get_mut(&ticket.id).filter(|flight| flight.serial == ticket.serial)
+    pub(super) fn find_mut(&mut self, ticket: Ticket) -> Option<&mut PendingOperation> {
+        self.operations.get_mut(&ticket.id).filter(|pending| pending.serial == ticket.serial)
     }
 
-    pub(super) fn remove(&mut self, id: u64) -> Option<Flight> {
-        let flight = self.flights.remove(&id)?;
-        Some(self.removed(flight))
+    pub(super) fn remove(&mut self, id: u64) -> Option<PendingOperation> {
+        let pending = self.operations.remove(&id)?;
+        Some(self.removed(pending))
     }
 
     /// Removes an operation, if it is still in flight.
-    pub(super) fn remove_held(&mut self, ticket: Ticket) -> Option<Flight> {
-        let Entry::Occupied(entry) = self.flights.entry(ticket.id) else { return None };
+    pub(super) fn remove_by_ticket(&mut self, ticket: Ticket) -> Option<PendingOperation> {
+        let Entry::Occupied(entry) = self.operations.entry(ticket.id) else { return None };
         if entry.get().serial != ticket.serial {
             return None;
         }
-        let flight = entry.remove();
-        Some(self.removed(flight))
+        let pending = entry.remove();
+        Some(self.removed(pending))
     }
 
-    fn removed(&mut self, flight: Flight) -> Flight {
-        self.bytes -= flight.bytes;
-        self.returning -= usize::from(flight.returns_values);
-        flight
+    fn removed(&mut self, pending: PendingOperation) -> PendingOperation {
+        self.bytes -= pending.bytes;
+        self.returning_values -= usize::from(pending.returns_values);
+        pending
     }
 
-    /// Removes the operations whose deadline has passed, and returns the next deadline. Calls end at theirs by
-    /// themselves.
-    pub(super) fn take_due(&mut self, now: Deadline) -> (Vec<(u64, Flight)>, Option<Deadline>) {
+    /// Removes the operations whose deadline has passed, and returns them with the next deadline. Running calls enforce
+    /// their own deadlines.
+    pub(super) fn take_due(&mut self, now: Deadline) -> (Vec<(u64, PendingOperation)>, Option<Deadline>) {
         let mut earliest = None;
-        let is_due = |_: &u64, flight: &mut Flight| {
-            if matches!(flight.stage, Stage::Call { .. }) {
+        let is_due = |_: &u64, pending: &mut PendingOperation| {
+            if matches!(pending.stage, Stage::Call { .. }) {
                 return false;
             }
-            if flight.deadline > now {
-                earliest = Some(earliest.map_or(flight.deadline, |earliest: Deadline| earliest.min(flight.deadline)));
+            if pending.deadline > now {
+                earliest = Some(earliest.map_or(pending.deadline, |earliest: Deadline| earliest.min(pending.deadline)));
             }
-            flight.deadline <= now
+            pending.deadline <= now
         };
-        let due: Vec<_> = self.flights.extract_if(is_due).collect();
-        for (_, flight) in &due {
-            self.bytes -= flight.bytes;
-            self.returning -= usize::from(flight.returns_values);
+        let due: Vec<_> = self.operations.extract_if(is_due).collect();
+        for (_, pending) in &due {
+            self.bytes -= pending.bytes;
+            self.returning_values -= usize::from(pending.returns_values);
         }
-        if self.flights.capacity() > KEPT.max(4 * self.flights.len()) {
-            self.flights.shrink_to(KEPT);
+        if self.operations.capacity() > RETAINED_CAPACITY.max(4 * self.operations.len()) {
+            self.operations.shrink_to(RETAINED_CAPACITY);
         }
         (due, earliest)
     }
@@ -262,22 +263,22 @@ mod tests {
 
     use super::*;
 
-    fn flight(deadline: Deadline) -> Flight {
-        let origin = Origin::new("", deadline, None);
-        Flight { returns_values: true, ..Flight::new(deadline, origin, 10, Stage::Write) }
+    fn pending(deadline: Deadline) -> PendingOperation {
+        let telemetry = Telemetry::new("", deadline, None);
+        PendingOperation { returns_values: true, ..PendingOperation::new(deadline, telemetry, 10, Stage::Write) }
     }
 
     #[test]
     fn a_ticket_is_worth_nothing_for_the_next_operation_of_its_id() {
         let mut table = Table::default();
-        let first = table.insert(7, flight(Deadline::now()));
-        assert!(table.holds(first));
+        let first = table.insert(7, pending(Deadline::now()));
+        assert!(table.is_pending(first));
         assert!(table.remove(7).is_some());
-        let second = table.insert(7, flight(Deadline::now()));
-        assert!(!table.holds(first) && table.find_mut(first).is_none());
-        assert!(table.remove_held(first).is_none());
-        assert!(table.remove_held(second).is_some());
-        assert_eq!((table.len(), table.bytes, table.returning), (0, 0, 0));
+        let second = table.insert(7, pending(Deadline::now()));
+        assert!(!table.is_pending(first) && table.find_mut(first).is_none());
+        assert!(table.remove_by_ticket(first).is_none());
+        assert!(table.remove_by_ticket(second).is_some());
+        assert_eq!((table.len(), table.bytes, table.returning_values), (0, 0, 0));
     }
 
     #[test]
@@ -286,10 +287,10 @@ mod tests {
         let now = Deadline::now();
         let later = now + Duration::from_secs(1);
         for (id, deadline) in [(1, now), (2, later), (3, later + Duration::from_secs(1))] {
-            table.insert(id, flight(deadline));
+            table.insert(id, pending(deadline));
         }
         let (due, next) = table.take_due(now);
         assert_eq!((due.iter().map(|(id, _)| *id).collect::<Vec<_>>(), next), (vec![1], Some(later)));
-        assert_eq!((table.len(), table.bytes, table.returning), (2, 20, 2));
+        assert_eq!((table.len(), table.bytes, table.returning_values), (2, 20, 2));
     }
 }

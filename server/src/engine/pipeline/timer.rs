@@ -13,7 +13,7 @@ pub(super) struct Timer {
     pub(super) earliest: Option<Deadline>,
     /// When the deadlines were last checked.
     pub(super) checked: Deadline,
-    /// Made when it is first needed, and reset from then on.
+    /// Created when it is first needed, and reset from then on.
     sleep: Option<Pin<Box<Sleep>>>,
 }
 
@@ -22,7 +22,7 @@ impl Timer {
         Self { earliest: None, checked: now, sleep: None }
     }
 
-    pub(super) fn expect(&mut self, deadline: Deadline) {
+    pub(super) fn add_deadline(&mut self, deadline: Deadline) {
         self.earliest = Some(self.earliest.map_or(deadline, |earliest| earliest.min(deadline)));
     }
 

@@ -12,14 +12,14 @@ use futures_util::future::BoxFuture;
 
 use super::Pipeline;
 use super::calls::Call;
-use super::table::{Flight, Origin, Stage};
+use super::table::{PendingOperation, Stage, Telemetry};
 use crate::consensus::{ProposeError, Ticket};
 use crate::engine::write::admission::{Admitted, Source};
 use crate::engine::write::counter_key;
-use crate::engine::{Deadline, EngineError, TURN, deadline_exceeded, operation};
+use crate::engine::{Deadline, EngineError, WAITING_IN_QUEUE, deadline_exceeded, operation};
 use crate::state_machine::kv::{KeyAccess, any_access};
 
-/// Commands are encoded into pieces of memory of this size, unless one is larger.
+/// Commands are encoded into shared buffers of this size, unless a command is larger.
 const BUFFER_BYTES: usize = 8 << 10;
 
 /// Writes that wait until everything due has expired.
@@ -29,10 +29,17 @@ pub(super) struct HeldWrites {
 }
 
 impl Pipeline {
-    /// Admits a write, for the next time that the pipeline proposes.
-    pub(super) fn begin_write(&mut self, id: u64, origin: Origin, command: Command, bytes: usize, deadline: Deadline) {
+    /// Admits a write, and queues it for the pipeline's next proposal.
+    pub(super) fn begin_write(
+        &mut self,
+        id: u64,
+        telemetry: Telemetry,
+        command: Command,
+        bytes: usize,
+        deadline: Deadline,
+    ) {
         if self.engine.must_wait(&command) {
-            return self.wait_for_call(id, origin, Call::Write(command), bytes, deadline);
+            return self.queue_call(id, telemetry, Call::Write(command), bytes, deadline);
         }
         if self.buffer.capacity() == 0 {
             self.buffer.reserve(BUFFER_BYTES);
@@ -44,23 +51,27 @@ impl Pipeline {
                 KeyAccess::Put { .. } | KeyAccess::Increment { .. } | KeyAccess::Delete(_) => false,
             });
         let counter = counter_key(&command);
-        let ((mut origin, trace), audit) = (origin.proposing(), OnceLock::new());
+        let ((mut telemetry, trace), audit) = (telemetry.begin_proposal(), OnceLock::new());
         let source = Source::Caller { forwards: false, trace, audit: &audit, buffer: &mut self.buffer };
         let admitted = self.engine.admit(command.into(), source);
         if let Some(event) = audit.into_inner() {
-            origin.keep_event(event);
+            telemetry.set_audit_event(event);
         }
         match admitted {
-            Ok(write) => pass!(self, BEFORE_PROPOSE, id, origin, |this, origin| {
-                let flight = Flight { returns_values, counter, ..Flight::new(deadline, origin, bytes, Stage::Write) };
-                let ticket = this.insert(id, flight);
+            Ok(write) => pass!(self, BEFORE_PROPOSE, id, telemetry, |this, telemetry| {
+                let pending = PendingOperation {
+                    returns_values,
+                    counter,
+                    ..PendingOperation::new(deadline, telemetry, bytes, Stage::Write)
+                };
+                let ticket = this.insert(id, pending);
                 this.writes.push((ticket, write));
             }),
-            Err(error) => self.push(id, origin, Err(error)),
+            Err(error) => self.push(id, telemetry, Err(error)),
         }
     }
 
-    /// Hands the writes that have begun to the proposer, once nothing is due.
+    /// Passes the queued writes to the proposer, once no expiry is due.
     pub(super) fn propose(&mut self) {
         if self.writes.is_empty() || self.held_writes.is_some() {
             return;
@@ -68,9 +79,9 @@ impl Pipeline {
         let now = Deadline::now();
         // Rare: most operations have seconds left.
         if self.timer.earliest.is_some_and(|earliest| earliest <= now) {
-            let in_time = |ticket: Ticket| self.table.find(ticket).is_some_and(|flight| flight.deadline > now);
+            let in_time = |ticket: Ticket| self.table.find(ticket).is_some_and(|pending| pending.deadline > now);
             let due: Vec<_> = self.writes.extract_if(.., |(ticket, _)| !in_time(*ticket)).collect();
-            due.into_iter().for_each(|(ticket, _)| self.finish(ticket, Err(deadline_exceeded(TURN))));
+            due.into_iter().for_each(|(ticket, _)| self.finish(ticket, Err(deadline_exceeded(WAITING_IN_QUEUE))));
         }
         if self.engine.due_now().is_none() {
             self.engine.propose_all(self.writes.drain(..), &self.gathering);
@@ -90,14 +101,14 @@ impl Pipeline {
             let mut writes = self.held_writes.take().map(|held| held.writes).unwrap_or_default();
             match expired {
                 Ok(()) => {
-                    writes.retain(|(ticket, _)| self.table.holds(*ticket));
+                    writes.retain(|(ticket, _)| self.table.is_pending(*ticket));
                     self.engine.propose_all(writes.into_iter(), &self.gathering);
                 }
                 Err(error) => writes.into_iter().for_each(|(ticket, _)| self.finish(ticket, Err(error.clone()))),
             }
         }
         let mut applied = mem::take(&mut self.applied);
-        // Explained once: that may cost more than answering, and all commands of an entry fail alike.
+        // Converted once: the conversion may cost more than the answer, and all commands of an entry fail alike.
         let mut explained: Option<(ProposeError, EngineError)> = None;
         while self.gathering.poll_take(context, &mut applied).is_ready() {
             // The same for all answers, apart from the revision.
@@ -105,12 +116,12 @@ impl Pipeline {
             for (ticket, answer) in applied.drain(..) {
                 match answer {
                     Ok(reply) => {
-                        let Some(flight) = self.table.remove_held(ticket) else { continue };
-                        let counter = flight.counter;
-                        pass!(self, AFTER_COMMIT, ticket.id, flight.origin, |this, origin| {
-                            pass!(this, BEFORE_REPLY, ticket.id, origin, |this, origin| this.push_applied(
+                        let Some(pending) = self.table.remove_by_ticket(ticket) else { continue };
+                        let counter = pending.counter;
+                        pass!(self, AFTER_COMMIT, ticket.id, pending.telemetry, |this, telemetry| {
+                            pass!(this, BEFORE_REPLY, ticket.id, telemetry, |this, telemetry| this.push_applied(
                                 ticket.id,
-                                origin,
+                                telemetry,
                                 header,
                                 reply,
                                 counter.as_deref()
@@ -120,7 +131,7 @@ impl Pipeline {
                     Err(error) => {
                         explained.take_if(|(earlier, _)| *earlier != error);
                         let (_, error) =
-                            explained.get_or_insert_with(|| (error.clone(), self.engine.explain_propose(error)));
+                            explained.get_or_insert_with(|| (error.clone(), self.engine.propose_error(error)));
                         self.finish(ticket, Err(error.clone()));
                     }
                 }
@@ -129,12 +140,12 @@ impl Pipeline {
         self.applied = applied;
     }
 
-    /// Answers a write with the encoded reply of the state machine. That of a usual put needs no decoding.
+    /// Answers a write with the encoded reply of the state machine. The reply to a plain put needs no decoding.
     #[inline]
     fn push_applied(
         &mut self,
         id: u64,
-        mut origin: Origin,
+        mut telemetry: Telemetry,
         header: Option<v1::ResponseHeader>,
         reply: Bytes,
         counter: Option<&[u8]>,
@@ -143,11 +154,11 @@ impl Pipeline {
             let result = self.engine.read_reply(reply).and_then(|(header, reply)| {
                 operation::answer_to(header, self.engine.with_remaining_ttl(reply, header, counter))
             });
-            return self.push(id, origin, result);
+            return self.push(id, telemetry, result);
         };
-        if let Some(event) = origin.take_event() {
-            self.engine.write_event(Some(event), Ok(Revision(revision)));
+        if let Some(event) = telemetry.take_audit_event() {
+            self.engine.write_audit_event(Some(event), Ok(Revision(revision)));
         }
-        self.answers.put(id, &origin, header.map(|header| v1::ResponseHeader { revision, ..header }).as_ref());
+        self.answers.put(id, &telemetry, header.map(|header| v1::ResponseHeader { revision, ..header }).as_ref());
     }
 }

@@ -3,13 +3,14 @@
 
 use d_engine_proto::LogIndex;
 
-use crate::engine::availability::without_data;
+use crate::engine::availability::no_data_error;
 use crate::engine::read::rule::is_untouched;
 use crate::engine::{Engine, EngineError};
 use crate::state_machine::kv::Store;
 
-/// Up to here, the logs of all new clusters are alike: the first members, and the first entry of the first leader.
-const BEGINNING: LogIndex = LogIndex(1);
+/// Up to this index, the logs of all new clusters are alike: the initial membership, and the first leader's first
+/// entry.
+const BOOTSTRAP_INDEX: LogIndex = LogIndex(1);
 
 impl Engine {
     /// Whether a store has everything that was committed when this member joined.
@@ -24,12 +25,12 @@ impl Engine {
     /// then because there is nothing else to show.
     #[inline(always)]
     pub(in crate::engine) fn check_data(&self, store: &Store) -> Result<(), EngineError> {
-        let is_new = || is_untouched(store) && self.consensus().progress().committed <= BEGINNING;
-        if self.has_joined(store) || self.caller.is_none() && is_new() { Ok(()) } else { Err(self.without_data()) }
+        let is_new = || is_untouched(store) && self.consensus().progress().committed <= BOOTSTRAP_INDEX;
+        if self.has_joined(store) || self.caller.is_none() && is_new() { Ok(()) } else { Err(self.no_data_error()) }
     }
 
-    pub(in crate::engine) fn without_data(&self) -> EngineError {
-        without_data(self.consensus())
+    pub(in crate::engine) fn no_data_error(&self) -> EngineError {
+        no_data_error(self.consensus())
     }
 
     /// Whether this member has yet to apply what was committed when it joined.
@@ -37,8 +38,8 @@ impl Engine {
         !self.inner.kv.with_store(|store| self.has_joined(store))
     }
 
-    /// Rejects a request about the cluster on a node that is not a member yet, so that the client asks another node. This
-    /// one knows no members, or only those of the cluster's past.
+    /// Rejects a request about the cluster on a node that is not a member yet, so that the client asks another node.
+    /// This one knows no members, or only those of the cluster's past.
     pub(crate) fn check_membership(&self) -> Result<(), EngineError> {
         let consensus = self.consensus();
         let members = consensus.reported_members();
@@ -47,6 +48,6 @@ impl Engine {
         if own == Some(consensus.incarnation()) || !members.is_empty() && !self.is_joining() {
             return Ok(());
         }
-        Err(self.problem().map_or_else(|| self.without_data(), |problem| self.unavailable(problem)))
+        Err(self.problem().map_or_else(|| self.no_data_error(), |problem| self.unavailable(problem)))
     }
 }

@@ -1,13 +1,13 @@
-//! Reads for callers in the same process: keys and values as they are, without a message in between.
+//! Reads for callers in the same process, which get keys and values without an intermediate message.
 //!
-//! A read that does not have to wait is answered in the caller's own task: a lease read costs a look at the clock and
-//! one at memory, an eventual read only the latter.
+//! A read that does not have to wait is served in the caller's own task: a lease read costs one clock read and one
+//! lookup in memory, and an eventual read only the lookup.
 
 use bytes::Bytes;
 use d_engine_proto::{Revision, v1};
 
 use crate::engine::read::read_barrier;
-use crate::engine::read::rule::{Next, ReadTime, next};
+use crate::engine::read::rule::{ReadAction, ReadTime, next_action};
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::state_machine::kv::{self, Store};
 
@@ -50,7 +50,7 @@ impl Engine {
         consistency: v1::Consistency,
         deadline: Deadline,
     ) -> Result<(Revision, Vec<(Bytes, Bytes)>), EngineError> {
-        // From a copy: reading a long interval under the store's lock would hold up others.
+        // From a snapshot of the store: reading a long range under the store's lock would block other requests.
         let store = self.read_store(consistency, deadline, Store::clone).await?;
         Ok((store.revision(), store.pairs(start, end)))
     }
@@ -65,18 +65,18 @@ impl Engine {
         loop {
             match self.read_now(read_time, &read) {
                 Ok(found) => return Ok(found),
-                Err(Next::Wait(lack)) => self.wait_for(lack, deadline).await?,
+                Err(ReadAction::Wait(blocker)) => self.wait_for(blocker, deadline).await?,
                 Err(_) => return self.inner.kv.with_store(|store| self.check_data(store).map(|()| read(store))),
             }
         }
     }
 
-    /// Reads from memory, or tells what to do first.
-    fn read_now<T>(&self, read_time: ReadTime, read: impl FnOnce(&Store) -> T) -> Result<T, Next> {
-        self.inner.kv.with_store(|store| match next(store, v1::ReadOptions::default(), read_time) {
-            Next::Answer if self.has_joined(store) => Ok(read(store)),
-            Next::Answer => Err(Next::NoData),
-            next => Err(next),
+    /// Reads from memory, or returns the action that has to come first.
+    fn read_now<T>(&self, read_time: ReadTime, read: impl FnOnce(&Store) -> T) -> Result<T, ReadAction> {
+        self.inner.kv.with_store(|store| match next_action(store, v1::ReadOptions::default(), read_time) {
+            ReadAction::Answer if self.has_joined(store) => Ok(read(store)),
+            ReadAction::Answer => Err(ReadAction::NoData),
+            action => Err(action),
         })
     }
 }

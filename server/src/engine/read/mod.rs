@@ -1,4 +1,4 @@
-//! Reads: the barrier that comes first, and whether memory or the history answers.
+//! The read path: the read barrier, and then the choice between memory and the history.
 
 pub(super) mod joining;
 pub(super) mod local;
@@ -20,8 +20,10 @@ use tracing::Instrument;
 use crate::consensus::{Consensus, Role};
 use crate::engine::operation::Query;
 use crate::engine::read::responses::{Allowance, Cost};
-use crate::engine::read::rule::{Lack, Next, ReadTime, next};
-use crate::engine::{CONFIRMATION, Deadline, Engine, EngineError, TURN, availability, deadline_exceeded};
+use crate::engine::read::rule::{ReadAction, ReadBlocker, ReadTime, next_action};
+use crate::engine::{
+    Deadline, Engine, EngineError, WAITING_FOR_QUORUM, WAITING_IN_QUEUE, availability, deadline_exceeded,
+};
 use crate::limits::CALL_TIMEOUT_DEFAULT;
 use crate::state_machine::kv::{AccessesKeys, KvError, PastRevision, PastStore, ReadError, ReadPoint, Store};
 use crate::storage::versions::KeyVersion;
@@ -37,7 +39,7 @@ impl Engine {
         options: v1::ReadOptions,
         deadline: Deadline,
         request: Request,
-        read: Reading<Request, Response, T>,
+        read: RangeRead<Request, Response, T>,
     ) -> Result<T, EngineError>
     where
         Request: AccessesKeys + Clone + Send + 'static,
@@ -48,7 +50,7 @@ impl Engine {
         self.retry(deadline, || self.read_range(policy, options, deadline, request.clone(), read.clone())).await
     }
 
-    /// Reads on a blocking thread, unless the answer is small: whatever else this thread runs, heartbeats included,
+    /// Reads on a blocking thread, unless the response is small: the other tasks of this thread, heartbeats included,
     /// must not wait.
     async fn read_range<Request, Response, T>(
         &self,
@@ -56,7 +58,7 @@ impl Engine {
         options: v1::ReadOptions,
         deadline: Deadline,
         request: Request,
-        read: Reading<Request, Response, T>,
+        read: RangeRead<Request, Response, T>,
     ) -> Result<T, EngineError>
     where
         Request: AccessesKeys + Send + 'static,
@@ -68,9 +70,12 @@ impl Engine {
             ReadPoint::Current(store) => self.permit_accesses(store, &request),
             ReadPoint::Past(_) => self.inner.kv.with_store(|store| self.permit_accesses(store, &request)),
         };
-        self.write_event(self.audited("Kv/Range", Some(&request)), permitted.as_ref().map(|_| self.revision()));
+        self.write_audit_event(
+            self.audit_event("Kv/Range", Some(&request)),
+            permitted.as_ref().map(|_| self.revision()),
+        );
         permitted?;
-        let Reading { current, past, finish, is_small, allowance } = read;
+        let RangeRead { current, past, finish, is_small, allowance } = read;
         match point {
             ReadPoint::Current(store) => {
                 let header = self.header(store.revision());
@@ -78,7 +83,7 @@ impl Engine {
                 if is_small {
                     return Ok(read()?);
                 }
-                self.read_blocking(&self.inner.ranges, deadline, move |_, _| Ok(read()?)).await
+                self.read_blocking(&self.inner.range_slots, deadline, move |_, _| Ok(read()?)).await
             }
             ReadPoint::Past(revision) => {
                 let header = self.header(self.revision());
@@ -101,15 +106,15 @@ impl Engine {
         if is_one_key {
             match read(&store) {
                 Err(ReadError::GivenUp) => {}
-                done => return done.map_err(explain_past),
+                done => return done.map_err(past_read_error),
             }
         }
-        let read = move |timeout, asked| read(&store.with_disk(timeout, Some(asked)));
-        self.read_blocking(&self.inner.past_ranges, deadline, read).await
+        let read = move |timeout, caller| read(&store.with_disk(timeout, Some(caller)));
+        self.read_blocking(&self.inner.past_range_slots, deadline, read).await
     }
 
-    /// Reads at a past revision for a pipeline, which is not polled while its client reads nothing. So the read has a task
-    /// of its own, which blocks no queue, and leaves a large response where the pool can drop it.
+    /// Reads at a past revision for a pipeline, which is not polled while its client reads nothing. So the read gets
+    /// its own task, which blocks no queue, and stores a large response where the memory pool can drop it.
     pub(super) async fn read_for_pipeline(&self, query: Query, deadline: Deadline) -> Result<Reply, EngineError> {
         let engine = self.clone();
         let reading = async move {
@@ -135,11 +140,11 @@ impl Engine {
     /// Reads a value that a range at `revision` has deferred. Blocks on the disk.
     pub(crate) fn read_deferred(&self, revision: Revision, version: &KeyVersion) -> Result<KeyVersion, EngineError> {
         let ReadPoint::Past(past) = self.inner.kv.at(revision)? else { return Err(self.unavailable(ABORTED)) };
-        past.in_memory().with_disk(CALL_TIMEOUT_DEFAULT, None).read_deferred(version).map_err(explain_past)
+        past.in_memory().with_disk(CALL_TIMEOUT_DEFAULT, None).read_deferred(version).map_err(past_read_error)
     }
 
-    /// Reads on a blocking thread, once one of the `slots` is free. `read` is given the time that the caller will wait,
-    /// and a reference that is dead once it has stopped waiting.
+    /// Reads on a blocking thread, once one of the `slots` is free. `read` gets the caller's remaining time, and a weak
+    /// reference that can no longer be upgraded once the caller has stopped waiting.
     async fn read_blocking<T: Send + 'static>(
         &self,
         slots: &Arc<Semaphore>,
@@ -147,22 +152,22 @@ impl Engine {
         read: impl FnOnce(Duration, Weak<()>) -> Result<T, ReadError> + Send + 'static,
     ) -> Result<T, EngineError> {
         let Ok(Ok(slot)) = tokio::time::timeout_at(deadline, Arc::clone(slots).acquire_owned()).await else {
-            return Err(deadline_exceeded(TURN));
+            return Err(deadline_exceeded(WAITING_IN_QUEUE));
         };
-        let patience = deadline.saturating_duration_since(Deadline::now());
-        let asking = Arc::new(());
-        let asked = Arc::downgrade(&asking);
+        let timeout = deadline.saturating_duration_since(Deadline::now());
+        let caller_alive = Arc::new(());
+        let caller = Arc::downgrade(&caller_alive);
         // The slot comes back with the result, so that results cannot pile up before they are charged.
-        let reading = crate::work::spawn_blocking(move || (read(patience, asked), slot));
+        let reading = crate::work::spawn_blocking(move || (read(timeout, caller), slot));
         match tokio::time::timeout_at(deadline, reading).await {
-            Ok(Ok((read, _slot))) => read.map_err(explain_past),
+            Ok(Ok((read, _slot))) => read.map_err(past_read_error),
             Ok(Err(_)) => Err(self.unavailable(ABORTED)),
             Err(_) => Err(deadline_exceeded(HISTORY)),
         }
     }
 
-    /// Passes the read barrier of `policy`, and waits for what else the read needs. Returns where to read, and the store
-    /// time of the read.
+    /// Passes the read barrier of `policy`, and waits until nothing else blocks the read. Returns where to read, and
+    /// the store time of the read.
     pub(super) async fn read_point(
         &self,
         policy: v1::Consistency,
@@ -172,16 +177,17 @@ impl Engine {
         let read_time = read_barrier(self.consensus(), policy, deadline).await?;
         loop {
             let store = self.inner.kv.current();
-            match next(&store, options, read_time) {
-                Next::Wait(lack) => self.wait_for(lack, deadline).await?,
-                Next::Past => {
+            match next_action(&store, options, read_time) {
+                ReadAction::Wait(blocker) => self.wait_for(blocker, deadline).await?,
+                ReadAction::Past => {
                     self.check_data(&store)?;
-                    // The revision may have become the current one a moment ago: then its store has to be looked at.
+                    // The revision may have become the current one a moment ago: then the current store has to be
+                    // checked again.
                     if let past @ ReadPoint::Past(_) = self.inner.kv.at(Revision(options.revision))? {
                         return Ok((past, read_time));
                     }
                 }
-                Next::Answer | Next::NoData => {
+                ReadAction::Answer | ReadAction::NoData => {
                     self.check_data(&store)?;
                     return Ok((ReadPoint::Current(store), read_time));
                 }
@@ -189,23 +195,23 @@ impl Engine {
         }
     }
 
-    /// Waits until the store has what a read lacks.
-    pub(super) async fn wait_for(&self, lack: Lack, deadline: Deadline) -> Result<(), EngineError> {
-        match lack {
-            Lack::Revision(minimum) => self.wait_for_revision(minimum, deadline).await,
-            Lack::Expiry(now) => self.wait_for_expiry(now, deadline).await,
+    /// Waits until `blocker` no longer blocks a read.
+    pub(super) async fn wait_for(&self, blocker: ReadBlocker, deadline: Deadline) -> Result<(), EngineError> {
+        match blocker {
+            ReadBlocker::Revision(minimum) => self.wait_for_revision(minimum, deadline).await,
+            ReadBlocker::Expiry(now) => self.wait_for_expiry(now, deadline).await,
         }
     }
 
-    /// Refuses every read of a node that has ended.
+    /// Rejects every read on a node that has stopped.
     pub(super) fn check_running(&self) -> Result<(), EngineError> {
         if self.inner.ended.load(Ordering::Acquire) { Err(self.unavailable("it has stopped")) } else { Ok(()) }
     }
 
-    /// The policy by which a read is served.
-    pub(super) fn policy(&self, asked: v1::Consistency) -> Result<v1::Consistency, EngineError> {
+    /// The consistency with which a read is served.
+    pub(super) fn policy(&self, requested: v1::Consistency) -> Result<v1::Consistency, EngineError> {
         self.check_running()?;
-        self.inner.config.read_policy.choose(asked)
+        self.inner.config.read_policy.choose(requested)
     }
 
     pub(super) async fn wait_for_revision(&self, minimum: Revision, deadline: Deadline) -> Result<(), EngineError> {
@@ -226,8 +232,8 @@ impl Engine {
     }
 }
 
-/// How to answer a request from the current or a past state, and what to make of the answer.
-pub(super) struct Reading<Request, Response, T> {
+/// The functions that evaluate a range read against the current or a past state, and that build its response.
+pub(super) struct RangeRead<Request, Response, T> {
     pub(super) current: fn(&Store, &Request, &Allowance) -> Result<Response, KvError>,
     pub(super) past: fn(&PastStore, &Request, &Allowance) -> Result<Response, ReadError>,
     pub(super) finish: fn(Option<v1::ResponseHeader>, Response) -> T,
@@ -235,13 +241,14 @@ pub(super) struct Reading<Request, Response, T> {
     pub(super) allowance: Allowance,
 }
 
-impl<Request, Response, T> Clone for Reading<Request, Response, T> {
+impl<Request, Response, T> Clone for RangeRead<Request, Response, T> {
     fn clone(&self) -> Self {
         Self { allowance: self.allowance.clone(), ..*self }
     }
 }
 
-/// Returns the store time of the reads that have arrived, once a read of this policy may look at the store.
+/// The read barrier: waits until a read with this consistency may access the store, and returns the store time of the
+/// read.
 pub(super) async fn read_barrier(
     consensus: &Consensus,
     policy: v1::Consistency,
@@ -262,14 +269,14 @@ pub(super) async fn read_barrier(
         return Err(availability::not_leader(consensus));
     }
     match tokio::time::timeout_at(deadline, confirmed).await {
-        Ok(confirmed) => confirmed.map_err(|error| availability::explain_read(consensus, error)),
-        Err(_) => Err(deadline_exceeded(CONFIRMATION)),
+        Ok(confirmed) => confirmed.map_err(|error| availability::read_error(consensus, error)),
+        Err(_) => Err(deadline_exceeded(WAITING_FOR_QUORUM)),
     }
 }
 
-fn explain_past(error: ReadError) -> EngineError {
+fn past_read_error(error: ReadError) -> EngineError {
     match error {
-        ReadError::Refused(refused) => refused.into(),
+        ReadError::Refused(rejected) => rejected.into(),
         ReadError::Storage(error) => EngineError::Storage(Arc::new(error)),
         ReadError::NotWritten { .. } | ReadError::GivenUp => deadline_exceeded(HISTORY),
     }

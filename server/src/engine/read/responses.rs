@@ -10,9 +10,9 @@
 //! Memory is charged before it is taken. A read begins with a small [`Allowance`], and only a few run at once. One that
 //! outgrows it stops, waits until it can reserve the whole pool for ranges, and runs again.
 //!
-//! A client that does not read its response would keep its permit for ever. While other requests wait for a pool,
-//! responses that are read too slowly are therefore aborted, oldest first, until it has room. Responses to writes never
-//! wait, so the same happens once they have overfilled a pool.
+//! A client that does not read its response would keep its permit forever. While other requests wait for a pool,
+//! responses that are read too slowly are therefore aborted, oldest first, until the pool has space. Responses to
+//! writes never wait, so the same happens once they have overfilled a pool.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -30,11 +30,11 @@ pub(crate) const SMALL_RESPONSE_BYTES_MAX: usize = 64 << 10;
 /// Bytes of each pool. A pool grants permits while it has any bytes left, so it may exceed this by one response.
 const POOL_BYTES: u64 = WHOLE_POOL.own_bytes as u64;
 pub(in crate::engine) const WHOLE_POOL: Cost = Cost { own_bytes: 64 << 20, shared_bytes: 0 };
-/// Bytes beside the largest response at which a pool aborts stalled responses although no request waits.
+/// A pool that holds this many bytes besides its largest response aborts stalled responses although no request waits.
 const OVERFULL_BYTES: u64 = 2 * POOL_BYTES;
 /// Bytes of the largest response in the pool for pages. No response of d-engine's own API is larger.
 const PAGE_BYTES_MAX: usize = 4 << 20;
-/// How long a client may read nothing while its memory is needed. Shorter than the default timeout of those that wait.
+/// How long a client may read nothing while its memory is needed. Shorter than the default timeout of waiting requests.
 const STALL_MAX: Duration = Duration::from_secs(3);
 /// Bytes per second that a client has to read on average while its memory is needed: half of a 1 Mbit/s link.
 const READ_RATE_MIN: u64 = 64_000;
@@ -61,7 +61,7 @@ impl Cost {
 #[derive(Clone)]
 pub(crate) struct Allowance {
     pub(in crate::engine) bytes_max: usize,
-    /// The thread that reads holds it, so that it lasts even if the client gives up.
+    /// The reading thread holds this permit, so that the reservation lasts even if the client gives up.
     _reserved: Option<Arc<Permit>>,
 }
 
@@ -92,18 +92,19 @@ struct Pool {
 
 #[derive(Default)]
 struct State {
-    /// By their numbers, so the oldest comes first.
+    /// By permit number, so the oldest comes first.
     holders: BTreeMap<u64, Holder>,
     next_number: u64,
     waiting: VecDeque<Waiter>,
 }
 
+/// The accounting entry of one permit.
 struct Holder {
     cost: Cost,
     /// Bytes of `cost` that were freed while it was sent.
     released_bytes: usize,
     replaced_at_start: u64,
-    /// When it counts as stalled; `None` while the response is being built.
+    /// When the response counts as stalled; `None` while it is being built.
     due: Option<Deadline>,
     abort: Option<Abort>,
 }
@@ -114,7 +115,7 @@ struct Waiter {
     granted: oneshot::Sender<Permit>,
 }
 
-/// The right to hold a response in memory. Dropping it returns the memory to the pool.
+/// The permission to hold a response in memory. Dropping it returns the memory to the pool.
 pub(crate) struct Permit {
     pool: Arc<Pool>,
     number: u64,
@@ -140,10 +141,10 @@ impl Responses {
     }
 
     /// Runs `read`, and returns its result with a permit unless `cost_of` finds it small. If the pool is exhausted, the
-    /// result is dropped, so that waiting takes no memory, and `read` runs again when it is this reader's turn.
+    /// result is dropped, so that waiting takes no memory, and `read` runs again once this reader has a permit.
     ///
     /// # Errors
-    /// Those of `read`; `DeadlineExceeded` if the turn does not come in time.
+    /// Those of `read`; `DeadlineExceeded` if no permit is granted in time.
     pub(crate) async fn read<T, F: Future<Output = Result<T, EngineError>>>(
         &self,
         deadline: Deadline,
@@ -158,9 +159,9 @@ impl Responses {
             }
             cost
         };
-        // Boxed, so that the many small reads do not carry its size.
+        // Boxed, to keep the futures of the many small reads small.
         Box::pin(async move {
-            let _turn = self.wait_for_turn(cost, deadline).await?;
+            let _permit = self.wait_for_permit(cost, deadline).await?;
             let response = read().await?;
             // The store may have changed meanwhile.
             let permit = cost_of(&response).map(|cost| self.charge(cost));
@@ -170,7 +171,8 @@ impl Responses {
     }
 
     /// As [`read`](Self::read), for a response that may be larger than a page. `read` fails with
-    /// [`KvError::AnswerTooLarge`] if its allowance is too small, and then runs again with the pool for ranges reserved.
+    /// [`KvError::AnswerTooLarge`] if its allowance is too small, and then runs again with the pool for ranges
+    /// reserved.
     pub(crate) async fn read_any_size<T, F: Future<Output = Result<T, EngineError>>>(
         &self,
         deadline: Deadline,
@@ -184,7 +186,7 @@ impl Responses {
         Box::pin(async move {
             let reserved = Arc::new(match self.try_acquire(WHOLE_POOL) {
                 Some(permit) => permit,
-                None => self.wait_for_turn(WHOLE_POOL, deadline).await?,
+                None => self.wait_for_permit(WHOLE_POOL, deadline).await?,
             });
             let response = read(Allowance { bytes_max: usize::MAX, _reserved: Some(Arc::clone(&reserved)) }).await?;
             let permit = cost_of(&response).map(|cost| self.charge(cost));
@@ -193,12 +195,12 @@ impl Responses {
         .await
     }
 
-    async fn wait_for_turn(&self, cost: Cost, deadline: Deadline) -> Result<Permit, EngineError> {
-        let turn = tokio::time::timeout_at(deadline, self.enqueue(cost, None)).await;
-        turn.ok().and_then(Result::ok).ok_or_else(|| deadline_exceeded("other clients to read their large responses"))
+    async fn wait_for_permit(&self, cost: Cost, deadline: Deadline) -> Result<Permit, EngineError> {
+        let permit = tokio::time::timeout_at(deadline, self.enqueue(cost, None)).await;
+        permit.ok().and_then(Result::ok).ok_or_else(|| deadline_exceeded("other clients to read their large responses"))
     }
 
-    /// A permit without waiting, for a response that exists already, such as that to a write.
+    /// A permit without waiting, for a response that exists already, such as the response to a write.
     pub(crate) fn charge(&self, cost: Cost) -> Permit {
         let pool = self.pool(cost);
         let replaced = (pool.replaced)();
@@ -292,7 +294,7 @@ impl Pool {
 }
 
 impl Holder {
-    /// What is left of the cost. A range that shares its keys and values keeps its own buffers until the end.
+    /// The remaining cost. A range that shares its keys and values keeps its own buffers until the end.
     fn held(&self) -> Cost {
         let Cost { own_bytes, shared_bytes } = self.cost;
         if shared_bytes == 0 {
@@ -324,7 +326,7 @@ impl State {
             own += held.own_bytes as u64;
             kept_alive += replaced_since(holder).min(held.shared_bytes as u64);
         }
-        // Responses share what they keep alive.
+        // Several responses keep the same replaced data alive, so it counts only once.
         own + kept_alive.min(self.holders.values().next().map_or(0, replaced_since)) >= POOL_BYTES
     }
 }

@@ -1,7 +1,8 @@
-//! The rule of reads, the same for every way in: a read shows nothing that has expired, nothing older than it asks for,
-//! and nothing of a node without data.
+//! The visibility rule for reads, which is the same for every API: a read shows nothing that has expired, nothing older
+//! than it asks for, and nothing from a node without data.
 //!
-//! It applies once a read has passed its barrier, see [`reads`](crate::engine::read). Each way in waits in a manner of its own.
+//! The rule applies once a read has passed its barrier: see [`read`](crate::engine::read). Each API does its own
+//! waiting.
 
 use d_engine_proto::{Revision, v1};
 
@@ -13,43 +14,43 @@ use crate::state_machine::kv::Store;
 /// does not promise that.
 pub(in crate::engine) type ReadTime = Option<StoreTime>;
 
-/// What to do with a read.
+/// The next action for a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::engine) enum Next {
-    /// Answer it from the store that was looked at.
+pub(in crate::engine) enum ReadAction {
+    /// Serve the read from the store that was checked.
     Answer,
-    /// Look at the store again once it has this.
-    Wait(Lack),
-    /// Answer it from the history.
+    /// Check the store again once this no longer blocks the read.
+    Wait(ReadBlocker),
+    /// Serve the read from the history.
     Past,
     /// The store is empty because this node has applied nothing yet.
     NoData,
 }
 
-/// What a store lacks for a read.
+/// The reason why a store cannot serve a read yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::engine) enum Lack {
-    /// The oldest revision that may be shown.
+pub(in crate::engine) enum ReadBlocker {
+    /// The store has not reached this revision, the oldest that the read accepts.
     Revision(Revision),
-    /// The expiry of what is due at this time.
+    /// The store still holds leases or sessions that are due at this time.
     Expiry(StoreTime),
 }
 
-/// What to do with a read that has passed its barrier. `store` must be the one that is read: a later one may hold
-/// something else that is due.
+/// The next action for a read that has passed its barrier. `store` must be the snapshot that is read: a later one may
+/// hold something else that is due.
 #[inline(always)] // Every read passes here, and some options are known when this is compiled.
-pub(in crate::engine) fn next(store: &Store, options: v1::ReadOptions, read_time: ReadTime) -> Next {
+pub(in crate::engine) fn next_action(store: &Store, options: v1::ReadOptions, read_time: ReadTime) -> ReadAction {
     let minimum = Revision(options.min_revision);
     if store.revision() < minimum {
-        return Next::Wait(Lack::Revision(minimum));
+        return ReadAction::Wait(ReadBlocker::Revision(minimum));
     }
     if options.revision != 0 && Revision(options.revision) != store.revision() {
-        return Next::Past;
+        return ReadAction::Past;
     }
     match read_time {
-        Some(now) if is_due(store.due(), now) => Next::Wait(Lack::Expiry(now)),
-        None if is_untouched(store) => Next::NoData,
-        _ => Next::Answer,
+        Some(now) if is_due(store.due(), now) => ReadAction::Wait(ReadBlocker::Expiry(now)),
+        None if is_untouched(store) => ReadAction::NoData,
+        _ => ReadAction::Answer,
     }
 }
 
@@ -78,19 +79,19 @@ mod tests {
         let at = |milliseconds| StoreTime(Duration::from_millis(milliseconds));
         let next = |min_revision, revision, read_time| {
             let options = v1::ReadOptions { min_revision, revision, ..v1::ReadOptions::default() };
-            next(&kv.current(), options, read_time)
+            next_action(&kv.current(), options, read_time)
         };
-        assert_eq!(next(0, 0, None), Next::NoData);
+        assert_eq!(next(0, 0, None), ReadAction::NoData);
 
         let put = v1::PutRequest { key: "k".into(), ttl_ms: 1000, ..v1::PutRequest::default() };
         let commands = vec![v1::Command::from(Command::Put(put)).encode_to_vec().into()];
         let content = EntryContent::Commands { store_time: at(0), commands };
         let position = LogPosition { term: Term(1), index: LogIndex(2) };
         kv.apply(&CommittedEntry { position, content }).unwrap();
-        assert_eq!(next(0, 0, None), Next::Answer);
-        assert_eq!(next(1, 1, Some(at(999))), Next::Answer);
-        assert_eq!(next(0, 0, Some(at(1000))), Next::Wait(Lack::Expiry(at(1000))));
-        assert_eq!(next(2, 1, Some(at(1000))), Next::Wait(Lack::Revision(Revision(2))));
-        assert_eq!(next(0, 2, Some(at(1000))), Next::Past);
+        assert_eq!(next(0, 0, None), ReadAction::Answer);
+        assert_eq!(next(1, 1, Some(at(999))), ReadAction::Answer);
+        assert_eq!(next(0, 0, Some(at(1000))), ReadAction::Wait(ReadBlocker::Expiry(at(1000))));
+        assert_eq!(next(2, 1, Some(at(1000))), ReadAction::Wait(ReadBlocker::Revision(Revision(2))));
+        assert_eq!(next(0, 2, Some(at(1000))), ReadAction::Past);
     }
 }

@@ -35,23 +35,24 @@ impl Engine {
             return Err(self.unavailable("the cluster is not formed yet: waiting for its initial members"));
         }
         if create.from_revision == 0 && self.inner.kv.with_store(is_untouched) {
-            return Err(self.without_data());
+            return Err(self.no_data_error());
         }
         self.permit_watch(create.range.as_ref())?;
         let keys = v1::Selection { range: create.range.clone(), ..v1::Selection::default() };
-        self.write_check(METHOD, Some(&keys), Ok(()));
+        self.audit_permission_check(METHOD, Some(&keys), Ok(()));
         Ok(hub.watch(create, lane)?)
     }
 
-    /// Refuses a watch that the caller may not have, or may no longer have, and writes that to the audit log.
+    /// Denies a watch for which the caller has no permission, or no longer has it, and writes the denial to the audit
+    /// log.
     pub(crate) fn permit_watch(&self, range: Option<&v1::KeyRange>) -> Result<(), EngineError> {
         let keys = v1::Selection { range: range.cloned(), ..v1::Selection::default() };
         let permitted = self.inner.kv.with_store(|store| self.permit_accesses(store, &keys));
-        permitted.map(drop).inspect_err(|error| self.write_check(METHOD, Some(&keys), Err(error)))
+        permitted.map(drop).inspect_err(|error| self.audit_permission_check(METHOD, Some(&keys), Err(error)))
     }
 
-    /// Returns the next time that somebody may have lost a right.
-    pub(crate) fn rights_changed(&self) -> impl Future<Output = ()> + Send + use<> {
+    /// Resolves the next time that the caller may have lost a permission.
+    pub(crate) fn permissions_changed(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut changes = self.inner.kv.access_changes();
         let caller = self.caller.clone();
         let mut file_changes = caller.as_ref().and_then(|caller| caller.file_changes());
@@ -68,10 +69,10 @@ impl Engine {
     /// Resolves when a stream of watches that is opened now must move to another node, because the data here is too old
     /// for this node to be ready. Nothing else would tell its client:
     /// ```text
-    /// claimant    watches the lock on member F
+    /// waiter      watches the lock on member F
     /// F           is partitioned, or gets or applies the log too slowly
     /// holder      releases the lock: committed by the others
-    /// claimant    waits, and no client holds the lock
+    /// waiter      waits, and no client holds the lock
     /// ```
     pub(crate) fn until_stale(&self) -> impl Future<Output = ()> + Send + use<> {
         let consensus = self.consensus().clone();

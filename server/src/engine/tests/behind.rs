@@ -1,4 +1,4 @@
-//! The answers of a member that has not applied what others have.
+//! The responses of a member that has not applied the entries that the others have.
 
 use d_engine_proto::DetailedStatus;
 use d_engine_proto::v1::access_change::Change;
@@ -9,15 +9,15 @@ use d_engine_proto::v1::watch_request::Action;
 
 use super::pipeline::{ask, get};
 use super::*;
-pub(super) use crate::cluster::{Held, Hold, hold_up};
+pub(super) use crate::cluster::{ApplyGate, PausableStore, pause_apply};
 use crate::consensus::Role;
 use crate::engine::Pipeline;
 
 /// A leader that has written a key, and a learner.
-async fn start(hold: &Hold) -> Cluster {
-    let cluster = Cluster::start_beside(None, 2, &config(), Some((2, hold))).await;
+async fn start(gate: &ApplyGate) -> Cluster {
+    let cluster = Cluster::start_beside(None, 2, &config(), Some((2, gate))).await;
     let leader = &cluster.0[0];
-    within(leader.engine.consensus().leading_changes().wait_for(|reigning| *reigning)).await.unwrap();
+    within(leader.engine.consensus().leading_changes().wait_for(|is_leading| *is_leading)).await.unwrap();
     leader.put("k").await;
     cluster
 }
@@ -62,9 +62,9 @@ async fn read_in_a_pipeline(engine: &Engine) -> Result<bool, Option<ErrorCode>> 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_has_no_data_yet_sends_reads_and_watches_to_others() {
-    let hold = Hold::default();
-    let release = hold_up(&hold);
-    let cluster = start(&hold).await;
+    let gate = ApplyGate::default();
+    let release = pause_apply(&gate);
+    let cluster = start(&gate).await;
     let Node { engine, kv, .. } = &cluster.0[1];
     let unavailable = Some(ErrorCode::Unavailable);
     // Its leader tells it that there is data.
@@ -91,7 +91,7 @@ async fn a_member_that_has_no_data_yet_sends_reads_and_watches_to_others() {
     assert_eq!(watch(0).unwrap().from(), Revision(2));
 }
 
-/// Embedding programs could do so in the first release. Clients ask other members, since this node may be about to
+/// Embedding applications could do so in the first release. Clients ask other members, since this node may be about to
 /// replace a member.
 #[tokio::test(flavor = "multi_thread")]
 async fn before_there_is_a_cluster_only_programs_that_embed_the_node_read_that_there_is_nothing() {
@@ -103,15 +103,15 @@ async fn before_there_is_a_cluster_only_programs_that_embed_the_node_read_that_t
     assert_eq!(read_in_a_pipeline(engine).await, Err(Some(ErrorCode::Unavailable)));
 }
 
-/// Otherwise a client that waits there for a lock would wait for ever.
+/// Otherwise a client that waits there for a lock would wait forever.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_ends_on_a_member_that_hears_its_leader_and_applies_nothing_any_more() {
-    let hold = Hold::default();
-    let cluster = start(&hold).await;
+    let gate = ApplyGate::default();
+    let cluster = start(&gate).await;
     let Node { engine, address, .. } = &cluster.0[1];
     within(engine.consensus().leader_changes().wait_for(Option::is_some)).await.unwrap();
     within(engine.consensus().until_joined()).await;
-    let _release = hold_up(&hold);
+    let _release = pause_apply(&gate);
     cluster.0[0].put("other").await;
 
     let range = Some(v1::KeyRange { start: "k".into(), end: "l".into() });
@@ -132,15 +132,15 @@ async fn a_watch_ends_on_a_member_that_hears_its_leader_and_applies_nothing_any_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_is_behind_catches_up_only_for_a_caller_with_credentials() {
-    let hold = Hold::default();
-    let cluster = start(&hold).await;
+    let gate = ApplyGate::default();
+    let cluster = start(&gate).await;
     enable_authentication(&cluster.0[0]).await;
     within(cluster.0[1].engine.consensus().until_joined()).await;
     let anonymous = cluster.0[1].engine.on_behalf_of(crate::engine::Caller::new(None, None, None, None));
     until("authentication is enabled there", || anonymous.check_credentials().is_err()).await;
     let with_token = anonymous.on_behalf_of(crate::engine::Caller::new(None, None, Some("99.00"), None));
 
-    let release = hold_up(&hold);
+    let release = pause_apply(&gate);
     change(&cluster.0[0], Change::SetMode(v1::AccessMode::Off.into())).await;
     assert_eq!(code(anonymous.authenticate().await), Some(ErrorCode::Unauthenticated));
     // Polled in this order, so the check begins while the member is behind.
@@ -150,8 +150,8 @@ async fn a_member_that_is_behind_catches_up_only_for_a_caller_with_credentials()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_leader_serves_nothing_by_permissions_that_its_predecessor_has_revoked() {
-    let hold = Hold::default();
-    let cluster = Cluster::start_beside(None, 3, &config(), Some((2, &hold))).await;
+    let gate = ApplyGate::default();
+    let cluster = Cluster::start_beside(None, 3, &config(), Some((2, &gate))).await;
     let transfer = |to| v1::TransferLeadershipRequest { to };
     cluster.roles().await.0.engine.transfer_leadership(transfer(1), soon()).await.unwrap();
     let (old, new) = (cluster.roles().await.0, &cluster.0[1]);
@@ -160,7 +160,7 @@ async fn a_new_leader_serves_nothing_by_permissions_that_its_predecessor_has_rev
     old.engine.put(v1::PutRequest { lease, ..put("k") }, soon()).await.unwrap();
     let (root, alice) = (log_in(new, "root").await, log_in(new, "alice").await);
 
-    let (release, engine) = (hold_up(&hold), old.engine.clone());
+    let (release, engine) = (pause_apply(&gate), old.engine.clone());
     change(old, Change::TakeRole(v1::UserRole { user: "alice".to_owned(), role: "root".to_owned() })).await;
     tokio::spawn(async move { engine.transfer_leadership(transfer(2), soon()).await });
     until("the member that is behind leads", || new.engine.consensus().role() == Role::Leader).await;

@@ -1,4 +1,4 @@
-//! What a member reports of a change that it forwards, if the leader's responses leave the outcome open.
+//! The outcome that a member reports for a forwarded membership change, if the leader's responses leave it unknown.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

@@ -2,14 +2,14 @@
 
 use d_engine_proto::etcd;
 
-use super::behind::{Hold, hold_up};
+use super::behind::{ApplyGate, pause_apply};
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lagging_member_holds_back_the_writes_of_a_busy_connection_only() {
     const WRITES: usize = 8;
-    let hold = Hold::default();
-    let cluster = Cluster::start_beside(None, 2, &config(), Some((2, &hold))).await;
+    let gate = ApplyGate::default();
+    let cluster = Cluster::start_beside(None, 2, &config(), Some((2, &gate))).await;
     let (leader, others) = cluster.roles().await;
     let connect = async || etcd::kv_client::KvClient::connect(format!("http://{}", others[0].address)).await.unwrap();
     let (busy, other) = (connect().await, connect().await);
@@ -22,7 +22,7 @@ async fn a_lagging_member_holds_back_the_writes_of_a_busy_connection_only() {
     send(&other, "first".into(), 1).await.unwrap().unwrap();
     let before = on_leader();
 
-    let release = hold_up(&hold);
+    let release = pause_apply(&gate);
     let mut writes: Vec<_> = (0..WRITES).map(|n| send(&busy, n.to_string(), 1_000_000)).collect();
     until("one is forwarded", || on_leader() > before).await;
     until("the others wait", || others[0].engine.inner.pacing.waiting_bytes() > (WRITES - 1) * 1_000_000).await;

@@ -4,7 +4,7 @@ use std::future::poll_fn;
 use std::task::Poll;
 
 use d_engine_proto::v1::answer::Reply;
-use d_engine_proto::v1::operation::Request as Asked;
+use d_engine_proto::v1::operation::Request;
 use prost::Message as _;
 
 use super::*;
@@ -12,17 +12,17 @@ use crate::engine::{ENVELOPE_BYTES, Pipeline};
 use crate::limits::PIPELINE_BATCH_BYTES_MAX;
 
 /// Begins operations that arrive together, with ids from 1 on, and waits for their answers.
-pub(super) async fn ask(pipeline: &mut Pipeline, requests: Vec<Asked>) -> Vec<Reply> {
+pub(super) async fn ask(pipeline: &mut Pipeline, requests: Vec<Request>) -> Vec<Reply> {
     exchange(pipeline, requests, false).await
 }
 
 /// `forward`: the caller cannot reach the leader.
-async fn exchange(pipeline: &mut Pipeline, requests: Vec<Asked>, forward: bool) -> Vec<Reply> {
+async fn exchange(pipeline: &mut Pipeline, requests: Vec<Request>, forward: bool) -> Vec<Reply> {
     pipeline.arrive();
     let count = requests.len();
     for (id, request) in (1..).zip(requests) {
         let operation = v1::Operation { id, request: Some(request), forward, ..Default::default() };
-        pipeline.begin(operation, 1, PATIENCE).unwrap();
+        pipeline.begin(operation, 1, TEST_TIMEOUT).unwrap();
     }
     let mut answers = Vec::new();
     while answers.len() < count {
@@ -41,9 +41,9 @@ async fn exchange(pipeline: &mut Pipeline, requests: Vec<Asked>, forward: bool) 
     answers.into_iter().map(|answer| answer.reply.unwrap()).collect()
 }
 
-pub(super) fn get(key: &'static str, consistency: Consistency) -> Asked {
+pub(super) fn get(key: &'static str, consistency: Consistency) -> Request {
     let read = v1::ReadOptions { consistency: consistency.into(), ..Default::default() };
-    Asked::Get(v1::GetRequest { key: key.into(), read: Some(read) })
+    Request::Get(v1::GetRequest { key: key.into(), read: Some(read) })
 }
 
 #[track_caller]
@@ -59,17 +59,17 @@ async fn a_follower_answers_the_reads_it_may_and_names_the_leader_for_the_rest()
     leader.put("k").await;
     let mut pipeline = Pipeline::new(followers[0].engine.clone());
     let requests = vec![
-        Asked::Put(put("k")),
+        Request::Put(put("k")),
         get("k", Consistency::Linearizable),
         get("k", Consistency::Lease),
-        Asked::LeaseRenew(v1::LeaseRenewRequest { lease: 1 }),
+        Request::LeaseRenew(v1::LeaseRenewRequest { lease: 1 }),
         get("k", Consistency::Eventual),
     ];
     let replies = ask(&mut pipeline, requests).await;
     assert!(value(&replies[1]).is_some(), "what was acknowledged is read everywhere");
     assert!(matches!(replies[4], Reply::Get(_)));
-    for refused in [&replies[0], &replies[2], &replies[3]] {
-        let Reply::Error(error) = refused else { panic!("{refused:?}") };
+    for rejected in [&replies[0], &replies[2], &replies[3]] {
+        let Reply::Error(error) = rejected else { panic!("{rejected:?}") };
         let detail = error.detail.as_ref().unwrap();
         assert_eq!(ErrorCode::from_number(detail.code), Some(ErrorCode::NotLeader));
         assert_eq!(detail.leader.as_ref().unwrap().node_id, leader.engine.consensus().node_id().get());
@@ -77,19 +77,19 @@ async fn a_follower_answers_the_reads_it_may_and_names_the_leader_for_the_rest()
     assert!(pipeline.is_idle());
 }
 
-/// As for a client behind a tunnel, which leads to one member, and to another one next time.
+/// As for a client behind a tunnel, which leads to a different member each time.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_has_the_leader_do_what_the_caller_asks_to_be_forwarded() {
     let cluster = Cluster::start(3).await;
     let (leader, followers) = cluster.roles().await;
     let mut pipelines: Vec<_> = followers.iter().map(|node| Pipeline::new(node.engine.clone())).collect();
-    let register = vec![Asked::SessionRegister(v1::SessionRegisterRequest::default())];
+    let register = vec![Request::SessionRegister(v1::SessionRegisterRequest::default())];
     let [Reply::SessionRegister(registered)] = &exchange(&mut pipelines[0], register, true).await[..] else {
         panic!("no session")
     };
     let session = Some(v1::SessionCall { session: registered.session, sequence: 1, acknowledged_through: 0 });
     for (pipeline, follower) in pipelines.iter_mut().zip(&followers) {
-        let same = vec![Asked::Put(v1::PutRequest { session, ..put("k") }), get("k", Consistency::Lease)];
+        let same = vec![Request::Put(v1::PutRequest { session, ..put("k") }), get("k", Consistency::Lease)];
         let replies = exchange(pipeline, same, true).await;
         let Reply::Put(answer) = &replies[0] else { panic!("{replies:?}") };
         let header = answer.header.unwrap();
@@ -100,11 +100,11 @@ async fn a_follower_has_the_leader_do_what_the_caller_asks_to_be_forwarded() {
 
     let pipeline = &mut pipelines[0];
     let grant = v1::LeaseGrantRequest { lease: 7, ttl_ms: LONG_MS, session: None };
-    assert!(matches!(exchange(pipeline, vec![Asked::LeaseGrant(grant)], true).await[..], [Reply::LeaseGrant(_)]));
+    assert!(matches!(exchange(pipeline, vec![Request::LeaseGrant(grant)], true).await[..], [Reply::LeaseGrant(_)]));
     let requests = vec![
-        Asked::LeaseRenew(v1::LeaseRenewRequest { lease: 7 }),
-        Asked::LeaseRenew(v1::LeaseRenewRequest { lease: 8 }),
-        Asked::Compact(v1::CompactRequest { target: Some(Target::OlderThanMs(LONG_MS)) }),
+        Request::LeaseRenew(v1::LeaseRenewRequest { lease: 7 }),
+        Request::LeaseRenew(v1::LeaseRenewRequest { lease: 8 }),
+        Request::Compact(v1::CompactRequest { target: Some(Target::OlderThanMs(LONG_MS)) }),
         get("k", Consistency::Linearizable),
     ];
     let replies = exchange(pipeline, requests, true).await;
@@ -117,7 +117,7 @@ async fn a_follower_has_the_leader_do_what_the_caller_asks_to_be_forwarded() {
     assert!(pipeline.is_idle());
 }
 
-/// Waiting here for a leader would only add to what the client repeats itself.
+/// Waiting here for a leader would only add to the client's own retries.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_no_leader_takes_is_refused_as_by_any_node_that_does_not_lead() {
     let silent = listen().await;
@@ -125,7 +125,7 @@ async fn what_no_leader_takes_is_refused_as_by_any_node_that_does_not_lead() {
     let engine = &cluster.0[0].engine;
     let remote_client = crate::engine::auth::caller::Caller::new(None, None, None, engine.issuer());
     let mut pipeline = Pipeline::new(engine.on_behalf_of(remote_client));
-    let replies = exchange(&mut pipeline, vec![Asked::Put(put("k"))], true).await;
+    let replies = exchange(&mut pipeline, vec![Request::Put(put("k"))], true).await;
     let Reply::Error(error) = &replies[0] else { panic!("{replies:?}") };
     let detail = error.detail.as_ref().unwrap();
     assert_eq!((detail.code, detail.outcome()), (ErrorCode::NotLeader.number(), Outcome::NotApplied), "{error:?}");
@@ -139,9 +139,9 @@ async fn a_read_is_answered_when_the_revision_it_waits_for_is_applied() {
     let mut pipeline = Pipeline::new(leader.engine.clone());
     leader.put("a").await;
     let read = Some(v1::ReadOptions { consistency: Consistency::Eventual.into(), min_revision: 2, revision: 0 });
-    let request = Some(Asked::Get(v1::GetRequest { key: "b".into(), read }));
+    let request = Some(Request::Get(v1::GetRequest { key: "b".into(), read }));
     pipeline.arrive();
-    pipeline.begin(v1::Operation { id: 1, request, ..Default::default() }, 1, PATIENCE).unwrap();
+    pipeline.begin(v1::Operation { id: 1, request, ..Default::default() }, 1, TEST_TIMEOUT).unwrap();
     let (waits, polled) = oneshot::channel();
     let mut waits = Some(waits);
     let answered = tokio::spawn(poll_fn(move |context| {
@@ -166,8 +166,8 @@ async fn a_read_that_came_to_its_deadline_waits_for_no_revision_any_more() {
     let mut pipeline = Pipeline::new(leader.engine.clone());
     let read = Some(v1::ReadOptions { consistency: Consistency::Eventual.into(), min_revision: 9, revision: 0 });
     pipeline.arrive();
-    for (id, timeout) in [(1, Duration::from_millis(1)), (2, PATIENCE)] {
-        let request = Some(Asked::Get(v1::GetRequest { key: "a".into(), read }));
+    for (id, timeout) in [(1, Duration::from_millis(1)), (2, TEST_TIMEOUT)] {
+        let request = Some(Request::Get(v1::GetRequest { key: "a".into(), read }));
         pipeline.begin(v1::Operation { id, request, ..Default::default() }, 1, timeout).unwrap();
     }
     let first = poll_fn(|context| {
@@ -179,12 +179,12 @@ async fn a_read_that_came_to_its_deadline_waits_for_no_revision_any_more() {
     assert_eq!(pipeline.reads_behind(), 1);
 }
 
-/// Neither by themselves nor in a pipeline.
+/// Neither as unary requests nor in a pipeline.
 #[tokio::test(flavor = "multi_thread")]
 async fn linearizable_and_lease_reads_never_return_expired_keys() {
     let cluster = Cluster::start(3).await;
     let (leader, followers) = cluster.roles().await;
-    let last_deadline = leader.put_what_ends_together().await;
+    let last_deadline = leader.put_keys_expiring_together().await;
     let watch_it_end = |node: &'static str, reader: &Node, consistency: Consistency| {
         let (leader, reader) = (leader.engine.clone(), reader.engine.clone());
         let mut pipeline = Pipeline::new(reader.clone());
@@ -195,7 +195,7 @@ async fn linearizable_and_lease_reads_never_return_expired_keys() {
             for pipelined in [false, true].into_iter().cycle() {
                 let before = leader.consensus().store_time().unwrap();
                 let count = if pipelined {
-                    match &ask(&mut pipeline, vec![Asked::Range(request.clone())]).await[0] {
+                    match &ask(&mut pipeline, vec![Request::Range(request.clone())]).await[0] {
                         Reply::Range(range) => range.count,
                         _ => continue,
                     }
@@ -232,7 +232,7 @@ async fn answers_never_pile_up_beyond_a_message() {
     pipeline.arrive();
     let begin = |pipeline: &mut Pipeline, id, consistency| {
         let request = Some(get("k", consistency));
-        pipeline.begin(v1::Operation { id, request, ..Default::default() }, 1, PATIENCE).unwrap();
+        pipeline.begin(v1::Operation { id, request, ..Default::default() }, 1, TEST_TIMEOUT).unwrap();
     };
     let mut begun = 0;
     while pipeline.has_room() {
@@ -240,7 +240,8 @@ async fn answers_never_pile_up_beyond_a_message() {
         begin(&mut pipeline, begun, Consistency::Eventual);
         assert!(begun <= at_most as u64, "{begun} answers wait to be sent");
     }
-    // Reads for whose answers there is no room wait in the table, others for the read barrier.
+    // Reads whose answers do not fit into the output buffer wait in the table, and the others wait for the read
+    // barrier.
     for id in 100..200 {
         begin(&mut pipeline, id, [Consistency::Eventual, Consistency::Linearizable][usize::from(id % 2 == 0)]);
     }
@@ -265,8 +266,8 @@ async fn a_pipeline_that_is_dropped_leaves_nothing_pending() {
     let mut pipeline = Pipeline::new(leader.engine.clone());
     pipeline.arrive();
     for id in 1..=1000 {
-        let request = if id % 2 == 0 { Asked::Put(put("k")) } else { get("k", Consistency::Linearizable) };
-        pipeline.begin(v1::Operation { id, request: Some(request), ..Default::default() }, 1, PATIENCE).unwrap();
+        let request = if id % 2 == 0 { Request::Put(put("k")) } else { get("k", Consistency::Linearizable) };
+        pipeline.begin(v1::Operation { id, request: Some(request), ..Default::default() }, 1, TEST_TIMEOUT).unwrap();
     }
     poll_fn(|context| {
         pipeline.poll(context);

@@ -16,14 +16,14 @@ async fn reads_with_another_policy_than_the_servers_are_refused() {
     let (leader, _) = cluster.roles().await;
     leader.put("k").await;
     let mut pipeline = Pipeline::new(leader.engine.clone());
-    for asked in [Consistency::Lease, Consistency::Eventual] {
-        let read = Some(v1::ReadOptions { consistency: asked.into(), ..Default::default() });
-        let refused = leader.engine.get(v1::GetRequest { key: "k".into(), read }, soon()).await;
-        assert_eq!(code(refused), Some(ErrorCode::FailedPrecondition), "{asked:?}");
-        let replies = ask(&mut pipeline, vec![get("k", asked)]).await;
-        let Reply::Error(refused) = &replies[0] else { panic!("{asked:?}: {replies:?}") };
-        let detail = refused.detail.as_ref().unwrap();
-        assert_eq!(ErrorCode::from_number(detail.code), Some(ErrorCode::FailedPrecondition), "{asked:?}");
+    for requested in [Consistency::Lease, Consistency::Eventual] {
+        let read = Some(v1::ReadOptions { consistency: requested.into(), ..Default::default() });
+        let rejected = leader.engine.get(v1::GetRequest { key: "k".into(), read }, soon()).await;
+        assert_eq!(code(rejected), Some(ErrorCode::FailedPrecondition), "{requested:?}");
+        let replies = ask(&mut pipeline, vec![get("k", requested)]).await;
+        let Reply::Error(rejected) = &replies[0] else { panic!("{requested:?}: {replies:?}") };
+        let detail = rejected.detail.as_ref().unwrap();
+        assert_eq!(ErrorCode::from_number(detail.code), Some(ErrorCode::FailedPrecondition), "{requested:?}");
     }
     for served in [Consistency::Unspecified, Consistency::Linearizable] {
         assert!(leader.get("k", served).await.is_some(), "{served:?}");
@@ -32,7 +32,7 @@ async fn reads_with_another_policy_than_the_servers_are_refused() {
     }
 }
 
-/// A member without a quorum answers from its own state, or not at all.
+/// A member without a quorum responds from its own state, or not at all.
 #[tokio::test(flavor = "multi_thread")]
 async fn serializable_reads_of_etcd_promise_no_less_than_the_server() {
     let silent = listen().await;

@@ -2,20 +2,20 @@
 
 use std::sync::mpsc::SyncSender;
 
-use super::behind::{Hold, hold_up};
+use super::behind::{ApplyGate, pause_apply};
 use super::*;
 use crate::limits::ENTRIES_IN_FLIGHT_MAX;
 
-/// A leader that can be held up, and a learner.
-async fn start(hold: &Hold) -> Cluster {
-    let cluster = Cluster::start_beside(None, 2, &config(), Some((1, hold))).await;
+/// A leader whose state machine can be paused, and a learner.
+async fn start(gate: &ApplyGate) -> Cluster {
+    let cluster = Cluster::start_beside(None, 2, &config(), Some((1, gate))).await;
     cluster.roles().await;
     cluster
 }
 
-/// Holds up the leader with a put, and returns once the learner shows that put.
-async fn stall(cluster: &Cluster, hold: &Hold) -> SyncSender<()> {
-    let (release, engine) = (hold_up(hold), cluster.0[0].engine.clone());
+/// Pauses the leader's state machine at a put, and returns once the learner shows that put.
+async fn stall(cluster: &Cluster, gate: &ApplyGate) -> SyncSender<()> {
+    let (release, engine) = (pause_apply(gate), cluster.0[0].engine.clone());
     tokio::spawn(async move { engine.put(put("slow"), soon()).await });
     until("the learner has the put", || cluster.0[1].kv.current().value(b"slow").is_some()).await;
     release
@@ -43,13 +43,13 @@ const UNKNOWN: u64 = 77_777;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn renewals_are_confirmed_while_nothing_is_applied_and_the_log_is_full() {
-    let hold = Hold::default();
-    let cluster = start(&hold).await;
+    let gate = ApplyGate::default();
+    let cluster = start(&gate).await;
     let leader = &cluster.0[0];
     let (renewed_before, never_renewed) = (leader.grant(LONG_MS).await, leader.grant(LONG_MS).await);
     renew(leader, renewed_before).await.unwrap();
     until("it is applied", || leader.kv.current().lease(renewed_before).unwrap().kept).await;
-    let release = stall(&cluster, &hold).await;
+    let release = stall(&cluster, &gate).await;
     for entries in 2..=ENTRIES_IN_FLIGHT_MAX as u64 {
         let engine = leader.engine.clone();
         tokio::spawn(async move { engine.put(put("k"), soon()).await });
@@ -65,13 +65,13 @@ async fn renewals_are_confirmed_while_nothing_is_applied_and_the_log_is_full() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lease_is_not_renewed_after_another_member_has_shown_its_revocation() {
-    let hold = Hold::default();
-    let cluster = start(&hold).await;
+    let gate = ApplyGate::default();
+    let cluster = start(&gate).await;
     let leader = &cluster.0[0];
     let lease = leader.grant(LONG_MS).await;
     renew(leader, lease).await.unwrap();
     until("it is applied", || leader.kv.current().lease(lease).unwrap().kept).await;
-    let release = stall(&cluster, &hold).await;
+    let release = stall(&cluster, &gate).await;
     let (engine, revoke) = (leader.engine.clone(), v1::LeaseRevokeRequest { lease: lease.get(), session: None });
     tokio::spawn(async move { engine.revoke_lease(revoke, soon()).await });
     until("the learner shows it", || cluster.0[1].kv.current().lease(lease).is_none()).await;
@@ -85,11 +85,11 @@ async fn a_lease_is_not_renewed_after_another_member_has_shown_its_revocation() 
 #[tokio::test(flavor = "multi_thread")]
 async fn renewed_leases_outlive_their_logged_deadlines_during_a_stall() {
     const TTL_MS: u64 = 4000;
-    let hold = Hold::default();
-    let cluster = start(&hold).await;
+    let gate = ApplyGate::default();
+    let cluster = start(&gate).await;
     let leader = &cluster.0[0];
     let leases = [kept(leader, TTL_MS).await, leader.grant(TTL_MS).await];
-    let release = stall(&cluster, &hold).await;
+    let release = stall(&cluster, &gate).await;
     let renew_both = async || {
         for lease in leases {
             assert_eq!(renew(leader, lease).await.unwrap(), TTL_MS);
@@ -110,11 +110,11 @@ async fn renewed_leases_outlive_their_logged_deadlines_during_a_stall() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_renews_leases_behind_requests_that_wait_for_the_state_machine() {
-    let hold = Hold::default();
-    let cluster = start(&hold).await;
+    let gate = ApplyGate::default();
+    let cluster = start(&gate).await;
     let leader = &cluster.0[0];
     let lease = kept(leader, LONG_MS).await;
-    let _release = stall(&cluster, &hold).await;
+    let _release = stall(&cluster, &gate).await;
     let before = deadline(leader, lease);
     // Each request is a batch of its own.
     let requests = stream::iter([UNKNOWN; 20].into_iter().chain([lease.get()])).then(|lease| async move {
@@ -127,12 +127,12 @@ async fn a_stream_renews_leases_behind_requests_that_wait_for_the_state_machine(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_first_renewal_does_not_wait_for_an_overdue_lease_in_its_batch() {
-    let hold = Hold::default();
-    let cluster = start(&hold).await;
+    let gate = ApplyGate::default();
+    let cluster = start(&gate).await;
     let leader = &cluster.0[0];
     let (lease, overdue) = (leader.grant(LONG_MS).await, leader.grant(1000).await);
     let due = leader.now().after(Duration::from_secs(1));
-    let release = stall(&cluster, &hold).await;
+    let release = stall(&cluster, &gate).await;
     until("it is overdue", || leader.now() > due).await;
     let engine = leader.engine.clone();
     let renewed = tokio::spawn(async move { engine.renew_anywhere(vec![overdue.get(), lease.get()], soon()).await });
@@ -143,10 +143,10 @@ async fn a_first_renewal_does_not_wait_for_an_overdue_lease_in_its_batch() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_etcd_stream_confirms_a_live_lease_while_a_dead_one_waits_on_any_member() {
-    let hold = Hold::default();
-    let cluster = start(&hold).await;
+    let gate = ApplyGate::default();
+    let cluster = start(&gate).await;
     let lease = kept(&cluster.0[0], LONG_MS).await.get();
-    let _release = stall(&cluster, &hold).await;
+    let _release = stall(&cluster, &gate).await;
     for node in &cluster.0 {
         let responses = node.engine.clone().keep_alive(KeepAliveApi::Etcd, stream::iter([UNKNOWN, lease]));
         let first = within(Box::pin(responses).next()).await.unwrap().unwrap();
@@ -159,8 +159,8 @@ async fn a_holder_is_not_confirmed_after_another_member_has_shown_its_loss() {
     use v1::HolderState::{Confirmed, Unspecified};
     use v1::operation::Request;
 
-    let hold = Hold::default();
-    let cluster = start(&hold).await;
+    let gate = ApplyGate::default();
+    let cluster = start(&gate).await;
     let leader = &cluster.0[0];
     let mut renewals = Vec::new();
     for key in ["deleted", "in range", "overwritten", "proclaimed", "untouched"] {
@@ -170,7 +170,7 @@ async fn a_holder_is_not_confirmed_after_another_member_has_shown_its_loss() {
         let holder = v1::LockHolder { key: key.into(), value: "v".into(), create_revision, ..Default::default() };
         renewals.push(v1::Renewal { id: lease, lease, holder: Some(holder) });
     }
-    let _release = stall(&cluster, &hold).await;
+    let _release = stall(&cluster, &gate).await;
     let range = Some(v1::KeyRange { start: "i".into(), end: "j".into() });
     for write in [
         Request::Delete(v1::DeleteRequest { key: "deleted".into(), ..Default::default() }),
@@ -189,7 +189,7 @@ async fn a_holder_is_not_confirmed_after_another_member_has_shown_its_loss() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_holder_is_not_confirmed_once_its_key_was_deleted_or_created_again() {
-    let cluster = start(&Hold::default()).await;
+    let cluster = start(&ApplyGate::default()).await;
     let (engine, lease) = (&cluster.0[0].engine, kept(&cluster.0[0], LONG_MS).await.get());
     let create =
         async || engine.put(v1::PutRequest { lease, ..put("k") }, soon()).await.unwrap().header.unwrap().revision;

@@ -1,7 +1,7 @@
-//! A store that has reached the limit on its size.
+//! A store that has reached its quota.
 
 use d_engine_proto::v1::answer::Reply;
-use d_engine_proto::v1::operation::Request as Asked;
+use d_engine_proto::v1::operation::Request;
 use d_engine_proto::v1::txn_operation::Operation;
 
 use super::pipeline::ask;
@@ -37,10 +37,10 @@ async fn a_full_store_takes_what_makes_it_no_larger_and_has_room_after_a_deletio
     let bytes = leader.kv.bytes();
     engine.limit_store(bytes);
 
-    let refused = engine.put(put("new"), soon()).await.unwrap_err();
+    let rejected = engine.put(put("new"), soon()).await.unwrap_err();
     let told = format!("{bytes} bytes, the quota is {bytes} (store.max_bytes)");
-    assert!(refused.to_string().contains(&told), "{refused}");
-    let detail = refused.detail();
+    assert!(rejected.to_string().contains(&told), "{rejected}");
+    let detail = rejected.detail();
     // Clients retry only errors that suggest a backoff.
     assert_eq!((detail.outcome(), detail.backoff_ms), (Outcome::NotApplied, 0));
     let full = Some(ErrorCode::ResourceExhausted);
@@ -54,7 +54,7 @@ async fn a_full_store_takes_what_makes_it_no_larger_and_has_room_after_a_deletio
     let grant = v1::LeaseGrantRequest { ttl_ms: LONG_MS, ..Default::default() };
     assert_eq!(code(engine.grant_lease(grant, soon()).await), full);
     let mut pipeline = Pipeline::new(engine.clone());
-    let replies = ask(&mut pipeline, vec![Asked::Put(put("new")), Asked::Put(put_value("k", "5678"))]).await;
+    let replies = ask(&mut pipeline, vec![Request::Put(put("new")), Request::Put(put_value("k", "5678"))]).await;
     assert!(matches!(&replies[..], [Reply::Error(_), Reply::Put(_)]), "{replies:?}");
 
     engine.put(own, soon()).await.unwrap();
@@ -68,7 +68,7 @@ async fn a_full_store_takes_what_makes_it_no_larger_and_has_room_after_a_deletio
     leader.put("new").await;
 }
 
-/// Otherwise they could fill the memory of every member while the store seems to have room.
+/// Otherwise clients could fill the memory of every member while the store seems to be below its quota.
 #[tokio::test(flavor = "multi_thread")]
 async fn whatever_clients_leave_in_the_store_counts_until_it_is_gone() {
     let cluster = Cluster::start(1).await;
@@ -118,7 +118,7 @@ async fn large_reads_of_a_pipeline_wait_for_memory_and_small_ones_do_not() {
     let engine = &leader.engine;
     engine.put(v1::PutRequest { value: vec![7; 100 << 10].into(), ..put("large") }, soon()).await.unwrap();
     leader.put("small").await;
-    let get = |key: &'static str| Asked::Get(v1::GetRequest { key: key.into(), read: None });
+    let get = |key: &'static str| Request::Get(v1::GetRequest { key: key.into(), read: None });
     let page = crate::engine::Cost::of(1 << 20).unwrap();
     let held: Vec<_> = std::iter::from_fn(|| engine.responses().try_acquire(page)).collect();
 
@@ -154,7 +154,7 @@ async fn large_past_reads_of_a_pipeline_wait_for_memory() {
 
     let mut pipeline = Pipeline::new(engine.clone());
     let mut large =
-        std::pin::pin!(ask(&mut pipeline, vec![Asked::Get(v1::GetRequest { key: "large".into(), read }); 9]));
+        std::pin::pin!(ask(&mut pipeline, vec![Request::Get(v1::GetRequest { key: "large".into(), read }); 9]));
     assert!(tokio::time::timeout(Duration::from_millis(100), &mut large).await.is_err());
     drop(held);
     assert!(large.await.iter().all(|reply| matches!(reply, Reply::Get(_)) && reply.encoded_len() > 500 << 10));

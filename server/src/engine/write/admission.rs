@@ -1,5 +1,6 @@
 //! Decides whether a write may enter the log. Every write of every API passes [`Engine::admit`], and a forwarded one
-//! passes it again on the leader. Nothing else creates an [`Admitted`], which is what [`proposal`](super::proposal) takes.
+//! passes it again on the leader. Nothing else creates an [`Admitted`], which is what [`proposal`](super::proposal)
+//! takes.
 
 use std::sync::OnceLock;
 
@@ -9,7 +10,7 @@ use d_engine_proto::v1::{self, command::Command};
 
 use super::sessions;
 use crate::consensus::{FeatureLevel, Role, Unsupported};
-use crate::engine::auth::audit::Event;
+use crate::engine::auth::audit::AuditEvent;
 use crate::engine::operation::take_session;
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::state_machine::kv::{self, KeyAccess, Store, any_access, level_of};
@@ -18,15 +19,16 @@ use crate::state_machine::kv::{self, KeyAccess, Store, any_access, level_of};
 pub(in crate::engine) enum Source<'a> {
     /// The caller of this engine.
     Caller {
-        /// Whether a follower forwards the write, instead of naming the leader.
+        /// Whether a follower forwards the write, instead of redirecting to the leader.
         forwards: bool,
         trace: Option<v1::TraceContext>,
-        /// Receives the line for the audit log, which is written once the write has ended.
-        audit: &'a OnceLock<Box<Event>>,
+        /// Receives the audit event, which is written once the write has completed.
+        audit: &'a OnceLock<Box<AuditEvent>>,
         /// An empty buffer for the encoded command. Many commands may share it.
         buffer: &'a mut BytesMut,
     },
-    /// A member that has admitted it from its caller. Its encoding is kept, because it may have fields of a newer version.
+    /// A member that has admitted the write from its own caller. The encoding is kept, because it may have fields of a
+    /// newer version.
     Member { encoded: Bytes },
 }
 
@@ -40,8 +42,8 @@ pub(in crate::engine) struct Admitted {
 }
 
 impl Engine {
-    /// Audits, validates and authorizes a write, checks that there is room for it, and encodes it with its trace. A write
-    /// that [must wait](Self::must_wait) comes here through [`wait_and_admit`](Self::wait_and_admit).
+    /// Audits, validates and authorizes a write, checks the quota and the headroom, and encodes the write with its
+    /// trace. A write that [must wait](Self::must_wait) comes here through [`wait_and_admit`](Self::wait_and_admit).
     #[inline]
     pub(in crate::engine) fn admit(&self, mut write: v1::Command, source: Source<'_>) -> Result<Admitted, EngineError> {
         // The audit log and the settings are those of the member that has received the write.
@@ -50,7 +52,7 @@ impl Engine {
             if !self.inner.config.leases_enabled && makes_lease(command) {
                 return Err(EngineError::LeasesDisabled);
             }
-            sessions::complete(command);
+            sessions::set_default_ttl(command);
             write.session = take_session(command);
             self.check_request_size(prost::Message::encoded_len(&write))?;
         }
@@ -64,7 +66,7 @@ impl Engine {
         let command = write.command.as_ref().ok_or_else(|| EngineError::internal("a valid write has no command"))?;
         if self.is_full() {
             if self.consensus().role() == Role::Leader {
-                self.refuse_growth(Some(command))?;
+                self.reject_growth(Some(command))?;
             } else if source.forwards() {
                 // A leader of version 0.4.0 or older leaves the quota to the member that forwards.
                 self.check_quota(command)?;
@@ -85,7 +87,7 @@ impl Engine {
     /// Whether the admission of a command may have to wait for other members.
     #[inline]
     pub(in crate::engine) fn must_wait(&self, command: &Command) -> bool {
-        matches!(command, Command::LeaseRevoke(_)) && self.has_file() || !self.uses(level_of(command))
+        matches!(command, Command::LeaseRevoke(_)) && self.has_access_file() || !self.uses(level_of(command))
     }
 
     /// As [`admit`](Self::admit), for any write.
@@ -96,7 +98,7 @@ impl Engine {
         deadline: Deadline,
     ) -> Result<Admitted, EngineError> {
         if let (Source::Caller { audit, .. }, Some(command)) = (&source, &write.command) {
-            self.know_lease(command, deadline).await.inspect_err(|_| self.begin_audit(command, audit))?;
+            self.catch_up_for_revoke(command, deadline).await.inspect_err(|_| self.begin_audit(command, audit))?;
         }
         let forwards = source.forwards();
         let admitted = self.admit(write, source)?;
@@ -105,15 +107,15 @@ impl Engine {
             if !forwards && self.consensus().role() != Role::Leader {
                 return Err(self.not_leader());
             }
-            // Boxed, so that other writes do not carry its size.
+            // Boxed, to keep the futures of other writes small.
             let checked = Box::pin(self.check_members(admitted.level, deadline)).await;
             checked.map_err(|reason| self.unsupported(admitted.level, &reason))?;
         }
         Ok(admitted)
     }
 
-    fn begin_audit(&self, command: &Command, audit: &OnceLock<Box<Event>>) {
-        if let Some(event) = self.audited_command(command) {
+    fn begin_audit(&self, command: &Command, audit: &OnceLock<Box<AuditEvent>>) {
+        if let Some(event) = self.command_audit_event(command) {
             audit.get_or_init(|| event);
         }
     }
@@ -128,7 +130,8 @@ impl Engine {
         level == FeatureLevel::Base || level <= self.inner.kv.with_store(|store| store.state().feature_level())
     }
 
-    /// Checks that every member supports a level. Once it is in use, no older node can join, so nobody is asked.
+    /// Checks that every member supports a level. Once the level is in use, no older node can join, so no member is
+    /// asked.
     pub(in crate::engine) async fn check_members(
         &self,
         level: FeatureLevel,
@@ -162,7 +165,7 @@ impl Source<'_> {
     }
 }
 
-/// Whether a command grants a lease, or writes a key with a time to live.
+/// Whether a command grants a lease, or writes a key with a TTL.
 fn makes_lease(command: &Command) -> bool {
     matches!(command, Command::LeaseGrant(_))
         || any_access(command, |access| match access {

@@ -1,14 +1,14 @@
-//! Calls that only the leader can serve, made on any member: other members forward them.
+//! Forwards leader-only requests, so that any member can accept them.
 //!
-//! A forwarded call is never forwarded again: a node that does not lead refuses it.
+//! A forwarded request is never forwarded again: a node that does not lead rejects it.
 //!
-//! The member that receives a call authenticates the caller, applies its access file and writes the audit line. The call
-//! names its author, and the leader checks that author's permissions again: see `auth::staleness`.
+//! The member that receives a request authenticates the caller, applies its access file and writes the audit line. The
+//! forwarded request names its author, and the leader checks that author's permissions again: see `auth::staleness`.
 //!
-//! For clients of etcd's API, which expect every member to serve them, a call is retried here. A command is retried only
-//! if it was certainly not applied; if no answer came, its outcome stays unknown. Renewals and reads of leases are
-//! retried in any case: repeating them does no harm. d-engine's own clients retry by themselves, and ask for this only
-//! if they cannot reach the leader. The client of an embedded engine never can.
+//! For clients of etcd's API, which expect every member to serve them, a request is retried here. A command is retried
+//! only if it was certainly not applied; if no response came, its outcome stays unknown. Renewals and reads of leases
+//! are always retried, because they are idempotent. d-engine's own clients retry by themselves, and ask for forwarding
+//! only if they cannot reach the leader. The client of an embedded engine never can.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -30,18 +30,18 @@ use crate::engine::auth::caller::Caller;
 use crate::engine::lease::holders::{leases_of, without_holder};
 use crate::engine::operation::method_of;
 use crate::engine::write::pacing::Permit;
-use crate::engine::{Deadline, Engine, EngineError, Inner, TURN, availability, deadline_exceeded};
+use crate::engine::{Deadline, Engine, EngineError, Inner, WAITING_IN_QUEUE, availability, deadline_exceeded};
 use crate::limits::{FORWARD_RETRY_PAUSE, PLAN_ANSWER_BYTES_MAX};
 use crate::state_machine::StateMachine as _;
 use crate::state_machine::kv::{Author, Denied, KvError, Need, Store};
-use crate::work::{cooperate, deliver};
+use crate::work::{cooperate, return_cooperatively};
 
-/// Random lease ids are below this. They, and the ids that are counted up from the greatest, stay exact as numbers in
-/// JSON.
-const DRAWN_LEASE_END: u64 = 1 << 52;
+/// Random lease IDs are below this. Both they and the IDs that are counted up from the greatest one stay exact as
+/// numbers in JSON.
+const RANDOM_LEASE_ID_END: u64 = 1 << 52;
 
-/// The pause between retries doubles up to this, since thousands of requests may wait for an election. A new leader ends
-/// it at once.
+/// The pause between retries doubles up to this, since thousands of requests may wait for an election. A new leader
+/// ends it at once.
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(320);
 
 fn is_renewal(call: &Call) -> bool {
@@ -59,20 +59,20 @@ pub(in crate::engine) async fn pause_before_retry(
     pause: &mut Duration,
     deadline: Deadline,
 ) -> bool {
-    // A node that has ended finds no leader any more: its clients have to ask other members.
+    // A stopped node never finds a leader again: its clients have to ask other members.
     if consensus.failure().borrow().is_some() || Deadline::now() + FORWARD_RETRY_PAUSE >= deadline {
         return false;
     }
     let mut leader = consensus.leader_changes();
     leader.mark_unchanged();
-    // Retried when the leader changes, and else after the pause.
+    // Retries when the leader changes, or else after the pause.
     let left = deadline.saturating_duration_since(Deadline::now());
     let changed = tokio::time::timeout((left / 2).clamp(FORWARD_RETRY_PAUSE, *pause), leader.changed()).await;
     *pause = if changed.is_ok() { FORWARD_RETRY_PAUSE } else { RETRY_PAUSE_MAX.min(*pause * 2) };
     true
 }
 
-pub(in crate::engine) fn explain_forward(consensus: &Consensus, error: ForwardError) -> EngineError {
+pub(in crate::engine) fn forward_error(consensus: &Consensus, error: ForwardError) -> EngineError {
     match error {
         ForwardError::NotTaken(reason) => availability::unavailable(consensus, reason),
         ForwardError::Unanswered(reason) => EngineError::of(
@@ -85,16 +85,16 @@ pub(in crate::engine) fn explain_forward(consensus: &Consensus, error: ForwardEr
 
 #[doc(hidden)]
 impl Engine {
-    /// Serves the calls that other members forward to this node. Must be called once.
+    /// Serves the requests that other members forward to this node. Must be called once.
     pub(in crate::engine) fn serve_forwarded(&self) {
         let engine: Weak<Inner> = Arc::downgrade(&self.inner);
-        let handler: ForwardHandler = Arc::new(move |call, patience| {
+        let handler: ForwardHandler = Arc::new(move |call, timeout| {
             let engine = engine.upgrade().map(|inner| Self { inner, caller: None });
             async move {
                 let answer = match (engine, v1::ForwardedCall::decode(call)) {
                     (Some(engine), Ok(v1::ForwardedCall { call: Some(call), author, client, names_caller })) => {
                         let flow = client.parse().map_or(Flow::Local, Flow::Connection);
-                        engine.run_forwarded(flow, call, Author(author), names_caller, Deadline::now() + patience).await
+                        engine.run_forwarded(flow, call, Author(author), names_caller, Deadline::now() + timeout).await
                     }
                     (None, _) => Err(EngineError::Stopped),
                     _ => Err(EngineError::rejected(
@@ -114,7 +114,8 @@ impl Engine {
         self.inner.consensus.serve_forwarded(handler, level);
     }
 
-    /// Serves a call from another member, if its author may make it. See [`v1::ForwardedCall`] for the arguments.
+    /// Serves a request from another member, if its author has the permission. See [`v1::ForwardedCall`] for the
+    /// arguments.
     async fn run_forwarded(
         self,
         flow: Flow,
@@ -127,7 +128,7 @@ impl Engine {
             return self.commit_forwarded(flow, encoded, names_caller, deadline).await.map(Answer::Reply);
         }
         self.check_roles_apply(author, names_caller, deadline).await?;
-        // Otherwise an older member has checked it, and names no author.
+        // Otherwise an older member has authorized the request, and names no author.
         let has_author = (names_caller && !without!("forwarded-author")) || matches!(call, Call::Operation(_));
         self.on_behalf_of(has_author.then(|| Caller::forwarded(author, names_caller))).run_here(call, deadline).await
     }
@@ -148,7 +149,7 @@ impl Engine {
         crate::faults::reached(crate::faults::RECEIVED, method).await?;
         self.check_roles_apply(Author::from(&write), names_caller, deadline).await?;
         let reply = match self.wait_and_admit(write, Source::Member { encoded }, deadline).await {
-            // As if it had been applied: only in that form does every version recognize the reason.
+            // Encoded as a reply of the state machine: only in that form does every version recognize the reason.
             Err(EngineError::Refused(reason)) => {
                 let reply = Some(Reply::Error(reason.into()));
                 v1::CommandReply { revision: self.revision().get(), reply }.encode_to_vec().into()
@@ -160,7 +161,8 @@ impl Engine {
         Ok(reply)
     }
 
-    /// Proposes a write on the member that leads. On return its effects can be read here, unless that takes too long.
+    /// Proposes a write on the leader, whichever member that is. On return its effects can be read here, unless that
+    /// takes too long.
     pub(super) async fn commit_on_leader(
         &self,
         write: &Admitted,
@@ -205,11 +207,11 @@ impl Engine {
 
     async fn pace(&self, flow: Flow, command: &[u8], deadline: Deadline) -> Result<Permit<'_>, EngineError> {
         let permit = self.inner.pacing.acquire(flow, Load::of(command, self.inner.kv.extra_cost(command)));
-        tokio::time::timeout_at(deadline, permit).await.map_err(|_| deadline_exceeded(TURN))
+        tokio::time::timeout_at(deadline, permit).await.map_err(|_| deadline_exceeded(WAITING_IN_QUEUE))
     }
 
-    /// Waits until this node has applied what the answer reports: otherwise the next read here would seem older. The
-    /// write is done even if this node never gets that far, for instance because it stops.
+    /// Waits until this node has applied the revision in the response: otherwise the next read here would be stale. The
+    /// write has succeeded even if this node never gets that far, for instance because it stops.
     async fn wait_until_applied_here(&self, header: Option<v1::ResponseHeader>, deadline: Deadline) {
         let revision = header.map_or(0, |header| header.revision);
         let mut failure = self.inner.consensus.failure();
@@ -223,32 +225,39 @@ impl Engine {
     /// As [`put`](Self::put), on any member.
     ///
     /// # Errors
-    /// As [`put`](Self::put), but any member may be asked.
+    /// As [`put`](Self::put), but any member accepts the request.
     pub async fn put_anywhere(
         &self,
         request: v1::PutRequest,
         deadline: Deadline,
     ) -> Result<v1::PutResponse, EngineError> {
-        match deliver(self.write(Command::Put(request), OnFollower::ForwardAndRetry, deadline).await).await? {
+        match return_cooperatively(self.write(Command::Put(request), OnFollower::ForwardAndRetry, deadline).await)
+            .await?
+        {
             answer::Reply::Put(response) => Ok(response),
             _ => Err(EngineError::unexpected_reply()),
         }
     }
 
-    /// As [`grant_lease`](Self::grant_lease), on any member. An id that the caller leaves open is drawn at random, not
-    /// counted up: etcd's clients do not notice that a cluster was rebuilt, and would keep somebody else's lease alive.
+    /// As [`grant_lease`](Self::grant_lease), on any member. If the caller gives no ID, a random one is chosen instead
+    /// of the next one: etcd's clients do not notice that a cluster was rebuilt, and would keep another client's lease
+    /// alive.
     ///
     /// # Errors
-    /// As [`grant_lease`](Self::grant_lease), but any member may be asked.
+    /// As [`grant_lease`](Self::grant_lease), but any member accepts the request.
     pub async fn grant_lease_anywhere(
         &self,
         request: v1::LeaseGrantRequest,
         deadline: Deadline,
     ) -> Result<v1::LeaseGrantResponse, EngineError> {
         loop {
-            let lease = if request.lease == 0 { fastrand::u64(1..DRAWN_LEASE_END) } else { request.lease };
+            let lease = if request.lease == 0 { fastrand::u64(1..RANDOM_LEASE_ID_END) } else { request.lease };
             let grant = v1::LeaseGrantRequest { lease, ..request };
-            match deliver(self.write(Command::LeaseGrant(grant), OnFollower::ForwardAndRetry, deadline).await).await {
+            match return_cooperatively(
+                self.write(Command::LeaseGrant(grant), OnFollower::ForwardAndRetry, deadline).await,
+            )
+            .await
+            {
                 // The random id is taken: draw another one.
                 Err(EngineError::Rejected { code: ErrorCode::LeaseExists, .. }) if request.lease == 0 => {}
                 Ok(answer::Reply::LeaseGrant(response)) => return Ok(response),
@@ -260,30 +269,35 @@ impl Engine {
     /// As [`revoke_lease`](Self::revoke_lease), on any member.
     ///
     /// # Errors
-    /// As [`revoke_lease`](Self::revoke_lease), but any member may be asked.
+    /// As [`revoke_lease`](Self::revoke_lease), but any member accepts the request.
     pub async fn revoke_lease_anywhere(
         &self,
         request: v1::LeaseRevokeRequest,
         deadline: Deadline,
     ) -> Result<v1::LeaseRevokeResponse, EngineError> {
-        match deliver(self.write(Command::LeaseRevoke(request), OnFollower::ForwardAndRetry, deadline).await).await? {
+        match return_cooperatively(
+            self.write(Command::LeaseRevoke(request), OnFollower::ForwardAndRetry, deadline).await,
+        )
+        .await?
+        {
             answer::Reply::LeaseRevoke(response) => Ok(response),
             _ => Err(EngineError::unexpected_reply()),
         }
     }
 
     /// Renews leases, at most [`RENEWALS_PER_COMMAND_MAX`](crate::limits::RENEWALS_PER_COMMAND_MAX), and returns their
-    /// times to live in milliseconds; 0: there is no such lease.
+    /// TTLs in milliseconds; 0: there is no such lease.
     ///
     /// # Errors
-    /// As [`put`](Self::put), but any member may be asked.
+    /// As [`put`](Self::put), but any member accepts the request.
     pub async fn renew_anywhere(&self, leases: Vec<u64>, deadline: Deadline) -> Result<Vec<u64>, EngineError> {
         let renewals = leases.into_iter().map(without_holder).collect();
         let results = self.renew(renewals, OnFollower::ForwardAndRetry, deadline).await?;
         Ok(results.iter().map(|result| result.ttl_ms).collect())
     }
 
-    /// As [`lease_time_to_live`](Self::lease_time_to_live), answered by the leader, and with more keys.
+    /// As [`lease_time_to_live`](Self::lease_time_to_live), but served by the leader, and with a higher limit on the
+    /// keys.
     ///
     /// # Errors
     /// As [`lease_time_to_live`](Self::lease_time_to_live).
@@ -302,8 +316,8 @@ impl Engine {
         }
     }
 
-    /// Checks the keys of a lease that the leader has listed. The leader has no access file, and one of version 0.4.0 or
-    /// older checks nothing. A key may be newer than the permissions that this member knows, so it catches up first.
+    /// Checks the keys of a lease that the leader has listed. The leader has no access file, and one of version 0.4.0
+    /// or older checks nothing. A key may be newer than the permissions that this member knows, so it catches up first.
     async fn permit_keys_from_leader(
         &self,
         lease: &v1::LeaseTimeToLiveResponse,
@@ -324,7 +338,8 @@ impl Engine {
         self.ask_leader(Call::Placement(placement), deadline).await.map(drop)
     }
 
-    /// Changes the membership, on any member. If the leader itself is to go, the next one does it.
+    /// Changes the membership, on any member. If the leader itself is to be removed or demoted, its successor makes the
+    /// change.
     pub(crate) async fn change_member_anywhere(
         &self,
         change: v1::change_member_request::Change,
@@ -340,7 +355,7 @@ impl Engine {
         }
     }
 
-    /// Has the leader do an operation that is no command, without a retry.
+    /// Forwards an operation other than a command to the leader, without a retry.
     pub(in crate::engine) async fn operate_on_leader(
         &self,
         request: operation::Request,
@@ -358,7 +373,8 @@ impl Engine {
         Ok(reply)
     }
 
-    /// Serves a call that is no command. The future is boxed, because an operation may make such a call in turn.
+    /// Serves or forwards a request other than a command. The future is boxed, because an operation may make such a
+    /// request in turn.
     pub(in crate::engine) fn route(
         &self,
         call: Call,
@@ -372,20 +388,21 @@ impl Engine {
         }
     }
 
-    /// Has the leader serve a call that is no command, on behalf of the caller.
+    /// Has the leader serve a request other than a command, on behalf of the caller.
     async fn ask_leader(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
-        let attempt = || async { self.as_author_of(&call)?.run_on_leader(call.clone(), deadline).await };
+        let attempt = || async { self.authorize_forwarding(&call)?.run_on_leader(call.clone(), deadline).await };
         self.recheck_denial(deadline, attempt).await
     }
 
-    /// The same without a retry.
+    /// As [`ask_leader`](Self::ask_leader), without a retry.
     async fn ask_leader_once(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
-        let attempt = || async { self.as_author_of(&call)?.attempt_on_leader(call.clone(), deadline).await };
-        self.recheck_denial(deadline, attempt).await.map_err(|error| self.explain_attempt(error, deadline))
+        let attempt = || async { self.authorize_forwarding(&call)?.attempt_on_leader(call.clone(), deadline).await };
+        self.recheck_denial(deadline, attempt).await.map_err(|error| self.attempt_error(error, deadline))
     }
 
-    /// Checks a call that is no command, and returns the engine that acts for the caller as the leader will know it.
-    fn as_author_of(&self, call: &Call) -> Result<Self, EngineError> {
+    /// Authorizes a request other than a command, and returns a handle that acts for the caller as the leader will know
+    /// it.
+    fn authorize_forwarding(&self, call: &Call) -> Result<Self, EngineError> {
         let author = match call {
             Call::Renewals(renewals) => self.permit_renewal(&renewals.leases),
             Call::HolderRenewals(request) => self.permit_renewal(&leases_of(&request.renewals)),
@@ -396,16 +413,17 @@ impl Engine {
         Ok(self.on_behalf_of(Some(Caller::forwarded(author, true))))
     }
 
-    /// What no leader has taken is refused as by any node that does not lead: the node itself is well. The application
-    /// that embeds the node cannot turn to another one, so it gets the reason instead.
-    pub(super) fn explain_attempt(&self, error: EngineError, deadline: Deadline) -> EngineError {
+    /// Converts the error of a single forwarding attempt. A request that no leader has accepted fails with `NotLeader`,
+    /// because this node itself is healthy. An embedding application cannot switch to another node, so it gets the
+    /// reason instead.
+    pub(super) fn attempt_error(&self, error: EngineError, deadline: Deadline) -> EngineError {
         let (detail, is_application) = (error.detail(), self.caller.is_none());
         match (ErrorCode::from_number(detail.code), detail.outcome()) {
             (Some(ErrorCode::NotLeader), v1::Outcome::NotApplied) => self.not_leader(),
             (Some(ErrorCode::Unavailable), v1::Outcome::NotApplied) if !is_application => self.not_leader(),
-            // The timer of a client ends at the same time, and both must report the same error.
+            // The client's own timer fires at the same time, and both must report the same error.
             (Some(ErrorCode::Unavailable), v1::Outcome::Unknown) if Deadline::now() >= deadline => {
-                crate::engine::undecided("the leader to respond")
+                crate::engine::timed_out_in_doubt("the leader to respond")
             }
             _ => error,
         }
@@ -419,15 +437,16 @@ impl Engine {
     }
 
     async fn run_on_leader(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
-        // Retried whatever became of the last attempt. A change that may have been made must not end as "not applied".
-        // Clients rely on nothing after a failed renewal or read, and etcd's act on "no leader".
+        // These requests are retried whatever the outcome of the last attempt. A change that may have been made must
+        // not be reported as "not applied". Clients rely on nothing after a failed renewal or read, and etcd's clients
+        // act on "no leader".
         let is_change = !is_renewal(&call) && !matches!(call, Call::TimeToLive(_));
         let (mut unknown, mut pause) = (None, FORWARD_RETRY_PAUSE);
         loop {
             let mut leader = self.inner.consensus.leader_changes();
-            let asked = *leader.borrow();
+            let initial_leader = *leader.borrow();
             let replaced =
-                leader.wait_for(|leader| leader.is_some() && *leader != asked).map(|changed| changed.is_ok());
+                leader.wait_for(|leader| leader.is_some() && *leader != initial_leader).map(|changed| changed.is_ok());
             let attempt = tokio::select! {
                 biased;
                 attempt = self.attempt_on_leader(call.clone(), deadline) => attempt,
@@ -447,7 +466,7 @@ impl Engine {
         }
     }
 
-    /// Retries what was certainly not done, for as long as that may help.
+    /// Retries an attempt that was certainly not applied, for as long as a retry may help.
     pub(in crate::engine) async fn retry<T, F: Future<Output = Result<T, EngineError>>>(
         &self,
         deadline: Deadline,
@@ -464,7 +483,7 @@ impl Engine {
         }
     }
 
-    /// Whether a retry may help, on another leader or a little later. Returns when it is time for it.
+    /// Whether a retry may help, on another leader or a little later. Returns `true` only after the backoff.
     async fn should_retry(&self, error: &EngineError, pause: &mut Duration, deadline: Deadline) -> bool {
         is_temporary(error)
             && self.check_running().is_ok()
@@ -472,17 +491,17 @@ impl Engine {
     }
 
     async fn forward(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
-        let patience = deadline.saturating_duration_since(Deadline::now());
-        if patience == Duration::ZERO {
-            return Err(deadline_exceeded(TURN));
+        let timeout = deadline.saturating_duration_since(Deadline::now());
+        if timeout == Duration::ZERO {
+            return Err(deadline_exceeded(WAITING_IN_QUEUE));
         }
-        let author = self.caller.as_ref().map_or(Author::TRUSTED, |caller| caller.checked_author());
+        let author = self.caller.as_ref().map_or(Author::TRUSTED, |caller| caller.forwarded_author());
         let flow = if is_renewal(&call) { Flow::Leases } else { self.flow() };
         let client = if let Flow::Connection(address) = flow { address.to_string() } else { String::new() };
         let call = v1::ForwardedCall { call: Some(call), author: author.0, client, names_caller: true }.encode_to_vec();
-        let answer = match self.inner.consensus.forward_in(flow, call.into(), patience).await {
+        let answer = match self.inner.consensus.forward_in(flow, call.into(), timeout).await {
             Ok(answer) => v1::ForwardedAnswer::decode(answer).ok().and_then(|answer| answer.answer),
-            Err(error) => return Err(explain_forward(self.consensus(), error)),
+            Err(error) => return Err(forward_error(self.consensus(), error)),
         };
         match answer {
             Some(Answer::Error(v1::ForwardedError { detail: Some(detail), .. }))
@@ -499,7 +518,7 @@ impl Engine {
         }
     }
 
-    /// Serves a call that is no command on this node.
+    /// Serves a request other than a command on this node.
     async fn run_here(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
         Ok(match call {
             Call::Command(_) | Call::CounterCommand(_) => {
@@ -518,13 +537,13 @@ impl Engine {
                 let results = self.renew_holders(request.renewals, deadline).await?;
                 Answer::HoldersRenewed(v1::ControlResponse { results, ..Default::default() })
             }
-            // Only clients of etcd's API ask for it, and they accept answers as large as those to plans.
+            // Only clients of etcd's API send this, and they accept responses as large as those to plans.
             Call::TimeToLive(request) => {
                 Answer::TimeToLive(self.time_to_live(request, PLAN_ANSWER_BYTES_MAX, deadline).await?)
             }
             Call::Operation(operation) => {
                 let request = operation.request.unwrap_or(operation::Request::Cancel(v1::CancelOperation {}));
-                // Boxed, so that commands, which are far more, do not carry its size.
+                // Boxed, to keep the futures of the far more frequent commands small.
                 let reply = Box::pin(self.run(request, deadline)).await?;
                 Answer::Answered(v1::Answer { reply: Some(reply), ..v1::Answer::default() })
             }

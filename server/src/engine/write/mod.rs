@@ -22,21 +22,22 @@ use prost::Message;
 use tracing::Instrument;
 
 use crate::consensus::ProposeError;
-use crate::engine::auth::audit::Event;
+use crate::engine::auth::audit::AuditEvent;
 use crate::engine::operation::answer_to;
-use crate::engine::{Deadline, Engine, EngineError, availability, undecided};
+use crate::engine::{Deadline, Engine, EngineError, availability, timed_out_in_doubt};
 use crate::state_machine::kv::Denied;
 use crate::trace;
 use admission::Source;
 
-/// What a follower does with a request. After it has forwarded a write, it waits until the effects can be read here.
+/// A follower's handling of a leader-only request. After it has forwarded a write, the follower waits until the effects
+/// can be read locally.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum OnFollower {
-    /// It names the leader.
+    /// The follower returns an error that names the leader.
     Redirect,
-    /// It forwards the write once, and the client retries.
+    /// The follower forwards the write once, and the client retries.
     Forward,
-    /// It forwards the write again while that was certainly not applied, as etcd's clients expect.
+    /// The follower forwards the write, and retries while it was certainly not applied, as etcd's clients expect.
     ForwardAndRetry,
 }
 
@@ -44,7 +45,7 @@ pub(super) enum OnFollower {
 type Replied = (Option<v1::ResponseHeader>, Reply);
 
 impl Engine {
-    /// Proposes a command, and waits for the answer to the operation that it came from.
+    /// Proposes a command, and waits for the response to the operation that it came from.
     pub(super) async fn write(
         &self,
         command: Command,
@@ -68,9 +69,9 @@ impl Engine {
             OnFollower::Redirect => self.attempt(command, on_follower, &audit, deadline).await,
             _ => self.recheck_denial(deadline, || self.attempt(command.clone(), on_follower, &audit, deadline)).await,
         };
-        self.write_event(audit.into_inner(), replied.as_ref().map(|(header, _)| revision_of(header.as_ref())));
+        self.write_audit_event(audit.into_inner(), replied.as_ref().map(|(header, _)| revision_of(header.as_ref())));
         replied.map_err(
-            |error| if on_follower == OnFollower::Forward { self.explain_attempt(error, deadline) } else { error },
+            |error| if on_follower == OnFollower::Forward { self.attempt_error(error, deadline) } else { error },
         )
     }
 
@@ -78,20 +79,20 @@ impl Engine {
         &self,
         command: Command,
         on_follower: OnFollower,
-        audit: &OnceLock<Box<Event>>,
+        audit: &OnceLock<Box<AuditEvent>>,
         deadline: Deadline,
     ) -> Result<Replied, EngineError> {
         let (span, forwards) = (trace::propose(), on_follower != OnFollower::Redirect);
         let source = Source::Caller { forwards, trace: trace::context(&span), audit, buffer: &mut BytesMut::new() };
         let write = self.wait_and_admit(command.into(), source, deadline).await?;
         if forwards {
-            // Boxed, so that other writes do not carry its size.
+            // Boxed, to keep the futures of other writes small.
             return Box::pin(self.commit_on_leader(&write, on_follower, deadline)).instrument(span).await;
         }
         self.read_reply(self.commit(self.flow(), &write, deadline).instrument(span).await?)
     }
 
-    /// What the state machine answered, and the header that belongs to it.
+    /// Decodes the state machine's reply, and builds its header.
     pub(super) fn read_reply(&self, answer: Bytes) -> Result<Replied, EngineError> {
         let reply = v1::CommandReply::decode(answer).map_err(|_| EngineError::unexpected_reply())?;
         let header = self.header(Revision(reply.revision));
@@ -119,8 +120,8 @@ impl Engine {
         EngineError::Rejected { code, message: error.message, outcome, revision }
     }
 
-    pub(super) fn explain_propose(&self, error: ProposeError) -> EngineError {
-        availability::explain_propose(&self.inner.consensus, error)
+    pub(super) fn propose_error(&self, error: ProposeError) -> EngineError {
+        availability::propose_error(&self.inner.consensus, error)
     }
 }
 
@@ -134,7 +135,7 @@ pub(super) fn revision_of(header: Option<&v1::ResponseHeader>) -> Revision {
     Revision(header.map_or(0, |header| header.revision))
 }
 
-/// The deadline passed, and the command may be in a log entry.
+/// The error of a write that timed out while its command may be in a log entry.
 pub(super) fn uncommitted() -> EngineError {
-    undecided("the write to be committed")
+    timed_out_in_doubt("the write to be committed")
 }

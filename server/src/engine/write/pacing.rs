@@ -2,8 +2,8 @@
 //!
 //! The leader admits writes as fast as it applies them itself. A follower responds to a forwarded write only once it
 //! has applied it too, so on a slower follower one busy client would build a backlog that every other client waits for.
-//! While this member lags, that client's writes wait here instead, where they are in nobody's way. Its limit is a
-//! congestion window: it falls by half when most of a window is late without a break, and grows by a quarter for each
+//! While this member lags, that client's writes wait here instead, where they delay no other client. The client's limit
+//! is a congestion window: it halves when most of a window is late without a break, and grows by a quarter for each
 //! window that is used and on time. A connection that has nothing pending starts again with the initial limit.
 
 use std::collections::BTreeMap;
@@ -25,7 +25,8 @@ const LIMIT_MIN: usize = 64 << 10;
 /// Lag shows only when a write ends, so the first writes of a burst must not be a backlog by themselves.
 const LIMIT_INITIAL: usize = BATCH_BYTES_MAX;
 
-/// Beyond this, writes are not paced. They go to the leader, which rejects what it has no memory for.
+/// Above this many waiting bytes, writes are not paced. They go to the leader, which rejects those that it has no
+/// memory for.
 const WAITING_BYTES_MAX: usize = PENDING_BYTES_DEFAULT;
 
 /// Admits the writes that this member forwards.
@@ -35,21 +36,22 @@ pub(in crate::engine) struct Pacing(Mutex<State>);
 #[derive(Default)]
 struct State {
     /// The flows that have writes waiting or in flight.
-    flows: BTreeMap<Flow, Pace>,
+    flows: BTreeMap<Flow, FlowWindow>,
     waiting_bytes: usize,
     /// The lag that pacing cannot remove, such as that of a distant member or a slow disk.
     usual_lag: Duration,
 }
 
-struct Pace {
-    /// Waiting or in flight.
+/// The congestion window of one connection.
+struct FlowWindow {
+    /// The number of writes that are waiting or in flight.
     writes: usize,
     /// The cost in flight. Below [`LIMIT_MIN`], another write of any size may begin.
     in_flight: usize,
     limit: usize,
     /// How often `limit` has fallen. Writes that began before it last fell do not lower it again.
     round: u64,
-    /// The most that has been in flight in this round.
+    /// The highest cost in flight in this round.
     peak: usize,
     /// The cost of the late writes since the last one that was on time. Lag that comes and goes is no backlog.
     late: usize,
@@ -61,10 +63,10 @@ struct Gate {
     /// Held by the first write that waits. The mutex is fair, so writes pass in their order.
     first: tokio::sync::Mutex<()>,
     /// Wakes that write.
-    room: Notify,
+    capacity_freed: Notify,
 }
 
-/// A write that waits or is in flight. Dropping it makes room for the next.
+/// A write that is waiting or in flight. Dropping it frees capacity for the next write.
 pub(in crate::engine) struct Permit<'a> {
     pacing: &'a Pacing,
     flow: Flow,
@@ -81,13 +83,13 @@ impl Pacing {
             let mut state = self.0.lock();
             state.waiting_bytes += load.bytes;
             let is_full = state.waiting_bytes > WAITING_BYTES_MAX;
-            let pace = state.flows.entry(flow).or_insert_with(Pace::new);
-            pace.writes += 1;
+            let window = state.flows.entry(flow).or_insert_with(FlowWindow::new);
+            window.writes += 1;
             if is_full {
-                // The oldest write goes: if new ones passed it, they would use up the limit for ever.
-                pace.gate.room.notify_one();
+                // Releases the oldest write: if new writes overtook it, they would use up the limit forever.
+                window.gate.capacity_freed.notify_one();
             }
-            Arc::clone(&pace.gate)
+            Arc::clone(&window.gate)
         };
         let has_room = || {
             let state = self.0.lock();
@@ -95,7 +97,7 @@ impl Pacing {
         };
         let _first = gate.first.lock().await;
         while !has_room() {
-            gate.room.notified().await;
+            gate.capacity_freed.notified().await;
         }
         permit.begin()
     }
@@ -106,7 +108,7 @@ impl Pacing {
     }
 }
 
-impl Pace {
+impl FlowWindow {
     fn new() -> Self {
         Self { writes: 0, in_flight: 0, limit: LIMIT_INITIAL, round: 0, peak: 0, late: 0, gate: Arc::default() }
     }
@@ -136,10 +138,10 @@ impl Permit<'_> {
     fn begin(mut self) -> Self {
         let mut state = self.pacing.0.lock();
         state.waiting_bytes -= self.load.bytes;
-        if let Some(pace) = state.flows.get_mut(&self.flow) {
-            pace.in_flight += self.load.cost;
-            pace.peak = pace.peak.max(pace.in_flight);
-            self.round = Some(pace.round);
+        if let Some(window) = state.flows.get_mut(&self.flow) {
+            window.in_flight += self.load.cost;
+            window.peak = window.peak.max(window.in_flight);
+            self.round = Some(window.round);
         }
         drop(state);
         self
@@ -149,19 +151,19 @@ impl Permit<'_> {
     pub(in crate::engine) fn end(self, lag: Duration) {
         let mut state = self.pacing.0.lock();
         let State { flows, usual_lag, .. } = &mut *state;
-        let Some(pace) = flows.get_mut(&self.flow) else { return };
-        let (cost, is_current) = (self.load.cost, self.round == Some(pace.round));
-        // Fewer writes cannot be in flight.
-        let is_minimal = pace.limit <= LIMIT_MIN.max(cost);
+        let Some(window) = flows.get_mut(&self.flow) else { return };
+        let (cost, is_current) = (self.load.cost, self.round == Some(window.round));
+        // The window cannot shrink any further.
+        let is_minimal = window.limit <= LIMIT_MIN.max(cost);
         if lag < *usual_lag {
             *usual_lag -= (*usual_lag - lag) / 4;
         } else if is_current && is_minimal {
             *usual_lag += (lag - *usual_lag) / 8;
         }
         if lag <= *usual_lag + EXTRA_LAG_MAX.max(*usual_lag / 2) {
-            pace.count_on_time(cost);
+            window.count_on_time(cost);
         } else if is_current && !is_minimal {
-            pace.count_late(cost);
+            window.count_late(cost);
         }
     }
 }
@@ -170,14 +172,14 @@ impl Drop for Permit<'_> {
     fn drop(&mut self) {
         let mut state = self.pacing.0.lock();
         let State { flows, waiting_bytes, .. } = &mut *state;
-        let Some(pace) = flows.get_mut(&self.flow) else { return };
+        let Some(window) = flows.get_mut(&self.flow) else { return };
         match self.round {
-            Some(_) => pace.in_flight -= self.load.cost,
+            Some(_) => window.in_flight -= self.load.cost,
             None => *waiting_bytes -= self.load.bytes,
         }
-        pace.writes -= 1;
-        pace.gate.room.notify_one();
-        if pace.writes == 0 {
+        window.writes -= 1;
+        window.gate.capacity_freed.notify_one();
+        if window.writes == 0 {
             flows.remove(&self.flow);
         }
     }
@@ -254,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn constant_lag_slows_nobody_down() {
+    fn constant_lag_slows_no_client_down() {
         assert_eq!(Client::new(&Pacing::default()).run(100, |_| 30 * MS), CALLERS);
     }
 

@@ -1,4 +1,4 @@
-//! Hands admitted writes to the proposer.
+//! Passes admitted writes to the proposer.
 
 use std::collections::VecDeque;
 
@@ -10,11 +10,11 @@ use prost::Message;
 use super::admission::Admitted;
 use super::uncommitted;
 use crate::consensus::{EntryNeeds, FeatureLevel, Flow, Gathering, ProposeError, Proposed, Ticket};
-use crate::engine::{Deadline, Engine, EngineError, TURN, deadline_exceeded};
+use crate::engine::{Deadline, Engine, EngineError, WAITING_IN_QUEUE, deadline_exceeded};
 
 impl Engine {
-    /// Proposes a write, and waits for the encoded reply. A plan that other plans of its log entry left no budget for is
-    /// proposed once more, as the first one of an entry: that one has the whole budget.
+    /// Proposes a write, and waits for the encoded reply. If other plans have used up the budget of its log entry, a
+    /// plan is proposed once more, as the first plan of an entry, which has the whole budget.
     pub(super) async fn commit(&self, flow: Flow, write: &Admitted, deadline: Deadline) -> Result<Bytes, EngineError> {
         let propose = |must_be_first| {
             self.consensus().propose_with(
@@ -40,11 +40,11 @@ impl Engine {
         deadline: Deadline,
     ) -> Result<Bytes, EngineError> {
         if Deadline::now() >= deadline {
-            return Err(deadline_exceeded(TURN));
+            return Err(deadline_exceeded(WAITING_IN_QUEUE));
         }
         self.wait_for_expiry_now(deadline).await?;
         match tokio::time::timeout_at(deadline, proposed).await {
-            Ok(answer) => answer.map_err(|error| self.explain_propose(error)),
+            Ok(answer) => answer.map_err(|error| self.propose_error(error)),
             Err(_) => Err(uncommitted()),
         }
     }
@@ -70,10 +70,10 @@ impl Engine {
     }
 }
 
-/// Whether a plan was refused because other plans of its log entry left no budget for it.
+/// Whether a plan was rejected because other plans had used up the budget of its log entry.
 fn lacked_budget(answer: &Bytes) -> bool {
-    const REFUSAL_BYTES_MAX: usize = 512;
-    if answer.len() > REFUSAL_BYTES_MAX {
+    const REJECTION_BYTES_MAX: usize = 512;
+    if answer.len() > REJECTION_BYTES_MAX {
         return false;
     }
     let code = ErrorCode::ResourceExhausted.number().unsigned_abs();

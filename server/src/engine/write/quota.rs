@@ -1,10 +1,10 @@
-//! The limit on the size of the store, `store.max_bytes`. A full store accepts nothing that would make it larger.
-//! Everything else goes on, so that keys can be deleted.
+//! The storage quota, `store.max_bytes`. A store at its quota accepts no command that would make it larger. All other
+//! commands are accepted, so that keys can be deleted.
 //!
-//! Commands are refused before they are proposed, not when they are applied: members need not agree on the limit, and
-//! what is in the log is applied in any case, also what was under way when the store became full.
+//! Commands are rejected before they are proposed, not when they are applied: members need not agree on the quota, and
+//! every command in the log is applied, even one that was in flight when the store reached the quota.
 //!
-//! The same check rejects what a member's disk or memory has no space for: see `headroom`.
+//! The same check rejects commands for which a member has no disk space or memory: see `headroom`.
 
 use std::sync::atomic::Ordering;
 
@@ -16,17 +16,17 @@ use crate::state_machine::kv::{KeyAccess, Store, any_access};
 use crate::storage::versions::KeyVersion;
 
 impl Engine {
-    /// Sets the limit, in bytes as [`Store::bytes`] counts them; 0: there is none, as without this call.
+    /// Sets the quota, in bytes as [`Store::bytes`] counts them; 0: there is none, as without this call.
     pub(crate) fn limit_store(&self, bytes_max: u64) {
         self.inner.store_bytes_max.store(bytes_max, Ordering::Relaxed);
     }
 
-    /// The limit; 0: there is none.
+    /// The quota; 0: there is none.
     pub(in crate::engine) fn store_bytes_max(&self) -> u64 {
         self.inner.store_bytes_max.load(Ordering::Relaxed)
     }
 
-    /// Whether writes have to pass [`refuse_growth`](Self::refuse_growth). Asked before every write.
+    /// Whether writes have to pass [`reject_growth`](Self::reject_growth). Called before every write.
     pub(crate) fn is_full(&self) -> bool {
         self.is_over_quota() || self.inner.headroom.is_tight()
     }
@@ -36,7 +36,8 @@ impl Engine {
         max != 0 && self.inner.kv.bytes() >= max
     }
 
-    /// Whether to tell that the store is full: not after somebody has disarmed the alarm, until a write is refused again.
+    /// Whether to report the quota alarm. After an operator has disarmed it, it stays off until a write is rejected
+    /// again.
     pub(crate) fn is_full_alarm_on(&self) -> bool {
         self.is_over_quota() && !self.inner.alarm_disarmed.load(Ordering::Relaxed)
     }
@@ -46,14 +47,14 @@ impl Engine {
         self.is_full_alarm_on() && !self.inner.alarm_disarmed.swap(true, Ordering::Relaxed)
     }
 
-    /// Refuses a command that would make a full store larger, or for which a member has no disk space or memory.
-    pub(in crate::engine) fn refuse_growth(&self, command: Option<&Command>) -> Result<(), EngineError> {
+    /// Rejects a command that would grow a store at its quota, or for which a member has no disk space or memory.
+    pub(in crate::engine) fn reject_growth(&self, command: Option<&Command>) -> Result<(), EngineError> {
         let Some(command) = command else { return Ok(()) };
         self.check_quota(command)?;
         self.inner.headroom.admit(command)
     }
 
-    /// Rejects a command that would make a full store larger.
+    /// Rejects a command that would grow a store at its quota.
     pub(in crate::engine) fn check_quota(&self, command: &Command) -> Result<(), EngineError> {
         if self.is_over_quota() && self.inner.kv.with_store(|store| grows(store, command)) {
             self.inner.alarm_disarmed.store(false, Ordering::Relaxed);
@@ -66,8 +67,8 @@ impl Engine {
 /// Whether a command may make the store larger: it grants a lease, creates a key, or gives a key a longer value or a
 /// lease that it lacks.
 ///
-/// So the winner of an election can still renew its claim under its key, and a repeated put still gets its first
-/// answer. Sessions have a limit of their own: without one, a client could not delete anything.
+/// So the winner of an election can still renew its claim under its key, and a retried put still gets its first
+/// response. Sessions have their own limit: without a session, a client could not delete anything.
 pub(in crate::engine) fn grows(store: &Store, command: &Command) -> bool {
     let grows = |access: KeyAccess<'_>| match access {
         KeyAccess::Put { key, value, lease, ttl_ms } => {

@@ -8,22 +8,24 @@ use d_engine_proto::v1::{self, command::Command};
 use prost::Message;
 use siphasher::sip::SipHasher24;
 
-/// Bytes that session and hash add to an encoded command, at most. Its trace context is counted with the command.
+/// The most bytes that the session and the hash add to an encoded command. The trace context is counted with the
+/// command.
 const SESSION_BYTES_MAX: usize = 64;
 
-/// Has the command that opens a session say for how long: the default may be another one where it is applied.
-pub(in crate::engine) fn complete(command: &mut Command) {
+/// Writes the default TTL into a command that opens a session without one: the default may differ on the members that
+/// apply the command.
+pub(in crate::engine) fn set_default_ttl(command: &mut Command) {
     if let Command::SessionRegister(request @ v1::SessionRegisterRequest { ttl_ms: 0 }) = command {
         request.ttl_ms = defaults::SESSION_TTL_MS;
     }
 }
 
-/// Encodes a command for the log, with a hash of what it does if it has a session. Takes the memory from an empty
-/// buffer that many commands share.
+/// Encodes a command for the log, with a hash of its payload if it has a session. Takes the memory from an empty buffer
+/// that many commands share.
 pub(in crate::engine) fn encode(mut command: v1::Command, buffer: &mut BytesMut) -> Bytes {
     let session = command.session.take();
     buffer.reserve(command.encoded_len() + if session.is_some() { SESSION_BYTES_MAX } else { 0 });
-    // Not hashed: a repetition is the same command in another span, and perhaps after another login.
+    // Not hashed: a retry is the same command in another span, and perhaps after another login.
     let (trace, author) = (command.trace.take(), std::mem::take(&mut command.author));
     command.encode_raw(buffer);
     // The encodings of two parts of a message, concatenated, are an encoding of the whole.
@@ -36,8 +38,8 @@ pub(in crate::engine) fn encode(mut command: v1::Command, buffer: &mut BytesMut)
     buffer.split().freeze()
 }
 
-/// SipHash-2-4 with the key zero. The log keeps it, to be compared with that of a repetition, which may come through a
-/// node of another version: it must be the same in every version.
+/// SipHash-2-4 with the key zero. The log keeps the hash, to compare it with that of a retry. A retry may come through
+/// a node of another version, so the hash must be the same in every version.
 fn payload_hash(bytes: &[u8]) -> u64 {
     let mut hasher = SipHasher24::new();
     hasher.write(bytes);

@@ -22,7 +22,7 @@ impl Etcd {
     async fn change<T>(&self, request: &Request<T>, change: Change) -> Result<Option<ResponseHeader>, Status> {
         let Call { engine, deadline } = self.begin(request).await?;
         if let Err(refused) = engine.permit_current_admin(deadline).await {
-            engine.write_check("Access/Change", None, Err(&refused));
+            engine.audit_permission_check("Access/Change", None, Err(&refused));
             return Err(to_status(refused));
         }
         let change = Some(v1::AccessChange { change: Some(change) });

@@ -118,7 +118,7 @@ impl Cluster for Etcd {
         request: Request<etcd::MemberListRequest>,
     ) -> Result<Response<etcd::MemberListResponse>, Status> {
         let engine = self.gate.engine_for(&request);
-        engine.audit("Cluster/Members", engine.permit_anybody()).map_err(to_status)?;
+        engine.audit("Cluster/Members", engine.permit_any_user()).map_err(to_status)?;
         let membership = if request.get_ref().linearizable {
             let Call { engine, deadline } = self.begin(&request).await?;
             engine.linearizable_members(deadline).await.map_err(to_status)?

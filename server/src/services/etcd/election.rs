@@ -141,11 +141,11 @@ async fn observe(engine: &Engine, name: &[u8], answers: &Answers) -> Result<(), 
 /// Resolves when the caller may no longer observe the election. Changes count from this call, not from the first poll.
 fn permission_lost(engine: &Engine, name: &[u8]) -> impl Future<Output = EngineError> {
     let keys = created(name, None);
-    let mut changed = engine.rights_changed();
+    let mut changed = engine.permissions_changed();
     async move {
         loop {
             changed.await;
-            changed = engine.rights_changed();
+            changed = engine.permissions_changed();
             if let Err(denied) = engine.permit_watch(keys.range.as_ref()) {
                 return denied;
             }

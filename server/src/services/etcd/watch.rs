@@ -95,7 +95,7 @@ struct Session {
     /// Ready with the reason when the stream has to end.
     over: Pin<Box<dyn Future<Output = Status> + Send>>,
     /// Ready when the caller may have lost the right to some of the watches.
-    rights_changed: Pin<Box<dyn Future<Output = ()> + Send>>,
+    permissions_changed: Pin<Box<dyn Future<Output = ()> + Send>>,
     ended: bool,
 }
 
@@ -132,7 +132,7 @@ impl Session {
         let mut signs_of_life = tokio::time::interval_at(Instant::now() + progress_interval, progress_interval);
         signs_of_life.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Ok(Self {
-            rights_changed: Box::pin(engine.rights_changed()),
+            permissions_changed: Box::pin(engine.permissions_changed()),
             engine,
             is_for_gateway: request.extensions().get::<ForGateway>().is_some(),
             requests: request.into_inner(),
@@ -401,8 +401,8 @@ impl Stream for Session {
         if let Poll::Ready(status) = this.over.as_mut().poll(context) {
             return this.end(status);
         }
-        while this.rights_changed.as_mut().poll(context).is_ready() {
-            this.rights_changed = Box::pin(this.engine.rights_changed());
+        while this.permissions_changed.as_mut().poll(context).is_ready() {
+            this.permissions_changed = Box::pin(this.engine.permissions_changed());
             if let Err(status) = this.end_unpermitted() {
                 return this.end(status);
             }

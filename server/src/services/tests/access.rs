@@ -12,7 +12,7 @@ const SECRET: &str = "hunter2";
 async fn change(node: &Node, change: Change) {
     let change = v1::ChangeAccessRequest { change: Some(v1::AccessChange { change: Some(change) }) };
     // The program around the node may do everything.
-    node.engine.change_access(change, tokio::time::Instant::now() + PATIENCE).await.unwrap();
+    node.engine.change_access(change, tokio::time::Instant::now() + TEST_TIMEOUT).await.unwrap();
 }
 
 /// Adds `root` and `app`, which may write below `app/`.
@@ -72,7 +72,7 @@ async fn the_audit_log_has_who_did_what_but_no_value_and_no_secret() {
     let node = Node::start().await;
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("audit.log");
-    node.engine.audit_to(&path, AuditScope::Writes).unwrap();
+    node.engine.open_audit_log(&path, AuditScope::Writes).unwrap();
     // A real node opens the audit log before it does this. It is no request, and gets no line.
     within(node.engine.accept_plans()).await;
     add_users(&node).await;

@@ -85,7 +85,7 @@ fn error_in(path: &str, response: &[u8]) -> Option<Status> {
 /// Sends all requests to a member that has caught up. The leader is asked until it decides.
 async fn send_all<'a>(member: &Member, requests: &[(&'a Client, &'a Sample)]) -> Vec<Outcome<'a>> {
     let decided = async |&(client, sample): &(&'a Client, &'a Sample)| loop {
-        let outcome = send(member, client, sample, PATIENCE).await;
+        let outcome = send(member, client, sample, TEST_TIMEOUT).await;
         if outcome.verdict != Verdict::Unavailable || member.name != "leader" {
             return outcome;
         }
@@ -107,7 +107,7 @@ async fn every_caller_gets_the_same_response_and_audit_line_for_every_method_on_
     // Each request goes as far as it can while its member is held up, and ends after that has caught up.
     let begin = |member| {
         let begun = requests.iter().map(move |(client, sample)| {
-            let mut outcome = Box::pin(maybe_done(send(member, client, sample, PATIENCE)));
+            let mut outcome = Box::pin(maybe_done(send(member, client, sample, TEST_TIMEOUT)));
             tokio::task::coop::unconstrained(&mut outcome).now_or_never();
             async move {
                 (&mut outcome).await;
@@ -230,7 +230,7 @@ async fn a_member_that_started_empty_shows_its_application_no_keys_until_it_has_
 async fn operate(member: &Member, client: &Client, request: Operation) -> Result<Reply, Option<ErrorCode>> {
     let operation = v1::Operation { id: 1, forward: true, request: Some(request), ..Default::default() };
     let message = v1::OperationBatch { operations: vec![operation] }.encode_to_vec();
-    let response = member.send(client, new_address(), (PIPELINE, message, true), PATIENCE).await.unwrap();
+    let response = member.send(client, new_address(), (PIPELINE, message, true), TEST_TIMEOUT).await.unwrap();
     match v1::AnswerBatch::decode(response).unwrap().answers.remove(0).reply.unwrap() {
         Reply::Error(error) => Err(ErrorCode::from_number(error.detail.unwrap().code)),
         reply => Ok(reply),

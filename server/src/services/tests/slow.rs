@@ -14,7 +14,7 @@ async fn the_log_tells_who_sends_slow_calls_by_themselves_or_in_a_pipeline() {
     let is_told =
         |method: &str| logged.borrow().lines().any(|line| line.contains(method) && line.contains("from: 127.0.0.1:"));
     // The nodes of other tests in this process share the rate limit of these lines.
-    let called = tokio::time::timeout(PATIENCE, async {
+    let called = tokio::time::timeout(TEST_TIMEOUT, async {
         while !(is_told("\"Kv/Range\"") && is_told("\"Kv/GetMany\"")) {
             make_slow_calls(&node).await;
         }

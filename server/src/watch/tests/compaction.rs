@@ -1,4 +1,5 @@
-//! Compaction while watches read the history: each gets everything, or learns which revisions are left; never a gap.
+//! Compaction while watches read the history: each watch gets every event, or learns the oldest revision left. There is
+//! never a gap.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -27,7 +28,7 @@ async fn a_watch_that_a_compaction_overtakes_is_complete_or_told_where_to_begin(
     let (over, last) = tokio::sync::watch::channel(None);
     let watchers: Vec<_> = (0..24)
         .map(|_| {
-            let (hub, truth, mut random) = (fixture.hub.clone(), fixture.truth.clone(), random.fork());
+            let (hub, all_changes, mut random) = (fixture.hub.clone(), fixture.all_changes.clone(), random.fork());
             let (mut last, told, kv) = (last.clone(), told.clone(), Arc::downgrade(&fixture.kv));
             tokio::spawn(async move {
                 loop {
@@ -52,9 +53,9 @@ async fn a_watch_that_a_compaction_overtakes_is_complete_or_told_where_to_begin(
                         };
                         match update {
                             Ok(Update::Events(delivery)) => {
-                                validator.events(delivery.events(), false, &truth.read());
+                                validator.events(delivery.events(), false, &all_changes.read());
                             }
-                            Ok(Update::Bookmark(revision)) => validator.bookmark(revision, &truth.read()),
+                            Ok(Update::Bookmark(revision)) => validator.bookmark(revision, &all_changes.read()),
                             Err(WatchError::Refused(KvError::Compacted { requested, minimum })) => {
                                 assert!(validator.through() < requested && requested < minimum);
                                 told.fetch_add(1, Ordering::Relaxed);
@@ -98,8 +99,8 @@ async fn a_start_that_is_compacted_is_refused_with_the_oldest_revision_left() {
         fixture.hub.watch(&create, &Lane::default()).map(drop)
     };
     watch(3).unwrap();
-    let refused = watch(2).unwrap_err();
-    let WatchError::Refused(KvError::Compacted { minimum, .. }) = refused else { panic!("{refused}") };
+    let rejected = watch(2).unwrap_err();
+    let WatchError::Refused(KvError::Compacted { minimum, .. }) = rejected else { panic!("{rejected}") };
     assert_eq!(minimum, Revision(3));
 }
 
@@ -121,7 +122,7 @@ async fn a_watch_of_one_key_that_did_not_change_goes_on_without_the_history() {
     let update = within(watch.next()).await.unwrap().unwrap();
     assert!(matches!(&update, Update::Events(delivery) if delivery.first_revision() == Revision(101)), "{update:?}");
 
-    // Nor is it refused where others were compacted.
+    // Nor is the watch rejected if only changes of other keys were compacted.
     for number in 102..=103_u32 {
         fixture.apply(vec![super::fixture::put("other", number.to_string())]);
     }
@@ -171,8 +172,8 @@ async fn a_watch_from_before_a_restore_is_refused_though_its_key_is_older_still(
     let position = LogPosition { term: Term(1), index: LogIndex(2) };
     fixture.kv.begin_epoch(position, Bytes::new()).unwrap();
     let create = v1::WatchCreate { from_revision: 3, ..super::fixture::watch(b"k", b"k\0") };
-    let refused = fixture.hub.watch(&create, &Lane::default()).map(drop).unwrap_err();
-    assert_eq!(refused.code(), ErrorCode::Compacted);
+    let rejected = fixture.hub.watch(&create, &Lane::default()).map(drop).unwrap_err();
+    assert_eq!(rejected.code(), ErrorCode::Compacted);
 }
 
 /// The revisions of two restores are only as far apart as their times.
@@ -184,7 +185,7 @@ async fn a_watch_from_the_previous_restore_is_refused_a_minute_later() {
     let restore_at = |seconds| fixture.kv.begin_epoch_at(Duration::from_secs(seconds), position, Bytes::new()).unwrap();
     let (earlier, later) = (restore_at(1_800_000_000).revision, restore_at(1_800_000_060).revision);
     let create = v1::WatchCreate { from_revision: earlier.get() + 5, ..super::fixture::watch(b"k", b"k\0") };
-    let refused = fixture.hub.watch(&create, &Lane::default()).map(drop).unwrap_err();
-    assert_eq!(refused.code(), ErrorCode::Compacted);
+    let rejected = fixture.hub.watch(&create, &Lane::default()).map(drop).unwrap_err();
+    assert_eq!(rejected.code(), ErrorCode::Compacted);
     assert!(fixture.kv.current().is_since_restore(later.next()));
 }

@@ -1,4 +1,4 @@
-//! A state machine with a hub, and a second one beside it that remembers everything.
+//! A state machine with a hub, and a reference state machine that remembers every change.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,8 +33,8 @@ pub(super) struct Fixture {
     pub(super) hub: Hub,
     pub(super) metrics: Arc<Metrics>,
     /// Every change, added before a watch can see it.
-    pub(super) truth: Arc<RwLock<Vec<Change>>>,
-    twin: KvStateMachine,
+    pub(super) all_changes: Arc<RwLock<Vec<Change>>>,
+    reference: KvStateMachine,
     index: u64,
     _directories: [tempfile::TempDir; 2],
 }
@@ -44,10 +44,10 @@ impl Fixture {
         let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let kv = KvStateMachine::load(VersionStore::open_tiny(directories[0].path()).unwrap()).unwrap();
         let kv = Arc::new(kv.with_recent_bytes(recent_bytes));
-        let twin = KvStateMachine::open(directories[1].path()).unwrap();
+        let reference = KvStateMachine::open(directories[1].path()).unwrap();
         let metrics = Arc::new(Metrics::new());
         let hub = Hub::start(kv.clone(), settings, metrics.clone(), &Poison::default());
-        Self { kv, hub, metrics, truth: Arc::default(), twin, index: 0, _directories: directories }
+        Self { kv, hub, metrics, all_changes: Arc::default(), reference, index: 0, _directories: directories }
     }
 
     /// Applies an entry. Blocks while the history on disk is far behind.
@@ -57,10 +57,10 @@ impl Fixture {
         let store_time = StoreTime(Duration::from_millis(self.index));
         let position = LogPosition { term: Term(1), index: LogIndex(self.index) };
         let entry = CommittedEntry { position, content: EntryContent::Commands { store_time, commands } };
-        let before = self.twin.current().revision();
-        self.twin.apply(&entry).unwrap();
-        let new = self.twin.changes_after(before).expect("the twin remembers everything");
-        self.truth.write().extend(new.iter().flat_map(|changes| changes.iter().cloned()));
+        let before = self.reference.current().revision();
+        self.reference.apply(&entry).unwrap();
+        let new = self.reference.changes_after(before).expect("the twin remembers everything");
+        self.all_changes.write().extend(new.iter().flat_map(|changes| changes.iter().cloned()));
         self.kv.apply(&entry).unwrap();
     }
 

@@ -1,9 +1,9 @@
-//! Watches on a real state machine, judged against the list of everything that changed.
+//! Watches on a real state machine, checked against the list of all changes.
 
 mod compaction;
 mod fixture;
 mod random;
-mod refusals;
+mod rejections;
 mod slow;
 mod validator;
 

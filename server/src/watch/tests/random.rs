@@ -19,7 +19,7 @@ const WATCHERS: usize = 48;
 struct Watcher {
     hub: Hub,
     lane: Lane,
-    truth: Arc<RwLock<Vec<Change>>>,
+    all_changes: Arc<RwLock<Vec<Change>>>,
     revisions: watch::Receiver<Revision>,
     /// The last revision of the test, once known.
     last: watch::Receiver<Option<Revision>>,
@@ -27,7 +27,7 @@ struct Watcher {
 }
 
 impl Watcher {
-    /// Watches until everything was handed out, then begins anew from somewhere.
+    /// Watches until every event was delivered, then starts again at a random revision.
     async fn run(mut self) {
         loop {
             let create = self.begin();
@@ -64,16 +64,16 @@ impl Watcher {
             }
             if self.random.u32(..6) == 0 {
                 self.dawdle().await;
-                // What it waited for may have been the end.
+                // The wait may have ended because the test is over.
                 continue;
             }
             tokio::select! {
                 update = watch.next() => match update.unwrap().unwrap() {
                     Update::Events(delivery) => {
-                        validator.events(delivery.events(), false, &self.truth.read());
+                        validator.events(delivery.events(), false, &self.all_changes.read());
                         assert_eq!(delivery.last_revision(), validator.through());
                     }
-                    Update::Bookmark(revision) => validator.bookmark(revision, &self.truth.read()),
+                    Update::Bookmark(revision) => validator.bookmark(revision, &self.all_changes.read()),
                 },
                 // A start in the future may lie beyond the end.
                 _ = self.last.changed() => {}
@@ -82,7 +82,7 @@ impl Watcher {
         }
     }
 
-    /// Until the store is some revisions further, or comes no further.
+    /// Waits until the store has advanced by some revisions, or the test is over.
     async fn dawdle(&mut self) {
         let target = Revision(self.revisions.borrow().get() + self.random.u64(1..60));
         tokio::select! {
@@ -103,7 +103,7 @@ async fn every_watch_gets_everything_once_and_in_order_however_slow_it_is_and_wh
             let watcher = Watcher {
                 hub: fixture.hub.clone(),
                 lane: lanes[number % lanes.len()].clone(),
-                truth: fixture.truth.clone(),
+                all_changes: fixture.all_changes.clone(),
                 revisions: fixture.kv.revisions(),
                 last: last.clone(),
                 random: random.fork(),
@@ -145,8 +145,8 @@ async fn the_only_watch_gets_everything_from_where_it_begins() {
         fixture.apply(vec![super::fixture::put("zz", "")]);
         while validator.through() < fixture.revision() {
             match within(watch.next()).await.unwrap().unwrap() {
-                Update::Events(delivery) => validator.events(delivery.events(), false, &fixture.truth.read()),
-                Update::Bookmark(revision) => validator.bookmark(revision, &fixture.truth.read()),
+                Update::Events(delivery) => validator.events(delivery.events(), false, &fixture.all_changes.read()),
+                Update::Bookmark(revision) => validator.bookmark(revision, &fixture.all_changes.read()),
             }
         }
     }

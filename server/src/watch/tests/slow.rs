@@ -1,4 +1,4 @@
-//! What slow watches cost: themselves time, nobody else anything.
+//! A slow watch delays only itself.
 
 use std::sync::mpsc::sync_channel;
 use std::time::Duration;
@@ -14,15 +14,15 @@ use crate::watch::{HubSettings, Lane, Update, Watch};
 
 const FAST: usize = 10_000;
 
-async fn judge_next(watch: &mut Watch, validator: &mut Validator, fixture: &Fixture) {
+async fn check_next(watch: &mut Watch, validator: &mut Validator, fixture: &Fixture) {
     match within(watch.next()).await.unwrap().unwrap() {
-        Update::Events(delivery) => validator.events(delivery.events(), false, &fixture.truth.read()),
-        Update::Bookmark(revision) => validator.bookmark(revision, &fixture.truth.read()),
+        Update::Events(delivery) => validator.events(delivery.events(), false, &fixture.all_changes.read()),
+        Update::Bookmark(revision) => validator.bookmark(revision, &fixture.all_changes.read()),
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_slow_watch_among_ten_thousand_fast_ones_holds_up_nobody_and_loses_nothing() {
+async fn one_slow_watch_among_ten_thousand_fast_ones_delays_no_other_and_loses_nothing() {
     let settings = HubSettings { watches_max: FAST + 1, ..tiny() };
     let bytes_max = settings.window_bytes_max;
     let mut fixture = Fixture::new(settings, 8 << 10);
@@ -37,7 +37,7 @@ async fn one_slow_watch_among_ten_thousand_fast_ones_holds_up_nobody_and_loses_n
         let last = Revision(u64::from(round) * 2 + 1);
         for (watch, validator) in &mut fast {
             while validator.through() < last {
-                judge_next(watch, validator, &fixture).await;
+                check_next(watch, validator, &fixture).await;
             }
         }
         assert!(fixture.hub.size().1 <= bytes_max, "{:?}", fixture.hub.size());
@@ -45,14 +45,14 @@ async fn one_slow_watch_among_ten_thousand_fast_ones_holds_up_nobody_and_loses_n
     assert_eq!(fixture.count("watch_overruns_total"), 0, "fast ones were taken for slow");
     let mut validator = Validator::new(create, Revision(1));
     while validator.through() < Revision(119) {
-        judge_next(&mut slow, &mut validator, &fixture).await;
+        check_next(&mut slow, &mut validator, &fixture).await;
     }
     assert!(fixture.count("watch_history_reads_total") > 0);
     drop((slow, fast));
     assert_eq!(fixture.hub.size().0, 0);
 }
 
-/// A value that was deleted may be large, and is not counted where nobody asks for it.
+/// A deleted value may be large, and is not counted for a watch that does not ask for it.
 #[tokio::test]
 async fn previous_values_are_kept_only_for_watches_that_ask_for_them() {
     let mut fixture = Fixture::new(HubSettings { window_bytes_max: 1 << 20, ..tiny() }, 1 << 20);
@@ -87,7 +87,7 @@ async fn equal_watches_share_one_delivery_and_its_encoding() {
     assert_eq!(frames.len(), 1);
 }
 
-/// The hub is held up in the middle of very many changes, by a lock on the window of a group.
+/// The hub is blocked in the middle of very many changes, by a lock on the window of a group.
 #[tokio::test(flavor = "multi_thread")]
 async fn watches_begin_and_end_while_very_many_changes_are_given_out() {
     let mut fixture = Fixture::new(HubSettings { window_bytes_max: 1 << 20, ..tiny() }, 1 << 20);
@@ -123,7 +123,7 @@ async fn watches_begin_and_end_while_very_many_changes_are_given_out() {
     for (mut watch, create) in [(waiting, create), (begun, late)] {
         let mut validator = Validator::new(create, watch.from());
         while validator.through() < Revision(10) {
-            judge_next(&mut watch, &mut validator, &fixture).await;
+            check_next(&mut watch, &mut validator, &fixture).await;
         }
     }
 }

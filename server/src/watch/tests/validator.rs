@@ -1,4 +1,4 @@
-//! Checks what a watch hands out against everything that changed.
+//! Checks the updates of a watch against the list of all changes.
 
 use d_engine_proto::{Revision, v1};
 
@@ -8,7 +8,7 @@ use crate::storage::versions::{Change, KeyVersion};
 /// bookmarks true.
 pub(in crate::watch) struct Validator {
     create: v1::WatchCreate,
-    /// What matches up to here was handed out.
+    /// Every matching event up to this revision was delivered.
     through: Revision,
     /// Events of a revision that is not whole yet.
     begun: Vec<v1::WatchEvent>,
@@ -35,11 +35,11 @@ impl Validator {
         &mut self,
         events: impl IntoIterator<Item = v1::WatchEvent>,
         incomplete: bool,
-        truth: &[Change],
+        all_changes: &[Change],
     ) {
         self.begun.extend(events);
         let last = Revision(self.begun.last().and_then(|event| event.kv.as_ref()).expect("an event").mod_revision);
-        let expected = self.expected(last, truth);
+        let expected = self.expected(last, all_changes);
         if incomplete {
             assert!(self.begun.len() < expected.len(), "nothing is missing after {:?}", self.through);
             assert_eq!(self.begun, expected[..self.begun.len()], "after {:?}", self.through);
@@ -51,21 +51,21 @@ impl Validator {
     }
 
     /// Checks a bookmark.
-    pub(in crate::watch) fn bookmark(&mut self, revision: Revision, truth: &[Change]) {
+    pub(in crate::watch) fn bookmark(&mut self, revision: Revision, all_changes: &[Change]) {
         assert!(self.begun.is_empty(), "a bookmark within revision {revision}");
         assert!(revision > self.through, "bookmark {revision} says nothing new after {:?}", self.through);
-        assert!(truth.last().is_some_and(|last| revision <= last.revision()), "a bookmark of the future");
-        assert_eq!(self.expected(revision, truth), [], "left out before bookmark {revision}");
+        assert!(all_changes.last().is_some_and(|last| revision <= last.revision()), "a bookmark of the future");
+        assert_eq!(self.expected(revision, all_changes), [], "left out before bookmark {revision}");
         self.through = revision;
     }
 
     /// The events after `through` up to a revision: by looking at each change, the naive way.
-    fn expected(&self, last: Revision, truth: &[Change]) -> Vec<v1::WatchEvent> {
+    fn expected(&self, last: Revision, all_changes: &[Change]) -> Vec<v1::WatchEvent> {
         let v1::WatchCreate { previous, no_puts, no_deletes, keys_only, .. } = self.create;
         let range = self.create.range.as_ref().expect("a range");
         let mut events = Vec::new();
-        let first = truth.partition_point(|change| change.revision() <= self.through);
-        for change in truth[first..].iter().take_while(|change| change.revision() <= last) {
+        let first = all_changes.partition_point(|change| change.revision() <= self.through);
+        for change in all_changes[first..].iter().take_while(|change| change.revision() <= last) {
             let inside = change.key() >= &range.start[..] && (range.end.is_empty() || change.key() < &range.end[..]);
             let is_put = change.after().is_some();
             if !inside || (is_put && no_puts) || (!is_put && no_deletes) {

@@ -23,13 +23,13 @@ const MODE: u32 = 0o640;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Counts lost lines, for the metric and for the file.
-pub(super) struct Losses {
+pub(super) struct LostLines {
     /// Lost lines that the file does not mention yet.
     unrecorded: AtomicU64,
     metrics: Arc<Metrics>,
 }
 
-impl Losses {
+impl LostLines {
     pub(super) fn new(metrics: Arc<Metrics>) -> Self {
         Self { unrecorded: AtomicU64::new(0), metrics }
     }
@@ -48,13 +48,13 @@ pub(super) struct Writer {
     is_torn: bool,
     /// Whether the last write failed. Only the first failure in a row is logged.
     is_failing: bool,
-    losses: Arc<Losses>,
+    lost_lines: Arc<LostLines>,
 }
 
 impl Writer {
     /// Opens the file, and creates it if it does not exist.
-    pub(super) fn open(path: &Path, losses: Arc<Losses>) -> io::Result<Self> {
-        Ok(Self { path: path.to_owned(), file: open(path)?, is_torn: is_torn(path), is_failing: false, losses })
+    pub(super) fn open(path: &Path, lost_lines: Arc<LostLines>) -> io::Result<Self> {
+        Ok(Self { path: path.to_owned(), file: open(path)?, is_torn: is_torn(path), is_failing: false, lost_lines })
     }
 
     pub(super) fn run(mut self, lines: &Receiver<Vec<u8>>) {
@@ -84,16 +84,16 @@ impl Writer {
     /// Records earlier losses, then appends the lines. Counts those that were not written.
     fn write_batch(&mut self, batch: &[u8]) -> io::Result<()> {
         let mut rest = batch;
-        let written = self.record_losses().and_then(|()| self.append(&mut rest));
-        self.losses.count(rest.iter().filter(|byte| **byte == b'\n').count());
+        let written = self.record_lost_lines().and_then(|()| self.append(&mut rest));
+        self.lost_lines.count(rest.iter().filter(|byte| **byte == b'\n').count());
         written
     }
 
-    fn record_losses(&mut self) -> io::Result<()> {
-        let lost = self.losses.unrecorded.load(Ordering::Relaxed);
+    fn record_lost_lines(&mut self) -> io::Result<()> {
+        let lost = self.lost_lines.unrecorded.load(Ordering::Relaxed);
         if lost > 0 {
             self.append(&mut format!("{}\n", json!({ "time": now(), "lost_lines": lost })).as_bytes())?;
-            self.losses.unrecorded.fetch_sub(lost, Ordering::Relaxed);
+            self.lost_lines.unrecorded.fetch_sub(lost, Ordering::Relaxed);
         }
         Ok(())
     }
@@ -120,14 +120,14 @@ impl Writer {
                 Err(error) => error,
             };
             let partial = all[..all.len() - lines.len()].iter().rev().take_while(|byte| **byte != b'\n').count();
-            self.is_torn = partial > 0 && self.take_back(partial as u64).is_err();
+            self.is_torn = partial > 0 && self.truncate_tail(partial as u64).is_err();
             return Err(error);
         }
         Ok(())
     }
 
     /// Removes the last bytes written. That needs no free space, but fails for a pipe or an append-only file.
-    fn take_back(&mut self, bytes: u64) -> io::Result<()> {
+    fn truncate_tail(&mut self, bytes: u64) -> io::Result<()> {
         let end = self.file.stream_position()?;
         if self.file.metadata()?.len() != end {
             return Err(io::Error::other("another process has changed the file"));
@@ -166,7 +166,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "{\"a\":1}\n{\"b\"").unwrap();
         for _ in 0..2 {
-            let mut writer = Writer::open(file.path(), Arc::new(Losses::new(Arc::default()))).unwrap();
+            let mut writer = Writer::open(file.path(), Arc::new(LostLines::new(Arc::default()))).unwrap();
             writer.write_batch(b"{}\n").unwrap();
         }
         assert_eq!(std::fs::read_to_string(&file).unwrap(), "{\"a\":1}\n{\"b\"\n{}\n{}\n");

@@ -1,4 +1,4 @@
-//! `access.jwt_key_file`: the keys that are trusted are those that can be read from it now.
+//! `access.jwt_key_file`: exactly the keys that can be read from this file now are trusted.
 //!
 //! Unlike a TLS certificate, a key does not stay in use when its file becomes empty, unreadable or invalid: emptying or
 //! deleting the file is how an operator revokes the last key.
@@ -27,7 +27,7 @@ const REWRITE_TIME: Duration = Duration::from_millis(200);
 /// How long a request waits for another thread that is reading the file.
 const READ_TIME: Duration = Duration::from_millis(10);
 
-/// Room for several hundred certificates.
+/// Enough for several hundred certificates.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 type Keys = Vec<Arc<PublicKey>>;
@@ -48,11 +48,11 @@ pub(super) struct KeyFile {
     /// False for a pipe, which can be read only once.
     is_reloadable: bool,
     trusted: ArcSwap<Keys>,
-    /// The file's modification time at the last look for new keys. Held from reading the file to storing its keys, so
-    /// that an older reading never brings a removed key back.
+    /// The file's modification time at the last check for new keys. The lock is held from reading the file to storing
+    /// its keys, so that an older read never brings a removed key back.
     modified: Mutex<Option<SystemTime>>,
     changed: watch::Sender<()>,
-    reload_asked: Notify,
+    reload_requested: Notify,
 }
 
 impl KeyFile {
@@ -63,7 +63,7 @@ impl KeyFile {
             trusted: ArcSwap::from_pointee(read(path)?),
             modified: Mutex::new(None),
             changed: watch::Sender::new(()),
-            reload_asked: Notify::new(),
+            reload_requested: Notify::new(),
         })
     }
 
@@ -79,8 +79,8 @@ impl KeyFile {
         self.changed.subscribe()
     }
 
-    pub(super) fn ask_for_reload(&self) {
-        self.reload_asked.notify_one();
+    pub(super) fn request_reload(&self) {
+        self.reload_requested.notify_one();
     }
 
     /// Trusts the keys that were added to the file, if it was modified. Removes none.
@@ -102,7 +102,7 @@ impl KeyFile {
         }
         let mut last_failure = None;
         loop {
-            if tokio::time::timeout(RELOAD_INTERVAL, self.reload_asked.notified()).await.is_ok() {
+            if tokio::time::timeout(RELOAD_INTERVAL, self.reload_requested.notified()).await.is_ok() {
                 tracing::info!("reloading access.jwt_key_file on request");
                 last_failure = None;
             }
@@ -134,7 +134,7 @@ impl KeyFile {
         }
     }
 
-    /// Reloads the file if it is valid and has all trusted keys, and returns whether it is so.
+    /// Reloads the file if it is valid and contains all trusted keys. Returns whether it did.
     fn reload_unless_removing(&self) -> bool {
         let _reading = self.modified.lock();
         let keys = read(&self.path).ok().filter(|keys| self.trusted().iter().all(|key| keys.contains(key)));

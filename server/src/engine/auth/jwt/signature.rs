@@ -18,7 +18,7 @@ use serde_json::Value;
 use x509_cert::Certificate;
 use x509_cert::der::{Decode, Encode};
 
-use super::{Claims, Rejection, shown};
+use super::{Claims, Rejection, for_log};
 
 static RING: CryptoProvider = CryptoProvider {
     signer_factory: |_, _| Err(ErrorKind::UnsupportedAlgorithm.into()),
@@ -43,8 +43,8 @@ impl PublicKey {
     }
 }
 
-/// The public key of a certificate, as a PEM block. Given the whole certificate, `jsonwebtoken` takes the first algorithm
-/// that it knows for the key's, and that is the CA's if the CA signs with Ed25519.
+/// The public key of a certificate, as a PEM block. Given the whole certificate, `jsonwebtoken` takes the first
+/// algorithm that it knows for the key's, and that is the CA's if the CA signs with Ed25519.
 fn subject_key(block: &str) -> Option<String> {
     // Strict PEM parsers reject an indented block, which `jsonwebtoken` accepts.
     let (body, _) = block.strip_prefix("-----BEGIN CERTIFICATE-----")?.split_once("-----END")?;
@@ -81,7 +81,7 @@ impl<'a> Unverified<'a> {
         match name.parse() {
             Ok(algorithm) if in_ring(algorithm).is_some() => Ok(Self { token, algorithm: Some(algorithm) }),
             _ if name == "ES512" => Ok(Self { token, algorithm: None }),
-            _ => Err(Rejection::Algorithm { found: shown(header.get("alg")) }),
+            _ => Err(Rejection::Algorithm { found: for_log(header.get("alg")) }),
         }
     }
 

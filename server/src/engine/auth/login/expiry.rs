@@ -1,7 +1,7 @@
-//! Expires tokens, by the time of the login that they carry and this member's wall clock.
+//! Token expiry, based on the login time that a token carries and this member's wall clock.
 //!
-//! A token is checked when a request or a stream begins. An open stream outlives it: etcd's clients would otherwise lose
-//! their watches and leases.
+//! A token is checked when a request or a stream begins. An open stream outlives its token: etcd's clients would
+//! otherwise lose their watches and leases.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,14 +12,14 @@ use super::Token;
 use crate::clock::{milliseconds, unix_time};
 use crate::engine::Engine;
 
-/// The last use of at least this many tokens is remembered. A token that is forgotten only expires earlier.
+/// The last use of at least this many tokens is remembered. An evicted token only expires earlier.
 const TOKENS_PER_GENERATION: usize = 32_768;
 
 /// The number of a token's password, and the time of its login.
 type TokenId = (u64, u64);
 
-/// The limits of a token's life; 0: none. All times are in milliseconds.
-pub(super) struct Expiry {
+/// The TTL and the idle timeout of tokens; 0: none. All times are in milliseconds.
+pub(super) struct TokenExpiry {
     ttl: u64,
     idle_timeout: u64,
     /// When this member started.
@@ -28,7 +28,7 @@ pub(super) struct Expiry {
     uses: Mutex<[BTreeMap<TokenId, u64>; 2]>,
 }
 
-impl Expiry {
+impl TokenExpiry {
     pub(super) fn new(ttl: Duration, idle_timeout: Duration) -> Self {
         let [ttl, idle_timeout] = [ttl, idle_timeout].map(milliseconds);
         let expiry = Self { ttl, idle_timeout, started: 0, uses: Mutex::default() };
@@ -40,13 +40,13 @@ impl Expiry {
         (self.ttl > 0 || self.idle_timeout > 0).then(|| milliseconds(unix_time()))
     }
 
-    /// Whether a token without a time may be used `now`. During the rolling restart that sets a limit, the other members
-    /// still issue such tokens, so a new login would not help the client.
-    fn admits_timeless(&self, now: u64) -> bool {
+    /// Whether a token without an issue time may be used `now`. During the rolling restart that sets a limit, the other
+    /// members still issue such tokens, so a new login would not help the client.
+    fn admits_without_issue_time(&self, now: u64) -> bool {
         [self.ttl, self.idle_timeout].into_iter().all(|limit| limit == 0 || now.saturating_sub(self.started) <= limit)
     }
 
-    /// Whether a token may be used `now`. Only the use of a genuine one postpones its idle timeout.
+    /// Whether a token may be used `now`. Only the use of a genuine token postpones its idle timeout.
     fn admits(&self, id @ (_, issued): TokenId, now: u64, is_genuine: impl FnOnce() -> bool) -> bool {
         if self.ttl > 0 && now.saturating_sub(issued) > self.ttl {
             return false;
@@ -90,7 +90,7 @@ impl Engine {
         let is_genuine = || self.inner.kv.with_store(|store| token.is_known(store.access()));
         match token.issued_ms {
             Some(issued) => expiry.admits((token.number, issued), now, is_genuine),
-            None => expiry.admits_timeless(now),
+            None => expiry.admits_without_issue_time(now),
         }
     }
 }
@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn use_postpones_the_idle_timeout_but_not_the_ttl() {
-        let expiry = Expiry::new(Duration::from_millis(25), Duration::from_millis(10));
+        let expiry = TokenExpiry::new(Duration::from_millis(25), Duration::from_millis(10));
         assert_eq!([110, 120, 125, 126].map(|now| expiry.admits((1, 100), now, || true)), [true, true, true, false]);
         assert_eq!([105, 116, 117].map(|now| expiry.admits((2, 100), now, || true)), [true, false, false]);
         assert_eq!([110, 111].map(|now| expiry.admits((3, 100), now, || false)), [true, false]);

@@ -10,8 +10,8 @@
 //! version 2 hash unchanged and accepts its tokens, but no password matches it there.
 //!
 //! bcrypt repeats its key until it has 72 bytes. Without the NUL, `abc` and `abcabc` are therefore the same key, and a
-//! legacy hash cannot tell which of them was set. That is why a login never replaces a legacy hash: it could replace the
-//! real password by another one that matches.
+//! legacy hash cannot tell which of them was set. That is why a login never replaces a legacy hash: it could replace
+//! the real password by another one that matches.
 
 use std::ops::RangeInclusive;
 
@@ -94,7 +94,7 @@ pub(super) fn verify(password: &str, stored: &StoredPassword) -> Option<Secret> 
 }
 
 /// Takes as long as [`verify`], so that the duration of a failed login does not reveal which users exist.
-pub(super) fn verify_nothing(password: &str) {
+pub(super) fn verify_dummy(password: &str) {
     if check_new(password).is_ok() {
         std::hint::black_box(standard(password, COST, Salt::default()));
     }
@@ -108,7 +108,7 @@ pub(super) fn is_repetition(password: &str) -> bool {
 
 fn standard(password: &str, cost: u32, salt: Salt) -> Option<HashParts> {
     // bcrypt would take a NUL for the end of a repetition: `a\0a` would match `a`. No UTF-8 text contains 0xFF, so
-    // different passwords stay different keys. A key of 72 bytes has no room for the terminating NUL, and needs none.
+    // different passwords stay different keys. A key of 72 bytes has no space for the terminating NUL, and needs none.
     let key: Vec<u8> = password.bytes().map(|byte| if byte == 0 { 0xFF } else { byte }).collect();
     bcrypt::hash_with_salt(key, cost, salt).ok()
 }

@@ -22,24 +22,24 @@ use d_engine_proto::v1::{self, AccessMode};
 
 pub(super) use token::Token;
 
-use crate::engine::{Deadline, Engine, EngineError, TURN, Tuning, deadline_exceeded};
+use crate::engine::{Deadline, Engine, EngineError, Tuning, WAITING_IN_QUEUE, deadline_exceeded};
 use crate::limits::{CALL_TIMEOUT_DEFAULT, LOGIN_FAILURE_PAUSE, LOGIN_QUORUM_TIMEOUT};
-use expiry::Expiry;
+use expiry::TokenExpiry;
 use provisional::Confirmation;
 use throttle::Throttle;
 use verifier::{Match, Verifier};
 
-/// What one member keeps for logins.
+/// The state of password authentication on one member.
 pub(in crate::engine) struct Logins {
     throttle: Throttle,
     verifier: Verifier,
     confirmation: Arc<Confirmation>,
-    expiry: Expiry,
+    expiry: TokenExpiry,
 }
 
 impl Logins {
     pub(in crate::engine) fn new(tuning: &Tuning) -> Self {
-        let expiry = Expiry::new(tuning.token_ttl, tuning.token_idle_timeout);
+        let expiry = TokenExpiry::new(tuning.token_ttl, tuning.token_idle_timeout);
         Self { throttle: Throttle::default(), verifier: Verifier::new(), confirmation: Arc::default(), expiry }
     }
 }
@@ -71,7 +71,7 @@ impl Engine {
         } else if !is_current {
             match self.check_password(request, deadline).await {
                 Ok(Some((stored, secret))) => {
-                    confirmation.doubt();
+                    confirmation.invalidate();
                     return Ok(token::provisional(&stored, &secret, self.inner.logins.expiry.now()));
                 }
                 // Not `LoginFailed`, on which clients give up: another member may know a newer password.
@@ -115,23 +115,24 @@ impl Engine {
         let Logins { throttle, verifier, .. } = &self.inner.logins;
         let address = self.caller.as_ref().and_then(|caller| caller.address());
         let (source, attempt) = (throttle.source(address), verifier.fingerprint(user, password, &candidates));
-        let Some(turn) = source.admit(attempt, deadline).await? else { return Ok(None) };
+        let Some(permit) = source.admit(attempt, deadline).await? else { return Ok(None) };
         let (engine, user, password) = (self.clone(), self.loggable(user).to_owned(), password.clone());
-        // In a task of its own, so that the turn is settled by the result even if the client stops waiting. Otherwise a
-        // right password that took too long would count as a wrong one.
+        // In its own task, so that the result settles the throttle's charge even if the client stops waiting. Otherwise
+        // a correct password that took too long would count as a wrong one.
         let checking = tokio::spawn(async move {
             let deadline = deadline.max(Deadline::now() + CALL_TIMEOUT_DEFAULT);
             let found = engine.inner.logins.verifier.verify(attempt, &password, candidates, deadline).await?;
             if found.is_some() {
-                turn.succeeded();
+                permit.succeeded();
             } else {
-                turn.failed();
+                permit.failed();
                 let throttled = source.throttled_until().is_some();
                 tracing::warn!(?user, ?address, reason, throttled, "authentication failed");
             }
             Ok(found)
         });
-        let checked = tokio::time::timeout_at(deadline, checking).await.map_err(|_| deadline_exceeded(TURN))?;
+        let checked =
+            tokio::time::timeout_at(deadline, checking).await.map_err(|_| deadline_exceeded(WAITING_IN_QUEUE))?;
         checked.map_err(|_| EngineError::Stopped)?
     }
 

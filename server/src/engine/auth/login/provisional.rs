@@ -7,11 +7,11 @@
 //! 3. The leaked password still matches on M, and M still serves eventual reads and watches.
 //!
 //! So M issues a provisional token. A member accepts it for diagnostics (status and member list) at any time, but for
-//! reads and watches only while the member is *confirmed*: it has passed a linearizable read barrier that began after its
-//! leader last changed or was lost, and after it last issued such a token. By then it has applied every change of a
-//! password that was committed before the barrier, and rejects the token if the password was revoked. A member that
-//! was confirmed all along learns of a revocation within the usual replication lag, as it does for ordinary tokens.
-//! Writes are checked again when they are applied, and linearizable reads after their own barrier.
+//! reads and watches only while the member is *confirmed*: it has passed a linearizable read barrier that began after
+//! its leader last changed or was lost, and after it last issued such a token. By then it has applied every change of a
+//! password that was committed before the barrier, and rejects the token if the password was revoked. A member that was
+//! confirmed all along learns of a revocation within the usual replication lag, as it does for ordinary tokens. Writes
+//! are checked again when they are applied, and linearizable reads after their own barrier.
 //!
 //! The token does not have to be replaced once the quorum is back. That keeps released clients working: they
 //! authenticate only once for each request, and would report a second rejection to the application.
@@ -37,19 +37,20 @@ const SLOW_QUORUM_FACTOR: u32 = 4;
 #[derive(Default)]
 pub(super) struct Confirmation {
     /// Counts the events after which the member's state may be stale, apart from its start.
-    doubts: AtomicU64,
-    /// One more than `doubts` was when the last successful barrier began; 0: there was none.
-    settled: AtomicU64,
-    wanted: Notify,
-    /// Until when a barrier that takes long is no sign of a lost quorum.
+    invalidations: AtomicU64,
+    /// One more than `invalidations` was when the last successful barrier began; 0: there was none.
+    confirmed_through: AtomicU64,
+    /// Wakes the task that passes the barrier.
+    barrier_needed: Notify,
+    /// Until this time, a slow barrier is no sign of a lost quorum.
     slow_until: Mutex<Option<Deadline>>,
 }
 
 impl Confirmation {
     /// Ends the confirmation until the next barrier has been passed.
-    pub(super) fn doubt(&self) {
-        self.doubts.fetch_add(1, Ordering::SeqCst);
-        self.wanted.notify_one();
+    pub(super) fn invalidate(&self) {
+        self.invalidations.fetch_add(1, Ordering::SeqCst);
+        self.barrier_needed.notify_one();
     }
 
     /// Records that a barrier has just been passed.
@@ -65,24 +66,24 @@ impl Confirmation {
         *self.slow_until.lock() > Some(Deadline::now()) && !without!("slow-login")
     }
 
-    fn holds(&self) -> bool {
-        self.settled.load(Ordering::SeqCst) > self.doubts.load(Ordering::SeqCst)
+    fn is_confirmed(&self) -> bool {
+        self.confirmed_through.load(Ordering::SeqCst) > self.invalidations.load(Ordering::SeqCst)
     }
 
     /// Passes a barrier whenever one is needed and a leader is known.
     async fn maintain(self: Arc<Self>, consensus: Consensus, kv: Arc<KvStateMachine>) {
         let (mut leader, mut access) = (consensus.leader_changes(), kv.access_changes());
         loop {
-            let is_needed = !self.holds()
+            let is_needed = !self.is_confirmed()
                 && consensus.leader().is_some()
                 && kv.with_store(|store| store.access().mode() == AccessMode::On);
             let confirm = async {
-                let doubts = self.doubts.load(Ordering::SeqCst);
+                let invalidations = self.invalidations.load(Ordering::SeqCst);
                 let began = Deadline::now();
                 match read_barrier(&consensus, Consistency::Linearizable, began + CALL_TIMEOUT_MAX).await {
                     Ok(_) => {
                         self.note_barrier(began);
-                        self.settled.store(doubts + 1, Ordering::SeqCst);
+                        self.confirmed_through.store(invalidations + 1, Ordering::SeqCst);
                     }
                     Err(_) => tokio::time::sleep(FORWARD_RETRY_PAUSE).await,
                 }
@@ -90,11 +91,11 @@ impl Confirmation {
             tokio::select! {
                 biased;
                 changed = leader.changed() => match changed {
-                    Ok(()) => self.doubt(),
+                    Ok(()) => self.invalidate(),
                     Err(_) => return,
                 },
                 () = confirm, if is_needed => {}
-                () = self.wanted.notified(), if !is_needed => {}
+                () = self.barrier_needed.notified(), if !is_needed => {}
                 Ok(()) = access.changed(), if !is_needed => {}
             }
         }
@@ -103,21 +104,25 @@ impl Confirmation {
 
 impl Engine {
     /// Starts the task that confirms this member. Must be called once.
-    pub(in crate::engine) fn keep_confirmed(&self) {
+    pub(in crate::engine) fn start_confirmation_task(&self) {
         let confirmation = Arc::clone(&self.inner.logins.confirmation);
         let task = confirmation.maintain(self.inner.consensus.clone(), Arc::clone(&self.inner.kv));
         self.inner.tasks.lock().spawn(self.inner.consensus.poison().guard("the check of provisional tokens", task));
     }
 
-    /// Passes on the author of a permitted request, unless it relies on a provisional token and this member is not
-    /// confirmed. The error is retryable.
+    /// Returns the author of a permitted request, unless the request relies on a provisional token and this member is
+    /// not confirmed. The error is retryable.
     pub(in crate::engine) fn check_provisional(&self, author: Author, access: &Access) -> Result<Author, EngineError> {
         let confirmation = &self.inner.logins.confirmation;
         let is_provisional = self.caller.as_ref().is_some_and(|caller| caller.has_provisional_token());
-        if !is_provisional || author == Author::TRUSTED || access.mode() != AccessMode::On || confirmation.holds() {
+        if !is_provisional
+            || author == Author::TRUSTED
+            || access.mode() != AccessMode::On
+            || confirmation.is_confirmed()
+        {
             return Ok(author);
         }
-        confirmation.wanted.notify_one();
+        confirmation.barrier_needed.notify_one();
         Err(self.unavailable(
             "the client authenticated without a quorum, so it may only read the status and the member list until this \
              member has caught up with a quorum",

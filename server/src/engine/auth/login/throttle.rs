@@ -1,12 +1,12 @@
 //! Limits how fast one address can guess passwords.
 //!
-//! The logins of an address take turns, before the password is compared with anything. Each turn is charged to the
-//! address in advance, and refunded if the password was right. So right passwords are not limited, a client gains
-//! nothing by not waiting for the response, and an address occupies at most one place in the queue for bcrypt.
+//! The logins of an address are serialized, before the password is compared with anything. Each attempt is charged to
+//! the address in advance, and refunded if the password was correct. So correct passwords are not limited, a client
+//! gains nothing by not waiting for the response, and an address occupies at most one slot in the queue for bcrypt.
 //!
-//! An attempt that has failed before from the same address is no new guess, and takes no turn. Otherwise a fleet of
-//! clients with an outdated password would use up the allowance of everyone behind the same NAT or proxy. The price is
-//! that a client at that address can find out quickly which wrong passwords were sent from there.
+//! An attempt that has failed before from the same address is not a new guess, and is not charged. Otherwise a fleet of
+//! clients with an outdated password would use up the allowance of every client behind the same NAT or proxy. The price
+//! is that a client at that address can find out quickly which wrong passwords were sent from there.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::{IpAddr, Ipv6Addr};
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::engine::{Deadline, EngineError, TURN, deadline_exceeded};
+use crate::engine::{Deadline, EngineError, WAITING_IN_QUEUE, deadline_exceeded};
 use crate::limits::{LOGIN_ADDRESSES_MAX, LOGIN_FAILURE_INTERVAL, LOGIN_FAILURES_PER_ADDRESS_MAX};
 
 /// Failed attempts that are remembered for each address.
@@ -37,12 +37,12 @@ pub(super) struct Source {
     queue: Arc<tokio::sync::Mutex<()>>,
     /// When all charges will have expired. Each one adds [`LOGIN_FAILURE_INTERVAL`].
     charged_until: Mutex<Instant>,
-    /// The newest last.
+    /// The failed attempts, the newest last.
     failed: Mutex<VecDeque<Fingerprint>>,
 }
 
-/// The right to check one password. Dropping it leaves the charge in place.
-pub(super) struct Turn {
+/// The permission to check one password. Dropping it leaves the charge in place.
+pub(super) struct AttemptPermit {
     source: Arc<Source>,
     attempt: Fingerprint,
     _first_in_queue: tokio::sync::OwnedMutexGuard<()>,
@@ -67,7 +67,7 @@ impl Throttle {
 }
 
 impl Source {
-    /// Waits for a turn. `None`: this attempt has failed before.
+    /// Waits for a permit. `None`: this attempt has failed before.
     ///
     /// # Errors
     /// `Overloaded` if the address has no allowance within [`LOGIN_FAILURE_INTERVAL`]; `DeadlineExceeded`.
@@ -75,14 +75,18 @@ impl Source {
         self: &Arc<Self>,
         attempt: Fingerprint,
         deadline: Deadline,
-    ) -> Result<Option<Turn>, EngineError> {
+    ) -> Result<Option<AttemptPermit>, EngineError> {
         let has_failed = || self.failed.lock().contains(&attempt);
         if has_failed() {
             return Ok(None);
         }
         let latest = deadline.min(Instant::now() + LOGIN_FAILURE_INTERVAL);
         let Ok(first_in_queue) = tokio::time::timeout_at(deadline, Arc::clone(&self.queue).lock_owned()).await else {
-            return Err(if self.throttled_until().is_some() { throttled() } else { deadline_exceeded(TURN) });
+            return Err(if self.throttled_until().is_some() {
+                throttled()
+            } else {
+                deadline_exceeded(WAITING_IN_QUEUE)
+            });
         };
         if has_failed() {
             return Ok(None);
@@ -94,17 +98,17 @@ impl Source {
         }
         let mut charged_until = self.charged_until.lock();
         *charged_until = Instant::now().max(*charged_until) + LOGIN_FAILURE_INTERVAL;
-        Ok(Some(Turn { source: Arc::clone(self), attempt, _first_in_queue: first_in_queue }))
+        Ok(Some(AttemptPermit { source: Arc::clone(self), attempt, _first_in_queue: first_in_queue }))
     }
 
-    /// When the next turn may begin; `None`: now.
+    /// When the next attempt may begin; `None`: now.
     pub(super) fn throttled_until(&self) -> Option<Instant> {
         let burst = LOGIN_FAILURE_INTERVAL * u32::try_from(LOGIN_FAILURES_PER_ADDRESS_MAX - 1).unwrap_or(0);
         self.charged_until.lock().checked_sub(burst).filter(|until| *until > Instant::now())
     }
 }
 
-impl Turn {
+impl AttemptPermit {
     pub(super) fn succeeded(self) {
         *self.source.charged_until.lock() -= LOGIN_FAILURE_INTERVAL;
     }
@@ -144,8 +148,8 @@ mod tests {
         let source = throttle.source(Some(address.parse().unwrap()));
         let fingerprint = crate::engine::auth::caller::sha256(&number.to_le_bytes());
         match source.admit(fingerprint, Instant::now() + Duration::from_secs(60)).await {
-            Ok(Some(turn)) if is_right => turn.succeeded(),
-            Ok(Some(turn)) => turn.failed(),
+            Ok(Some(permit)) if is_right => permit.succeeded(),
+            Ok(Some(permit)) => permit.failed(),
             Ok(None) => return Seen::Remembered,
             Err(_) => return Seen::Throttled,
         }

@@ -17,13 +17,13 @@ impl Engine {
         deadline: Deadline,
     ) -> Result<v1::ChangeAccessResponse, EngineError> {
         let change = self.prepare_change(request.change.unwrap_or_default(), deadline).await;
-        // Once it is proposed, the command has a line in the audit log.
-        let change = change.inspect_err(|error| self.write_check("Access/Change", None, Err(error)))?;
+        // Once the command is proposed, the write path audits it.
+        let change = change.inspect_err(|error| self.audit_permission_check("Access/Change", None, Err(error)))?;
         let (header, _) = self.propose(Command::Access(change), OnFollower::ForwardAndRetry, deadline).await?;
         Ok(v1::ChangeAccessResponse { header })
     }
 
-    /// The change as the log stores it.
+    /// The change as the log stores it: with a password replaced by its hash.
     async fn prepare_change(
         &self,
         mut change: v1::AccessChange,
@@ -62,7 +62,7 @@ impl Engine {
         };
         hash::check_new(&text)?;
         let Err(reason) = self.check_members(FeatureLevel::Bcrypt, deadline).await else {
-            return verifier.on_a_core(deadline, move || hash::new(&text)).await?;
+            return verifier.run_hashing(deadline, move || hash::new(&text)).await?;
         };
         if hash::is_repetition(&text) {
             return Err(needs_all_members("a password that repeats a shorter one", &reason));
@@ -72,7 +72,7 @@ impl Engine {
             %reason,
             "storing a new password with the legacy hash: set it again once every member is running 0.4.0 or later"
         );
-        verifier.on_a_core(deadline, move || hash::new_legacy(&text)).await?
+        verifier.run_hashing(deadline, move || hash::new_legacy(&text)).await?
     }
 
     /// Lists users and roles: all of them for an administrator, and for other users only their own.

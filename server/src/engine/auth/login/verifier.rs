@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 
 use super::hash::{self, Secret};
 use super::throttle::Fingerprint;
-use crate::engine::{Deadline, EngineError, TURN, deadline_exceeded};
+use crate::engine::{Deadline, EngineError, WAITING_IN_QUEUE, deadline_exceeded};
 use crate::limits::LOGINS_WAITING_MAX;
 
 pub(super) struct Verifier {
@@ -76,13 +76,13 @@ impl Verifier {
         }
         let (password, cache) = (password.to_owned(), Arc::clone(&self.cache));
         let verify = move || {
-            // Many clients of a user may reconnect together: the first one does the work for all, even if it has given
-            // up in the meantime.
+            // Many clients of a user may reconnect together: the first one does the work for all, even if it has
+            // stopped waiting in the meantime.
             if let Some(found) = cached(&cache.lock(), &candidates, attempt) {
                 return Some(found);
             }
             if candidates.is_empty() {
-                hash::verify_nothing(&password);
+                hash::verify_dummy(&password);
             }
             let matching = |stored: StoredPassword| hash::verify(&password, &stored).map(|secret| (stored, secret));
             let (stored, secret) = candidates.into_iter().find_map(matching)?;
@@ -93,24 +93,24 @@ impl Verifier {
             cache.insert(stored.number, (attempt, secret));
             Some((stored, secret))
         };
-        self.on_a_core(deadline, verify).await
+        self.run_hashing(deadline, verify).await
     }
 
-    /// Runs work that occupies a core for a long time.
-    pub(super) async fn on_a_core<T: Send + 'static>(
+    /// Runs CPU-heavy password hashing on a blocking thread, within the limits on concurrency and queue length.
+    pub(super) async fn run_hashing<T: Send + 'static>(
         &self,
         deadline: Deadline,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, EngineError> {
-        let Ok(_place) = self.waiting.try_acquire() else {
+        let Ok(_queue_slot) = self.waiting.try_acquire() else {
             let reason = "too many clients are authenticating at the same time: retry later".to_owned();
             return Err(EngineError::Overloaded { reason });
         };
-        let Ok(Ok(turn)) = tokio::time::timeout_at(deadline, Arc::clone(&self.hashing).acquire_owned()).await else {
-            return Err(deadline_exceeded(TURN));
+        let Ok(Ok(permit)) = tokio::time::timeout_at(deadline, Arc::clone(&self.hashing).acquire_owned()).await else {
+            return Err(deadline_exceeded(WAITING_IN_QUEUE));
         };
         let done = crate::work::spawn_blocking(move || {
-            let _turn = turn;
+            let _permit = permit;
             work()
         });
         done.await.map_err(|_| EngineError::Stopped)

@@ -26,8 +26,8 @@ use tonic::{Request, Status};
 
 use super::samples::CONTROL;
 use crate::cluster::{
-    Held, Hold, PATIENCE, consensus_config, engine_config, hold_up, hold_up_from, listen, member, stable_config, until,
-    until_plans_are_accepted,
+    ApplyGate, PausableStore, TEST_TIMEOUT, consensus_config, engine_config, listen, member, pause_apply,
+    pause_apply_from, stable_config, until, until_plans_are_accepted,
 };
 use crate::config::{AuditScope, TlsConfig};
 use crate::consensus::Consensus;
@@ -92,7 +92,7 @@ pub(super) fn password_hash() -> String {
 }
 
 pub(super) fn soon() -> Deadline {
-    Deadline::now() + PATIENCE
+    Deadline::now() + TEST_TIMEOUT
 }
 
 /// An address that no other request has, by which its lines in the audit log are found.
@@ -132,9 +132,9 @@ impl Stage {
         };
         let members = [1, 2, 3, 4].map(initial);
         let [first, second, third, fourth] = listeners;
-        let (behind_hold, empty_hold) = (Hold::default(), Hold::default());
-        let leader = Member::start("leader", 1, first, &members[..3], &Hold::default()).await;
-        let follower = Member::start("follower", 2, second, &members[..3], &Hold::default()).await;
+        let (behind_hold, empty_hold) = (ApplyGate::default(), ApplyGate::default());
+        let leader = Member::start("leader", 1, first, &members[..3], &ApplyGate::default()).await;
+        let follower = Member::start("follower", 2, second, &members[..3], &ApplyGate::default()).await;
         let behind = Member::start("follower that is behind", 3, third, &members[..3], &behind_hold).await;
         until("a leader", || leader.engine.is_leader()).await;
         for member in [&leader, &follower, &behind] {
@@ -146,7 +146,7 @@ impl Stage {
         leader.add_users().await;
         let clients = leader.clients().await;
         behind.engine.catch_up(soon()).await.unwrap();
-        let holds = vec![hold_up(&behind_hold), hold_up_from(&empty_hold, LogIndex(before_users.get() + 1))];
+        let holds = vec![pause_apply(&behind_hold), pause_apply_from(&empty_hold, LogIndex(before_users.get() + 1))];
 
         leader.change(Change::SetPassword(user("revoked"))).await;
         leader.change(Change::TakeRole(role("demoted", "root"))).await;
@@ -181,29 +181,30 @@ impl Member {
         id: u32,
         listener: TcpListener,
         members: &[v1::InitialMember],
-        hold: &Hold,
+        hold: &ApplyGate,
     ) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let path = |name| directory.path().join(name);
         let config = stable_config();
         let (kv, metrics) = (Arc::new(KvStateMachine::open(&path("state")).unwrap()), Arc::new(Metrics::new()));
-        let (storage, held) = (Arc::new(MemoryStorageEngine::default()), Arc::new(Held::new(kv.clone(), hold.clone())));
+        let (storage, held) =
+            (Arc::new(MemoryStorageEngine::default()), Arc::new(PausableStore::new(kv.clone(), hold.clone())));
         let consensus_config = consensus_config(id, members, &config, directory.path());
         let (consensus, peers) =
             Consensus::start(consensus_config, storage, held, metrics.clone(), None).await.unwrap();
         let engine_config = EngineConfig { data_directories: vec![directory.path().to_owned()], ..engine_config() };
         let engine = Engine::new(consensus, kv.clone(), engine_config, metrics.clone());
-        engine.audit_to(&path("audit"), AuditScope::All).unwrap();
+        engine.open_audit_log(&path("audit"), AuditScope::All).unwrap();
         // The `SubjectPublicKeyInfo` of an Ed25519 key, as in RFC 8410.
         let key =
             [&b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00"[..], signing_key().public_key().as_ref()].concat();
         let pem = format!("-----BEGIN PUBLIC KEY-----\n{}\n-----END PUBLIC KEY-----\n", BASE64_STANDARD.encode(key));
         std::fs::write(path("jwt.pem"), pem).unwrap();
-        engine.trust(Issuer::load(&path("jwt.pem"), "username", &config.jwt).unwrap());
+        engine.trust_issuer(Issuer::load(&path("jwt.pem"), "username", &config.jwt).unwrap());
         std::fs::write(path("access.toml"), ACCESS_FILE).unwrap();
         let file = AccessFile::load(&TlsConfig { access_file: Some(path("access.toml")), ..TlsConfig::default() });
 
-        let (draining, deadlines) = (watch::Sender::new(false), Deadlines::new(PATIENCE));
+        let (draining, deadlines) = (watch::Sender::new(false), Deadlines::new(TEST_TIMEOUT));
         let services = |gate: Gate| {
             let calls =
                 Calls { gate: gate.clone(), deadlines, metrics: metrics.clone(), draining: draining.subscribe() };
@@ -331,7 +332,7 @@ impl Member {
     /// The lines of the audit log so far, without the fields that differ between members.
     pub(super) async fn audit_log(&self) -> AuditLog {
         const END: &str = "the end";
-        self.engine.write_check(END, None, Ok(()));
+        self.engine.audit_permission_check(END, None, Ok(()));
         let read = || std::fs::read_to_string(self.directory.path().join("audit")).unwrap();
         until("the audit log to be written", || read().contains(END)).await;
         let mut lines = AuditLog::new();

@@ -1,7 +1,8 @@
-//! The only way from a node into its storage engine and its state machine, which may be the application's code.
+//! The only path from a node into its storage engine and its state machine, which may be the application's code.
 //!
 //! An application may keep a watch, a client or an unfinished request for as long as it likes, and each of them keeps
-//! the node's memory. None of them keeps a file open: they reach both parts through a [`Lent`], which is taken back.
+//! the node's memory alive. None of them keeps a file open: they reach both components through a [`Revocable`], which
+//! the node revokes when it stops.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -17,21 +18,22 @@ use crate::consensus::StartError;
 use crate::state_machine::{AppliedState, CommittedEntry, MachineVersions, StateDigest, StateMachine};
 use crate::storage::{Durability, LogPosition, LogRecord, StorageEngine, StorageError, StorageOperation, StorageState};
 
-/// Stands for a part of the node until that is taken back. It has the only reference, unless the application has one.
-pub(super) struct Lent<T: ?Sized> {
-    /// Calls never wait for this lock: while a hung call delays `take_back`, they would block the runtime.
-    part: RwLock<Option<Arc<T>>>,
-    cause: Cause,
-    /// The failure that may have left the part half changed.
+/// A proxy for a component of the node, until it is revoked. It has the only reference, unless the application has one.
+pub(super) struct Revocable<T: ?Sized> {
+    /// Calls never wait for this lock: while a hung call delays `revoke`, they would block the runtime.
+    component: RwLock<Option<Arc<T>>>,
+    cause: RootCause,
+    /// The failure that may have left the component half changed.
     broken: OnceLock<StorageError>,
 }
 
-/// The first corruption, failed change of the state, or panic that could not be returned as an error.
+/// The first corruption, failed state change, or panic that could not be returned as an error.
 #[derive(Clone, Default)]
-pub(super) struct Cause(Arc<OnceLock<StorageError>>);
+pub(super) struct RootCause(Arc<OnceLock<StorageError>>);
 
-impl Cause {
-    /// The cause in place of a failure of openraft, which passes on only its text, or of the task that it has ended.
+impl RootCause {
+    /// Substitutes the root cause for a failure of openraft, which passes on only the text, or for the panic of a task
+    /// that the root cause has ended.
     pub(super) fn explain(&self, failure: NodeError) -> NodeError {
         match (failure, self.0.get()) {
             (NodeError::Consensus(StartError::Raft(_)), Some(cause))
@@ -44,15 +46,15 @@ impl Cause {
     }
 }
 
-impl<T: ?Sized> Lent<T> {
-    pub(super) fn new(part: Arc<T>, cause: &Cause) -> Arc<Self> {
-        Arc::new(Self { part: RwLock::new(Some(part)), cause: cause.clone(), broken: OnceLock::new() })
+impl<T: ?Sized> Revocable<T> {
+    pub(super) fn new(component: Arc<T>, cause: &RootCause) -> Arc<Self> {
+        Arc::new(Self { component: RwLock::new(Some(component)), cause: cause.clone(), broken: OnceLock::new() })
     }
 
-    /// Rejects all further calls, and drops the part once the calls under way have ended. Blocks.
-    pub(super) fn take_back(&self) -> Result<(), StorageError> {
-        let part = self.part.write().take();
-        catch("Drop::drop", || drop(part))
+    /// Rejects all further calls, and drops the component once the calls in progress have returned. Blocks.
+    pub(super) fn revoke(&self) -> Result<(), StorageError> {
+        let component = self.component.write().take();
+        catch("Drop::drop", || drop(component))
     }
 
     fn with<R>(
@@ -60,9 +62,10 @@ impl<T: ?Sized> Lent<T> {
         method: &'static str,
         call: impl FnOnce(&T) -> Result<R, StorageError>,
     ) -> Result<R, StorageError> {
-        let part = self.part.try_read();
-        let part = part.as_ref().and_then(|part| part.as_deref()).ok_or_else(StorageError::stopped)?;
-        catch(method, || call(part))?.inspect_err(|error| {
+        let component = self.component.try_read();
+        let component =
+            component.as_ref().and_then(|component| component.as_deref()).ok_or_else(StorageError::stopped)?;
+        catch(method, || call(component))?.inspect_err(|error| {
             if matches!(error, StorageError::Corrupt { .. }) {
                 self.cause.0.get_or_init(|| error.clone());
             }
@@ -75,9 +78,9 @@ impl<T: ?Sized> Lent<T> {
         method: &'static str,
         call: impl FnOnce(&T) -> Result<R, StorageError>,
     ) -> Result<R, StorageError> {
-        // Recorded under the lock, so that `flush_and_take_back` sees it.
-        self.with(method, |part| {
-            catch(method, || call(part)).flatten().inspect_err(|error| {
+        // Recorded under the lock, so that `flush_and_revoke` sees it.
+        self.with(method, |component| {
+            catch(method, || call(component)).flatten().inspect_err(|error| {
                 self.broken.get_or_init(|| error.clone());
                 self.cause.0.get_or_init(|| error.clone());
             })
@@ -85,20 +88,22 @@ impl<T: ?Sized> Lent<T> {
     }
 
     /// As [`with`](Self::with), for a method that cannot return an error. Its panic ends the calling task.
-    fn ask<R: Default>(&self, method: &'static str, call: impl FnOnce(&T) -> R) -> R {
-        let part = self.part.try_read();
-        let Some(part) = part.as_ref().and_then(|part| part.as_deref()) else { return R::default() };
-        catch_unwind(AssertUnwindSafe(|| call(part))).unwrap_or_else(|panic| {
+    fn with_infallible<R: Default>(&self, method: &'static str, call: impl FnOnce(&T) -> R) -> R {
+        let component = self.component.try_read();
+        let Some(component) = component.as_ref().and_then(|component| component.as_deref()) else {
+            return R::default();
+        };
+        catch_unwind(AssertUnwindSafe(|| call(component))).unwrap_or_else(|panic| {
             self.cause.0.get_or_init(|| panicked(method, &*panic));
             resume_unwind(panic)
         })
     }
 }
 
-impl Lent<dyn StateMachine> {
-    /// As [`take_back`](Self::take_back), with a flush after the last call. A half-applied entry is never flushed.
-    pub(super) fn flush_and_take_back(&self) -> Result<(), StorageError> {
-        let Some(machine) = self.part.write().take() else { return Ok(()) };
+impl Revocable<dyn StateMachine> {
+    /// As [`revoke`](Self::revoke), with a flush after the last call. A half-applied entry is never flushed.
+    pub(super) fn flush_and_revoke(&self) -> Result<(), StorageError> {
+        let Some(machine) = self.component.write().take() else { return Ok(()) };
         let flushed = match self.broken.get() {
             Some(error) => Err(error.clone()),
             None => catch("StateMachine::flush", || machine.flush()).flatten(),
@@ -116,7 +121,7 @@ fn panicked(method: &'static str, panic: &(dyn Any + Send)) -> StorageError {
     StorageError::Panicked { method, message: message.unwrap_or("no message").to_owned() }
 }
 
-impl StorageEngine for Lent<dyn StorageEngine> {
+impl StorageEngine for Revocable<dyn StorageEngine> {
     fn state(&self) -> Result<StorageState, StorageError> {
         self.with("StorageEngine::state", |engine| engine.state())
     }
@@ -134,21 +139,21 @@ impl StorageEngine for Lent<dyn StorageEngine> {
     }
 }
 
-impl StateMachine for Lent<dyn StateMachine> {
+impl StateMachine for Revocable<dyn StateMachine> {
     fn state_machine_name(&self) -> &'static str {
-        self.ask("StateMachine::state_machine_name", |machine| machine.state_machine_name())
+        self.with_infallible("StateMachine::state_machine_name", |machine| machine.state_machine_name())
     }
 
     fn applied(&self) -> AppliedState {
-        self.ask("StateMachine::applied", |machine| machine.applied())
+        self.with_infallible("StateMachine::applied", |machine| machine.applied())
     }
 
     fn machine_versions(&self) -> MachineVersions {
-        self.ask("StateMachine::machine_versions", |machine| machine.machine_versions())
+        self.with_infallible("StateMachine::machine_versions", |machine| machine.machine_versions())
     }
 
     fn durable(&self) -> Option<LogPosition> {
-        self.ask("StateMachine::durable", |machine| machine.durable())
+        self.with_infallible("StateMachine::durable", |machine| machine.durable())
     }
 
     fn apply(&self, entry: &CommittedEntry) -> Result<Vec<Bytes>, StorageError> {
@@ -156,12 +161,12 @@ impl StateMachine for Lent<dyn StateMachine> {
     }
 
     fn may_block(&self, entry: &CommittedEntry) -> bool {
-        self.ask("StateMachine::may_block", |machine| machine.may_block(entry))
+        self.with_infallible("StateMachine::may_block", |machine| machine.may_block(entry))
     }
 
     /// Its panic reaches only the caller that proposes the command, so it is not the cause of a later failure.
     fn extra_cost(&self, command: &[u8]) -> u32 {
-        self.part.try_read().and_then(|machine| Some(machine.as_ref()?.extra_cost(command))).unwrap_or(0)
+        self.component.try_read().and_then(|machine| Some(machine.as_ref()?.extra_cost(command))).unwrap_or(0)
     }
 
     fn query(&self, query: Bytes) -> Result<Bytes, StorageError> {
@@ -186,6 +191,6 @@ impl StateMachine for Lent<dyn StateMachine> {
     }
 
     fn state_digest(&self) -> Option<StateDigest> {
-        self.ask("StateMachine::state_digest", |machine| machine.state_digest())
+        self.with_infallible("StateMachine::state_digest", |machine| machine.state_digest())
     }
 }

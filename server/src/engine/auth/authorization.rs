@@ -1,15 +1,16 @@
 //! Authorization. The permissions of a request are checked here, whichever API it arrives through:
 //!
-//! | what | when |
+//! | request | when it is checked |
 //! | --- | --- |
 //! | a read | against the store that is read, because permissions may change while a read waits |
 //! | a command | before it is proposed, so that a denied one changes nothing, and by every member when it is applied |
-//! | anything else | at its beginning |
+//! | anything else | when it starts |
 //!
 //! A request that is forwarded is checked by both members: see [`staleness`](super::staleness).
 //!
-//! A request is allowed if `tls.access_file` allows all of it, or if the user's roles do. While authentication is
-//! disabled, only the file counts.
+//! A request is allowed if `tls.access_file` (the *access file*) allows all of it, or if the user's roles do. While
+//! authentication is disabled, only the access file applies. The `permit_*` methods return the request's *author*: the
+//! authenticated identity that a command carries in the log.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -43,23 +44,23 @@ impl From<Denied> for EngineError {
 }
 
 impl Engine {
-    /// The same engine, which does only what this caller may do. `None`: everything.
+    /// A handle to the same engine that is limited to this caller's permissions. `None`: all permissions.
     pub(crate) fn on_behalf_of(&self, caller: Option<Arc<Caller>>) -> Self {
         Self { inner: Arc::clone(&self.inner), caller }
     }
 
-    /// The same engine, which does everything: for what no caller asked for.
+    /// A handle to the same engine with all permissions, for work that the node does on its own behalf.
     pub(crate) fn trusted(&self) -> Self {
         self.on_behalf_of(None)
     }
 
-    /// Whether the caller has yet to be checked against `tls.access_file`.
-    pub(in crate::engine) fn has_file(&self) -> bool {
+    /// Whether `tls.access_file` applies to the caller.
+    pub(in crate::engine) fn has_access_file(&self) -> bool {
         self.caller.as_ref().is_some_and(|caller| caller.file.is_some())
     }
 
-    /// Checks a caller by the rules in force, and returns who it is. `by_file` and `by_user` ask whether the file, or a
-    /// user, allows all of an operation.
+    /// Authorizes the caller under the current authentication mode, and returns its identity. `by_file` and `by_user`
+    /// check whether the access file, or a user's roles, allow the whole operation.
     fn permit(
         &self,
         store: &Store,
@@ -78,7 +79,7 @@ impl Engine {
         by_user: impl FnOnce(Author) -> Result<(), Denied>,
     ) -> Result<Author, EngineError> {
         let mode = store.access().mode();
-        let Some(caller) = self.caller.as_ref().filter(|caller| caller.checked_author() != Author::TRUSTED) else {
+        let Some(caller) = self.caller.as_ref().filter(|caller| caller.forwarded_author() != Author::TRUSTED) else {
             return Ok(if mode == AccessMode::Off { Author::default() } else { Author::TRUSTED });
         };
         let by_file = caller.file.as_ref().map(by_file);
@@ -88,37 +89,37 @@ impl Engine {
         if matches!(by_file, Some(Ok(()))) {
             return Ok(Author::TRUSTED);
         }
-        let rehearsed = mode == AccessMode::Rehearsal && !caller.will_log_in();
-        if rehearsed && caller.is_forwarded() {
-            // The other member has counted it.
-            return Ok(caller.checked_author());
+        let is_dry_run = mode == AccessMode::Rehearsal && !caller.will_log_in();
+        if is_dry_run && caller.is_forwarded() {
+            // The forwarding member has already counted the request for the dry run.
+            return Ok(caller.forwarded_author());
         }
         let login = caller.login(store.access()).and_then(|login| by_user(login).map(|()| login));
         match (login, by_file) {
-            (Err(denied), None) if rehearsed => {
-                self.inner.metrics.rehearsed_refusal();
-                // One a second is enough to find them all in time, and no load floods the log.
+            (Err(denied), None) if is_dry_run => {
+                self.inner.metrics.dry_run_denial();
+                // One line per second is enough to find all such clients over time, and cannot flood the log.
                 let now = unix_time().as_secs();
-                if self.inner.rehearsal_logged.swap(now, Ordering::Relaxed) != now {
+                if self.inner.dry_run_logged_at.swap(now, Ordering::Relaxed) != now {
                     let (address, by) = (caller.address(), caller.name(store.access()).1);
                     tracing::warn!(?address, by, reason = %denied, "dry run: this request will be denied once authentication is enabled");
                 }
                 Ok(Author::default())
             }
-            (Err(_), Some(Err(forbidden))) if rehearsed => Err(forbidden.into()),
+            (Err(_), Some(Err(forbidden))) if is_dry_run => Err(forbidden.into()),
             (login, _) => login.map_err(EngineError::from),
         }
     }
 
-    /// Checks an operation on keys.
-    // Inlined, so that a read costs no more than this comparison while nobody is limited.
+    /// Authorizes an operation on keys.
+    // Inlined, so that a read costs only this comparison while there is no access control.
     #[inline(always)]
     pub(in crate::engine) fn permit_accesses(
         &self,
         store: &Store,
         operation: &dyn AccessesKeys,
     ) -> Result<Author, EngineError> {
-        if store.access().mode() == AccessMode::Off && !self.has_file() && self.has_joined(store) {
+        if store.access().mode() == AccessMode::Off && !self.has_access_file() && self.has_joined(store) {
             return Ok(Author::default());
         }
         self.permit_accesses_by_rules(store, operation)
@@ -128,10 +129,10 @@ impl Engine {
     fn permit_accesses_by_rules(&self, store: &Store, operation: &dyn AccessesKeys) -> Result<Author, EngineError> {
         let permitted =
             self.permit(store, |file| check_accesses(file, operation), |login| store.check_accesses(login, operation));
-        self.check_provisional(permitted.map_err(without_right)?, store.access())
+        self.check_provisional(permitted.map_err(hide_unknown_user)?, store.access())
     }
 
-    /// Checks what needs a single right.
+    /// Authorizes a request that needs a single permission.
     pub(in crate::engine) fn permit_need(&self, need: Need<'_>) -> Result<Author, EngineError> {
         self.inner.kv.with_store(|store| {
             let author =
@@ -140,40 +141,40 @@ impl Engine {
         })
     }
 
-    /// Checks only that this member knows the caller, or needs not know it. What the caller may do is checked later.
+    /// Checks only that this member can authenticate the caller, or does not need to. Permissions are checked later.
     pub(crate) fn check_credentials(&self) -> Result<(), EngineError> {
-        if !self.inner.kv.has_users() && !self.has_file() {
+        if !self.inner.kv.has_users() && !self.has_access_file() {
             return Ok(());
         }
         self.inner.kv.with_store(|store| {
             // The dry run counts the request when its permissions are checked, and must not count it twice.
-            if store.access().mode() == AccessMode::Rehearsal && !self.has_file() {
+            if store.access().mode() == AccessMode::Rehearsal && !self.has_access_file() {
                 return Ok(());
             }
             let known = self.permit(store, |file| file.check(Need::Name), |login| store.check_login(login, Need::Name));
-            known.map(drop).map_err(without_right)
+            known.map(drop).map_err(hide_unknown_user)
         })
     }
 
-    /// As [`check_credentials`](Self::check_credentials), but rejects credentials only once this member has caught up: the
-    /// user may have been added a moment ago.
+    /// As [`check_credentials`](Self::check_credentials), but rejects credentials only once this member has caught up:
+    /// the user may have been added a moment ago.
     pub(crate) async fn authenticate(&self) -> Result<(), EngineError> {
         self.recheck_denial(Deadline::now() + CALL_TIMEOUT_DEFAULT, || ready(self.check_credentials())).await
     }
 
-    /// Checks what only those may do who may do everything.
+    /// Authorizes a request that needs an administrator.
     pub(crate) fn permit_admin(&self) -> Result<(), EngineError> {
         self.permit_need(Need::Admin).map(drop)
     }
 
-    /// Checks what every client may do while authentication is disabled, and every user otherwise.
-    pub(crate) fn permit_anybody(&self) -> Result<(), EngineError> {
+    /// Authorizes a request that any client may send while authentication is disabled, and any user otherwise.
+    pub(crate) fn permit_any_user(&self) -> Result<(), EngineError> {
         let is_off = self.inner.kv.with_store(|store| store.access().mode() == AccessMode::Off);
         if is_off || self.has_valid_provisional_token() { Ok(()) } else { self.permit_diagnostics(Need::Name) }
     }
 
-    /// Checks a request for the status, the members or the metrics. They tell why a member has not joined, so it serves
-    /// them by the permissions that it knows.
+    /// Authorizes a request for the status, the members or the metrics. These explain why a member has not joined, so
+    /// such a member serves them according to the permissions that it knows.
     pub(crate) fn permit_diagnostics(&self, need: Need<'_>) -> Result<(), EngineError> {
         self.inner.kv.with_store(|store| {
             let author = self.decide(store, |file| file.check(need), |login| store.check_login(login, need))?;
@@ -181,10 +182,10 @@ impl Engine {
         })
     }
 
-    /// Checks a command and its session, and records in it who sends it. A provisional token is enough, since the author
-    /// is checked again when the command is applied.
+    /// Authorizes a command and its session, and records the author in the command. A provisional token is enough,
+    /// since the author is checked again when the command is applied.
     pub(in crate::engine) fn permit_command(&self, proposal: &mut v1::Command) -> Result<(), EngineError> {
-        if self.inner.kv.has_users() || self.has_file() {
+        if self.inner.kv.has_users() || self.has_access_file() {
             self.inner.kv.with_store(|store| {
                 if let Some(command) = &proposal.command {
                     proposal.author = self.author_of(store, command)?.0;
@@ -198,7 +199,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Who sends a command, if the caller may.
+    /// Authorizes a command, and returns its author.
     fn author_of(&self, store: &Store, command: &Command) -> Result<Author, EngineError> {
         let by_file = |file: &Permissions| match command {
             Command::LeaseRevoke(v1::LeaseRevokeRequest { lease, .. }) => {
@@ -210,7 +211,7 @@ impl Engine {
             },
         };
         let permitted = self.permit(store, by_file, |login| store.check_command(login, Some(command)));
-        if keys_of_command(command).is_some() { permitted.map_err(without_right) } else { permitted }
+        if keys_of_command(command).is_some() { permitted.map_err(hide_unknown_user) } else { permitted }
     }
 
     /// Checks the author of a command that another member has forwarded, as it will be checked when it is applied.
@@ -221,7 +222,7 @@ impl Engine {
         Ok(self.inner.kv.with_store(|store| store.check_author(Author::from(command), command.command.as_ref()))?)
     }
 
-    /// Checks an operation that another member is to do.
+    /// Authorizes an operation that is about to be forwarded to the leader.
     pub(in crate::engine) fn permit_request(&self, request: &Request) -> Result<Author, EngineError> {
         match keys_of(request) {
             Some(operation) => self.inner.kv.with_store(|store| self.permit_accesses(store, operation)),
@@ -229,13 +230,13 @@ impl Engine {
         }
     }
 
-    /// Checks an operation that neither reads nor writes keys.
+    /// Authorizes an operation that neither reads nor writes keys.
     pub(in crate::engine) fn permit_other(&self, request: &Request) -> Result<Author, EngineError> {
         match request {
             Request::Login(_) | Request::Cancel(_) => Ok(Author::default()),
-            // Every client may list the members, and see whether they serve.
-            Request::Members(_) | Request::Status(_) => self.permit_anybody().map(|()| Author::default()),
-            // What of the answer the caller may see is decided once it is there.
+            // Every client may list the members, and see whether they are ready.
+            Request::Members(_) | Request::Status(_) => self.permit_any_user().map(|()| Author::default()),
+            // The parts of the response that the caller may see are checked once the response exists.
             Request::ShowAccess(_) | Request::LeaseTimeToLive(_) => self.permit_need(Need::Name),
             Request::LeaseList(_) => self
                 .inner
@@ -246,8 +247,8 @@ impl Engine {
         }
     }
 
-    /// Checks the renewal of leases. A user needs the right to end them; by the file, everybody who has a table may renew
-    /// any.
+    /// Authorizes the renewal of leases. A user needs the permission to revoke them. Under the access file, any caller
+    /// with a table in that file may renew any lease.
     pub(in crate::engine) fn permit_renewal(&self, leases: &[u64]) -> Result<Author, EngineError> {
         self.inner.kv.with_store(|store| {
             let by_user = |login| {
@@ -258,7 +259,7 @@ impl Engine {
         })
     }
 
-    /// Checks a list of leases, which a user may have who may read all of their keys.
+    /// Authorizes a list of leases. A user needs the permission to read all of their keys.
     pub(in crate::engine) fn permit_leases(&self, store: &Store, leases: &[LeaseId]) -> Result<Author, EngineError> {
         let by_user = |login| {
             store.check_login(login, Need::Name)?;
@@ -267,8 +268,8 @@ impl Engine {
         self.permit(store, |file| file.check(Need::Admin), by_user)
     }
 
-    /// Checks the keys that an answer names. The check of the request would not suffice: the lease may get keys while a
-    /// read waits.
+    /// Authorizes the keys that a response lists. Checking the request would not suffice: the lease may gain keys while
+    /// a read waits.
     pub(in crate::engine) fn permit_lease_keys(&self, lease: &v1::LeaseTimeToLiveResponse) -> Result<(), EngineError> {
         if lease.keys.is_empty() || self.caller.is_none() {
             return Ok(());
@@ -291,16 +292,21 @@ impl Engine {
         })
     }
 
-    /// Returns once this node knows all keys of a lease that the caller wants to end, if `tls.access_file` decides about
-    /// that: only this node has the file, so the check is not repeated when the command is applied.
-    pub(in crate::engine) async fn know_lease(&self, command: &Command, deadline: Deadline) -> Result<(), EngineError> {
+    /// If `tls.access_file` decides whether the caller may revoke a lease, returns once this node knows all keys of
+    /// that lease. Only this node has the file, so the check is not repeated when the command is applied.
+    pub(in crate::engine) async fn catch_up_for_revoke(
+        &self,
+        command: &Command,
+        deadline: Deadline,
+    ) -> Result<(), EngineError> {
         let Command::LeaseRevoke(v1::LeaseRevokeRequest { lease, .. }) = command else { return Ok(()) };
         let Some(file) = self.caller.as_ref().and_then(|caller| caller.file.as_ref()) else { return Ok(()) };
         if file.allow(Need::Admin) || !file.allow(Need::Name) {
             return Ok(());
         }
         Box::pin(self.catch_up(deadline)).await?;
-        // One that is granted to another team before the revocation is applied would end with that team's keys.
+        // A later ID could be granted to another team before the revocation is applied, which would then delete that
+        // team's keys.
         let lease = LeaseId(*lease);
         if lease > self.inner.kv.with_store(Store::last_lease) {
             return Err(KvError::LeaseNotFound { lease }.into());
@@ -309,8 +315,9 @@ impl Engine {
     }
 }
 
-/// As etcd says it: only what takes the role `root` tells that a certificate names no user.
-fn without_right(error: EngineError) -> EngineError {
+/// Reports a certificate that names no user as a missing permission. As in etcd, only requests that need the role
+/// `root` report the unknown user.
+fn hide_unknown_user(error: EngineError) -> EngineError {
     match error {
         EngineError::Refused(KvError::Denied(unknown @ Denied::UnknownUser)) => {
             Denied::Right(unknown.to_string()).into()
@@ -340,7 +347,7 @@ fn check_need(file: &Permissions, store: &Store, need: Need<'_>) -> Result<(), F
     file.check(Need::Name)?;
     let allows_all =
         store.lease(lease).is_none_or(|lease| lease.keys().all(|key| file.allow(Need::Keys(right, Keys::One(key)))));
-    // The refusal names none of the keys.
-    let refusal = || Forbidden(format!("lease {lease} has keys that the caller may not {right} (tls.access_file)"));
-    if allows_all { Ok(()) } else { Err(refusal()) }
+    // The error names none of the keys.
+    let denial = || Forbidden(format!("lease {lease} has keys that the caller may not {right} (tls.access_file)"));
+    if allows_all { Ok(()) } else { Err(denial()) }
 }

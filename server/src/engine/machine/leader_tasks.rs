@@ -1,7 +1,8 @@
-//! The leader raises the machine's version once all members support a higher one, and executes the commands of its timers.
+//! The leader's background tasks: it raises the machine's version once all members support a higher one, and executes
+//! the commands of the machine's timers.
 //!
-//! A new leader continues the store time from the last log entry. So while a timer is set, an idle leader records the time
-//! in the log, or each change of leader would postpone the timer by the whole idle time.
+//! A new leader continues the store time from the last log entry. So while a timer is set, an idle leader records the
+//! time in the log, or each change of leader would postpone the timer by the whole idle time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,18 +20,19 @@ use crate::state_machine::{Machine, StoreTime};
 
 /// How often the leader asks for the members' versions during an upgrade, and records the time while a timer is set.
 const PERIOD: Duration = Duration::from_secs(1);
-/// The shortest time between two looks at the next timer, unless a timer has just fired.
+/// The shortest time between two checks of the next timer, unless a timer has just fired.
 const TIMER_RESOLUTION: Duration = Duration::from_millis(10);
 
-pub(crate) struct Duties<M> {
+/// The background tasks that a node runs for a [`Machine`] while it is the leader.
+pub(crate) struct LeaderTasks<M> {
     pub(crate) consensus: Consensus,
     pub(crate) adapter: Arc<Adapter<M>>,
     pub(crate) submitter: Arc<Submitter>,
-    /// Of each request.
+    /// The timeout of each request.
     pub(crate) timeout: Duration,
 }
 
-impl<M: Machine> Duties<M> {
+impl<M: Machine> LeaderTasks<M> {
     /// Ends with the node.
     pub(crate) async fn run(self) {
         tokio::select! {
@@ -73,7 +75,8 @@ impl<M: Machine> Duties<M> {
         loop {
             let Stamp { store_time: now, term } = self.until_leading().await;
             applied.mark_unchanged();
-            // In its term, a later entry has no earlier time. So the command never arrives before it is due.
+            // Within one term, a later entry never has an earlier time. So the command is never applied before it is
+            // due.
             let submission = |command| Submission::of::<M>(&command).map(|it| Submission { term: Some(term), ..it });
             let next = |machine: &M| machine.next_timer().map(|(due, it)| (due, (due <= now).then(|| submission(it))));
             match self.adapter.read(next).await {

@@ -1,4 +1,4 @@
-//! What a watch refuses, and how it ends.
+//! Watches that are rejected, and how a watch ends.
 
 use d_engine_proto::{ErrorCode, Revision, v1};
 
@@ -9,7 +9,7 @@ use crate::watch::{HubSettings, Lane, Update, WatchError};
 #[tokio::test]
 async fn a_watch_that_makes_no_sense_is_refused_by_name() {
     let fixture = Fixture::new(tiny(), 1 << 20);
-    let refused = |create: v1::WatchCreate| {
+    let rejected = |create: v1::WatchCreate| {
         let error = fixture.hub.watch(&create, &Lane::default()).map(drop).unwrap_err();
         (error.code(), error.to_string())
     };
@@ -19,7 +19,7 @@ async fn a_watch_that_makes_no_sense_is_refused_by_name() {
         (watch(b"a", b"a"), "the range end \"a\""),
         (v1::WatchCreate { no_puts: true, no_deletes: true, ..watch(b"a", b"") }, "no_puts and no_deletes"),
     ] {
-        let (code, message) = refused(create);
+        let (code, message) = rejected(create);
         assert_eq!(code, ErrorCode::InvalidArgument);
         assert!(message.contains(said), "{message}");
     }
@@ -31,9 +31,9 @@ async fn a_watch_too_many_is_refused_until_another_one_ends() {
     let fixture = Fixture::new(HubSettings { watches_max: 2, ..tiny() }, 1 << 20);
     let create = || fixture.hub.watch(&watch(b"a", b"b"), &Lane::default());
     let (_first, second) = (create().unwrap(), create().unwrap());
-    let refused = create().map(drop).unwrap_err();
-    assert_eq!(refused.code(), ErrorCode::ResourceExhausted);
-    assert!(refused.to_string().contains("watches_max"), "{refused}");
+    let rejected = create().map(drop).unwrap_err();
+    assert_eq!(rejected.code(), ErrorCode::ResourceExhausted);
+    assert!(rejected.to_string().contains("watches_max"), "{rejected}");
     drop(second);
     create().unwrap();
 }
@@ -62,8 +62,8 @@ async fn a_hub_that_stops_ends_every_watch() {
     let (last, silent) = within(ended).await.unwrap();
     assert!(matches!(last, Some(Err(WatchError::Stopping))) && silent);
     within(stopped).await.unwrap();
-    let refused = fixture.hub.watch(&watch(b"a", b"b"), &Lane::default()).map(drop);
-    assert!(matches!(refused, Err(WatchError::Stopping)));
+    let rejected = fixture.hub.watch(&watch(b"a", b"b"), &Lane::default()).map(drop);
+    assert!(matches!(rejected, Err(WatchError::Stopping)));
     assert_eq!(fixture.hub.size().0, 0);
 }
 

@@ -1,0 +1,140 @@
+//! The resources that a node keeps open. They are closed when the node has stopped, or when its runtime ends first.
+
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinHandle;
+
+use super::revocable::Revocable;
+use super::{AnyEngine, NodeError, blocking};
+use crate::consensus::StartError;
+use crate::state_machine::StateMachine;
+use crate::state_machine::kv::KvStateMachine;
+use crate::storage::{DirectoryLock, FileAccess, StorageEngine};
+
+/// How long a drop blocks for disk operations in progress. The resources are then closed in the background.
+const DROP_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// A clone of this guard exists while a node has any file or port open. Nothing is sent: receivers wait for the channel
+/// to close.
+pub(crate) type OpenGuard = watch::Sender<()>;
+
+/// The open storage engine, state machine and directory lock of a node.
+pub(super) struct Resources {
+    pub(super) storage: Arc<Revocable<dyn StorageEngine>>,
+    pub(super) state_machine: Arc<Revocable<dyn StateMachine>>,
+    /// The key-value store, which readers hold too. `None` if the application continues to use it, or has a custom
+    /// state machine.
+    pub(super) to_close: Option<Arc<KvStateMachine>>,
+    pub(super) file_access: FileAccess,
+    pub(super) _lock: DirectoryLock,
+    /// Dropped last.
+    pub(super) _open_guard: OpenGuard,
+}
+
+/// The reason why the resources are closed.
+#[derive(Clone, Copy)]
+enum CloseReason {
+    Stopped,
+    Dropped,
+}
+
+impl Resources {
+    /// Waits for all file operations and for every call into the components, and closes the components that the
+    /// application does not use itself. Blocks.
+    fn close(self, any_engine: Option<AnyEngine>, end: CloseReason) -> Result<(), NodeError> {
+        let written = any_engine.as_ref().map_or(Ok(()), |any_engine| any_engine.consensus().stop_writing());
+        // After a cancelled or failed start, there is no consensus layer that would close it.
+        self.file_access.close();
+        let flushed = match (&any_engine, end) {
+            (Some(_), CloseReason::Stopped) => self.state_machine.flush_and_revoke(),
+            _ => self.state_machine.revoke(),
+        };
+        if let Some(AnyEngine::Kv(engine)) = &any_engine {
+            engine.close_audit_log();
+        }
+        if let Some(kv) = &self.to_close {
+            kv.close();
+        }
+        let closed = self.storage.revoke();
+        drop(any_engine);
+        written?;
+        Ok(flushed.and(closed)?)
+    }
+}
+
+/// Closes the resources, at the latest when it is dropped: with a cancelled start, or with the runtime.
+pub(super) struct OpenResources {
+    open: Option<Resources>,
+    /// `None` until the node has started.
+    any_engine: Option<AnyEngine>,
+}
+
+impl OpenResources {
+    pub(super) fn new(open: Resources) -> Self {
+        Self { open: Some(open), any_engine: None }
+    }
+
+    /// Closes everything, however long that takes.
+    pub(super) async fn release(mut self) -> Result<(), NodeError> {
+        self.any_engine.iter().for_each(AnyEngine::end);
+        if let Some(AnyEngine::Kv(engine)) = &self.any_engine {
+            engine.tasks_ended().await;
+        }
+        let closing =
+            move || self.open.take().map_or(Ok(()), |open| open.close(self.any_engine.take(), CloseReason::Stopped));
+        blocking("closing the data directories", closing).await?
+    }
+
+    /// Spawns a task that closes everything when [`ReleaseTrigger::release`] is called, or else when the runtime ends.
+    pub(super) fn spawn_release_task(mut self, any_engine: AnyEngine) -> ReleaseTrigger {
+        self.any_engine = Some(any_engine);
+        let (release, requested) = oneshot::channel();
+        let released = tokio::spawn(async move {
+            if requested.await.is_err() {
+                // The `Node` was dropped, and the node keeps running.
+                std::future::pending::<()>().await;
+            }
+            self.release().await
+        });
+        ReleaseTrigger { release, released }
+    }
+}
+
+impl Drop for OpenResources {
+    fn drop(&mut self) {
+        let (Some(open), any_engine) = (self.open.take(), self.any_engine.take()) else { return };
+        if let Some(any_engine) = &any_engine {
+            tracing::warn!("the runtime is shutting down while its node is still running; call stop() first");
+            any_engine.end();
+        }
+        if cfg!(simulation) {
+            // This simulates a crash: the storage accepts no more writes from the node.
+            return drop(open.close(any_engine, CloseReason::Dropped));
+        }
+        let (closed, closing) = mpsc::sync_channel(1);
+        // A dedicated thread may block for longer than the runtime's shutdown waits for it.
+        let thread = std::thread::Builder::new().name("d-engine-close".into()).spawn(move || {
+            let _ = closed.send(open.close(any_engine, CloseReason::Dropped));
+        });
+        if thread.is_ok() {
+            let _ = closing.recv_timeout(DROP_WAIT_MAX);
+        }
+    }
+}
+
+/// Triggers the release of a node's open resources.
+pub(super) struct ReleaseTrigger {
+    release: oneshot::Sender<()>,
+    released: JoinHandle<Result<(), NodeError>>,
+}
+
+impl ReleaseTrigger {
+    /// Fails if the last sync of the log or the flush of the state machine does.
+    pub(super) async fn release(self) -> Result<(), NodeError> {
+        // The task waits for nothing else.
+        let _ = self.release.send(());
+        self.released.await.unwrap_or(Err(StartError::Stopped.into()))
+    }
+}
