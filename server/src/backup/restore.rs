@@ -180,7 +180,7 @@ fn catch_up(
 /// # Errors
 /// [`BackupError`]
 pub fn forget_users(data_directory: &Path) -> Result<(), BackupError> {
-    Ok(KvStateMachine::open(&node_directory(data_directory).join(STATE_DIRECTORY))?.forget_users()?)
+    Ok(KvStateMachine::open(&node_directory(data_directory).join(STATE_DIRECTORY))?.clear_users()?)
 }
 
 /// Refuses a data directory whose restore was interrupted.

@@ -17,7 +17,7 @@ use super::{Deadline, Engine, EngineError, WAITING_IN_QUEUE, deadline_exceeded};
 use crate::config::Profile;
 use crate::consensus::Member;
 use crate::limits::{ACCEPT_PLANS_PAUSE, CALL_TIMEOUT_MAX, REQUEST_BYTES_MAX};
-use crate::state_machine::kv::{self, KvError, Need, Picked, ReadPoint, Room};
+use crate::state_machine::kv::{self, CollectedRange, KvError, ReadBudget, ReadPoint, Requirement};
 use crate::work::{cooperate, return_cooperatively};
 
 /// Bytes that a range at a past revision holds before it leaves further values on disk until they are sent.
@@ -40,7 +40,7 @@ impl Engine {
         }
         // Boxed, because every request of etcd's API starts here, and its future would otherwise include this one.
         Box::pin(async {
-            match self.recheck_denial(deadline, || ready(self.permit_need(Need::Name))).await {
+            match self.recheck_denial(deadline, || ready(self.permit_need(Requirement::Authenticated))).await {
                 Ok(_) if self.revision() == Revision(0) => {
                     self.trusted().plan(v1::Plan::default(), deadline).await.map(drop)
                 }
@@ -100,7 +100,7 @@ impl Engine {
         linearizable: bool,
         deadline: Deadline,
         mut allowance: Allowance,
-        finish: fn(Option<v1::ResponseHeader>, Picked) -> T,
+        finish: fn(Option<v1::ResponseHeader>, CollectedRange) -> T,
     ) -> Result<T, EngineError> {
         // Old keys, and old values that are sorted, cannot be deferred, and may be far larger than the current store.
         let is_limited_by_memory = selection.revision != 0 && allowance.bytes_max > WHOLE_POOL.own_bytes;
@@ -111,9 +111,12 @@ impl Engine {
         let options = v1::ReadOptions { revision: selection.revision, ..v1::ReadOptions::default() };
         let is_small = kv::names_one_key(&selection);
         let read = RangeRead::<v1::Selection, _, _> {
-            current: |store, selection, allowance| store.pick(selection, Room::of(allowance.bytes_max)),
+            current: |store, selection, allowance| store.collect_range(selection, ReadBudget::of(allowance.bytes_max)),
             past: |store, selection, allowance| {
-                store.pick(selection, Room { bytes_max: allowance.bytes_max, defer_after_bytes: DEFER_AFTER_BYTES })
+                store.collect_range(
+                    selection,
+                    ReadBudget { bytes_max: allowance.bytes_max, defer_after_bytes: DEFER_AFTER_BYTES },
+                )
             },
             finish,
             is_small,
@@ -329,10 +332,14 @@ impl Engine {
             let options = v1::ReadOptions { revision, min_revision: revision, ..v1::ReadOptions::default() };
             let read = RangeRead::<v1::Selection, (v1::Selected, usize), _> {
                 current: |store, selection, &Allowance { bytes_max, .. }| {
-                    store.pick(selection, Room::of(bytes_max))?.into_selected(selection.keys_only, bytes_max)
+                    store
+                        .collect_range(selection, ReadBudget::of(bytes_max))?
+                        .into_selected(selection.keys_only, bytes_max)
                 },
                 past: |store, selection, &Allowance { bytes_max, .. }| {
-                    Ok(store.pick(selection, Room::of(bytes_max))?.into_selected(selection.keys_only, bytes_max)?)
+                    Ok(store
+                        .collect_range(selection, ReadBudget::of(bytes_max))?
+                        .into_selected(selection.keys_only, bytes_max)?)
                 },
                 finish: |_, selected| selected,
                 is_small: kv::names_one_key(selection),

@@ -196,7 +196,7 @@ impl EtcdData {
         let mut migrated = Migrated { cluster_id: beginning.cluster_id, revision, compacted, epoch, warnings };
         migrated.warnings.extend(large.warning());
         if backup.is_some() && options.without_users {
-            KvStateMachine::open(state)?.forget_users()?;
+            KvStateMachine::open(state)?.clear_users()?;
         }
         if begins_epoch {
             let begun =

@@ -25,7 +25,7 @@ use super::methods::METHODS;
 use super::server::Socket;
 use crate::engine::{CustomAdmin, EngineError};
 use crate::limits::UNAUTHENTICATED_BYTES_MAX;
-use crate::state_machine::kv::Need;
+use crate::state_machine::kv::Requirement;
 use crate::tls::{AccessFile, Caller, Forbidden, Permissions};
 
 /// Serves these methods.
@@ -70,7 +70,11 @@ impl Operators {
     }
 
     async fn unary(self, method: Method, request: axum::extract::Request) -> http::Response<Body> {
-        let need = if matches!(method, Method::Status | Method::Members) { Need::Name } else { Need::Admin };
+        let need = if matches!(method, Method::Status | Method::Members) {
+            Requirement::Authenticated
+        } else {
+            Requirement::Admin
+        };
         match self.access.check(request.extensions().get(), need) {
             Ok(()) => grpc().unary(service_fn(|request| self.run(method, request)), request).await,
             Err(forbidden) => denied(forbidden),
@@ -78,7 +82,7 @@ impl Operators {
     }
 
     async fn snapshot(self, request: axum::extract::Request) -> http::Response<Body> {
-        match self.access.check(request.extensions().get(), Need::Admin) {
+        match self.access.check(request.extensions().get(), Requirement::Admin) {
             Ok(()) => grpc().server_streaming(service_fn(|_| self.pieces()), request).await,
             Err(forbidden) => denied(forbidden),
         }
@@ -124,7 +128,7 @@ impl Access {
         }
     }
 
-    fn check(&self, caller: Option<&Caller>, need: Need<'_>) -> Result<(), Forbidden> {
+    fn check(&self, caller: Option<&Caller>, need: Requirement<'_>) -> Result<(), Forbidden> {
         let is_peer = caller.and_then(|caller| caller.identity.as_ref()).is_some_and(|identity| identity.is_member);
         let required = match self {
             Self::Open => return Ok(()),

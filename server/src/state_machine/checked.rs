@@ -1,6 +1,7 @@
 //! Checks the bookkeeping that an application's state machine does for Raft.
 //!
-//! A running node hardly reads it, so a mistake would show only after a restart, when it is already on disk:
+//! A running node hardly reads this bookkeeping, so a mistake would show only after a restart, when it is already on
+//! disk:
 //! ```text
 //! `apply` ignores a membership ── the cluster works ── flush ── restart: no voters, even with corrected code
 //! ```
@@ -14,12 +15,13 @@ use parking_lot::Mutex;
 use super::{AppliedState, CommittedEntry, EntryContent, MachineVersions, StateDigest, StateMachine, StoreTime};
 use crate::storage::{LogPosition, StorageError};
 
-/// A state machine whose methods fail with [`StorageError::BrokenContract`] at its first mistake.
+/// A wrapper whose methods fail with [`StorageError::BrokenContract`] at the state machine's first contract violation.
 pub(crate) struct Checked {
     machine: Arc<dyn StateMachine>,
     /// The position of the last snapshot that was restored.
     restored: Mutex<Option<LogPosition>>,
-    /// A snapshot and a backup may be due at once, and the trait does not ask for concurrent calls of `save`.
+    /// Serializes `save`: a snapshot and a backup may be due at once, and the trait does not require support for
+    /// concurrent calls.
     saving: Mutex<()>,
 }
 
@@ -38,8 +40,8 @@ impl StateMachine for Checked {
         self.machine.applied()
     }
 
-    /// Releases up to 0.6.0 asked even a state machine without files to report a restored snapshot as durable. Its log
-    /// would never be purged beyond that snapshot.
+    /// Ignores the position of a restored snapshot. Releases up to 0.6.0 asked even a state machine without files to
+    /// report a restored snapshot as durable, and its log would never be purged beyond that snapshot.
     fn durable(&self) -> Option<LogPosition> {
         self.machine.durable().filter(|durable| Some(*durable) != *self.restored.lock())
     }
@@ -54,7 +56,7 @@ impl StateMachine for Checked {
         }
         let answers = self.machine.apply(entry)?;
         let found = self.applied();
-        // Released applications that have no use for the time work without recording it.
+        // Existing applications that do not use the store time work without recording it.
         if [time_before, found.store_time] == [StoreTime::default(); 2] {
             expected.store_time = found.store_time;
         }
@@ -107,7 +109,7 @@ impl StateMachine for Checked {
     }
 }
 
-/// Checks what `applied` reports after a call of `method`.
+/// Checks the state that `applied` reports after a call of `method`.
 pub(crate) fn check_applied(
     method: &'static str,
     found: &AppliedState,

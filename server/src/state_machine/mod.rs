@@ -1,5 +1,5 @@
-//! The deterministic half of the engine: committed entries in, answers out. [`kv`] is the state machine of the
-//! product; an application may bring its own.
+//! Replicated state machines, which turn committed entries into responses deterministically. [`kv`] is the built-in
+//! key-value store; an application may provide its own state machine.
 //!
 //! A state machine knows nothing of Raft, gRPC or clocks: time arrives inside the entry, as [`StoreTime`].
 
@@ -10,7 +10,7 @@ mod name;
 pub(crate) mod typed;
 
 pub(crate) use checked::{Checked, check_applied, check_opened};
-/// The key-value store, by the name of where it keeps its history.
+/// The key-value store, under the name of the database that holds its history.
 pub use kv::KvStateMachine as RocksDBStateMachine;
 pub(crate) use name::{KEY_VALUE, are_compatible, is_custom};
 #[doc(hidden)]
@@ -25,8 +25,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::storage::{LogPosition, StorageError};
 
-/// Time as the cluster counts it: for how long it has had a leader since it was formed. It never runs ahead, and stands
-/// still while there is no leader. A new leader continues from the time of the last log entry. Wall clocks play no part.
+/// The cluster's logical clock: the total time for which the cluster has had a leader. It never runs ahead of real
+/// time, and pauses while there is no leader. A new leader continues from the time of the last log entry. Wall clocks
+/// play no part.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct StoreTime(pub Duration);
 
@@ -49,48 +50,49 @@ impl StoreTime {
         self.after(Duration::from_millis(milliseconds))
     }
 
-    /// As nanoseconds, the form in which it is stored.
+    /// Converts to nanoseconds, the stored form.
     #[must_use]
     pub fn as_nanos(self) -> u64 {
         u64::try_from(self.0.as_nanos()).unwrap_or(u64::MAX)
     }
 
-    /// From the form in which it is stored.
+    /// Converts from nanoseconds, the stored form.
     #[must_use]
     pub const fn from_nanos(nanoseconds: u64) -> Self {
         Self(Duration::from_nanos(nanoseconds))
     }
 
-    /// The last one that can be stored, after centuries.
+    /// The greatest time that can be stored, which is centuries away.
     const END: Self = Self::from_nanos(u64::MAX);
 }
 
-/// A committed log entry, handed over exactly once per run and in log order.
+/// A committed log entry. Between two restarts, the state machine receives each entry exactly once, in log order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommittedEntry {
-    /// Where it stands in the log.
+    /// The term and index of the entry.
     pub position: LogPosition,
-    /// What it carries.
+    /// The payload of the entry.
     pub content: EntryContent,
 }
 
-/// What a committed entry carries.
+/// The payload of a committed entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EntryContent {
-    /// Nothing: the first entry of a term.
+    /// The no-op entry with which a leader begins its term.
     Blank,
     /// A batch of commands, applied in order, each succeeding or failing by itself.
     Commands {
-        /// Store time of the batch; never before the one applied last.
+        /// Store time of the batch; never earlier than that of the previous batch.
         store_time: StoreTime,
         /// The commands, as they were proposed.
         commands: Vec<Bytes>,
     },
-    /// The cluster's membership, opaque here; kept and given back by [`StateMachine::applied`].
+    /// The cluster's membership. The state machine stores these opaque bytes, and returns them from
+    /// [`StateMachine::applied`].
     Membership(Bytes),
 }
 
-/// How far a state machine has come.
+/// The progress of a state machine through the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AppliedState {
     /// The last entry applied.
@@ -111,15 +113,15 @@ pub struct StateDigest {
     pub hash: u64,
 }
 
-/// What an application replicates. Implementations must be deterministic: the same entries give the same answers
-/// and the same state on every node, whatever the machine, its clock or its load.
+/// A replicated state machine. Implementations must be deterministic: the same entries give the same responses and the
+/// same state on every node, regardless of its hardware, clock or load.
 ///
-/// Effects, position, store time and membership of an entry become durable together or not at all. They may become
-/// durable late: after a crash the entries after [`applied`](Self::applied) are handed over again.
+/// The effects, position, store time and membership of an entry become durable together or not at all. They may become
+/// durable late: after a crash, the entries after [`applied`](Self::applied) are replayed.
 ///
 /// The node checks `applied` after every `apply` and `restore`, and stops with [`StorageError::BrokenContract`] if the
-/// position, the store time or the membership is wrong. Only a state machine that never uses the store time may leave it
-/// at zero.
+/// position, the store time or the membership is wrong. Only a state machine that never uses the store time may leave
+/// it at zero.
 ///
 /// A panic in a method that returns a `Result` counts as the error [`StorageError::Panicked`].
 pub trait StateMachine: Send + Sync + 'static {
@@ -127,13 +129,13 @@ pub trait StateMachine: Send + Sync + 'static {
     /// cluster, opens no data directory and installs no snapshot that has another name, so keep the name across
     /// versions.
     ///
-    /// The default, `"custom"`, matches every name except that of the key-value store. An empty name matches all, and is
-    /// the default of a state machine that passes [`applied`](Self::applied) on to the key-value store.
+    /// The default, `"custom"`, matches every name except that of the key-value store. An empty name matches all, and
+    /// is the default for a state machine that delegates [`applied`](Self::applied) to the key-value store.
     fn state_machine_name(&self) -> &'static str {
-        name::by_default(|| drop(self.applied()))
+        name::default_name(|| drop(self.applied()))
     }
 
-    /// How far this state machine has come; right after opening, what had become durable.
+    /// The progress of this state machine. Right after opening, this is the state that had become durable.
     fn applied(&self) -> AppliedState;
 
     /// The last entry whose effects are durable. The log is purged no further.
@@ -142,30 +144,31 @@ pub trait StateMachine: Send + Sync + 'static {
     /// then purged up to the last snapshot, which the next start [restores](Self::restore).
     fn durable(&self) -> Option<LogPosition>;
 
-    /// Applies the next entry and returns one answer for each of its commands. Called by one thread at a time.
+    /// Applies the next entry and returns one response for each of its commands. Called by one thread at a time.
     ///
-    /// A command that makes no sense is answered with an error of the application's own, since a failure here would
-    /// repeat on every replica.
+    /// An invalid command must get an error response in the application's own format, since a failure here would repeat
+    /// on every replica.
     ///
     /// # Errors
-    /// Only if going on is impossible: the node stops serving.
+    /// Only if the state machine cannot continue: the node stops serving.
     fn apply(&self, entry: &CommittedEntry) -> Result<Vec<Bytes>, StorageError>;
 
-    /// Whether [`apply`](Self::apply) may take long with this entry, the next one, or wait for the disk. It is then
-    /// called on a blocking thread, and heartbeats and reads go on meanwhile. Asked before every entry, so the answer
-    /// must cost next to nothing; `false` unless implemented.
+    /// Whether [`apply`](Self::apply) may be slow or wait for the disk with this entry, which is the next one. If so,
+    /// `apply` is called on a blocking thread, and heartbeats and reads continue meanwhile. Called before every entry,
+    /// so it must be very cheap. The default is `false`.
     fn may_block(&self, _entry: &CommittedEntry) -> bool {
         false
     }
 
-    /// Estimates how long a command takes to apply beyond what its size suggests, in units of 10 nanoseconds. The leader
-    /// uses the estimate to share the log fairly between clients. Called for every command before it is proposed, and
-    /// may run while `apply` does, so it must cost next to nothing; 0 unless implemented.
+    /// Estimates how long a command takes to apply beyond what its size suggests, in units of 10 nanoseconds. The
+    /// leader uses the estimate to share the log fairly between clients. Called for every command before it is
+    /// proposed, and may run while `apply` does, so it must be very cheap. The default is 0.
     fn extra_cost(&self, _command: &[u8]) -> u32 {
         0
     }
 
-    /// Answers a read-only query from the current state, on the caller's thread, so quickly. May run while `apply` does.
+    /// Serves a read-only query from the current state. Runs on the caller's thread, so it must be fast. May run while
+    /// `apply` does.
     ///
     /// # Errors
     /// Only for a failing disk.
@@ -174,33 +177,35 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Makes everything applied durable, as far as possible: before the process ends, and before the log is purged.
     ///
     /// # Errors
-    /// When the disk refuses.
+    /// If a disk operation fails.
     fn flush(&self) -> Result<(), StorageError>;
 
-    /// Writes a copy of the state into files below `directory`, which exists and is empty, and returns what the copy
-    /// stands for: the state after one entry, either the last one applied before the call or a later one. Files and
-    /// directories only; they may be links to files that are never written to again. The caller makes them durable and
-    /// keeps their checksums. May take long and run while `apply` does, which should not wait for it.
+    /// Writes a snapshot of the state into files below `directory`, which exists and is empty, and returns the
+    /// snapshot's position. The snapshot is the state after one entry: either the last one applied before the call, or
+    /// a later one. It may contain only files and directories; files may be links to files that are never written
+    /// again. The caller makes the files durable and records their checksums. May take long and run while `apply` does,
+    /// which should not wait for it.
     ///
     /// # Errors
-    /// When the disk refuses. The node goes on, and tries again later.
+    /// If a disk operation fails. The node keeps running, and tries again later.
     fn save(&self, directory: &Path) -> Result<AppliedState, StorageError>;
 
-    /// Replaces the state by what [`save`](Self::save) wrote, on this node or another. On return `applied`
-    /// reports what `save` has returned, and queries see the new state. A crash leaves the old state or the new one, whole.
-    /// `directory` is not changed, and not needed afterwards. Never runs while `apply` does.
+    /// Replaces the state with a snapshot that [`save`](Self::save) wrote, on this node or another. On return,
+    /// `applied` reports what `save` returned, and queries see the new state. A crash must leave either the complete
+    /// old state or the complete new one. `directory` is not changed, and not needed afterwards. Never runs while
+    /// `apply` does.
     ///
     /// # Errors
-    /// When the disk refuses or the copy makes no sense: the node stops, with the old state or the new one, and keeps
-    /// its log. The next start tries again.
+    /// If a disk operation fails or the snapshot is invalid. The node stops, with the old state or the new one, and
+    /// keeps its log. The next start tries again.
     fn restore(&self, directory: &Path) -> Result<(), StorageError>;
 
     /// Hashes the current state, for the consistency check. A member whose hash differs from that of a quorum stops, so
     /// use neither a randomly seeded hasher nor the order of a `HashMap`. With the default, `None`, members are not
     /// compared.
     ///
-    /// Called once when the node starts, and after the entry of each check, which is a batch without commands. It runs on
-    /// a blocking thread, and the next `apply` waits for it.
+    /// Called once when the node starts, and after the entry of each check, which is a batch without commands. It runs
+    /// on a blocking thread, and the next `apply` waits for it.
     fn state_digest(&self) -> Option<StateDigest> {
         None
     }

@@ -6,11 +6,11 @@ use std::cell::Cell;
 pub(crate) const KEY_VALUE: &str = "d-engine-kv";
 /// The name of a state machine that does not choose one.
 const UNNAMED: &str = "custom";
-/// What releases up to 0.4.0 report.
+/// The name that releases up to 0.4.0 report.
 const UNKNOWN: &str = "";
 
 thread_local! {
-    static WAS_STORE_ASKED: Cell<bool> = const { Cell::new(false) };
+    static STORE_WAS_CALLED: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Whether state machines with these names may share a log and snapshots. An application may introduce its name in a
@@ -20,7 +20,7 @@ pub(crate) fn are_compatible(ours: &str, theirs: &str) -> bool {
     ours == theirs || names.contains(&UNKNOWN) || (names.contains(&UNNAMED) && !names.contains(&KEY_VALUE))
 }
 
-/// Whether this is one of the three names above.
+/// Whether the name is [`KEY_VALUE`], [`UNNAMED`] or [`UNKNOWN`].
 pub(super) const fn is_reserved(name: &str) -> bool {
     name.is_empty() || name.eq_ignore_ascii_case(UNNAMED) || name.eq_ignore_ascii_case(KEY_VALUE)
 }
@@ -30,15 +30,16 @@ pub(crate) fn is_custom(name: &str) -> bool {
     !are_compatible(KEY_VALUE, name)
 }
 
-/// The name of a state machine that has none. A wrapper of the key-value store that was written before there were names
-/// may share a cluster with plain servers. It shows itself only by asking the store when it is asked for its position.
-pub(super) fn by_default(ask_for_position: impl FnOnce()) -> &'static str {
-    WAS_STORE_ASKED.set(false);
-    ask_for_position();
-    if WAS_STORE_ASKED.get() { UNKNOWN } else { UNNAMED }
+/// The name of a state machine that does not set one. A wrapper of the key-value store that predates names may share a
+/// cluster with plain servers, so it gets [`UNKNOWN`]. The only way to detect such a wrapper is that its `applied`
+/// method, which `call_applied` calls, delegates to the store.
+pub(super) fn default_name(call_applied: impl FnOnce()) -> &'static str {
+    STORE_WAS_CALLED.set(false);
+    call_applied();
+    if STORE_WAS_CALLED.get() { UNKNOWN } else { UNNAMED }
 }
 
-/// To be called whenever the key-value store is asked for its position.
-pub(super) fn note_store_was_asked() {
-    WAS_STORE_ASKED.set(true);
+/// Must be called from the `applied` method of the key-value store; see [`default_name`].
+pub(super) fn record_store_call() {
+    STORE_WAS_CALLED.set(true);
 }

@@ -28,7 +28,7 @@ pub(crate) mod tests {
     use super::*;
 
     thread_local! {
-        /// How many more crash points this thread may pass, and those it has passed.
+        /// How many more crash points this thread may pass, and the points that it has passed.
         static STATE: RefCell<(usize, Vec<&'static str>)> = const { RefCell::new((usize::MAX, Vec::new())) };
     }
 

@@ -1,4 +1,5 @@
-//! Waits out a shortage of file descriptors, which an application that embeds the node can cause at any time.
+//! Retries operations during a shortage of file descriptors, which an application that embeds the node can cause at any
+//! time.
 //!
 //! A file that could not be opened was not written, so the step can be repeated. No other error is retried: after a
 //! failed write or fsync, the content of the file is unknown.
@@ -10,9 +11,9 @@ use std::path::Path;
 use std::time::Duration;
 
 const PAUSE: Duration = Duration::from_millis(50);
-/// A minute of pauses. A longer shortage is probably a leak, which only a restart ends.
+/// Adds up to a minute. A longer shortage is probably a leak, which only a restart ends.
 const RETRIES_MAX: u32 = 1200;
-/// Enough for a flush of RocksDB and the start of the merge that may follow it.
+/// Enough for a RocksDB flush and the start of the compaction that may follow it.
 const SPARE_DESCRIPTORS: usize = 8;
 
 /// Runs `step`, and repeats it while it fails for lack of descriptors. Blocks.
@@ -32,8 +33,9 @@ pub(crate) fn retry<T, E: Display>(mut step: impl FnMut() -> Result<T, E>) -> Re
     step()
 }
 
-/// Waits until a few descriptors are free, before a step in `directory` that cannot be repeated: RocksDB rejects all
-/// writes once it has failed to open a file. It reserves none, so a shortage that begins during the step is fatal. Blocks.
+/// Waits until a few descriptors are free, before a step in `directory` that cannot be retried: RocksDB rejects all
+/// writes once it has failed to open a file. The descriptors are not reserved, so a shortage that begins during the
+/// step is fatal. Blocks.
 pub(super) fn wait_for_spare(directory: &Path) {
     if !cfg!(simulation) {
         // The step itself reports what is wrong.
@@ -41,7 +43,7 @@ pub(super) fn wait_for_spare(directory: &Path) {
     }
 }
 
-/// By the text, which is all that RocksDB passes on. The second one is musl's.
+/// Matches on the error text, which is all that RocksDB passes on. The second text is musl's.
 fn is_shortage(error: &impl Display) -> bool {
     let text = error.to_string();
     text.contains("Too many open files") || text.contains("No file descriptors available")

@@ -1,4 +1,5 @@
-//! Locks and marks the directories of the storage module: one process at a time, one kind of content, a known format.
+//! Locks the storage directories and marks their format, so that each has one process at a time, one kind of content,
+//! and a known format version.
 //!
 //! Every directory of the storage module holds a file `FORMAT`, one line of text with a checksum:
 //!
@@ -6,10 +7,10 @@
 //! d-engine raft-log 1 1f2e3d4c
 //! ```
 //!
-//! `FORMAT` is written last. A new directory first gets the file as `FORMAT.new`, then its content; once that is
+//! `FORMAT` is written last. A new directory first gets the file as `FORMAT.new`, then its content. Once the content is
 //! durable, the directory is [sealed](Directory::seal) by renaming the file. So a directory without `FORMAT` never held
-//! anything acknowledged, and a directory with `FORMAT` but without content has lost it. A directory that is not ours
-//! is left unchanged. One of ours whose `FORMAT` is lost or unreadable is corrupt.
+//! an acknowledged write, and a directory with `FORMAT` but without content has lost data. A directory that does not
+//! belong to d-engine is left unchanged. A d-engine directory whose `FORMAT` is lost or unreadable is corrupt.
 
 use std::fmt::Display;
 use std::fs::{self, DirBuilder, File, TryLockError};
@@ -25,20 +26,20 @@ use crate::refusal;
 
 const CHECK_THE_DISK: &str = "check the disk's health and free space, then restart the node";
 
-/// Access to new directories, less what the umask takes away: other users of the machine must not read the data.
+/// The mode of new directories, before the umask: other users of the machine must not read the data.
 const MODE: u32 = 0o770;
 
-/// Name of the file.
+/// The name of the marker file.
 pub(super) const FORMAT: &str = "FORMAT";
 const FORMAT_NEW: &str = "FORMAT.new";
 const MAGIC: &str = "d-engine";
 
-/// What a directory is meant to hold.
+/// The expected kind and format versions of a directory.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DirectoryFormat {
     /// The kind of content, one word.
     pub(super) kind: &'static str,
-    /// The format written.
+    /// The format version that is written.
     pub(super) version: u32,
     /// The newest format that can be read.
     pub(super) known: u32,
@@ -46,12 +47,12 @@ pub(super) struct DirectoryFormat {
     pub(super) oldest: u32,
 }
 
-/// A directory of ours, locked until this is dropped.
+/// A storage directory, locked until this is dropped.
 #[derive(Debug)]
 pub(super) struct Directory {
     path: PathBuf,
     /// Also used to sync the directory.
-    held: DirectoryLock,
+    lock: DirectoryLock,
     sealed: bool,
     /// Whether the directory is removed when this is dropped.
     retired: AtomicBool,
@@ -59,7 +60,7 @@ pub(super) struct Directory {
 
 impl Drop for Directory {
     fn drop(&mut self) {
-        // Under the lock: as soon as that is released, another directory may have this name.
+        // Remove it while the lock is held: as soon as the lock is released, another directory may have this name.
         if *self.retired.get_mut()
             && let Err(error) = fs::remove_dir_all(&self.path)
         {
@@ -75,39 +76,39 @@ impl Directory {
     /// # Errors
     /// [`StorageError::Locked`], [`StorageError::Foreign`], [`StorageError::OtherEngine`],
     /// [`StorageError::NewerFormat`], [`StorageError::OlderFormat`], [`StorageError::Corrupt`] or [`StorageError::Io`].
-    /// An existing directory is then unchanged.
-    pub(super) fn claim(path: &Path, format: DirectoryFormat) -> Result<Self, StorageError> {
+    /// After an error, an existing directory is unchanged.
+    pub(super) fn acquire(path: &Path, format: DirectoryFormat) -> Result<Self, StorageError> {
         if path.exists() && !path.is_dir() {
             return Err(StorageError::Foreign { path: path.into(), message: "it is a file".into() });
         }
-        // If the directory is sealed, this has been done.
+        // A sealed directory was already created durably.
         if !path.join(FORMAT).exists() {
             create_durably(path).map_err(|error| io_error("create directory", path, &error))?;
         }
-        let held = lock_directory(path)?;
-        let mut directory = Self { path: path.into(), held, sealed: true, retired: AtomicBool::new(false) };
+        let lock = lock_directory(path)?;
+        let mut directory = Self { path: path.into(), lock, sealed: true, retired: AtomicBool::new(false) };
         match directory.read_marker(FORMAT)? {
-            Some(text) if !text.starts_with(MAGIC) => return Err(directory.without_marker(Some(&text))?),
+            Some(text) if !text.starts_with(MAGIC) => return Err(directory.missing_marker_error(Some(&text))?),
             Some(text) => {
-                // From now on the content is written in the new format, so older versions must refuse it.
+                // From now on the content is written in the new format, so older versions must reject it.
                 if check_marker(&text, path, format)? < format.version {
-                    seal_made(path, format)?;
+                    seal_existing(path, format)?;
                 }
             }
             None => {
                 directory.sealed = false;
-                directory.begin(format)?;
+                directory.mark_incomplete(format)?;
             }
         }
         Ok(directory)
     }
 
-    /// Makes the names of the files in it durable.
+    /// Syncs the directory, which makes the names of its files durable.
     pub(super) fn sync_names(&self) -> io::Result<()> {
-        self.held.0.sync_all()
+        self.lock.0.sync_all()
     }
 
-    /// Has the directory removed, with its content, when this is dropped.
+    /// Schedules the directory and its content for removal when this is dropped.
     pub(super) fn retire(&self) {
         self.retired.store(true, Ordering::Relaxed);
     }
@@ -116,42 +117,42 @@ impl Directory {
         &self.path
     }
 
-    /// Whether its content was ever complete. If not, it may be created again.
+    /// Whether the directory was ever completely initialized. If not, its content may be created again.
     pub(super) fn is_sealed(&self) -> bool {
         self.sealed
     }
 
-    /// Declares the content complete. The content must be durable already; the declaration is, on return.
+    /// Marks the content as complete. The content must already be durable; the marker is durable on return.
     pub(super) fn seal(&mut self) -> Result<(), StorageError> {
         let renamed = fs::rename(self.path.join(FORMAT_NEW), self.path.join(FORMAT));
         renamed
-            .and_then(|()| self.held.0.sync_all())
+            .and_then(|()| self.lock.0.sync_all())
             .map_err(|error| io_error("finalize directory", &self.path, &error))?;
         self.sealed = true;
         Ok(())
     }
 
     /// Marks an empty directory, or one whose creation was interrupted, as incomplete.
-    fn begin(&self, format: DirectoryFormat) -> Result<(), StorageError> {
+    fn mark_incomplete(&self, format: DirectoryFormat) -> Result<(), StorageError> {
         if !self.other_names()?.is_empty() {
             let interrupted =
                 self.read_marker(FORMAT_NEW)?.filter(|text| check_marker(text, &self.path, format).is_ok());
             return match interrupted {
                 Some(_) => Ok(()),
-                None => Err(self.without_marker(None)?),
+                None => Err(self.missing_marker_error(None)?),
             };
         }
         durable_file::overwrite(&self.path.join(FORMAT_NEW), marker(format))
             .map_err(|error| io_error("write to", &self.path, &error))
     }
 
-    /// The error for a directory whose `FORMAT` is missing, or has this `text`, which d-engine did not write.
+    /// The error for a directory whose `FORMAT` is missing, or has a `text` that d-engine did not write.
     ///
-    /// Self-replacement moves corrupt data aside and later deletes it, so familiar file names are not enough: another
-    /// application's database has them too.
-    fn without_marker(&self, text: Option<&str>) -> Result<StorageError, StorageError> {
+    /// Self-replacement moves corrupt data aside and later deletes it, so familiar file names are not enough to report
+    /// corruption: another application's database has the same names.
+    fn missing_marker_error(&self, text: Option<&str>) -> Result<StorageError, StorageError> {
         let (path, mut names) = (self.path.clone(), self.other_names()?);
-        // What the repair of a file system leaves.
+        // A file system repair may leave an empty or zero-filled file.
         let is_blank = text.is_some_and(|text| text.bytes().all(|byte| byte == 0));
         let has_node_run = || Owner::read(&self.path.with_file_name(SNAPSHOT_DIRECTORY)).is_some();
         if names.iter().all(|name| is_storage_file(name)) && (is_blank || has_node_run()) {
@@ -166,13 +167,13 @@ impl Directory {
         Ok(StorageError::Foreign { path, message })
     }
 
-    /// The names in the directory, sorted, apart from that of an unfinished marker.
+    /// The sorted names in the directory, without the unfinished marker, `lost+found` and the quarantine.
     fn other_names(&self) -> Result<Vec<String>, StorageError> {
         let list = || {
             let mut names = Vec::new();
             for entry in fs::read_dir(&self.path)? {
                 let name = entry?.file_name().to_string_lossy().into_owned();
-                // A file system's own directory at the top of a volume.
+                // The file system creates `lost+found` at the root of a volume.
                 if name != FORMAT_NEW && name != "lost+found" && name != QUARANTINE_DIRECTORY {
                     names.push(name);
                 }
@@ -202,15 +203,14 @@ fn is_storage_file(name: &str) -> bool {
     NAMED.contains(&stem) || NUMBERED.contains(&rest) && u64::from_str_radix(stem, 16).is_ok()
 }
 
-/// The lock on a directory, against other processes and other claims of this one. Released when dropped.
+/// An exclusive lock on a directory, against other processes and within this one. Released when dropped.
 #[derive(Debug)]
 pub(crate) struct DirectoryLock(File);
 
 impl Drop for DirectoryLock {
     fn drop(&mut self) {
-        // Closing the file is not enough: a process that is being spawned has copies of all descriptors until its
-        // program starts, and the directory would look locked until then. All copies share one lock, which this
-        // releases.
+        // Closing the file is not enough: a process that is being spawned has copies of all descriptors until it calls
+        // `exec`, and the directory would look locked until then. All copies share one lock, which this call releases.
         let _ = self.0.unlock();
     }
 }
@@ -229,9 +229,9 @@ pub(crate) fn lock_directory(path: &Path) -> Result<DirectoryLock, StorageError>
     }
 }
 
-/// Declares a directory complete that was filled by other means than a [`Directory`]. Its files must be durable
-/// already; on return, so are their names and the declaration.
-pub(super) fn seal_made(path: &Path, format: DirectoryFormat) -> Result<(), StorageError> {
+/// Writes the `FORMAT` marker of a directory that already has its content. The files must already be durable; their
+/// names and the marker are durable on return.
+pub(super) fn seal_existing(path: &Path, format: DirectoryFormat) -> Result<(), StorageError> {
     let seal = || {
         // Unlike `durable_file::replace`, this syncs the other names in the directory before the rename.
         durable_file::overwrite(&path.join(FORMAT_NEW), marker(format))?;
@@ -241,16 +241,16 @@ pub(super) fn seal_made(path: &Path, format: DirectoryFormat) -> Result<(), Stor
     seal().map_err(|error| io_error("finalize directory", path, &error))
 }
 
-/// Copies the files in `from`, which nobody writes to, into the new directory `into`. Durable on return. Tables are hard
-/// links, if the file system can. Subdirectories, such as `lost+found`, are no part of the content.
+/// Copies the files in `from`, which must not be written to meanwhile, into the new directory `into`. Durable on
+/// return. SST files are hard-linked if the file system supports it. Subdirectories, such as `lost+found`, are skipped.
 pub(super) fn copy_files(from: &Path, into: &Path) -> Result<(), StorageError> {
-    let unlisted = |error| io_error("list", from, &error);
+    let list_failed = |error| io_error("list", from, &error);
     let failed = |error| io_error("copy into", into, &error);
     fs::create_dir(into).map_err(failed)?;
-    for file in fs::read_dir(from).map_err(unlisted)? {
-        let file = file.map_err(unlisted)?;
+    for file in fs::read_dir(from).map_err(list_failed)? {
+        let file = file.map_err(list_failed)?;
         let (source, target) = (file.path(), into.join(file.file_name()));
-        // Tables are written once; everything else RocksDB may write to.
+        // SST files are immutable; RocksDB may write to any other file.
         let is_table = source.extension().is_some_and(|extension| extension == "sst");
         let is_linked = is_table && fs::hard_link(&source, &target).is_ok();
         if !is_linked && !source.is_dir() {
@@ -264,7 +264,7 @@ pub(super) fn copy_files(from: &Path, into: &Path) -> Result<(), StorageError> {
     File::open(into).and_then(|directory| directory.sync_all()).map_err(failed)
 }
 
-/// Bytes on disk of everything below `path`. Files that vanish meanwhile or cannot be read are not counted.
+/// The total size of all files below `path`. Files that vanish meanwhile or cannot be read are not counted.
 #[must_use]
 pub fn disk_bytes(path: &Path) -> u64 {
     let Ok(entries) = fs::read_dir(path) else { return 0 };
@@ -278,10 +278,10 @@ pub fn disk_bytes(path: &Path) -> u64 {
         .sum()
 }
 
-/// The size of a disk.
+/// The size and the free space of a file system.
 pub(crate) struct DiskSpace {
     pub(crate) size_bytes: u64,
-    /// What the node may still use of it.
+    /// The bytes that are available to the node.
     pub(crate) free_bytes: u64,
 }
 
@@ -293,19 +293,19 @@ pub(crate) fn disk_space(path: &Path) -> Result<DiskSpace, StorageError> {
 }
 
 pub(crate) fn io_error(action: &'static str, path: &Path, error: &io::Error) -> StorageError {
-    refused(action, path, error)
+    external_error(action, path, error)
 }
 
-/// An error of the operating system, or of RocksDB.
-pub(super) fn refused(action: &'static str, path: &Path, refusal: &dyn Display) -> StorageError {
-    StorageError::Io { action, path: path.into(), message: refusal::explain(path, refusal, CHECK_THE_DISK) }
+/// Converts an error of the operating system or of RocksDB, and adds advice.
+pub(super) fn external_error(action: &'static str, path: &Path, error: &dyn Display) -> StorageError {
+    StorageError::Io { action, path: path.into(), message: refusal::explain(path, error, CHECK_THE_DISK) }
 }
 
-/// Creates a directory and its missing parents. On return, the name of each new directory is durable, and so is that of
-/// the deepest one that existed: an earlier start may have been killed right after creating it.
+/// Creates a directory and its missing parents. On return, the name of each new directory is durable, and so is the
+/// name of the deepest existing one: an earlier start may have been killed right after creating it.
 ///
 /// # Errors
-/// Those of the operating system.
+/// Any error of the operating system.
 pub(crate) fn create_durably(path: &Path) -> io::Result<()> {
     create_and_sync(path, &mut |parent| File::open(parent)?.sync_all())
 }
@@ -317,7 +317,7 @@ fn create_and_sync(path: &Path, sync: &mut dyn FnMut(&Path) -> io::Result<()>) -
         None => return Ok(()),
     };
     if path.is_dir() {
-        // If this is refused, the parent is somebody else's, who has also made this directory.
+        // If the sync is denied, the parent belongs to another user, who also created this directory.
         let _ = sync(parent);
         return Ok(());
     }
@@ -337,12 +337,12 @@ fn engine_of(kind: &str) -> Option<&'static str> {
     }
 }
 
-/// Whether a directory is marked as the log of a built-in storage engine. Does not claim it.
+/// Whether a directory is marked as the log of a built-in storage engine. Does not lock it.
 pub(crate) fn is_log(path: &Path) -> bool {
     fs::read_to_string(path.join(FORMAT)).is_ok_and(|text| text.split(' ').nth(1).and_then(engine_of).is_some())
 }
 
-/// Whether a directory has a valid marker of this kind, in a version that can be read. Does not claim it.
+/// Whether a directory has a valid marker of this kind, in a readable version. Does not lock it.
 pub(super) fn has_format(path: &Path, format: DirectoryFormat) -> bool {
     super::descriptors::retry(|| fs::read_to_string(path.join(FORMAT)))
         .is_ok_and(|text| check_marker(&text, path, format).is_ok())
@@ -407,15 +407,15 @@ mod tests {
     fn a_directory_is_new_until_sealed() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("a/b/c");
-        assert!(!Directory::claim(&path, LOG_FORMAT).unwrap().is_sealed());
+        assert!(!Directory::acquire(&path, LOG_FORMAT).unwrap().is_sealed());
         fs::write(path.join("half"), "made").unwrap();
 
-        let mut again = Directory::claim(&path, LOG_FORMAT).unwrap();
+        let mut again = Directory::acquire(&path, LOG_FORMAT).unwrap();
         assert!(!again.is_sealed());
         again.seal().unwrap();
         drop(again);
 
-        assert!(Directory::claim(&path, LOG_FORMAT).unwrap().is_sealed());
+        assert!(Directory::acquire(&path, LOG_FORMAT).unwrap().is_sealed());
         assert_eq!(names(&path), [FORMAT, "half"]);
     }
 
@@ -432,47 +432,47 @@ mod tests {
         create_and_sync(&path("there/a/b"), &mut sync).unwrap();
         create_and_sync(&path("there/a/b"), &mut sync).unwrap();
         assert_eq!(synced, [root.path(), &path("there"), &path("there/a"), &path("there/a")]);
-        // As for a parent that may not be read, or on a file system that does not support it.
-        let mut refuse = |_: &Path| Err(io::ErrorKind::PermissionDenied.into());
-        create_and_sync(&path("there"), &mut refuse).unwrap();
-        create_and_sync(&path("new"), &mut refuse).unwrap_err();
+        // Simulates a parent that is not readable, or a file system that cannot sync directories.
+        let mut deny = |_: &Path| Err(io::ErrorKind::PermissionDenied.into());
+        create_and_sync(&path("there"), &mut deny).unwrap();
+        create_and_sync(&path("new"), &mut deny).unwrap_err();
     }
 
     #[test]
     fn only_errors_of_the_system_come_with_advice_and_only_once() {
-        let refused = io_error("read", Path::new("db"), &io::Error::from_raw_os_error(5)).to_string();
-        assert!(refused.ends_with(&format!("; {CHECK_THE_DISK}")), "{refused}");
-        let message = format!("an earlier write failed: {refused}");
+        let rejected = io_error("read", Path::new("db"), &io::Error::from_raw_os_error(5)).to_string();
+        assert!(rejected.ends_with(&format!("; {CHECK_THE_DISK}")), "{rejected}");
+        let message = format!("an earlier write failed: {rejected}");
         let later = StorageError::Io { action: "write log in", path: "db".into(), message };
-        assert_eq!(later.to_string(), format!("write log in db: an earlier write failed: {refused}"));
+        assert_eq!(later.to_string(), format!("write log in db: an earlier write failed: {rejected}"));
     }
 
     #[test]
     fn a_claimed_directory_is_locked_until_dropped() {
         let root = tempfile::tempdir().unwrap();
-        let first = Directory::claim(root.path(), LOG_FORMAT).unwrap();
-        assert!(matches!(Directory::claim(root.path(), LOG_FORMAT), Err(StorageError::Locked { .. })));
-        // As in a process that is being spawned.
-        let _copy = first.held.0.try_clone().unwrap();
+        let first = Directory::acquire(root.path(), LOG_FORMAT).unwrap();
+        assert!(matches!(Directory::acquire(root.path(), LOG_FORMAT), Err(StorageError::Locked { .. })));
+        // A process that is being spawned holds such a copy of the descriptor.
+        let _copy = first.lock.0.try_clone().unwrap();
         drop(first);
-        Directory::claim(root.path(), LOG_FORMAT).unwrap();
+        Directory::acquire(root.path(), LOG_FORMAT).unwrap();
     }
 
     #[test]
     fn a_foreign_directory_is_refused_and_left_alone() {
         let root = tempfile::tempdir().unwrap();
         fs::write(root.path().join("thesis.tex"), "years of work").unwrap();
-        let refused = Directory::claim(root.path(), LOG_FORMAT).unwrap_err();
+        let rejected = Directory::acquire(root.path(), LOG_FORMAT).unwrap_err();
         assert!(
-            matches!(&refused, StorageError::Foreign { message, .. } if message.contains("thesis.tex")),
-            "{refused}"
+            matches!(&rejected, StorageError::Foreign { message, .. } if message.contains("thesis.tex")),
+            "{rejected}"
         );
         assert_eq!(names(root.path()), ["thesis.tex"]);
 
         let file = root.path().join("thesis.tex");
-        assert!(matches!(Directory::claim(&file, LOG_FORMAT), Err(StorageError::Foreign { .. })));
+        assert!(matches!(Directory::acquire(&file, LOG_FORMAT), Err(StorageError::Foreign { .. })));
         assert!(matches!(
-            Directory::claim(&file.join("below"), LOG_FORMAT),
+            Directory::acquire(&file.join("below"), LOG_FORMAT),
             Err(StorageError::Io { action: "create directory", .. })
         ));
     }
@@ -500,18 +500,18 @@ mod tests {
                 fs::create_dir(&snapshots).unwrap();
                 Owner { node_id: 1_u32.into(), incarnation: 1, state_machine: "kv".into() }.write(&snapshots).unwrap();
             }
-            let error = Directory::claim(&log, LOG_FORMAT).unwrap_err();
+            let error = Directory::acquire(&log, LOG_FORMAT).unwrap_err();
             assert_eq!(matches!(error, StorageError::Corrupt { .. }), is_corrupt, "{text:?}, {file}: {error}");
         }
     }
 
     #[test]
-    fn a_marker_that_was_cut_off_while_being_written_is_written_again() {
+    fn a_torn_marker_is_written_again() {
         let root = tempfile::tempdir().unwrap();
         fs::write(root.path().join(FORMAT_NEW), "d-eng").unwrap();
         fs::create_dir(root.path().join("lost+found")).unwrap();
-        Directory::claim(root.path(), LOG_FORMAT).unwrap().seal().unwrap();
-        assert!(Directory::claim(root.path(), LOG_FORMAT).unwrap().is_sealed());
+        Directory::acquire(root.path(), LOG_FORMAT).unwrap().seal().unwrap();
+        assert!(Directory::acquire(root.path(), LOG_FORMAT).unwrap().is_sealed());
     }
 
     #[test]
@@ -519,7 +519,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let claim = |content: &str| {
             write_marker(root.path(), content);
-            Directory::claim(root.path(), LOG_FORMAT).map(|_| ())
+            Directory::acquire(root.path(), LOG_FORMAT).map(|_| ())
         };
         assert!(claim("d-engine raft-log 1").is_ok());
         assert!(claim("d-engine raft-log 2").is_ok());
@@ -540,7 +540,7 @@ mod tests {
             let mut bytes = good.clone().into_bytes();
             bytes[position] ^= 1;
             fs::write(root.path().join(FORMAT), bytes).unwrap();
-            assert!(Directory::claim(root.path(), LOG_FORMAT).is_err(), "flip at {position} of {good:?}");
+            assert!(Directory::acquire(root.path(), LOG_FORMAT).is_err(), "flip at {position} of {good:?}");
         }
     }
 

@@ -1,4 +1,4 @@
-//! Keeps the background work of a stopped node away from files that its successor may have opened.
+//! Fences the background work of a stopped node from files that its successor may have opened.
 
 use std::sync::Arc;
 
@@ -8,15 +8,15 @@ use super::StorageError;
 
 /// A node's permission to use files, until it is closed. Clones share it.
 ///
-/// Blocking work outlives the task that awaits it. So all such work that uses a file, other than through the storage
-/// engine or the state machine, runs under this, and leaves no file open.
+/// Blocking work outlives the task that awaits it. So all blocking work that uses a file, other than through the
+/// storage engine or the state machine, must hold this permission, and must leave no file open.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FileAccess {
     is_closed: Arc<RwLock<bool>>,
 }
 
 impl FileAccess {
-    /// Returns a guard for which [`close`](Self::close) waits, or an error once that was called. Never blocks.
+    /// Returns a guard for which [`close`](Self::close) waits, or an error once `close` was called. Never blocks.
     pub(crate) fn enter(&self) -> Result<impl Sized + '_, StorageError> {
         self.is_closed.try_read().filter(|is_closed| !**is_closed).ok_or_else(StorageError::stopped)
     }
@@ -34,7 +34,7 @@ impl FileAccess {
 }
 
 impl StorageError {
-    /// The error for work that comes after the end of its node.
+    /// The error for work that starts after its node has stopped.
     pub(crate) fn stopped() -> Self {
         Self::Io { action: "use", path: "the data directory".into(), message: "the node has stopped".to_owned() }
     }

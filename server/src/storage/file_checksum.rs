@@ -1,8 +1,8 @@
 //! Saves the length and checksum of a file in an extended attribute of the file.
 //!
-//! A snapshot lists both for each of its files. The writer of a large file that never changes again computes them while
-//! the file is still in the page cache, and saves them in the attribute, which all hard links share. A copy of the file
-//! has no attribute, and some file systems do not support any: then the file is read when its checksum is needed.
+//! A snapshot's manifest has both for each file. The writer of a large immutable file computes them while the file is
+//! still in the page cache, and saves them in the attribute, which all hard links share. A copy of the file has no
+//! attribute, and some file systems do not support attributes: the file is then read when its checksum is needed.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -14,11 +14,11 @@ use rustix::fs::{XattrFlags, fsetxattr, getxattr};
 /// The attribute: the length as `u64` and the CRC-32C as `u32`, both little-endian.
 const ATTRIBUTE: &str = "user.d-engine.crc32c";
 const ATTRIBUTE_BYTES: usize = 12;
-/// Bytes that are read at once. So many are zeroed for each file, and most files are small.
+/// The size of the read buffer. The buffer is zeroed for each file, and most files are small.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// Reads `file` from its position to its end, and extends length and checksum by that. After an error, they cover what
-/// was read before it.
+/// Reads `file` from its position to its end, and updates the length and the checksum. After an error, they cover the
+/// bytes that were read before it.
 pub(crate) fn extend(file: &mut impl Read, (length, crc32c): &mut (u64, u32)) -> io::Result<()> {
     let mut piece = vec![0; PIECE_BYTES];
     loop {
@@ -32,14 +32,14 @@ pub(crate) fn extend(file: &mut impl Read, (length, crc32c): &mut (u64, u32)) ->
     }
 }
 
-/// Saves length and checksum with a file that never changes again, if its file system can.
+/// Saves the length and checksum of an immutable file, if its file system supports extended attributes.
 pub(crate) fn save(file: &File, (length, crc32c): (u64, u32)) {
     let value = [&length.to_le_bytes()[..], &crc32c.to_le_bytes()].concat();
     // If this fails, the file is read again when its checksum is needed.
     let _ = fsetxattr(file, ATTRIBUTE, &value, XattrFlags::empty());
 }
 
-/// Reads a file that was just written, and saves its length and checksum. A failure costs only time later.
+/// Reads a file that was just written, and saves its length and checksum. A failure only costs time later.
 pub(crate) fn compute_and_save(path: &Path) {
     let mut read = (0, 0);
     if saved(path).is_none()
@@ -50,7 +50,8 @@ pub(crate) fn compute_and_save(path: &Path) {
     }
 }
 
-/// What was saved with the file at `path`. `None` if there is nothing, or if the file has another length.
+/// The saved length and checksum of the file at `path`. `None` if there are none, or if the file has a different
+/// length.
 pub(crate) fn saved(path: &Path) -> Option<(u64, u32)> {
     let mut value = [0_u8; ATTRIBUTE_BYTES];
     let read = getxattr(path, ATTRIBUTE, &mut value).ok()?;

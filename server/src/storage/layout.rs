@@ -15,8 +15,8 @@ pub(crate) use working_copy::WorkingCopy;
 pub(crate) const LOG_DIRECTORY: &str = "log";
 /// The state machine.
 pub(crate) const STATE_DIRECTORY: &str = "state";
-/// The copy that a backup is read from, while one is being saved. Whatever has this name is deleted, so nothing else
-/// may use it.
+/// The temporary copy from which a backup is read while it is being saved. Anything with this name is deleted, so
+/// nothing else may use the name.
 pub(crate) const BACKUP_DIRECTORY: &str = "snapshot-being-saved";
 /// Snapshots for members that are behind.
 pub(crate) const SNAPSHOT_DIRECTORY: &str = "snapshots";
@@ -24,28 +24,30 @@ pub(crate) const SNAPSHOT_DIRECTORY: &str = "snapshots";
 pub(crate) const PEER_ADDRESSES_FILE: &str = "PEER_ADDRESSES";
 /// The feature levels that the members last reported. Optional: it is used only for members that are down.
 pub(crate) const PEER_LEVELS_FILE: &str = "PEER_LEVELS";
-/// For how many milliseconds longer a restarted member must not vote. Exists only while the link to its leader is slow.
+/// The additional milliseconds during which a restarted member must not vote. Exists only while the link to its leader
+/// is slow.
 pub(crate) const LEASE_EXTENSION_FILE: &str = "LEASE_EXTENSION";
 /// The file that keeps a member whose disk was rolled back from electing a leader without the entries that it lost.
 pub(crate) const ROLLED_BACK_FILE: &str = "ROLLED_BACK";
 /// The file that keeps a member stopped once it has found that the other members have lost committed entries.
 pub(crate) const LOG_CONFLICT_FILE: &str = "LOG_CONFLICT";
-/// The file that marks a data directory whose state is wrong, and says what was found.
+/// The file that marks a data directory whose state has diverged, and describes the divergence.
 pub(crate) const DIVERGED_FILE: &str = "DIVERGED";
 /// The file by which a node with `cluster.self_replacement` tells its next start that it found corrupt data.
 pub(crate) const CORRUPT_FILE: &str = "CORRUPT";
-/// The corrupt data that such a node has last moved aside.
+/// The corrupt data that self-replacement last moved aside.
 pub(crate) const QUARANTINE_DIRECTORY: &str = "quarantine";
-/// The file by which an operator lets nodes form a new cluster although `cluster.initial_cluster_state` says that
-/// theirs exists. It lies on the volume itself, so a volume that is not mounted cannot have it.
+/// The file by which an operator lets nodes form a new cluster although `cluster.initial_cluster_state` says that the
+/// cluster exists. It is on the data volume itself, so a volume that is not mounted cannot have it.
 pub(crate) const NEW_CLUSTER_FILE: &str = "NEW_CLUSTER";
-/// Names the member on which [`NEW_CLUSTER_FILE`] has an effect, unless that is this one. Optional.
+/// Names the member that bootstraps the cluster, on which [`NEW_CLUSTER_FILE`] has an effect, unless it is this member.
+/// Optional.
 const FOUNDER_FILE: &str = "FOUNDER";
 /// The file that keeps a node with `cluster.auto_node_id` from forming a cluster, after it has learned that it was a
 /// member of one.
 pub(crate) const FORMER_MEMBER_FILE: &str = "FORMER_MEMBER";
-/// The file that says that the last start had etcd's `--force-new-cluster`. It has the peer address, so that the
-/// flag acts on a copy elsewhere.
+/// The file that records that the last start had etcd's `--force-new-cluster`. It contains the peer address, so that
+/// the flag takes effect again on a copy of the directory at another address.
 pub(crate) const FORCED_FILE: &str = "FORCED_NEW_CLUSTER";
 /// The file that says that a node has run in etcd mode with its data beside the [`etcd_marker`]: see [`nesting`].
 pub(crate) const ETCD_MODE_FILE: &str = "ETCD_MODE";
@@ -75,11 +77,11 @@ pub(crate) fn has_node_data(data_directory: &Path) -> bool {
     [LOG_DIRECTORY, STATE_DIRECTORY].iter().any(|name| data_directory.join(name).exists())
 }
 
-/// Lets the nodes form a new cluster, this once, if this is the data directory of the one with the lowest id.
+/// Allows the nodes to form a new cluster once, if this is the data directory of the node with the lowest ID.
 ///
 /// # Errors
-/// When the directory does not exist, or cannot be written to. `InvalidInput`, which names the right member, when a node
-/// with another ID has started on it.
+/// If the directory does not exist or is not writable. `InvalidInput`, with the name of the right member, if a node
+/// with another ID has started on the directory.
 pub fn allow_new_cluster(data_directory: &Path) -> io::Result<()> {
     let directory = node_directory(data_directory);
     if let Ok(founder) = fs::read_to_string(directory.join(FOUNDER_FILE)) {
@@ -89,9 +91,9 @@ pub fn allow_new_cluster(data_directory: &Path) -> io::Result<()> {
     fs::File::create(directory.join(NEW_CLUSTER_FILE)).map(drop)
 }
 
-/// Records for [`allow_new_cluster`] which other member bootstraps the cluster, if any. The record only improves a message,
-/// so a failure is ignored.
-pub(crate) fn note_founder(directory: &Path, other: Option<String>) {
+/// Records for [`allow_new_cluster`] which other member bootstraps the cluster, if any. The record only improves a
+/// message, so a failure is ignored.
+pub(crate) fn record_bootstrap_member(directory: &Path, other: Option<String>) {
     let file = directory.join(FOUNDER_FILE);
     let _ = match other {
         Some(founder) => fs::write(file, founder + "\n"),
@@ -99,7 +101,7 @@ pub(crate) fn note_founder(directory: &Path, other: Option<String>) {
     };
 }
 
-/// What was found to be wrong with the state in `data_directory`, if it is marked.
+/// The description of the divergence, if `data_directory` is marked as diverged.
 pub(crate) fn divergence(data_directory: &Path) -> Option<String> {
     let found = fs::read_to_string(node_directory(data_directory).join(DIVERGED_FILE)).ok()?;
     Some(found.trim_end().to_owned())

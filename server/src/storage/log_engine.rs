@@ -1,4 +1,4 @@
-//! Which files a node keeps its Raft log in, and how they are opened.
+//! Selects and opens the storage engine of a node's Raft log.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 use super::layout::{LOG_DIRECTORY, has_log, node_directory};
 use super::{RocksDBStorageEngine, SegmentStorageEngine, StorageEngine, StorageError, StorageState, quarantine};
 
-/// Which files a Raft log is kept in. A log never changes its engine.
+/// The storage engine of a Raft log. An existing log never changes its engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum LogEngine {
-    /// A RocksDB of its own.
+    /// A dedicated RocksDB instance.
     #[serde(rename = "RocksDB")]
     RocksDb,
     /// A journal in segment files.
@@ -28,12 +28,12 @@ impl LogEngine {
     }
 }
 
-/// The identity, the vote and the positions in the log of a data directory whose node is not running. `None` if there is
-/// no log, or none that can be opened; the start of the node reports why. Blocks.
+/// The identity, the vote and the positions in the log of a data directory whose node is not running. `None` if there
+/// is no log, or none that can be opened; the start of the node reports why. Blocks.
 #[must_use]
 pub fn read_log_state(data_directory: &Path) -> Option<StorageState> {
     let data_directory = &node_directory(data_directory);
-    // Opening the rest of a log that is being moved aside could create files in it.
+    // Opening the remains of a log that is being quarantined could create files in it.
     let is_there = has_log(data_directory) && !quarantine::is_unfinished(data_directory);
     is_there.then(|| open_log(None, &data_directory.join(LOG_DIRECTORY)))?.ok()?.state().ok()
 }

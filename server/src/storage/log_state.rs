@@ -1,4 +1,5 @@
-//! How the operations of a write change the bounds of a log. Pure code, shared by all engines.
+//! Tracks the first, last and purged positions of a log as write operations are applied. Pure code, shared by all
+//! engines.
 
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -7,14 +8,14 @@ use d_engine_proto::LogIndex;
 
 use super::{LogPosition, StorageError, StorageOperation, StorageState};
 
-/// A [`StorageState`], and the one bound that it lacks.
+/// A [`StorageState`] plus the index of the first entry.
 ///
 /// Invariant: `first` is known if and only if `state.last` is; `state.purged < first <= state.last` by index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct LogState {
-    /// What the engine reports.
+    /// The state that the engine reports.
     pub(super) state: StorageState,
-    /// Index of the first entry held.
+    /// Index of the first stored entry.
     pub(super) first: Option<LogIndex>,
 }
 
@@ -22,16 +23,18 @@ pub(super) struct LogState {
 pub(super) type Dropped = RangeInclusive<u64>;
 
 impl LogState {
-    /// Indices of the entries held.
-    pub(super) fn held(&self) -> Option<RangeInclusive<u64>> {
+    /// The index range of the stored entries.
+    pub(super) fn stored_range(&self) -> Option<RangeInclusive<u64>> {
         Some(self.first?.get()..=self.state.last?.index.get())
     }
 
     /// Whether the invariant holds. Checked when a state is read from disk.
     pub(super) fn is_valid(&self) -> bool {
-        let Some(held) = self.held() else { return self.first.is_none() && self.state.last.is_none() };
-        let after_purged = self.state.purged.is_none_or(|purged| purged.index.get() < *held.start());
-        !held.is_empty() && after_purged
+        let Some(stored_indexes) = self.stored_range() else {
+            return self.first.is_none() && self.state.last.is_none();
+        };
+        let after_purged = self.state.purged.is_none_or(|purged| purged.index.get() < *stored_indexes.start());
+        !stored_indexes.is_empty() && after_purged
     }
 
     /// Applies one operation of a write, and returns the entries that it drops. The caller stores an appended entry.
@@ -39,7 +42,7 @@ impl LogState {
     /// `position_of` looks up an entry of the log; `path` is for the error.
     ///
     /// # Errors
-    /// [`StorageError::Refused`], or that of `position_of`.
+    /// [`StorageError::Refused`], or the error of `position_of`.
     pub(super) fn apply(
         &mut self,
         operation: &StorageOperation,
@@ -60,13 +63,13 @@ impl LogState {
 
     fn append(&mut self, position: LogPosition, path: &Path) -> Result<(), StorageError> {
         let index = position.index;
-        let refused = |message| Err(StorageError::Refused { path: path.into(), message });
+        let rejected = |message| Err(StorageError::Refused { path: path.into(), message });
         match (self.state.last, self.state.purged) {
             (Some(last), _) if last.index.get().checked_add(1) != Some(index.get()) => {
-                return refused(format!("entry {index} cannot follow entry {}", last.index));
+                return rejected(format!("entry {index} cannot follow entry {}", last.index));
             }
             (None, Some(purged)) if index <= purged.index => {
-                return refused(format!("entry {index} precedes the purged entry {}", purged.index));
+                return rejected(format!("entry {index} precedes the purged entry {}", purged.index));
             }
             _ => {}
         }
@@ -80,37 +83,37 @@ impl LogState {
         index: Option<LogIndex>,
         position_of: impl FnOnce(LogIndex) -> Result<LogPosition, StorageError>,
     ) -> Result<Option<Dropped>, StorageError> {
-        let Some(held) = self.held() else { return Ok(None) };
+        let Some(stored_indexes) = self.stored_range() else { return Ok(None) };
         match index {
-            Some(index) if index.get() >= *held.end() => Ok(None),
-            Some(index) if held.contains(&index.get()) => {
+            Some(index) if index.get() >= *stored_indexes.end() => Ok(None),
+            Some(index) if stored_indexes.contains(&index.get()) => {
                 self.state.last = Some(position_of(index)?);
-                Ok(Some(index.get() + 1..=*held.end()))
+                Ok(Some(index.get() + 1..=*stored_indexes.end()))
             }
             _ => {
                 self.clear();
-                Ok(Some(held))
+                Ok(Some(stored_indexes))
             }
         }
     }
 
-    /// The purged position never goes back.
+    /// The purged position never decreases.
     fn purge_to(&mut self, position: LogPosition) -> Option<Dropped> {
         if self.state.purged.is_some_and(|purged| position.index <= purged.index) {
             return None;
         }
         self.state.purged = Some(position);
-        let held = self.held()?;
+        let stored_indexes = self.stored_range()?;
         let end = position.index.get();
-        if end < *held.start() {
+        if end < *stored_indexes.start() {
             return None;
         }
-        if end >= *held.end() {
+        if end >= *stored_indexes.end() {
             self.clear();
-            return Some(held);
+            return Some(stored_indexes);
         }
         self.first = Some(LogIndex(end + 1));
-        Some(*held.start()..=end)
+        Some(*stored_indexes.start()..=end)
     }
 
     fn clear(&mut self) {

@@ -1,8 +1,8 @@
-//! How much memory this process may still take, and how large a store fits into it.
+//! Detects the memory limits of this process, and derives how large a store fits within them.
 //!
-//! Use is measured, not derived from the size of the store: it depends on the allocator, on the load, and on the
+//! Memory use is measured, not derived from the size of the store: it depends on the allocator, on the load, and on the
 //! application that embeds the node. The page cache does not count, because the kernel reclaims it. Only Linux has the
-//! files that are read here; elsewhere no limit is known.
+//! files that are read here; on other systems no limit is known.
 
 use std::path::Path;
 use std::sync::OnceLock;
@@ -11,15 +11,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::StorageError;
 
 const MIB: u64 = 1 << 20;
-/// The fixed part of the reserve: what responses in flight may take.
+/// The fixed part of the reserve, for responses in flight.
 const RESERVE_BYTES: u64 = 128 * MIB;
-/// What a node needs after it has loaded its store, to replay the log and to serve deletes.
+/// The memory that a node needs after loading its store, to replay the log and to serve deletes.
 const START_BYTES: u64 = 64 * MIB;
 /// With less free memory, the kernel keeps evicting the node's code, and loading crawls instead of failing.
 const CODE_BYTES: u64 = 24 * MIB;
 /// Memory is measured whenever this much more of a store has been loaded.
 const LOAD_STEP_BYTES: u64 = 2 * MIB;
-/// cgroup v1 shows a greater number if there is no limit.
+/// cgroup v1 reports a greater number than this if there is no limit.
 const CGROUP_BYTES_MAX: u64 = 1 << 60;
 
 /// The setting `store.memory_limit_bytes`. `None`: the limits are detected.
@@ -30,7 +30,7 @@ impl MemoryLimit {
     pub(crate) const OFF: Self = Self(Some(0));
 
     /// Measures every limit that applies. Reads no disk. A simulation must not depend on the real machine.
-    pub(crate) fn measure(self) -> Vec<Ram> {
+    pub(crate) fn measure(self) -> Vec<MemoryUsage> {
         if self == Self::OFF {
             return Vec::new();
         }
@@ -38,32 +38,37 @@ impl MemoryLimit {
         if let Some(host) = crate::work::HOST.get() {
             let limit_bytes: u64 = 8 << 30;
             let used = (host.free_memory_bytes)().map(|free_bytes| limit_bytes.saturating_sub(free_bytes));
-            let ram = |used_bytes| Ram { source: "the simulated machine", is_virtual: false, limit_bytes, used_bytes };
-            return used.map(ram).into_iter().collect();
+            let usage = |used_bytes| MemoryUsage {
+                source: "the simulated machine",
+                is_virtual: false,
+                limit_bytes,
+                used_bytes,
+            };
+            return used.map(usage).into_iter().collect();
         }
         self.measure_with(&|path| std::fs::read_to_string(path).unwrap_or_default())
     }
 
-    /// Logs how much memory the node needs if a deletion that takes `bytes` may kill it. The deletion is applied anyway:
-    /// it is committed, and `bytes` is the worst case.
+    /// Logs how much memory the node needs if a deletion that takes `bytes` may kill it. The deletion is applied
+    /// anyway: it is committed, and `bytes` is the worst case.
     pub(crate) fn warn_unless_deletion_fits(self, bytes: u64) {
         if bytes >= LOAD_STEP_BYTES
-            && let Some(ram) = self.measure().into_iter().find(|ram| ram.free_bytes() < bytes + CODE_BYTES)
+            && let Some(usage) = self.measure().into_iter().find(|usage| usage.free_bytes() < bytes + CODE_BYTES)
         {
             let [needed, limit] =
-                [ram.used_bytes + bytes + RESERVE_BYTES, ram.limit_bytes].map(|bytes| bytes.div_ceil(MIB));
+                [usage.used_bytes + bytes + RESERVE_BYTES, usage.limit_bytes].map(|bytes| bytes.div_ceil(MIB));
             tracing::warn!(
                 "a deletion may not fit into memory: the node needs up to {needed} MiB, but the limit is {limit} MiB \
                  ({}); if it is killed now, the data is intact: give the node that much memory",
-                ram.source
+                usage.source
             );
         }
     }
 
-    fn measure_with(self, read: &dyn Fn(&Path) -> String) -> Vec<Ram> {
+    fn measure_with(self, read: &dyn Fn(&Path) -> String) -> Vec<MemoryUsage> {
         let status = read(Path::new("/proc/self/status"));
         let of_process = |source, limit_bytes: Option<u64>, used: &str| {
-            Some(Ram {
+            Some(MemoryUsage {
                 source,
                 is_virtual: used.starts_with("Vm"),
                 limit_bytes: limit_bytes?,
@@ -83,13 +88,14 @@ impl MemoryLimit {
     }
 }
 
-fn of_machine(meminfo: &str, zfs: &str) -> Option<Ram> {
-    // ZFS shrinks its cache on demand, but the kernel does not count it as available. A line has a name, a type and a value.
+fn of_machine(meminfo: &str, zfs: &str) -> Option<MemoryUsage> {
+    // ZFS shrinks its cache on demand, but the kernel does not count it as available. A line has a name, a type and a
+    // value.
     let of_zfs = |name| zfs.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().nth(1)?.parse().ok());
     let cache_bytes = u64::saturating_sub(of_zfs("size ").unwrap_or(0), of_zfs("c_min ").unwrap_or(0));
-    let bytes = |ram, swap| Some((number(meminfo, ram)? + number(meminfo, swap).unwrap_or(0)) << 10);
+    let bytes = |usage, swap| Some((number(meminfo, usage)? + number(meminfo, swap).unwrap_or(0)) << 10);
     let (limit_bytes, free_bytes) = (bytes("MemTotal:", "SwapTotal:")?, bytes("MemAvailable:", "SwapFree:")?);
-    Some(Ram {
+    Some(MemoryUsage {
         source: "the machine's RAM and swap",
         is_virtual: false,
         limit_bytes,
@@ -98,7 +104,7 @@ fn of_machine(meminfo: &str, zfs: &str) -> Option<Ram> {
 }
 
 /// The limits of the process's cgroup and of its ancestors. A container may see its own cgroup as the root.
-fn of_cgroups(read: &dyn Fn(&Path) -> String) -> Vec<Ram> {
+fn of_cgroups(read: &dyn Fn(&Path) -> String) -> Vec<MemoryUsage> {
     let mut found = Vec::new();
     for line in read(Path::new("/proc/self/cgroup")).lines() {
         let (own, root, limit, used) = match (line.strip_prefix("0::/"), line.split_once(":memory:/")) {
@@ -118,7 +124,7 @@ fn of_cgroups(read: &dyn Fn(&Path) -> String) -> Vec<Ram> {
             let (limit_bytes, source) = limits.min().filter(|(bytes, _)| *bytes < CGROUP_BYTES_MAX)?;
             let stat = read(&directory.join("memory.stat"));
             let used_bytes = used.iter().filter_map(|name| number(&stat, name)).sum();
-            Some(Ram { source, is_virtual: false, limit_bytes, used_bytes })
+            Some(MemoryUsage { source, is_virtual: false, limit_bytes, used_bytes })
         }));
     }
     found
@@ -129,47 +135,50 @@ fn number(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
 }
 
-/// One limit on memory, and how much of it is used.
+/// One memory limit, and the current use against it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Ram {
+pub(crate) struct MemoryUsage {
     source: &'static str,
-    /// Whether it counts address space, which the allocator takes in steps of about a fifth of what it has.
+    /// Whether the limit counts address space, which the allocator reserves in steps of about a fifth of its current
+    /// size.
     is_virtual: bool,
     limit_bytes: u64,
     used_bytes: u64,
 }
 
-/// What the capacity of a node depends on, besides its memory.
+/// The properties of the store on which a node's capacity depends.
 #[derive(Clone, Copy)]
 pub(crate) struct StoreUsage {
     pub(crate) bytes: u64,
-    /// How much smaller the store is than the largest that it was in this process.
+    /// How far the store is below its peak size in this process.
     pub(crate) freed_bytes: u64,
-    /// The memory that deleting all keys at once takes.
+    /// The additional memory needed to delete all keys at once.
     pub(crate) deletion_bytes: u64,
 }
 
-impl Ram {
+impl MemoryUsage {
     fn free_bytes(self) -> u64 {
         self.limit_bytes.saturating_sub(self.used_bytes)
     }
 
-    /// What is kept free for reads, deletes and overwrites. It has no room for the second copy of the store that a
-    /// snapshot needs: that would reject writes on nodes that use half of their memory and run well.
+    /// The memory that is kept free for reads, deletes and overwrites. It does not cover the second copy of the store
+    /// that a snapshot needs: that would reject writes on healthy nodes that use half of their memory.
     fn reserve_bytes(self) -> u64 {
         let quarter = self.limit_bytes / 4;
         if self.is_virtual { quarter } else { quarter.min(RESERVE_BYTES + self.limit_bytes / 32) }
     }
 
-    /// A store up to this size is not what fills the memory, and deleting it would not help. It may always grow and load.
+    /// A store up to this size is not the cause of a memory shortage, and deleting it would not help. It may always
+    /// grow and load.
     fn store_bytes_min(self) -> u64 {
         self.limit_bytes / 8
     }
 
-    /// Never asks for more than the reserve, so that a node can load the store that it has accepted.
+    /// Whether loading may continue. Never requires more than the reserve, so that a node can load any store that it
+    /// has accepted.
     fn can_load(self, loaded_bytes: u64) -> bool {
         let reserve = self.reserve_bytes();
-        // Writes in flight take a store beyond its capacity.
+        // Writes in flight can push a store beyond its capacity.
         loaded_bytes <= self.store_bytes_min() / 4 * 5
             || self.free_bytes() >= (reserve / 4).clamp(CODE_BYTES, START_BYTES).min(reserve)
     }
@@ -179,7 +188,8 @@ impl Ram {
         self.free_bytes() >= deletion_bytes.max(self.reserve_bytes() / 2)
     }
 
-    /// What one response may take without touching the reserve. A response takes more memory than it counts.
+    /// The size limit for one response that leaves the reserve untouched. Halved, because a response takes more memory
+    /// than is counted.
     pub(crate) fn response_capacity(self) -> u64 {
         self.free_bytes().saturating_sub(self.reserve_bytes()) / 2
     }
@@ -189,24 +199,24 @@ impl Ram {
         let reserve = self.reserve_bytes();
         // Half of the reserve is for deletions. A store of many small keys needs more.
         let wanted = reserve.max(reserve / 2 + store.deletion_bytes);
-        // The allocator keeps the memory of deleted keys, so that it still seems used. New keys of another size may not
-        // fit into it, so it never replaces the whole reserve.
+        // The allocator keeps the memory of deleted keys, so that memory still appears used. New keys of another size
+        // may not fit into it, so it never counts for the whole reserve.
         let kept_free = wanted.saturating_sub(store.freed_bytes).max(reserve / 4 + store.deletion_bytes);
         let spare = self.free_bytes().saturating_sub(kept_free);
-        // Otherwise the alarm would come and go with each buffer.
+        // Hysteresis: otherwise the alarm would flap with each buffer.
         let spare_min = if was_full { reserve / 8 } else { 0 };
-        // A store takes more memory than it counts, and more again while it is written.
+        // A store takes more memory than its size says, and more again while it is written.
         let capacity = if spare > spare_min { store.bytes + spare / 2 } else { 0 };
         capacity.max(self.store_bytes_min())
     }
 }
 
-/// Stops the loading of a store before memory runs out, and counts how large the whole store is.
+/// Stops loading a store before memory runs out, and keeps counting the size of the whole store.
 pub(crate) struct LoadGuard {
     limit: MemoryLimit,
     read_bytes: AtomicU64,
     /// The limit that was reached, and how much of the store had been read by then.
-    reached: OnceLock<(Ram, u64)>,
+    reached: OnceLock<(MemoryUsage, u64)>,
 }
 
 impl LoadGuard {
@@ -216,32 +226,32 @@ impl LoadGuard {
 
     /// Counts a key that was read from the disk, and returns whether to keep it.
     pub(crate) fn admit(&self, bytes: u64) -> bool {
-        self.has_room(self.read_bytes.fetch_add(bytes, Ordering::Relaxed), bytes)
+        self.may_continue(self.read_bytes.fetch_add(bytes, Ordering::Relaxed), bytes)
     }
 
-    /// Whether a pass over the store that has done `done_bytes` may go on with `bytes` more.
-    pub(crate) fn has_room(&self, done_bytes: u64, bytes: u64) -> bool {
+    /// Whether a pass over the store that has processed `done_bytes` may continue with `bytes` more.
+    pub(crate) fn may_continue(&self, done_bytes: u64, bytes: u64) -> bool {
         if done_bytes % LOAD_STEP_BYTES + bytes >= LOAD_STEP_BYTES
             && self.reached.get().is_none()
-            && let Some(ram) =
-                self.limit.measure().into_iter().find(|ram| !ram.can_load(self.read_bytes.load(Ordering::Relaxed)))
+            && let Some(usage) =
+                self.limit.measure().into_iter().find(|usage| !usage.can_load(self.read_bytes.load(Ordering::Relaxed)))
         {
-            let _ = self.reached.set((ram, self.read_bytes.load(Ordering::Relaxed)));
+            let _ = self.reached.set((usage, self.read_bytes.load(Ordering::Relaxed)));
         }
         self.reached.get().is_none()
     }
 
     /// Fails if any key of the store in `path` was left out.
     pub(crate) fn finish(self, path: &Path) -> Result<(), StorageError> {
-        let Some((ram, kept_bytes)) = self.reached.into_inner() else { return Ok(()) };
+        let Some((usage, kept_bytes)) = self.reached.into_inner() else { return Ok(()) };
         let store_bytes = self.read_bytes.into_inner();
         // The allocator rounds sizes up, which adds half at worst.
-        let needed_bytes = ram.used_bytes + (store_bytes - kept_bytes) / 2 * 3 + RESERVE_BYTES + store_bytes / 8;
-        let [store, needed, limit] = [store_bytes, needed_bytes, ram.limit_bytes].map(|bytes| bytes.div_ceil(MIB));
+        let needed_bytes = usage.used_bytes + (store_bytes - kept_bytes) / 2 * 3 + RESERVE_BYTES + store_bytes / 8;
+        let [store, needed, limit] = [store_bytes, needed_bytes, usage.limit_bytes].map(|bytes| bytes.div_ceil(MIB));
         let message = format!(
             "the store does not fit into memory: it has {store} MiB, so the node needs about {needed} MiB to start, \
              but the limit is {limit} MiB ({}); the data is intact: give the node more memory",
-            ram.source
+            usage.source
         );
         Err(StorageError::Io { action: "load the store from", path: path.to_owned(), message })
     }
@@ -251,10 +261,10 @@ impl LoadGuard {
 mod tests {
     use super::*;
 
-    /// The limits that these files show, each with its use.
+    /// The limits that these files report, each with its current use.
     fn measured(setting: Option<u64>, files: &[(&str, &str)]) -> Vec<(u64, u64)> {
         let read = |path: &Path| files.iter().filter(|file| Path::new(file.0) == path).map(|file| file.1).collect();
-        MemoryLimit(setting).measure_with(&read).iter().map(|ram| (ram.limit_bytes, ram.used_bytes)).collect()
+        MemoryLimit(setting).measure_with(&read).iter().map(|usage| (usage.limit_bytes, usage.used_bytes)).collect()
     }
 
     #[test]
@@ -289,8 +299,8 @@ mod tests {
 
     /// All sizes are in MiB.
     fn may_grow(limit: u64, used: u64, store: u64, freed: u64, was_full: bool) -> bool {
-        let ram = Ram { source: "", is_virtual: false, limit_bytes: limit * MIB, used_bytes: used * MIB };
-        ram.store_capacity(StoreUsage { bytes: store * MIB, freed_bytes: freed * MIB, deletion_bytes: 0 }, was_full)
+        let usage = MemoryUsage { source: "", is_virtual: false, limit_bytes: limit * MIB, used_bytes: used * MIB };
+        usage.store_capacity(StoreUsage { bytes: store * MIB, freed_bytes: freed * MIB, deletion_bytes: 0 }, was_full)
             > store * MIB
     }
 
@@ -303,9 +313,10 @@ mod tests {
 
     #[test]
     fn loading_in_a_small_container_leaves_room_for_the_code() {
-        let ram = |used: u64| Ram { source: "", is_virtual: false, limit_bytes: 128 * MIB, used_bytes: used * MIB };
-        assert!(ram(96).can_load(80 * MIB) && !ram(113).can_load(80 * MIB));
-        assert!(ram(127).can_load(16 * MIB), "other processes use the memory");
+        let usage =
+            |used: u64| MemoryUsage { source: "", is_virtual: false, limit_bytes: 128 * MIB, used_bytes: used * MIB };
+        assert!(usage(96).can_load(80 * MIB) && !usage(113).can_load(80 * MIB));
+        assert!(usage(127).can_load(16 * MIB), "other processes use the memory");
     }
 
     #[test]
@@ -331,11 +342,11 @@ mod tests {
 
     #[test]
     fn a_store_grows_only_while_it_can_be_deleted() {
-        let ram = Ram { source: "", is_virtual: false, limit_bytes: 8192 * MIB, used_bytes: 7000 * MIB };
+        let usage = MemoryUsage { source: "", is_virtual: false, limit_bytes: 8192 * MIB, used_bytes: 7000 * MIB };
         for freed_bytes in [0, 2000 * MIB] {
             let store = |deletion: u64| StoreUsage { bytes: 5000 * MIB, freed_bytes, deletion_bytes: deletion * MIB };
             assert_eq!(
-                [900, 1150].map(|deletion| ram.store_capacity(store(deletion), false) > 5000 * MIB),
+                [900, 1150].map(|deletion| usage.store_capacity(store(deletion), false) > 5000 * MIB),
                 [true, false]
             );
         }

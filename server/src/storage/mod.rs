@@ -1,11 +1,11 @@
-//! What survives a crash: the Raft log with its vote and identity ([`StorageEngine`]), and the versions of the
+//! Durable storage: the Raft log with the vote and the node's identity ([`StorageEngine`]), and the MVCC history of the
 //! key-value store ([`versions`]).
 //!
-//! The only module that names RocksDB. It knows positions and bytes; what an entry means is known to `consensus`,
-//! what a key means to `state_machine`.
+//! This is the only module that uses RocksDB. It handles positions and bytes: `consensus` interprets the entries, and
+//! `state_machine` interprets the keys.
 //!
-//! A [`StorageEngine`] is a synchronous, crash-atomic record store and nothing else. Grouping writes, keeping recent
-//! entries in memory and telling openraft about completions is done once, for every engine, in `consensus`.
+//! A [`StorageEngine`] is only a synchronous, crash-atomic record store. Group commit, the cache of recent entries and
+//! openraft's completion callbacks are implemented once, for every engine, in `consensus`.
 
 pub(crate) mod crash_points;
 pub(crate) mod descriptors;
@@ -62,9 +62,9 @@ pub struct LogPosition {
 /// One entry of the log. The payload is opaque here.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogRecord {
-    /// Its position.
+    /// The term and index of the entry.
     pub position: LogPosition,
-    /// Its content, as `consensus` encodes it.
+    /// The content, as `consensus` encodes it.
     pub payload: Bytes,
 }
 
@@ -75,18 +75,18 @@ pub struct Vote {
     pub term: Term,
     /// The candidate or leader voted for.
     pub node_id: NodeId,
-    /// Whether a quorum granted it: the vote of a leader.
+    /// Whether a quorum has granted the vote, so that `node_id` is the leader of the term.
     pub committed: bool,
 }
 
 /// The node that a data directory belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The node's number, from its configuration.
+    /// The node's ID, from its configuration.
     pub node_id: NodeId,
     /// Drawn at random when the directory is created, so a directory that replaces a lost one has another incarnation.
     pub incarnation: u64,
-    /// The cluster it belongs to; `None` until one is formed or joined.
+    /// The ID of the node's cluster; `None` until the node has formed or joined one.
     pub cluster_id: Option<u64>,
 }
 
@@ -99,7 +99,7 @@ pub enum StorageOperation {
     /// Drops every entry after this index; `None` drops all.
     TruncateAfter(Option<LogIndex>),
     /// Drops every entry up to and including this one and remembers it as purged, even if the log does not hold it. If
-    /// this index or a later one is purged already, nothing changes: the purged position never goes back.
+    /// this index or a later one is purged already, nothing changes: the purged position never decreases.
     PurgeTo(LogPosition),
     /// Replaces the vote.
     SaveVote(Vote),
@@ -112,13 +112,13 @@ pub enum StorageOperation {
 /// How durable a write is when [`StorageEngine::write`] returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
-    /// On the disk: survives power loss.
+    /// Synced to disk: survives a power failure.
     Fsync,
-    /// In the operating system: survives the kill of the process.
+    /// Written to the page cache: survives a crash of the process.
     OperatingSystem,
 }
 
-/// What a storage engine holds besides the entries themselves.
+/// The metadata that a storage engine holds besides the entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StorageState {
     /// `None` in a directory just created.
@@ -133,26 +133,26 @@ pub struct StorageState {
     pub last: Option<LogPosition>,
 }
 
-/// The durable half of a Raft node: log, vote and identity. Every implementation passes the [`suite`].
+/// The persistent state of a Raft node: log, vote and identity. Every implementation must pass the [`suite`].
 ///
 /// Calls are synchronous and may block on the disk. Writes come from one thread at a time; reads from any. A read sees
 /// all of a concurrent write or none of it.
 pub trait StorageEngine: Send + Sync + 'static {
-    /// Everything but the entries.
+    /// Returns the metadata: everything except the entries.
     ///
     /// # Errors
     /// [`StorageError::Corrupt`] or [`StorageError::Io`].
     fn state(&self) -> Result<StorageState, StorageError>;
 
     /// The entries from `start` (inclusive) to `end` (exclusive) that the log holds, in order, without holes.
-    /// Stops early once `bytes_max` payload bytes are read, but returns at least one entry if there is one. The result is
-    /// empty if `end` is not after `start`.
+    /// Stops early once `bytes_max` payload bytes are read, but returns at least one entry if there is one. The result
+    /// is empty if `end` is not after `start`.
     ///
     /// # Errors
     /// [`StorageError::Corrupt`] when an entry fails its checksum or one is missing in between.
     fn read(&self, start: LogIndex, end: LogIndex, bytes_max: usize) -> Result<Vec<LogRecord>, StorageError>;
 
-    /// Applies the operations atomically, in order; on return they are as durable as asked.
+    /// Applies the operations atomically and in order. On return they have the requested durability.
     ///
     /// After an error the content on disk is undefined until reopened, and every later write fails too, so the node
     /// stops acknowledging.
@@ -161,8 +161,8 @@ pub trait StorageEngine: Send + Sync + 'static {
     /// [`StorageError::Io`], a full disk included; [`StorageError::Refused`].
     fn write(&self, operations: &[StorageOperation], durability: Durability) -> Result<(), StorageError>;
 
-    /// Makes durable what was written before the call, as if it had been written with [`Durability::Fsync`]. Another
-    /// thread can write meanwhile, and hardly has to wait.
+    /// Makes all earlier writes durable, as if they had used [`Durability::Fsync`]. Another thread can write meanwhile,
+    /// and is rarely blocked.
     ///
     /// After an error every later write fails too.
     ///
@@ -171,17 +171,17 @@ pub trait StorageEngine: Send + Sync + 'static {
     fn sync(&self) -> Result<(), StorageError>;
 }
 
-/// Why stored data cannot be used. Every variant names the place and the remedy.
+/// Why stored data cannot be used. Every message names the location and the remedy.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum StorageError {
-    /// The operating system or RocksDB refused.
+    /// The operating system or RocksDB returned an error.
     #[error("{action} {}: {message}", text::path(path))]
     Io {
-        /// What was attempted, such as "write log in".
+        /// The failed action, such as "write log in".
         action: &'static str,
-        /// Where.
+        /// The file or directory.
         path: PathBuf,
-        /// The error in the words of the system or RocksDB, and the remedy.
+        /// The error text of the operating system or RocksDB, and the remedy.
         message: String,
     },
     /// A checksum or an invariant does not hold.
@@ -191,14 +191,14 @@ pub enum StorageError {
         text::path(path)
     )]
     Corrupt {
-        /// The damaged thing, such as "log entry 17".
+        /// The corrupt object, such as "log entry 17".
         what: String,
-        /// Where.
+        /// The file or directory.
         path: PathBuf,
-        /// What was found.
+        /// The details of the corruption.
         message: String,
     },
-    /// Written by a version this one does not know.
+    /// The data was written by a newer version.
     #[error(
         "{} has format {found}, but this version only reads formats up to {supported}: run the newer version that \
          wrote it",
@@ -209,10 +209,10 @@ pub enum StorageError {
         path: PathBuf,
         /// Its format.
         found: u32,
-        /// The newest format known here.
+        /// The newest format that this version reads.
         supported: u32,
     },
-    /// Written by a version too old for this one.
+    /// The data was written in a format that is no longer supported.
     #[error(
         "{} has format {found}, but this version only reads formats {supported} and later: if the other voters are a \
          quorum, move the directory away, remove the member from the cluster and add it again; otherwise keep the \
@@ -224,15 +224,15 @@ pub enum StorageError {
         path: PathBuf,
         /// Its format.
         found: u32,
-        /// The oldest format that can be read here.
+        /// The oldest format that this version reads.
         supported: u32,
     },
-    /// Not a directory of d-engine.
+    /// The directory does not belong to d-engine.
     #[error("{} is not a d-engine data directory ({message}): choose an empty directory", text::path(path))]
     Foreign {
         /// The directory.
         path: PathBuf,
-        /// What was found in it.
+        /// The unexpected content.
         message: String,
     },
     /// The log of another storage engine.
@@ -256,12 +256,13 @@ pub enum StorageError {
         text::path(path)
     )]
     Refused {
-        /// Where.
+        /// The directory of the log.
         path: PathBuf,
-        /// What does not fit.
+        /// The entry that would leave the hole.
         message: String,
     },
-    /// The leader's log contradicts an entry that is committed here. The data here is sound, and must be kept.
+    /// The leader's log conflicts with an entry that this node has committed. This node's data is intact, and must be
+    /// kept.
     #[error(
         "this node committed entry {} in term {}, but the leader has entry {} of term {}: other members lost \
          committed writes, by a rolled-back disk or by a power failure with MemFirst; keep this data directory, which \
@@ -275,9 +276,9 @@ pub enum StorageError {
         layout::LOG_CONFLICT_FILE
     )]
     LostByOthers {
-        /// The last entry that is committed here.
+        /// The last entry that this node has committed.
         committed: LogPosition,
-        /// The entry of the leader's log that contradicts it.
+        /// The conflicting entry in the leader's log.
         leaders: LogPosition,
     },
     /// The directory is open in another process, or in another engine of this one.
@@ -298,12 +299,12 @@ pub enum StorageError {
         /// The message of the panic.
         message: String,
     },
-    /// The application's state machine has broken a rule of its trait.
+    /// The application's state machine has violated the contract of its trait.
     #[error("{method} has a bug: {mistake}")]
     BrokenContract {
         /// The method, such as `StateMachine::apply`.
         method: &'static str,
-        /// What is wrong, and the rule.
+        /// The violation, and the rule.
         mistake: String,
     },
 }

@@ -35,7 +35,7 @@ impl Owner {
         (owner.line() == text).then_some(owner)
     }
 
-    /// Writes in place, so that the former owner is gone even if the disk is full. Blocks.
+    /// Overwrites the file in place, so that the former owner is erased even if the disk is full. Blocks.
     pub(crate) fn write(&self, directory: &Path) -> io::Result<()> {
         durable_file::overwrite(&directory.join(OWNER_FILE), self.line())
     }

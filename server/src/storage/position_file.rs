@@ -1,4 +1,5 @@
-//! A file in which a member records log positions that must outlast a restart, such as what a rollback has lost.
+//! A file in which a member records log positions that must survive a restart, such as those that a disk rollback has
+//! lost.
 //!
 //! It has one line: the incarnation of the data directory in hexadecimal, and the term and index of each position.
 
@@ -18,7 +19,7 @@ pub(crate) struct PositionFile<const N: usize> {
 }
 
 impl<const N: usize> PositionFile<N> {
-    /// Reads the file. One that an earlier incarnation has left behind is removed. Blocks.
+    /// Reads the file, and removes it if an earlier incarnation wrote it. Blocks.
     pub(crate) fn open(path: PathBuf, incarnation: u64) -> Result<Self, StorageError> {
         let mut file = Self { path, incarnation, positions: None };
         let bytes = match fs::read(&file.path) {
@@ -42,7 +43,7 @@ impl<const N: usize> PositionFile<N> {
         self.positions
     }
 
-    /// Records other positions durably, or removes the file. Blocks, unless nothing changes.
+    /// Records new positions durably; `None` removes the file. Blocks, unless nothing changes.
     pub(crate) fn save(&mut self, positions: Option<[LogPosition; N]>) -> Result<(), StorageError> {
         match positions {
             _ if positions == self.positions => {}

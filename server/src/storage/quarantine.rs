@@ -33,24 +33,24 @@ pub(crate) fn mark(root: &Path, reason: &str) -> Result<(), StorageError> {
     write(&root.join(CORRUPT_FILE), reason).and_then(|()| sync(root))
 }
 
-/// What [`mark`] has recorded.
+/// The reason that [`mark`] has recorded, if any.
 pub(crate) fn marked(root: &Path) -> Option<String> {
     fs::read_to_string(root.join(CORRUPT_FILE)).ok().map(|reason| reason.trim_end().to_owned())
 }
 
-/// Removes that record.
+/// Removes the record that [`mark`] wrote.
 pub(crate) fn unmark(root: &Path) -> Result<(), StorageError> {
     let path = root.join(CORRUPT_FILE);
     fs::remove_file(&path).map_err(|error| io_error("remove", &path, &error))
 }
 
-/// Moves the data in `root` aside, in place of any earlier copy. Blocks.
+/// Moves the data in `root` into quarantine, replacing any earlier quarantine. Blocks.
 ///
 /// # Errors
 /// [`StorageError::Locked`] if a node uses the data; [`StorageError::Io`].
 pub(crate) fn move_aside(root: &Path, reason: &str) -> Result<(), StorageError> {
     let _locks = lock(root)?;
-    // Without the node's data beside it, a corrupt marker would pass for etcd's data.
+    // Without the node's data beside it, a corrupt marker would be mistaken for etcd's data.
     if etcd_marker::is_corrupt(root) {
         etcd_marker::write(root)?;
     }
@@ -83,7 +83,7 @@ pub(crate) fn resume(root: &Path) -> Result<(), StorageError> {
     finish(root)
 }
 
-/// A running node holds the lock of its log. That of `root` excludes another move once the log is gone.
+/// Locks the log, which a running node holds, and `root`, which excludes a concurrent move once the log is gone.
 fn lock(root: &Path) -> Result<Vec<DirectoryLock>, StorageError> {
     [root, &root.join(LOG_DIRECTORY)].into_iter().filter(|path| path.exists()).map(lock_directory).collect()
 }
@@ -93,8 +93,8 @@ fn finish(root: &Path) -> Result<(), StorageError> {
     for name in names(root)?.into_iter().filter(|name| name.to_str().is_some_and(is_node_data)) {
         crash_points::reach("quarantine/moving")?;
         let path = root.join(&name);
-        // An operator's copy must not be deleted with the quarantine. Nor may it keep its name, under which it would be
-        // opened once `state` is gone.
+        // An operator's copy must not be deleted with the quarantine. It must not keep its name either, because the
+        // node would open it once `state` is gone.
         if name.to_str().and_then(generation).is_some_and(|number| !is_installed(number, &path)) {
             let kept = path.with_added_extension("kept");
             fs::rename(&path, kept).map_err(|error| io_error("rename", &path, &error))?;
@@ -128,7 +128,8 @@ fn is_mount_point(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::ResourceBusy | ErrorKind::CrossesDevices)
 }
 
-/// Other files, such as an audit log or the peers' addresses, stay in use.
+/// Whether an entry of the data directory is moved with the node's data. Other files, such as an audit log or the
+/// peers' addresses, stay in use.
 pub(super) fn is_node_data(name: &str) -> bool {
     generation(name).is_some()
         || RELOCATABLE.contains(&name)
@@ -154,7 +155,7 @@ fn generation(name: &str) -> Option<u64> {
     name.strip_prefix(STATE_DIRECTORY)?.strip_prefix('.')?.parse().ok()
 }
 
-/// Empties a directory that cannot be moved into a subdirectory of its own.
+/// Moves the contents of a directory that cannot be renamed into its own `quarantine` subdirectory.
 fn move_contents(directory: &Path) -> Result<(), StorageError> {
     let aside = directory.join(QUARANTINE_DIRECTORY);
     create(&aside)?;
@@ -242,7 +243,7 @@ mod tests {
         assert!(root.join("state.20260807.kept").exists() && !root.join("state.20260807").exists());
     }
 
-    /// If it stayed, the emptied node would find it corrupt again and never start.
+    /// If the file stayed, the emptied node would find it corrupt again and never start.
     #[test]
     fn a_corrupt_rollback_record_is_moved_with_the_log() {
         let root = tempfile::tempdir().unwrap();

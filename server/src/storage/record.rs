@@ -1,5 +1,5 @@
-//! The encoding of records in the log's RocksDB. Written by hand, so that a change of a type never changes the format
-//! by accident. Numbers are little-endian, except in keys.
+//! The encoding of records in the log's RocksDB. It is handwritten, so that changing a type never changes the format by
+//! accident. Numbers are little-endian, except in keys.
 //!
 //! ```text
 //! every value      crc32c of the key and all that follows: u32 · version: u8 = 1 · body
@@ -16,8 +16,8 @@
 //! first            index u64
 //! ```
 //!
-//! The state is one record, and part of every write: if a damaged disk loses entries, the state still tells which there
-//! should be.
+//! The state is one record, and part of every write: if a faulty disk loses entries, the state still says which entries
+//! should exist.
 
 use bytes::{Buf, BufMut, Bytes, TryGetError};
 use d_engine_proto::{LogIndex, NodeId, Term};
@@ -27,7 +27,7 @@ use super::{Identity, LogPosition, LogRecord, StorageState, Vote};
 
 /// Key of the state.
 pub(super) const STATE_KEY: &[u8] = b"state";
-/// The newest version of a record known, and the one written.
+/// The record version that is written, and the newest that can be read.
 pub(super) const VERSION: u8 = 1;
 const CHECKSUM_BYTES: usize = 4;
 
@@ -37,10 +37,10 @@ pub(super) enum RecordError {
     /// Key and value do not belong together, or one of them changed.
     #[error("checksum mismatch")]
     Checksum,
-    /// Sound, but unknown here.
+    /// The checksum is valid, but the version is unknown.
     #[error("unknown record version {0}")]
     Version(u8),
-    /// Sound, but not what this version writes.
+    /// The checksum is valid, but the content is not what this version writes.
     #[error("malformed record")]
     Malformed,
 }
@@ -56,19 +56,19 @@ pub(super) fn entry_key(index: u64) -> [u8; 8] {
     index.to_be_bytes()
 }
 
-/// The smallest key after that of the entry at `index`; there is one even after the last index there can be.
+/// The smallest key after the key of the entry at `index`. It exists even for `u64::MAX`.
 pub(super) fn key_after_entry(index: u64) -> [u8; 9] {
     let mut key = [0; 9];
     key[..8].copy_from_slice(&entry_key(index));
     key
 }
 
-/// The index a key stands for.
+/// Decodes the log index from a key.
 pub(super) fn entry_index(key: &[u8]) -> Result<LogIndex, RecordError> {
     key.try_into().map(u64::from_be_bytes).map(LogIndex).map_err(|_| RecordError::Malformed)
 }
 
-/// Writes an entry's value to `buffer`, replacing what it holds.
+/// Encodes an entry's value into `buffer`, replacing the buffer's content.
 pub(super) fn encode_entry(record: &LogRecord, buffer: &mut Vec<u8>) {
     begin(buffer);
     buffer.put_u64_le(record.position.term.get());
@@ -76,13 +76,13 @@ pub(super) fn encode_entry(record: &LogRecord, buffer: &mut Vec<u8>) {
     finish(&entry_key(record.position.index.get()), buffer);
 }
 
-/// Reads an entry back.
+/// Decodes an entry.
 pub(super) fn decode_entry(key: &[u8], value: &[u8]) -> Result<LogRecord, RecordError> {
     let (position, payload) = decode_entry_parts(key, value)?;
     Ok(LogRecord { position, payload: Bytes::copy_from_slice(payload) })
 }
 
-/// Reads an entry's position back, after checking all of it.
+/// Verifies a whole entry, and decodes only its position.
 pub(super) fn decode_entry_position(key: &[u8], value: &[u8]) -> Result<LogPosition, RecordError> {
     decode_entry_parts(key, value).map(|(position, _)| position)
 }
@@ -93,7 +93,7 @@ fn decode_entry_parts<'a>(key: &[u8], value: &'a [u8]) -> Result<(LogPosition, &
     Ok((LogPosition { term, index: entry_index(key)? }, body))
 }
 
-/// Writes the state's value to `buffer`, replacing what it holds.
+/// Encodes the state's value into `buffer`, replacing the buffer's content.
 pub(super) fn encode_state(log: &LogState, buffer: &mut Vec<u8>) {
     let state = &log.state;
     begin(buffer);
@@ -106,7 +106,7 @@ pub(super) fn encode_state(log: &LogState, buffer: &mut Vec<u8>) {
     finish(STATE_KEY, buffer);
 }
 
-/// Reads the state back.
+/// Decodes the state.
 pub(super) fn decode_state(value: &[u8]) -> Result<LogState, RecordError> {
     let body = &mut open(STATE_KEY, value)?;
     let identity = get_option(body, get_identity)?;
@@ -125,13 +125,13 @@ fn begin(buffer: &mut Vec<u8>) {
     buffer.put_u8(VERSION);
 }
 
-/// Puts the checksum into the place [`begin`] left for it.
+/// Fills in the checksum, for which [`begin`] reserved space.
 fn finish(key: &[u8], buffer: &mut [u8]) {
-    let (mut place, covered) = buffer.split_at_mut(CHECKSUM_BYTES);
-    place.put_u32_le(crc32c::crc32c_append(crc32c::crc32c(key), covered));
+    let (mut checksum_field, covered) = buffer.split_at_mut(CHECKSUM_BYTES);
+    checksum_field.put_u32_le(crc32c::crc32c_append(crc32c::crc32c(key), covered));
 }
 
-/// The body of a value whose checksum and version are right.
+/// Verifies the checksum and the version of a value, and returns its body.
 fn open<'a>(key: &[u8], value: &'a [u8]) -> Result<&'a [u8], RecordError> {
     let (checksum, covered) = value.split_at_checked(CHECKSUM_BYTES).ok_or(RecordError::Checksum)?;
     if checksum != crc32c::crc32c_append(crc32c::crc32c(key), covered).to_le_bytes() {
@@ -254,9 +254,9 @@ mod tests {
         let mut buffer = Vec::new();
         encode_entry(&LogRecord { position: position(9, 4), payload: Bytes::from_static(b"payload") }, &mut buffer);
         for bit in 0..buffer.len() * 8 {
-            let mut damaged = buffer.clone();
-            damaged[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(decode_entry(&entry_key(4), &damaged), Err(RecordError::Checksum));
+            let mut corrupted = buffer.clone();
+            corrupted[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(decode_entry(&entry_key(4), &corrupted), Err(RecordError::Checksum));
         }
         for length in 0..buffer.len() {
             assert_eq!(decode_entry(&entry_key(4), &buffer[..length]), Err(RecordError::Checksum));

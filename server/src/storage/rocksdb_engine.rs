@@ -1,27 +1,27 @@
-//! The [`StorageEngine`] on RocksDB: one instance per node, its write-ahead log on.
+//! The [`StorageEngine`] on RocksDB: one instance per node, with RocksDB's write-ahead log enabled.
 //!
-//! A write is one RocksDB batch, so it takes effect as a whole: the entries it appends, the ranges it deletes, and the
-//! one record of the [state](super::record). RocksDB's own checksums protect its files; ours, over key and value,
-//! protect each record; and the state tells which entries there must be. A record that fails a check or is missing is
+//! A write is one atomic RocksDB batch with the appended entries, the deleted ranges, and the
+//! [state record](super::record). RocksDB's checksums protect its files, this engine's checksums over key and value
+//! protect each record, and the state says which entries must exist. A record that fails a check or is missing is
 //! reported as [`StorageError::Corrupt`], never skipped.
 //!
-//! # What a crash can leave, and how it is told from damage
+//! # Distinguishing a torn write from corruption
 //!
 //! | at the end of the write-ahead log | means | on opening |
 //! | --- | --- | --- |
-//! | the last record is cut off, or zeros follow | a write that was never acknowledged | it is dropped |
-//! | a record whose checksum fails | damage | `Corrupt` |
-//! | a record cut off, with sound records after it | damage to its length | `Corrupt`, by [`rocksdb_records`] |
-//! | a file is cut off, and the next one has writes | writes are missing | `Corrupt`, by [`rocksdb_records`] |
-//! | anything wrong before the end | damage | `Corrupt`, on opening or on reading the entry |
+//! | the last record is truncated, or zeros follow | a write that was never acknowledged | it is dropped |
+//! | a record whose checksum fails | corruption | `Corrupt` |
+//! | a truncated record, with valid records after it | a corrupt length | `Corrupt`, by [`rocksdb_records`] |
+//! | a file is truncated, and the next one has writes | writes are missing | `Corrupt`, by [`rocksdb_records`] |
+//! | anything wrong before the end | corruption | `Corrupt`, on opening or on reading the entry |
 //!
-//! So RocksDB recovers in the mode that tolerates a cut-off tail and nothing else; "point in time" would drop what was
-//! acknowledged after a damaged record without a word, and "absolute consistency" would refuse to start after a power
-//! cut. One case remains that no reader can decide: damage to the *length* of the very last record looks like a write
-//! that was cut off, and the last write is lost silently, acknowledged or not.
+//! So RocksDB recovers in the mode that tolerates a truncated tail and nothing else. The mode "point in time" would
+//! silently drop acknowledged writes after a corrupt record, and "absolute consistency" would fail to start after a
+//! power failure. One case cannot be decided: a corrupt *length* in the very last record looks like a torn write, and
+//! that write is lost silently, even if it was acknowledged.
 //!
-//! Every opening rewrites the state, so that the write-ahead log and the tables can be checked against each other: if a
-//! table file and its mention in the manifest are both lost, the state still names the entries that are missing.
+//! Opening always rewrites the state, so that the write-ahead log and the SST files can be checked against each other:
+//! if an SST file and its entry in the manifest are both lost, the state still names the missing log entries.
 
 use std::path::Path;
 
@@ -32,7 +32,7 @@ use rocksdb::{
     ReadOptions, WriteBatch, WriteOptions,
 };
 
-use super::directory::{Directory, DirectoryFormat, refused};
+use super::directory::{Directory, DirectoryFormat, external_error};
 use super::log_state::LogState;
 use super::record::{self, RecordError, STATE_KEY};
 use super::{
@@ -48,17 +48,17 @@ const MIB: usize = 1 << 20;
 /// The state is one small record, rewritten by every write.
 const STATE_MEMTABLE_BYTES: usize = MIB;
 const TABLE_BYTES: u64 = 32 * MIB as u64;
-/// The log is read in long runs, by followers that lag: nothing is worth caching but table indices.
+/// Lagging followers read the log sequentially, so only table indexes are worth caching.
 const CACHE_BYTES: usize = 4 * MIB;
 const BLOCK_BYTES: usize = 32 << 10;
 const OPEN_FILES_MAX: i32 = 128;
 
-/// When RocksDB turns its write-ahead log into tables. Tests choose smaller sizes, so that it happens.
+/// The thresholds at which RocksDB flushes memtables to SST files. Tests choose smaller ones, so that flushes happen.
 #[derive(Clone, Copy, Debug)]
 struct Sizes {
-    /// The log takes the memory of two of these.
+    /// The size of a memtable for entries. The log keeps up to two in memory.
     entry_memtable_bytes: usize,
-    /// Bounds what opening has to replay.
+    /// Limits how much has to be replayed on opening.
     write_ahead_log_bytes_max: u64,
 }
 
@@ -73,19 +73,19 @@ pub struct RocksDBStorageEngine {
     directory: Directory,
 }
 
-/// What only the writing thread needs.
+/// The state that only the writing thread uses.
 #[derive(Debug)]
 struct Writer {
-    /// As the last successful write left it.
+    /// The state after the last successful write.
     log: LogState,
-    /// The error of the first write that failed. From then on the disk may hold more than is known here.
+    /// The error of the first failed write. From then on, the disk may hold more than `log` says.
     poison: Option<String>,
     /// Reused for encoding.
     buffer: Vec<u8>,
 }
 
 impl RocksDBStorageEngine {
-    /// As [`open`](Self::open), under the name that programs with their own storage use.
+    /// An alias of [`open`](Self::open), for applications that provide their own storage.
     ///
     /// # Errors
     /// As [`open`](Self::open).
@@ -93,16 +93,16 @@ impl RocksDBStorageEngine {
         Self::open(path)
     }
 
-    /// Opens the log in the directory at `path`, or makes an empty one in an empty or absent directory.
+    /// Opens the log in the directory at `path`, or creates an empty log if the directory is empty or absent.
     ///
     /// # Errors
-    /// Any [`StorageError`]. What was in the directory is still there then, so it can be examined or copied.
+    /// Any [`StorageError`]. The directory's content is preserved, so it can be examined or copied.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, StorageError> {
         Self::open_sized(&super::directory::resolve(path.as_ref())?, SIZES)
     }
 
     fn open_sized(path: &Path, sizes: Sizes) -> Result<Self, StorageError> {
-        let mut directory = Directory::claim(path, LOG_FORMAT)?;
+        let mut directory = Directory::acquire(path, LOG_FORMAT)?;
         let is_new = !directory.is_sealed();
         if !is_new {
             rocksdb_records::check_types(directory.path())?;
@@ -143,12 +143,12 @@ impl StorageEngine for RocksDBStorageEngine {
     }
 
     fn read(&self, start: LogIndex, end: LogIndex, bytes_max: usize) -> Result<Vec<LogRecord>, StorageError> {
-        // One snapshot, so that the state and the entries it names belong together while another thread writes.
+        // Use one RocksDB snapshot, so that the state and the entries are consistent while another thread writes.
         let snapshot = self.db.snapshot();
         let value = snapshot.get_pinned(STATE_KEY).map_err(|error| read_error(self.path(), &error))?;
-        let Some(held) = decode_state(value.as_deref(), self.path())?.held() else { return Ok(Vec::new()) };
-        let start = start.get().max(*held.start());
-        let end = end.get().min(held.end().saturating_add(1));
+        let Some(stored) = decode_state(value.as_deref(), self.path())?.stored_range() else { return Ok(Vec::new()) };
+        let start = start.get().max(*stored.start());
+        let end = end.get().min(stored.end().saturating_add(1));
         if start >= end {
             return Ok(Vec::new());
         }
@@ -263,7 +263,7 @@ fn position_of(
     record::decode_entry_position(&key, &value).map_err(|error| record_error(entry(index.get()), path, &error))
 }
 
-/// Reads the state and checks that the log begins and ends where it says.
+/// Reads the state, and checks it against the first and the last stored entry.
 fn load(db: &DB, path: &Path) -> Result<LogState, StorageError> {
     let value = db.get_pinned(STATE_KEY).map_err(|error| read_error(path, &error))?;
     let log = decode_state(value.as_deref(), path)?;
@@ -310,7 +310,7 @@ fn entry_family<'a>(db: &'a DB, path: &Path) -> Result<&'a ColumnFamily, Storage
 
 fn database_options(is_new: bool, sizes: Sizes) -> Options {
     let mut options = Options::default();
-    // A sealed directory without a database has lost it: never create an empty one there.
+    // A sealed directory without a database has lost its data: never create an empty database there.
     options.create_if_missing(is_new);
     options.create_missing_column_families(is_new);
     options.set_paranoid_checks(true);
@@ -347,9 +347,9 @@ fn write_options(durability: Durability) -> WriteOptions {
 
 fn open_error(path: &Path, error: &rocksdb::Error) -> StorageError {
     match error.kind() {
-        // We hold our own lock on the directory, so this is one of RocksDB's tools at work in it.
+        // This process holds d-engine's lock on the directory, so one of RocksDB's own tools must be using it.
         ErrorKind::IOError if error.as_ref().contains("lock file") => StorageError::Locked { path: path.into() },
-        // A database or a family of it is missing, or unknown.
+        // The database or a column family is missing, or unknown.
         ErrorKind::InvalidArgument | ErrorKind::NotFound | ErrorKind::NotSupported => corrupt(path, error),
         _ => storage_error("open log in", path, error),
     }
@@ -362,7 +362,7 @@ fn read_error(path: &Path, error: &rocksdb::Error) -> StorageError {
 fn storage_error(action: &'static str, path: &Path, error: &rocksdb::Error) -> StorageError {
     match error.kind() {
         ErrorKind::Corruption => corrupt(path, error),
-        _ => refused(action, path, error),
+        _ => external_error(action, path, error),
     }
 }
 

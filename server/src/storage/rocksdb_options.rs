@@ -1,28 +1,28 @@
-//! Options for every RocksDB here, whatever it holds.
+//! Options that all RocksDB instances share.
 
 use std::path::Path;
 
 use rocksdb::{BlockBasedOptions, DBPath, Error, LogLevel, Options};
 
-/// Bytes of a file `LOG`, and how many of them are kept.
+/// The size limit of RocksDB's info log, `LOG`, and the number of such files that are kept.
 const INFO_LOG_BYTES_MAX: usize = 1 << 20;
 const INFO_LOGS_MAX: usize = 2;
-/// Bytes of the file `MANIFEST`, the list of tables with every change to it, from which on the file is rewritten; it is
-/// larger only if the list itself is. RocksDB would let it grow to 1 GiB, and each snapshot has a copy.
+/// The size at which RocksDB rewrites its `MANIFEST`, the list of tables with every change to it. The file is larger
+/// only if the list itself is. By default it grows to 1 GiB, and each snapshot has a copy.
 const MANIFEST_BYTES_MAX: usize = 1 << 20;
 
-/// The format of tables that every release writes. A newer RocksDB may default to one that an older member cannot read in a
-/// snapshot, nor an older version after a rollback.
+/// The format of tables that every release writes. A newer RocksDB may default to one that an older member cannot read
+/// in a snapshot, nor an older version after a rollback.
 const TABLE_FORMAT_VERSION: i32 = 7;
 
-/// What the options for tables are set on.
+/// The base options for tables.
 pub(super) fn table_defaults() -> BlockBasedOptions {
     let mut table = BlockBasedOptions::default();
     table.set_format_version(TABLE_FORMAT_VERSION);
     table
 }
 
-/// What the options for the history are set on.
+/// The base options for the history's database.
 #[cfg(not(simulation))]
 pub(super) fn defaults() -> Options {
     let mut options = Options::default();
@@ -32,8 +32,9 @@ pub(super) fn defaults() -> Options {
     options
 }
 
-/// The size of a snapshot must not depend on merges by other threads, nor on the name of the machine. Only a crash
-/// closes a store that is not flushed. And a node starts every second, so that has to be cheap.
+/// In a simulation, the size of a snapshot must depend neither on compactions by other threads nor on the host name.
+/// Only a simulated crash closes a store that is not flushed, so closing must not flush. A node starts every second, so
+/// opening has to be cheap.
 #[cfg(simulation)]
 #[expect(clippy::expect_used, reason = "the text is constant")]
 pub(super) fn defaults() -> Options {
@@ -48,7 +49,7 @@ pub(super) fn defaults() -> Options {
     PARSED.get_or_init(parse).clone()
 }
 
-/// Bounds the files that RocksDB writes about itself: `LOG`, which is for people, and `MANIFEST`.
+/// Limits the size of RocksDB's own files: the info log, `LOG`, and `MANIFEST`.
 pub(super) fn bound_log_and_manifest(options: &mut Options) {
     options.set_log_level(LogLevel::Warn);
     options.set_max_log_file_size(INFO_LOG_BYTES_MAX);
@@ -58,9 +59,9 @@ pub(super) fn bound_log_and_manifest(options: &mut Options) {
     options.set_stats_persist_period_sec(0);
 }
 
-/// Makes the next write or flush fail once a merge of tables (RocksDB's compaction) has found the disk full. RocksDB
-/// would retry the merge, and writes that wait for it would hang, without any message, until there is space: the node
-/// would stand still instead of stopping.
+/// Makes the next write or flush fail once a RocksDB compaction has found the disk full. Otherwise RocksDB would retry
+/// the compaction, and writes that wait for it would block silently until there is space: the node would hang instead
+/// of stopping.
 ///
 /// RocksDB retries only if the database has one path. A column family with a path of its own counts as a second one,
 /// even if that is `path`, where the whole database is (`DBImpl::Open`, `ErrorHandler::IsBGWorkStopped`).

@@ -6,17 +6,18 @@
 //! masked crc32c of type and content: u32 · length of content: u16 · type: u8 · content
 //! ```
 //!
-//! In the last block, RocksDB takes a record whose length reaches past the end of the file, or whose header is all
-//! zeros, for the end of the log. That is right after a crash in the middle of a write, when nothing follows. But one
-//! flipped bit in a length looks the same, and would silently drop all that follows in the block, up to 32 KiB of
-//! acknowledged writes. [`check_tails`] looks for a sound record after such an end.
+//! In the last block, RocksDB treats a record as the end of the log if its length reaches past the end of the file, or
+//! if its header is all zeros. That is correct after a torn write, when nothing follows. But one flipped bit in a
+//! length looks the same, and would silently drop the rest of the block: up to 32 KiB of acknowledged writes.
+//! [`check_tails`] looks for a valid record after such an end.
 //!
 //! RocksDB also acts on the type of a record before it verifies the checksum. If one flipped bit turns it into a type
 //! for recycled files, `log::Reader::ReadPhysicalRecord` returns without advancing, and its caller loops forever.
 //! [`check_types`] looks for such records.
 //!
-//! And RocksDB tolerates a lost end in each write-ahead log, not only in the last. It would apply the writes after such a
-//! gap to the state before it. [`check_gaps`] compares the writes' sequence numbers. All checks only read.
+//! Finally, RocksDB tolerates a truncated tail in every write-ahead log, not only in the last one. It would apply the
+//! writes after such a gap to the state before it. [`check_gaps`] compares the writes' sequence numbers. All checks are
+//! read-only.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -49,7 +50,7 @@ pub(super) fn check_types(directory: &Path) -> Result<(), StorageError> {
             return Err(corrupt(path, format!("the record at byte {offset} is corrupt")));
         }
     }
-    // RocksDB reports a lost manifest as an I/O error. It does find what is wrong with `CURRENT` itself.
+    // RocksDB reports a lost manifest as an I/O error, so check for that here. It does detect a corrupt `CURRENT`.
     let current = fs::read_to_string(directory.join("CURRENT")).unwrap_or_default();
     let manifest = directory.join(current.trim_end());
     if current.starts_with("MANIFEST-") && matches!(manifest.try_exists(), Ok(false)) {
@@ -65,7 +66,7 @@ pub(super) fn check_types(directory: &Path) -> Result<(), StorageError> {
 pub(super) fn check_tails(directory: &Path) -> Result<(), StorageError> {
     for path in record_files(directory)? {
         let block = last_block(&path).map_err(|error| io_error("read", &path, &error))?;
-        if let Some(offset) = followed_end(&block) {
+        if let Some(offset) = premature_end(&block) {
             return Err(corrupt(path, format!("the record {} bytes before its end is corrupt", block.len() - offset)));
         }
     }
@@ -93,15 +94,16 @@ pub(super) fn check_gaps(directory: &Path, options: &Options) -> Result<(), Stor
     Ok(())
 }
 
-/// Whether tables have all that a write-ahead log has. A crash can leave any of such files behind.
+/// Whether all writes of a write-ahead log have been flushed to tables. A crash can leave any such obsolete file
+/// behind.
 fn is_obsolete(directory: &Path, options: &Options, number: u64) -> bool {
     let oldest = DB::open_for_read_only(options, directory, false)
         .and_then(|db| db.property_int_value(properties::MIN_LOG_NUMBER_TO_KEEP));
     matches!(oldest, Ok(Some(oldest)) if number < oldest)
 }
 
-/// The sequence numbers of the complete writes in a write-ahead log; `0..0` if it has none. A write begins with its first
-/// number, a `u64` from 1, and their count, a `u32` (`db/write_batch.cc`).
+/// The sequence numbers of the complete writes in a write-ahead log; `0..0` if it has none. A write begins with its
+/// first number, a `u64` from 1, and their count, a `u32` (`db/write_batch.cc`).
 fn sequence_numbers(path: &Path) -> io::Result<Range<u64>> {
     let file = File::open(path)?;
     let (mut block, mut beginning, mut written) = (Vec::new(), Vec::<u8>::new(), 0..0);
@@ -168,13 +170,13 @@ fn last_block(path: &Path) -> io::Result<Vec<u8>> {
     Ok(block)
 }
 
-/// Where the block ends for RocksDB, if a sound record follows there.
-fn followed_end(block: &[u8]) -> Option<usize> {
+/// The offset at which RocksDB would stop reading the block, if a valid record follows that offset.
+fn premature_end(block: &[u8]) -> Option<usize> {
     let mut offset = 0;
     while let Some(length) = record_length(&block[offset..]) {
         offset += length;
     }
-    (offset + 1..block.len()).any(|start| is_sound(&block[start..])).then_some(offset)
+    (offset + 1..block.len()).any(|start| is_valid_record(&block[start..])).then_some(offset)
 }
 
 /// Length of the record at the start of `bytes`, header included, if all of it is there.
@@ -185,7 +187,7 @@ fn record_length(bytes: &[u8]) -> Option<usize> {
     ((header[6], content) != (0, 0) && length <= bytes.len()).then_some(length)
 }
 
-fn is_sound(bytes: &[u8]) -> bool {
+fn is_valid_record(bytes: &[u8]) -> bool {
     let Some(record) = record_length(bytes).map(|length| &bytes[..length]) else { return false };
     let checksum = crc32c::crc32c(&record[HEADER_BYTES - 1..]);
     let masked = checksum.rotate_right(15).wrapping_add(0xa282_ead8);
@@ -205,12 +207,12 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_off_end_is_no_damage_wherever_it_is_cut() {
+    fn a_tail_truncated_anywhere_is_not_corruption() {
         let block = [record(b"first"), record(b""), record(&[9; 300])].concat();
         for length in 0..=block.len() {
-            assert_eq!(followed_end(&block[..length]), None, "cut at {length}");
+            assert_eq!(premature_end(&block[..length]), None, "cut at {length}");
             let zeros = [&block[..length], &[0; 64]].concat();
-            assert_eq!(followed_end(&zeros), None, "zeros from {length}");
+            assert_eq!(premature_end(&zeros), None, "zeros from {length}");
         }
     }
 
@@ -218,7 +220,8 @@ mod tests {
     fn a_recyclable_type_is_found_in_any_block() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("MANIFEST-000005");
-        // Its content is made of such a type, and it leaves a trailer too short for a header.
+        // The record's content consists of bytes that equal a recyclable type, and it leaves a trailer too short for a
+        // header.
         let block = [record(&[5; (32 << 10) - HEADER_BYTES - 3]), vec![0; 3]].concat();
         let mut bytes = [block.clone(), record(b"first"), record(b"second")].concat();
         fs::write(&path, &bytes).unwrap();
@@ -235,9 +238,9 @@ mod tests {
         let block = [first.clone(), record(b"second"), record(b"third")].concat();
         let mut longer = block.clone();
         longer[first.len() + 5] ^= 0x40;
-        assert_eq!(followed_end(&longer), Some(first.len()));
+        assert_eq!(premature_end(&longer), Some(first.len()));
         let mut zeroed = block.clone();
         zeroed[first.len()..first.len() + HEADER_BYTES].fill(0);
-        assert_eq!(followed_end(&zeroed), Some(first.len()));
+        assert_eq!(premature_end(&zeroed), Some(first.len()));
     }
 }

@@ -1,34 +1,34 @@
-//! The [`StorageEngine`] on files of its own: a journal of operations, cut into segments.
+//! The [`StorageEngine`] on plain files: an append-only journal of operations, split into segments.
 //!
 //! ```text
 //! 0000000000000007.segment   header with the state so far · frame · frame · … · declared end · whatever a crash left
 //! 0000000000000008.segment   header with the state so far · frame · frame · end · zeros up to the file's end
 //! ```
 //!
-//! A write is a sequence of frames, the last one marked, appended with one call and, if asked, one fsync. Small writes
-//! go into space that is already filled with zeros, so that an fsync has no metadata to update: the first segment is
-//! filled a step ahead, the next one by a thread of its own, at the pace of the log. A large write extends the file
-//! itself, which costs it little more. Nothing but zeros is ever overwritten. Truncations and purges are frames too, so
-//! each happens whole or not at all. A segment whose entries are all purged is deleted once the purge is durable; the
-//! state it leaves is in the header of the next one.
+//! A write is a sequence of frames, of which the last is marked. It is appended with one system call and, if requested,
+//! one fsync. Small writes go into space that is preallocated with zeros, so that an fsync has no metadata to update:
+//! the first segment is zero-filled one step ahead, and each later one by a background thread, at the pace of the log.
+//! A large write extends the file itself, which adds little to its cost. Only zeros are ever overwritten. Truncations
+//! and purges are frames too, so each is atomic. A segment whose entries are all purged is deleted once the purge is
+//! durable; the state at its end is in the header of the next segment.
 //!
 //! Memory holds the [state](super::log_state) and a sparse index of the entries ([`sparse_index`]); the entries
 //! themselves are read from the files.
 //!
-//! # What a crash can leave, and how it is told from damage
+//! # Distinguishing a torn write from corruption
 //!
 //! | at the end of the newest segment | means | on opening |
 //! | --- | --- | --- |
-//! | zeros | nothing was written there | the segment goes on there |
-//! | a write without its last frame | it never was on the disk as a whole | it is dropped; a new segment begins |
-//! | a frame that is cut off or lacks a whole sector | the same | the same |
-//! | either of these, but a later frame says that it was on the disk | damage | `Corrupt`, naming file and offset |
-//! | a frame that is wrong in any other way | damage | `Corrupt` |
-//! | anything wrong before the end that the next segment's header declares | damage | `Corrupt` |
+//! | zeros | nothing was written there | the segment continues there |
+//! | a write without its last frame | a torn write | it is dropped; a new segment begins |
+//! | a frame that is truncated or lacks a whole sector | a torn write | it is dropped; a new segment begins |
+//! | either of these, but a later frame says that it was synced | corruption | `Corrupt`, naming file and offset |
+//! | a frame that is wrong in any other way | corruption | `Corrupt` |
+//! | anything wrong before the end that the next segment's header declares | corruption | `Corrupt` |
 //!
-//! Whatever follows a dropped write is dropped with it. What was fsynced is never dropped, except in two cases that
-//! look like a crash: damage that leaves nothing but zeros in a sector of the very last write, and a newest segment
-//! that is missing altogether.
+//! Everything after a dropped write is dropped with it. A synced write is never dropped, except in two cases that look
+//! like a crash: corruption that zeroes a sector of the very last write, and a newest segment that is missing
+//! altogether.
 
 mod disk;
 mod frame;
@@ -55,23 +55,23 @@ use super::{
     Durability, LogPosition, LogRecord, StorageEngine, StorageError, StorageOperation, StorageState, descriptors,
 };
 use disk::{PAGE_BYTES, SegmentFile};
-use frame::{FIRST_FRAME, Found, SegmentHeader};
+use frame::{FIRST_FRAME, ParsedFrame, SegmentHeader};
 use recovery::Recovered;
-use sparse_index::{Piece, Point, SparseIndex};
+use sparse_index::{IndexPoint, ReadSpan, SparseIndex};
 
 const LOG_FORMAT: DirectoryFormat = DirectoryFormat { kind: "raft-log-segments", version: 1, known: 1, oldest: 1 };
 /// Bytes that are read at once, unless a frame is longer.
 const READ_BYTES: usize = 256 << 10;
 
-/// Tests choose smaller sizes, so that segments are created and deleted.
+/// The sizes of segments and writes. Tests choose smaller ones, so that segments are created and deleted.
 #[derive(Clone, Copy, Debug)]
 struct Sizes {
     /// No segment grows beyond this, except for a single larger write, which gets a segment of its own.
     segment_bytes: u64,
-    /// Zeros are written ahead in steps of this size, small enough that a write hardly notices if it has to wait for
-    /// one.
+    /// The step in which zeros are preallocated. It is small enough that a write is hardly delayed if it has to wait
+    /// for a step.
     step_bytes: usize,
-    /// From this size of a write on, zeros cost the disk more than they save.
+    /// For writes of at least this size, preallocation costs more than it saves.
     large_write_bytes: usize,
 }
 
@@ -88,12 +88,12 @@ pub struct SegmentStorageEngine {
     directory: Directory,
 }
 
-/// What readers see. It changes only after a write has succeeded.
+/// The state that readers see. It changes only after a write has succeeded.
 #[derive(Debug, Default)]
 struct Contents {
     log: LogState,
     index: SparseIndex,
-    /// By number, the last being written to.
+    /// The segments by number. The last one is the active segment, which receives the writes.
     segments: BTreeMap<u64, Segment>,
 }
 
@@ -103,21 +103,21 @@ struct Segment {
     salt: u64,
 }
 
-/// What only the writing thread needs.
+/// The state that only the writing thread uses.
 #[derive(Debug)]
 struct Writer {
     number: u64,
     segment: Segment,
-    /// Where the next frame goes.
+    /// The offset of the next frame.
     end: u64,
-    /// Up to where the file is filled with frames and zeros.
+    /// The offset up to which the file is filled with frames and zeros.
     filled: u64,
-    /// Bytes of the segment that came in small writes; the next segment is filled with as many zeros.
+    /// Bytes of the segment that came in small writes. The next segment is preallocated to that size.
     in_small_writes: u64,
     next_sequence: u64,
-    /// Every frame with a smaller sequence is on the disk.
+    /// Every frame with a smaller sequence number is synced.
     synced: u64,
-    /// The error of the first write that failed. From then on the disk may hold more than is known here.
+    /// The error of the first failed write. From then on, the disk may hold more than this state says.
     poison: Option<String>,
     /// Reused for encoding.
     buffer: Vec<u8>,
@@ -126,39 +126,40 @@ struct Writer {
     closing: Vec<JoinHandle<()>>,
 }
 
-/// The file of the next segment. A thread fills it with zeros as fast as this segment fills with frames: written all at
-/// once, the zeros would delay every fsync.
+/// The file of the next segment, while it is preallocated. A thread fills it with zeros as fast as the active segment
+/// fills with frames: written all at once, the zeros would delay every fsync.
 #[derive(Debug)]
 struct NextSegment {
-    /// Gets a message for each step that may be filled.
-    pace: mpsc::SyncSender<()>,
-    /// Messages sent.
+    /// Each message permits the thread to fill one more step.
+    permits: mpsc::SyncSender<()>,
+    /// The number of permits sent.
     steps: u64,
     file: JoinHandle<Result<SegmentFile, StorageError>>,
 }
 
-/// What an operation does to the index.
+/// The effect of an operation on the sparse index.
 enum IndexChange {
-    Append(Point),
+    Append(IndexPoint),
     Drop(RangeInclusive<u64>),
 }
 
 impl SegmentStorageEngine {
-    /// Opens the log in the directory at `path`, or makes an empty one in an empty or absent directory. Reads all of it
-    /// once, so that a member never votes with entries that it cannot replicate.
+    /// Opens the log in the directory at `path`, or creates an empty log if the directory is empty or absent. Verifies
+    /// the whole log, so that a member never votes with entries that it cannot replicate.
     ///
     /// # Errors
-    /// Any [`StorageError`]. What was in the directory is still there then, so it can be examined or copied.
+    /// Any [`StorageError`]. The directory's content is preserved, so it can be examined or copied.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, StorageError> {
         Self::open_sized(&super::directory::resolve(path.as_ref())?, SIZES)
     }
 
     fn open_sized(path: &Path, sizes: Sizes) -> Result<Self, StorageError> {
-        let mut directory = Directory::claim(path, LOG_FORMAT)?;
+        let mut directory = Directory::acquire(path, LOG_FORMAT)?;
         recovery::clear_unfinished(directory.path(), !directory.is_sealed())?;
         let mut recovered =
             if directory.is_sealed() { recovery::recover(directory.path())? } else { Recovered::none() };
-        // What a killed process left may be in the page cache only, and from now on it counts as durable.
+        // The last writes of a killed process may be only in the page cache. Sync them, because they count as durable
+        // from now on.
         if let Some(segment) = recovered.contents.segments.get(&recovered.number) {
             segment.file.sync()?;
         }
@@ -221,7 +222,7 @@ impl SegmentStorageEngine {
             changes.extend(dropped.map(IndexChange::Drop));
             if let StorageOperation::Append(record) = operation {
                 let offset = writer.end + writer.buffer.len() as u64;
-                changes.push(IndexChange::Append(Point { index: record.position.index.get(), offset }));
+                changes.push(IndexChange::Append(IndexPoint { index: record.position.index.get(), offset }));
             }
             let is_last = step + 1 == operations.len();
             let (salt, synced) = (writer.segment.salt, writer.synced);
@@ -249,9 +250,9 @@ impl SegmentStorageEngine {
         Ok(())
     }
 
-    /// Ends the segment being written and begins another.
+    /// Finishes the active segment, and starts the next one.
     fn begin_segment(&self, writer: &mut Writer) -> Result<(), StorageError> {
-        // The next segment's header declares this one complete.
+        // Sync first, because the next segment's header declares this segment complete.
         writer.segment.file.sync()?;
         writer.synced = writer.next_sequence;
         let header = SegmentHeader {
@@ -263,8 +264,8 @@ impl SegmentStorageEngine {
         };
         let file = match writer.next.take().map(NextSegment::end) {
             Some(Ok(Ok(filled))) => filled,
-            // If the thread has failed, perhaps because the disk was full, this reports the error unless the cause is
-            // gone.
+            // If the thread has failed, perhaps because the disk was full, creating the file here reports the error,
+            // unless its cause is gone.
             _ => descriptors::retry(|| SegmentFile::create(&recovery::unfinished(self.path(), header.number)))?,
         };
         let segment = create_segment(&self.directory, file, &header)?;
@@ -274,12 +275,13 @@ impl SegmentStorageEngine {
         writer.filled = segment.file.length()?.max(FIRST_FRAME);
         writer.in_small_writes = FIRST_FRAME;
         writer.segment = segment;
-        // While writes never pause, `sync` never finds everything on the disk. Here it is.
+        // Under continuous writes, `sync` never finds everything synced, and so never removes segments. Here everything
+        // is synced.
         self.remove_unneeded(writer);
         Ok(())
     }
 
-    /// Lets the next segment be filled as far as small writes have filled this one.
+    /// Lets the next segment be preallocated as far as small writes have filled the active one.
     fn prepare_next(&self, writer: &mut Writer) {
         let steps = writer.in_small_writes.min(self.sizes.segment_bytes - 1) / self.sizes.step_bytes as u64;
         if writer.next.is_none() && steps > 0 {
@@ -287,35 +289,36 @@ impl SegmentStorageEngine {
             writer.next = self.fill_next(writer.number + 1).ok();
         }
         let Some(next) = &mut writer.next else { return };
-        // One more: this segment ends a little before it is full.
+        // One extra step, because the active segment ends a little before it is full.
         while next.steps <= steps {
             // If the thread has failed, `begin_segment` finds out.
-            let _ = next.pace.send(());
+            let _ = next.permits.send(());
             next.steps += 1;
         }
     }
 
-    /// Starts to fill the file of a future segment. If a crash leaves it behind, the next opening removes it.
+    /// Starts to preallocate the file of a future segment. If a crash leaves the file behind, the next opening removes
+    /// it.
     fn fill_next(&self, number: u64) -> Result<NextSegment, StorageError> {
         let file = SegmentFile::create(&recovery::unfinished(self.path(), number))?;
         let step_bytes = self.sizes.step_bytes;
         let steps = usize::try_from(self.sizes.segment_bytes).unwrap_or_default() / step_bytes;
-        // Room for every message, so that sending one never blocks.
-        let (pace, steps_to_fill) = mpsc::sync_channel(steps);
+        // The channel holds every permit, so that sending one never blocks.
+        let (permits, steps_to_fill) = mpsc::sync_channel(steps);
         #[cfg(test)]
-        if disk::record::is_on() {
+        if disk::record::is_recording() {
             // Only the operations of one thread are recorded.
             let filled = file.fill(step_bytes, std::iter::repeat_n((), steps));
-            return Ok(NextSegment { pace, steps: 0, file: thread::spawn(|| filled) });
+            return Ok(NextSegment { permits, steps: 0, file: thread::spawn(|| filled) });
         }
         let fill = move || file.fill(step_bytes, steps_to_fill);
         let spawned = thread::Builder::new().name("d-engine-zeros".to_owned()).spawn(fill);
         let file = spawned.map_err(|error| io_error("start a thread for", self.path(), &error))?;
-        Ok(NextSegment { pace, steps: 0, file })
+        Ok(NextSegment { permits, steps: 0, file })
     }
 
-    /// Deletes the oldest segments, as long as they hold no entry. Called when everything written is on the disk,
-    /// purges included. If one cannot be deleted, the next call tries again.
+    /// Deletes the oldest segments as long as they hold no live entry. Must be called only when all writes, including
+    /// purges, are synced. If a segment cannot be deleted, the next call tries again.
     fn remove_unneeded(&self, writer: &mut Writer) {
         let mut contents = self.contents.write();
         let needed = contents.index.first_segment().unwrap_or(writer.number).min(writer.number);
@@ -347,7 +350,9 @@ impl SegmentStorageEngine {
         }
         let after = LogIndex(index.get().saturating_add(1));
         let stored = self.read(index, after, 0)?.pop();
-        stored.map(|record| record.position).ok_or_else(|| damaged(index.get(), self.path(), "it is missing".into()))
+        stored
+            .map(|record| record.position)
+            .ok_or_else(|| corrupt_entry(index.get(), self.path(), "it is missing".into()))
     }
 }
 
@@ -357,21 +362,21 @@ impl StorageEngine for SegmentStorageEngine {
     }
 
     fn read(&self, start: LogIndex, end: LogIndex, bytes_max: usize) -> Result<Vec<LogRecord>, StorageError> {
-        // The bytes that the pieces refer to never change, even if they are purged, truncated or deleted meanwhile.
-        let pieces: Vec<(Piece, Segment)> = {
+        // The bytes that the spans refer to never change, even if they are purged, truncated or deleted meanwhile.
+        let spans: Vec<(ReadSpan, Segment)> = {
             let contents = self.contents.read();
             let located = contents.index.locate(start.get(), end.get());
-            let with_segment = |piece: Piece| {
-                let segment = contents.segments.get(&piece.segment).cloned();
-                let missing = || damaged(*piece.indices.start(), self.path(), "its segment is missing".into());
-                segment.ok_or_else(missing).map(|segment| (piece, segment))
+            let with_segment = |span: ReadSpan| {
+                let segment = contents.segments.get(&span.segment).cloned();
+                let missing = || corrupt_entry(*span.indices.start(), self.path(), "its segment is missing".into());
+                segment.ok_or_else(missing).map(|segment| (span, segment))
             };
             located.map(with_segment).collect::<Result<_, _>>()?
         };
         let mut records = Vec::new();
         let mut bytes = 0;
-        for (piece, segment) in pieces {
-            segment.read(&piece, bytes_max, &mut bytes, &mut records)?;
+        for (span, segment) in spans {
+            segment.read(&span, bytes_max, &mut bytes, &mut records)?;
             if bytes >= bytes_max && !records.is_empty() {
                 break;
             }
@@ -423,10 +428,10 @@ impl Drop for SegmentStorageEngine {
 }
 
 impl NextSegment {
-    /// Waits until the steps that were asked for are filled.
+    /// Waits until the permitted steps are filled, and returns the file.
     fn end(self) -> thread::Result<Result<SegmentFile, StorageError>> {
         // This ends the thread.
-        drop(self.pace);
+        drop(self.permits);
         self.file.join()
     }
 }
@@ -438,8 +443,8 @@ impl Writer {
         Err(StorageError::Io { action: "write log in", path: path.into(), message })
     }
 
-    /// Appends the buffer. Before a small write, the file is filled with zeros a step ahead, if it is not filled that
-    /// far. Whole pages are written: otherwise the kernel might have to read the rest of a page from disk first.
+    /// Appends the buffer. Before a small write, the file is zero-filled one step ahead if necessary. Whole pages are
+    /// written, because otherwise the kernel might have to read the rest of a page from disk first.
     fn write_buffer(&mut self, sizes: Sizes) -> Result<(), StorageError> {
         let end = self.end + self.buffer.len() as u64;
         let whole = end.next_multiple_of(PAGE_BYTES as u64);
@@ -461,53 +466,53 @@ impl Writer {
 }
 
 impl Segment {
-    /// Adds the entries of a piece to `records`, and the length of their payloads to `bytes`, until that reaches
+    /// Adds the entries of a span to `records`, and the length of their payloads to `bytes`, until `bytes` reaches
     /// `bytes_max`.
     fn read(
         &self,
-        piece: &Piece,
+        span: &ReadSpan,
         bytes_max: usize,
         bytes: &mut usize,
         records: &mut Vec<LogRecord>,
     ) -> Result<(), StorageError> {
-        let mut next = piece.from.index;
-        let mut offset = piece.from.offset;
+        let mut next = span.from.index;
+        let mut offset = span.from.offset;
         let mut wanted = READ_BYTES;
-        while next <= *piece.indices.end() {
+        while next <= *span.indices.end() {
             let mut chunk = vec![0; wanted];
             let length = self.file.read(&mut chunk, offset)?;
             let mut rest = &chunk[..length];
             wanted = READ_BYTES;
             loop {
-                match frame::find(rest, self.salt) {
-                    Found::Frame(header, body) => {
+                match frame::parse(rest, self.salt) {
+                    ParsedFrame::Frame(header, body) => {
                         offset += header.frame_bytes() as u64;
                         rest = &rest[header.frame_bytes()..];
                         let Some((position, payload)) = frame::entry(&header, body) else { continue };
                         if position.index.get() != next {
                             let message = format!("found entry {} instead", position.index);
-                            return Err(damaged(next, self.file.path(), message));
+                            return Err(corrupt_entry(next, self.file.path(), message));
                         }
-                        if piece.indices.contains(&next) {
+                        if span.indices.contains(&next) {
                             *bytes = bytes.saturating_add(payload.len());
                             records.push(LogRecord { position, payload: Bytes::copy_from_slice(payload) });
                         }
                         let is_enough = *bytes >= bytes_max && !records.is_empty();
-                        if is_enough || next == *piece.indices.end() {
+                        if is_enough || next == *span.indices.end() {
                             return Ok(());
                         }
                         next += 1;
                     }
                     // The rest of the frame is in the file.
-                    Found::Partial(frame_bytes) if length == chunk.len() && frame_bytes > rest.len() => {
+                    ParsedFrame::Partial(frame_bytes) if length == chunk.len() && frame_bytes > rest.len() => {
                         wanted = wanted.max(frame_bytes);
                         break;
                     }
                     // Not even the whole header was read, but there is more in the file.
-                    Found::Unsound if length == chunk.len() && rest.len() < frame::FRAME_HEADER_BYTES => break,
+                    ParsedFrame::Invalid if length == chunk.len() && rest.len() < frame::FRAME_HEADER_BYTES => break,
                     _ => {
                         let message = format!("the frame at byte {offset} is corrupt");
-                        return Err(damaged(next, self.file.path(), message));
+                        return Err(corrupt_entry(next, self.file.path(), message));
                     }
                 }
             }
@@ -536,6 +541,6 @@ fn segment_path(directory: &Path, number: u64) -> PathBuf {
     directory.join(format!("{number:016x}.{}", recovery::EXTENSION))
 }
 
-fn damaged(index: u64, path: &Path, message: String) -> StorageError {
+fn corrupt_entry(index: u64, path: &Path, message: String) -> StorageError {
     StorageError::Corrupt { what: format!("log entry {index}"), path: path.into(), message }
 }

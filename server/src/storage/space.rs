@@ -1,4 +1,5 @@
-//! How much of a disk the node may still fill. Only arithmetic: `engine::headroom` measures and acts.
+//! Computes how much disk space the node may still use. Only arithmetic: `engine::headroom` measures and acts. A
+//! *merge* is a RocksDB compaction of the history's SST files.
 //!
 //! ```text
 //! │ used │ unwritten history │ headroom ··· │ margin │ space for a merge │ reserve │
@@ -11,10 +12,11 @@
 
 use super::directory::DiskSpace;
 
-/// Bytes that stay free for deletes, renewals, the next log segment and writes in flight; a quarter of a smaller disk.
+/// The bytes that stay free for deletes, renewals, the next log segment and writes in flight. On a small disk, the
+/// reserve is a quarter of its size instead.
 const RESERVE_BYTES_MAX: u64 = 256 << 20;
 /// RocksDB merges at most 25 tables of 64 MiB at a time, and writes the result before it deletes them. A merge of all
-/// tables may need more, and runs only if there is [room](merge_room) for it.
+/// tables may need more, and runs only within its [budget](merge_budget).
 const MERGE_BYTES_MAX: u64 = 2 << 30;
 
 /// The disk space of the history.
@@ -26,13 +28,13 @@ pub(crate) struct HistoryUsage {
     pub(crate) unwritten_bytes: u64,
     /// Bytes of its other files, such as the output of a running merge.
     pub(crate) temporary_bytes: u64,
-    /// Bytes by which deleting all keys makes it grow before any space is freed.
+    /// The bytes by which deleting all keys grows the history before any space is freed.
     pub(crate) deletion_bytes: u64,
 }
 
 impl HistoryUsage {
-    /// With room to delete so many keys of this total length. Each is written to the index and as a tombstone, and again
-    /// to remove its version and that tombstone.
+    /// Includes the space needed to delete `count` keys of this total length. Each key is written to the index and as a
+    /// tombstone, and again to remove its version and that tombstone.
     pub(crate) fn with_keys(self, count: u64, key_bytes: u64) -> Self {
         const RECORD_OVERHEAD_BYTES: u64 = 24;
         Self { deletion_bytes: 4 * (key_bytes + RECORD_OVERHEAD_BYTES * count), ..self }
@@ -51,13 +53,13 @@ pub(crate) struct Space {
     pub(crate) free_bytes: u64,
     /// Bytes that writes may still take.
     pub(crate) headroom_bytes: u64,
-    /// The same for writes that add no data, which may use half of the reserve.
+    /// As `headroom_bytes`, for writes that add no data, which may use half of the reserve.
     pub(crate) spare_bytes: u64,
     /// Whether it is time to reclaim space.
     pub(crate) is_low: bool,
-    /// Whether the history can be flushed, which every way to reclaim space begins with.
+    /// Whether there is space to flush the history, which is the first step of every way to reclaim space.
     pub(crate) can_flush: bool,
-    /// The fewest bytes that are worth a snapshot, a merge or a compaction.
+    /// The minimum number of bytes to reclaim that justifies a snapshot, a merge or a compaction.
     pub(crate) reclaim_bytes_min: u64,
 }
 
@@ -66,8 +68,8 @@ impl Space {
     pub(crate) fn of(disk: &DiskSpace, history: HistoryUsage, was_full: bool) -> Self {
         let reserve = reserve_bytes(disk);
         let merge_bytes = history.bytes().min(MERGE_BYTES_MAX);
-        let promised = (history.unwritten_bytes + merge_bytes).saturating_sub(history.temporary_bytes);
-        let available = disk.free_bytes.saturating_sub(promised);
+        let pending_bytes = (history.unwritten_bytes + merge_bytes).saturating_sub(history.temporary_bytes);
+        let available = disk.free_bytes.saturating_sub(pending_bytes);
         let reclaim_bytes_min = reserve / 16;
         // RocksDB may merge before the deleted versions are removed. It then rewrites all of them, with their
         // tombstones and index entries, while the last snapshot still links the old tables.
@@ -90,7 +92,7 @@ impl Space {
         self.headroom_bytes == 0
     }
 
-    /// The state of a node that uses both disks.
+    /// Combines the states of two disks that a node uses.
     pub(crate) fn and(self, other: Self) -> Self {
         Self {
             spare_bytes: self.spare_bytes.min(other.spare_bytes),
@@ -100,7 +102,7 @@ impl Space {
         }
     }
 
-    /// The least garbage that is worth rewriting the whole history.
+    /// The minimum amount of garbage that justifies rewriting the whole history.
     pub(crate) fn garbage_bytes_min(self, history: HistoryUsage) -> u64 {
         if self.is_full() { self.reclaim_bytes_min } else { self.reclaim_bytes_min.max(history.table_bytes / 8) }
     }
@@ -114,7 +116,7 @@ fn reserve_bytes(disk: &DiskSpace) -> u64 {
 ///
 /// Its inputs do not count as freed, because a snapshot may link them. Half of the reserve stays free for the log, and
 /// a fifth of the rest for intermediate levels and for the writes that arrive meanwhile.
-pub(super) fn merge_room(disk: &DiskSpace, memtable_bytes: u64) -> u64 {
+pub(super) fn merge_budget(disk: &DiskSpace, memtable_bytes: u64) -> u64 {
     disk.free_bytes.saturating_sub(reserve_bytes(disk) / 2 + memtable_bytes) / 5 * 4
 }
 
@@ -160,8 +162,9 @@ mod tests {
 
     #[test]
     fn a_merge_leaves_half_the_reserve_and_a_margin() {
-        let room = |free: u64| merge_room(&DiskSpace { size_bytes: 100_000 * MIB, free_bytes: free * MIB }, 0) / MIB;
-        assert_eq!([room(100), room(128), room(5128)], [0, 0, 4000]);
+        let budget =
+            |free: u64| merge_budget(&DiskSpace { size_bytes: 100_000 * MIB, free_bytes: free * MIB }, 0) / MIB;
+        assert_eq!([budget(100), budget(128), budget(5128)], [0, 0, 4000]);
     }
 
     #[test]

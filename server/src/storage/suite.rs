@@ -1,7 +1,7 @@
-//! What every [`StorageEngine`] must do, as one function that panics if an engine does not.
+//! The conformance test suite for a [`StorageEngine`]: one function that panics if an engine violates the contract.
 //!
-//! An application that brings its own engine calls [`run`] from a test. It cannot show what survives a kill or a power
-//! cut: that needs processes and disks of its own.
+//! An application that provides its own engine calls [`run`] from a test. The suite cannot test what survives a kill or
+//! a power failure, which needs separate processes and disks.
 
 mod model;
 
@@ -17,22 +17,22 @@ use super::{
     Durability, Identity, LogPosition, LogRecord, StorageEngine, StorageError, StorageOperation, StorageState, Vote,
 };
 
-/// How the suite gets its engines.
+/// A factory for the engines under test.
 pub trait Subject {
     /// The engine under test.
     type Engine: StorageEngine;
 
-    /// Makes an engine that holds nothing and shares nothing with any other.
+    /// Creates an empty engine that shares nothing with any other.
     fn empty(&mut self) -> Self::Engine;
 
-    /// Closes the engine and opens what it left behind.
+    /// Closes the engine, and opens its data again.
     fn reopen(&mut self, engine: Self::Engine) -> Self::Engine;
 }
 
-/// Checks the whole contract. Random parts follow from `seed`, which their error messages name.
+/// Checks the whole contract. The random tests are derived from `seed`, which their error messages include.
 ///
 /// # Panics
-/// When the engine breaks it.
+/// If the engine violates the contract.
 pub fn run<S: Subject>(subject: &mut S, seed: u64) {
     holds_nothing_at_first(subject);
     keeps_what_is_saved(subject);
@@ -41,7 +41,7 @@ pub fn run<S: Subject>(subject: &mut S, seed: u64) {
     truncates(subject);
     purges(subject);
     looks_up_what_the_same_write_appended(subject);
-    refuses_holes_and_then_everything(subject);
+    rejects_holes_and_all_later_writes(subject);
     follows_the_model(subject, seed, 400, 0.02);
     follows_the_model(subject, seed.wrapping_add(1), 60, 1.0);
     reads_whole_writes_while_writing(subject, seed);
@@ -163,7 +163,7 @@ fn truncates<S: Subject>(subject: &mut S) {
         let held: Vec<_> = read(&engine, 0, 100, usize::MAX).iter().map(index_of).collect();
         assert_eq!(held, expected.collect::<Vec<_>>(), "truncated after {index:?}");
 
-        // What is appended in its place is read.
+        // An entry that is appended after the truncation replaces the old one.
         let next = last.map_or(5, |last| last.index.get() + 1);
         write(&engine, [append(99, next, b"new")]);
         let engine = subject.reopen(engine);
@@ -185,7 +185,7 @@ fn purges<S: Subject>(subject: &mut S) {
         assert_eq!(held, expected.clone().collect::<Vec<_>>(), "purged to {index}");
         assert_eq!(state(&engine).last, expected.clone().last().map(|last| position(1, last)));
 
-        // The purged position never goes back; and the log goes on after it, or with a gap if it is empty.
+        // The purged position never decreases. The log continues after it, with a gap if the log is empty.
         write(&engine, [StorageOperation::PurgeTo(position(9, index - 1))]);
         assert_eq!(state(&engine).purged, Some(position(7, index)), "PurgeTo must never lower the purged position");
         let next = expected.last().map_or(index + 10, |last| last + 1);
@@ -213,8 +213,8 @@ fn looks_up_what_the_same_write_appended<S: Subject>(subject: &mut S) {
     assert_eq!(read(&engine, 0, 100, usize::MAX), [record(2, 2, b"B")]);
 }
 
-fn refuses_holes_and_then_everything<S: Subject>(subject: &mut S) {
-    for refused in [4, 3, 2, 1, 0, 6] {
+fn rejects_holes_and_all_later_writes<S: Subject>(subject: &mut S) {
+    for rejected in [4, 3, 2, 1, 0, 6] {
         let mut engine = subject.empty();
         write(&engine, [append(1, 3, b"kept"), append(1, 4, b"kept"), StorageOperation::PurgeTo(position(1, 3))]);
         let before = state(&engine);
@@ -222,18 +222,18 @@ fn refuses_holes_and_then_everything<S: Subject>(subject: &mut S) {
             StorageOperation::SaveVote(Vote { term: Term(9), node_id: NodeId(1), committed: true }),
             append(2, 5, b"not kept"),
             StorageOperation::TruncateAfter(Some(LogIndex(4))),
-            append(2, refused, b"refused"),
+            append(2, rejected, b"refused"),
         ];
         let error = engine.write(&operations, Durability::Fsync).err();
-        assert!(matches!(error, Some(StorageError::Refused { .. })), "entry {refused} after 4: {error:?}");
+        assert!(matches!(error, Some(StorageError::Refused { .. })), "entry {rejected} after 4: {error:?}");
         assert!(engine.write(&[append(1, 5, b"good")], Durability::Fsync).is_err(), "a write after a failed one");
         assert!(engine.sync().is_err(), "a sync after a failed write");
         engine = subject.reopen(engine);
-        assert_eq!(state(&engine), before, "refused {refused}");
-        assert_eq!(read(&engine, 0, 100, usize::MAX), [record(1, 4, b"kept")], "refused {refused}");
+        assert_eq!(state(&engine), before, "refused {rejected}");
+        assert_eq!(read(&engine, 0, 100, usize::MAX), [record(1, 4, b"kept")], "refused {rejected}");
         write(&engine, [append(1, 5, b"good")]);
 
-        // In an empty log, only what was purged is out of bounds.
+        // In an empty log, only purged indexes are out of bounds.
         write(&engine, [StorageOperation::PurgeTo(position(1, 9))]);
         assert!(engine.write(&[append(2, 9, b"refused")], Durability::Fsync).is_err(), "a purged index");
     }

@@ -16,7 +16,7 @@ use super::identity::{Caller, Identity};
 use super::material::TlsError;
 use crate::config::{TlsConfig, parse_toml};
 use crate::metrics::Metrics;
-use crate::state_machine::kv::{Keys, Need, Right};
+use crate::state_machine::kv::{KeyPermission, Keys, Requirement};
 
 /// The file that `tls.access_file` names.
 pub(crate) struct AccessFile {
@@ -113,15 +113,15 @@ fn read(path: &Path) -> Result<Tables, TlsError> {
 }
 
 impl Table {
-    fn allows(&self, need: Need<'_>) -> bool {
+    fn allows(&self, need: Requirement<'_>) -> bool {
         let covers = |prefixes: &[String], keys: Keys<'_>| prefixes.iter().any(|prefix| begin_with(keys, prefix));
         self.admin
             || match need {
-                Need::Name => true,
-                Need::Keys(Right::Read, keys) => covers(&self.read, keys) || covers(&self.write, keys),
-                Need::Keys(Right::Write, keys) => covers(&self.write, keys),
+                Requirement::Authenticated => true,
+                Requirement::Keys(KeyPermission::Read, keys) => covers(&self.read, keys) || covers(&self.write, keys),
+                Requirement::Keys(KeyPermission::Write, keys) => covers(&self.write, keys),
                 // Whoever asks has to name its keys.
-                Need::Lease(..) | Need::Admin => false,
+                Requirement::Lease(..) | Requirement::Admin => false,
             }
     }
 }
@@ -159,28 +159,30 @@ impl Permissions {
     }
 
     /// Whether one of the caller's names allows it. Members may do everything.
-    pub(crate) fn allow(&self, need: Need<'_>) -> bool {
+    pub(crate) fn allow(&self, need: Requirement<'_>) -> bool {
         let Some(identity) = self.identity.as_deref() else { return false };
         let tables = self.file.in_force.load();
         let mut names = identity.common_name.iter().chain(&identity.names);
         identity.is_member || names.any(|name| tables.get(name).is_some_and(|table| table.allows(need)))
     }
 
-    pub(crate) fn check(&self, need: Need<'_>) -> Result<(), Forbidden> {
+    pub(crate) fn check(&self, need: Requirement<'_>) -> Result<(), Forbidden> {
         if self.allow(need) {
             return Ok(());
         }
         let caller = self.identity.as_ref().map(|identity| identity.to_string());
         let caller = caller.unwrap_or_else(|| "a client without a certificate".to_owned());
         Err(Forbidden(match need {
-            Need::Name => format!("{caller} may not make this request: tls.access_file has no table for it"),
-            Need::Keys(Right::Read, keys) => {
+            Requirement::Authenticated => {
+                format!("{caller} may not make this request: tls.access_file has no table for it")
+            }
+            Requirement::Keys(KeyPermission::Read, keys) => {
                 format!("{caller} may not read {keys}: tls.access_file grants it no matching read or write prefix")
             }
-            Need::Keys(Right::Write, keys) => {
+            Requirement::Keys(KeyPermission::Write, keys) => {
                 format!("{caller} may not write {keys}: tls.access_file grants it no matching write prefix")
             }
-            Need::Lease(..) | Need::Admin => {
+            Requirement::Lease(..) | Requirement::Admin => {
                 format!("{caller} may not make this request: it requires admin = true in tls.access_file")
             }
         }))
@@ -220,11 +222,15 @@ mod tests {
             ("", "", false),
         ] {
             let range = v1::KeyRange { start: start.into(), end: end.into() };
-            assert_eq!(team.allow(Need::Keys(Right::Write, Keys::Range(&range))), is_allowed, "{start:?} to {end:?}");
+            assert_eq!(
+                team.allow(Requirement::Keys(KeyPermission::Write, Keys::Range(&range))),
+                is_allowed,
+                "{start:?} to {end:?}"
+            );
         }
         let reader = permissions("[reader]\nread = [\"\"]", "reader", &[]).unwrap();
-        let all = |right| Need::Keys(right, Keys::range(None));
-        assert!(reader.allow(all(Right::Read)) && !reader.allow(all(Right::Write)));
+        let all = |right| Requirement::Keys(right, Keys::range(None));
+        assert!(reader.allow(all(KeyPermission::Read)) && !reader.allow(all(KeyPermission::Write)));
     }
 
     #[test]
@@ -233,27 +239,27 @@ mod tests {
             "[team]\nread = [\"shared/\"]\n[\"app.example.org\"]\nwrite = [\"app/\"]\n[operator]\nadmin = true\n";
         let team = permissions(text, "team", &["app.example.org"]).unwrap();
         for (right, key, is_allowed) in [
-            (Right::Read, "shared/a", true),
-            (Right::Write, "shared/a", false),
-            (Right::Write, "app/a", true),
-            (Right::Read, "app/a", true),
-            (Right::Read, "a", false),
+            (KeyPermission::Read, "shared/a", true),
+            (KeyPermission::Write, "shared/a", false),
+            (KeyPermission::Write, "app/a", true),
+            (KeyPermission::Read, "app/a", true),
+            (KeyPermission::Read, "a", false),
         ] {
-            assert_eq!(team.allow(Need::Keys(right, Keys::One(key.as_bytes()))), is_allowed, "{key}");
+            assert_eq!(team.allow(Requirement::Keys(right, Keys::One(key.as_bytes()))), is_allowed, "{key}");
         }
-        let refusal = team.check(Need::Keys(Right::Write, Keys::One(b"shared/a"))).unwrap_err().0;
+        let refusal = team.check(Requirement::Keys(KeyPermission::Write, Keys::One(b"shared/a"))).unwrap_err().0;
         for word in ["CN=team", "app.example.org", "\"shared/a\"", "write", "tls.access_file"] {
             assert!(refusal.contains(word), "{word} is missing in: {refusal}");
         }
-        assert!(team.allow(Need::Name) && !team.allow(Need::Admin));
-        assert!(permissions(text, "operator", &[]).unwrap().allow(Need::Admin));
-        assert!(!permissions(text, "TEAM", &["example.org"]).unwrap().allow(Need::Name));
+        assert!(team.allow(Requirement::Authenticated) && !team.allow(Requirement::Admin));
+        assert!(permissions(text, "operator", &[]).unwrap().allow(Requirement::Admin));
+        assert!(!permissions(text, "TEAM", &["example.org"]).unwrap().allow(Requirement::Authenticated));
     }
 
     #[test]
     fn a_file_is_read_as_editors_save_it_and_a_mistake_is_told_with_its_line() {
         let marked = permissions("\u{feff}[team]\r\nwrite = [\"team/\"]\r\n", "team", &[]).unwrap();
-        assert!(marked.allow(Need::Keys(Right::Write, Keys::One(b"team/a"))));
+        assert!(marked.allow(Requirement::Keys(KeyPermission::Write, Keys::One(b"team/a"))));
         for (text, words) in [
             ("[team]\n\nreads = [\"a\"]", ["line 3", "`reads`", "`read`"]),
             ("[team]\nread = \"a\"", ["line 2", "a sequence", "read = [\"shared/\"]"]),

@@ -27,7 +27,7 @@ use crate::engine::operation::keys_of;
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::limits::CALL_TIMEOUT_DEFAULT;
 use crate::state_machine::kv::{
-    AccessesKeys, Author, Denied, KeyAccess, Keys, KvError, Need, Right, Store, keys_of_command,
+    AccessesKeys, Author, Denied, KeyAccess, KeyPermission, Keys, KvError, Requirement, Store, keys_of_command,
 };
 use crate::tls::{Forbidden, Permissions};
 
@@ -133,17 +133,17 @@ impl Engine {
     }
 
     /// Authorizes a request that needs a single permission.
-    pub(in crate::engine) fn permit_need(&self, need: Need<'_>) -> Result<Author, EngineError> {
+    pub(in crate::engine) fn permit_need(&self, need: Requirement<'_>) -> Result<Author, EngineError> {
         self.inner.kv.with_store(|store| {
             let author =
-                self.permit(store, |file| check_need(file, store, need), |login| store.check_login(login, need))?;
+                self.permit(store, |file| check_need(file, store, need), |login| store.check_requirement(login, need))?;
             self.check_provisional(author, store.access())
         })
     }
 
     /// Checks only that this member can authenticate the caller, or does not need to. Permissions are checked later.
     pub(crate) fn check_credentials(&self) -> Result<(), EngineError> {
-        if !self.inner.kv.has_users() && !self.has_access_file() {
+        if !self.inner.kv.checks_permissions() && !self.has_access_file() {
             return Ok(());
         }
         self.inner.kv.with_store(|store| {
@@ -151,7 +151,11 @@ impl Engine {
             if store.access().mode() == AccessMode::Rehearsal && !self.has_access_file() {
                 return Ok(());
             }
-            let known = self.permit(store, |file| file.check(Need::Name), |login| store.check_login(login, Need::Name));
+            let known = self.permit(
+                store,
+                |file| file.check(Requirement::Authenticated),
+                |login| store.check_requirement(login, Requirement::Authenticated),
+            );
             known.map(drop).map_err(hide_unknown_user)
         })
     }
@@ -164,20 +168,24 @@ impl Engine {
 
     /// Authorizes a request that needs an administrator.
     pub(crate) fn permit_admin(&self) -> Result<(), EngineError> {
-        self.permit_need(Need::Admin).map(drop)
+        self.permit_need(Requirement::Admin).map(drop)
     }
 
     /// Authorizes a request that any client may send while authentication is disabled, and any user otherwise.
     pub(crate) fn permit_any_user(&self) -> Result<(), EngineError> {
         let is_off = self.inner.kv.with_store(|store| store.access().mode() == AccessMode::Off);
-        if is_off || self.has_valid_provisional_token() { Ok(()) } else { self.permit_diagnostics(Need::Name) }
+        if is_off || self.has_valid_provisional_token() {
+            Ok(())
+        } else {
+            self.permit_diagnostics(Requirement::Authenticated)
+        }
     }
 
     /// Authorizes a request for the status, the members or the metrics. These explain why a member has not joined, so
     /// such a member serves them according to the permissions that it knows.
-    pub(crate) fn permit_diagnostics(&self, need: Need<'_>) -> Result<(), EngineError> {
+    pub(crate) fn permit_diagnostics(&self, need: Requirement<'_>) -> Result<(), EngineError> {
         self.inner.kv.with_store(|store| {
-            let author = self.decide(store, |file| file.check(need), |login| store.check_login(login, need))?;
+            let author = self.decide(store, |file| file.check(need), |login| store.check_requirement(login, need))?;
             self.check_provisional(author, store.access()).map(drop)
         })
     }
@@ -185,7 +193,7 @@ impl Engine {
     /// Authorizes a command and its session, and records the author in the command. A provisional token is enough,
     /// since the author is checked again when the command is applied.
     pub(in crate::engine) fn permit_command(&self, proposal: &mut v1::Command) -> Result<(), EngineError> {
-        if self.inner.kv.has_users() || self.has_access_file() {
+        if self.inner.kv.checks_permissions() || self.has_access_file() {
             self.inner.kv.with_store(|store| {
                 if let Some(command) = &proposal.command {
                     proposal.author = self.author_of(store, command)?.0;
@@ -203,11 +211,11 @@ impl Engine {
     fn author_of(&self, store: &Store, command: &Command) -> Result<Author, EngineError> {
         let by_file = |file: &Permissions| match command {
             Command::LeaseRevoke(v1::LeaseRevokeRequest { lease, .. }) => {
-                check_need(file, store, Need::Lease(Right::Write, LeaseId(*lease)))
+                check_need(file, store, Requirement::Lease(KeyPermission::Write, LeaseId(*lease)))
             }
             command => match keys_of_command(command) {
                 Some(operation) => check_accesses(file, operation),
-                None => file.check(Need::Admin),
+                None => file.check(Requirement::Admin),
             },
         };
         let permitted = self.permit(store, by_file, |login| store.check_command(login, Some(command)));
@@ -216,7 +224,7 @@ impl Engine {
 
     /// Checks the author of a command that another member has forwarded, as it will be checked when it is applied.
     pub(in crate::engine) fn permit_forwarded_command(&self, command: &v1::Command) -> Result<(), EngineError> {
-        if guard!("forwarded-denial", !self.inner.kv.has_users()) {
+        if guard!("forwarded-denial", !self.inner.kv.checks_permissions()) {
             return Ok(());
         }
         Ok(self.inner.kv.with_store(|store| store.check_author(Author::from(command), command.command.as_ref()))?)
@@ -237,13 +245,13 @@ impl Engine {
             // Every client may list the members, and see whether they are ready.
             Request::Members(_) | Request::Status(_) => self.permit_any_user().map(|()| Author::default()),
             // The parts of the response that the caller may see are checked once the response exists.
-            Request::ShowAccess(_) | Request::LeaseTimeToLive(_) => self.permit_need(Need::Name),
+            Request::ShowAccess(_) | Request::LeaseTimeToLive(_) => self.permit_need(Requirement::Authenticated),
             Request::LeaseList(_) => self
                 .inner
                 .kv
                 .with_store(|store| self.check_provisional(self.permit_leases(store, &[])?, store.access())),
             Request::LeaseRenew(v1::LeaseRenewRequest { lease }) => self.permit_renewal(&[*lease]),
-            _ => self.permit_need(Need::Admin),
+            _ => self.permit_need(Requirement::Admin),
         }
     }
 
@@ -252,20 +260,24 @@ impl Engine {
     pub(in crate::engine) fn permit_renewal(&self, leases: &[u64]) -> Result<Author, EngineError> {
         self.inner.kv.with_store(|store| {
             let by_user = |login| {
-                store.check_login(login, Need::Name)?;
-                leases.iter().try_for_each(|lease| store.check_login(login, Need::Lease(Right::Write, LeaseId(*lease))))
+                store.check_requirement(login, Requirement::Authenticated)?;
+                leases.iter().try_for_each(|lease| {
+                    store.check_requirement(login, Requirement::Lease(KeyPermission::Write, LeaseId(*lease)))
+                })
             };
-            self.permit(store, |file| file.check(Need::Name), by_user)
+            self.permit(store, |file| file.check(Requirement::Authenticated), by_user)
         })
     }
 
     /// Authorizes a list of leases. A user needs the permission to read all of their keys.
     pub(in crate::engine) fn permit_leases(&self, store: &Store, leases: &[LeaseId]) -> Result<Author, EngineError> {
         let by_user = |login| {
-            store.check_login(login, Need::Name)?;
-            leases.iter().try_for_each(|lease| store.check_login(login, Need::Lease(Right::Read, *lease)))
+            store.check_requirement(login, Requirement::Authenticated)?;
+            leases
+                .iter()
+                .try_for_each(|lease| store.check_requirement(login, Requirement::Lease(KeyPermission::Read, *lease)))
         };
-        self.permit(store, |file| file.check(Need::Admin), by_user)
+        self.permit(store, |file| file.check(Requirement::Admin), by_user)
     }
 
     /// Authorizes the keys that a response lists. Checking the request would not suffice: the lease may gain keys while
@@ -274,7 +286,7 @@ impl Engine {
         if lease.keys.is_empty() || self.caller.is_none() {
             return Ok(());
         }
-        let needs = || lease.keys.iter().map(|key| Need::Keys(Right::Read, Keys::One(key)));
+        let needs = || lease.keys.iter().map(|key| Requirement::Keys(KeyPermission::Read, Keys::One(key)));
         let hidden = || format!("lease {} has keys that the caller may not read", lease.lease);
         self.inner.kv.with_store(|store| {
             let by_file = |file: &Permissions| {
@@ -282,7 +294,7 @@ impl Engine {
                 if reads_all { Ok(()) } else { Err(Forbidden(hidden() + " (tls.access_file)")) }
             };
             let by_user = |login| {
-                let reads_all = needs().try_for_each(|need| store.check_login(login, need));
+                let reads_all = needs().try_for_each(|need| store.check_requirement(login, need));
                 reads_all.map_err(|denied| match denied {
                     Denied::Right(_) => Denied::Right(hidden()),
                     denied => denied,
@@ -301,7 +313,7 @@ impl Engine {
     ) -> Result<(), EngineError> {
         let Command::LeaseRevoke(v1::LeaseRevokeRequest { lease, .. }) = command else { return Ok(()) };
         let Some(file) = self.caller.as_ref().and_then(|caller| caller.file.as_ref()) else { return Ok(()) };
-        if file.allow(Need::Admin) || !file.allow(Need::Name) {
+        if file.allow(Requirement::Admin) || !file.allow(Requirement::Authenticated) {
             return Ok(());
         }
         Box::pin(self.catch_up(deadline)).await?;
@@ -327,26 +339,27 @@ fn hide_unknown_user(error: EngineError) -> EngineError {
 }
 
 fn check_accesses(file: &Permissions, operation: &dyn AccessesKeys) -> Result<(), Forbidden> {
-    let mut checked = file.check(Need::Name);
+    let mut checked = file.check(Requirement::Authenticated);
     operation.visit_accesses(&mut |access| {
         if checked.is_ok() {
             checked = file.check(match access {
-                KeyAccess::Read(keys) => Need::Keys(Right::Read, keys),
+                KeyAccess::Read(keys) => Requirement::Keys(KeyPermission::Read, keys),
                 KeyAccess::Put { key, .. } | KeyAccess::Increment { key, .. } => {
-                    Need::Keys(Right::Write, Keys::One(key))
+                    Requirement::Keys(KeyPermission::Write, Keys::One(key))
                 }
-                KeyAccess::Delete(keys) => Need::Keys(Right::Write, keys),
+                KeyAccess::Delete(keys) => Requirement::Keys(KeyPermission::Write, keys),
             });
         }
     });
     checked
 }
 
-fn check_need(file: &Permissions, store: &Store, need: Need<'_>) -> Result<(), Forbidden> {
-    let Need::Lease(right, lease) = need else { return file.check(need) };
-    file.check(Need::Name)?;
-    let allows_all =
-        store.lease(lease).is_none_or(|lease| lease.keys().all(|key| file.allow(Need::Keys(right, Keys::One(key)))));
+fn check_need(file: &Permissions, store: &Store, need: Requirement<'_>) -> Result<(), Forbidden> {
+    let Requirement::Lease(right, lease) = need else { return file.check(need) };
+    file.check(Requirement::Authenticated)?;
+    let allows_all = store
+        .lease(lease)
+        .is_none_or(|lease| lease.keys().all(|key| file.allow(Requirement::Keys(right, Keys::One(key)))));
     // The error names none of the keys.
     let denial = || Forbidden(format!("lease {lease} has keys that the caller may not {right} (tls.access_file)"));
     if allows_all { Ok(()) } else { Err(denial()) }

@@ -100,7 +100,7 @@ impl Caller {
 
     /// The name of the user, or the name in the certificate, and the authentication method.
     pub(in crate::engine) fn name(&self, access: &Access) -> (Option<String>, &'static str) {
-        let user = || Some(access.login(self.login(access).ok()?.0)?.name.to_string());
+        let user = || Some(access.user_by_number(self.login(access).ok()?.0)?.name.to_string());
         match &self.credentials {
             Credentials::Anonymous | Credentials::WillLogIn => (None, "nobody"),
             Credentials::Token(_) => (user(), "password"),

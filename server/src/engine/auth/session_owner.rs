@@ -61,7 +61,7 @@ impl Engine {
 
 /// The number of the caller's user, which outlasts its passwords.
 fn user_number(caller: &Caller, access: &Access) -> Option<u64> {
-    Some(access.login(caller.login(access).ok()?.0)?.number)
+    Some(access.user_by_number(caller.login(access).ok()?.0)?.number)
 }
 
 /// Stands for the names in the caller's certificate, so it outlasts a renewal. It is stored: it must be the same in

@@ -64,7 +64,7 @@ impl Engine {
         deadline: Deadline,
     ) -> Result<(), EngineError> {
         // An older member, which does not name its caller, would pass this denial on to its client.
-        let is_outdated = || names_caller && author.is_user() && !self.inner.kv.has_users();
+        let is_outdated = || names_caller && author.is_user() && !self.inner.kv.checks_permissions();
         if is_outdated() {
             // A follower may apply `auth enable` before its leader does.
             Box::pin(self.catch_up(deadline)).await?;

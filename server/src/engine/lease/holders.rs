@@ -21,7 +21,7 @@ use prost::Message;
 use super::keeper::SWEEP_THRESHOLD_MIN;
 use crate::clock::Moment;
 use crate::engine::{Deadline, Engine, EngineError};
-use crate::state_machine::kv::{Interval, KeyAccess, Keys, Need, Right, Store, any_access, key_of_put};
+use crate::state_machine::kv::{Interval, KeyAccess, KeyPermission, Keys, Requirement, Store, any_access, key_of_put};
 
 /// How often a follower forwards renewals. It divides a second.
 const BATCH_PERIOD_US: u32 = 50_000;
@@ -116,11 +116,11 @@ impl Engine {
 
     /// A check reveals the value of a key, and can supersede its holder. So it needs both permissions.
     pub(super) fn drop_unpermitted_holders(&self, renewals: &mut [v1::Renewal]) {
-        let is_denied = |right, key: &[u8]| self.permit_need(Need::Keys(right, Keys::One(key))).is_err();
+        let is_denied = |right, key: &[u8]| self.permit_need(Requirement::Keys(right, Keys::One(key))).is_err();
         for renewal in renewals {
-            renewal
-                .holder
-                .take_if(|holder| is_denied(Right::Read, &holder.key) || is_denied(Right::Write, &holder.key));
+            renewal.holder.take_if(|holder| {
+                is_denied(KeyPermission::Read, &holder.key) || is_denied(KeyPermission::Write, &holder.key)
+            });
         }
     }
 }

@@ -163,7 +163,7 @@ impl LeaseKeeper {
                 Some((state, _)) if state.deadline(&lease) > lease.deadline => lease.deadline.before(LEASE_REVIEW_LEAD),
                 _ => lease.deadline,
             });
-            store.ends_next().into_iter().chain(review).min()
+            store.next_expiry().into_iter().chain(review).min()
         })
     }
 

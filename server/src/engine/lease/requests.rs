@@ -11,7 +11,7 @@ use crate::clock::milliseconds;
 use crate::engine::write::{OnFollower, revision_of};
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::state_machine::StoreTime;
-use crate::state_machine::kv::{KvError, LeaseView, Need, ReadPoint, Store};
+use crate::state_machine::kv::{KvError, LeaseView, ReadPoint, Requirement, Store};
 use crate::work::{cooperate, return_cooperatively};
 
 impl Engine {
@@ -91,7 +91,7 @@ impl Engine {
     ) -> Result<v1::LeaseTimeToLiveResponse, EngineError> {
         let (store, now) = self.current_store(request.read, deadline).await?;
         // The caller's token may have been revoked while the read waited.
-        self.permit_need(Need::Name)?;
+        self.permit_need(Requirement::Authenticated)?;
         let id = LeaseId(request.lease);
         let lease = store.lease(id).ok_or(KvError::LeaseNotFound { lease: id })?;
         let mut keys = Vec::new();

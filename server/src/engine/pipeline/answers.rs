@@ -12,7 +12,7 @@ use prost::Message as _;
 use super::table::Telemetry;
 use crate::engine::{Cost, Deadline};
 use crate::limits::PIPELINE_BATCH_BYTES_MAX;
-use crate::state_machine::kv::{Page, answered};
+use crate::state_machine::kv::{Page, borrowed_key_value};
 use crate::storage::versions::KeyVersion;
 
 // Fields of `v1::AnswerBatch` and `v1::Answer`.
@@ -106,7 +106,7 @@ impl Answers {
                     put_message(answer, GET, |get| {
                         encoded.put(get, header.as_ref());
                         if let Some(version) = version {
-                            answered(version, true).write(get);
+                            borrowed_key_value(version, true).write(get);
                         }
                     });
                 });
@@ -214,7 +214,7 @@ impl EncodedHeader {
 
 fn put_page(range: &mut Vec<u8>, page: &Page) {
     let Page { versions, with_values, count, next } = page;
-    versions.iter().for_each(|version| answered(version, *with_values).write(range));
+    versions.iter().for_each(|version| borrowed_key_value(version, *with_values).write(range));
     let (more, next) = (next.is_some(), next.clone().unwrap_or_default());
     v1::RangeResponse { count: *count, more, next, ..v1::RangeResponse::default() }.encode_raw(range);
 }

@@ -21,7 +21,7 @@ use crate::engine::read::rule::{ReadAction, ReadBlocker, ReadTime, next_action};
 use crate::engine::{Cost, Deadline, Engine, EngineError, Permit};
 use crate::limits::{PIPELINE_OPERATIONS_MAX, PIPELINE_ROUNDS_MAX};
 use crate::state_machine::StoreTime;
-use crate::state_machine::kv::{KvError, Store, fitting};
+use crate::state_machine::kv::{KvError, Store, check_response_size};
 
 /// The event that a read waits for.
 #[derive(Clone, Copy)]
@@ -312,7 +312,9 @@ impl Reads {
 /// Evaluates a read in memory. The most frequent kinds are later encoded without an intermediate message.
 fn find(query: &Query, store: &Store, header: Option<v1::ResponseHeader>) -> Result<ReadResult, KvError> {
     Ok(match query {
-        Query::Get(request) => ReadResult::Key(header, store.version(&request.key).map(fitting).transpose()?.cloned()),
+        Query::Get(request) => {
+            ReadResult::Key(header, store.version(&request.key).map(check_response_size).transpose()?.cloned())
+        }
         Query::Range(request) => ReadResult::Page(header, store.page(request)?),
         query => ReadResult::Other(Box::new(with_header(query.answer(store)?, header))),
     })

@@ -33,7 +33,7 @@ use crate::engine::write::pacing::Permit;
 use crate::engine::{Deadline, Engine, EngineError, Inner, WAITING_IN_QUEUE, availability, deadline_exceeded};
 use crate::limits::{FORWARD_RETRY_PAUSE, PLAN_ANSWER_BYTES_MAX};
 use crate::state_machine::StateMachine as _;
-use crate::state_machine::kv::{Author, Denied, KvError, Need, Store};
+use crate::state_machine::kv::{Author, Denied, KvError, Requirement, Store};
 use crate::work::{cooperate, return_cooperatively};
 
 /// Random lease IDs are below this. Both they and the IDs that are counted up from the greatest one stay exact as
@@ -406,9 +406,9 @@ impl Engine {
         let author = match call {
             Call::Renewals(renewals) => self.permit_renewal(&renewals.leases),
             Call::HolderRenewals(request) => self.permit_renewal(&leases_of(&request.renewals)),
-            Call::TimeToLive(_) => self.permit_need(Need::Name),
+            Call::TimeToLive(_) => self.permit_need(Requirement::Authenticated),
             Call::Operation(v1::Operation { request: Some(request), .. }) => self.permit_request(request),
-            _ => self.permit_need(Need::Admin),
+            _ => self.permit_need(Requirement::Admin),
         }?;
         Ok(self.on_behalf_of(Some(Caller::forwarded(author, true))))
     }

@@ -13,7 +13,7 @@ use super::Settings;
 use crate::engine::Engine;
 use crate::metrics::{CONTENT_TYPE, Figures, Metrics};
 use crate::services::gate::Gate;
-use crate::state_machine::kv::Need;
+use crate::state_machine::kv::Requirement;
 
 pub(super) fn route(gate: Gate, metrics: Arc<Metrics>, settings: &Settings) -> Router {
     let is_public = settings.limits.public_metrics;
@@ -24,7 +24,7 @@ pub(super) fn route(gate: Gate, metrics: Arc<Metrics>, settings: &Settings) -> R
         }
         let engine = gate.engine_with(request.headers(), request.extensions());
         // The metrics tell of everybody's keys and calls.
-        match engine.audit("Metrics", engine.permit_diagnostics(Need::Admin)) {
+        match engine.audit("Metrics", engine.permit_diagnostics(Requirement::Admin)) {
             Ok(()) => answer(&engine, &metrics),
             Err(forbidden) => (StatusCode::FORBIDDEN, forbidden.to_string()).into_response(),
         }

@@ -6,9 +6,10 @@ use super::{STEP_MS, Violation, equal, succeeds};
 use crate::state_machine::typed::codec;
 use crate::state_machine::{Context, Machine};
 
-/// Two hash maps with two keys have the same order half of the time, so one copy would prove little.
+/// Number of instances that are compared. Two hash maps with two keys have the same order half of the time, so a single
+/// copy would prove little.
 const COPIES: usize = 24;
-/// A timer that is still due after so many of its commands never ends.
+/// A timer that is still due after this many of its commands is considered endless.
 const TIMERS_MAX: usize = 1000;
 
 /// Applies the commands, one second of store time apart, to several machines from `new`, and checks after each that:
@@ -20,47 +21,48 @@ const TIMERS_MAX: usize = 1000;
 /// The commands run at the machine's own version. Whenever a timer is due, its command is checked too.
 ///
 /// # Errors
-/// The first rule that is broken.
+/// The first contract violation.
 pub fn check_machine<M>(new: impl Fn() -> M, commands: impl IntoIterator<Item = M::Command>) -> Result<(), Violation>
 where
     M: Machine + PartialEq + Debug,
     M::Response: PartialEq + Debug,
 {
     let copies = std::iter::repeat_with(&new).take(COPIES).collect();
-    let mut members = Members { unencoded: new(), first: new(), copies, restarted: new(), lagging: new() };
-    same_state("every new machine must have the same state", &members.first, &members.unencoded)?;
-    members.restore(new()).map_err(|violation| violation.at("before the first command"))?;
+    let mut replicas = Replicas { unencoded: new(), reference: new(), copies, restarted: new(), lagging: new() };
+    same_state("every new machine must have the same state", &replicas.reference, &replicas.unencoded)?;
+    replicas.restore(new()).map_err(|violation| violation.at("before the first command"))?;
     let mut context = Context { version: M::VERSION, term: 1, ..Context::default() };
     for (index, command) in commands.into_iter().enumerate() {
         context.time = context.time.after_ms(STEP_MS);
         context.index += 1;
-        let check =
-            |members: &mut Members<M>, command| members.apply(command, &context).and_then(|()| members.restore(new()));
-        check(&mut members, command).map_err(|violation| violation.at(&format!("commands[{index}]")))?;
-        let due = |members: &Members<M>| members.first.next_timer().filter(|(due, _)| *due <= context.time);
+        let check = |replicas: &mut Replicas<M>, command| {
+            replicas.apply(command, &context).and_then(|()| replicas.restore(new()))
+        };
+        check(&mut replicas, command).map_err(|violation| violation.at(&format!("commands[{index}]")))?;
+        let due = |replicas: &Replicas<M>| replicas.reference.next_timer().filter(|(due, _)| *due <= context.time);
         for _ in 0..TIMERS_MAX {
-            let Some((_, command)) = due(&members) else { break };
-            check(&mut members, command)
+            let Some((_, command)) = due(&replicas) else { break };
+            check(&mut replicas, command)
                 .map_err(|violation| violation.at(&format!("a timer after commands[{index}]")))?;
         }
-        equal("the command of a timer must clear the timer", &None, &due(&members).map(|(due, _)| due))?;
+        equal("the command of a timer must clear the timer", &None, &due(&replicas).map(|(due, _)| due))?;
     }
     Ok(())
 }
 
-struct Members<M> {
-    /// What the others are compared with.
-    first: M,
+struct Replicas<M> {
+    /// The reference with which the other instances are compared.
+    reference: M,
     copies: Vec<M>,
-    /// Gets each command as the application made it.
+    /// Receives each command without a round trip through its encoding.
     unencoded: M,
     /// Replaced from a snapshot before each command.
     restarted: M,
-    /// Gets only snapshots.
+    /// Receives only snapshots.
     lagging: M,
 }
 
-impl<M> Members<M>
+impl<M> Replicas<M>
 where
     M: Machine + PartialEq + Debug,
     M::Response: PartialEq + Debug,
@@ -70,10 +72,10 @@ where
         equal("a command must not require more than the machine's VERSION", &version.min(M::VERSION), &version)?;
         let encoded = succeeds("encoding the command", codec::encode(&command))?;
         let decoded = || succeeds("decoding the command", codec::read::<M::Command>(&encoded[..]));
-        let response = self.first.apply(decoded()?, context);
+        let response = self.reference.apply(decoded()?, context);
         let agrees = |rule: &str, machine: &mut M, command| {
             equal(rule, &response, &machine.apply(command, context))?;
-            same_state(rule, &self.first, machine)
+            same_state(rule, &self.reference, machine)
         };
         for copy in &mut self.copies {
             agrees("apply must be deterministic", copy, decoded()?)?;
@@ -87,14 +89,14 @@ where
 
     fn restore(&mut self, new: M) -> Result<(), Violation> {
         let mut snapshot = Vec::new();
-        succeeds("save", self.first.save(&mut snapshot))?;
+        succeeds("save", self.reference.save(&mut snapshot))?;
         self.restarted = new;
         for (rule, machine) in [
             ("a snapshot must contain the whole state", &mut self.restarted),
             ("restore must replace the previous state", &mut self.lagging),
         ] {
             succeeds("restore", machine.restore(&mut &snapshot[..]))?;
-            same_state(rule, &self.first, machine)?;
+            same_state(rule, &self.reference, machine)?;
         }
         Ok(())
     }

@@ -17,14 +17,14 @@ pub use state_machine::check_state_machine;
 /// The store time between two commands.
 const STEP_MS: u64 = 1000;
 
-/// The first rule that a state machine has broken, and where.
+/// The first contract rule that a state machine has violated, and where.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Violation(String);
 
 impl Violation {
-    fn at(self, place: &str) -> Self {
-        Self(format!("{place}: {self}"))
+    fn at(self, location: &str) -> Self {
+        Self(format!("{location}: {self}"))
     }
 }
 

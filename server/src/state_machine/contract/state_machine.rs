@@ -20,7 +20,7 @@ use crate::storage::{LogPosition, StorageError};
 /// `open` opens the state machine in a directory, which the check creates below the empty directory `scratch`.
 ///
 /// # Errors
-/// The first rule that is broken.
+/// The first contract violation.
 pub fn check_state_machine<S: StateMachine>(
     scratch: &Path,
     open: impl Fn(&Path) -> Result<S, StorageError>,
@@ -29,20 +29,20 @@ pub fn check_state_machine<S: StateMachine>(
 ) -> Result<(), Violation> {
     let mut check =
         Check { scratch, open: &open, queries, log: log_of(commands), responses: Vec::new(), states: Vec::new() };
-    let first = check.open("first")?;
-    equal("an empty state machine must have applied nothing", &AppliedState::default(), &first.applied())?;
-    check.states.push(check.observe(&first)?);
+    let reference = check.open("first")?;
+    equal("an empty state machine must have applied nothing", &AppliedState::default(), &reference.applied())?;
+    check.states.push(check.observe(&reference)?);
     let (copy, mut lagging, mut reopened) = (check.open("copy")?, check.open("lagging")?, check.open("reopened")?);
     let mut restored = None;
     for index in 0..check.log.len() {
         let at = |violation: Violation| violation.at(&format!("log entry {index}"));
-        check.record(&first).map_err(at)?;
+        check.record(&reference).map_err(at)?;
         check.catch_up("apply must be deterministic", &copy).map_err(at)?;
         if let Some(restored) = restored.take() {
             check.catch_up("a restored state machine must behave like the original", &restored).map_err(at)?;
         }
         let empty = check.open(&format!("restored-{index}"))?;
-        check.restore(&first, &empty, &lagging).map_err(at)?;
+        check.restore(&reference, &empty, &lagging).map_err(at)?;
         restored = Some(empty);
         lagging = check.reopen(lagging, "lagging").map_err(at)?;
 
@@ -51,7 +51,7 @@ pub fn check_state_machine<S: StateMachine>(
             succeeds("flush", reopened.flush()).map_err(at)?;
         }
         reopened = check.reopen(reopened, "reopened").map_err(at)?;
-        // One without storage is empty again, and needs a state for the next snapshot to replace.
+        // A state machine without storage is empty again, and needs a state for the next snapshot to replace.
         check.catch_up("a reopened state machine must behave like the original", &lagging).map_err(at)?;
     }
     Ok(())
@@ -75,7 +75,7 @@ fn log_of(commands: &[Bytes]) -> Vec<CommittedEntry> {
     (0..).zip(contents).map(entry).collect()
 }
 
-/// All that can be seen of a state.
+/// The observable state of a state machine.
 #[derive(Debug, PartialEq)]
 struct State {
     applied: AppliedState,
@@ -88,9 +88,9 @@ struct Check<'a, S> {
     open: &'a dyn Fn(&Path) -> Result<S, StorageError>,
     queries: &'a [Bytes],
     log: Vec<CommittedEntry>,
-    /// Those of the first state machine, to each entry so far.
+    /// The responses of the reference state machine to each entry so far.
     responses: Vec<Vec<Bytes>>,
-    /// Its states, by the number of entries applied.
+    /// The states of the reference state machine, indexed by the number of entries applied.
     states: Vec<State>,
 }
 
@@ -112,10 +112,10 @@ impl<S: StateMachine> Check<'_, S> {
         Ok(State { applied, results, digest: machine.state_digest() })
     }
 
-    /// Applies the next entry to the first state machine.
-    fn record(&mut self, first: &S) -> Result<(), Violation> {
+    /// Applies the next entry to the reference state machine.
+    fn record(&mut self, reference: &S) -> Result<(), Violation> {
         let entry = &self.log[self.responses.len()];
-        let (mut expected, mut count) = (AppliedState { position: Some(entry.position), ..first.applied() }, 0);
+        let (mut expected, mut count) = (AppliedState { position: Some(entry.position), ..reference.applied() }, 0);
         match &entry.content {
             EntryContent::Blank => {}
             EntryContent::Commands { store_time, commands } => {
@@ -123,11 +123,11 @@ impl<S: StateMachine> Check<'_, S> {
             }
             EntryContent::Membership(membership) => expected.membership = Some((entry.position, membership.clone())),
         }
-        let responses = succeeds("apply", first.apply(entry))?;
+        let responses = succeeds("apply", reference.apply(entry))?;
         equal("apply must return one response for each command", &count, &responses.len())?;
-        equal("applied must report the last position, store time and membership", &expected, &first.applied())?;
+        equal("applied must report the last position, store time and membership", &expected, &reference.applied())?;
         self.responses.push(responses);
-        self.states.push(self.observe(first)?);
+        self.states.push(self.observe(reference)?);
         Ok(())
     }
 
@@ -145,9 +145,9 @@ impl<S: StateMachine> Check<'_, S> {
         Ok(())
     }
 
-    fn restore(&self, first: &S, empty: &S, lagging: &S) -> Result<(), Violation> {
+    fn restore(&self, reference: &S, empty: &S, lagging: &S) -> Result<(), Violation> {
         let (snapshot, state) = (self.directory("snapshot")?, &self.states[self.responses.len()]);
-        equal("save must return what it has saved", &state.applied, &succeeds("save", first.save(&snapshot))?)?;
+        equal("save must return what it has saved", &state.applied, &succeeds("save", reference.save(&snapshot))?)?;
         succeeds("restore", empty.restore(&snapshot))?;
         succeeds("a second restore of the same snapshot", lagging.restore(&snapshot))?;
         succeeds("deleting the snapshot", fs::remove_dir_all(&snapshot))?;

@@ -1,4 +1,4 @@
-//! Each check names a planted mistake, and passes without one.
+//! Each check reports a planted violation, and passes without one.
 
 use std::collections::HashSet;
 use std::io;

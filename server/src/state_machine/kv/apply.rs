@@ -1,4 +1,5 @@
-//! How an entry changes the store. Pure: the same state and entry give the same state and answers everywhere.
+//! Applies log entries to the store. Deterministic: the same state and entry give the same state and responses on every
+//! member.
 
 use std::mem;
 use std::sync::Arc;
@@ -10,36 +11,36 @@ use d_engine_proto::v1::{self, AccessMode, command_reply::Reply};
 use d_engine_proto::{Revision, SessionId, Term, limits};
 use prost::Message;
 
-use super::access::{Author, Denied, Need, Right};
+use super::access::{Author, Denied, KeyPermission, Requirement};
 use super::budget::{AnswerBudget, EntryBudget};
-use super::command::{Attachment, Call, Command, Proposal, Reviewed};
+use super::command::{Command, LeaseAttachment, Proposal, ReviewedLease, SessionRequest};
 use super::error::KvError;
 use super::key_access::Keys;
 use super::level::level_of;
-use super::read::Source;
+use super::read::KeySource;
 use super::revision_writer::RevisionWriter;
-use super::rules;
 use super::store::Store;
+use super::validation;
 use crate::feature_level::FeatureLevel;
 use crate::limits::{ENTRY_ANSWERS_BYTES_MAX, EXPIRIES_PER_ENTRY_MAX, SMALL_ANSWER_BYTES_MAX};
 use crate::state_machine::{CommittedEntry, EntryContent, StoreTime};
 use crate::storage::versions::{Change, Record, RecordKey};
 
-/// The answers of an entry are encoded into one buffer; most are about this long.
+/// Typical length of a response. Sizes the buffer into which all responses of an entry are encoded.
 const ANSWER_BYTES_TYPICAL: usize = 16;
 
-/// What applying an entry led to.
+/// The results of applying an entry.
 #[derive(Default)]
 pub(super) struct Effects {
     /// One encoded `CommandReply` for each command.
     pub(super) answers: Vec<Bytes>,
-    /// What changed, in the order of revisions; within one, every key once, in byte order.
+    /// The key changes, sorted by revision and then by key. A revision changes each key at most once.
     pub(super) changes: Vec<Change>,
-    /// The leases and sessions that changed, each once.
+    /// The records of the leases, sessions, users and roles that changed, each once.
     pub(super) records: Vec<Record>,
-    /// How many leases and sessions came to their deadline.
+    /// The number of leases and sessions that expired.
     pub(super) expired: usize,
-    /// The commands whose trace is recorded; hardly ever any.
+    /// The commands that belong to a sampled trace; usually none.
     pub(super) traced: Vec<Traced>,
 }
 
@@ -71,7 +72,7 @@ impl Store {
     fn apply_commands(&mut self, commands: &[Bytes]) -> Effects {
         let mut changes = Vec::with_capacity(commands.len());
         self.budget = EntryBudget::default();
-        self.answered = 0;
+        self.large_answer_bytes = 0;
         self.expire(&mut changes);
         let mut answers = Vec::with_capacity(commands.len());
         let mut buffer = BytesMut::with_capacity(commands.len() * ANSWER_BYTES_TYPICAL);
@@ -83,7 +84,8 @@ impl Store {
                 traced.push(Traced { context, revision: self.revision() });
             }
         }
-        // The changes stay in memory for a while, and most commands may have made none.
+        // The changes stay in the cache for a while, and most commands may have changed nothing, so free the unused
+        // capacity.
         if changes.len() < changes.capacity() / 2 {
             changes.shrink_to_fit();
         }
@@ -94,36 +96,38 @@ impl Store {
         Effects { answers, changes, records, expired: mem::take(&mut self.expired), traced }
     }
 
-    /// Ends what is due, the earliest first, apart from leases that the leader keeps. A key's time to live is a lease of
-    /// its own. Ends only so much of it that the entry's commands do not have to wait for long; the next entry goes on.
+    /// Expires the leases and sessions that are due, earliest first, except for leases that the leader keeps. A key's
+    /// TTL is an implicit lease. The number of expiries is limited so that the entry's commands are not delayed for
+    /// long; the next entry continues.
     fn expire(&mut self, changes: &mut Vec<Change>) {
         while self.expired < EXPIRIES_PER_ENTRY_MAX
             && let Some((_, owner)) = self.next_due().filter(|(deadline, _)| *deadline <= self.now())
         {
             match owner {
-                // Cannot fail: what is due exists.
+                // Cannot fail: a lease that is due exists.
                 RecordKey::Lease(lease) => drop(self.in_one_revision(changes, |writer| writer.end_lease(lease))),
                 RecordKey::Session(session) => self.sessions.close(session),
-                // Never due.
+                // Users and roles never expire.
                 RecordKey::Access(_) => return,
             }
             self.expired += 1;
         }
     }
 
-    /// Applies the leader's review of leases that it keeps.
-    fn review(&mut self, term: Term, leases: Vec<Reviewed>, changes: &mut Vec<Change>) {
-        // Another leader may have renewed them since, or this one in a later reign.
+    /// Applies a lease review, in which the leader extends or expires leases that it renews in memory.
+    fn apply_lease_review(&mut self, term: Term, leases: Vec<ReviewedLease>, changes: &mut Vec<Change>) {
+        // Ignore a review from another term: another leader, or the same node in a later term, may have renewed the
+        // leases since.
         if self.state.position.is_none_or(|position| position.term != term) && !without!("review-term") {
             return;
         }
         let now = self.now();
-        for Reviewed { lease, deadline, renewed } in leases {
-            if !self.leases.is_as_reviewed(lease, deadline) {
+        for ReviewedLease { lease, deadline, renewed } in leases {
+            if !self.leases.matches_review(lease, deadline) {
                 continue;
             }
             match renewed {
-                Some(renewed) => self.leases.prolong(lease, renewed, now),
+                Some(renewed) => self.leases.extend(lease, renewed, now),
                 None => {
                     drop(self.in_one_revision(changes, |writer| writer.end_lease(lease)));
                     self.expired += 1;
@@ -136,7 +140,7 @@ impl Store {
         StoreTime(self.state.store_time)
     }
 
-    /// Applies a command. Returns the answer, and the trace that it belongs to.
+    /// Applies an encoded command. Returns the encoded response, and the command's trace context.
     fn answer(
         &mut self,
         command: &Bytes,
@@ -148,9 +152,10 @@ impl Store {
         }
         let command = match Proposal::decode(command) {
             Ok(command) => command,
-            Err(refusal) => return (self.encode(Err(refusal), buffer), None),
+            Err(rejection) => return (self.encode(Err(rejection), buffer), None),
         };
-        // Even if the command fails, it is in the log. Released members record the earlier levels only as they apply it.
+        // Record the feature level even if the command fails, because the command is in the log. For the earlier
+        // levels, released members do so only while they execute the command.
         if let Some(level) = command.command.as_ref().map(level_of).filter(|level| *level >= FeatureLevel::Counters) {
             self.state.record(level);
         }
@@ -171,55 +176,58 @@ impl Store {
                     let reply = store.apply_command(command, user, session_owner, changes);
                     store.encode(reply, buffer)
                 };
-                let mut answer = self.answer_once(call, user, buffer, apply).unwrap_or_else(|refusal| {
-                    let refusal = match refusal {
+                let mut answer = self.answer_once(call, user, buffer, apply).unwrap_or_else(|rejection| {
+                    let rejection = match rejection {
                         KvError::AnswerNotKept { sequence } if compares => KvError::ComparisonNotKept { sequence },
-                        refusal => refusal,
+                        rejection => rejection,
                     };
-                    self.encode(Err(refusal), buffer)
+                    self.encode(Err(rejection), buffer)
                 });
-                // What a session keeps is bounded there, and a repetition gets it in any case.
+                // A response that the session caches is bounded by the session's limits, and a retry receives it in any
+                // case.
                 let small = if call.is_some() { limits::SESSION_ANSWER_BYTES_MAX } else { SMALL_ANSWER_BYTES_MAX };
                 if returns_keys && answer.len() as u64 > small {
-                    answer = self.give_or_leave_out(answer, before, buffer);
+                    answer = self.limit_answer(answer, before, buffer);
                 }
                 (answer, trace)
             }
-            (Err(refusal), _) => (self.encode(Err(refusal), buffer), None),
+            (Err(rejection), _) => (self.encode(Err(rejection), buffer), None),
         }
     }
 
-    /// Applies a put that has nothing but a key and a value, as most have.
+    /// Fast path for a put that has only a key and a value, which is the common case.
     fn answer_put(&mut self, put: &Put<'_>, buffer: &mut BytesMut, changes: &mut Vec<Change>) -> Bytes {
-        if let Err(refusal) = rules::validate_usual_put(put) {
-            return self.encode(Err(refusal), buffer);
+        if let Err(rejection) = validation::validate_simple_put(put) {
+            return self.encode(Err(rejection), buffer);
         }
         let (author, mut user) = (Author(put.author), 0);
-        let call = put.call.map(|(session, payload_hash)| Call::new(session, payload_hash));
-        if self.has_limits(author) {
-            if let Err(denied) = self.check_login(author, Need::Keys(Right::Write, Keys::One(put.key))) {
+        let call = put.call.map(|(session, payload_hash)| SessionRequest::new(session, payload_hash));
+        if self.is_restricted(author) {
+            if let Err(denied) =
+                self.check_requirement(author, Requirement::Keys(KeyPermission::Write, Keys::One(put.key)))
+            {
                 return self.deny(denied, author, call, buffer);
             }
             user = self.session_user(author);
         }
         let answer = self.answer_once(call, user, buffer, |store, buffer| {
-            match store.in_one_revision(changes, |writer| writer.put(put.key, put.value, Attachment::None)) {
+            match store.in_one_revision(changes, |writer| writer.put(put.key, put.value, LeaseAttachment::None)) {
                 Ok(_) => {
                     puts::write_reply(buffer, store.revision().get());
                     buffer.split().freeze()
                 }
-                Err(refusal) => store.encode(Err(refusal), buffer),
+                Err(rejection) => store.encode(Err(rejection), buffer),
             }
         });
-        answer.unwrap_or_else(|refusal| self.encode(Err(refusal), buffer))
+        answer.unwrap_or_else(|rejection| self.encode(Err(rejection), buffer))
     }
 
-    /// The answer to a command that is denied. It is the denial, whatever the session has cached.
+    /// Returns the denial as the response, even if the session has cached another response for this request.
     ///
-    /// The session is changed as by any other command, because every released version does that. Only a denial for lack
-    /// of credentials is not kept: the same command may come again with them.
-    fn deny(&mut self, denied: Denied, author: Author, call: Option<Call>, buffer: &mut BytesMut) -> Bytes {
-        let call = call.filter(|_| !denied.is_of_nobody());
+    /// The session is updated as for any other command, because every released version does that. Only a denial for
+    /// lack of credentials is not cached, because the client may retry the same command with credentials.
+    fn deny(&mut self, denied: Denied, author: Author, call: Option<SessionRequest>, buffer: &mut BytesMut) -> Bytes {
+        let call = call.filter(|_| !denied.is_unauthenticated());
         let denial = self.encode(Err(denied.into()), buffer);
         match self.answer_once(call, self.session_user(author), buffer, |_, _| denial.clone()) {
             Ok(cached) if without!("denial-first") => cached,
@@ -227,11 +235,11 @@ impl Store {
         }
     }
 
-    /// Applies a command with `apply`, which also encodes the answer, unless its session has the answer already or
-    /// refuses the call.
+    /// Deduplicates a command: returns the cached response for a retry, and otherwise calls `apply`, which also encodes
+    /// the response. Fails if the session rejects the request.
     fn answer_once(
         &mut self,
-        call: Option<Call>,
+        call: Option<SessionRequest>,
         user: u64,
         buffer: &mut BytesMut,
         apply: impl FnOnce(&mut Self, &mut BytesMut) -> Bytes,
@@ -241,26 +249,31 @@ impl Store {
             return Ok(first_answer);
         }
         let answer = apply(self, buffer);
-        self.sessions.keep(&call, &answer);
+        self.sessions.cache_answer(&call, &answer);
         Ok(answer)
     }
 
-    /// Whether an author may not do everything.
-    fn has_limits(&self, author: Author) -> bool {
+    /// Whether the author's permissions have to be checked.
+    fn is_restricted(&self, author: Author) -> bool {
         self.access().mode() == AccessMode::On && author != Author::TRUSTED
     }
 
-    /// The user whose sessions an author may use; 0: all.
+    /// The user whose sessions the author may use; 0: any session.
     fn session_user(&self, author: Author) -> u64 {
-        if self.has_limits(author) { self.access().login(author.0).map_or(0, |user| user.number) } else { 0 }
+        if self.is_restricted(author) {
+            self.access().user_by_number(author.0).map_or(0, |user| user.number)
+        } else {
+            0
+        }
     }
 
-    /// Returns a large answer, or the reason why it is left out if the entry has given too many. `before`: the revision
-    /// before the command. Only callers see a difference: the state, sessions included, is the same either way.
-    fn give_or_leave_out(&mut self, answer: Bytes, before: Revision, buffer: &mut BytesMut) -> Bytes {
+    /// Returns a large response, or an error in its place if the entry has used up its budget for large responses.
+    /// `before` is the revision before the command. Only clients see a difference: the state, sessions included, is the
+    /// same either way.
+    fn limit_answer(&mut self, answer: Bytes, before: Revision, buffer: &mut BytesMut) -> Bytes {
         let bytes = answer.len() as u64;
-        if self.answered + bytes <= ENTRY_ANSWERS_BYTES_MAX {
-            self.answered += bytes;
+        if self.large_answer_bytes + bytes <= ENTRY_ANSWERS_BYTES_MAX {
+            self.large_answer_bytes += bytes;
             return answer;
         }
         let changed_nothing = self.revision() == before;
@@ -269,12 +282,12 @@ impl Store {
     }
 
     fn encode(&self, reply: Result<Reply, KvError>, buffer: &mut BytesMut) -> Bytes {
-        let reply = reply.unwrap_or_else(|refusal| Reply::Error(refusal.into()));
+        let reply = reply.unwrap_or_else(|rejection| Reply::Error(rejection.into()));
         let answer = v1::CommandReply { revision: self.revision().get(), reply: Some(reply) };
         let bytes = answer.encoded_len();
         if bytes as u64 > SMALL_ANSWER_BYTES_MAX {
-            // In memory of its own: small answers in the same buffer would keep it in memory even after it was left
-            // out.
+            // Allocate separately: in the shared buffer, the small responses would keep this one in memory even after
+            // it was dropped for exceeding the entry's budget.
             return answer.encode_to_vec().into();
         }
         buffer.reserve(bytes);
@@ -282,7 +295,7 @@ impl Store {
         buffer.split().freeze()
     }
 
-    /// Applies one command. An error, also one in the reply, means that nothing changed.
+    /// Applies one command. An error, whether returned as `Err` or in the reply, means that nothing changed.
     fn apply_command(
         &mut self,
         command: Command,
@@ -315,7 +328,7 @@ impl Store {
                 Ok(Reply::LeaseRenewed(v1::LeaseRenewed { ttl_ms: renewed.collect() }))
             }
             Command::ReviewLeases { term, leases } => {
-                self.review(term, leases, changes);
+                self.apply_lease_review(term, leases, changes);
                 Ok(Reply::Ticked(v1::Ticked {}))
             }
             Command::RegisterSession { ttl_ms } => {
@@ -331,7 +344,7 @@ impl Store {
                 Ok(Reply::SessionRenew(v1::SessionRenewResponse { header: None, ttl_ms }))
             }
             Command::CloseSession(session) => {
-                if !self.sessions.is_anothers(session, user) {
+                if !self.sessions.belongs_to_other_user(session, user) {
                     self.sessions.close(session);
                 }
                 Ok(Reply::SessionClose(v1::SessionCloseResponse::default()))
@@ -346,13 +359,14 @@ impl Store {
                 Err(KvError::Compacted { requested: oldest, minimum: oldest })
             }
             Command::Compact(oldest) | Command::Forget(oldest) => {
-                // A member that knows `Forget` knows plans, too; one of the first release knows neither.
+                // A member that supports `Forget` also supports plans (etcd transactions); the first release supports
+                // neither.
                 self.state.newer_commands |= matches!(command, Command::Forget(_));
                 self.compact(oldest)?;
                 Ok(self.compacted_reply())
             }
             Command::Raise(revision) => {
-                self.raise(revision, changes);
+                self.raise_revision(revision, changes);
                 Ok(self.compacted_reply())
             }
             Command::Tick => Ok(Reply::Ticked(v1::Ticked {})),
@@ -363,7 +377,7 @@ impl Store {
         }
     }
 
-    /// Runs `change` at the next revision, which is used up if a key changes.
+    /// Runs `change` at the next revision. The store's revision advances only if a key changes.
     pub(super) fn in_one_revision<T>(
         &mut self,
         changes: &mut Vec<Change>,
@@ -393,11 +407,11 @@ impl Store {
         Ok(())
     }
 
-    /// Goes on from a greater revision, and forgets the history before it.
-    fn raise(&mut self, revision: Revision, changes: &mut Vec<Change>) {
+    /// Raises the store's revision, and compacts the history before it.
+    fn raise_revision(&mut self, revision: Revision, changes: &mut Vec<Change>) {
         self.state.record(FeatureLevel::Etcd);
         if revision > self.revision() {
-            // As in `begin_revisions`: a change that no watch is told of.
+            // As in `consume_first_revision`: a deletion of the empty key, which no watch reports.
             changes.push(Change::deletion(&[], revision, None));
             self.state.revision = revision;
             self.state.compacted = revision;

@@ -1,5 +1,5 @@
-//! Bounds on answers. Every key of an answer is first taken from an [`AnswerBudget`], so that no answer, however it is
-//! put together, outgrows what clients accept, and none is built any further once it is too large.
+//! Size limits for responses. Every key is charged to an [`AnswerBudget`] before it is added to a response. So no
+//! response exceeds what clients accept, however it is composed, and building stops as soon as it is too large.
 
 use bytes::Bytes;
 use d_engine_proto::answers::KeyValue;
@@ -9,25 +9,25 @@ use super::error::KvError;
 use crate::limits::{PLAN_ANSWER_BYTES_MAX, PLAN_KEYS_MAX};
 use crate::storage::versions::{KeyVersion, VersionNumbers};
 
-/// What the answer to one request may still hold, nested transactions included.
+/// The remaining size budget for the response to one request, including nested transactions.
 #[derive(Debug)]
 pub(super) struct AnswerBudget {
-    /// For the whole answer; what exceeds it refuses the request.
+    /// Bytes left for the whole response. Exceeding them rejects the request.
     bytes: u64,
-    /// For its ranges together, a part of the above; what exceeds it is left for the next page. A transaction of many
-    /// ranges gets no more than a single range does.
+    /// Bytes left for all ranges together, which also count towards `bytes`. Keys beyond them are left for the next
+    /// page. A transaction with many ranges gets no more than a single range does.
     page_bytes: u64,
     page_keys: u64,
     page_is_empty: bool,
 }
 
 const _: () = {
-    // A key, whatever its length, fits beside the bound of a next page: no get, single write or single range is
-    // refused.
+    // A key of any size fits together with the start key of the next page, so no get, single write or single range is
+    // rejected.
     assert!(2 * limits::REQUEST_BYTES_MAX < limits::ANSWER_BYTES_MAX);
     assert!(limits::RANGE_PAGE_BYTES_MAX <= limits::REQUEST_BYTES_MAX);
-    // What an answer has besides keys and values, a header and a few dozen bytes for each operation, fits in what is
-    // left of the 4 MiB that generated stubs of every language accept.
+    // The overhead of a response (a header, and a few dozen bytes for each operation) fits into the rest of the 4 MiB
+    // that generated gRPC stubs accept in every language.
     assert!(limits::ANSWER_BYTES_MAX + 256 * limits::TXN_OPERATIONS_MAX <= 4 << 20);
 };
 
@@ -43,16 +43,16 @@ impl Default for AnswerBudget {
 }
 
 impl AnswerBudget {
-    /// A version as answers carry it, if it fits.
+    /// Charges a version to the budget, and converts it to a message.
     pub(super) fn key_value(&mut self, version: &KeyVersion) -> Result<v1::KeyValue, KvError> {
-        self.take(size(version, true))?;
+        self.take(encoded_size(version, true))?;
         Ok(key_value(version))
     }
 
-    /// Makes room for a version on the page that ranges share; `false` if the page is full. The first key always fits,
-    /// however large, so that every range gets on.
+    /// Charges a version to the page that all ranges share; `false` if the page is full. The first key always fits,
+    /// however large, so that pagination makes progress.
     pub(super) fn take_on_page(&mut self, version: &KeyVersion, with_value: bool) -> Result<bool, KvError> {
-        let bytes = size(version, with_value);
+        let bytes = encoded_size(version, with_value);
         let fits = self.page_is_empty || (self.page_keys > 0 && bytes <= self.page_bytes);
         if fits {
             self.take(bytes)?;
@@ -63,24 +63,25 @@ impl AnswerBudget {
         Ok(fits)
     }
 
-    /// The keys and the bytes for which the page still has room.
-    pub(super) fn page_room(&self) -> (u64, u64) {
+    /// The number of keys and of bytes that still fit on the page.
+    pub(super) fn page_remaining(&self) -> (u64, u64) {
         (self.page_keys, self.page_bytes)
     }
 
-    /// Takes bytes of any kind.
+    /// Charges bytes to the budget of the whole response.
     pub(super) fn take(&mut self, bytes: u64) -> Result<(), KvError> {
         self.bytes = self.bytes.checked_sub(bytes).ok_or(KvError::AnswerTooLarge)?;
         Ok(())
     }
 }
 
-/// What the plans of one log entry may still answer and read, together. Every member counts the same.
+/// The bytes that all plans (etcd transactions) of one log entry may still return, and the keys that they may still
+/// scan. The accounting is identical on every member.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EntryBudget {
     bytes: u64,
     keys: u64,
-    /// Whether this is the first plan of the entry. If even that exceeds the budget, there is no point in a retry.
+    /// Whether this is the first plan of the entry. If that plan alone exceeds the budget, a retry cannot succeed.
     is_first: bool,
 }
 
@@ -91,20 +92,20 @@ impl Default for EntryBudget {
 }
 
 impl EntryBudget {
-    /// For selections that belong to no plan.
+    /// For selections (etcd ranges) outside a plan.
     pub(super) const UNLIMITED: Self = Self { bytes: u64::MAX, keys: u64::MAX, is_first: true };
 
-    /// For a plan that only reads, and may return at most `bytes`.
+    /// The budget of a read-only plan that may return at most `bytes`.
     pub(super) fn of_read(bytes: u64) -> Self {
         Self { bytes: bytes.min(PLAN_ANSWER_BYTES_MAX), ..Self::default() }
     }
 
-    /// What a refused plan leaves: the keys that it read count, its answer does not.
+    /// The budget after a rejected plan: the keys that it scanned are charged, but its response is not.
     pub(super) fn without_answer(self, before: Self) -> Self {
         Self { bytes: before.bytes, ..self }
     }
 
-    /// What is left for the next plan of the entry.
+    /// The remaining budget, for the next plan of the entry.
     pub(super) fn for_next_plan(self) -> Self {
         Self { is_first: false, ..self }
     }
@@ -113,7 +114,8 @@ impl EntryBudget {
         self.take_keys(1)
     }
 
-    /// If there are too few, none is left for the next plan, as if they had been taken one by one.
+    /// Charges scanned keys. A failure exhausts the budget for the next plan too, as if the keys had been charged one
+    /// by one.
     pub(super) fn take_keys(&mut self, keys: u64) -> Result<(), KvError> {
         let left = self.keys.checked_sub(keys);
         self.keys = left.unwrap_or(0);
@@ -121,7 +123,7 @@ impl EntryBudget {
     }
 
     pub(super) fn take(&mut self, version: &KeyVersion, with_value: bool) -> Result<(), KvError> {
-        self.bytes = self.bytes.checked_sub(size(version, with_value)).ok_or_else(|| self.exceeded())?;
+        self.bytes = self.bytes.checked_sub(encoded_size(version, with_value)).ok_or_else(|| self.exceeded())?;
         Ok(())
     }
 
@@ -130,23 +132,24 @@ impl EntryBudget {
     }
 }
 
-/// Bytes that a key takes in an answer.
-pub(super) fn size(version: &KeyVersion, with_value: bool) -> u64 {
-    answered(version, with_value).len_in_response() as u64
+/// The encoded size of a version in a response.
+pub(super) fn encoded_size(version: &KeyVersion, with_value: bool) -> u64 {
+    borrowed_key_value(version, with_value).len_in_response() as u64
 }
 
-/// The version, if it fits in a response by itself. A value from etcd's API or from etcd's files may not.
+/// Returns the version if it fits into a response by itself. A value that was written through etcd's API or imported
+/// from etcd's files may be too large.
 #[inline]
-pub(crate) fn fitting(version: &KeyVersion) -> Result<&KeyVersion, KvError> {
+pub(crate) fn check_response_size(version: &KeyVersion) -> Result<&KeyVersion, KvError> {
     // Most gets skip the computation of the encoded size.
     if version.value().len() as u64 > limits::REQUEST_BYTES_MAX {
-        AnswerBudget::default().take(size(version, true))?;
+        AnswerBudget::default().take(encoded_size(version, true))?;
     }
     Ok(version)
 }
 
-/// A version as answers carry it, with its value or without.
-pub(crate) fn answered(version: &KeyVersion, with_value: bool) -> KeyValue<'_> {
+/// Borrows a version as the key-value pair of a response, with or without its value.
+pub(crate) fn borrowed_key_value(version: &KeyVersion, with_value: bool) -> KeyValue<'_> {
     let VersionNumbers { create_revision, mod_revision, version: puts, lease } = **version;
     KeyValue {
         key: version.key(),
@@ -158,13 +161,13 @@ pub(crate) fn answered(version: &KeyVersion, with_value: bool) -> KeyValue<'_> {
     }
 }
 
-/// The same as a message.
+/// Converts a version to a protobuf message.
 pub(crate) fn key_value(version: &KeyVersion) -> v1::KeyValue {
     let (key, value) = version.to_bytes();
     to_message(version, key, value)
 }
 
-/// The same as a message, without the value.
+/// Converts a version to a protobuf message without the value.
 pub(crate) fn key_only(version: &KeyVersion) -> v1::KeyValue {
     to_message(version, Bytes::copy_from_slice(version.key()), Bytes::new())
 }
@@ -196,7 +199,7 @@ mod tests {
                 let version = KeyVersion::new(&vec![b'k'; bytes], &vec![b'v'; 2 * bytes], numbers);
                 for (with_value, kv) in [(true, key_value(&version)), (false, key_only(&version))] {
                     let response = v1::RangeResponse { kvs: vec![kv], ..Default::default() };
-                    assert_eq!(size(&version, with_value), response.encoded_len() as u64, "{version:?}");
+                    assert_eq!(encoded_size(&version, with_value), response.encoded_len() as u64, "{version:?}");
                 }
             }
         }

@@ -1,5 +1,5 @@
-//! Commands and queries as the store understands them, converted by hand from what the wire and the log carry. A value
-//! of these types has passed every rule that concerns it alone.
+//! The store's internal types for commands and queries, converted from their protobuf messages. A value of these types
+//! has passed all validation that does not depend on the store's state.
 
 use bytes::Bytes;
 use d_engine_proto::v1::{self, compare, txn_operation};
@@ -9,23 +9,23 @@ use prost::Message;
 use super::counter::Increment;
 use super::error::KvError;
 use super::interval::Interval;
-use super::rules::{self, required};
+use super::validation::{self, required};
 use crate::state_machine::StoreTime;
 use crate::storage::versions::ScanOrder;
 
-/// A command as the log carries it.
+/// A decoded command from the log, with its metadata.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Proposal {
-    /// `None`: the command is applied as often as it comes.
-    pub(super) call: Option<Call>,
+    /// `None`: the command has no session, so retries are not deduplicated.
+    pub(super) call: Option<SessionRequest>,
     pub(super) command: Command,
-    /// Has no effect on the store: only for the spans of the trace.
+    /// Used only for tracing; has no effect on the store.
     pub(super) trace: Option<v1::TraceContext>,
 }
 
-/// What makes a command exactly-once.
+/// Identifies a request within a client session, so that it is applied exactly once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Call {
+pub(super) struct SessionRequest {
     pub(super) session: SessionId,
     pub(super) sequence: u64,
     pub(super) acknowledged_through: u64,
@@ -38,56 +38,57 @@ pub(super) enum Command {
     Write(Write),
     CompareAndSwap(CompareAndSwap),
     Txn(Txn),
-    /// `chosen`: the id that it gets; otherwise the store chooses one.
+    /// `chosen` is the lease ID that the client requested; with `None`, the store assigns one.
     GrantLease {
         ttl_ms: u64,
         chosen: Option<LeaseId>,
     },
     RevokeLease(LeaseId),
-    /// `kept`: the leader keeps them from now on.
+    /// With `kept`, the leader renews these leases in its memory from now on.
     RenewLeases {
         leases: Vec<LeaseId>,
         kept: bool,
     },
-    /// The review by a term's leader of leases that it keeps.
+    /// The decision of the leader of `term` to extend or expire leases that it renews in memory.
     ReviewLeases {
         term: Term,
-        leases: Vec<Reviewed>,
+        leases: Vec<ReviewedLease>,
     },
     RegisterSession {
         ttl_ms: u64,
     },
     RenewSession(SessionId),
     CloseSession(SessionId),
-    /// Forgets the history before the revision.
+    /// Compacts the history before the revision.
     Compact(Revision),
-    /// The same, but refused if that revision is the oldest one already.
+    /// Compacts with etcd's semantics: as `Compact`, but rejected if the revision is already the oldest one.
     Forget(Revision),
-    /// Raises the store's revision to this one and forgets the history before it, unless the store is that far already.
+    /// Raises the store's revision to this one and compacts the history before it. No effect if the store has already
+    /// reached it.
     Raise(Revision),
-    /// Applied as it is in the log, without a conversion.
+    /// An etcd transaction, which is applied without conversion.
     Plan(v1::Plan),
-    /// A change of users or roles, likewise.
+    /// A change to users or roles, which is applied without conversion.
     Access(v1::AccessChange),
     Tick,
-    /// Without effect; the state after it is compared between members.
+    /// Changes nothing; members compare their state hashes after this entry.
     StateCheck,
 }
 
 /// The leader's review of one lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Reviewed {
+pub(super) struct ReviewedLease {
     pub(super) lease: LeaseId,
-    /// The deadline it had then.
+    /// The deadline that the leader saw when it reviewed the lease.
     pub(super) deadline: StoreTime,
-    /// Its deadline from now on; `None`: it is over.
+    /// The new deadline; `None`: the lease has expired.
     pub(super) renewed: Option<StoreTime>,
 }
 
 /// A write that can be an operation of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Write {
-    Put { key: Bytes, value: Bytes, attachment: Attachment, return_previous: bool },
+    Put { key: Bytes, value: Bytes, attachment: LeaseAttachment, return_previous: bool },
     Delete { key: Bytes, return_previous: bool },
     DeleteRange { interval: Interval, return_previous: bool },
     Increment(Increment),
@@ -95,14 +96,14 @@ pub(super) enum Write {
 
 /// The lease that a put attaches its key to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Attachment {
+pub(super) enum LeaseAttachment {
     None,
     Lease(LeaseId),
-    /// One made by the put, which ends with the key's next put or deletion.
+    /// An implicit lease for the key's TTL. The put creates it, and the key's next put or deletion ends it.
     OwnLease {
         ttl_ms: u64,
     },
-    /// The one that the key has, if any.
+    /// The key keeps its current lease, if any.
     Unchanged,
 }
 
@@ -112,7 +113,7 @@ pub(super) struct CompareAndSwap {
     /// `None`: the key must not exist.
     pub(super) expected: Option<Bytes>,
     pub(super) value: Bytes,
-    pub(super) attachment: Attachment,
+    pub(super) attachment: LeaseAttachment,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -146,7 +147,7 @@ pub(super) enum Target {
     Lease(u64),
 }
 
-/// What to return of an interval.
+/// A range read: the interval, and which of its keys and fields to return.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RangeQuery {
     pub(super) interval: Interval,
@@ -170,7 +171,7 @@ impl Proposal {
     }
 }
 
-impl Call {
+impl SessionRequest {
     pub(super) fn new(session: v1::SessionCall, payload_hash: u64) -> Self {
         let v1::SessionCall { session, sequence, acknowledged_through } = session;
         Self { session: SessionId(session), sequence, acknowledged_through, payload_hash }
@@ -181,9 +182,9 @@ impl TryFrom<v1::Command> for Proposal {
     type Error = KvError;
 
     fn try_from(proposed: v1::Command) -> Result<Self, KvError> {
-        rules::validate(&proposed)?;
+        validation::validate(&proposed)?;
         let v1::Command { command, session, payload_hash, trace, author: _, session_owner: _ } = proposed;
-        let call = session.map(|session| Call::new(session, payload_hash));
+        let call = session.map(|session| SessionRequest::new(session, payload_hash));
         Ok(Self { call, command: required(command, "command")?.try_into()?, trace })
     }
 }
@@ -198,7 +199,12 @@ impl TryFrom<v1::command::Command> for Command {
             Wire::Delete(delete) => Self::Write(Write::from(delete)),
             Wire::DeleteRange(delete) => Self::Write(Write::try_from(delete)?),
             Wire::CompareAndSwap(v1::CompareAndSwapRequest { key, expected, value, lease, .. }) => {
-                Self::CompareAndSwap(CompareAndSwap { key, expected, value, attachment: Attachment::new(lease, 0) })
+                Self::CompareAndSwap(CompareAndSwap {
+                    key,
+                    expected,
+                    value,
+                    attachment: LeaseAttachment::new(lease, 0),
+                })
             }
             Wire::Increment(increment) => Self::Write(Write::Increment(increment.into())),
             Wire::Txn(txn) => Self::Txn(Txn::convert(txn)?),
@@ -210,7 +216,7 @@ impl TryFrom<v1::command::Command> for Command {
                 Self::RenewLeases { leases: leases.into_iter().map(LeaseId).collect(), kept }
             }
             Wire::LeaseReview(v1::LeaseReview { term, leases }) => {
-                Self::ReviewLeases { term: Term(term), leases: leases.into_iter().map(Reviewed::from).collect() }
+                Self::ReviewLeases { term: Term(term), leases: leases.into_iter().map(ReviewedLease::from).collect() }
             }
             Wire::SessionRegister(v1::SessionRegisterRequest { ttl_ms: 0 }) => {
                 Self::RegisterSession { ttl_ms: defaults::SESSION_TTL_MS }
@@ -234,7 +240,7 @@ impl TryFrom<v1::command::Command> for Command {
     }
 }
 
-impl From<v1::ReviewedLease> for Reviewed {
+impl From<v1::ReviewedLease> for ReviewedLease {
     fn from(reviewed: v1::ReviewedLease) -> Self {
         let v1::ReviewedLease { lease, deadline_ns, renewed_deadline_ns } = reviewed;
         let renewed = (renewed_deadline_ns != 0).then(|| StoreTime::from_nanos(renewed_deadline_ns));
@@ -242,8 +248,8 @@ impl From<v1::ReviewedLease> for Reviewed {
     }
 }
 
-impl Attachment {
-    /// At most one of the two is set.
+impl LeaseAttachment {
+    /// At most one of `lease` and `ttl_ms` is non-zero.
     pub(super) fn new(lease: u64, ttl_ms: u64) -> Self {
         match (lease, ttl_ms) {
             (0, 0) => Self::None,
@@ -256,7 +262,7 @@ impl Attachment {
 impl From<v1::PutRequest> for Write {
     fn from(put: v1::PutRequest) -> Self {
         let v1::PutRequest { key, value, lease, ttl_ms, return_previous, .. } = put;
-        Self::Put { key, value, attachment: Attachment::new(lease, ttl_ms), return_previous }
+        Self::Put { key, value, attachment: LeaseAttachment::new(lease, ttl_ms), return_previous }
     }
 }
 
@@ -278,7 +284,7 @@ impl TryFrom<v1::DeleteRangeRequest> for Write {
 impl RangeQuery {
     /// Checks and converts a request; its read options are left to the caller.
     pub(super) fn new(request: &v1::RangeRequest) -> Result<Self, KvError> {
-        rules::validate_range(request)?;
+        validation::validate_range(request)?;
         Self::convert(request.clone())
     }
 
@@ -300,7 +306,7 @@ impl RangeQuery {
 impl Txn {
     /// Checks and converts a request; its read options are left to the caller.
     pub(super) fn new(request: &v1::TxnRequest) -> Result<Self, KvError> {
-        rules::validate_txn(request)?;
+        validation::validate_txn(request)?;
         Self::convert(request.clone())
     }
 
@@ -312,8 +318,9 @@ impl Txn {
         })
     }
 
-    /// Whether applying it can fail after it has changed something: its answer may grow too large, a lease may not
-    /// exist, or an increment may fail. Most transactions either write or read, and cannot.
+    /// Whether the transaction can fail after it has written something, and so may need a rollback: its response may
+    /// grow too large, a lease may not exist, or an increment may fail. Most transactions only write or only read, and
+    /// cannot.
     pub(super) fn may_fail_halfway(&self) -> bool {
         [&self.then, &self.otherwise]
             .into_iter()
@@ -335,11 +342,11 @@ impl Operation {
         }
     }
 
-    /// Whether it returns keys, attaches one to a lease, or increments one.
+    /// Whether the operation returns keys, attaches a key to a lease, or increments a counter.
     fn may_fail(&self) -> bool {
         match self {
             Self::Get(_) | Self::Range(_) => true,
-            Self::Write(Write::Put { attachment: Attachment::Lease(_), .. } | Write::Increment(_)) => true,
+            Self::Write(Write::Put { attachment: LeaseAttachment::Lease(_), .. } | Write::Increment(_)) => true,
             Self::Write(
                 Write::Put { return_previous, .. }
                 | Write::Delete { return_previous, .. }

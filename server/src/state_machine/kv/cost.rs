@@ -2,14 +2,14 @@
 //!
 //! The unit is the time that the cluster needs for one byte of a large value, about 10 ns. The estimate decides only
 //! when and on which thread a command is applied, never its result. It reads the encoded command in place, since
-//! decoding costs as much as applying; the numbers in patterns are those of protobuf fields.
+//! decoding costs as much as applying. The numbers in the patterns are protobuf field numbers.
 
 use d_engine_proto::fields::{Field, Fields};
 use d_engine_proto::{LeaseId, limits};
 
 use super::store::Store;
 
-/// Looking at a key is one cache miss.
+/// Scanning a key costs one cache miss.
 const SCANNED_KEY_COST: u64 = 8;
 /// A deleted key also leaves a tombstone in the history.
 pub(super) const DELETED_KEY_COST: u64 = 128;
@@ -17,7 +17,7 @@ pub(super) const DELETED_KEY_COST: u64 = 128;
 /// The decoder rejects messages that are nested more deeply.
 const DEPTH_MAX: u32 = 100;
 
-/// Whether a command is of a kind that can have an extra cost, judged by its first byte: the start of the tag of
+/// Whether this kind of command can have an extra cost. Checks only the first byte, which begins the tag of
 /// `delete_range`, `txn`, `lease_revoke` or `plan`.
 #[inline]
 pub(super) fn may_cost_extra(command: &[u8]) -> bool {
@@ -41,7 +41,8 @@ pub(crate) fn key_of_put(command: &[u8]) -> Option<&[u8]> {
 }
 
 impl Store {
-    /// The extra cost of an encoded command. Takes a few microseconds for each range in it, however many keys there are.
+    /// The extra cost of an encoded command. Takes a few microseconds for each of its ranges, however many keys there
+    /// are.
     pub(super) fn extra_cost(&self, command: &[u8]) -> u64 {
         match Fields::of(command).next() {
             Some(Ok((3, Field::Bytes(deletion)))) => DELETED_KEY_COST * self.keys_in(deletion),
@@ -70,7 +71,7 @@ impl Store {
     fn plan_cost(&self, plan: &[u8], depth: u32) -> u64 {
         let step_cost = |kind, step| match kind {
             2 => DELETED_KEY_COST * self.keys_in(step),
-            // With a filter or a sort order, it looks at the whole range, whatever its limit.
+            // With a filter or a sort order, a selection scans the whole range, whatever its limit.
             3 => SCANNED_KEY_COST * self.keys_in(step),
             4 if depth > 0 => self.plan_cost(step, depth - 1),
             _ => 0,
@@ -78,7 +79,7 @@ impl Store {
         transaction_cost(plan, |check| SCANNED_KEY_COST * self.keys_in(check), step_cost)
     }
 
-    /// About how many keys the `KeyRange` in field 1 of a message holds; 0 for the range of a single key.
+    /// Estimates the number of keys in the `KeyRange` in field 1 of a message; 0 for the range of a single key.
     fn keys_in(&self, message: &[u8]) -> u64 {
         let range = bytes(message, 1);
         match (bytes(range, 1), bytes(range, 2)) {
@@ -88,7 +89,7 @@ impl Store {
     }
 }
 
-/// The cost of the comparisons and of the more expensive branch. `TxnRequest` and `Plan` number these fields alike.
+/// The cost of the comparisons and of the more expensive branch. `TxnRequest` and `Plan` use the same field numbers.
 fn transaction_cost<'a>(
     transaction: &'a [u8],
     comparison_cost: impl Fn(&'a [u8]) -> u64,

@@ -10,7 +10,7 @@ use d_engine_proto::{ErrorCode, v1};
 
 use super::error::KeyText;
 
-/// Leaves room for padding around the 20 bytes of the longest number. Longer values are not read, so an increment has a
+/// Allows for padding around the 20 bytes of the longest number. Longer values are not parsed, so an increment has a
 /// constant cost.
 const VALUE_BYTES_MAX: usize = 64;
 
@@ -77,8 +77,8 @@ impl From<CounterError> for v1::CommandError {
     }
 }
 
-/// Reads a number as shells and editors save it: possibly with a byte-order mark, and with whitespace around it. The
-/// error completes "its value …".
+/// Parses a number as shells and editors save it: possibly with a byte-order mark, and with whitespace around it. The
+/// error text completes the sentence "its value …".
 fn parse(value: &[u8]) -> Result<i64, &'static str> {
     const NOT_DECIMAL: &str = "is not a decimal integer such as 42 or -7";
     if value.len() > VALUE_BYTES_MAX {

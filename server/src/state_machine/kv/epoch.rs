@@ -1,14 +1,16 @@
-//! What a restore changes in the state, so that clients of the old cluster are not misled.
+//! Restore epochs: how a restore from a backup changes the state, so that clients of the old cluster are not misled.
 //!
-//! Clients may know more than the backup does: revisions that were issued after it, and tokens made of them. So the
-//! revision jumps past any that could have been issued, and everything before it counts as compacted: a watch that
-//! resumes from an old revision is told so, rather than shown a different history. Sessions end, since what they
-//! remember may not be what was answered. Leases start again with their full time to live, since nobody could renew
-//! them meanwhile. The ids of both jump too: a client that was given one after the backup may still use it, and must
-//! not keep alive what belongs to another.
+//! Clients may have seen revisions that were issued after the backup, and may hold fencing tokens made from them. So:
 //!
-//! A backup does not know of the clusters that were restored before, perhaps from a newer backup. Only the clock orders
-//! them all. So the epoch is the time of the restore in seconds since 1970, and revision and ids continue from
+//! - The revision jumps past any that could have been issued, and all earlier revisions count as compacted. A watch
+//!   that resumes from an old revision gets an error instead of a different history.
+//! - Sessions are closed, because their cached responses may differ from those that clients received.
+//! - Leases restart with their full TTL, because no client could renew them during the outage.
+//! - Lease and session IDs jump too. A client that received an ID after the backup may still use it, and must not renew
+//!   another client's lease or session.
+//!
+//! A backup has no record of earlier restores, which may have used a newer backup. Only the wall clock orders all
+//! restores. So the epoch is the Unix time of the restore in seconds, and the revision and the IDs continue from
 //! [`revision_at`] that time.
 
 use std::sync::Arc;
@@ -19,23 +21,23 @@ use d_engine_common::{guard, reached, without};
 use d_engine_proto::{Epoch, LeaseId, Revision, SessionId};
 
 use super::machine::KvStateMachine;
-use super::rules::CHOSEN_LEASE_MAX;
 use super::store::Store;
+use super::validation::CHOSEN_LEASE_MAX;
 use crate::state_machine::{StateMachine, StoreTime};
 use crate::storage::versions::{StoreState, Submission};
 use crate::storage::{LogPosition, StorageError};
 
-/// The least jump of a revision, or of the ids of leases or sessions, that cannot continue from the clock: more than were
-/// issued since the backup. At a million a second, which no cluster reaches, that is twelve days.
+/// The minimum jump of the revision, lease ID or session ID if it cannot be derived from the clock. It must exceed the
+/// number issued since the backup: at a million per second, which no cluster reaches, it lasts twelve days.
 pub const REVISION_GAP: u64 = 1 << 40;
 
 const START_OF_2020: Duration = Duration::from_secs(1_577_836_800);
 
-/// The revision from which a store continues that is restored at this time since 1970: 100,000 for each second since 2020.
+/// The revision from which a store continues after a restore at this Unix time: 100,000 for each second since 2020.
 ///
-/// A cluster stays behind that clock unless it averages more writes a second since its restore. A faster clock would
-/// soon have more than 14 digits, which this one keeps until 2051. Lua's JSON encoder rounds numbers to 14 digits, so a
-/// client such as APISIX would watch from another revision than it means, and skip writes.
+/// A cluster stays behind this clock unless it averages more than 100,000 writes/s since its restore. A faster clock
+/// would soon exceed 14 digits, which this one does only in 2051. Lua's JSON encoder rounds numbers to 14 digits, so a
+/// client such as APISIX would watch from the wrong revision, and skip writes.
 #[must_use]
 pub fn revision_at(unix_time: Duration) -> Revision {
     Revision(u64::try_from(unix_time.saturating_sub(START_OF_2020).as_micros() / 10).unwrap_or(0))
@@ -49,17 +51,17 @@ pub(crate) fn epoch_of_bump(revision: Revision) -> Epoch {
 }
 
 impl KvStateMachine {
-    /// Begins the next restore epoch, in a cluster with this membership whose log begins after `position`. On return it
-    /// is durable. Must not run while entries are applied.
+    /// Begins the next restore epoch, for a cluster with this membership whose log begins after `position`. Durable on
+    /// return. Must not run while entries are applied.
     ///
     /// # Errors
-    /// When the disk refuses.
+    /// If a disk operation fails.
     #[doc(hidden)]
     pub fn begin_epoch(&self, position: LogPosition, membership: Bytes) -> Result<StoreState, StorageError> {
         self.begin_epoch_at(Duration::ZERO, position, membership)
     }
 
-    /// As [`begin_epoch`](Self::begin_epoch), at this time since 1970.
+    /// As [`begin_epoch`](Self::begin_epoch), at this Unix time.
     pub(crate) fn begin_epoch_at(
         &self,
         unix_time: Duration,
@@ -73,12 +75,12 @@ impl KvStateMachine {
 }
 
 impl KvStateMachine {
-    /// Removes all users and roles, so that everybody may do everything. On return it is durable. Must not run while
-    /// entries are applied.
+    /// Removes all users and roles, which disables authentication. Durable on return. Must not run while entries are
+    /// applied.
     ///
     /// # Errors
-    /// When the disk refuses.
-    pub(crate) fn forget_users(&self) -> Result<(), StorageError> {
+    /// If a disk operation fails.
+    pub(crate) fn clear_users(&self) -> Result<(), StorageError> {
         self.replace(|store| {
             let access = Arc::make_mut(&mut store.access);
             access.clear();
@@ -89,7 +91,8 @@ impl KvStateMachine {
 }
 
 impl Store {
-    /// Whether `revision` is certainly one of this store's history, and not of one whose end a restore has lost.
+    /// Whether `revision` certainly belongs to this store's history, and not to a history whose tail was lost in a
+    /// restore.
     pub(crate) fn is_since_restore(&self, revision: Revision) -> bool {
         let (current, epoch) = (self.state.revision.get(), self.state.epoch);
         // A restore of etcd's data may raise the revision by too little to tell the old revisions from the new ones.
@@ -132,9 +135,10 @@ impl Store {
     }
 }
 
-/// Where a counter continues that was at `last` in a backup of this `epoch`. `clock` is the [`revision_at`] the restore.
+/// The value from which a counter continues that was at `last` in a backup of this `epoch`. `clock` is the
+/// [`revision_at`] the time of the restore.
 fn jump(last: u64, epoch: Epoch, clock: u64) -> u64 {
-    // A clock that is not set begins in 1970.
+    // A clock that was never set starts in 1970, and must not be used.
     if clock > last.max(REVISION_GAP) {
         return clock;
     }
@@ -142,8 +146,9 @@ fn jump(last: u64, epoch: Epoch, clock: u64) -> u64 {
     if without!("restore-gap") {
         return last;
     }
-    // The clock is wrong, or the counter comes from elsewhere, as etcd's lease ids do. The age of the epoch still puts a
-    // later restore of its backups above an earlier one, if that leaves room among etcd's signed ids.
+    // The clock is wrong, or the counter was imported, as etcd's lease IDs are. Adding the age of the epoch still puts
+    // a later restore of its backups above an earlier one, provided that the result stays well within etcd's signed
+    // IDs.
     let least = last.saturating_add(REVISION_GAP);
     let later = least.saturating_add(clock.saturating_sub(start_of(epoch)));
     if later < CHOSEN_LEASE_MAX - REVISION_GAP { later } else { least }

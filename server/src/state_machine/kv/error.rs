@@ -1,64 +1,64 @@
-//! Why the store refuses a command or a read.
+//! The errors with which the store rejects a command or a read.
 
 use std::fmt;
 
 use d_engine_proto::{ErrorCode, LeaseId, Revision, SessionId, limits, v1};
 
 use super::access::{AccessError, Denied};
-use super::rules::{CHOSEN_LEASE_MAX, RAISED_REVISION_MAX};
+use super::validation::{CHOSEN_LEASE_MAX, RAISED_REVISION_MAX};
 use crate::limits::{PLAN_ANSWER_BYTES_MAX, PLAN_KEYS_MAX};
 use crate::storage::StorageError;
 
-/// Why a command or a read was refused. Each message names what is wrong and what would be right;
+/// Why a command or a read was rejected. Each message says what is wrong and what is allowed;
 /// [`outcome`](Self::outcome) tells whether the command was applied.
-// Sessions keep the answers to their calls, and members compare their states, sessions included, even while they run
-// different versions. So the texts of `LeaseNotFound`, `LeaseExists` and `AnswerTooLarge`, which sessions keep, must
-// never change. Those of `Compacted` and `FutureRevision` are in the error details that `tests/released` compares.
+// Sessions cache responses, and members compare their states, sessions included, even while they run different
+// versions. So the texts of `LeaseNotFound`, `LeaseExists` and `AnswerTooLarge`, which sessions cache, must never
+// change. The texts of `Compacted` and `FutureRevision` are in the error details that `tests/released` compares.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KvError {
-    /// A key without bytes.
+    /// A key is empty.
     #[error("{field} is empty: a key must have 1 to {} bytes", limits::KEY_BYTES_MAX)]
     EmptyKey {
         /// The field of the request.
         field: &'static str,
     },
-    /// A key with too many bytes.
+    /// A key is too long.
     #[error("{field} has {bytes} bytes: a key must have 1 to {} bytes", limits::KEY_BYTES_MAX)]
     KeyTooLong {
         /// The field of the request.
         field: &'static str,
-        /// Its length.
+        /// The length of the key.
         bytes: u64,
     },
-    /// A field without which the request means nothing.
+    /// A required field is missing.
     #[error("{field} is missing")]
     Missing {
         /// The field of the request.
         field: &'static str,
     },
-    /// A number that no enum of the protocol has.
+    /// An enum field has a value that the protocol does not define.
     #[error("{field} has the unknown value {number}")]
     UnknownValue {
         /// The field of the request.
         field: &'static str,
-        /// The number.
+        /// The unknown value.
         number: i32,
     },
-    /// An interval that ends before it starts, or is empty.
+    /// The end of a range is not greater than its start.
     #[error("the range end {end} must be greater than the range start {start}")]
     RangeReversed {
-        /// First key.
+        /// Start of the range (inclusive).
         start: KeyText,
-        /// First key no longer part of it.
+        /// End of the range (exclusive).
         end: KeyText,
     },
-    /// Two options of a range that exclude each other.
+    /// A range sets both `keys_only` and `count_only`.
     #[error("keys_only and count_only are mutually exclusive")]
     KeysOrCount,
-    /// Too many keys in one get-many.
+    /// A `GetMany` request has too many keys.
     #[error("the request has {keys} keys: at most {} are allowed", limits::GET_MANY_KEYS_MAX)]
     TooManyKeys {
-        /// Keys asked for.
+        /// The number of keys requested.
         keys: u64,
     },
     /// Too many operations in one transaction.
@@ -68,10 +68,10 @@ pub enum KvError {
         limits::TXN_OPERATIONS_MAX
     )]
     TooManyOperations {
-        /// Operations counted.
+        /// The number of operations.
         operations: u64,
     },
-    /// A transaction nested too deep.
+    /// A transaction is nested too deeply.
     #[error("the transaction is nested more than {} levels deep", limits::TXN_DEPTH_MAX)]
     NestedTooDeep,
     /// Two puts or increments of one key that could both take effect.
@@ -80,51 +80,51 @@ pub enum KvError {
         /// The key.
         key: KeyText,
     },
-    /// Read options where the transaction decides how to read.
+    /// Read options are set on a nested request, or on a transaction that writes.
     #[error("read options are only allowed on the outermost request of a read-only transaction")]
     MisplacedReadOptions,
-    /// A transaction that writes, sent as a read.
+    /// A transaction that writes was sent as a read.
     #[error("the transaction contains writes and cannot be served as a read")]
     NotReadOnly,
-    /// A session where it would have no effect.
+    /// A session is set on a request where it would have no effect.
     #[error(
         "session is only allowed on a single write, the outermost request of a transaction, a lease grant or a lease \
          revocation"
     )]
     MisplacedSession,
-    /// Two ways to attach a key to a lease.
+    /// A put sets both a lease and a TTL.
     #[error("lease and ttl_ms are mutually exclusive")]
     LeaseAndTtl,
-    /// A time to live out of bounds.
+    /// A TTL is out of bounds.
     // Clients send a TTL of zero as 1, because 0 stands for none. So 1 is not what the user wrote.
     #[error(
         "{}: a TTL must be between {min_ms} and {max_ms} milliseconds",
         if *ttl_ms == 1 { "the TTL is too short".to_owned() } else { format!("ttl_ms is {ttl_ms}") }
     )]
     TtlOutOfBounds {
-        /// The time to live asked for.
+        /// The requested TTL.
         ttl_ms: u64,
-        /// The shortest possible.
+        /// The minimum TTL.
         min_ms: u64,
-        /// The longest possible.
+        /// The maximum TTL.
         max_ms: u64,
     },
-    /// A lease id too large to be chosen.
+    /// A lease ID that the client chose is too large.
     #[error("lease is {lease}: a lease id chosen by the client must be at most {CHOSEN_LEASE_MAX}")]
     LeaseIdTooLarge {
-        /// The id asked for.
+        /// The requested ID.
         lease: LeaseId,
     },
-    /// A lease that is not there, or that one put made for its own key.
+    /// The lease does not exist, or is the implicit lease of a key with a TTL.
     #[error("lease {lease} does not exist")]
     LeaseNotFound {
-        /// The lease asked for.
+        /// The requested lease.
         lease: LeaseId,
     },
-    /// A put that is to keep the value or the lease of a key that does not exist.
+    /// A put should keep the value or the lease of a key, but the key does not exist.
     #[error("the key does not exist, so it has no value or lease to keep")]
     NothingToKeep,
-    /// A plan that reads too many keys, or whose answer is too large.
+    /// A plan (an etcd transaction) scans too many keys, or its response is too large.
     #[error(
         "the transaction returns more than {PLAN_ANSWER_BYTES_MAX} bytes or scans more than {PLAN_KEYS_MAX} keys: \
          split it into smaller transactions"
@@ -133,89 +133,89 @@ pub enum KvError {
     /// As [`PlanTooLarge`](Self::PlanTooLarge), but only together with other plans of the same log entry.
     #[error("concurrent transactions return too much data or scan too many keys: try again")]
     PlansTooLarge,
-    /// An id that is taken.
+    /// A lease with this ID already exists.
     #[error("lease {lease} exists already")]
     LeaseExists {
-        /// The id asked for.
+        /// The requested ID.
         lease: LeaseId,
     },
-    /// A past revision of leases.
+    /// Leases were requested at a past revision.
     #[error("leases can only be read at the current revision: leave revision unset")]
     PastLeases,
-    /// A session that is not there.
+    /// The session has expired or was closed.
     #[error("session {session} does not exist: it expired or was closed")]
     SessionExpired {
-        /// The session asked for.
+        /// The requested session.
         session: SessionId,
     },
-    /// A session too many.
+    /// The limit on the number of sessions is reached.
     #[error(
         "the limit of {} sessions is reached (sessions_max): close unused clients, or wait until their sessions expire",
         limits::SESSIONS_MAX
     )]
     TooManySessions,
-    /// A sequence that stands for another command.
+    /// The sequence number was already used for a different command.
     #[error("sequence {sequence} was already used for a different command")]
     SequenceReused {
-        /// The sequence of the call.
+        /// The sequence number of the request.
         sequence: u64,
     },
-    /// A sequence whose answer, if there ever was one, is forgotten.
+    /// The client has already acknowledged this sequence number, so any response to it was discarded.
     #[error(
         "sequence {sequence} is already acknowledged: the session has discarded its responses up to \
          {acknowledged_through}"
     )]
     AlreadyAcknowledged {
-        /// The sequence of the call.
+        /// The sequence number of the request.
         sequence: u64,
-        /// The greatest sequence acknowledged.
+        /// The greatest acknowledged sequence number.
         acknowledged_through: u64,
     },
-    /// A call that was applied, with an answer too large to be kept.
+    /// A retried request was applied before, but its response was too large to be cached.
     #[error(
         "sequence {sequence} was applied, but its response exceeded {} bytes and was not cached \
          (session_answer_bytes_max)",
         limits::SESSION_ANSWER_BYTES_MAX
     )]
     AnswerNotKept {
-        /// The sequence of the call.
+        /// The sequence number of the request.
         sequence: u64,
     },
-    /// As [`AnswerNotKept`](Self::AnswerNotKept), of a call with a comparison, which may have changed nothing.
+    /// As [`AnswerNotKept`](Self::AnswerNotKept), for a request with a comparison, which may have changed nothing.
     #[error(
         "sequence {sequence} was processed, but its response exceeded {} bytes and was not cached \
          (session_answer_bytes_max): read the keys to find out whether its comparison succeeded",
         limits::SESSION_ANSWER_BYTES_MAX
     )]
     ComparisonNotKept {
-        /// The sequence of the call.
+        /// The sequence number of the request.
         sequence: u64,
     },
-    /// A write that was applied, but other large answers of the same log entry left no room for its own.
+    /// The write was applied, but its response was dropped: other large responses had used up the log entry's budget.
     #[error(
         "the write was applied, but its response of {bytes} bytes was dropped because concurrent writes return too \
          much data: read the keys again"
     )]
     AnswerLeftOut {
-        /// What the answer had.
+        /// The size of the dropped response.
         bytes: u64,
     },
-    /// As [`AnswerLeftOut`](Self::AnswerLeftOut), but the write changed nothing and can be repeated.
+    /// As [`AnswerLeftOut`](Self::AnswerLeftOut), but the write changed nothing and can be retried.
     #[error("concurrent writes return too much data: try again")]
     AnswersTooLarge,
-    /// A sequence too far ahead.
+    /// The sequence number is too far ahead of the acknowledged one.
     #[error(
         "sequence {sequence} is more than {} above the acknowledged sequence {acknowledged_through} \
          (session_window_calls): acknowledge earlier responses first",
         limits::SESSION_WINDOW_CALLS
     )]
     BeyondWindow {
-        /// The sequence of the call.
+        /// The sequence number of the request.
         sequence: u64,
-        /// The greatest sequence acknowledged.
+        /// The greatest acknowledged sequence number.
         acknowledged_through: u64,
     },
-    /// A session that keeps too many answers to take another call.
+    /// The session's response cache is too full to accept another request.
     #[error(
         "the session's cached responses have almost reached {} bytes (session_answers_bytes_max): acknowledge earlier \
          responses first",
@@ -225,54 +225,54 @@ pub enum KvError {
     /// A compaction in the log that does not name the oldest revision to keep.
     #[error("older_than_ms and raise_to are not allowed in a replicated compaction command")]
     CompactByAge,
-    /// A revision that is too large for the store's revision to be raised to.
+    /// The store's revision cannot be raised this high.
     #[error("revision {requested} is too large: the revision can be raised to at most {RAISED_REVISION_MAX}")]
     RevisionTooLarge {
-        /// The revision asked for.
+        /// The requested revision.
         requested: Revision,
     },
-    /// Keys and values that would not fit in an answer.
+    /// The keys and values exceed the size limit of a response.
     #[error(
         "the answer would have more than {} bytes (answer_bytes_max): ask for fewer keys or previous values, or for a \
          smaller transaction",
         limits::ANSWER_BYTES_MAX
     )]
     AnswerTooLarge,
-    /// A revision that is gone.
+    /// The revision has been compacted.
     #[error("revision {requested} is compacted: the oldest one left is {minimum}")]
     Compacted {
-        /// The revision asked for.
+        /// The requested revision.
         requested: Revision,
-        /// The oldest one that can be read.
+        /// The oldest readable revision.
         minimum: Revision,
     },
-    /// A revision that is yet to come.
+    /// The revision is greater than the current one.
     #[error("revision {requested} has not been issued: the current one is {current}")]
     FutureRevision {
-        /// The revision asked for.
+        /// The requested revision.
         requested: Revision,
-        /// The newest one that can be read.
+        /// The current revision.
         current: Revision,
     },
-    /// Bytes in the log that are no command.
+    /// A command in the log cannot be decoded.
     #[error("the command cannot be decoded: {message}")]
     Undecodable {
-        /// What the decoder met.
+        /// The decoder's error.
         message: String,
     },
-    /// A change of users or roles that their rules forbid.
+    /// A change to users or roles is invalid.
     #[error(transparent)]
     Access(#[from] AccessError),
-    /// Somebody who may not do it.
+    /// The caller is not authenticated, or lacks a permission.
     #[error(transparent)]
     Denied(#[from] Denied),
-    /// A query through the interface of custom state machines.
+    /// The store received a query through the interface for custom state machines.
     #[error("the key-value store does not support custom queries")]
     NoQueries,
 }
 
 impl KvError {
-    /// The code that callers act on.
+    /// The error code that clients receive.
     #[must_use]
     pub fn code(&self) -> ErrorCode {
         match self {
@@ -301,13 +301,14 @@ impl KvError {
             | Self::RevisionTooLarge { .. }
             | Self::Undecodable { .. } => ErrorCode::InvalidArgument,
             Self::NoQueries => ErrorCode::Unsupported,
-            Self::Access(refused) => refused.code(),
+            Self::Access(rejected) => rejected.code(),
             Self::Denied(denied) => denied.code(),
             Self::NothingToKeep => ErrorCode::FailedPrecondition,
             Self::LeaseNotFound { .. } => ErrorCode::LeaseNotFound,
             Self::LeaseExists { .. } => ErrorCode::LeaseExists,
             Self::SessionExpired { .. } => ErrorCode::SessionExpired,
-            // Not `ResourceExhausted`: clients repeat that under another sequence, which would apply the command twice.
+            // Not `ResourceExhausted`: clients retry that error with a new sequence number, which would apply the
+            // command twice.
             Self::AlreadyAcknowledged { .. }
             | Self::AnswerNotKept { .. }
             | Self::ComparisonNotKept { .. }
@@ -322,7 +323,7 @@ impl KvError {
         }
     }
 
-    /// What became of the command.
+    /// Whether the command was applied.
     #[must_use]
     pub fn outcome(&self) -> v1::Outcome {
         match self {
@@ -344,24 +345,24 @@ impl KvError {
 }
 
 impl From<KvError> for v1::CommandError {
-    fn from(refusal: KvError) -> Self {
-        let outcome = match refusal.outcome() {
+    fn from(rejection: KvError) -> Self {
+        let outcome = match rejection.outcome() {
             v1::Outcome::NotApplied => v1::Outcome::Unspecified,
             outcome => outcome,
         };
-        let code = refusal.code().number().unsigned_abs();
-        // Sessions keep it: the text is left to whoever reads the answer.
-        if let KvError::Denied(denied) = &refusal {
+        let code = rejection.code().number().unsigned_abs();
+        // Sessions cache this error, so it has no text: the receiver of the response adds one.
+        if let KvError::Denied(denied) = &rejection {
             return Self { code, denial: denied.to_wire().into(), ..Self::default() };
         }
-        Self { code, message: refusal.to_string(), outcome: outcome.into(), ..Self::default() }
+        Self { code, message: rejection.to_string(), outcome: outcome.into(), ..Self::default() }
     }
 }
 
-/// Why a read of the history has no answer.
+/// Why a read at a past revision failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The request makes no sense.
+    /// The store rejected the request.
     #[error(transparent)]
     Refused(#[from] KvError),
     /// The history cannot be read.
@@ -370,34 +371,34 @@ pub enum ReadError {
     /// The revision is applied, but did not reach the history in time.
     #[error("revision {requested} did not become readable in time: the history is written up to {written}")]
     NotWritten {
-        /// The revision asked for.
+        /// The requested revision.
         requested: Revision,
-        /// The last one the history has.
+        /// The last revision that the history has.
         written: Revision,
     },
-    /// The caller has stopped waiting for the answer.
+    /// The read was cancelled, because the caller stopped waiting.
     #[error("the read was cancelled")]
     GivenUp,
 }
 
 impl ReadError {
-    /// The code that callers act on.
+    /// The error code that clients receive.
     #[must_use]
     pub fn code(&self) -> ErrorCode {
         match self {
-            Self::Refused(refused) => refused.code(),
+            Self::Refused(rejected) => rejected.code(),
             Self::Storage(_) => ErrorCode::Internal,
             Self::NotWritten { .. } | Self::GivenUp => ErrorCode::DeadlineExceeded,
         }
     }
 }
 
-/// A key as messages show it: escaped, and cut if it is long.
+/// A key formatted for messages: escaped, and truncated if it is long.
 #[derive(Clone, PartialEq, Eq)]
 pub struct KeyText(String);
 
 impl KeyText {
-    /// Bytes shown at most.
+    /// The maximum number of bytes shown.
     const BYTES_MAX: usize = 64;
 
     pub(crate) fn new(key: &[u8]) -> Self {

@@ -1,5 +1,5 @@
-//! Plans: the transactions of etcd's clients. All branches are chosen, and all steps checked, before the first write,
-//! so that hardly anything ever has to be rolled back.
+//! Plans: etcd's `Txn` requests. All branches are chosen and all steps are checked before the first write, so a
+//! rollback is rarely needed.
 
 use std::hint;
 
@@ -8,18 +8,18 @@ use d_engine_proto::v1::{self, plan_check::Target, plan_result::Result as Outcom
 use d_engine_proto::{LeaseId, Revision};
 
 use super::budget::{EntryBudget, key_value};
-use super::command::Attachment;
+use super::command::LeaseAttachment;
 use super::error::KvError;
 use super::etcd_range::{self, interval};
 use super::keys::Keys;
-use super::read::relates;
+use super::read::satisfies;
 use super::revision_writer::RevisionWriter;
-use super::rules::{required, validate_enum, validate_key};
 use super::store::Store;
+use super::validation::{required, validate_enum, validate_key};
 use crate::limits::PLAN_ANSWER_BYTES_MAX;
 use crate::storage::versions::{Change, KeyVersion};
 
-/// The branch of a plan that is applied, and those of the plans nested in it, in their order.
+/// The branch that the comparisons of a plan have selected, and the selected branches of its nested plans, in order.
 struct ChosenBranch<'a> {
     succeeded: bool,
     steps: &'a [v1::PlanStep],
@@ -27,24 +27,24 @@ struct ChosenBranch<'a> {
 }
 
 impl Store {
-    /// Answers a plan that cannot write.
+    /// Executes a read-only plan.
     ///
     /// # Errors
-    /// The first rule broken; [`KvError::NotReadOnly`].
+    /// The first validation error; [`KvError::NotReadOnly`].
     pub fn read_plan(&self, plan: &v1::Plan) -> Result<v1::PlanReply, KvError> {
         self.read_plan_within(plan, usize::MAX)
     }
 
-    /// As [`read_plan`](Self::read_plan). Fails with [`KvError::AnswerTooLarge`] if it may need more than `bytes_max` of
-    /// memory.
+    /// As [`read_plan`](Self::read_plan). Fails with [`KvError::AnswerTooLarge`] if it may need more than `bytes_max`
+    /// of memory.
     pub(crate) fn read_plan_within(&self, plan: &v1::Plan, bytes_max: usize) -> Result<v1::PlanReply, KvError> {
         validate(plan)?;
         if writes(plan) {
             return Err(KvError::NotReadOnly);
         }
-        // The writer needs a mutable store, and a copy costs nothing. The plan leaves it as it is.
+        // The writer needs a mutable store, and cloning is free. A read-only plan does not change the clone.
         let (revision, mut changes) = (self.revision().next(), Vec::new());
-        // Small keys take several times their encoded size.
+        // In memory, small keys take several times their encoded size.
         let encoded_bytes = bytes_max as u64 / 4;
         let mut writer = RevisionWriter { store: &mut self.clone(), revision, changes: &mut changes };
         match writer.plan(plan, &mut EntryBudget::of_read(encoded_bytes)) {
@@ -53,9 +53,9 @@ impl Store {
         }
     }
 
-    /// Applies a plan that is valid. On an error no key changed.
+    /// Applies a validated plan. An error leaves all keys unchanged.
     pub(super) fn apply_plan(&mut self, plan: &v1::Plan, changes: &mut Vec<Change>) -> Result<v1::PlanReply, KvError> {
-        self.begin_revisions(changes);
+        self.consume_first_revision(changes);
         self.state.newer_commands = true;
         let (before, mut budget) = (self.budget, self.budget);
         let reply = self.in_one_revision(changes, |writer| writer.plan(plan, &mut budget));
@@ -63,9 +63,9 @@ impl Store {
         reply
     }
 
-    /// Uses up the first revision, if there is none yet: to clients that send plans, revision 0 means that there is no
-    /// answer. It leaves a deletion of the empty key, which no watch is told of.
-    fn begin_revisions(&mut self, changes: &mut Vec<Change>) {
+    /// Advances a new store to revision 1, because etcd's clients treat revision 0 as the absence of a response. This
+    /// records a deletion of the empty key, which no watch reports.
+    fn consume_first_revision(&mut self, changes: &mut Vec<Change>) {
         if self.revision() == Revision(0) {
             self.in_one_revision(changes, |writer| writer.changes.push(Change::deletion(&[], writer.revision, None)));
         }
@@ -118,9 +118,9 @@ fn choose_branch<'a>(keys: &Keys, plan: &'a v1::Plan, budget: &mut EntryBudget) 
 fn holds(keys: &Keys, check: &v1::PlanCheck, budget: &mut EntryBudget) -> Result<bool, KvError> {
     let Some(interval) = interval(check.range.as_ref()) else { return Ok(holds_for(check, None)) };
     let mut found = false;
-    for leaf in keys.found_leaves(&interval) {
-        // Each version is a cache miss. In a loop as short as this one, the processor waits for many at once.
-        hint::black_box(leaf.iter().fold(0, |any, held| any | held.version));
+    for leaf in keys.leaves_in_interval(&interval) {
+        // Prefetch: each version is a cache miss, and in a loop this short the CPU overlaps many of them.
+        hint::black_box(leaf.iter().fold(0, |any, existing| any | existing.version));
         for version in leaf {
             budget.take_key()?;
             found = true;
@@ -132,27 +132,28 @@ fn holds(keys: &Keys, check: &v1::PlanCheck, budget: &mut EntryBudget) -> Result
     Ok(found || holds_for(check, None))
 }
 
-/// As etcd compares: numbers are signed, and a missing key has no value that any comparison could match.
-fn holds_for(check: &v1::PlanCheck, held: Option<&KeyVersion>) -> bool {
-    let number = |of: fn(&KeyVersion) -> u64| held.map_or(0, of).cast_signed();
-    let ordering = match (&check.target, held) {
-        (Some(Target::Value(value)), Some(held)) => held.value().cmp(value),
+/// Compares as etcd does: numbers are signed, and every value comparison fails for a missing key.
+fn holds_for(check: &v1::PlanCheck, existing: Option<&KeyVersion>) -> bool {
+    let number = |of: fn(&KeyVersion) -> u64| existing.map_or(0, of).cast_signed();
+    let ordering = match (&check.target, existing) {
+        (Some(Target::Value(value)), Some(existing)) => existing.value().cmp(value),
         (Some(Target::Value(_)), None) | (None, _) => return false,
-        (Some(Target::Version(version)), _) => number(|held| held.version).cmp(version),
-        (Some(Target::CreateRevision(revision)), _) => number(|held| held.create_revision.get()).cmp(revision),
-        (Some(Target::ModRevision(revision)), _) => number(|held| held.mod_revision.get()).cmp(revision),
-        (Some(Target::Lease(lease)), _) => number(|held| held.lease.get()).cmp(lease),
+        (Some(Target::Version(version)), _) => number(|existing| existing.version).cmp(version),
+        (Some(Target::CreateRevision(revision)), _) => number(|existing| existing.create_revision.get()).cmp(revision),
+        (Some(Target::ModRevision(revision)), _) => number(|existing| existing.mod_revision.get()).cmp(revision),
+        (Some(Target::Lease(lease)), _) => number(|existing| existing.lease.get()).cmp(lease),
     };
-    relates(check.relation(), ordering)
+    satisfies(check.relation(), ordering)
 }
 
 impl RevisionWriter<'_> {
-    /// Applies a plan that is valid. On an error nothing changed.
+    /// Applies a validated plan. An error leaves the store unchanged.
     pub(super) fn plan(&mut self, plan: &v1::Plan, budget: &mut EntryBudget) -> Result<v1::PlanReply, KvError> {
         let chosen = choose_branch(&self.store.keys, plan, budget)?;
         self.check_steps(&chosen)?;
         let began = self.changes.len();
-        // Only an answer that is too large is found out after a write, and a single step answers before it writes.
+        // The only error that can follow a write is a response that is too large. A single step builds its response
+        // before it writes, so it needs no copy for a rollback.
         let before = (chosen.steps.len() > 1 || !chosen.nested.is_empty()).then(|| self.store.clone());
         let reply = self.execute(&chosen, began, budget);
         if let (Err(_), Some(before)) = (&reply, before) {
@@ -163,7 +164,7 @@ impl RevisionWriter<'_> {
         reply
     }
 
-    /// Checks everything that could refuse a step.
+    /// Checks the preconditions of all steps, before the first write.
     fn check_steps(&self, chosen: &ChosenBranch<'_>) -> Result<(), KvError> {
         let mut nested = chosen.nested.iter();
         for step in chosen.steps {
@@ -184,7 +185,7 @@ impl RevisionWriter<'_> {
         Ok(())
     }
 
-    /// Whether a revision can be read, if one is named.
+    /// Checks that a revision is neither compacted nor in the future. 0 means the current revision.
     fn check_readable(&self, requested: Revision) -> Result<(), KvError> {
         let (current, minimum) = (self.store.revision(), self.store.compacted());
         if requested == Revision(0) {
@@ -225,27 +226,27 @@ impl RevisionWriter<'_> {
     }
 
     fn put_planned(&mut self, put: &v1::PlanPut, budget: &mut EntryBudget) -> Result<v1::PlanPutResult, KvError> {
-        let held = self.store.keys.get(&put.key).cloned();
-        let previous = held.as_ref().filter(|_| put.return_previous);
-        previous.map_or(Ok(()), |held| budget.take(held, true))?;
+        let existing = self.store.keys.get(&put.key).cloned();
+        let previous = existing.as_ref().filter(|_| put.return_previous);
+        previous.map_or(Ok(()), |existing| budget.take(existing, true))?;
         let previous = previous.map(key_value);
-        let (value, attachment) = match &held {
-            Some(held) => (
-                if put.keep_value { held.value() } else { &put.value },
-                if put.keep_lease { self.attachment_of(held) } else { Attachment::new(put.lease, 0) },
+        let (value, attachment) = match &existing {
+            Some(existing) => (
+                if put.keep_value { existing.value() } else { &put.value },
+                if put.keep_lease { self.attachment_of(existing) } else { LeaseAttachment::new(put.lease, 0) },
             ),
-            None => (&put.value[..], Attachment::new(put.lease, 0)),
+            None => (&put.value[..], LeaseAttachment::new(put.lease, 0)),
         };
         self.put(&put.key, value, attachment)?;
         Ok(v1::PlanPutResult { previous })
     }
 
-    /// Attaches a key to the same lease again. One that a put made for the key ends with the next put, so the key gets
-    /// a new one.
-    fn attachment_of(&self, held: &KeyVersion) -> Attachment {
-        match self.store.leases.own_ttl_ms(held.lease) {
-            Some(ttl_ms) => Attachment::OwnLease { ttl_ms },
-            None => Attachment::new(held.lease.get(), 0),
+    /// The attachment that preserves a key's lease. An implicit lease ends with the key's next put, so the key gets a
+    /// new one with the same TTL.
+    fn attachment_of(&self, existing: &KeyVersion) -> LeaseAttachment {
+        match self.store.leases.own_ttl_ms(existing.lease) {
+            Some(ttl_ms) => LeaseAttachment::OwnLease { ttl_ms },
+            None => LeaseAttachment::new(existing.lease.get(), 0),
         }
     }
 
@@ -256,7 +257,7 @@ impl RevisionWriter<'_> {
     ) -> Result<v1::PlanDeletionResult, KvError> {
         let Some(interval) = interval(deletion.range.as_ref()) else { return Ok(v1::PlanDeletionResult::default()) };
         let mut previous = Vec::new();
-        for version in self.store.keys.found(&interval) {
+        for version in self.store.keys.in_interval(&interval) {
             budget.take_key()?;
             if deletion.return_previous {
                 budget.take(version, true)?;

@@ -1,8 +1,8 @@
 //! Hashes by which members compare their states.
 //!
 //! [`Store::hash`] covers everything that members must agree on: keys with their revisions and leases, leases and
-//! sessions with their deadlines, users and roles, the counters. It may take long, so it is made from a copy, while the store goes on:
-//! never as a part of applying an entry.
+//! sessions with their deadlines, users and roles, and the counters. Hashing may take long, so it runs on a clone while
+//! the store keeps serving, and never as part of applying an entry.
 
 use std::hash::Hasher;
 
@@ -17,8 +17,8 @@ use super::past::PastStore;
 use super::store::Store;
 use crate::storage::versions::KeyVersion;
 
-/// The kind of hash that [`Store::hash`] makes. Hashes of different kinds cannot be compared, so every change of it
-/// takes a new number.
+/// The version of the algorithm of [`Store::hash`]. Hashes of different versions cannot be compared, so every change to
+/// the algorithm needs a new number.
 pub const STATE_HASH_KIND: u32 = 1;
 
 impl Store {
@@ -60,7 +60,7 @@ impl Store {
             hasher.write_u64(id.get());
             write_bytes(&mut hasher, &record);
         }
-        // Without users, the hash is that of members which know none.
+        // Without users this adds nothing, so the hash equals that of older members, which do not support users.
         for (number, record) in self.access.records() {
             hasher.write_u64(number);
             write_bytes(&mut hasher, &record);
@@ -68,7 +68,7 @@ impl Store {
         hasher.finish()
     }
 
-    /// The hash of all keys, with their values and revisions. The revision at which they are read is no part of it.
+    /// The hash of all keys, with their values and revisions. It does not include the revision at which they are read.
     #[must_use]
     pub fn hash_keys(&self) -> u32 {
         self.keys.iter().fold(0, with_key)
@@ -76,7 +76,7 @@ impl Store {
 }
 
 impl PastStore {
-    /// As [`Store::hash_keys`], of this revision.
+    /// As [`Store::hash_keys`], at this revision.
     ///
     /// # Errors
     /// As [`select`](Self::select).

@@ -1,5 +1,5 @@
-//! Builds a store from another system's history, which brings its own revisions, versions and lease IDs. No log entry
-//! is involved.
+//! Builds a store from an imported history, which brings its own revisions, versions and lease IDs. The import bypasses
+//! the Raft log.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -11,8 +11,8 @@ use d_engine_proto::v1::{self, access_change};
 use d_engine_proto::{Epoch, LeaseId, Revision, SessionId};
 
 use super::access::AccessError;
-use super::rules::RAISED_REVISION_MAX;
 use super::store::Store;
+use super::validation::RAISED_REVISION_MAX;
 use crate::feature_level::FeatureLevel;
 use crate::state_machine::StoreTime;
 use crate::storage::versions::{Change, KeyVersion, Record, RecordKey, RecordValue, Submission, VersionStore};
@@ -21,11 +21,11 @@ use crate::storage::{LogPosition, StorageError};
 /// Changes are submitted once they hold this much memory and their revision is complete.
 const SUBMISSION_BYTES: usize = 256 << 10;
 
-/// A store that is being built: first its history, then its leases and users.
+/// A store under construction. The history is added first, then the leases and users.
 pub(crate) struct Importer {
     store: Store,
     versions: VersionStore,
-    /// Not submitted yet, in the order of revisions.
+    /// The changes that are not submitted yet, in revision order.
     changes: Vec<Change>,
     changes_bytes: usize,
     records: BTreeMap<RecordKey, Record>,
@@ -35,11 +35,12 @@ impl Importer {
     /// The greatest revision that a store may begin with.
     pub(crate) const REVISION_MAX: Revision = Revision(RAISED_REVISION_MAX);
 
-    /// Begins a store in a directory that does not exist yet.
+    /// Creates an empty store in a directory that does not exist yet.
     pub(crate) fn create(path: &Path) -> Result<Self, StorageError> {
         let versions = VersionStore::open(path)?;
         let mut store = Store::default();
-        // Every member is created by this version, so the first transaction need not wait for all of them to say so.
+        // Every member is created by this version, so the first etcd transaction need not wait for all members to
+        // report their feature level.
         store.state.newer_commands = true;
         Ok(Self { store, versions, changes: Vec::new(), changes_bytes: 0, records: BTreeMap::new() })
     }
@@ -66,7 +67,7 @@ impl Importer {
         Ok(())
     }
 
-    /// Sets the current revision, which no change exceeds, the oldest one that can be read, and the restore epoch.
+    /// Sets the current revision, which no change may exceed, the oldest readable revision, and the restore epoch.
     pub(crate) fn end_history(
         &mut self,
         revision: Revision,
@@ -79,8 +80,8 @@ impl Importer {
         Ok(())
     }
 
-    /// Adds all leases, each with its TTL in milliseconds and whether a put made it for its key, and attaches their keys.
-    /// The store assigns IDs after `last`.
+    /// Adds all leases, and attaches their keys. Each item has the ID, the TTL in milliseconds, and whether it is the
+    /// implicit lease of one key. The store assigns new IDs after `last`.
     pub(crate) fn add_leases(&mut self, granted: impl Iterator<Item = (LeaseId, u64, bool)>, last: LeaseId) {
         let Store { keys, leases, state, .. } = &mut self.store;
         state.last_lease = last;
@@ -102,7 +103,8 @@ impl Importer {
         Ok(())
     }
 
-    /// Takes over what only a backup of d-engine has: the records of users and roles, and the rest of the state.
+    /// Imports the data that only a d-engine backup has: the records of users and roles, the last session ID and the
+    /// feature level.
     pub(crate) fn continue_backup(
         &mut self,
         access: &BTreeMap<u64, Vec<u8>>,
@@ -126,7 +128,7 @@ impl Importer {
         self.store.hash()
     }
 
-    /// Validates the store and makes it durable, as that of a cluster whose log begins after `position`.
+    /// Validates the store and makes it durable, as the state of a cluster whose log begins after `position`.
     pub(crate) fn finish(mut self, position: LogPosition, membership: Bytes) -> Result<(), StorageError> {
         self.store.state.position = Some(position);
         self.store.state.membership = Some((position, membership));

@@ -1,4 +1,4 @@
-//! The simulation's access to the store, which it compares with a model.
+//! Hooks through which the simulation inspects the store, to compare it with a model.
 
 use std::sync::OnceLock;
 
@@ -14,7 +14,7 @@ use crate::storage::versions::Change;
 /// Called whenever a store has applied an entry. The store is still locked.
 pub static ON_APPLIED: OnceLock<fn(Applied)> = OnceLock::new();
 
-/// An entry, and what it has led to.
+/// An applied entry and its results.
 #[derive(Debug)]
 pub struct Applied {
     /// The entry.
@@ -28,7 +28,8 @@ pub struct Applied {
 }
 
 impl Store {
-    /// Reads the whole store, so only a simulation can afford it for each entry.
+    /// Validates the store and calls [`ON_APPLIED`]. Scans the whole store, so only a simulation can afford it for each
+    /// entry.
     pub(super) fn inspect(&self, entry: &CommittedEntry, effects: &Effects) {
         assert_eq!(self.validate(), Ok(()), "after entry {}", entry.position.index);
         if let Some(on_applied) = ON_APPLIED.get() {
@@ -55,7 +56,7 @@ impl Store {
         self.sessions.records().collect()
     }
 
-    /// Whether commands can be denied.
+    /// Whether authentication is enabled.
     #[must_use]
     pub fn has_authentication(&self) -> bool {
         self.access().mode() == v1::AccessMode::On

@@ -1,9 +1,9 @@
-//! An interval of keys: what a range, a deletion or a watch covers.
+//! An interval of keys, as used by range reads, range deletions and watches.
 
 use bytes::Bytes;
 use d_engine_proto::v1;
 
-/// The keys from `start` (inclusive) to `end` (exclusive; `None`: to the last).
+/// The keys from `start` (inclusive) to `end` (exclusive; `None`: unbounded).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Interval {
     pub(crate) start: Bytes,
@@ -21,7 +21,7 @@ impl Interval {
         *self.start <= *key && self.end.as_ref().is_none_or(|end| *key < **end)
     }
 
-    /// The key of an interval that can hold no other.
+    /// The only key, if the interval covers exactly one key.
     pub(crate) fn one_key(&self) -> Option<&Bytes> {
         let (last, rest) = self.end.as_deref()?.split_last()?;
         (*last == 0 && *rest == self.start).then_some(&self.start)

@@ -1,4 +1,4 @@
-//! What must hold of the store between any two entries. If the node went on without it, replicas could diverge.
+//! The invariants of the store between entries. If a node continued after a violation, replicas could diverge.
 
 use bytes::Bytes;
 use d_engine_proto::{LeaseId, Revision, limits};
@@ -7,7 +7,7 @@ use super::store::Store;
 use crate::state_machine::StoreTime;
 use crate::storage::versions::{KeyVersion, RecordKey};
 
-/// An invariant that does not hold.
+/// A violated invariant.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Violation {
     /// `compacted <= revision`.
@@ -22,16 +22,16 @@ pub(super) enum Violation {
     /// Every deadline and attachment belongs to a lease that exists.
     #[error("a lease is missing to which a key or a deadline belongs")]
     LeaseMissing,
-    /// Every deadline belongs to a session that exists, and no more than the bound do.
+    /// Every deadline belongs to a session that exists, and the number of sessions is within the limit.
     #[error("a session is missing to which a deadline belongs, or there are too many")]
     SessionMissing,
 }
 
 impl Store {
-    /// Checks what must hold between any two entries.
+    /// Checks the invariants that hold between entries.
     ///
     /// # Errors
-    /// The first thing that does not hold.
+    /// The first violation.
     pub(super) fn validate(&self) -> Result<(), Violation> {
         if self.compacted() > self.revision() {
             return Err(Violation::CompactedAhead);
@@ -56,7 +56,7 @@ impl Store {
                 return violation("keys ascend");
             }
             if version.lease != LeaseId(0) {
-                if !self.leases.contains(version.lease) || !self.leases.knows(version.lease, version.key()) {
+                if !self.leases.contains(version.lease) || !self.leases.is_attached(version.lease, version.key()) {
                     return violation("a leased key is known to its lease");
                 }
                 leased += 1;

@@ -8,14 +8,14 @@ use d_engine_proto::v1::{self, command::Command, plan_step::Step, txn_operation:
 
 use super::error::KeyText;
 
-/// Keys that an operation names.
+/// The key or the range that an operation accesses.
 #[derive(Clone, Copy)]
 pub(crate) enum Keys<'a> {
     One(&'a [u8]),
     Range(&'a v1::KeyRange),
 }
 
-/// What an operation does with keys.
+/// One access of an operation to keys.
 #[derive(Clone, Copy)]
 pub(crate) enum KeyAccess<'a> {
     Read(Keys<'a>),
@@ -50,7 +50,7 @@ impl<T: AccessesKeys> AccessesKeys for Arc<T> {
     }
 }
 
-/// What a command does with keys; `None`: it is about something else.
+/// The key accesses of a command; `None` for an administrative or internal command.
 pub(crate) fn keys_of_command(command: &Command) -> Option<&dyn AccessesKeys> {
     match command {
         Command::Put(put) => Some(put),
@@ -75,7 +75,7 @@ pub(crate) fn keys_of_command(command: &Command) -> Option<&dyn AccessesKeys> {
     }
 }
 
-/// Whether a command does something with keys for which `is_wanted` holds.
+/// Whether any key access of a command satisfies `is_wanted`.
 pub(crate) fn any_access(command: &Command, is_wanted: impl Fn(KeyAccess<'_>) -> bool) -> bool {
     let mut found = false;
     if let Some(operation) = keys_of_command(command) {
@@ -126,7 +126,7 @@ impl AccessesKeys for v1::DeleteRangeRequest {
 impl AccessesKeys for v1::CompareAndSwapRequest {
     fn visit_accesses(&self, visit: Visitor<'_>) {
         visit(KeyAccess::Put { key: &self.key, value: &self.value, lease: self.lease, ttl_ms: 0 });
-        // Its answer has the value, if that is another one than expected.
+        // The response reveals the current value if it differs from the expected one.
         visit(KeyAccess::Read(Keys::One(&self.key)));
     }
 }
@@ -151,7 +151,7 @@ impl AccessesKeys for v1::TxnRequest {
                 Some(Operation::DeleteRange(delete)) => delete.visit_accesses(visit),
                 Some(Operation::Increment(increment)) => increment.visit_accesses(visit),
                 Some(Operation::Txn(nested)) => nested.visit_accesses(visit),
-                // Refused later, as malformed.
+                // Validation rejects this later.
                 None => {}
             }
         }
@@ -179,7 +179,7 @@ impl AccessesKeys for v1::Plan {
     }
 }
 
-/// An answer that has what was replaced is also a read.
+/// Returning the previous value counts as a read.
 fn visit_previous(is_returned: bool, keys: Keys<'_>, visit: Visitor<'_>) {
     if is_returned {
         visit(KeyAccess::Read(keys));
@@ -198,7 +198,7 @@ impl<T: AccessesKeys> AccessesKeys for Box<T> {
     }
 }
 
-/// What is about no keys in particular.
+/// For operations that access no keys.
 impl AccessesKeys for () {}
 
 // Only the store knows the keys of a lease.

@@ -1,10 +1,10 @@
-//! The current keys in byte order, as a persistent B+ tree. A copy costs nothing and shares the nodes that later
-//! changes leave alone, so a slow reader takes one. While there are no copies, changes are made in place.
+//! The current keys in byte order, as a copy-on-write B+ tree. A clone is free and shares the nodes that later changes
+//! do not touch, so a slow reader works on a clone. While there are no clones, changes are made in place.
 //!
-//! Leases and sessions are kept in the maps of the crate `imbl`. For keys, those cost too much: a put searches them
-//! twice, for the last version and for the place of the new one, and each search compares the first bytes of keys, which
-//! are the same wherever keys are paths. Here it is one search, which compares what the keys of a node do not share. A
-//! put took 790 instructions less of 2522, or 2000 less with keys such as `/registry/pods/default/web-00000001`.
+//! Leases and sessions use the maps of the crate `imbl`, which are too slow for keys. A put searches such a map twice,
+//! for the previous version and to insert the new one, and each search compares the first bytes of the keys, which are
+//! identical when keys are paths. This tree needs one search, which skips the prefix that the keys of a node share.
+//! That saved 790 of the 2522 instructions of a put, and 2000 with keys such as `/registry/pods/default/web-00000001`.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::{iter, mem};
@@ -12,7 +12,7 @@ use std::{iter, mem};
 use triomphe::{Arc, ThinArc};
 
 use super::interval::Interval;
-use super::run::{ITEMS_MAX, Keyed, Run};
+use super::node_items::{ITEMS_MAX, Keyed, NodeItems};
 use crate::storage::versions::{Change, KeyVersion};
 
 /// Every key that exists, with its current version.
@@ -20,57 +20,62 @@ use crate::storage::versions::{Change, KeyVersion};
 pub(super) struct Keys {
     root: Node,
     len: usize,
-    /// Sum of what each takes, see [`bytes_of`].
+    /// The total memory use of all keys; see [`bytes_of`].
     bytes: usize,
-    /// Sum of their lengths.
+    /// The total length of all keys.
     key_bytes: usize,
 }
 
-/// What a key takes of memory besides its bytes and those of its value: numbers, its place in the tree, and what the
-/// allocator rounds up.
+/// Memory overhead of a key besides its bytes and its value: the version numbers, its slot in the tree, and allocator
+/// rounding.
 const KEY_OVERHEAD_BYTES: usize = 100;
 
 /// A node with fewer items is merged with a neighbour, if both fit into one.
 const MERGE_BELOW: usize = 9;
 
-/// All leaves are equally deep.
+/// A node of the tree. All leaves have the same depth.
 #[derive(Clone)]
 enum Node {
-    Leaf(Arc<Run<KeyVersion>>),
-    Branch(Arc<Run<Child>>),
+    Leaf(Arc<NodeItems<KeyVersion>>),
+    Branch(Arc<NodeItems<Child>>),
 }
 
-/// The keys from `start` to the start of the next child; the first child also has the keys before its start. The starts
-/// ascend.
+/// A subtree with the keys from `start` up to the `start` of the next child. The first child also has the keys before
+/// its `start`. Children are sorted by `start`.
 struct Child {
     start: ThinArc<(), u8>,
     /// Changed only through [`node_mut`](Self::node_mut).
     node: Node,
-    /// The number of keys below it; 0: not counted since it changed. Readers count, so that a put need not go back up
-    /// the tree once it knows that its key is new.
-    counted: AtomicUsize,
+    /// The number of keys in the subtree; 0: not counted since the last change. Readers compute it lazily, so that a
+    /// put need not walk back up the tree once it knows that its key is new.
+    cached_count: AtomicUsize,
 }
 
 impl Clone for Child {
     fn clone(&self) -> Self {
-        Self { start: self.start.clone(), node: self.node.clone(), counted: self.counted.load(Relaxed).into() }
+        Self {
+            start: self.start.clone(),
+            node: self.node.clone(),
+            cached_count: self.cached_count.load(Relaxed).into(),
+        }
     }
 }
 
 impl Child {
     fn node_mut(&mut self) -> &mut Node {
-        *self.counted.get_mut() = 0;
+        *self.cached_count.get_mut() = 0;
         &mut self.node
     }
 
+    /// The number of keys in the subtree, which is cached until the subtree changes.
     fn count(&self) -> usize {
-        let mut count = self.counted.load(Relaxed);
+        let mut count = self.cached_count.load(Relaxed);
         if count == 0 {
             count = match &self.node {
                 Node::Leaf(versions) => versions.len(),
                 Node::Branch(children) => children.iter().map(Self::count).sum(),
             };
-            self.counted.store(count, Relaxed);
+            self.cached_count.store(count, Relaxed);
         }
         count
     }
@@ -93,7 +98,7 @@ impl Keys {
         self.len
     }
 
-    /// About how much memory all keys take. Costs nothing.
+    /// Approximate memory use of all keys. Takes constant time.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -112,7 +117,7 @@ impl Keys {
         }
     }
 
-    /// Puts the next version of a key, which `next` makes of the current one, if there is one.
+    /// Stores the next version of a key, which `next` builds from the current version, if there is one.
     pub(super) fn put(&mut self, key: &[u8], next: impl FnOnce(Option<&KeyVersion>) -> KeyVersion) -> Change {
         let mut node = &mut self.root;
         let versions = loop {
@@ -126,9 +131,9 @@ impl Keys {
         };
         match versions.find(key) {
             Ok(at) => {
-                let held = &mut versions[at];
-                let after = next(Some(held));
-                let before = mem::replace(held, after.clone());
+                let existing = &mut versions[at];
+                let after = next(Some(existing));
+                let before = mem::replace(existing, after.clone());
                 self.bytes = self.bytes + bytes_of(&after) - bytes_of(&before);
                 Change::put(after, Some(before))
             }
@@ -137,7 +142,7 @@ impl Keys {
                 if !versions.is_full() {
                     versions.insert(at, after.clone());
                 } else if let Some(right) = self.root.insert(after.clone()) {
-                    let mut halves = Run::default();
+                    let mut halves = NodeItems::default();
                     halves.insert(0, mem::take(&mut self.root).into());
                     halves.insert(1, right.into());
                     self.root = Node::Branch(Arc::new(halves));
@@ -176,7 +181,8 @@ impl Keys {
             (len, bytes, key_bytes) = (len - 1, bytes - bytes_of(version), key_bytes - version.key().len());
             removed(version.clone());
         }
-        // Whole subtrees go at once. The keys in the few leaves at both ends go one by one, which rebalances the tree.
+        // Inner subtrees are removed whole. The keys in the few leaves at both ends are removed one by one, which
+        // rebalances the tree.
         if self.len - len > ITEMS_MAX {
             self.root.remove_inner(&interval.start, interval.end.as_deref());
         }
@@ -194,7 +200,7 @@ impl Keys {
         self.leaves(interval).flatten()
     }
 
-    /// The same, leaf by leaf.
+    /// As [`interval`](Self::interval), leaf by leaf.
     pub(super) fn leaves<'a>(&'a self, interval: &'a Interval) -> impl DoubleEndedIterator<Item = &'a [KeyVersion]> {
         self.root.leaves(&interval.start, interval.end.as_deref())
     }
@@ -207,8 +213,8 @@ impl Keys {
         self.root.count(&interval.start, interval.end.as_deref(), Child::count)
     }
 
-    /// About how many keys there are from `start` (inclusive) to `end` (exclusive; `None`: to the last). Exact for a
-    /// few keys. Visits only the nodes near the paths to both ends.
+    /// Estimates the number of keys from `start` (inclusive) to `end` (exclusive; `None`: unbounded). Exact for a few
+    /// keys. Visits only the nodes near the paths to both ends.
     pub(super) fn estimate(&self, start: &[u8], end: Option<&[u8]>) -> usize {
         self.root.count(start, end, |child| child.node.typical_len()).min(self.len)
     }
@@ -220,7 +226,7 @@ impl From<Node> for Child {
             Node::Leaf(versions) => ThinArc::from_header_and_slice((), versions[0].key()),
             Node::Branch(children) => children[0].start.clone(),
         };
-        Self { start, node, counted: AtomicUsize::new(0) }
+        Self { start, node, cached_count: AtomicUsize::new(0) }
     }
 }
 
@@ -296,7 +302,7 @@ impl Node {
         children[first].node_mut().remove_inner(start, end);
     }
 
-    /// `whole` counts a child that lies between the paths to `start` and to `end`.
+    /// Counts the keys from `start` to `end`. `whole` counts a child that lies entirely between the paths to both ends.
     fn count(&self, start: &[u8], end: Option<&[u8]>, whole: fn(&Child) -> usize) -> usize {
         match self {
             Self::Leaf(versions) => versions_between(versions, start, end).len(),
@@ -314,7 +320,7 @@ impl Node {
         }
     }
 
-    /// How many keys there would be below this node if all its children were like the middle one.
+    /// Estimates the number of keys in this subtree, assuming that all children are the size of the middle one.
     fn typical_len(&self) -> usize {
         match self {
             Self::Leaf(versions) => versions.len(),
@@ -322,7 +328,7 @@ impl Node {
         }
     }
 
-    /// The versions of the keys from `start` (inclusive) to `end` (exclusive; `None`: to the last), leaf by leaf.
+    /// The versions of the keys from `start` (inclusive) to `end` (exclusive; `None`: unbounded), leaf by leaf.
     fn leaves<'a>(
         &'a self,
         start: &'a [u8],
@@ -341,29 +347,29 @@ impl Node {
     }
 }
 
-/// About how much memory a key takes.
+/// Approximate memory use of a key.
 pub(super) fn bytes_of(version: &KeyVersion) -> usize {
     KEY_OVERHEAD_BYTES + version.key().len() + version.value().len()
 }
 
-/// The child that a key belongs to.
-fn child_of(children: &Run<Child>, key: &[u8]) -> usize {
+/// The index of the child that covers a key.
+fn child_of(children: &NodeItems<Child>, key: &[u8]) -> usize {
     children.find(key).unwrap_or_else(|at| at.saturating_sub(1))
 }
 
-/// The children that `start` and `end` belong to.
-fn children_between(children: &Run<Child>, start: &[u8], end: Option<&[u8]>) -> (usize, usize) {
+/// The indexes of the children that cover `start` and `end`.
+fn children_between(children: &NodeItems<Child>, start: &[u8], end: Option<&[u8]>) -> (usize, usize) {
     (child_of(children, start), end.map_or(children.len() - 1, |end| child_of(children, end)))
 }
 
-fn versions_between<'a>(versions: &'a Run<KeyVersion>, start: &[u8], end: Option<&[u8]>) -> &'a [KeyVersion] {
-    let place = |key: &[u8]| versions.find(key).unwrap_or_else(|at| at);
-    let first = if start.is_empty() { 0 } else { place(start) };
-    versions.get(first..end.map_or(versions.len(), place)).unwrap_or_default()
+fn versions_between<'a>(versions: &'a NodeItems<KeyVersion>, start: &[u8], end: Option<&[u8]>) -> &'a [KeyVersion] {
+    let index_of = |key: &[u8]| versions.find(key).unwrap_or_else(|at| at);
+    let first = if start.is_empty() { 0 } else { index_of(start) };
+    versions.get(first..end.map_or(versions.len(), index_of)).unwrap_or_default()
 }
 
 /// Merges a child with the next one, if both fit into one.
-fn merge(children: &mut Run<Child>, at: usize) {
+fn merge(children: &mut NodeItems<Child>, at: usize) {
     let Some([left, right]) = children.get_mut(at..at + 2) else { return };
     if left.node.len() + right.node.len() > ITEMS_MAX {
         return;
@@ -394,7 +400,7 @@ mod tests {
 
     #[test]
     fn keys_are_in_the_order_of_their_bytes_and_found_whatever_they_begin_with() {
-        // Shorter than a prefix, as long, longer; and those that a prefix filled up with zeros could not tell apart.
+        // Keys shorter than the 8-byte prefix, as long, and longer; and keys whose zero-padded prefixes are equal.
         let mut expected: Vec<Vec<u8>> = Vec::new();
         for length in 1..=10 {
             for last in [0, 1, b'a', 0xff] {
@@ -478,7 +484,7 @@ mod tests {
         }
     }
 
-    /// Keys as people make them: numbers, paths with much in common and with little, one the beginning of another.
+    /// Realistic keys: numbers, paths with long and short common prefixes, and keys that are prefixes of others.
     fn any_key(rng: &mut fastrand::Rng, keys: u32) -> Vec<u8> {
         let number = rng.u32(..keys);
         match rng.u8(..6) {
@@ -502,7 +508,8 @@ mod tests {
             }
             let (start, end) = (any_key(&mut rng, 1_000_000), any_key(&mut rng, 1_000_000));
             let interval = Interval { start: start.into(), end: (round % 7 != 6).then(|| end.into()) };
-            let within: Vec<_> = expected.values().filter(|held| interval.contains(held.key())).cloned().collect();
+            let within: Vec<_> =
+                expected.values().filter(|existing| interval.contains(existing.key())).cloned().collect();
             let estimate = keys.estimate(&interval.start, interval.end.as_deref());
             assert!(round > 0 || (within.len() / 8..=within.len() * 8).contains(&estimate), "{estimate}");
             assert_eq!(keys.count(&interval), within.len());
@@ -524,17 +531,17 @@ mod tests {
         let (mut keys, mut expected) = (Keys::default(), BTreeMap::new());
         let mut copies = Vec::new();
         for step in 1..=40_000 {
-            // It grows to thousands of keys, shrinks to a few, and so on.
+            // The tree alternately grows to thousands of keys and shrinks to a few.
             let (shrinks, any) = (step / 10_000 % 2 == 1, if step % 20_000 < 5_000 { 100 } else { 5_000 });
             let key = any_key(&mut rng, any);
             if rng.u8(..4) == 0 || (shrinks && rng.u8(..8) != 0) {
-                // What is left is found soon.
+                // Remove the next existing key, so that the tree also shrinks when few keys are left.
                 let key = expected.range(key.clone()..).next().map_or(key, |(key, _): (&Vec<u8>, _)| key.clone());
                 assert_eq!(keys.remove(&key), expected.remove(&key));
             } else {
                 let before = expected.insert(key.clone(), version(&key, step));
-                let change = keys.put(&key, |held| {
-                    assert_eq!(held, before.as_ref());
+                let change = keys.put(&key, |existing| {
+                    assert_eq!(existing, before.as_ref());
                     version(&key, step)
                 });
                 assert_eq!(change, Change::put(version(&key, step), before));

@@ -1,9 +1,11 @@
 //! Leases, their deadlines, and the keys attached to them. [`RevisionWriter`](super::revision_writer::RevisionWriter)
 //! deletes the keys of a lease that ends.
 //!
-//! A lease ends when an entry's store time reaches its deadline. Once it has been renewed, the leader keeps it in its
-//! memory: the deadline here is then only the earliest possible end, and the leader's review decides
-//! (`engine::lease::keeper`).
+//! A lease expires when the store time of an entry reaches its deadline. After its first renewal, a lease is *kept* by
+//! the leader, which renews it in memory without log entries. The deadline here is then only the earliest possible
+//! expiry, and the leader extends or expires the lease with a *review* command (see `engine::lease`).
+//!
+//! A put with a TTL creates an *implicit* lease, to which only that key is attached (`of_one_key`).
 
 use std::fmt;
 use std::ops::Bound;
@@ -22,54 +24,55 @@ use crate::limits::EXPIRIES_PER_ENTRY_MAX;
 use crate::state_machine::StoreTime;
 use crate::storage::versions::{Record, RecordKey, RecordValue};
 
-/// What a lease takes of memory. Measured with 60 000 in a restarted node: 300 bytes; 40 more are for its renewals, which
-/// the leader remembers.
+/// Memory use of a lease: 300 bytes, measured with 60 000 leases in a restarted node, and 40 for the renewals that the
+/// leader tracks.
 const LEASE_BYTES: usize = 340;
-/// What a leased key takes besides its bytes, of which the leases have a copy. Measured in the same way.
+/// Memory overhead of an attached key, besides the copy of its bytes in [`Leases`]. Measured as for [`LEASE_BYTES`].
 pub(super) const ATTACHED_BYTES: usize = 100;
 
-/// All leases. As [`Keys`](super::keys::Keys): a copy costs nothing.
+/// All leases. Cloning is free, as for [`Keys`](super::keys::Keys).
 #[derive(Clone, Default)]
 pub(super) struct Leases {
     by_id: OrdMap<LeaseId, Lease>,
-    /// Every leased key, with its lease. One set for all leases: most have a single key, for which a set of their own
-    /// would be large.
+    /// Every attached key, with its lease. All leases share one set, because most have a single key, for which a
+    /// separate set would waste memory.
     attached: OrdSet<(LeaseId, Bytes)>,
-    /// Length of all leased keys.
+    /// The total length of all attached keys.
     attached_bytes: usize,
     /// The deadline of every lease that the leader does not keep.
     deadlines: OrdSet<(StoreTime, LeaseId)>,
     /// The deadline of every lease that the leader keeps.
     reviews: OrdSet<(StoreTime, LeaseId)>,
-    /// The leases whose record the entry being applied changes, some more than once; none between two entries.
+    /// The leases whose record the current entry has changed, possibly with duplicates. Empty between entries.
     dirty: Vec<LeaseId>,
 }
 
-/// A lease apart from its keys: what its record holds.
+/// The state of a lease, without its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Lease {
     pub(super) ttl_ms: u64,
     pub(super) deadline: StoreTime,
-    /// Made by a put for its key: ends with the next put or deletion of that, and no other key is ever attached.
+    /// Whether this is the implicit lease of a put with a TTL. It ends with the key's next put or deletion, and no
+    /// other key is ever attached to it.
     pub(super) of_one_key: bool,
-    /// Kept by the leader; never one of one key.
+    /// Whether the leader renews the lease in memory. Never set for an implicit lease.
     pub(super) kept: bool,
-    /// Not in the record: follows from the keys.
+    /// Derived from the keys, and not stored in the record.
     pub(super) key_count: u64,
 }
 
-/// A lease as of one moment.
+/// A read-only view of a lease.
 #[derive(Clone, Copy)]
 pub struct LeaseView<'a> {
-    /// Its id.
+    /// The ID of the lease.
     pub id: LeaseId,
-    /// How long it lives after it was granted or renewed.
+    /// How long the lease lives after a grant or a renewal.
     pub ttl: Duration,
-    /// When it is due; if it is kept by the leader, the earliest possible end.
+    /// When the lease expires; if the leader keeps it, the earliest possible expiry.
     pub deadline: StoreTime,
-    /// Whether the leader renews it in its memory, and says when it is over.
+    /// Whether the leader renews the lease in its memory, and decides when it expires.
     pub kept: bool,
-    /// Number of keys attached to it.
+    /// The number of attached keys.
     pub key_count: u64,
     leases: &'a Leases,
 }
@@ -84,7 +87,7 @@ impl fmt::Debug for LeaseView<'_> {
 }
 
 impl<'a> LeaseView<'a> {
-    /// The keys attached to it, in byte order.
+    /// The attached keys, in byte order.
     pub fn keys(&self) -> impl Iterator<Item = &'a Bytes> + use<'a> {
         self.leases.keys_of(self.id)
     }
@@ -95,7 +98,7 @@ impl Leases {
         self.by_id.len()
     }
 
-    /// About how much memory all leases take. Costs nothing.
+    /// Approximate memory use of all leases. Takes constant time.
     pub(super) fn bytes(&self) -> usize {
         self.by_id.len() * LEASE_BYTES + self.attached.len() * ATTACHED_BYTES + self.attached_bytes
     }
@@ -108,7 +111,7 @@ impl Leases {
         self.by_id.get(&id).map(|lease| self.view_of(id, lease))
     }
 
-    /// Those that were granted, not made by a put, with a greater id than `after`; in the order of ids.
+    /// The leases with an ID greater than `after`, sorted by ID. Skips implicit leases.
     pub(super) fn granted_after(&self, after: LeaseId) -> impl Iterator<Item = LeaseView<'_>> {
         let granted =
             self.by_id.range((Bound::Excluded(after), Bound::Unbounded)).filter(|(_, lease)| !lease.of_one_key);
@@ -131,12 +134,12 @@ impl Leases {
         self.attached.range((from, Bound::Unbounded)).next().filter(|(lease, _)| *lease == id).map(|(_, key)| key)
     }
 
-    /// The next lease to end, apart from those that the leader keeps, with its deadline.
+    /// The next lease to expire, with its deadline. Skips leases that the leader keeps.
     pub(super) fn next_due(&self) -> Option<(StoreTime, LeaseId)> {
         self.deadlines.get_min().copied()
     }
 
-    /// Number of keys that the next entry deletes with their leases, if its store time is `now`.
+    /// The number of keys that the next entry deletes by expiring their leases, if its store time is `now`.
     pub(super) fn keys_due(&self, now: StoreTime) -> u64 {
         if self.next_due().is_none_or(|(deadline, _)| deadline > now) {
             return 0;
@@ -159,7 +162,7 @@ impl Leases {
         if lease.kept { &mut self.reviews } else { &mut self.deadlines }
     }
 
-    /// Opens a lease under an id that is free.
+    /// Creates a lease with an unused ID.
     pub(super) fn open(&mut self, id: LeaseId, ttl_ms: u64, now: StoreTime, of_one_key: bool) {
         let deadline = now.after_ms(ttl_ms);
         self.by_id.insert(id, Lease { ttl_ms, deadline, of_one_key, kept: false, key_count: 0 });
@@ -167,8 +170,8 @@ impl Leases {
         self.dirty.push(id);
     }
 
-    /// Renews a lease for its full time to live, and returns that; `None`: there is no such lease. With `kept`, the
-    /// leader keeps it from now on, unless a put made it for its key.
+    /// Renews a lease for its full TTL, and returns the TTL; `None` if the lease does not exist. With `kept`, the
+    /// leader keeps the lease from now on, unless it is implicit.
     pub(super) fn renew(&mut self, id: LeaseId, now: StoreTime, kept: bool) -> Option<u64> {
         let before = *self.by_id.get(&id)?;
         let kept = before.kept || (kept && !before.of_one_key);
@@ -176,13 +179,13 @@ impl Leases {
         Some(before.ttl_ms)
     }
 
-    /// Whether the leader keeps a lease that still has the deadline that was reviewed.
-    pub(super) fn is_as_reviewed(&self, id: LeaseId, reviewed: StoreTime) -> bool {
+    /// Whether the lease is kept by the leader and still has the deadline that the review saw.
+    pub(super) fn matches_review(&self, id: LeaseId, reviewed: StoreTime) -> bool {
         self.by_id.get(&id).is_some_and(|lease| lease.kept && guard!("review-deadline", lease.deadline == reviewed))
     }
 
-    /// Moves a deadline, no further than the time to live allows.
-    pub(super) fn prolong(&mut self, id: LeaseId, deadline: StoreTime, now: StoreTime) {
+    /// Sets a new deadline, at most one TTL after `now`.
+    pub(super) fn extend(&mut self, id: LeaseId, deadline: StoreTime, now: StoreTime) {
         if let Some(before) = self.by_id.get(&id).copied() {
             let deadline = deadline.min(now.after_ms(before.ttl_ms));
             self.change(id, before, Lease { deadline, ..before });
@@ -214,7 +217,7 @@ impl Leases {
         Some(key)
     }
 
-    /// Checks that keys may be attached: not to a lease that a put has made for its own key.
+    /// Checks that keys may be attached to the lease: it must exist, and must not be implicit.
     pub(super) fn check_attachable(&self, id: LeaseId) -> Result<(), KvError> {
         match self.by_id.get(&id) {
             Some(lease) if !lease.of_one_key => Ok(()),
@@ -222,7 +225,7 @@ impl Leases {
         }
     }
 
-    /// The time to live of a lease that a put has made for its key; `None`: it is another kind of lease.
+    /// The TTL of an implicit lease; `None` for any other lease.
     pub(super) fn own_ttl_ms(&self, id: LeaseId) -> Option<u64> {
         self.by_id.get(&id).filter(|lease| lease.of_one_key).map(|lease| lease.ttl_ms)
     }
@@ -236,7 +239,7 @@ impl Leases {
         self.attached.insert((id, key));
     }
 
-    /// Detaches a key from its lease, which ends if a put made it for this key.
+    /// Detaches a key from its lease. An implicit lease ends with that.
     pub(super) fn detach(&mut self, id: LeaseId, key: Bytes) {
         self.remove_attached(id, key);
         if let Some(lease) = self.by_id.get_mut(&id) {
@@ -253,7 +256,7 @@ impl Leases {
         }
     }
 
-    /// Takes the records that the entry has changed, in the order of ids.
+    /// Takes the records that the current entry has changed, sorted by ID.
     pub(super) fn take_records(&mut self) -> impl Iterator<Item = Record> + use<'_> {
         let mut dirty = std::mem::take(&mut self.dirty);
         dirty.sort_unstable();
@@ -264,7 +267,7 @@ impl Leases {
         })
     }
 
-    /// The record of every lease, in the order of ids.
+    /// The record of every lease, sorted by ID.
     pub(super) fn records(&self) -> impl Iterator<Item = (LeaseId, Vec<u8>)> + '_ {
         self.by_id.iter().map(|(id, lease)| (*id, lease.encode()))
     }
@@ -281,7 +284,7 @@ impl Leases {
         Ok(())
     }
 
-    /// Checks what must hold between any two entries; `last` is the last id given.
+    /// Checks the invariants that hold between entries. `last` is the greatest ID assigned so far.
     pub(super) fn validate(&self, now: StoreTime, last: LeaseId) -> Result<(), Violation> {
         let mut keys = 0;
         for (id, lease) in &self.by_id {
@@ -313,8 +316,8 @@ impl Leases {
         Ok(())
     }
 
-    /// Whether a key is known to its lease.
-    pub(super) fn knows(&self, id: LeaseId, key: &[u8]) -> bool {
+    /// Whether the key is attached to this lease.
+    pub(super) fn is_attached(&self, id: LeaseId, key: &[u8]) -> bool {
         self.attached.contains(&(id, Bytes::copy_from_slice(key)))
     }
 

@@ -1,13 +1,13 @@
-//! The key-value state machine: the store in memory, its history behind it.
+//! The key-value state machine: the current keys in memory, and their history on disk.
 //!
 //! ```text
 //! apply ──▶ Store, locked ──▶ answers
 //!             └─────▶ changes, leases, sessions ──▶ VersionStore (written behind)
 //! ```
 //!
-//! An entry changes the store in place, under a lock that readers take too: both need microseconds. A slow reader
+//! An entry changes the store in place, under a lock that readers also take: both need only microseconds. A slow reader
 //! clones the store instead. The clone is free, but later entries have to copy the shared nodes that they change. A
-//! slow entry is applied to a clone as well, which then replaces the store.
+//! slow entry is also applied to a clone, which then replaces the store.
 
 use std::fmt;
 use std::mem;
@@ -26,10 +26,10 @@ use prost::Message;
 use tokio::sync::{Notify, watch};
 
 use super::apply::Effects;
+use super::change_cache::ChangeCache;
 use super::cost::may_cost_extra;
 use super::error::KvError;
 use super::past::PastRevision;
-use super::recent::Recent;
 use super::store::Store;
 use crate::state_machine::{AppliedState, CommittedEntry, StateMachine, StoreTime, name};
 use crate::storage::memory_limit::{LoadGuard, MemoryLimit};
@@ -37,59 +37,59 @@ use crate::storage::versions::{Change, Corruption, StoreState, Submission, Versi
 use crate::storage::{LogPosition, StorageError};
 use crate::trace;
 
-/// Name of the history in the directory of a snapshot.
+/// The name of the history's subdirectory in a snapshot.
 pub(crate) const VERSIONS: &str = "versions";
-/// Pause between two checks whether the history is still being read.
+/// The interval at which `close` checks whether the history still has readers.
 const CLOSING_PAUSE: Duration = Duration::from_millis(1);
 
-/// The state machine of the product.
+/// The built-in key-value state machine.
 pub struct KvStateMachine {
-    /// The store after the last entry applied. Wait for nothing else while it is locked.
+    /// The store after the last applied entry. Never wait for anything else while holding this lock.
     current: Arc<RwLock<Store>>,
-    /// Held while an entry is applied: the store changes, and its followers hear of that, as one step.
+    /// Held while an entry is applied, so that changing the store and notifying its subscribers are one step.
     applying: Mutex<()>,
-    /// Replaced together with `current`, before it.
+    /// The history. A snapshot replaces it together with `current`, and first.
     versions: ArcSwap<VersionStore>,
-    /// Follows the count of `versions`. A reader that loaded those could become their last owner, and close RocksDB.
+    /// A copy of the counter in `versions`. A reader that loaded `versions` could become its last owner, and would then
+    /// have to close RocksDB.
     replaced_bytes: AtomicU64,
-    /// That of `versions`, for the same reason.
+    /// A clone of the corruption flag of `versions`, for the same reason.
     corruption: Mutex<Corruption>,
-    /// The directory of the history. `versions` may be in another one for the time being, after a snapshot was
-    /// installed.
+    /// The directory of the history. After a snapshot is installed, `versions` may temporarily be in another directory.
     path: PathBuf,
-    /// The last changes of `current`.
-    recent: Arc<Recent>,
-    /// The limit within which the store was loaded.
+    /// The most recent changes to `current`.
+    change_cache: Arc<ChangeCache>,
+    /// The memory limit under which the store was loaded.
     memory: MemoryLimit,
-    /// The revision of `current`, for those who wait for it.
+    /// Publishes the revision of `current`.
     revision: watch::Sender<Revision>,
-    /// The next deadline in `current`, likewise.
+    /// Publishes the next lease or session deadline in `current`.
     due: watch::Sender<Option<StoreTime>>,
-    /// The size of `current`, which is asked for before every write.
+    /// The size of `current`, which is checked before every write.
     bytes: AtomicU64,
-    /// The switch for users in `current`, and the revision of their rights.
+    /// Publishes the authentication mode and the access revision of `current`.
     access: watch::Sender<(AccessMode, u64)>,
-    /// Whether the switch is not off: asked before every write, too.
-    has_users: AtomicBool,
+    /// Whether authentication is enabled or in dry-run mode. Checked before every write.
+    checks_permissions: AtomicBool,
     expired: AtomicU64,
     puts: AtomicU64,
     deletes: AtomicU64,
-    /// The state that is to be compared with that of other members, until it is taken.
+    /// The state for the pending consistency check, until [`next_check`](Self::next_check) takes it.
     check: Mutex<Option<(LogIndex, Arc<Store>)>>,
-    check_asked: Notify,
+    check_requested: Notify,
 }
 
-/// Where a read at some revision is served from.
+/// The source from which a read at a given revision is served.
 #[derive(Debug)]
 pub enum ReadPoint {
-    /// Memory.
+    /// The current store, in memory.
     Current(Arc<Store>),
-    /// Memory, and the history on disk.
+    /// A past revision, which needs memory and the history on disk.
     Past(PastRevision),
 }
 
 impl KvStateMachine {
-    /// As [`open`](Self::open), under the name that programs use which bring their own storage.
+    /// An alias of [`open`](Self::open), for applications that provide their own storage.
     ///
     /// # Errors
     /// As [`open`](Self::open).
@@ -123,15 +123,15 @@ impl KvStateMachine {
         let (revision, _) = watch::channel(store.revision());
         let (due, _) = watch::channel(store.due());
         let (access, _) = watch::channel(store.access().state());
-        let has_users = AtomicBool::new(store.access().mode() != AccessMode::Off);
-        let recent = Arc::new(Recent::after(store.revision()));
+        let checks_permissions = AtomicBool::new(store.access().mode() != AccessMode::Off);
+        let change_cache = Arc::new(ChangeCache::after(store.revision()));
         let bytes = AtomicU64::new(store.bytes());
         let current = Arc::new(RwLock::new(store));
         let (applying, expired) = (Mutex::new(()), AtomicU64::new(0));
         let path = versions.path().to_owned();
         let corruption = Mutex::new(versions.corruption());
         let versions = ArcSwap::from_pointee(versions);
-        let (check, check_asked) = (Mutex::default(), Notify::new());
+        let (check, check_requested) = (Mutex::default(), Notify::new());
         Ok(Self {
             current,
             applying,
@@ -139,40 +139,40 @@ impl KvStateMachine {
             replaced_bytes: AtomicU64::new(0),
             corruption,
             path,
-            recent,
+            change_cache,
             memory,
             revision,
             due,
             bytes,
             access,
-            has_users,
+            checks_permissions,
             expired,
             puts: AtomicU64::new(0),
             deletes: AtomicU64::new(0),
             check,
-            check_asked,
+            check_requested,
         })
     }
 
-    /// A copy of the current store, which later entries do not change. Drop it soon, since it keeps what it shows in
-    /// memory.
+    /// A clone of the current store, which later entries do not change. Drop it soon, since it keeps replaced versions
+    /// in memory.
     #[must_use]
     pub fn current(&self) -> Arc<Store> {
         Arc::new(self.current.read().clone())
     }
 
-    /// Reads the current store under its lock. Only for what takes microseconds: no entry is applied meanwhile. `read`
-    /// must not call this again.
+    /// Reads the current store under its lock, which blocks `apply`, so `read` must take only microseconds. `read` must
+    /// not call this method again.
     pub(crate) fn with_store<T>(&self, read: impl FnOnce(&Store) -> T) -> T {
         read(&self.current.read())
     }
 
-    /// For a reader that may outlive this, under the rules of [`with_store`](Self::with_store).
+    /// A handle for a reader that may outlive the state machine. The rules of [`with_store`](Self::with_store) apply.
     pub(crate) fn shared_store(&self) -> Weak<RwLock<Store>> {
         Arc::downgrade(&self.current)
     }
 
-    /// Changes the store without a log entry. Nobody must read or watch it yet.
+    /// Changes the store without a log entry. The store must not have any readers or watches yet.
     pub(super) fn replace(&self, change: impl FnOnce(&mut Store) -> Submission) -> Result<StoreState, StorageError> {
         let _applying = self.applying.lock();
         let submission = change(&mut self.current.write());
@@ -181,7 +181,7 @@ impl KvStateMachine {
         Ok(state)
     }
 
-    /// Where to read as of `revision`; 0 is the current one.
+    /// Resolves the source for a read at `revision`; 0 means the current revision.
     ///
     /// # Errors
     /// [`KvError::Compacted`] or [`KvError::FutureRevision`].
@@ -195,17 +195,18 @@ impl KvStateMachine {
         } else if revision < minimum {
             Err(KvError::Compacted { requested: revision, minimum })
         } else {
-            // Taken after the store, so that the history is not older than that.
-            let (versions, recent, current) = (self.history(), Arc::clone(&self.recent), Arc::clone(&self.current));
-            Ok(ReadPoint::Past(PastRevision { revision, later: store, recent, versions, current }))
+            // Load the history after the store, so that it is not older than the store.
+            let (versions, change_cache, current) =
+                (self.history(), Arc::clone(&self.change_cache), Arc::clone(&self.current));
+            Ok(ReadPoint::Past(PastRevision { revision, newer_store: store, change_cache, versions, current }))
         }
     }
 
-    /// The changes after `revision` that memory still holds: one vector for each log entry that changed a key, in the
-    /// order of revisions. `None` if some of them are gone from memory; the history has those.
+    /// The cached changes after `revision`: one vector for each log entry that changed a key, in revision order. `None`
+    /// if some of them were evicted from memory, and have to be read from the history.
     #[must_use]
     pub fn changes_after(&self, revision: Revision) -> Option<Vec<Arc<Vec<Change>>>> {
-        self.recent.after_revision(revision).map(unshared)
+        self.change_cache.after_revision(revision).map(unshared)
     }
 
     /// As [`changes_after`](Self::changes_after), but only as many entries as it takes to reach `bytes_max`, and at
@@ -217,44 +218,48 @@ impl KvStateMachine {
 
     /// As [`changes_after_within`](Self::changes_after_within), with [shared deletions](Change::shared_deletion).
     pub(crate) fn shared_changes_after(&self, revision: Revision, bytes_max: usize) -> Option<Vec<Arc<Vec<Change>>>> {
-        self.recent.after_revision_within(revision, bytes_max.max(1))
+        self.change_cache.after_revision_within(revision, bytes_max.max(1))
     }
 
-    /// Frees the keys that the last entry has deleted as soon as possible, if they are many. Otherwise that waits for the
-    /// next change, which a node without memory may never admit. Does not block.
+    /// Frees the keys that the last entry has deleted as soon as possible, if there are many. Otherwise they would be
+    /// freed only by the next change, which a node that is out of memory may never admit. Does not block.
     pub(crate) fn free_deleted_keys(&self) {
-        if let Some(changes) = self.recent.take_oversized() {
+        if let Some(changes) = self.change_cache.take_oversized() {
             self.versions.load().begin_flush();
             crate::work::spawn_blocking(move || drop(changes));
         }
     }
 
-    /// Frees most recent changes if hardly any were added or read since the last call. Does not block.
+    /// Evicts most of the cached changes if hardly any were added or read since the last call. Does not block.
     pub(crate) fn free_idle_changes(&self) {
-        let idle = self.recent.take_idle();
+        let idle = self.change_cache.take_idle();
         if !idle.is_empty() {
             crate::work::spawn_blocking(move || drop(idle));
         }
     }
 
-    /// Where corruption of the current history is noted.
+    /// The flag through which readers report corruption of the current history.
     pub(crate) fn corruption(&self) -> Corruption {
         self.corruption.lock().clone()
     }
 
-    /// Whether a watch may read more of a large revision from the history. Measures the memory.
+    /// Whether there is enough free memory for a watch to read more of a large revision from the history. Measures the
+    /// memory.
     pub(crate) fn has_memory_for_history(&self) -> bool {
         let deletion_bytes = self.with_store(Store::deletion_bytes);
-        self.memory.measure().iter().all(|ram| ram.can_read_history(deletion_bytes))
+        self.memory.measure().iter().all(|usage| usage.can_read_history(deletion_bytes))
     }
 
-    /// Keeps fewer changes in memory, so that a short test exceeds the bound many times.
+    /// Sets a smaller limit for the change cache, so that a short test exceeds it many times.
     #[cfg(test)]
-    pub(crate) fn with_recent_bytes(self, bytes_max: usize) -> Self {
-        Self { recent: Arc::new(Recent::after(self.with_store(Store::revision)).bounded(bytes_max)), ..self }
+    pub(crate) fn with_change_cache_bytes(self, bytes_max: usize) -> Self {
+        Self {
+            change_cache: Arc::new(ChangeCache::after(self.with_store(Store::revision)).with_limit(bytes_max)),
+            ..self
+        }
     }
 
-    /// The history on disk, which lags behind. Do not keep it: a snapshot that is installed replaces it.
+    /// The history on disk, which lags behind the store. Do not keep it, because installing a snapshot replaces it.
     #[must_use]
     pub fn history(&self) -> Arc<VersionStore> {
         self.versions.load_full()
@@ -272,88 +277,90 @@ impl KvStateMachine {
         Ok(())
     }
 
-    /// Closes the history, once the reads of it that are under way have ended. What needs it is refused from then on;
-    /// the store in memory can still be read. Blocks.
+    /// Closes the history once its reads in progress have ended. Later operations that need the history fail, but the
+    /// store in memory can still be read. Blocks.
     pub(crate) fn close(&self) {
         let _applying = self.applying.lock();
         let closed = VersionStore::closed(self.versions.load().path());
         let versions = self.versions.swap(Arc::new(closed));
         if cfg!(simulation) {
-            // Its only thread would wait for itself. The readers end with the runtime, before the next start.
+            // The simulation's only thread would wait for itself. Its readers end with the runtime, before the next
+            // start.
             return;
         }
-        // A history that a snapshot has replaced may still be read, too, and the next start needs its place.
+        // A history that a snapshot has replaced may also still have readers, and the next start needs its path.
         while Arc::strong_count(&versions) > 1 || versions.has_open_predecessor(&self.path) {
             std::thread::park_timeout(CLOSING_PAUSE);
         }
     }
 
-    /// Follows the current revision: once it is seen here, [`current`](Self::current) shows it, and
-    /// [`changes_after`](Self::changes_after) its changes.
+    /// Subscribes to the current revision. Once a revision is published here, [`current`](Self::current) includes it,
+    /// and [`changes_after`](Self::changes_after) returns its changes.
     #[must_use]
     pub fn revisions(&self) -> watch::Receiver<Revision> {
         self.revision.subscribe()
     }
 
-    /// When the next lease or session is due, as [`Store::due`] of the current store; costs next to nothing.
+    /// The next lease or session deadline: [`Store::due`] of the current store. Very cheap.
     #[must_use]
     pub fn due(&self) -> Option<StoreTime> {
         self.with_store(Store::due)
     }
 
-    /// As [`Store::bytes`] of the current store; costs next to nothing.
+    /// [`Store::bytes`] of the current store. Very cheap.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether users are switched on, or rehearsed; costs next to nothing.
-    pub(crate) fn has_users(&self) -> bool {
-        self.has_users.load(Ordering::Relaxed)
+    /// Whether authentication is enabled or in dry-run mode. Very cheap.
+    pub(crate) fn checks_permissions(&self) -> bool {
+        self.checks_permissions.load(Ordering::Relaxed)
     }
 
-    /// Changes whenever somebody may have got or lost a right.
+    /// Subscribes to a value that changes whenever a user may have gained or lost a permission.
     pub(crate) fn access_changes(&self) -> watch::Receiver<(AccessMode, u64)> {
         self.access.subscribe()
     }
 
     fn publish_access(&self, state: (AccessMode, u64)) {
         if *self.access.borrow() != state {
-            self.has_users.store(state.0 != AccessMode::Off, Ordering::Relaxed);
+            self.checks_permissions.store(state.0 != AccessMode::Off, Ordering::Relaxed);
             self.access.send_replace(state);
         }
     }
 
-    /// How many leases and sessions came to their deadline since the node started, those of replayed entries included.
+    /// The number of leases and sessions that expired since the node started, including in replayed entries.
     #[must_use]
     pub fn expired(&self) -> u64 {
         self.expired.load(Ordering::Relaxed)
     }
 
-    /// How many keys were put and how many deleted since the node started, those of replayed entries included.
+    /// The numbers of keys put and of keys deleted since the node started, including in replayed entries.
     pub(crate) fn changed_keys(&self) -> (u64, u64) {
         (self.puts.load(Ordering::Relaxed), self.deletes.load(Ordering::Relaxed))
     }
 
-    /// Follows the error because of which nothing more can be written to the history; `None` while there is none. Ends
-    /// when a snapshot is installed: another call follows the history that it brings.
+    /// Subscribes to the error that has stopped all writes to the history; `None` while there is none. The channel
+    /// closes when a snapshot is installed: call this again to subscribe to the new history.
     #[must_use]
     pub fn failure(&self) -> watch::Receiver<Option<StorageError>> {
         self.versions.load().failure()
     }
 
-    /// Waits for an entry after which members compare their states, and takes the state after it, the latest if there
-    /// are several.
+    /// Waits for a consistency check entry, and takes the state after it. Of several pending checks, only the latest is
+    /// returned.
     pub async fn next_check(&self) -> (LogIndex, Arc<Store>) {
         loop {
             if let Some(check) = self.check.lock().take() {
                 return check;
             }
-            self.check_asked.notified().await;
+            self.check_requested.notified().await;
         }
     }
 
-    /// Follows [`due`](Self::due). What was due before that is gone from [`current`](Self::current).
+    /// Subscribes to [`due`](Self::due). Everything with an earlier deadline is already removed from
+    /// [`current`](Self::current).
     #[must_use]
     pub fn due_changes(&self) -> watch::Receiver<Option<StoreTime>> {
         self.due.subscribe()
@@ -373,7 +380,7 @@ impl StateMachine for KvStateMachine {
     }
 
     fn applied(&self) -> AppliedState {
-        name::note_store_was_asked();
+        name::record_store_call();
         applied_state(self.with_store(|store| store.state().clone()))
     }
 
@@ -390,12 +397,12 @@ impl StateMachine for KvStateMachine {
             let checked = (store.checked() == Some(entry.position.index)).then(|| Arc::new(store.clone()));
             (effects, store.state().clone(), store.due(), store.bytes(), store.access().state(), checked)
         };
-        let (effects, state, due, bytes, access, checked) = if self.with_store(|store| store.takes_long(entry)) {
+        let (effects, state, due, bytes, access, checked) = if self.with_store(|store| store.is_slow_to_apply(entry)) {
             let mut next = self.with_store(Store::clone);
             self.memory.warn_unless_deletion_fits(next.deletion_bytes_of(entry));
             let applied = apply(&mut next);
             let old = mem::replace(&mut *self.current.write(), next);
-            // After the lock is released: this takes long, too.
+            // Dropping the old store is slow too, so it happens after the lock is released.
             drop(old);
             applied
         } else {
@@ -406,17 +413,18 @@ impl StateMachine for KvStateMachine {
         self.bytes.store(bytes, Ordering::Relaxed);
         let changes_access = *self.access.borrow() != access;
         self.publish_access(access);
-        // The spans end when this returns: then the changes of their commands can be read here.
+        // The spans end when this function returns, which is when the changes of their commands are readable on this
+        // node.
         let _spans: Vec<_> =
             traced.iter().map(|command| trace::apply(&command.context, entry.position, command.revision)).collect();
-        // Published after the store, and in this order: a reader that sees a revision finds its changes, and one that
-        // sees a change can read it.
+        // Publish the store first, then the changes, then the revision: a reader that sees a revision finds its
+        // changes, and a reader that sees a change finds it in the store.
         let changes = Arc::new(changes);
         if let Some(store) = checked {
             *self.check.lock() = Some((entry.position.index, store));
-            self.check_asked.notify_one();
+            self.check_requested.notify_one();
         }
-        self.recent.push(&changes);
+        self.change_cache.push(&changes);
         if *self.revision.borrow() != revision {
             self.revision.send_replace(revision);
         }
@@ -424,7 +432,7 @@ impl StateMachine for KvStateMachine {
             self.due.send_replace(due);
         }
         self.expired.fetch_add(expired as u64, Ordering::Relaxed);
-        // The deletion that uses up revision 1 for etcd's clients removes no key.
+        // The deletion that consumes revision 1 for etcd's clients removes no key, and is not counted.
         let (puts, deletes) = changes.iter().fold((0, 0), |(puts, deletes), change| match change.after() {
             Some(_) => (puts + 1, deletes),
             None => (puts, deletes + u64::from(change.before.is_some())),
@@ -432,8 +440,9 @@ impl StateMachine for KvStateMachine {
         self.puts.fetch_add(puts, Ordering::Relaxed);
         self.deletes.fetch_add(deletes, Ordering::Relaxed);
         self.submit_to_history(Submission { changes, records, state })?;
-        // After a crash, only a leader can tell this node that its last entries were committed. Until then it serves
-        // eventual reads by the permissions on its disk, so those must not be left to gather in memory.
+        // After a crash, only a leader can tell this node that its last entries were committed. Until then the node
+        // serves eventual reads with the permissions on its disk, so permission changes must not stay in the write
+        // buffer.
         if changes_access && !without!("access-flush") {
             self.versions.load().begin_flush();
         }
@@ -441,7 +450,9 @@ impl StateMachine for KvStateMachine {
     }
 
     fn may_block(&self, entry: &CommittedEntry) -> bool {
-        self.versions.load().is_full() || self.recent.is_overfull() || self.with_store(|store| store.takes_long(entry))
+        self.versions.load().is_full()
+            || self.change_cache.has_oversized_entry()
+            || self.with_store(|store| store.is_slow_to_apply(entry))
     }
 
     fn extra_cost(&self, command: &[u8]) -> u32 {
@@ -451,7 +462,7 @@ impl StateMachine for KvStateMachine {
         u32::try_from(self.with_store(|store| store.extra_cost(command))).unwrap_or(u32::MAX)
     }
 
-    /// The key-value store has typed reads of its own; an opaque query is answered with an error.
+    /// Returns an error reply: the key-value store has typed reads instead of opaque queries.
     fn query(&self, _query: Bytes) -> Result<Bytes, StorageError> {
         let revision = self.with_store(Store::revision).get();
         let reply = Some(Reply::Error(KvError::NoQueries.into()));
@@ -466,7 +477,7 @@ impl StateMachine for KvStateMachine {
         Ok(applied_state(self.history().checkpoint(&directory.join(VERSIONS))?))
     }
 
-    /// Reads are answered from the old store until the new one is loaded, so memory holds both for a while.
+    /// Reads are served from the old store until the new one is loaded, so both are in memory for a while.
     fn restore(&self, directory: &Path) -> Result<(), StorageError> {
         let _applying = self.applying.lock();
         let load = |copy: &VersionStore| load_store(copy, MemoryLimit::OFF);
@@ -474,17 +485,17 @@ impl StateMachine for KvStateMachine {
         *self.corruption.lock() = versions.corruption();
         let (revision, due, bytes, access) = (store.revision(), store.due(), store.bytes(), store.access().state());
         let mut current = self.current.write();
-        // Replaced together: a reader that looks for the past of a store finds the history that belongs to it.
+        // Replace both under the lock, so that a read at a past revision finds the history that belongs to its store.
         let old_versions = self.versions.swap(Arc::new(versions));
         let old = mem::replace(&mut *current, store);
         drop(current);
         self.bytes.store(bytes, Ordering::Relaxed);
         self.replaced_bytes.store(0, Ordering::Relaxed);
         self.publish_access(access);
-        // After the lock is released: this takes long.
+        // This is slow, so it happens after the lock is released.
         old_versions.retire();
         drop((old_versions, old));
-        self.recent.start_over(revision);
+        self.change_cache.reset(revision);
         self.revision.send_replace(revision);
         self.due.send_replace(due);
         Ok(())
@@ -518,9 +529,9 @@ fn load_store(versions: &VersionStore, memory: MemoryLimit) -> Result<Store, Sto
     versions.load(
         |version| guard.admit(Store::bytes_of_key(version)),
         |version| {
-            // The tree and the leases take memory, too, and may be built after all keys have been read.
+            // The tree and the leases also take memory, and may be built only after all keys have been read.
             let bytes = Store::bytes_of_key(&version);
-            if guard.has_room(restored_bytes, bytes) {
+            if guard.may_continue(restored_bytes, bytes) {
                 restored_bytes += bytes;
                 store.restore_key(version);
             }

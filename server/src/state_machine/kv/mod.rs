@@ -1,13 +1,15 @@
-//! The key-value state machine: revisioned keys, transactions, and reads of the present and the past.
+//! The key-value state machine: MVCC keys, transactions, and reads at the current or a past revision.
 //!
-//! [`Store`] is the present, in memory, and pure: it takes an entry and returns answers and changes. Leases and
-//! sessions are part of it and expire by the store time of entries. [`KvStateMachine`] shows it to readers and hands
-//! what changed to the history in [`storage`](crate::storage::versions). Nothing here reads a clock or knows of Raft,
-//! gRPC or RocksDB; linearizability is up to the caller.
+//! [`Store`] is the current state, in memory. It is deterministic: it takes an entry, and returns responses and
+//! changes. It includes leases and sessions, which expire by the store time in the entries. [`KvStateMachine`] exposes
+//! the store to readers, and submits its changes to the history in [`storage`](crate::storage::versions). Nothing here
+//! reads a clock or depends on Raft, gRPC or RocksDB; linearizability is up to the caller.
 
 mod access;
 mod apply;
 mod budget;
+mod change_cache;
+mod collector;
 mod command;
 mod cost;
 mod counter;
@@ -26,26 +28,25 @@ mod keys;
 mod leases;
 mod level;
 mod machine;
+mod node_items;
 mod page;
 mod past;
 mod past_page;
-mod picker;
 mod read;
-mod recent;
 mod reply_cache;
 mod revision_writer;
-mod rules;
-mod run;
 mod session_table;
 mod sessions;
 mod slow_entries;
 mod store;
 #[cfg(test)]
 mod tests;
+mod validation;
 
-pub(crate) use access::{Access, Author, Need, ROOT, Right};
+pub(crate) use access::{Access, Author, KeyPermission, ROOT, Requirement};
 pub use access::{AccessError, Denied};
-pub(crate) use budget::{answered, fitting, key_only, key_value};
+pub(crate) use budget::{borrowed_key_value, check_response_size, key_only, key_value};
+pub(crate) use collector::{CollectedRange, ReadBudget};
 pub(crate) use cost::{key_of_put, revoked_lease};
 pub(crate) use epoch::epoch_of_bump;
 #[doc(hidden)]
@@ -72,9 +73,8 @@ pub(crate) use machine::{VERSIONS, verify_snapshot};
 pub(crate) use page::Page;
 #[doc(hidden)]
 pub use past::{PastRevision, PastStore};
-pub(crate) use picker::{Picked, Room};
-#[doc(hidden)]
-pub use rules::*;
 pub(super) use session_table::SessionTable;
 #[doc(hidden)]
 pub use store::Store;
+#[doc(hidden)]
+pub use validation::*;

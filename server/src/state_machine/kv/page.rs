@@ -1,4 +1,4 @@
-//! Cuts the answer of a range into pages.
+//! Pagination of range reads.
 
 use bytes::Bytes;
 use d_engine_proto::v1;
@@ -7,23 +7,23 @@ use super::budget::{AnswerBudget, key_only, key_value};
 use super::command::{RangePart, RangeQuery};
 use super::error::KvError;
 use super::keys::Keys;
-use super::read::Source;
+use super::read::KeySource;
 use crate::storage::versions::{KeyVersion, ScanOrder};
 
-/// One page of a range, which is still to be encoded.
+/// One page of a range, before it is encoded.
 pub(crate) struct Page {
-    /// In the order that was asked for; none if they are only counted.
+    /// The keys in the requested order; empty for a count-only request.
     pub(crate) versions: Vec<KeyVersion>,
-    /// Whether they are answered with their values.
+    /// Whether the response includes the values.
     pub(crate) with_values: bool,
-    /// How many there are, if the page is the last one.
+    /// The number of keys, if this is the last page.
     pub(crate) count: Option<u64>,
-    /// Where the next page begins, or ends in descending order, if there is one.
+    /// The start of the next page, or its end in descending order. `None` on the last page.
     pub(crate) next: Option<Bytes>,
 }
 
 impl Page {
-    /// A page without keys, but with their number.
+    /// The page of a count-only request.
     pub(super) fn of_count(count: u64) -> Self {
         Self { versions: Vec::new(), with_values: false, count: Some(count), next: None }
     }
@@ -38,8 +38,8 @@ impl From<Page> for v1::RangeResponse {
     }
 }
 
-/// Reads from memory, where no disk can fail.
-impl Source for &Keys {
+/// Reads from memory, so there are no storage errors.
+impl KeySource for &Keys {
     type Error = KvError;
 
     fn get(&self, key: &[u8]) -> Result<Option<KeyVersion>, KvError> {
@@ -66,8 +66,8 @@ impl Keys {
     }
 }
 
-/// Fills a page with the versions that `next` yields in the query's order, and asks for only one more than it takes, so
-/// that reading an interval page by page costs no more than reading it at once.
+/// Fills a page with the versions that `next` yields in the query's order. Fetches only one version more than the page
+/// holds, so reading an interval page by page costs no more than reading it at once.
 pub(super) fn fill<E: From<KvError>>(
     query: &RangeQuery,
     budget: &mut AnswerBudget,
@@ -111,13 +111,13 @@ mod tests {
         let version = |number: u64| KeyVersion::new(&number.to_be_bytes(), b"", numbers);
         let interval = Interval { start: Bytes::new(), end: None };
         let query = RangeQuery { interval, limit: Some(3), order: ScanOrder::Ascending, part: RangePart::Keys };
-        let mut asked = 0;
+        let mut fetched = 0;
         let page = fill::<KvError>(&query, &mut AnswerBudget::default(), || {
-            asked += 1;
-            Ok(Some(version(asked)))
+            fetched += 1;
+            Ok(Some(version(fetched)))
         });
         let page = page.unwrap();
-        assert_eq!((page.versions.len(), page.count, asked), (3, None, 4));
+        assert_eq!((page.versions.len(), page.count, fetched), (3, None, 4));
         assert_eq!(page.next, Some(version(4).to_bytes().0));
     }
 }

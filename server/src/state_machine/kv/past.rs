@@ -1,12 +1,13 @@
 //! Reads at a past revision.
 //!
-//! The versions at revision R are those of the current store that were put up to R, and those put up to R that a later
-//! change has replaced. No key is in both sets, and only its first change after R names it in the second. So one pass
-//! over the changes since R corrects a page and a count of the current store, without any state for each key. The newest
-//! changes are in memory, and the index of the history lists the others without their values.
+//! The versions at revision R are two sets: the current versions that were written up to R, and the versions written up
+//! to R that a later change has replaced. No key is in both sets, and only a key's first change after R contributes to
+//! the second set. So a page and a count of the current store can be corrected in one pass over the changes since R,
+//! without per-key state. The newest changes are in the cache, and the history's index lists the older ones without
+//! their values.
 //!
-//! A compaction may overtake a read. The store has the new oldest revision before the history hears of it and removes
-//! anything, so a read that still finds its revision readable *afterwards* has seen all of it.
+//! A compaction may race with a read. The store advances its compacted revision before the history removes anything, so
+//! a read is complete if its revision is still readable *after* the read.
 
 use std::fmt;
 use std::sync::{Arc, Weak};
@@ -16,33 +17,33 @@ use d_engine_proto::{Revision, v1};
 use parking_lot::RwLock;
 
 use super::budget::AnswerBudget;
+use super::change_cache::ChangeCache;
+use super::collector::{CollectedRange, RangeCollector};
 use super::command::RangeQuery;
 use super::error::{KvError, ReadError};
 use super::interval::Interval;
-use super::picker::{Picked, Picker};
-use super::read::Source;
-use super::recent::Recent;
+use super::read::KeySource;
 use super::store::Store;
 use crate::limits::CALL_TIMEOUT_DEFAULT;
 use crate::storage::versions::{Cursor, KeyVersion, ScanOrder, VersionStore};
 
-/// Bytes of recent changes that are taken at once: no entry is applied meanwhile.
-const RECENT_STEP_BYTES: usize = 256 << 10;
-/// Versions of one key that are followed back in memory before a seek on disk is cheaper.
-const RECENT_VERSIONS_MAX: usize = 64;
+/// Bytes of changes that are fetched from the cache in one step. No entry can be applied during a step.
+const CACHE_STEP_BYTES: usize = 256 << 10;
+/// The number of versions of one key that are followed back in the cache before a seek on disk is cheaper.
+const CACHED_VERSIONS_MAX: usize = 64;
 /// Rough cost of scanning the versions on disk, for each key and each byte. A byte of the index costs 1.
 const SCANNED_KEY_COST: u64 = 2000;
 const SCANNED_BYTE_COST: u64 = 4;
 
-/// A past revision that exists, but may not have been written behind yet.
+/// A valid past revision, which may not have been written to the history yet.
 pub struct PastRevision {
     pub(super) revision: Revision,
-    /// A copy of the store at a later revision.
-    pub(super) later: Arc<Store>,
-    pub(super) recent: Arc<Recent>,
-    /// Has or will have every change up to `later`.
+    /// A clone of the store at a later revision.
+    pub(super) newer_store: Arc<Store>,
+    pub(super) change_cache: Arc<ChangeCache>,
+    /// The history, which has or will have every change up to `newer_store`.
     pub(super) versions: Arc<VersionStore>,
-    /// Tells whether the revision is still readable.
+    /// The live store, for checking that the revision has not been compacted.
     pub(super) current: Arc<RwLock<Store>>,
 }
 
@@ -53,31 +54,32 @@ impl fmt::Debug for PastRevision {
 }
 
 impl PastRevision {
-    /// Waits until the revision can be read. Blocks the thread, and so does reading from the result.
+    /// Waits until the revision can be read. Blocks the thread, as do reads from the result.
     ///
     /// # Errors
-    /// [`ReadError::NotWritten`] when `timeout` passes first, [`ReadError::Storage`] when it never will be.
+    /// [`ReadError::NotWritten`] if `timeout` passes first; [`ReadError::Storage`] if writing the history has failed.
     pub fn wait(self, timeout: Duration) -> Result<PastStore, ReadError> {
         let past = self.in_memory().with_disk(timeout, None);
         past.history(past.revision())?;
-        // A read may need later changes to be written, too.
+        // A read may also have to wait for later changes to be written.
         Ok(past.with_disk(timeout.max(CALL_TIMEOUT_DEFAULT), None))
     }
 
     /// A store whose reads fail with [`ReadError::GivenUp`] if they need the disk.
     pub(crate) fn in_memory(self) -> PastStore {
-        PastStore { at: self, timeout: None, asked: None }
+        PastStore { at: self, timeout: None, requester: None }
     }
 }
 
-/// The store as of a past revision. Every read may block on the disk; headers are left to the caller. A read during which
-/// the revision was compacted is refused with [`KvError::Compacted`]. Drop it soon, since it keeps a copy of the store.
+/// The store at a past revision. Every read may block on the disk, and leaves the response header to the caller. A read
+/// fails with [`KvError::Compacted`] if the revision is compacted meanwhile. Drop this soon, since it holds a clone of
+/// the store.
 pub struct PastStore {
     at: PastRevision,
     /// How long a read waits for the history to be written; `None`: it must not use the disk.
     timeout: Option<Duration>,
-    /// Dead once nobody waits for the answer; `None`: somebody always does.
-    asked: Option<Weak<()>>,
+    /// Cancels the read when the requester drops its strong reference. `None`: the read cannot be cancelled.
+    requester: Option<Weak<()>>,
 }
 
 impl fmt::Debug for PastStore {
@@ -93,95 +95,109 @@ enum Replaced<'a> {
 }
 
 impl PastStore {
-    /// Lets reads use the disk. They end with [`ReadError::GivenUp`] once what `asked` points to is gone: a scan of the
-    /// whole history may take minutes.
-    pub(crate) fn with_disk(self, timeout: Duration, asked: Option<Weak<()>>) -> Self {
-        Self { timeout: Some(timeout), asked, ..self }
+    /// Allows reads to use the disk. A scan of the whole history may take minutes, so reads fail with
+    /// [`ReadError::GivenUp`] once the target of `requester` is dropped.
+    pub(crate) fn with_disk(self, timeout: Duration, requester: Option<Weak<()>>) -> Self {
+        Self { timeout: Some(timeout), requester, ..self }
     }
 
-    /// The revision it shows.
+    /// The revision at which this store is read.
     #[must_use]
     pub fn revision(&self) -> Revision {
         self.at.revision
     }
 
-    /// The store that reads start from.
-    pub(super) fn later(&self) -> &Store {
-        &self.at.later
+    /// The clone of the store that reads correct by the changes since the revision.
+    pub(super) fn newer_store(&self) -> &Store {
+        &self.at.newer_store
     }
 
-    /// The whole version of a key whose value was [deferred](Picked::deferred).
+    /// Loads the complete version of a key whose value was [deferred](CollectedRange::deferred).
     pub(crate) fn read_deferred(&self, version: &KeyVersion) -> Result<KeyVersion, ReadError> {
         self.unless_compacted(self.load(version.key(), version.mod_revision))
     }
 
-    /// Picks from an interval, in the way that costs least.
-    pub(super) fn pick_from(&self, interval: &Interval, mut picker: Picker<'_>) -> Result<Picked, ReadError> {
+    /// Collects the keys of an interval with the cheapest strategy: a point lookup, a scan, or a pass over the later
+    /// changes.
+    pub(super) fn collect_interval(
+        &self,
+        interval: &Interval,
+        mut collector: RangeCollector<'_>,
+    ) -> Result<CollectedRange, ReadError> {
         if let Some(key) = interval.one_key() {
             let version = self.version(key)?;
-            version.iter().try_for_each(|version| picker.add_past(version))?;
-            Ok(picker.finish(version.is_some().into()))
+            version.iter().try_for_each(|version| collector.add_past(version))?;
+            Ok(collector.finish(version.is_some().into()))
         } else if self.is_scan_cheaper(interval) {
-            self.pick_by_scan(interval, picker)
+            self.collect_by_scan(interval, collector)
         } else {
-            self.pick_by_changes(interval, picker)
+            self.collect_by_changes(interval, collector)
         }
     }
 
-    /// Whether an interval is small, and very much has changed since.
+    /// Whether scanning the interval on disk is cheaper than reading the later changes: the interval is small, and very
+    /// much has changed.
     fn is_scan_cheaper(&self, interval: &Interval) -> bool {
-        let PastRevision { revision, later, recent, versions, .. } = &self.at;
-        if *revision >= recent.start() {
+        let PastRevision { revision, newer_store, change_cache, versions, .. } = &self.at;
+        if *revision >= change_cache.start() {
             return false;
         }
         let bytes = versions.version_bytes(&interval.start, interval.end.as_deref());
-        let cost = SCANNED_KEY_COST * later.keys.count(interval) as u64 + SCANNED_BYTE_COST * bytes;
+        let cost = SCANNED_KEY_COST * newer_store.keys.count(interval) as u64 + SCANNED_BYTE_COST * bytes;
         cost < versions.index_bytes(revision.next())
     }
 
-    pub(super) fn pick_by_scan(&self, interval: &Interval, mut picker: Picker<'_>) -> Result<Picked, ReadError> {
+    pub(super) fn collect_by_scan(
+        &self,
+        interval: &Interval,
+        mut collector: RangeCollector<'_>,
+    ) -> Result<CollectedRange, ReadError> {
         let (mut cursor, mut count) = (self.scan(interval)?, 0);
         while let Some(version) = self.advance(&mut cursor)? {
             count += 1;
-            picker.add_past(&version)?;
+            collector.add_past(&version)?;
         }
-        picker.load(|key, revision| self.load(key, revision))?;
-        Ok(picker.finish(count))
+        collector.load(|key, revision| self.load(key, revision))?;
+        Ok(collector.finish(count))
     }
 
-    pub(super) fn pick_by_changes(&self, interval: &Interval, mut picker: Picker<'_>) -> Result<Picked, ReadError> {
-        let (keys, revision) = (&self.at.later.keys, self.revision());
-        picker.add_current(keys.interval(interval).filter(|version| version.mod_revision <= revision), || Ok(()))?;
+    pub(super) fn collect_by_changes(
+        &self,
+        interval: &Interval,
+        mut collector: RangeCollector<'_>,
+    ) -> Result<CollectedRange, ReadError> {
+        let (keys, revision) = (&self.at.newer_store.keys, self.revision());
+        collector.add_current(keys.interval(interval).filter(|version| version.mod_revision <= revision), || Ok(()))?;
         let mut net_deleted = 0;
         self.for_each_later_change(|key, deletes, replaced| {
             if !interval.contains(key) {
                 return Ok(());
             }
             net_deleted += i64::from(replaced.is_some()) - i64::from(!deletes);
-            match replaced.filter(|_| picker.may_want(key)) {
-                Some(Replaced::InMemory(version)) if version.mod_revision <= revision => picker.add_past(version)?,
-                Some(Replaced::OnDisk(put)) if put <= revision && picker.decides_by_index() => {
-                    picker.add_indexed(key, put)?;
+            match replaced.filter(|_| collector.may_want(key)) {
+                Some(Replaced::InMemory(version)) if version.mod_revision <= revision => collector.add_past(version)?,
+                Some(Replaced::OnDisk(put)) if put <= revision && collector.decides_by_index() => {
+                    collector.add_indexed(key, put)?;
                 }
-                Some(Replaced::OnDisk(put)) if put <= revision => picker.add_past(&self.load(key, put)?)?,
+                Some(Replaced::OnDisk(put)) if put <= revision => collector.add_past(&self.load(key, put)?)?,
                 _ => {}
             }
             Ok(())
         })?;
-        picker.load(|key, revision| self.load(key, revision))?;
-        Ok(picker.finish((keys.count(interval) as u64).saturating_add_signed(net_deleted)))
+        collector.load(|key, revision| self.load(key, revision))?;
+        Ok(collector.finish((keys.count(interval) as u64).saturating_add_signed(net_deleted)))
     }
 
-    /// Visits each change between this revision and the copy of the store: its key, whether it is a deletion, and what it
-    /// replaced.
+    /// Visits each change between this revision and the newer store, with its key, whether it is a deletion, and the
+    /// version that it replaced.
     fn for_each_later_change(
         &self,
         mut visit: impl FnMut(&[u8], bool, Option<Replaced<'_>>) -> Result<(), ReadError>,
     ) -> Result<(), ReadError> {
-        let (mut done, last) = (self.revision(), self.at.later.revision());
+        let (mut done, last) = (self.revision(), self.at.newer_store.revision());
         while done < last {
-            self.check_asked()?;
-            let entries = self.at.recent.after_revision_within(done, RECENT_STEP_BYTES).unwrap_or_default();
+            self.check_cancelled()?;
+            let entries = self.at.change_cache.after_revision_within(done, CACHE_STEP_BYTES).unwrap_or_default();
             if let Some(newest) = entries.last().and_then(|changes| changes.last()) {
                 let changes = entries.iter().flat_map(|changes| changes.iter());
                 for change in changes.filter(|change| done < change.revision() && change.revision() <= last) {
@@ -190,11 +206,11 @@ impl PastStore {
                 done = newest.revision();
                 continue;
             }
-            // Either memory has dropped the next changes, or those of the last entry are not published yet.
-            let start = self.at.recent.start();
+            // Either the cache has evicted the next changes, or the changes of the last entry are not published yet.
+            let start = self.at.change_cache.start();
             let until = if done < start { start.min(last) } else { last };
             self.history(until)?.for_each_indexed(done.next()..=until, |entry| {
-                self.check_asked()?;
+                self.check_cancelled()?;
                 visit(entry.key, entry.deletes, entry.before.map(Replaced::OnDisk))
             })?;
             done = until;
@@ -202,25 +218,26 @@ impl PastStore {
         Ok(())
     }
 
-    /// One key. If it does not exist now or was created later, only the disk knows whether it was deleted since.
+    /// Looks up one key. If the key does not exist now or was created later, only the history knows whether it was
+    /// deleted since this revision.
     fn version(&self, key: &[u8]) -> Result<Option<KeyVersion>, ReadError> {
-        let mut next = self.at.later.keys.get(key).cloned();
-        for _ in 0..RECENT_VERSIONS_MAX {
+        let mut next = self.at.newer_store.keys.get(key).cloned();
+        for _ in 0..CACHED_VERSIONS_MAX {
             let Some(version) = next else { break };
             if version.mod_revision <= self.revision() {
                 return Ok(Some(version));
             }
-            next = self.at.recent.replaced_by(&version);
+            next = self.at.change_cache.replaced_by(&version);
         }
         Ok(self.history(self.revision())?.get(key, self.revision())?)
     }
 
     fn load(&self, key: &[u8], put: Revision) -> Result<KeyVersion, ReadError> {
-        self.check_asked()?;
+        self.check_cancelled()?;
         Ok(self.history(put)?.version(key, put)?)
     }
 
-    /// The history, once `needed` is written.
+    /// Waits until revision `needed` is written, and returns the history.
     fn history(&self, needed: Revision) -> Result<&VersionStore, ReadError> {
         let written = self.at.versions.wait_written(needed, self.timeout.ok_or(ReadError::GivenUp)?)?;
         if written < needed {
@@ -240,19 +257,19 @@ impl PastStore {
 
     /// The next version of a scan.
     pub(super) fn advance(&self, cursor: &mut Cursor<'_>) -> Result<Option<KeyVersion>, ReadError> {
-        self.check_asked()?;
+        self.check_cancelled()?;
         Ok(cursor.advance()?)
     }
 
-    fn check_asked(&self) -> Result<(), ReadError> {
-        if self.asked.as_ref().is_some_and(|asked| asked.strong_count() == 0) {
+    fn check_cancelled(&self) -> Result<(), ReadError> {
+        if self.requester.as_ref().is_some_and(|requester| requester.strong_count() == 0) {
             Err(ReadError::GivenUp)
         } else {
             Ok(())
         }
     }
 
-    /// What was read, an error included, means nothing if the revision was compacted meanwhile.
+    /// Discards the result of a read, even an error, if the revision was compacted meanwhile.
     pub(super) fn unless_compacted<T>(&self, answer: Result<T, ReadError>) -> Result<T, ReadError> {
         let minimum = self.at.current.read().compacted();
         if self.revision() < minimum {
@@ -265,7 +282,7 @@ impl PastStore {
     }
 }
 
-impl Source for &PastStore {
+impl KeySource for &PastStore {
     type Error = ReadError;
 
     fn get(&self, key: &[u8]) -> Result<Option<KeyVersion>, ReadError> {
@@ -285,23 +302,23 @@ mod tests {
     use d_engine_proto::LeaseId;
 
     use super::*;
-    use crate::state_machine::kv::Room;
+    use crate::state_machine::kv::ReadBudget;
     use crate::storage::versions::{Change, StoreState, Submission, VersionNumbers};
 
     const KEYS: usize = 200;
-    const GENEROUS: Duration = Duration::from_secs(60);
+    const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
-    /// Every revision puts every key, with the revision as value, and gives up all but the last few revisions: the
-    /// history is cleaned while it is read.
-    fn put_all(revision: Revision, held: &mut [Option<KeyVersion>]) -> Vec<Change> {
+    /// Puts every key, with the revision as its value. The test compacts all but the last few revisions, so the history
+    /// is cleaned while it is read.
+    fn put_all(revision: Revision, existing: &mut [Option<KeyVersion>]) -> Vec<Change> {
         let (create_revision, version, lease) = (Revision(1), revision.get(), LeaseId(0));
         let numbers = VersionNumbers { create_revision, mod_revision: revision, version, lease };
-        let put = |(number, held): (usize, &mut Option<KeyVersion>)| {
+        let put = |(number, existing): (usize, &mut Option<KeyVersion>)| {
             let put = KeyVersion::new(&number.to_be_bytes(), &revision.get().to_be_bytes(), numbers);
-            let before = held.replace(put.clone());
+            let before = existing.replace(put.clone());
             Change::put(put, before)
         };
-        held.iter_mut().enumerate().map(put).collect()
+        existing.iter_mut().enumerate().map(put).collect()
     }
 
     #[test]
@@ -312,38 +329,40 @@ mod tests {
         let (done, pause) = (AtomicBool::new(false), parking_lot::Mutex::new(()));
         thread::scope(|scope| {
             scope.spawn(|| {
-                let mut held = vec![None; KEYS];
+                let mut existing = vec![None; KEYS];
                 for revision in (1..).map(Revision).take_while(|_| !done.load(Ordering::Relaxed)) {
-                    let changes = Arc::new(put_all(revision, &mut held));
+                    let changes = Arc::new(put_all(revision, &mut existing));
                     let compacted = Revision(revision.get().saturating_sub(2));
                     let state = StoreState { revision, compacted, ..StoreState::default() };
                     let Ok(store) = Store::restore(state.clone(), &[]) else { return };
                     let running = pause.lock();
-                    // As the state machine does it: first the store.
+                    // Update the store before the history, as the state machine does.
                     *current.write() = store;
                     versions.submit(Submission { changes, records: Vec::new(), state }).unwrap();
                     parking_lot::MutexGuard::unlock_fair(running);
                 }
             });
-            let (mut whole, mut refused) = (0, 0);
-            // Ends once both have been seen often enough.
-            while whole < 100 || refused < 100 {
-                // The writer may win every race. Then it pauses for the remaining reads.
-                let _paused = (refused >= 100).then(|| pause.lock());
+            let (mut whole, mut rejected) = (0, 0);
+            // Run until both outcomes have occurred often enough.
+            while whole < 100 || rejected < 100 {
+                // The writer may win every race. If so, pause it for the remaining reads.
+                let _paused = (rejected >= 100).then(|| pause.lock());
                 let revision = current.read().compacted();
                 if revision == Revision(0) {
                     continue;
                 }
                 let past = PastRevision {
                     revision,
-                    later: Arc::default(),
-                    recent: Arc::new(Recent::after(Revision(0))),
+                    newer_store: Arc::default(),
+                    change_cache: Arc::new(ChangeCache::after(Revision(0))),
                     versions: Arc::clone(&versions),
                     current: Arc::clone(&current),
                 };
-                let Ok(past) = past.wait(GENEROUS) else { panic!("revision {revision} was never written") };
+                let Ok(past) = past.wait(LONG_TIMEOUT) else { panic!("revision {revision} was never written") };
                 let (all, selection) = (v1::KeyRange::default().into(), v1::Selection::default());
-                match past.unless_compacted(past.pick_by_scan(&all, Picker::new(&selection, Room::of(usize::MAX)))) {
+                match past.unless_compacted(
+                    past.collect_by_scan(&all, RangeCollector::new(&selection, ReadBudget::of(usize::MAX))),
+                ) {
                     Ok(page) => {
                         whole += 1;
                         let is_right = |version: &KeyVersion| version.value() == revision.get().to_be_bytes();
@@ -352,7 +371,7 @@ mod tests {
                         assert!(right, "{} keys at {revision}", page.versions.len());
                     }
                     Err(ReadError::Refused(KvError::Compacted { requested, minimum })) => {
-                        refused += 1;
+                        rejected += 1;
                         assert!(requested == revision && minimum > revision);
                     }
                     Err(error) => panic!("{error}"),

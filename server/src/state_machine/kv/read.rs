@@ -1,4 +1,4 @@
-//! Reads and transactions, the same whether they are served from memory or from the history.
+//! Executes reads and transactions, with the same code for the current store and for a past revision.
 
 use std::cmp::Ordering;
 
@@ -12,54 +12,54 @@ use super::past::PastStore;
 use super::store::Store;
 use crate::storage::versions::KeyVersion;
 
-/// The keys as of one moment.
-pub(super) trait Source {
-    /// Why reading can fail.
+/// A consistent view of the keys.
+pub(super) trait KeySource {
+    /// The error of a failed operation.
     type Error: From<KvError>;
 
     fn get(&self, key: &[u8]) -> Result<Option<KeyVersion>, Self::Error>;
 
-    /// One page of an interval, taken from the answer's budget.
+    /// Reads one page of an interval, and charges it to the response's budget.
     fn range(&self, query: &RangeQuery, budget: &mut AnswerBudget) -> Result<v1::RangeResponse, Self::Error>;
 
-    /// Writes, if the source can; later reads see it. What it returns is taken from the answer's budget; if that does
-    /// not suffice, nothing is written.
-    fn write(&mut self, _write: Write, _budget: &mut AnswerBudget) -> Result<Written, Self::Error> {
+    /// Applies a write, which later reads see, unless the source is read-only. The result is charged to the response's
+    /// budget; if it does not fit, nothing is written.
+    fn write(&mut self, _write: Write, _budget: &mut AnswerBudget) -> Result<WriteResponse, Self::Error> {
         Err(KvError::NotReadOnly.into())
     }
 }
 
-/// The answer of a write, by itself or within a transaction.
-pub(super) enum Written {
+/// The response to a write, alone or within a transaction.
+pub(super) enum WriteResponse {
     Put(v1::PutResponse),
     Delete(v1::DeleteResponse),
     DeleteRange(v1::DeleteRangeResponse),
     Increment(v1::IncrementResponse),
 }
 
-impl From<Written> for Reply {
-    fn from(written: Written) -> Self {
+impl From<WriteResponse> for Reply {
+    fn from(written: WriteResponse) -> Self {
         match written {
-            Written::Put(put) => Self::Put(put),
-            Written::Delete(delete) => Self::Delete(delete),
-            Written::DeleteRange(delete) => Self::DeleteRange(delete),
-            Written::Increment(increment) => Self::Increment(increment),
+            WriteResponse::Put(put) => Self::Put(put),
+            WriteResponse::Delete(delete) => Self::Delete(delete),
+            WriteResponse::DeleteRange(delete) => Self::DeleteRange(delete),
+            WriteResponse::Increment(increment) => Self::Increment(increment),
         }
     }
 }
 
-impl From<Written> for txn_result::Result {
-    fn from(written: Written) -> Self {
+impl From<WriteResponse> for txn_result::Result {
+    fn from(written: WriteResponse) -> Self {
         match written {
-            Written::Put(put) => Self::Put(put),
-            Written::Delete(delete) => Self::Delete(delete),
-            Written::DeleteRange(delete) => Self::DeleteRange(delete),
-            Written::Increment(increment) => Self::Increment(increment),
+            WriteResponse::Put(put) => Self::Put(put),
+            WriteResponse::Delete(delete) => Self::Delete(delete),
+            WriteResponse::DeleteRange(delete) => Self::DeleteRange(delete),
+            WriteResponse::Increment(increment) => Self::Increment(increment),
         }
     }
 }
 
-/// Makes the methods that answer reads, from the current keys and from those of a past revision.
+/// Generates each read method for both [`Store`] and [`PastStore`].
 macro_rules! reads {
     ($($(#[$doc:meta])+ $read:ident($request:ident) -> $response:ident;)+) => {
         impl Store {
@@ -68,7 +68,7 @@ macro_rules! reads {
                 /// The header is left to the caller.
                 ///
                 /// # Errors
-                /// The first rule broken, or [`KvError::AnswerTooLarge`].
+                /// The first validation error, or [`KvError::AnswerTooLarge`].
                 pub fn $read(&self, request: &v1::$request) -> Result<v1::$response, KvError> {
                     $read(&mut &self.keys, request)
                 }
@@ -90,26 +90,26 @@ macro_rules! reads {
 }
 
 reads! {
-    /// Answers a read of one key.
+    /// Reads one key.
     get(GetRequest) -> GetResponse;
-    /// Answers a read of several keys.
+    /// Reads several keys.
     get_many(GetManyRequest) -> GetManyResponse;
-    /// Answers a read of an interval, up to a page. Counting reads the whole interval.
+    /// Reads one page of an interval. A count covers the whole interval.
     range(RangeRequest) -> RangeResponse;
-    /// Answers a transaction that cannot write; one that can is refused.
+    /// Executes a read-only transaction. Rejects a transaction that writes.
     txn(TxnRequest) -> TxnResponse;
 }
 
-fn get<S: Source>(source: &S, request: &v1::GetRequest) -> Result<v1::GetResponse, S::Error> {
+fn get<S: KeySource>(source: &S, request: &v1::GetRequest) -> Result<v1::GetResponse, S::Error> {
     get_within(source, &request.key, &mut AnswerBudget::default())
 }
 
-fn get_within<S: Source>(source: &S, key: &[u8], budget: &mut AnswerBudget) -> Result<v1::GetResponse, S::Error> {
+fn get_within<S: KeySource>(source: &S, key: &[u8], budget: &mut AnswerBudget) -> Result<v1::GetResponse, S::Error> {
     let kv = source.get(key)?.map(|version| budget.key_value(&version)).transpose()?;
     Ok(v1::GetResponse { header: None, kv })
 }
 
-fn get_many<S: Source>(source: &S, request: &v1::GetManyRequest) -> Result<v1::GetManyResponse, S::Error> {
+fn get_many<S: KeySource>(source: &S, request: &v1::GetManyRequest) -> Result<v1::GetManyResponse, S::Error> {
     let mut budget = AnswerBudget::default();
     let mut kvs = Vec::with_capacity(request.keys.len());
     for key in &request.keys {
@@ -118,17 +118,21 @@ fn get_many<S: Source>(source: &S, request: &v1::GetManyRequest) -> Result<v1::G
     Ok(v1::GetManyResponse { header: None, kvs })
 }
 
-fn range<S: Source>(source: &S, request: &v1::RangeRequest) -> Result<v1::RangeResponse, S::Error> {
+fn range<S: KeySource>(source: &S, request: &v1::RangeRequest) -> Result<v1::RangeResponse, S::Error> {
     source.range(&RangeQuery::new(request)?, &mut AnswerBudget::default())
 }
 
-fn txn<S: Source>(source: &mut S, request: &v1::TxnRequest) -> Result<v1::TxnResponse, S::Error> {
+fn txn<S: KeySource>(source: &mut S, request: &v1::TxnRequest) -> Result<v1::TxnResponse, S::Error> {
     run(source, Txn::new(request)?, &mut AnswerBudget::default())
 }
 
-/// Applies the branch that the comparisons choose, operation by operation. On an error the source may have taken some
-/// of the writes: the caller has to undo them.
-pub(super) fn run<S: Source>(source: &mut S, txn: Txn, budget: &mut AnswerBudget) -> Result<v1::TxnResponse, S::Error> {
+/// Executes the branch that the comparisons select, operation by operation. After an error, some writes may have been
+/// applied to the source, and the caller must roll them back.
+pub(super) fn run<S: KeySource>(
+    source: &mut S,
+    txn: Txn,
+    budget: &mut AnswerBudget,
+) -> Result<v1::TxnResponse, S::Error> {
     let mut succeeded = true;
     for compare in &txn.compare {
         succeeded = succeeded && holds(compare, source.get(&compare.key)?.as_ref());
@@ -147,25 +151,25 @@ pub(super) fn run<S: Source>(source: &mut S, txn: Txn, budget: &mut AnswerBudget
     Ok(v1::TxnResponse { header: None, succeeded, results })
 }
 
-/// Whether a comparison holds. A key that does not exist has the number 0 everywhere and no value: that differs from
-/// every value, and is neither less nor greater.
-fn holds(compare: &Compare, held: Option<&KeyVersion>) -> bool {
-    let number = |of: fn(&KeyVersion) -> u64| held.map_or(0, of);
+/// Evaluates a comparison. For a missing key, all numbers are 0, and the value is unequal to every value, but neither
+/// less nor greater.
+fn holds(compare: &Compare, existing: Option<&KeyVersion>) -> bool {
+    let number = |of: fn(&KeyVersion) -> u64| existing.map_or(0, of);
     let ordering = match &compare.target {
-        Target::Value(value) => match held {
-            Some(held) => held.value().cmp(value),
+        Target::Value(value) => match existing {
+            Some(existing) => existing.value().cmp(value),
             None => return compare.relation == Relation::NotEqual,
         },
-        Target::Version(version) => number(|held| held.version).cmp(version),
-        Target::CreateRevision(revision) => number(|held| held.create_revision.get()).cmp(&revision.get()),
-        Target::ModRevision(revision) => number(|held| held.mod_revision.get()).cmp(&revision.get()),
-        Target::Lease(lease) => number(|held| held.lease.get()).cmp(lease),
+        Target::Version(version) => number(|existing| existing.version).cmp(version),
+        Target::CreateRevision(revision) => number(|existing| existing.create_revision.get()).cmp(&revision.get()),
+        Target::ModRevision(revision) => number(|existing| existing.mod_revision.get()).cmp(&revision.get()),
+        Target::Lease(lease) => number(|existing| existing.lease.get()).cmp(lease),
     };
-    relates(compare.relation, ordering)
+    satisfies(compare.relation, ordering)
 }
 
-/// Whether a relation holds; `ordering` compares what was found with what was given.
-pub(super) fn relates(relation: Relation, ordering: Ordering) -> bool {
+/// Whether `ordering`, which compares the stored value with the one in the request, satisfies the relation.
+pub(super) fn satisfies(relation: Relation, ordering: Ordering) -> bool {
     match relation {
         Relation::Equal => ordering.is_eq(),
         Relation::NotEqual => ordering.is_ne(),

@@ -1,7 +1,7 @@
-//! The replies that a session may ask for again, by sequence number.
+//! A session's cache of responses for retried requests, by sequence number.
 //!
-//! Sequence numbers are nearly consecutive, so replies are stored side by side, in pieces that clones share: every log
-//! entry leaves a clone behind, as the session's record.
+//! Sequence numbers are nearly consecutive, so responses are stored in fixed-size chunks. Clones share the chunks,
+//! because every log entry makes a clone for the session's record.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -9,26 +9,26 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use d_engine_proto::{limits, puts};
 
-/// Sequences in a piece.
-const PIECE: usize = 32;
+/// The number of sequence numbers in a chunk.
+const CHUNK_LEN: usize = 32;
 
-/// What a piece takes of memory, measured with 60 000 of them: its own size, and what the allocator rounds up.
-const PIECE_BYTES: usize = 1400;
+/// Memory use of a chunk, including allocator rounding. Measured with 60 000 chunks.
+const CHUNK_BYTES: usize = 1400;
 
-/// The answers in the window above the last acknowledged sequence.
+/// The responses in the window above the last acknowledged sequence number.
 #[derive(Clone, Default)]
 pub(super) struct ReplyCache {
-    /// The greatest that any call has reported.
+    /// The greatest sequence number that the client has acknowledged.
     acknowledged_through: u64,
-    /// Begins with the piece that `acknowledged_through` belongs to.
-    pieces: VecDeque<Arc<Piece>>,
+    /// The first chunk is the one that contains `acknowledged_through`.
+    chunks: VecDeque<Arc<Chunk>>,
     /// Bytes of all replies.
     bytes: u64,
 }
 
-type Piece = [Option<Answer>; PIECE];
+type Chunk = [Option<Answer>; CHUNK_LEN];
 
-/// The answer to a call.
+/// A cached response, with the hash of its request.
 #[derive(Clone)]
 pub(super) struct Answer {
     pub(super) payload_hash: u64,
@@ -38,14 +38,14 @@ pub(super) struct Answer {
 /// An encoded `CommandReply`.
 #[derive(Clone)]
 enum Reply {
-    /// To a put, with its revision and nothing else. Nearly all are like that, and need no memory of their own.
+    /// The reply to a put that has only a revision. Nearly all replies are of this kind, which needs no allocation.
     Put(u64),
-    /// Empty: it was too large to be kept.
+    /// Any other reply; empty if it was too large to be cached.
     Other(Arc<[u8]>),
 }
 
 impl Answer {
-    /// Appends the reply; nothing if it was too large to be kept.
+    /// Appends the encoded reply, or nothing if it was too large to be cached.
     pub(super) fn write(&self, reply: &mut BytesMut) {
         match &self.reply {
             Reply::Put(revision) => puts::write_reply(reply, *revision),
@@ -71,7 +71,7 @@ impl ReplyCache {
         self.acknowledged_through
     }
 
-    /// The last sequence that may be used.
+    /// The greatest sequence number that the client may use.
     pub(super) fn window_end(&self) -> u64 {
         self.acknowledged_through.saturating_add(limits::SESSION_WINDOW_CALLS)
     }
@@ -81,36 +81,37 @@ impl ReplyCache {
         self.bytes
     }
 
-    /// About how much memory the answers take. Costs nothing.
+    /// Approximate memory use of the cache. Takes constant time.
     pub(super) fn memory_bytes(&self) -> usize {
-        self.pieces.len() * PIECE_BYTES + usize::try_from(self.bytes).unwrap_or(usize::MAX)
+        self.chunks.len() * CHUNK_BYTES + usize::try_from(self.bytes).unwrap_or(usize::MAX)
     }
 
-    /// Forgets the answers up to `through`.
+    /// Discards the responses up to and including `through`.
     pub(super) fn acknowledge(&mut self, through: u64) {
         let before = self.acknowledged_through;
         if through <= before {
             return;
         }
         self.acknowledged_through = through;
-        let passed = usize::try_from(piece_of(through) - piece_of(before)).unwrap_or(usize::MAX);
-        let mut forgotten: u64 =
-            self.pieces.drain(..passed.min(self.pieces.len())).map(|piece| reply_bytes(&piece[..])).sum();
-        if let Some(piece) = self.pieces.front_mut() {
-            let first = if passed == 0 { place_of(before) } else { 0 };
-            let answers = &mut Arc::make_mut(piece)[first..=place_of(through)];
-            forgotten += reply_bytes(answers);
+        let passed = usize::try_from(chunk_of(through) - chunk_of(before)).unwrap_or(usize::MAX);
+        let mut freed: u64 =
+            self.chunks.drain(..passed.min(self.chunks.len())).map(|chunk| reply_bytes(&chunk[..])).sum();
+        if let Some(chunk) = self.chunks.front_mut() {
+            let first = if passed == 0 { slot_of(before) } else { 0 };
+            let answers = &mut Arc::make_mut(chunk)[first..=slot_of(through)];
+            freed += reply_bytes(answers);
             answers.fill(None);
         }
-        self.bytes -= forgotten;
+        self.bytes -= freed;
     }
 
-    /// The answer to a call whose sequence is not acknowledged.
+    /// The cached response to a request, whose sequence number must not be acknowledged yet.
     pub(super) fn get(&self, sequence: u64) -> Option<&Answer> {
-        self.pieces.get(self.index_of(sequence))?[place_of(sequence)].as_ref()
+        self.chunks.get(self.index_of(sequence))?[slot_of(sequence)].as_ref()
     }
 
-    /// Stores the answer to a call, which must have none yet and a sequence within the window.
+    /// Caches the response to a request. The sequence number must be within the window, and must not have a response
+    /// yet.
     pub(super) fn insert(&mut self, sequence: u64, payload_hash: u64, reply: &[u8]) {
         let reply = match puts::reply(reply) {
             Some(revision) => Reply::Put(revision),
@@ -119,30 +120,30 @@ impl ReplyCache {
         let answer = Answer { payload_hash, reply };
         self.bytes += answer.bytes();
         let index = self.index_of(sequence);
-        if index >= self.pieces.len() {
-            self.pieces.resize(index + 1, Arc::default());
+        if index >= self.chunks.len() {
+            self.chunks.resize(index + 1, Arc::default());
         }
-        Arc::make_mut(&mut self.pieces[index])[place_of(sequence)] = Some(answer);
+        Arc::make_mut(&mut self.chunks[index])[slot_of(sequence)] = Some(answer);
     }
 
-    /// All answers with their sequences, which ascend.
+    /// All responses with their sequence numbers, in ascending order.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u64, &Answer)> {
-        let first = piece_of(self.acknowledged_through) * PIECE as u64;
-        let places = self.pieces.iter().flat_map(|piece| piece.iter()).enumerate();
-        places.filter_map(move |(place, answer)| Some((first + place as u64, answer.as_ref()?)))
+        let first = chunk_of(self.acknowledged_through) * CHUNK_LEN as u64;
+        let slots = self.chunks.iter().flat_map(|chunk| chunk.iter()).enumerate();
+        slots.filter_map(move |(slot, answer)| Some((first + slot as u64, answer.as_ref()?)))
     }
 
     fn index_of(&self, sequence: u64) -> usize {
-        usize::try_from(piece_of(sequence) - piece_of(self.acknowledged_through)).unwrap_or(usize::MAX)
+        usize::try_from(chunk_of(sequence) - chunk_of(self.acknowledged_through)).unwrap_or(usize::MAX)
     }
 }
 
-fn piece_of(sequence: u64) -> u64 {
-    sequence / PIECE as u64
+fn chunk_of(sequence: u64) -> u64 {
+    sequence / CHUNK_LEN as u64
 }
 
-fn place_of(sequence: u64) -> usize {
-    usize::try_from(sequence % PIECE as u64).unwrap_or_default()
+fn slot_of(sequence: u64) -> usize {
+    usize::try_from(sequence % CHUNK_LEN as u64).unwrap_or_default()
 }
 
 fn reply_bytes(answers: &[Option<Answer>]) -> u64 {
@@ -181,10 +182,10 @@ mod tests {
                 0 => reply.extend_from_slice(&vec![7; rng.usize(..50)]),
                 _ => puts::write_reply(&mut reply, rng.u64(..) >> rng.u8(..64)),
             }
-            if let Entry::Vacant(place) = expected.entry(sequence) {
+            if let Entry::Vacant(slot) = expected.entry(sequence) {
                 assert!(answers.get(sequence).is_none());
                 answers.insert(sequence, step, &reply);
-                place.insert((step, reply.to_vec()));
+                slot.insert((step, reply.to_vec()));
             }
             assert!(answers.get(sequence).is_some());
             if rng.u8(..3) == 0 {

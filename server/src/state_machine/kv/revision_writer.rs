@@ -1,16 +1,16 @@
-//! Applies one command: everything that it changes gets the same revision, and a refused command changes nothing.
+//! Applies the writes of one command. All its changes get the same revision, and a rejected command changes nothing.
 
 use bytes::Bytes;
 use d_engine_common::without;
 use d_engine_proto::{LeaseId, Revision, v1};
 
 use super::budget::AnswerBudget;
-use super::command::{Attachment, CompareAndSwap, RangeQuery, Txn, Write};
+use super::command::{CompareAndSwap, LeaseAttachment, RangeQuery, Txn, Write};
 use super::counter::Increment;
 use super::error::KvError;
 use super::interval::Interval;
 use super::leases::Leases;
-use super::read::{self, Source, Written};
+use super::read::{self, KeySource, WriteResponse};
 use super::store::Store;
 use crate::limits::BATCH_COMMANDS_MAX;
 use crate::state_machine::StoreTime;
@@ -25,26 +25,26 @@ pub(super) struct RevisionWriter<'a> {
 }
 
 impl RevisionWriter<'_> {
-    /// Writes a key and returns the lease that it is attached to now. On an error nothing changed.
-    pub(super) fn put(&mut self, key: &[u8], value: &[u8], attachment: Attachment) -> Result<LeaseId, KvError> {
-        if let Attachment::Lease(lease) = attachment {
+    /// Writes a key, and returns the lease that it is now attached to. An error leaves the store unchanged.
+    pub(super) fn put(&mut self, key: &[u8], value: &[u8], attachment: LeaseAttachment) -> Result<LeaseId, KvError> {
+        if let LeaseAttachment::Lease(lease) = attachment {
             self.store.leases.check_attachable(lease)?;
         }
         let Store { keys, leases, state, .. } = &mut *self.store;
-        let change = keys.put(key, |held| {
-            let (create_revision, version) = match held {
-                Some(held) => (held.create_revision, held.version + 1),
+        let change = keys.put(key, |existing| {
+            let (create_revision, version) = match existing {
+                Some(existing) => (existing.create_revision, existing.version + 1),
                 None => (self.revision, 1),
             };
-            let is_reattached = !matches!(attachment, Attachment::Unchanged);
-            if let Some(held) = held.filter(|_| is_reattached) {
-                detach(leases, held);
+            let is_reattached = !matches!(attachment, LeaseAttachment::Unchanged);
+            if let Some(existing) = existing.filter(|_| is_reattached) {
+                detach(leases, existing);
             }
             let lease = match attachment {
-                Attachment::None => LeaseId(0),
-                Attachment::Lease(lease) => lease,
-                Attachment::OwnLease { ttl_ms } => open_lease(leases, state, ttl_ms, true),
-                Attachment::Unchanged => held.map_or(LeaseId(0), |held| held.lease),
+                LeaseAttachment::None => LeaseId(0),
+                LeaseAttachment::Lease(lease) => lease,
+                LeaseAttachment::OwnLease { ttl_ms } => open_lease(leases, state, ttl_ms, true),
+                LeaseAttachment::Unchanged => existing.map_or(LeaseId(0), |existing| existing.lease),
             };
             if lease != LeaseId(0) && is_reattached {
                 leases.attach(lease, Bytes::copy_from_slice(key));
@@ -57,10 +57,11 @@ impl RevisionWriter<'_> {
         Ok(lease)
     }
 
-    /// Adds to a counter and returns its new value. On an error nothing changed.
+    /// Adds to a counter, and returns its new value. An error leaves the store unchanged.
     fn increment(&mut self, increment: &Increment) -> Result<i64, v1::CommandError> {
         let stored = self.store.keys.get(&increment.key).map(KeyVersion::value);
-        let attachment = if stored.is_some() { Attachment::Unchanged } else { Attachment::new(0, increment.ttl_ms) };
+        let attachment =
+            if stored.is_some() { LeaseAttachment::Unchanged } else { LeaseAttachment::new(0, increment.ttl_ms) };
         let value = increment.result(stored)?;
         self.put(&increment.key, value.to_string().as_bytes(), attachment)?;
         Ok(value)
@@ -68,9 +69,9 @@ impl RevisionWriter<'_> {
 
     /// Deletes a key, and returns whether it existed.
     fn delete(&mut self, key: &[u8]) -> bool {
-        let Some(held) = self.store.keys.remove(key) else { return false };
-        detach(&mut self.store.leases, &held);
-        self.changes.push(Change::deletion(key, self.revision, Some(held)));
+        let Some(existing) = self.store.keys.remove(key) else { return false };
+        detach(&mut self.store.leases, &existing);
+        self.changes.push(Change::deletion(key, self.revision, Some(existing)));
         true
     }
 
@@ -78,23 +79,23 @@ impl RevisionWriter<'_> {
         let count = self.store.keys.count(interval);
         let tombstone = self.prepare_deletions(count);
         let Store { keys, leases, .. } = &mut *self.store;
-        keys.remove_interval(interval, |held| {
-            detach(leases, &held);
-            self.changes.push(Change::shared_deletion(&tombstone, held));
+        keys.remove_interval(interval, |existing| {
+            detach(leases, &existing);
+            self.changes.push(Change::shared_deletion(&tombstone, existing));
         });
         count as u64
     }
 
-    /// Makes room for so many deletions, and returns the tombstone that they share.
+    /// Reserves capacity for `count` deletions, and returns the tombstone that they share.
     fn prepare_deletions(&mut self, count: usize) -> KeyVersion {
-        // With room for the entry's other commands, a single put does not double a vector of millions.
+        // Also reserve for the entry's other commands, so that a single put does not double a vector of millions.
         self.changes.reserve(if count > BATCH_COMMANDS_MAX { count + BATCH_COMMANDS_MAX } else { count });
         KeyVersion::tombstone(&[], self.revision)
     }
 
-    /// The current version of a key, for the answer.
-    fn held(&self, key: &[u8], budget: &mut AnswerBudget) -> Result<Option<v1::KeyValue>, KvError> {
-        self.store.keys.get(key).map(|held| budget.key_value(held)).transpose()
+    /// The current version of a key, charged to the response's budget.
+    fn existing_key_value(&self, key: &[u8], budget: &mut AnswerBudget) -> Result<Option<v1::KeyValue>, KvError> {
+        self.store.keys.get(key).map(|existing| budget.key_value(existing)).transpose()
     }
 
     pub(super) fn compare_and_swap(
@@ -102,9 +103,9 @@ impl RevisionWriter<'_> {
         swap: &CompareAndSwap,
         budget: &mut AnswerBudget,
     ) -> Result<v1::CompareAndSwapResponse, KvError> {
-        let held = self.store.keys.get(&swap.key);
-        let succeeded = held.map(KeyVersion::value) == swap.expected.as_deref();
-        let current = if succeeded { None } else { self.held(&swap.key, budget)? };
+        let existing = self.store.keys.get(&swap.key);
+        let succeeded = existing.map(KeyVersion::value) == swap.expected.as_deref();
+        let current = if succeeded { None } else { self.existing_key_value(&swap.key, budget)? };
         if succeeded {
             self.put(&swap.key, &swap.value, swap.attachment)?;
         }
@@ -123,8 +124,8 @@ impl RevisionWriter<'_> {
         result
     }
 
-    /// Reduces the changes from `since` on to the last one of each key, in the order of keys. A key that was put and
-    /// deleted again leaves a deletion: the transaction has seen its revision, so that is used up.
+    /// Reduces the changes from index `since` on to the last change of each key, sorted by key. A key that was put and
+    /// then deleted leaves a deletion: the transaction has exposed that revision, so the revision must be consumed.
     pub(super) fn keep_last_changes(&mut self, since: usize) {
         // In place, since there may be millions.
         let changes = &mut self.changes[since..];
@@ -156,68 +157,69 @@ impl RevisionWriter<'_> {
         Ok(lease)
     }
 
-    /// Ends a lease and deletes its keys; returns how many.
+    /// Revokes or expires a lease, and deletes its keys. Returns the number of deleted keys.
     pub(super) fn end_lease(&mut self, lease: LeaseId) -> Result<u64, KvError> {
         let count = self.store.leases.close(lease).ok_or(KvError::LeaseNotFound { lease })?;
         let tombstone = self.prepare_deletions(usize::try_from(count).unwrap_or(0));
         while let Some(key) = self.store.leases.take_key(lease) {
-            self.changes.extend(self.store.keys.remove(&key).map(|held| Change::shared_deletion(&tombstone, held)));
+            self.changes
+                .extend(self.store.keys.remove(&key).map(|existing| Change::shared_deletion(&tombstone, existing)));
         }
         Ok(count)
     }
 }
 
-/// Opens a lease under the next id.
+/// Creates a lease with the next ID.
 fn open_lease(leases: &mut Leases, state: &mut StoreState, ttl_ms: u64, of_one_key: bool) -> LeaseId {
     state.last_lease = LeaseId(state.last_lease.get() + 1);
     leases.open(state.last_lease, ttl_ms, StoreTime(state.store_time), of_one_key);
     state.last_lease
 }
 
-fn detach(leases: &mut Leases, held: &KeyVersion) {
-    if held.lease != LeaseId(0) {
-        leases.detach(held.lease, Bytes::copy_from_slice(held.key()));
+fn detach(leases: &mut Leases, existing: &KeyVersion) {
+    if existing.lease != LeaseId(0) {
+        leases.detach(existing.lease, Bytes::copy_from_slice(existing.key()));
     }
 }
 
-impl Source for RevisionWriter<'_> {
+impl KeySource for RevisionWriter<'_> {
     /// A [`KvError`] or a [`CounterError`](super::counter::CounterError).
     type Error = v1::CommandError;
 
     fn get(&self, key: &[u8]) -> Result<Option<KeyVersion>, Self::Error> {
-        Ok(Source::get(&&self.store.keys, key)?)
+        Ok(KeySource::get(&&self.store.keys, key)?)
     }
 
     fn range(&self, query: &RangeQuery, budget: &mut AnswerBudget) -> Result<v1::RangeResponse, Self::Error> {
-        Ok(Source::range(&&self.store.keys, query, budget)?)
+        Ok(KeySource::range(&&self.store.keys, query, budget)?)
     }
 
-    fn write(&mut self, write: Write, budget: &mut AnswerBudget) -> Result<Written, Self::Error> {
+    fn write(&mut self, write: Write, budget: &mut AnswerBudget) -> Result<WriteResponse, Self::Error> {
         Ok(match write {
             Write::Put { key, value, attachment, return_previous } => {
-                let previous = if return_previous { self.held(&key, budget)? } else { None };
+                let previous = if return_previous { self.existing_key_value(&key, budget)? } else { None };
                 let lease = self.put(&key, &value, attachment)?.get();
-                Written::Put(v1::PutResponse { header: None, previous, lease })
+                WriteResponse::Put(v1::PutResponse { header: None, previous, lease })
             }
             Write::Delete { key, return_previous } => {
-                let previous = if return_previous { self.held(&key, budget)? } else { None };
+                let previous = if return_previous { self.existing_key_value(&key, budget)? } else { None };
                 let deleted = self.delete(&key);
-                Written::Delete(v1::DeleteResponse { header: None, deleted, previous })
+                WriteResponse::Delete(v1::DeleteResponse { header: None, deleted, previous })
             }
             Write::DeleteRange { interval, return_previous } => {
                 let mut previous = Vec::new();
                 if return_previous {
-                    for held in self.store.keys.interval(&interval) {
-                        previous.push(budget.key_value(held)?);
+                    for existing in self.store.keys.interval(&interval) {
+                        previous.push(budget.key_value(existing)?);
                     }
                 }
                 let deleted = self.delete_range(&interval);
-                Written::DeleteRange(v1::DeleteRangeResponse { header: None, deleted, previous })
+                WriteResponse::DeleteRange(v1::DeleteRangeResponse { header: None, deleted, previous })
             }
             Write::Increment(increment) => {
                 // The engine adds the TTL. Sessions cache this reply, so it must be the same in every version.
                 let value = self.increment(&increment)?;
-                Written::Increment(v1::IncrementResponse { header: None, value, remaining_ms: None })
+                WriteResponse::Increment(v1::IncrementResponse { header: None, value, remaining_ms: None })
             }
         })
     }

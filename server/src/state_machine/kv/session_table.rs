@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use d_engine_proto::{SessionId, v1};
 
-use super::command::Call;
+use super::command::SessionRequest;
 use super::error::KvError;
 use super::sessions::Sessions;
 use crate::state_machine::StoreTime;
@@ -33,16 +33,16 @@ impl SessionTable {
         apply: impl FnOnce() -> Bytes,
     ) -> Result<Bytes, KvError> {
         let v1::SessionCall { session, sequence, acknowledged_through } = call;
-        let call = Call { session: SessionId(session), sequence, acknowledged_through, payload_hash };
+        let call = SessionRequest { session: SessionId(session), sequence, acknowledged_through, payload_hash };
         if let Some(cached) = self.0.admit(&call, now, ANY_USER)? {
             return Ok(cached);
         }
         let response = apply();
-        self.0.keep(&call, &response);
+        self.0.cache_answer(&call, &response);
         Ok(response)
     }
 
-    /// Discards the list of changed sessions, which the store would write to its history.
+    /// Discards the list of changed sessions, which only the key-value store needs, for its history.
     pub(in crate::state_machine) fn end_entry(&mut self) {
         drop(self.0.take_records());
     }

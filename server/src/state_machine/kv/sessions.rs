@@ -1,5 +1,5 @@
-//! Sessions of clients, and the answers that they may ask for again (Raft dissertation, section 6.3). Makes sure that a
-//! call is applied once, whatever it does.
+//! Client sessions, which deduplicate retries (Raft dissertation, section 6.3). A session caches the response to each
+//! request, so that any command is applied exactly once.
 
 use std::sync::Arc;
 
@@ -9,25 +9,25 @@ use d_engine_proto::{SessionId, limits, v1};
 use imbl::{OrdMap, OrdSet};
 use prost::Message;
 
-use super::command::Call;
+use super::command::SessionRequest;
 use super::error::KvError;
 use super::invariants::Violation;
 use super::reply_cache::{Answer, ReplyCache};
 use crate::state_machine::StoreTime;
 use crate::storage::versions::{Record, RecordKey, RecordValue};
 
-/// What a session takes of memory besides the answers that it keeps. Measured with 60 000 in a restarted node.
+/// Memory use of a session, without its cached responses. Measured with 60 000 sessions in a restarted node.
 const SESSION_BYTES: usize = 330;
 
-/// All sessions, at most `sessions_max`. As [`Keys`](super::keys::Keys): a copy costs nothing.
+/// All sessions, at most `sessions_max`. Cloning is free, as for [`Keys`](super::keys::Keys).
 #[derive(Clone, Default)]
 pub(super) struct Sessions {
     by_id: OrdMap<SessionId, Arc<Session>>,
     /// The deadline of every session.
     deadlines: OrdSet<(StoreTime, SessionId)>,
-    /// Memory of all answers that they keep.
+    /// Memory use of all cached responses.
     answer_bytes: usize,
-    /// The sessions that the entry being applied changes, some more than once; none between two entries.
+    /// The sessions that the current entry has changed, possibly with duplicates. Empty between entries.
     dirty: Vec<SessionId>,
 }
 
@@ -36,9 +36,9 @@ struct Session {
     ttl_ms: u64,
     deadline: StoreTime,
     answers: ReplyCache,
-    /// The only user whose commands are applied in it; 0: whoever comes first.
+    /// The only user who may use the session; 0: the session is bound to the first user who uses it.
     user: u64,
-    /// See [`v1::StoredSession::owner`]. Members may differ in it, so applying a command must never depend on it.
+    /// See [`v1::StoredSession::owner`]. It may differ between members, so applying a command must never depend on it.
     owner: u64,
 }
 
@@ -47,18 +47,18 @@ impl Sessions {
         self.by_id.len()
     }
 
-    /// About how much memory all sessions take. Costs nothing.
+    /// Approximate memory use of all sessions. Takes constant time.
     pub(super) fn bytes(&self) -> usize {
         self.by_id.len() * SESSION_BYTES + self.answer_bytes
     }
 
-    /// The session that is due next, with its deadline.
+    /// The next session to expire, with its deadline.
     pub(super) fn next_due(&self) -> Option<(StoreTime, SessionId)> {
         self.deadlines.get_min().copied()
     }
 
-    /// Opens a session under an id that is free. `user` here and below: who sent the command; 0: somebody who may use any
-    /// session.
+    /// Opens a session with an unused ID. In all methods, `user` is the sender of the command, or 0 for a caller that
+    /// may use any session.
     pub(super) fn open(&mut self, id: SessionId, ttl_ms: u64, now: StoreTime, user: u64) -> Result<(), KvError> {
         if self.by_id.len() as u64 >= limits::SESSIONS_MAX {
             return Err(KvError::TooManySessions);
@@ -77,17 +77,18 @@ impl Sessions {
         }
     }
 
-    /// Who has opened a session, or else its user; 0 if neither is known. `None`: there is no such session.
+    /// The caller that opened a session, or else the session's user; 0 if neither is known. `None` if the session does
+    /// not exist.
     pub(super) fn owner(&self, id: SessionId) -> Option<u64> {
         self.by_id.get(&id).map(|session| if session.owner == 0 { session.user } else { session.owner })
     }
 
-    /// Renews a session for its time to live, and returns that.
+    /// Renews a session for its full TTL, and returns the TTL.
     pub(super) fn renew(&mut self, id: SessionId, now: StoreTime, user: u64) -> Result<u64, KvError> {
-        self.prolonged(id, now, user).map(|session| session.ttl_ms)
+        self.touch(id, now, user).map(|session| session.ttl_ms)
     }
 
-    /// Ends a session, if there is one.
+    /// Closes a session, if it exists.
     pub(super) fn close(&mut self, id: SessionId) {
         if let Some(session) = self.by_id.remove(&id) {
             self.deadlines.remove(&(session.deadline, id));
@@ -96,22 +97,22 @@ impl Sessions {
         }
     }
 
-    /// Returns the answer to a call that was applied before. `None`: it is to be applied now, and [`keep`](Self::keep)
-    /// then takes its answer.
-    pub(super) fn admit(&mut self, call: &Call, now: StoreTime, user: u64) -> Result<Option<Bytes>, KvError> {
+    /// Returns the cached response if the request is a retry. After `None`, the caller must apply the request, and pass
+    /// its response to [`cache_answer`](Self::cache_answer).
+    pub(super) fn admit(&mut self, call: &SessionRequest, now: StoreTime, user: u64) -> Result<Option<Bytes>, KvError> {
         if without!("session-expired") && !self.by_id.contains_key(&call.session) {
             return Ok(None);
         }
-        let session = self.prolonged(call.session, now, user)?;
+        let session = self.touch(call.session, now, user)?;
         let before = session.answers.memory_bytes();
         session.answers.acknowledge(call.acknowledged_through);
-        let (forgotten, recalled) = (before - session.answers.memory_bytes(), session.recall(call));
-        self.answer_bytes -= forgotten;
-        recalled
+        let (freed, cached) = (before - session.answers.memory_bytes(), session.cached_answer(call));
+        self.answer_bytes -= freed;
+        cached
     }
 
-    /// Keeps the answer of a call that was admitted.
-    pub(super) fn keep(&mut self, call: &Call, answer: &[u8]) {
+    /// Caches the response to an admitted request.
+    pub(super) fn cache_answer(&mut self, call: &SessionRequest, answer: &[u8]) {
         let fits = answer.len() as u64 <= limits::SESSION_ANSWER_BYTES_MAX;
         let kept = if fits { answer } else { &[] };
         if let Some(session) = self.by_id.get_mut(&call.session)
@@ -124,13 +125,14 @@ impl Sessions {
         }
     }
 
-    /// Whether a session is that of another user, who must not learn that it exists.
-    pub(super) fn is_anothers(&self, id: SessionId, user: u64) -> bool {
-        self.by_id.get(&id).is_some_and(|session| session.is_anothers(user))
+    /// Whether the session belongs to another user. The caller must then not learn that it exists.
+    pub(super) fn belongs_to_other_user(&self, id: SessionId, user: u64) -> bool {
+        self.by_id.get(&id).is_some_and(|session| session.belongs_to_other_user(user))
     }
 
-    fn prolonged(&mut self, id: SessionId, now: StoreTime, user: u64) -> Result<&mut Session, KvError> {
-        let session = self.by_id.get_mut(&id).filter(|session| !session.is_anothers(user));
+    /// Renews a session, and binds it to `user` if it has none yet.
+    fn touch(&mut self, id: SessionId, now: StoreTime, user: u64) -> Result<&mut Session, KvError> {
+        let session = self.by_id.get_mut(&id).filter(|session| !session.belongs_to_other_user(user));
         let session = Arc::make_mut(session.ok_or(KvError::SessionExpired { session: id })?);
         session.user = session.user.max(user);
         let deadline = now.after_ms(session.ttl_ms);
@@ -139,14 +141,14 @@ impl Sessions {
             self.deadlines.insert((deadline, id));
             session.deadline = deadline;
         }
-        // A client's calls often follow each other.
+        // Consecutive requests often come from the same session.
         if self.dirty.last() != Some(&id) {
             self.dirty.push(id);
         }
         Ok(session)
     }
 
-    /// Takes the records that the entry has changed, in the order of ids.
+    /// Takes the records that the current entry has changed, sorted by ID.
     pub(super) fn take_records(&mut self) -> impl Iterator<Item = Record> + use<'_> {
         let mut dirty = std::mem::take(&mut self.dirty);
         dirty.sort_unstable();
@@ -157,7 +159,7 @@ impl Sessions {
         })
     }
 
-    /// What all members have of every session, in the order of ids: its record without the owner.
+    /// The part of each session that is identical on all members, sorted by ID: its record without the owner.
     pub(super) fn records(&self) -> impl Iterator<Item = (SessionId, Vec<u8>)> + '_ {
         self.by_id.iter().map(|(id, session)| (*id, v1::StoredSession { owner: 0, ..session.stored() }.encode_to_vec()))
     }
@@ -173,7 +175,7 @@ impl Sessions {
         Ok(())
     }
 
-    /// Checks what must hold between any two entries; `last` is the last id given.
+    /// Checks the invariants that hold between entries. `last` is the greatest ID assigned so far.
     pub(super) fn validate(&self, now: StoreTime, last: SessionId) -> Result<(), Violation> {
         let mut answer_bytes = 0;
         for (id, session) in &self.by_id {
@@ -203,12 +205,12 @@ impl Sessions {
 }
 
 impl Session {
-    fn is_anothers(&self, user: u64) -> bool {
+    fn belongs_to_other_user(&self, user: u64) -> bool {
         ![0, self.user].contains(&user) && self.user != 0
     }
 
-    /// The answer that a call was given, `None` if it was never applied.
-    fn recall(&self, call: &Call) -> Result<Option<Bytes>, KvError> {
+    /// The cached response to a request; `None` if the request was never applied.
+    fn cached_answer(&self, call: &SessionRequest) -> Result<Option<Bytes>, KvError> {
         let (sequence, acknowledged_through) = (call.sequence, self.answers.acknowledged_through());
         if sequence <= acknowledged_through && !without!("late-copy") {
             return Err(KvError::AlreadyAcknowledged { sequence, acknowledged_through });
@@ -223,7 +225,7 @@ impl Session {
             None if sequence > self.answers.window_end() => {
                 Err(KvError::BeyondWindow { sequence, acknowledged_through })
             }
-            // The answer to this call must fit too, however large it is.
+            // The cache must have space for the largest possible response to this request.
             None if self.answers.bytes() + limits::SESSION_ANSWER_BYTES_MAX > limits::SESSION_ANSWERS_BYTES_MAX => {
                 Err(KvError::TooManyAnswers)
             }
@@ -231,7 +233,7 @@ impl Session {
         }
     }
 
-    /// The session as it was recorded, or the rule that the record breaks.
+    /// Rebuilds a session from its record, or returns the invariant that the record violates.
     fn restore(stored: v1::StoredSession) -> Result<Self, &'static str> {
         let mut answers = ReplyCache::after(stored.acknowledged_through);
         for v1::StoredAnswer { sequence, payload_hash, reply } in stored.answers {

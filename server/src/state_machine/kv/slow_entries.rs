@@ -1,5 +1,5 @@
-//! Finds out beforehand which entries take long to apply: those that compare or delete very many keys. They are applied
-//! on a thread where they delay no heartbeat and no read, with the same result.
+//! Predicts which entries are slow to apply: those that compare or delete very many keys. They are applied, with the
+//! same result, on a thread where they delay neither heartbeats nor reads.
 
 use d_engine_proto::LeaseId;
 use d_engine_proto::fields::{Field, Fields};
@@ -10,23 +10,23 @@ use super::cost::{DELETED_KEY_COST, may_cost_extra};
 use super::store::Store;
 use crate::state_machine::{CommittedEntry, EntryContent};
 
-/// A store with no more keys is not worth an estimate.
+/// Up to this number of keys, no entry is slow enough to be worth an estimate.
 const KEYS_MAX: u64 = 10_000;
 
 /// An entry with a greater [extra cost](super::cost) takes milliseconds.
 const COST_MAX: u64 = 200_000;
 
-/// Memory that deleting a key takes before any is freed: its change, in a vector that may grow and be sorted, and its
-/// hash for the Bloom filter of the history.
+/// Temporary memory for deleting one key, before any is freed: its change, in a vector that may grow and be sorted, and
+/// its hash for the history's Bloom filter.
 const KEY_DELETION_BYTES: u64 = 48;
-/// A slow entry is applied to a copy of the store. The keys of a lease are scattered over its trees, so at worst all
-/// their nodes are copied. This is for each attached key.
+/// Temporary memory for deleting one attached key. A slow entry is applied to a clone of the store, and the keys of a
+/// lease are scattered over the store's trees, so at worst all tree nodes are copied.
 const ATTACHED_DELETION_BYTES: u64 = 128;
-/// The same for each lease, with the removal of its record.
+/// As [`ATTACHED_DELETION_BYTES`], for each lease, including the removal of its record.
 const LEASE_DELETION_BYTES: u64 = 256;
 
 impl Store {
-    /// The memory that one log entry needs to delete all keys, besides the store's own. Costs nothing.
+    /// The additional memory that one log entry needs to delete all keys. Takes constant time.
     pub(crate) fn deletion_bytes(&self) -> u64 {
         let attached = self.leases.attached_count() as u64;
         KEY_DELETION_BYTES * self.key_count()
@@ -40,8 +40,8 @@ impl Store {
         self.deletion_bytes().div_ceil(keys) * keys.min(self.cost_of(entry) / DELETED_KEY_COST)
     }
 
-    /// Whether the next entry takes long. Costs next to nothing for puts, and for a store of few keys.
-    pub(super) fn takes_long(&self, entry: &CommittedEntry) -> bool {
+    /// Whether the next entry is slow to apply. Very cheap for puts, and for a store with few keys.
+    pub(super) fn is_slow_to_apply(&self, entry: &CommittedEntry) -> bool {
         self.key_count() > KEYS_MAX && self.cost_of(entry) > COST_MAX
     }
 

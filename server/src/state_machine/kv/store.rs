@@ -1,4 +1,4 @@
-//! The current state of the store, and the reads that it answers.
+//! The current state of the key-value store, and its read methods.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,7 +19,8 @@ use super::sessions::Sessions;
 use crate::state_machine::StoreTime;
 use crate::storage::versions::{KeyVersion, RecordKey, StoreState};
 
-/// The keys and everything else that entries change. A clone is cheap and independent: readers get one.
+/// The keys, leases, sessions, users and counters that entries change. A clone is a cheap, independent snapshot for
+/// readers.
 #[derive(Clone, Default)]
 pub struct Store {
     /// Every version's revisions lie within the store's: created <= modified <= current revision.
@@ -27,17 +28,17 @@ pub struct Store {
     /// A key is attached to a lease exactly if its version says so.
     pub(super) leases: Leases,
     pub(super) sessions: Sessions,
-    /// Shared until it changes.
+    /// Users and roles; copy-on-write.
     pub(super) access: Arc<Access>,
-    /// `compacted <= revision`; no lease and no session has a greater id than the last one given.
+    /// Invariants: `compacted <= revision`, and no lease or session has an ID above the last one assigned.
     pub(super) state: StoreState,
-    /// The last entry of this run that asked for a comparison with other members. No part of the state.
+    /// The last consistency check entry since the node started. Not part of the replicated state.
     pub(super) checked: Option<LogIndex>,
-    /// What is left for the plans of the entry being applied.
+    /// The remaining budget for the plans (etcd transactions) of the current entry.
     pub(super) budget: EntryBudget,
-    /// Bytes of the large answers that the entry being applied has given, apart from those to plans.
-    pub(super) answered: u64,
-    /// How many leases and sessions the entry being applied has ended because they were due; 0 between entries.
+    /// Bytes of the large responses that the current entry has returned, except for responses to plans.
+    pub(super) large_answer_bytes: u64,
+    /// The number of leases and sessions that the current entry has expired; 0 between entries.
     pub(super) expired: usize,
 }
 
@@ -50,10 +51,10 @@ impl fmt::Debug for Store {
 }
 
 impl Store {
-    /// Restores a store from what was written of it, apart from its keys.
+    /// Restores a store from its persisted state and records. The keys are added afterwards.
     ///
     /// # Errors
-    /// When a record cannot be decoded, or breaks a rule.
+    /// If a record cannot be decoded, or violates an invariant.
     pub(super) fn restore(state: StoreState, records: &[(RecordKey, Bytes)]) -> Result<Self, Violation> {
         let mut store = Self { state, ..Self::default() };
         for (key, record) in records {
@@ -74,7 +75,7 @@ impl Store {
         self.keys.insert(version);
     }
 
-    /// What [`restore_key`](Self::restore_key) adds to the store's [size](Self::bytes).
+    /// The bytes that [`restore_key`](Self::restore_key) adds to the store's [size](Self::bytes).
     pub(super) fn bytes_of_key(version: &KeyVersion) -> u64 {
         let attached = if version.lease == LeaseId(0) { 0 } else { ATTACHED_BYTES + version.key().len() };
         (bytes_of(version) + attached) as u64
@@ -103,14 +104,14 @@ impl Store {
         self.keys.key_bytes() as u64
     }
 
-    /// The store's size, which is about the memory that it takes: its keys with their values, its leases, its sessions
-    /// and its users. Costs nothing.
+    /// The size of the store, which approximates its memory use: keys with their values, leases, sessions and users.
+    /// Takes constant time.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         (self.keys.bytes() + self.leases.bytes() + self.sessions.bytes() + self.access.bytes()) as u64
     }
 
-    /// Number of leases, those that puts made included.
+    /// Number of leases, including the implicit leases of keys with a TTL.
     #[must_use]
     pub fn lease_count(&self) -> u64 {
         self.leases.len() as u64
@@ -122,32 +123,32 @@ impl Store {
         self.sessions.len() as u64
     }
 
-    /// How far entries are applied.
+    /// The applied position, the revisions and the other counters of the store.
     #[must_use]
     pub fn state(&self) -> &StoreState {
         &self.state
     }
 
-    /// The last entry since the start after which members compare their states.
+    /// The last consistency check entry since the node started.
     #[must_use]
     pub fn checked(&self) -> Option<LogIndex> {
         self.checked
     }
 
-    /// When the next lease or session is due. It ends with the first entry at this store time or later; a lease that
-    /// the leader keeps ends, or turns out to have been renewed, with the leader's next review.
+    /// The next deadline of a lease or session, which expires with the first entry at or after this store time. A lease
+    /// that the leader keeps is instead expired or extended by the leader's next review.
     #[must_use]
     pub fn due(&self) -> Option<StoreTime> {
-        self.ends_next().into_iter().chain(self.leases.next_review()).min()
+        self.next_expiry().into_iter().chain(self.leases.next_review()).min()
     }
 
     /// As [`due`](Self::due), apart from leases that the leader keeps.
-    pub(crate) fn ends_next(&self) -> Option<StoreTime> {
+    pub(crate) fn next_expiry(&self) -> Option<StoreTime> {
         self.next_due().map(|(deadline, _)| deadline)
     }
 
-    /// The next lease or session to end, apart from leases that the leader keeps, with its deadline. Of those that are
-    /// due at once, leases come before sessions and smaller ids before greater ones.
+    /// The next lease or session to expire, with its deadline. Skips leases that the leader keeps. For equal deadlines,
+    /// leases come before sessions, and smaller IDs before greater ones.
     pub(super) fn next_due(&self) -> Option<(StoreTime, RecordKey)> {
         let lease = self.leases.next_due().map(|(deadline, id)| (deadline, RecordKey::Lease(id)));
         let session = self.sessions.next_due().map(|(deadline, id)| (deadline, RecordKey::Session(id)));
@@ -159,25 +160,24 @@ impl Store {
         self.leases.to_review()
     }
 
-    /// A lease, whether granted or made by a put.
+    /// The lease with this ID, whether granted or implicit.
     #[must_use]
     pub fn lease(&self, id: LeaseId) -> Option<LeaseView<'_>> {
         self.leases.view(id)
     }
 
-    /// Whether a put made this lease for its key, so that it ends with the next write of the key.
+    /// Whether this is the implicit lease of a put with a TTL, which ends with the next write of its key.
     pub(crate) fn is_lease_of_one_key(&self, id: LeaseId) -> bool {
         self.leases.own_ttl_ms(id).is_some()
     }
 
-    /// The greatest id that a lease ever had. Whoever leaves the choice of the id to the store gets the next one.
+    /// The greatest lease ID ever used. A grant without an ID gets the next one.
     #[must_use]
     pub fn last_lease(&self) -> LeaseId {
         self.state.last_lease
     }
 
-    /// The leases that were granted and have a greater id than `after`, in the order of ids. Those made by puts are
-    /// left out.
+    /// The granted leases with an ID greater than `after`, sorted by ID. Skips the implicit leases of keys with a TTL.
     pub fn leases(&self, after: LeaseId) -> impl Iterator<Item = LeaseView<'_>> {
         self.leases.granted_after(after)
     }
@@ -188,9 +188,9 @@ impl Store {
         self.keys.get(key)
     }
 
-    /// Whether a key exists and has a lease of its own, which a put made for its time to live.
+    /// Whether a key exists and was put with a TTL, so that it has an implicit lease.
     pub(crate) fn has_time_to_live(&self, key: &[u8]) -> bool {
-        self.keys.get(key).is_some_and(|held| self.leases.own_ttl_ms(held.lease).is_some())
+        self.keys.get(key).is_some_and(|existing| self.leases.own_ttl_ms(existing.lease).is_some())
     }
 
     /// The value of a key.
@@ -199,13 +199,13 @@ impl Store {
         self.keys.get(key).map(KeyVersion::to_value)
     }
 
-    /// The keys from `start` (inclusive) to `end` (exclusive; empty: to the last), with their values.
+    /// The keys from `start` (inclusive) to `end` (exclusive; empty: unbounded), with their values.
     pub(crate) fn pairs(&self, start: Bytes, end: Bytes) -> Vec<(Bytes, Bytes)> {
         let interval = Interval { start, end: (!end.is_empty()).then_some(end) };
         self.keys.interval(&interval).map(KeyVersion::to_bytes).collect()
     }
 
-    /// As [`range`](Self::range), for callers that encode the answer themselves, without copying every key.
+    /// As [`range`](Self::range), for callers that encode the response themselves, without copying every key.
     pub(crate) fn page(&self, request: &v1::RangeRequest) -> Result<Page, KvError> {
         self.keys.page(&RangeQuery::new(request)?, &mut AnswerBudget::default())
     }

@@ -1,6 +1,6 @@
-//! Makes a [`StateMachine`] of a [`Machine`], by keeping its position, membership, version and sessions.
+//! Adapts a [`Machine`] to the [`StateMachine`] trait, by tracking its position, membership, version and sessions.
 //!
-//! It has no files. A node that starts restores its latest snapshot and replays the log.
+//! The adapter has no files. A node that starts restores its latest snapshot and replays the log.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Write};
@@ -13,7 +13,7 @@ use parking_lot::{Mutex, RwLock};
 use prost::Message;
 use tokio::sync::watch;
 
-use super::format::{self, Action, ENGINE_FILE, MACHINE_FILE, Reply, SESSION_TTL_MS, Saved};
+use super::format::{self, Action, ENGINE_FILE, MACHINE_FILE, Reply, SESSION_TTL_MS, SnapshotMetadata};
 use super::{Context, Machine, MachineVersions, codec};
 use crate::state_machine::kv::{KvError, SessionTable};
 use crate::state_machine::{AppliedState, CommittedEntry, EntryContent, StateDigest, StateMachine, StoreTime, name};
@@ -22,12 +22,13 @@ use crate::storage::{LogPosition, StorageError, io_error};
 const FILE_BUFFER_BYTES: usize = 256 << 10;
 
 pub(crate) struct Adapter<M> {
-    /// Locked first, and for all of `apply`, `restore`, and a `save` without a copy. So `apply` waits for a snapshot here, and not at
-    /// `machine`, where it would keep readers out.
+    /// Locked first, and held throughout `apply`, `restore`, and a `save` without a clone. So `apply` waits for a
+    /// snapshot on this lock, and not on `machine`, where it would block readers.
     sessions: Mutex<Sessions>,
     /// `None` after a change has failed or panicked: a half-changed state is never read or saved.
     machine: RwLock<Option<M>>,
-    /// The agreed version. It has a lock of its own, because a hello must not wait for the application.
+    /// The version that the cluster has agreed on. It has its own lock, because a peer handshake must not wait for the
+    /// application.
     version: Mutex<u32>,
     /// Sent after `machine` is unlocked, which wakes the readers.
     applied: watch::Sender<AppliedState>,
@@ -52,9 +53,10 @@ impl<M: Machine> Adapter<M> {
         self.wait_for(move |machine| read.take().map(|read| read(machine))).await
     }
 
-    /// Reads the state now and after later entries, until `condition` returns something.
+    /// Evaluates `condition` now and after later entries, until it returns `Some`.
     pub(crate) async fn wait_for<T>(&self, mut condition: impl FnMut(&M) -> Option<T>) -> T {
-        // An async lock would be handed to a waiting task, and hold up `apply` while that task's runtime is blocked.
+        // An async lock would be granted to a waiting task, and would stall `apply` while that task's runtime is
+        // blocked.
         let mut applied = self.subscribe();
         loop {
             if let Some(found) = self.machine.try_read().and_then(|machine| condition(machine.as_ref()?)) {
@@ -64,7 +66,7 @@ impl<M: Machine> Adapter<M> {
         }
     }
 
-    /// Changes with every entry and every snapshot.
+    /// Subscribes to the applied state, which changes with every entry and every snapshot.
     pub(crate) fn subscribe(&self) -> watch::Receiver<AppliedState> {
         self.applied.subscribe()
     }
@@ -75,10 +77,10 @@ impl<M: Machine> Adapter<M> {
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut M) -> Result<T, StorageError>) -> Result<T, StorageError> {
-        let mut place = self.machine.write();
-        let mut machine = place.take().ok_or_else(StorageError::stopped)?;
+        let mut slot = self.machine.write();
+        let mut machine = slot.take().ok_or_else(StorageError::stopped)?;
         let changed = change(&mut machine)?;
-        *place = Some(machine);
+        *slot = Some(machine);
         Ok(changed)
     }
 
@@ -135,7 +137,7 @@ impl Sessions {
     ) -> Result<Reply, KvError> {
         let response = self.table.apply_once(call, hash, context.time, || {
             let encoded = codec::encode(&machine.apply(command, context));
-            // The state is sound, so only the caller gets an error.
+            // The state is intact, so only the client gets an error.
             encoded.inspect_err(|error| tracing::error!(%error, "cannot encode a response")).unwrap_or_default().into()
         })?;
         Ok(Reply { response, ..Reply::default() })
@@ -189,7 +191,7 @@ impl<M: Machine> StateMachine for Adapter<M> {
         let sessions = self.sessions.lock();
         let applied = self.applied();
         let (membership_position, membership) = applied.membership.clone().unzip();
-        let saved = Saved {
+        let saved = SnapshotMetadata {
             position: applied.position.map(Into::into),
             store_time_ns: applied.store_time.as_nanos(),
             membership_position: membership_position.map(Into::into),
@@ -224,11 +226,12 @@ impl<M: Machine> StateMachine for Adapter<M> {
         let invalid = |error: io::Error| undecodable::<M>("the snapshot", &error);
         let (engine_file, machine_file) = (directory.join(ENGINE_FILE), directory.join(MACHINE_FILE));
         let encoded = match fs::read(&engine_file) {
-            // The snapshot's files were verified, so it is that of another kind of state machine, as `decode` reports.
+            // The snapshot's files were verified, so it must come from another kind of state machine, which `decode`
+            // reports.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             read => read.map_err(|error| io_error("read", &engine_file, &error))?,
         };
-        let saved: Saved = format::decode(&encoded.into()).map_err(invalid)?;
+        let saved: SnapshotMetadata = format::decode(&encoded.into()).map_err(invalid)?;
         format::check_version::<M>(saved.version).map_err(invalid)?;
         let table = SessionTable::restore(saved.sessions).map_err(io::Error::other).map_err(invalid)?;
         let state = File::open(&machine_file).map_err(|error| io_error("read", &machine_file, &error))?;
@@ -247,7 +250,8 @@ impl<M: Machine> StateMachine for Adapter<M> {
 
     fn state_digest(&self) -> Option<StateDigest> {
         let digest = self.machine.read().as_ref()?.digest()?;
-        // A new field changes the hash even while it is empty. Version 0 changes nothing, for the members of 0.7.0.
+        // A new field changes the hash even while it is empty, so the digest's version includes the machine's. Version
+        // 0 leaves it unchanged, for compatibility with members of 0.7.0.
         Some(StateDigest { version: digest.version ^ M::VERSION.reverse_bits(), ..digest })
     }
 

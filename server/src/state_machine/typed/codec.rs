@@ -1,8 +1,8 @@
 //! The default encoding of a [`Machine`](super::Machine)'s values, for your own `save` and `restore`.
 //!
-//! It is MessagePack. Fields and variants are stored by name, so that types can evolve. Unlike JSON, it keeps every float
-//! exactly and takes any map key. Types such as `IpAddr` use their text form, the only one that serde reads inside tagged
-//! enums.
+//! It is MessagePack. Fields and variants are stored by name, so that types can evolve. Unlike JSON, it keeps every
+//! float exactly and takes any map key. Types such as `IpAddr` use their text form, the only one that serde reads
+//! inside tagged enums.
 
 use std::io::{self, Read, Write};
 
@@ -25,8 +25,8 @@ pub fn write(value: &impl Serialize, output: impl Write) -> io::Result<()> {
 /// Decodes a value, as the default [`Machine::restore`](super::Machine::restore) does.
 ///
 /// # Errors
-/// If the input fails or is no such value, or has an unknown field: a node that ignored one would diverge from those that
-/// know it.
+/// If reading fails, if the input is not such a value, or if it has an unknown field: a node that ignored a field would
+/// diverge from the nodes that know it.
 pub fn read<T: DeserializeOwned>(input: impl Read) -> io::Result<T> {
     strict::deserialize(&mut Deserializer::new(input).with_human_readable()).map_err(io::Error::other)
 }
@@ -44,8 +44,8 @@ pub(crate) fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
 /// Also decodes the command, because one that cannot be decoded would stop every member.
 pub(crate) fn encode_command<C: Serialize + DeserializeOwned>(command: &C) -> io::Result<Vec<u8>> {
     let encoded = encode(command)?;
-    // A `Vec<u8>` takes up to two bytes for each of its own. The compact form is only a fallback, because some types, such
-    // as tagged enums, do not read it.
+    // In the normal form, each byte of a `Vec<u8>` takes up to two bytes. The compact form is only a fallback, because
+    // some types, such as tagged enums, cannot read it.
     if encoded.len() as u64 > REQUEST_BYTES_MAX {
         let mut compact = Vec::new();
         write_with(command, &mut compact, BytesMode::ForceIterables)?;

@@ -1,5 +1,5 @@
-//! What the engine stores and sends around the application's values. Every later version must read all of it:
-//! `tests/recording.rs` has the bytes.
+//! The envelopes in which the engine stores and sends the application's values. Every later version must be able to
+//! read them: `tests/recording.rs` has the recorded bytes.
 //!
 //! ```text
 //! a command, in the log and when forwarded     MAGIC  format  Request
@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Protobuf skips unknown fields, so a new field that affects the state needs a new format. Format 2 adds the machine's
-//! version. Whatever has version 0 is written in format 1, so a rollback to 0.7.0 stays possible.
+//! version. Messages with version 0 are written in format 1, so a rollback to 0.7.0 stays possible.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,14 +21,14 @@ use prost::Message;
 use super::{Machine, codec};
 use crate::storage::LogPosition;
 
-/// Begins neither text nor MessagePack, which the log of another state machine is likely to contain.
+/// A byte that begins neither text nor MessagePack, which the log of another state machine is likely to contain.
 const MAGIC: u8 = 0xc1;
 const FORMAT_MAX: u8 = 2;
 
 pub(super) const ENGINE_FILE: &str = "engine";
 pub(super) const MACHINE_FILE: &str = "machine";
 
-/// How long an unused session is kept at least; far longer than any request is retried. All members must agree on it.
+/// The minimum lifetime of an unused session; far longer than any request is retried. All members must agree on it.
 pub(super) const SESSION_TTL_MS: u64 = 3_600_000;
 
 #[derive(Clone, PartialEq, Message)]
@@ -48,8 +48,8 @@ impl Request {
         Self { version, ..Self::default() }
     }
 
-    /// Only advances the store time. Format 1 has no such request, so this is a command in a session that never exists. Every
-    /// member must be able to decode `command`.
+    /// A request that only advances the store time. Format 1 has no such request, so this is a command in a session
+    /// that never exists. Every member must be able to decode `command`.
     pub(crate) fn without_effect(command: Bytes) -> Self {
         Self {
             call: Some(v1::SessionCall { session: u64::MAX, sequence: 1, acknowledged_through: 0 }),
@@ -85,7 +85,7 @@ impl Reply {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct Saved {
+pub(super) struct SnapshotMetadata {
     #[prost(message, optional, tag = "1")]
     pub(super) position: Option<Position>,
     #[prost(uint64, tag = "2")]
@@ -104,7 +104,7 @@ pub(super) struct Saved {
     pub(super) version: u32,
 }
 
-impl Saved {
+impl SnapshotMetadata {
     pub(super) fn to_bytes(&self) -> Bytes {
         encode(self, self.version)
     }

@@ -20,18 +20,18 @@ pub(crate) use adapter::Adapter;
 /// Application state that a [`Replica`](crate::embedded::Replica) keeps in memory and replicates. The engine keeps the
 /// log, the snapshots and the membership, and deduplicates retries.
 ///
-/// Commands, responses and snapshots are [encoded](codec) with the names of fields and variants. A node stops at a command
-/// or snapshot that it cannot decode, or that has an unknown field. So a later release of the application raises
-/// [`VERSION`](Self::VERSION) when it adds a variant or a field, and gives the field
+/// Commands, responses and snapshots are [encoded](codec) with the names of fields and variants. A node stops at a
+/// command or snapshot that it cannot decode, or that has an unknown field. So a later release of the application
+/// raises [`VERSION`](Self::VERSION) when it adds a variant or a field, and gives the field
 /// `#[serde(default, skip_serializing_if = "Option::is_none")]`. Test an implementation with
 /// [`check_machine`](super::contract::check_machine).
 pub trait Machine: Serialize + DeserializeOwned + Send + Sync + 'static {
-    /// Identifies the application, such as `"ledger"`. A node rejects clusters, data directories and backups with another
-    /// name, so never change it. The empty name, `"custom"` and `"d-engine-kv"` are reserved.
+    /// Identifies the application, such as `"ledger"`. A node rejects clusters, data directories and backups with
+    /// another name, so never change it. The empty name, `"custom"` and `"d-engine-kv"` are reserved.
     const NAME: &'static str;
 
-    /// The highest version of the commands, the rules and the state that this code supports. Raise it with each change to
-    /// them.
+    /// The highest version of the commands, the rules and the state that this code supports. Raise it with each change
+    /// to them.
     ///
     /// Once every member supports a higher version, the cluster agrees on it through the log, and [`Context::version`]
     /// changes at the same entry everywhere. From then on, a node with a lower version can neither join nor start.
@@ -43,14 +43,15 @@ pub trait Machine: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// The result of a command. Use a `Result` if the application can reject commands.
     type Response: Serialize + DeserializeOwned;
 
-    /// Applies a committed command. It runs on every member, and again when a restarted node replays its log. So it must
-    /// be deterministic: no I/O, clock, randomness or `HashMap` order. A changed rule must depend on [`Context::version`].
+    /// Applies a committed command. It runs on every member, and again when a restarted node replays its log. So it
+    /// must be deterministic: no I/O, clock, randomness or `HashMap` order. A changed rule must depend on
+    /// [`Context::version`].
     ///
     /// A panic stops the node.
     fn apply(&mut self, command: Self::Command, context: &Context) -> Self::Response;
 
-    /// The version that introduced a command, or a field that is set in it. Until the cluster has agreed on that version,
-    /// the command is rejected as not applied.
+    /// The version that introduced a command, or a field that is set in it. Until the cluster has agreed on that
+    /// version, the command is rejected as not applied.
     fn required_version(_command: &Self::Command) -> u32 {
         0
     }
@@ -58,21 +59,22 @@ pub trait Machine: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// The earliest time at which something in this state expires, and the command that expires it. The leader executes
     /// that command once [`Context::time`] has reached the time, and repeats it for as long as the timer stays.
     ///
-    /// The command should expire everything that is due. Other commands may come in between, so `apply` must compare the
-    /// time again. The leader calls this method up to a hundred times a second, on one of the node's threads: keep it short.
+    /// The command should expire everything that is due. Other commands may come in between, so `apply` must compare
+    /// the time again. The leader calls this method up to a hundred times a second, on one of the node's threads: keep
+    /// it short.
     fn next_timer(&self) -> Option<(StoreTime, Self::Command)> {
         None
     }
 
-    /// A copy of the state, which is then saved beside further commands. Implement it as `Some(self.clone())` if that is
-    /// much faster than encoding, as with `Arc`s or persistent collections.
+    /// A copy of the state, which is then saved beside further commands. Implement it as `Some(self.clone())` if that
+    /// is much faster than encoding, as with `Arc`s or persistent collections.
     fn clone_for_snapshot(&self) -> Option<Self> {
         None
     }
 
     /// Writes the whole state; by default with [`codec::write`]. Without
-    /// [`clone_for_snapshot`](Self::clone_for_snapshot), this node's commands wait meanwhile, and so do the linearizable
-    /// reads that follow them.
+    /// [`clone_for_snapshot`](Self::clone_for_snapshot), this node's commands wait meanwhile, and so do the
+    /// linearizable reads that follow them.
     ///
     /// # Errors
     /// If the state cannot be encoded. The node keeps its log, and tries again later.
@@ -98,7 +100,8 @@ pub trait Machine: Serialize + DeserializeOwned + Send + Sync + 'static {
     }
 }
 
-/// What [`Machine::apply`] may depend on besides the state and the command. It is the same on every member.
+/// The inputs on which [`Machine::apply`] may depend besides the state and the command. They are the same on every
+/// member.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Context {

@@ -1,7 +1,8 @@
 //! Makes every type reject unknown fields, as if it had `#[serde(deny_unknown_fields)]`.
 //!
-//! A derived `Deserialize` skips the value of an unknown field with `deserialize_ignored_any`, which fails here. All other
-//! methods forward, and wrap what they pass on. The crate `serde_ignored` cannot read maps with compound or binary keys.
+//! A derived `Deserialize` skips the value of an unknown field with `deserialize_ignored_any`, which fails here. All
+//! other methods forward, and wrap what they pass on. The crate `serde_ignored` cannot read maps with compound or
+//! binary keys.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -10,14 +11,15 @@ use serde::de::{
     Deserialize, DeserializeSeed, Deserializer, EnumAccess, Error, MapAccess, SeqAccess, VariantAccess, Visitor,
 };
 
-/// Longer strings are data, which is not worth copying.
+/// Longer strings are assumed to be data instead of field names, and are not copied.
 const NAME_BYTES_MAX: usize = 128;
 
 pub(super) fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(input: D) -> Result<T, D::Error> {
     T::deserialize(Strict(input, &RefCell::default()))
 }
 
-/// One of serde's objects, and the last string that was read: before a field's value, that is the field's name.
+/// Wraps a serde deserializer, visitor or accessor, together with the last string that was read. Before a field's
+/// value, that string is the field's name.
 struct Strict<'a, T>(T, &'a RefCell<String>);
 
 macro_rules! forward_with_visitor {
@@ -205,15 +207,15 @@ mod tests {
         #[derive(Debug, Serialize, Deserialize)]
         struct Newtype<T>(T);
         #[derive(Debug, Serialize, Deserialize)]
-        enum Place<T: Ord> {
+        enum Container<T: Ord> {
             Key(BTreeMap<T, u8>),
             Tuple(u8, Option<T>),
             Struct { list: Vec<Newtype<T>> },
         }
         let new = || New { id: 1, added: 2 };
         let list = vec![Newtype(new())];
-        for place in [Place::Key(keyed(new())), Place::Tuple(0, Some(new())), Place::Struct { list }] {
-            assert_eq!(decode::<Place<Old>>(&place).unwrap_err(), "unknown field `added`");
+        for container in [Container::Key(keyed(new())), Container::Tuple(0, Some(new())), Container::Struct { list }] {
+            assert_eq!(decode::<Container<Old>>(&container).unwrap_err(), "unknown field `added`");
         }
     }
 }

@@ -1,12 +1,13 @@
-//! Keeps etcd from starting on a node's data directory, and tells etcd's own data from the marker that does that.
+//! A marker that keeps etcd from starting on a node's data directory, and the checks that distinguish the marker from
+//! real etcd data.
 //!
-//! etcd ignores files that it does not know. After a swap of the binaries, a tool that puts etcd back would get a
-//! healthy, empty store. So the directory looks like that of an etcd member whose database is invalid:
+//! etcd ignores unknown files. So if a tool swapped the binary back to etcd, it would get a healthy, empty store. To
+//! prevent that, the directory looks like that of an etcd member whose database is invalid:
 //! ```text
 //! member/snap/db   text for the operator; etcd exits because it cannot open it; k0s looks for this file
 //! member/wal/      empty; RKE2 looks for this directory
 //! ```
-//! Both launchers take a member without its path for a new one, and add it to the cluster again.
+//! Without its path, k0s or RKE2 would treat the member as new, and add it to the cluster again.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -16,7 +17,7 @@ use super::nesting::{is_nested, nested_in, node_directory, root_of};
 use crate::storage::{StorageError, create_durably, durable_file, io_error};
 
 pub(super) const MEMBER: &str = "member";
-/// The marker is made under this name: etcd would take an empty `db` for a new database.
+/// The marker is built under this temporary name, because etcd would treat an empty `db` as a new database.
 const UNFINISHED: &str = "member.partial";
 const DATABASE: &str = "snap/db";
 const WAL: &str = "wal";
@@ -24,8 +25,8 @@ const WAL: &str = "wal";
 const FIRST_LINE: &str = "This is not an etcd database.\n";
 const EXPLANATION: &str = "The data directory belongs to d-engine, and this file keeps etcd from starting on it with an \
                            empty store.\nStart d-engine instead. Do not delete this file to make etcd start.\n";
-/// The text once the data is [inside `member`](super::nesting). Releases up to 0.5.0 would not find that data. They take a
-/// file with another first line and another length for etcd's database, and do not start.
+/// The first line once the data is [inside `member`](super::nesting). Releases up to 0.5.0 would not find that data.
+/// They treat a file with a different first line and length as etcd's database, and do not start.
 const NESTED_FIRST_LINE: &str = "This is not an etcd database: d-engine keeps this member's data in ../d-engine.\n";
 
 /// Marks a data directory, unless it is marked or etcd has data there. Durable on return. Blocks.
@@ -47,7 +48,7 @@ pub(crate) fn write(data_directory: &Path) -> Result<(), StorageError> {
         durable_file::sync_parent(&member)
     };
     make().map_err(|error| {
-        // If it stays, the next attempt uses it.
+        // If the directory cannot be removed, the next attempt reuses it.
         let _ = fs::remove_dir_all(&unfinished);
         io_error("create", &member, &error)
     })
@@ -82,17 +83,17 @@ pub(crate) fn is_marked(data_directory: &Path) -> bool {
     is_marker(&data_directory.join(MEMBER))
 }
 
-/// Whether its marker was written for data inside `member`.
+/// Whether the marker was written for data inside `member`.
 pub(crate) fn is_marked_as_nested(data_directory: &Path) -> bool {
     starts_with(&data_directory.join(MEMBER), NESTED_FIRST_LINE)
 }
 
-/// Whether a data directory has neither the marker's file nor etcd's database in its place.
+/// Whether a data directory has neither the marker's file nor etcd's database at that path.
 pub(crate) fn is_deleted(data_directory: &Path) -> bool {
     matches!(data_directory.join(MEMBER).join(DATABASE).try_exists(), Ok(false))
 }
 
-/// Whether its `member` is a symbolic link to nothing, as when a disk is not mounted.
+/// Whether `member` is a dangling symbolic link, as when a disk is not mounted.
 pub(crate) fn is_broken_link(data_directory: &Path) -> bool {
     let member = data_directory.join(MEMBER);
     member.is_symlink() && matches!(member.try_exists(), Ok(false))
@@ -126,7 +127,7 @@ mod tests {
     fn marker_has_the_paths_of_a_member_and_is_not_etcds_data() {
         let root = tempfile::tempdir().unwrap();
         let root = root.path();
-        // As a crash leaves it.
+        // The state that a crash leaves.
         fs::create_dir_all(root.join("member.partial/snap")).unwrap();
         fs::write(root.join("member.partial/snap/db"), "").unwrap();
         write(root).unwrap();

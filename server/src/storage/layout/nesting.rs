@@ -1,7 +1,8 @@
-//! Keeps the data of a node in etcd mode inside `member`, because etcd's procedures copy, replace and delete only that.
+//! In etcd mode, keeps a node's data inside `member`, because etcd's operating procedures copy, replace and delete only
+//! that directory.
 //!
-//! `member/d-engine` has the layout of a data directory. Restores, and releases up to 0.5.0, put the data beside `member`,
-//! from where it is moved:
+//! `member/d-engine` has the layout of a data directory. Restores, and releases up to 0.5.0, put the data beside
+//! `member`, from where it is moved:
 //!
 //! | step | after a crash, this version and 0.5.0 |
 //! | --- | --- |
@@ -26,7 +27,7 @@ pub(crate) fn node_directory(path: &Path) -> PathBuf {
     if nested.is_dir() { nested } else { path.to_owned() }
 }
 
-/// Where the data of this data directory is, or would be, in etcd mode.
+/// The path at which a data directory has, or would have, the node's data in etcd mode.
 pub(crate) fn nested_in(root: &Path) -> PathBuf {
     root.join(MEMBER).join(NESTED)
 }
@@ -42,10 +43,11 @@ pub(super) fn root_of(directory: &Path) -> &Path {
     root.filter(|root| nested_in(root) == directory && is_nested(directory)).unwrap_or(directory)
 }
 
-/// Moves the node's data into `member`, unless it is there, or etcd's data is. Durable on return. Blocks.
+/// Moves the node's data into `member`, unless it is already there, or etcd's data is. Durable on return. Blocks.
 ///
 /// # Errors
-/// [`StorageError::Locked`] if a node runs; [`StorageError::Io`], after which [`replacement::resume`] moves the data back.
+/// [`StorageError::Locked`] if a node runs; [`StorageError::Io`], after which [`replacement::resume`] moves the data
+/// back.
 pub(crate) fn nest(root: &Path) -> Result<(), StorageError> {
     let create = |path: &Path| create_durably(path).map_err(|error| io_error("create", path, &error));
     let (log, moving, nested) = (root.join(LOG_DIRECTORY), root.join(MOVING), nested_in(root));
@@ -54,7 +56,7 @@ pub(crate) fn nest(root: &Path) -> Result<(), StorageError> {
     if nested.is_dir() {
         return Ok(());
     }
-    // Also for a new node, so that a marker without data always means that the data is lost.
+    // Create the log directory even for a new node, so that a marker without data always means that the data is lost.
     create(&log)?;
     let _log = lock_directory(&log)?;
     etcd_marker::write(root)?;
@@ -71,17 +73,17 @@ pub(crate) fn nest(root: &Path) -> Result<(), StorageError> {
     create(&moving)?;
     replacement::move_all(root, belongs_to_node, &moving)?;
     crash_points::reach("nesting/gathered")?;
-    let note = root.join(ETCD_MODE_FILE);
-    if note.exists() {
-        let removed = fs::remove_file(&note).and_then(|()| fs::File::open(root)?.sync_all());
-        removed.map_err(|error| io_error("remove", &note, &error))?;
+    let mode_file = root.join(ETCD_MODE_FILE);
+    if mode_file.exists() {
+        let removed = fs::remove_file(&mode_file).and_then(|()| fs::File::open(root)?.sync_all());
+        removed.map_err(|error| io_error("remove", &mode_file, &error))?;
     }
     crash_points::reach("nesting/marking")?;
     etcd_marker::mark_as_nested(root)?;
     replacement::rename(&moving, &nested)
 }
 
-/// Includes what an interrupted backup or snapshot has left, which the node deletes when it starts.
+/// Includes the leftovers of an interrupted backup or snapshot, which the node deletes when it starts.
 fn belongs_to_node(name: &str) -> bool {
     is_node_data(name.strip_suffix(".new").unwrap_or(name))
         || [PEER_ADDRESSES_FILE, FORMER_MEMBER_FILE, BACKUP_DIRECTORY].contains(&name.trim_end_matches(".tmp"))

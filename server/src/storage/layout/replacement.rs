@@ -20,13 +20,13 @@ use crate::storage::{StorageError, crash_points, create_durably, io_error, lock_
 const PARTIAL: &str = "replacement.partial";
 const READY: &str = "replacement.ready";
 pub(super) const MOVING: &str = "replacement.moving";
-/// Only the data of the last replacement is kept.
+/// The subdirectory for the old data. Only the data of the last replacement is kept.
 pub(crate) const REPLACED: &str = "replaced";
 
-/// Replaces the data in `root`, etcd's or a node's, by the durable directory that `build` creates. Blocks.
+/// Replaces the data in `root`, whether etcd's or a node's, with the durable directory that `build` creates. Blocks.
 ///
 /// # Errors
-/// Those of `build`, after which the old data is unchanged; [`StorageError::Locked`] or [`StorageError::Io`].
+/// Any error of `build`, after which the old data is unchanged; [`StorageError::Locked`] or [`StorageError::Io`].
 pub(crate) fn replace<T, E: From<StorageError>>(
     root: &Path,
     build: impl FnOnce(&Path) -> Result<T, E>,
@@ -81,14 +81,14 @@ fn finish(root: &Path) -> Result<(), StorageError> {
     remove(&moving)
 }
 
-/// A part of the data that is a symbolic link or a mount point.
+/// Finds a data subdirectory or file that is a symbolic link or a mount point.
 pub(super) fn on_other_disk(root: &Path) -> Result<Option<PathBuf>, StorageError> {
     let device = |path: &Path| path.metadata().map(|found| found.dev()).ok();
     let mut parts = entries(root, is_data)?.into_iter().chain(entries(&node_directory(root), is_data)?);
     Ok(parts.find(|part| part.is_symlink() || part.is_dir() && device(part) != device(root)))
 }
 
-/// Durable on return.
+/// Moves the matching entries of a directory into another. Durable on return.
 pub(super) fn move_all(from: &Path, is_wanted: fn(&str) -> bool, into: &Path) -> Result<(), StorageError> {
     entries(from, is_wanted)?.iter().try_for_each(|path| rename(path, &into.join(path.file_name().unwrap_or_default())))
 }
@@ -103,7 +103,7 @@ fn entries(directory: &Path, is_wanted: fn(&str) -> bool) -> Result<Vec<PathBuf>
     Ok(all.filter(|entry| is_wanted(&entry.file_name().to_string_lossy())).map(|entry| entry.path()).collect())
 }
 
-/// Durable on return.
+/// Renames an entry, and syncs both parent directories.
 pub(super) fn rename(from: &Path, to: &Path) -> Result<(), StorageError> {
     crash_points::reach("replacement/renaming")?;
     let sync = || [to, from].into_iter().filter_map(Path::parent).try_for_each(|parent| File::open(parent)?.sync_all());

@@ -1,5 +1,5 @@
-//! A copy of the log and the state of a stopped node. Opening either of them writes to it, so a data directory that must
-//! not change is read through a copy.
+//! A copy of the log and the state of a stopped node. Opening either of them writes to it, so a data directory that
+//! must not change is read through a copy.
 
 use std::path::{Path, PathBuf};
 
@@ -8,7 +8,8 @@ use crate::storage::StorageError;
 use crate::storage::directory::{DirectoryLock, copy_files, lock_directory};
 use crate::storage::versions::copy_newest;
 
-/// Until this is dropped, no node can start on the original. The copy stays.
+/// A private copy of a data directory. No node can start on the original until this is dropped, and dropping it does
+/// not remove the copy.
 #[derive(Debug)]
 pub(crate) struct WorkingCopy {
     original: PathBuf,
@@ -39,7 +40,7 @@ impl WorkingCopy {
         copy_newest(&self.original.join(STATE_DIRECTORY), &self.copy.join(STATE_DIRECTORY)).map(|()| self)
     }
 
-    /// Makes an error about the content of the copy name the original, which is what an operator can examine.
+    /// Rewrites the paths in an error about the copy to those of the original, which an operator can examine.
     pub(crate) fn name_original(&self, mut error: StorageError) -> StorageError {
         if let StorageError::Corrupt { path, .. }
         | StorageError::NewerFormat { path, .. }

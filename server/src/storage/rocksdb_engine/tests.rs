@@ -16,7 +16,7 @@ use crate::storage::suite::{self, Model, Subject, append, position};
 /// Small enough that a few hundred writes become tables, and the tables are compacted.
 const SMALL: Sizes = Sizes { entry_memtable_bytes: 64 << 10, write_ahead_log_bytes_max: 256 << 10 };
 
-/// Random writes that follow from a seed, and what they lead to.
+/// A seeded sequence of random writes, and the model after them.
 struct Script {
     rng: Rng,
     model: Model,
@@ -148,7 +148,7 @@ fn no_missing_file_makes_the_log_look_empty() {
             fs::remove_file(file).unwrap();
         }
         let opened = RocksDBStorageEngine::open(root.path()).map(|engine| engine.state());
-        // A write-ahead log that is gone as a whole leaves an older state, which nothing else contradicts.
+        // Losing a whole write-ahead log leaves an older state, which nothing else contradicts.
         if lost == ".log" {
             assert_eq!(opened.unwrap().unwrap().last.unwrap().index, LogIndex(3));
         } else {
@@ -205,7 +205,7 @@ fn an_entry_that_changed_behind_our_back_is_not_served() {
 }
 
 #[test]
-fn files_of_a_long_life_stay_bounded() {
+fn disk_usage_stays_bounded_over_many_writes() {
     let root = tempfile::tempdir().unwrap();
     let engine = RocksDBStorageEngine::open_sized(root.path(), SMALL).unwrap();
     for index in 1..=3000_u64 {

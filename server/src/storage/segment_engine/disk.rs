@@ -12,7 +12,7 @@ use crate::storage::directory::io_error;
 /// The unit of the page cache. Direct I/O is aligned to it, which every disk accepts.
 pub(super) const PAGE_BYTES: usize = 4 << 10;
 
-/// A file of the engine's, open for reading and writing.
+/// A segment file, open for reading and writing.
 #[derive(Debug)]
 pub(super) struct SegmentFile {
     file: File,
@@ -20,7 +20,7 @@ pub(super) struct SegmentFile {
 }
 
 impl SegmentFile {
-    /// Makes an empty file, or empties one that a crash has left.
+    /// Creates an empty file, or truncates one that a crash has left.
     pub(super) fn create(path: &Path) -> Result<Self, StorageError> {
         let created = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(path);
         #[cfg(test)]
@@ -33,17 +33,17 @@ impl SegmentFile {
         opened.map(|file| Self { file, path: path.into() }).map_err(|error| io_error("open", path, &error))
     }
 
-    /// Where it was when opened, or renamed to.
+    /// The current path of the file.
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Bytes in it.
+    /// The size of the file in bytes.
     pub(super) fn length(&self) -> Result<u64, StorageError> {
         self.file.metadata().map(|metadata| metadata.len()).map_err(|error| io_error("read", &self.path, &error))
     }
 
-    /// Reads as much as there is, at most `buffer.len()` bytes.
+    /// Fills `buffer` from `offset`, or reads to the end of the file. Returns the number of bytes read.
     pub(super) fn read(&self, mut buffer: &mut [u8], mut offset: u64) -> Result<usize, StorageError> {
         let wanted = buffer.len();
         while !buffer.is_empty() {
@@ -83,18 +83,18 @@ impl SegmentFile {
         synced
     }
 
-    /// Fills an empty file with zeros, `step_bytes` for each item of `pace`. This bypasses the page cache if the file
-    /// system can: nobody reads the zeros.
-    pub(super) fn fill(self, step_bytes: usize, pace: impl IntoIterator<Item = ()>) -> Result<Self, StorageError> {
+    /// Fills an empty file with zeros, `step_bytes` for each item of `permits`. The zeros are never read, so this
+    /// bypasses the page cache if the file system supports direct I/O.
+    pub(super) fn fill(self, step_bytes: usize, permits: impl IntoIterator<Item = ()>) -> Result<Self, StorageError> {
         let direct = uncached::open(&self.path).ok();
         let zeros = vec![0; step_bytes + PAGE_BYTES];
         let zeros = &zeros[zeros.as_ptr().align_offset(PAGE_BYTES)..][..step_bytes];
-        for (step, ()) in pace.into_iter().enumerate() {
+        for (step, ()) in permits.into_iter().enumerate() {
             let filled = (step * step_bytes) as u64;
             match &direct {
                 Some(direct) if self.write_by(direct, zeros, filled).is_ok() => {}
-                // The ordinary write also reports what is wrong. It is synced at once, or the next fsync of the log
-                // would have to wait for all these zeros.
+                // Fall back to a buffered write, which also reports any real error. Sync it at once, or the next fsync
+                // of the log would have to wait for all these zeros.
                 _ => self.write(zeros, filled).and_then(|()| self.sync())?,
             }
         }
@@ -111,7 +111,7 @@ impl SegmentFile {
     }
 }
 
-/// Removes a file. Readers that have it open can read on.
+/// Removes a file. Readers that have it open can continue.
 pub(super) fn remove(path: &Path) -> Result<(), StorageError> {
     #[cfg(test)]
     record::note(record::Step::Remove(path.into()));
@@ -123,7 +123,7 @@ pub(super) mod record {
     use std::cell::RefCell;
     use std::path::PathBuf;
 
-    /// One file operation, or a note of the test in between.
+    /// One file operation, or an acknowledgement that the test records in between.
     #[derive(Clone, Debug)]
     pub(in super::super) enum Step {
         Create(PathBuf),
@@ -132,7 +132,7 @@ pub(super) mod record {
         Rename(PathBuf, PathBuf),
         Remove(PathBuf),
         SyncDirectory,
-        /// This many writes were acknowledged so far, the last one as durable or not.
+        /// The number of writes acknowledged so far, and whether the last one was acknowledged as durable.
         Acknowledged {
             writes: usize,
             on_disk: bool,
@@ -147,11 +147,11 @@ pub(super) mod record {
         STEPS.with_borrow_mut(|steps| steps.as_mut().map(|steps| steps.push(step)));
     }
 
-    pub(in super::super) fn is_on() -> bool {
+    pub(in super::super) fn is_recording() -> bool {
         STEPS.with_borrow(Option::is_some)
     }
 
-    /// Records what this thread does.
+    /// Runs `work`, and returns the file operations that it made on this thread.
     pub(in super::super) fn during<T>(work: impl FnOnce() -> T) -> (T, Vec<Step>) {
         STEPS.set(Some(Vec::new()));
         let result = work();

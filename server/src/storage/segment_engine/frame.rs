@@ -1,10 +1,10 @@
-//! The bytes of a segment: its header, and the frames that follow it, one for each operation.
+//! The format of a segment file: a header, followed by one frame for each operation.
 //!
 //! ```text
 //! header   4096 bytes, the rest zero:
 //!          "d-engine segment" · number u64 · salt u64 · end of the segment before u64 ·
 //!          sequence of the first frame u64 · length of the state u32 · state as in `record` · crc32c of all this u32
-//! salt     drawn at random, so that nothing a client writes can pass for a frame
+//! salt     drawn at random, so that no client data can be mistaken for a frame
 //!
 //! frame    crc32c of the segment's salt and the rest of the frame's header u32 ·
 //!          kind u8 · last of its write u8 · 0 u16 · length of the body u32 · crc32c of the body u32 ·
@@ -27,13 +27,13 @@ use crate::storage::{LogPosition, LogRecord, StorageOperation};
 
 /// Bytes of a segment's header. Frames share no page with it.
 pub(super) const SEGMENT_HEADER_BYTES: usize = 4096;
-/// Where the first frame begins.
+/// The offset of the first frame.
 pub(super) const FIRST_FRAME: u64 = SEGMENT_HEADER_BYTES as u64;
 const MAGIC: &[u8; 16] = b"d-engine segment";
 /// Bytes of a frame before its body.
 pub(super) const FRAME_HEADER_BYTES: usize = 32;
 const END_MARK: u8 = 0xe5;
-/// What a disk writes as a whole.
+/// The unit that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
 
 const APPEND: u8 = 1;
@@ -43,23 +43,24 @@ const VOTE: u8 = 4;
 const COMMITTED: u8 = 5;
 const IDENTITY: u8 = 6;
 
-/// How a segment begins.
+/// The header of a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SegmentHeader {
     /// Number of the segment, from 1.
     pub(super) number: u64,
     /// Seeds the checksums of its frames.
     pub(super) salt: u64,
-    /// Where the frames of the previous segment end; whatever follows there is ignored. 0: there is none.
+    /// The offset at which the frames of the previous segment end; anything after it is ignored. 0: there is no
+    /// previous segment.
     pub(super) previous_end: u64,
-    /// Sequence of the first frame here.
+    /// The sequence number of the segment's first frame.
     pub(super) first_sequence: u64,
     /// The state after all previous segments.
     pub(super) log: LogState,
 }
 
 impl SegmentHeader {
-    /// The whole header block.
+    /// Encodes the whole header block.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut state = Vec::new();
         record::encode_state(&self.log, &mut state);
@@ -76,7 +77,7 @@ impl SegmentHeader {
         block
     }
 
-    /// Reads it back from the beginning of a file.
+    /// Decodes the header from the beginning of a file.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
         let mut rest = bytes.strip_prefix(MAGIC).ok_or(RecordError::Checksum)?;
         let (number, salt, previous_end) = (rest.try_get_u64_le()?, rest.try_get_u64_le()?, rest.try_get_u64_le()?);
@@ -98,18 +99,18 @@ pub(super) struct FrameHeader {
     pub(super) is_last: bool,
     length: u32,
     body_checksum: u32,
-    /// Consecutive over all segments.
+    /// The frame's sequence number, consecutive across all segments.
     pub(super) sequence: u64,
-    /// See the module's description.
+    /// Every frame with a smaller sequence number was synced before this frame was written.
     pub(super) synced: u64,
 }
 
 impl FrameHeader {
-    /// Reads the header at the start of `bytes`; `None` if there is none or it is damaged.
+    /// Decodes the header at the start of `bytes`; `None` if there is none or it is corrupt.
     fn decode(bytes: &[u8], salt: u64) -> Option<Self> {
         let header = bytes.first_chunk::<FRAME_HEADER_BYTES>()?;
         let mut rest = &header[4..];
-        // A cheap check first: after damage, every byte is tried as the start of a frame.
+        // A cheap check first: after corruption, every byte is tried as the start of a frame.
         let plausible = (APPEND..=IDENTITY).contains(&rest[0]) && rest[1] <= 1 && rest[2..4] == [0, 0];
         if !plausible || header[..4] != header_checksum(rest, salt).to_le_bytes() {
             return None;
@@ -130,13 +131,13 @@ fn header_checksum(rest: &[u8], salt: u64) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&salt.to_le_bytes()), rest)
 }
 
-/// An operation read back from a frame, with what its replay needs.
+/// An operation decoded from a frame, with the data that its replay needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Stored {
+pub(super) struct DecodedFrame {
     /// The operation; the payload of an entry is left out.
     pub(super) operation: StorageOperation,
-    /// For a truncation, the last entry it left.
-    pub(super) left: Option<LogPosition>,
+    /// For a truncation, the last remaining entry.
+    pub(super) last_entry: Option<LogPosition>,
 }
 
 /// The most bytes that [`encode`] appends for an operation.
@@ -148,10 +149,10 @@ pub(super) fn bytes_max(operation: &StorageOperation) -> u64 {
     (FRAME_HEADER_BYTES + body + 1) as u64
 }
 
-/// Appends the frame of an operation; `left` is the last entry after it.
+/// Appends the frame of an operation. `last_entry` is the last log entry after the operation.
 pub(super) fn encode(
     operation: &StorageOperation,
-    left: Option<LogPosition>,
+    last_entry: Option<LogPosition>,
     salt: u64,
     sequence: u64,
     synced: u64,
@@ -167,7 +168,7 @@ pub(super) fn encode(
             APPEND
         }
         StorageOperation::TruncateAfter(_) => {
-            record::put_option(buffer, left, record::put_position);
+            record::put_option(buffer, last_entry, record::put_position);
             TRUNCATE
         }
         StorageOperation::PurgeTo(position) => {
@@ -190,44 +191,44 @@ pub(super) fn encode(
     let body = &buffer[start + FRAME_HEADER_BYTES..];
     let (length, body_checksum) = (u32::try_from(body.len()).unwrap_or(u32::MAX), crc32c::crc32c(body));
     buffer.put_u8(END_MARK);
-    let mut place = &mut buffer[start + 4..start + FRAME_HEADER_BYTES];
-    place.put_u8(kind);
-    place.put_u8(u8::from(is_last));
-    place.put_u16_le(0);
-    place.put_u32_le(length);
-    place.put_u32_le(body_checksum);
-    place.put_u64_le(sequence);
-    place.put_u64_le(synced);
+    let mut header = &mut buffer[start + 4..start + FRAME_HEADER_BYTES];
+    header.put_u8(kind);
+    header.put_u8(u8::from(is_last));
+    header.put_u16_le(0);
+    header.put_u32_le(length);
+    header.put_u32_le(body_checksum);
+    header.put_u64_le(sequence);
+    header.put_u64_le(synced);
     let checksum = header_checksum(&buffer[start + 4..start + FRAME_HEADER_BYTES], salt);
     buffer[start..start + 4].copy_from_slice(&checksum.to_le_bytes());
 }
 
-/// What the bytes at some place in a segment begin with.
+/// The result of parsing a frame at some offset of a segment.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Found<'a> {
-    /// A sound frame and its body.
+pub(super) enum ParsedFrame<'a> {
+    /// A valid frame and its body.
     Frame(FrameHeader, &'a [u8]),
-    /// A sound header. The frame has this many bytes, not all of which are here.
+    /// A valid header. The frame has this many bytes, not all of which are in the buffer.
     Partial(usize),
     /// Anything else.
-    Unsound,
+    Invalid,
 }
 
-/// Looks at the start of `bytes`.
-pub(super) fn find(bytes: &[u8], salt: u64) -> Found<'_> {
-    let Some(header) = FrameHeader::decode(bytes, salt) else { return Found::Unsound };
-    let Some(frame) = bytes.get(..header.frame_bytes()) else { return Found::Partial(header.frame_bytes()) };
+/// Parses and verifies the frame at the start of `bytes`.
+pub(super) fn parse(bytes: &[u8], salt: u64) -> ParsedFrame<'_> {
+    let Some(header) = FrameHeader::decode(bytes, salt) else { return ParsedFrame::Invalid };
+    let Some(frame) = bytes.get(..header.frame_bytes()) else { return ParsedFrame::Partial(header.frame_bytes()) };
     let body = &frame[FRAME_HEADER_BYTES..frame.len() - 1];
     match frame.last() == Some(&END_MARK) && crc32c::crc32c(body) == header.body_checksum {
-        true => Found::Frame(header, body),
-        false => Found::Unsound,
+        true => ParsedFrame::Frame(header, body),
+        false => ParsedFrame::Invalid,
     }
 }
 
-/// Reads the body of a sound frame.
-pub(super) fn decode(header: &FrameHeader, mut body: &[u8]) -> Result<Stored, RecordError> {
+/// Decodes the body of a valid frame.
+pub(super) fn decode(header: &FrameHeader, mut body: &[u8]) -> Result<DecodedFrame, RecordError> {
     let body = &mut body;
-    let mut left = None;
+    let mut last_entry = None;
     let operation = match header.kind {
         APPEND => {
             let position = record::get_position(body)?;
@@ -235,8 +236,8 @@ pub(super) fn decode(header: &FrameHeader, mut body: &[u8]) -> Result<Stored, Re
             StorageOperation::Append(LogRecord { position, payload: bytes::Bytes::new() })
         }
         TRUNCATE => {
-            left = record::get_option(body, record::get_position)?;
-            StorageOperation::TruncateAfter(left.map(|left| left.index))
+            last_entry = record::get_option(body, record::get_position)?;
+            StorageOperation::TruncateAfter(last_entry.map(|last_entry| last_entry.index))
         }
         PURGE => StorageOperation::PurgeTo(record::get_position(body)?),
         VOTE => StorageOperation::SaveVote(record::get_vote(body)?),
@@ -244,10 +245,10 @@ pub(super) fn decode(header: &FrameHeader, mut body: &[u8]) -> Result<Stored, Re
         IDENTITY => StorageOperation::SaveIdentity(record::get_identity(body)?),
         _ => return Err(RecordError::Malformed),
     };
-    if body.is_empty() { Ok(Stored { operation, left }) } else { Err(RecordError::Malformed) }
+    if body.is_empty() { Ok(DecodedFrame { operation, last_entry }) } else { Err(RecordError::Malformed) }
 }
 
-/// The entry in the body of a sound frame; `None` if the frame holds something else.
+/// The log entry in the body of a valid frame; `None` if the frame has another operation.
 pub(super) fn entry<'a>(header: &FrameHeader, body: &'a [u8]) -> Option<(LogPosition, &'a [u8])> {
     let mut rest = body;
     if header.kind != APPEND || rest.len() < 16 {
@@ -257,34 +258,35 @@ pub(super) fn entry<'a>(header: &FrameHeader, body: &'a [u8]) -> Option<(LogPosi
     Some((position, rest))
 }
 
-/// Why the bytes after the last sound frame of the newest segment are not a frame.
+/// The state of the bytes after the last valid frame of the newest segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Tail {
     /// Nothing was written there.
     Empty,
-    /// A write that was cut off, or that lost some sectors in a power failure: it never was on the disk as a whole.
+    /// A torn write, which was truncated or lost some sectors in a power failure. It was never completely on disk.
     Torn,
-    /// A write that was on the disk as a whole, and was damaged later.
-    Damaged,
+    /// A write that was completely on disk, and was corrupted later.
+    Corrupt,
 }
 
-/// Judges the bytes of a segment from `offset` to its end, where the frame with number `sequence` should begin.
-pub(super) fn judge(bytes: &[u8], offset: usize, salt: u64, sequence: u64) -> Tail {
+/// Classifies the bytes of a segment from `offset` to its end. The frame with number `sequence` should begin at
+/// `offset`.
+pub(super) fn classify_tail(bytes: &[u8], offset: usize, salt: u64, sequence: u64) -> Tail {
     let tail = &bytes[offset.min(bytes.len())..];
     let Some(written) = tail.iter().rposition(|byte| *byte != 0) else { return Tail::Empty };
     let proves_durable =
         |start: usize| FrameHeader::decode(&tail[start..], salt).is_some_and(|header| header.synced > sequence);
     if (1..=written).any(proves_durable) {
-        return Tail::Damaged;
+        return Tail::Corrupt;
     }
-    // The length of the frame. If its header is damaged, only the header and the first byte of the body can be checked:
-    // the end of a header may be nothing but zeros, while a body begins with a term, an id or the like.
+    // The length of the frame. If its header is corrupt, only the header and the first byte of the body can be checked:
+    // the end of a header may be all zeros, while a body begins with a term, an ID or the like.
     let length = FrameHeader::decode(tail, salt).map_or(FRAME_HEADER_BYTES + 1, |header| header.frame_bytes());
-    let was_cut_off = written + 1 < length;
-    if was_cut_off || lacks_a_sector(tail, offset, length) { Tail::Torn } else { Tail::Damaged }
+    let is_truncated = written + 1 < length;
+    if is_truncated || lacks_a_sector(tail, offset, length) { Tail::Torn } else { Tail::Corrupt }
 }
 
-/// Whether one of the sectors that hold the first `length` bytes has nothing but zeros for them.
+/// Whether the first `length` bytes are all zeros within one of the sectors that they span.
 fn lacks_a_sector(tail: &[u8], offset: usize, length: usize) -> bool {
     let mut start = 0;
     while start < length.min(tail.len()) {
@@ -305,7 +307,7 @@ mod tests {
     use super::*;
     use crate::storage::Vote;
 
-    /// The only frame of a write, without a later frame that says that it was on the disk.
+    /// The frame is the only one of its write, and no later frame says that it was synced.
     #[test]
     fn a_last_frame_that_was_damaged_is_told_from_one_that_was_torn_wherever_sectors_end() {
         let (salt, sequence) = (7, 9);
@@ -318,14 +320,18 @@ mod tests {
             for changed in 0..frame.len() {
                 let mut bytes = whole.clone();
                 bytes[offset + changed] ^= 1;
-                assert_eq!(judge(&bytes, offset, salt, sequence), Tail::Damaged, "byte {changed} of one at {offset}");
+                assert_eq!(
+                    classify_tail(&bytes, offset, salt, sequence),
+                    Tail::Corrupt,
+                    "byte {changed} of one at {offset}"
+                );
             }
             let border = offset.next_multiple_of(SECTOR_BYTES);
             if border > offset && border < offset + frame.len() {
                 for missing in [offset..border, border..offset + frame.len()] {
                     let mut bytes = whole.clone();
                     bytes[missing].fill(0);
-                    assert_eq!(judge(&bytes, offset, salt, sequence), Tail::Torn, "of one at {offset}");
+                    assert_eq!(classify_tail(&bytes, offset, salt, sequence), Tail::Torn, "of one at {offset}");
                 }
             }
         }

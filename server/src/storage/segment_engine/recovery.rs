@@ -1,5 +1,5 @@
-//! Reads the segments of a directory back and decides where the log ends. Damaged files are left as they are, so that
-//! they can be examined.
+//! Crash recovery: replays the segments of a directory, and determines where the log ends. Corrupt files are left
+//! unchanged, so that they can be examined.
 
 use std::fs;
 use std::io;
@@ -9,17 +9,19 @@ use std::sync::Arc;
 use d_engine_common::text;
 
 use super::disk::{self, SegmentFile};
-use super::frame::{self, FIRST_FRAME, FRAME_HEADER_BYTES, Found, SEGMENT_HEADER_BYTES, SegmentHeader, Stored, Tail};
+use super::frame::{
+    self, DecodedFrame, FIRST_FRAME, FRAME_HEADER_BYTES, ParsedFrame, SEGMENT_HEADER_BYTES, SegmentHeader, Tail,
+};
 use super::scanner::Scanner;
-use super::sparse_index::Point;
+use super::sparse_index::IndexPoint;
 use super::{Contents, Segment, segment_path};
 use crate::storage::directory::io_error;
 use crate::storage::record::{self, RecordError};
 use crate::storage::{StorageError, StorageOperation};
 
-/// Ends the file name of a segment.
+/// The file extension of a segment.
 pub(super) const EXTENSION: &str = "segment";
-/// Ends the file name of a segment that is being created.
+/// The additional extension of a segment that is being created.
 const UNFINISHED: &str = "new";
 
 /// The log as the last process left it.
@@ -27,10 +29,10 @@ pub(super) struct Recovered {
     pub(super) contents: Contents,
     /// Number of the newest segment; 0: none.
     pub(super) number: u64,
-    /// Where its last complete write ends.
+    /// The offset at which the newest segment's last complete write ends.
     pub(super) end: u64,
     pub(super) next_sequence: u64,
-    /// Whether bytes that do not count follow the end, so that the next frame needs a new segment.
+    /// Whether the remains of a torn write follow `end`, so that the next frame needs a new segment.
     pub(super) needs_segment: bool,
 }
 
@@ -54,21 +56,21 @@ impl Recovered {
         self.number = header.number;
         self.end = FIRST_FRAME;
         loop {
-            let mut next = frame::find(scanner.at(offset, FRAME_HEADER_BYTES)?, header.salt);
-            if let Found::Partial(frame_bytes) = next {
-                next = frame::find(scanner.at(offset, frame_bytes)?, header.salt);
+            let mut next = frame::parse(scanner.at(offset, FRAME_HEADER_BYTES)?, header.salt);
+            if let ParsedFrame::Partial(frame_bytes) = next {
+                next = frame::parse(scanner.at(offset, frame_bytes)?, header.salt);
             }
-            let Found::Frame(found, body) = next else { break };
+            let ParsedFrame::Frame(found, body) = next else { break };
             if found.sequence != sequence {
                 break;
             }
-            let stored = frame::decode(&found, body).map_err(|error| unreadable(file.path(), offset, &error))?;
-            write.push((stored, offset));
+            let decoded = frame::decode(&found, body).map_err(|error| unreadable(file.path(), offset, &error))?;
+            write.push((decoded, offset));
             offset += found.frame_bytes();
             sequence += 1;
             if found.is_last {
-                for (stored, offset) in write.drain(..) {
-                    self.apply(&stored, offset, file.path())?;
+                for (decoded, offset) in write.drain(..) {
+                    self.apply(&decoded, offset, file.path())?;
                 }
                 self.next_sequence = sequence;
                 self.end = offset as u64;
@@ -83,10 +85,12 @@ impl Recovered {
         }
         let tail = match scanner.has_only_zeros(offset)? {
             true => Tail::Empty,
-            false => frame::judge(Scanner::new(file, 0, None)?.at(0, usize::MAX)?, offset, header.salt, sequence),
+            false => {
+                frame::classify_tail(Scanner::new(file, 0, None)?.at(0, usize::MAX)?, offset, header.salt, sequence)
+            }
         };
         match tail {
-            Tail::Damaged => return Err(corrupt(file.path(), offset, "the frame is corrupt")),
+            Tail::Corrupt => return Err(corrupt(file.path(), offset, "the frame is corrupt")),
             Tail::Empty => self.needs_segment = !write.is_empty(),
             Tail::Torn => self.needs_segment = true,
         }
@@ -97,10 +101,10 @@ impl Recovered {
         Ok(())
     }
 
-    fn apply(&mut self, stored: &Stored, offset: usize, path: &Path) -> Result<(), StorageError> {
+    fn apply(&mut self, decoded: &DecodedFrame, offset: usize, path: &Path) -> Result<(), StorageError> {
         let contradicts = || corrupt(path, offset, "the frame is inconsistent with the preceding frames");
-        let Stored { operation, left } = stored;
-        let position_of = |_| left.ok_or_else(contradicts);
+        let DecodedFrame { operation, last_entry } = decoded;
+        let position_of = |_| last_entry.ok_or_else(contradicts);
         let dropped = self.contents.log.apply(operation, path, position_of).map_err(|_| contradicts())?;
         if let Some(dropped) = dropped {
             self.contents.index.drop_entries(&dropped);
@@ -109,16 +113,18 @@ impl Recovered {
             StorageOperation::Append(record) => {
                 self.contents
                     .index
-                    .append(self.number, Point { index: record.position.index.get(), offset: offset as u64 });
+                    .append(self.number, IndexPoint { index: record.position.index.get(), offset: offset as u64 });
             }
-            StorageOperation::TruncateAfter(_) if self.contents.log.state.last != *left => return Err(contradicts()),
+            StorageOperation::TruncateAfter(_) if self.contents.log.state.last != *last_entry => {
+                return Err(contradicts());
+            }
             _ => {}
         }
         Ok(())
     }
 }
 
-/// Name of the file that becomes a segment.
+/// The temporary path of a segment that is being created.
 pub(super) fn unfinished(directory: &Path, number: u64) -> PathBuf {
     segment_path(directory, number).with_extension(format!("{EXTENSION}.{UNFINISHED}"))
 }
@@ -135,7 +141,7 @@ pub(super) fn clear_unfinished(directory: &Path, all: bool) -> Result<(), Storag
     Ok(())
 }
 
-/// Reads all of the log.
+/// Replays and verifies the whole log.
 pub(super) fn recover(directory: &Path) -> Result<Recovered, StorageError> {
     let mut numbers: Vec<u64> = files(directory)?.iter().filter_map(|path| number_of(path)).collect();
     numbers.sort_unstable();
@@ -156,12 +162,13 @@ pub(super) fn recover(directory: &Path) -> Result<Recovered, StorageError> {
     let mut recovered = Recovered::none();
     recovered.contents.log = first.log.clone();
     recovered.next_sequence = first.first_sequence;
-    if let Some(held) = first.log.held() {
-        // Later frames must have purged them; the end of this function checks that.
-        recovered.contents.index.append_lost(held);
+    if let Some(stored_indexes) = first.log.stored_range() {
+        // These entries were in deleted segments, so later frames must have purged them. The end of this function
+        // checks that.
+        recovered.contents.index.append_lost(stored_indexes);
     }
-    for (place, (file, header)) in headers.iter().enumerate() {
-        let declared_end = headers.get(place + 1).map(|(_, next)| next.previous_end);
+    for (index, (file, header)) in headers.iter().enumerate() {
+        let declared_end = headers.get(index + 1).map(|(_, next)| next.previous_end);
         if header.first_sequence != recovered.next_sequence || header.log != recovered.contents.log {
             return Err(corrupt(file.path(), 0, "it does not continue the previous segment"));
         }
@@ -169,7 +176,7 @@ pub(super) fn recover(directory: &Path) -> Result<Recovered, StorageError> {
         recovered.replay(file, header, declared_end)?;
     }
     match (recovered.contents.index.first_segment(), recovered.contents.log.first) {
-        (Some(0), Some(first)) => Err(super::damaged(first.get(), directory, "its segment is missing".into())),
+        (Some(0), Some(first)) => Err(super::corrupt_entry(first.get(), directory, "its segment is missing".into())),
         _ => Ok(recovered),
     }
 }
@@ -189,7 +196,7 @@ fn read_header(file: &SegmentFile, number: u64) -> Result<SegmentHeader, Storage
     Ok(header)
 }
 
-/// Everything in a directory.
+/// Lists all entries of a directory.
 pub(super) fn files(directory: &Path) -> Result<Vec<PathBuf>, StorageError> {
     let list = fs::read_dir(directory)
         .and_then(|entries| entries.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<Vec<PathBuf>>>());

@@ -8,10 +8,10 @@ use crate::storage::StorageError;
 /// Small in tests, so that frames cross the buffer's end in every way.
 const STEP_BYTES: usize = if cfg!(test) { 1000 } else { READ_BYTES };
 
-/// A part of a file that moves towards the file's end.
+/// A sliding window over a file.
 pub(super) struct Scanner<'a> {
     file: &'a SegmentFile,
-    /// Nothing is read from this offset on.
+    /// The offset at which reading stops.
     end: usize,
     /// Begins with the bytes of the file from `start` to `filled`.
     buffer: Vec<u8>,
@@ -26,8 +26,8 @@ impl<'a> Scanner<'a> {
         Ok(Self { file, end, buffer: Vec::new(), start, filled: start })
     }
 
-    /// At least `bytes_min` bytes from `offset` on, or all that are left. `offset` must lie within the last result, or
-    /// at its end.
+    /// Returns at least `bytes_min` bytes from `offset` on, or all remaining bytes. `offset` must lie within the
+    /// previous result, or at its end.
     pub(super) fn at(&mut self, offset: usize, bytes_min: usize) -> Result<&[u8], StorageError> {
         let kept = self.filled - offset;
         if kept < bytes_min && self.filled < self.end {

@@ -1,58 +1,58 @@
-//! Where the entries of the log are in the segments. Sparse, so that a long log takes little memory.
+//! Maps log indexes to offsets in the segments. The index is sparse, so that a long log takes little memory.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
-/// A point is kept after this many entries,
+/// The maximum number of entries between two index points.
 const ENTRIES_PER_POINT: u64 = 64;
-/// or after this many bytes, whichever comes first: to read one entry, no more than that is skipped.
+/// A point is also added after this many bytes, which limits how much is skipped to read one entry.
 const BYTES_PER_POINT: u64 = 64 << 10;
 
-/// Where the frame of an entry begins.
+/// The location of an entry's frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Point {
-    /// The entry.
+pub(super) struct IndexPoint {
+    /// The log index of the entry.
     pub(super) index: u64,
-    /// In its segment.
+    /// The offset of the frame in its segment.
     pub(super) offset: u64,
 }
 
 /// Consecutive entries in one segment, with no dropped entry between them.
 ///
-/// Invariant: `points` is not empty, ascends, and its first is not after `first`.
+/// Invariant: `points` is sorted and not empty, and its first point is not after `first`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Run {
     segment: u64,
     first: u64,
     last: u64,
-    points: Vec<Point>,
-    /// Whether dropped entries follow it in the segment, so that it cannot grow.
+    points: Vec<IndexPoint>,
+    /// Whether truncated entries follow the run in its segment, so that it cannot grow.
     is_closed: bool,
 }
 
-/// All entries of the log, in order and without holes.
+/// The locations of all entries of the log, in order and without holes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct SparseIndex(VecDeque<Run>);
 
-/// Entries to be read in one go: those of `indices`, starting at the frame at `from`.
+/// Entries that can be read sequentially from one segment: `indices`, starting at the frame at `from`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Piece {
+pub(super) struct ReadSpan {
     /// The segment.
     pub(super) segment: u64,
-    /// Where to begin; not after the first of `indices`.
-    pub(super) from: Point,
-    /// The entries wanted.
+    /// The frame at which reading begins; not after the first of `indices`.
+    pub(super) from: IndexPoint,
+    /// The requested entries.
     pub(super) indices: RangeInclusive<u64>,
 }
 
 impl SparseIndex {
-    /// Adds an entry behind the last.
-    pub(super) fn append(&mut self, segment: u64, point: Point) {
+    /// Adds an entry after the last one.
+    pub(super) fn append(&mut self, segment: u64, point: IndexPoint) {
         let last = self.0.back_mut();
         match last.filter(|run| run.segment == segment && !run.is_closed && run.last + 1 == point.index) {
             Some(run) => {
                 run.last = point.index;
-                let is_far = |known: &Point| {
+                let is_far = |known: &IndexPoint| {
                     point.index - known.index >= ENTRIES_PER_POINT || point.offset - known.offset >= BYTES_PER_POINT
                 };
                 if run.points.last().is_none_or(is_far) {
@@ -66,10 +66,10 @@ impl SparseIndex {
         }
     }
 
-    /// Adds entries whose segment no longer exists. Later frames must purge them; otherwise the log is damaged.
+    /// Adds entries whose segment no longer exists. Later frames must purge them; otherwise the log is corrupt.
     pub(super) fn append_lost(&mut self, indices: RangeInclusive<u64>) {
         let (first, last) = indices.into_inner();
-        let points = vec![Point { index: first, offset: 0 }];
+        let points = vec![IndexPoint { index: first, offset: 0 }];
         self.0.push_back(Run { segment: 0, first, last, points, is_closed: true });
     }
 
@@ -102,13 +102,13 @@ impl SparseIndex {
         self.0.front().map(|run| run.segment)
     }
 
-    /// Where to read the entries of `start..end`, in order.
-    pub(super) fn locate(&self, start: u64, end: u64) -> impl Iterator<Item = Piece> {
+    /// The spans that hold the entries of `start..end`, in order.
+    pub(super) fn locate(&self, start: u64, end: u64) -> impl Iterator<Item = ReadSpan> {
         let skipped = self.0.partition_point(|run| run.last < start);
         self.0.iter().skip(skipped).take_while(move |run| run.first < end).filter_map(move |run| {
             let (first, last) = (run.first.max(start), run.last.min(end.saturating_sub(1)));
             let point = run.points.partition_point(|point| point.index <= first).checked_sub(1)?;
-            Some(Piece { segment: run.segment, from: *run.points.get(point)?, indices: first..=last })
+            Some(ReadSpan { segment: run.segment, from: *run.points.get(point)?, indices: first..=last })
         })
     }
 }
@@ -117,25 +117,25 @@ impl SparseIndex {
 mod tests {
     use super::*;
 
-    fn pieces(entries: &SparseIndex, start: u64, end: u64) -> Vec<(u64, u64, RangeInclusive<u64>)> {
-        entries.locate(start, end).map(|piece| (piece.segment, piece.from.index, piece.indices)).collect()
+    fn spans(entries: &SparseIndex, start: u64, end: u64) -> Vec<(u64, u64, RangeInclusive<u64>)> {
+        entries.locate(start, end).map(|span| (span.segment, span.from.index, span.indices)).collect()
     }
 
     #[test]
     fn entries_are_found_from_the_nearest_point() {
         let mut entries = SparseIndex::default();
         for index in 10..500 {
-            entries.append(1, Point { index, offset: index * 100 });
+            entries.append(1, IndexPoint { index, offset: index * 100 });
         }
         for index in 500..510 {
-            entries.append(2, Point { index, offset: (index - 500) * BYTES_PER_POINT });
+            entries.append(2, IndexPoint { index, offset: (index - 500) * BYTES_PER_POINT });
         }
-        assert_eq!(pieces(&entries, 0, 12), [(1, 10, 10..=11)]);
-        assert_eq!(pieces(&entries, 73, 76), [(1, 10, 73..=75)]);
-        assert_eq!(pieces(&entries, 74, 76), [(1, 74, 74..=75)]);
-        assert_eq!(pieces(&entries, 499, u64::MAX), [(1, 458, 499..=499), (2, 500, 500..=509)]);
-        assert_eq!(pieces(&entries, 505, 506), [(2, 505, 505..=505)]);
-        assert_eq!(pieces(&entries, 510, 600), []);
+        assert_eq!(spans(&entries, 0, 12), [(1, 10, 10..=11)]);
+        assert_eq!(spans(&entries, 73, 76), [(1, 10, 73..=75)]);
+        assert_eq!(spans(&entries, 74, 76), [(1, 74, 74..=75)]);
+        assert_eq!(spans(&entries, 499, u64::MAX), [(1, 458, 499..=499), (2, 500, 500..=509)]);
+        assert_eq!(spans(&entries, 505, 506), [(2, 505, 505..=505)]);
+        assert_eq!(spans(&entries, 510, 600), []);
         assert_eq!(entries.0[0].points.len(), 490 / 64 + 1);
     }
 
@@ -143,26 +143,26 @@ mod tests {
     fn entries_after_a_truncated_tail_start_a_new_run() {
         let mut entries = SparseIndex::default();
         for index in 1..200 {
-            entries.append(1, Point { index, offset: index * 10 });
+            entries.append(1, IndexPoint { index, offset: index * 10 });
         }
         entries.drop_entries(&(130..=199));
-        entries.append(1, Point { index: 130, offset: 5000 });
-        assert_eq!(pieces(&entries, 129, 131), [(1, 129, 129..=129), (1, 130, 130..=130)]);
+        entries.append(1, IndexPoint { index: 130, offset: 5000 });
+        assert_eq!(spans(&entries, 129, 131), [(1, 129, 129..=129), (1, 130, 130..=130)]);
         entries.drop_entries(&(130..=130));
-        entries.append(1, Point { index: 130, offset: 6000 });
-        assert_eq!(entries.locate(130, 131).next().map(|piece| piece.from.offset), Some(6000));
+        entries.append(1, IndexPoint { index: 130, offset: 6000 });
+        assert_eq!(entries.locate(130, 131).next().map(|span| span.from.offset), Some(6000));
     }
 
     #[test]
     fn a_purge_keeps_the_point_before_what_is_left() {
         let mut entries = SparseIndex::default();
         for index in 1..200 {
-            entries.append(index / 100 + 1, Point { index, offset: index * 10 });
+            entries.append(index / 100 + 1, IndexPoint { index, offset: index * 10 });
         }
         entries.drop_entries(&(1..=70));
-        assert_eq!((entries.first_segment(), pieces(&entries, 0, 72)), (Some(1), vec![(1, 65, 71..=71)]));
+        assert_eq!((entries.first_segment(), spans(&entries, 0, 72)), (Some(1), vec![(1, 65, 71..=71)]));
         entries.drop_entries(&(71..=99));
-        assert_eq!((entries.first_segment(), pieces(&entries, 0, 101)), (Some(2), vec![(2, 100, 100..=100)]));
+        assert_eq!((entries.first_segment(), spans(&entries, 0, 101)), (Some(2), vec![(2, 100, 100..=100)]));
         entries.drop_entries(&(100..=199));
         assert_eq!(entries.first_segment(), None);
     }

@@ -63,14 +63,14 @@ fn the_log_of_the_other_engine_is_refused_by_name() {
     let root = tempfile::tempdir().unwrap();
     drop(RocksDBStorageEngine::open(root.path().join("rocksdb")).unwrap());
     drop(SegmentStorageEngine::open(root.path().join("segments")).unwrap());
-    let refused = SegmentStorageEngine::open(root.path().join("rocksdb")).unwrap_err();
-    assert!(matches!(refused, StorageError::OtherEngine { found: "RocksDB", expected: "Segments", .. }), "{refused}");
-    let refused = RocksDBStorageEngine::open(root.path().join("segments")).unwrap_err();
-    assert!(matches!(refused, StorageError::OtherEngine { found: "Segments", expected: "RocksDB", .. }), "{refused}");
+    let rejected = SegmentStorageEngine::open(root.path().join("rocksdb")).unwrap_err();
+    assert!(matches!(rejected, StorageError::OtherEngine { found: "RocksDB", expected: "Segments", .. }), "{rejected}");
+    let rejected = RocksDBStorageEngine::open(root.path().join("segments")).unwrap_err();
+    assert!(matches!(rejected, StorageError::OtherEngine { found: "Segments", expected: "RocksDB", .. }), "{rejected}");
 }
 
 #[test]
-fn files_of_a_long_life_stay_bounded() {
+fn disk_usage_stays_bounded_over_many_writes() {
     let root = tempfile::tempdir().unwrap();
     let engine = SegmentStorageEngine::open_sized(root.path(), SMALL).unwrap();
     for index in 1..=3000_u64 {

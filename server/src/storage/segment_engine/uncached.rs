@@ -1,10 +1,10 @@
-//! Opens files for writing past the page cache, as each system does it.
+//! Opens files for direct I/O, which bypasses the page cache, on each platform.
 
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::path::Path;
 
-/// Whatever is written has to be aligned to the page cache's unit, in memory and in the file.
+/// Writes must be aligned to the page size, in memory and in the file.
 #[cfg(not(target_vendor = "apple"))]
 pub(super) fn open(path: &Path) -> io::Result<File> {
     use std::os::unix::fs::OpenOptionsExt;
@@ -13,7 +13,7 @@ pub(super) fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new().write(true).custom_flags(direct).open(path)
 }
 
-/// Apple's systems have no flag for it.
+/// Apple's systems have no `O_DIRECT`.
 #[cfg(target_vendor = "apple")]
 pub(super) fn open(path: &Path) -> io::Result<File> {
     let file = OpenOptions::new().write(true).open(path)?;

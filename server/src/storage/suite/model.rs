@@ -6,11 +6,11 @@ use fastrand::Rng;
 
 use crate::storage::{Identity, LogPosition, LogRecord, StorageOperation, StorageState, Vote};
 
-/// What an engine must hold.
+/// The expected content of an engine.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::storage) struct Model {
     records: Vec<LogRecord>,
-    /// All but `last`, which follows from the records.
+    /// The state without `last`, which is derived from the records.
     saved: StorageState,
 }
 
@@ -98,7 +98,7 @@ impl Model {
         let length = match rng.u8(0..20) {
             0..3 => 0,
             3..19 => rng.usize(1..300),
-            // Longer than the blocks of any file below.
+            // Longer than the blocks of any underlying file.
             _ => rng.usize(10_000..80_000),
         };
         let mut payload = vec![0; length];

@@ -1,5 +1,5 @@
-//! What is written together: gathered changes, the last value of each record, the state after them, and the removal of
-//! versions that compaction has released.
+//! A write batch of the history: the buffered changes, the last value of each record, the state after them, and the
+//! removal of compacted versions.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -12,17 +12,17 @@ use rocksdb::WriteBatch;
 
 use super::cleaner::Removals;
 use super::encoding::{self, EPOCH_KEY, INDEX_RUN_MAX, IndexEntry, NEWER_COMMANDS_KEY, STATE_KEY};
-use super::write_behind::Mark;
+use super::write_behind::Watermark;
 use super::{Change, KeyVersion, RecordKey, RecordValue, StoreState, Submission, by_revision, prefix};
 
-/// The records of leases come before the state on disk, those of sessions after it.
+/// In key order, the records of leases come before the state, and the records of sessions after it.
 const FIRST_SESSION: RecordKey = RecordKey::Session(SessionId(0));
 /// Bytes of keys in one index record of a mass deletion. RocksDB copies a record several times.
 const RUN_KEY_BYTES_MAX: usize = 1 << 20;
-/// Versions that are prefetched together: few enough to stay in the nearest cache.
+/// The number of versions that are prefetched together: few enough to stay in the L1 cache.
 const PREFETCHED_AT_ONCE: usize = 16;
 
-/// The encoded key and record of some changes in the index.
+/// One encoded index record, which lists consecutive changes.
 pub(super) struct IndexRun {
     key: Vec<u8>,
     record: Vec<u8>,
@@ -41,35 +41,36 @@ impl IndexRun {
 /// A part of the index that waits to be written.
 pub(super) enum IndexPart {
     Encoded(IndexRun),
-    /// The changes of a log entry, shared with watches. Their index and their versions are encoded while they are written.
+    /// The changes of a log entry, shared with watches. Their index and their versions are encoded while they are
+    /// written.
     MassDeletion(Arc<Vec<Change>>),
 }
 
 impl IndexPart {
-    /// Encodes the changes of a submission for the index. To be called while the changes, and the versions they
-    /// replaced, are still in the processor's caches: later, each would be a cache miss.
+    /// Encodes the changes of a submission for the index. Call this while the changes, and the versions that they
+    /// replaced, are still in the CPU caches: later, each would be a cache miss.
     pub(super) fn encoded(submission: &Submission) -> Vec<Self> {
         IndexRun::all_of(&submission.changes, INDEX_RUN_MAX).map(Self::Encoded).collect()
     }
 }
 
-/// Submissions that have gathered, and the state after them.
+/// Buffered submissions, and the state after them.
 pub(super) struct Batch {
-    /// What each change left, in the order of revisions and, within one, of keys. The versions that they replaced are
+    /// The version or tombstone that each change wrote, sorted by revision and then by key. The replaced versions are
     /// not kept. Mass deletions are only in `index`.
     versions: Vec<KeyVersion>,
     index: Vec<IndexPart>,
     /// The last value of each record.
     records: BTreeMap<RecordKey, Option<Arc<dyn RecordValue>>>,
     state: StoreState,
-    /// Submissions of this process up to the last one here.
+    /// The number of submissions by this process, up to the last one in this batch.
     submissions: u64,
-    /// What the submissions cost the queue.
+    /// The bytes that the submissions count towards the queue's limit.
     bytes: usize,
 }
 
 impl Batch {
-    /// An empty batch, after that many submissions.
+    /// An empty batch that follows this number of submissions.
     pub(super) fn after(submissions: u64) -> Self {
         let (versions, index, records) = (Vec::new(), Vec::new(), BTreeMap::new());
         Self { versions, index, records, state: StoreState::default(), submissions, bytes: 0 }
@@ -105,27 +106,27 @@ impl Batch {
         })
     }
 
-    /// How many changes it brings, apart from mass deletions.
+    /// The number of changes, excluding mass deletions.
     pub(super) fn changes(&self) -> usize {
         self.versions.len()
     }
 
-    pub(super) fn mark(&self) -> Mark {
-        Mark { submissions: self.submissions, position: self.state.position, revision: self.state.revision }
+    pub(super) fn watermark(&self) -> Watermark {
+        Watermark { submissions: self.submissions, position: self.state.position, revision: self.state.revision }
     }
 }
 
-/// Takes puts and deletions, in key order.
-pub(super) trait Target {
+/// The destination of an encoded batch: a RocksDB write batch or an SST file. Receives puts and deletions in key order.
+pub(super) trait BatchSink {
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), rocksdb::Error>;
 
     fn delete(&mut self, key: &[u8]) -> Result<(), rocksdb::Error>;
 
-    /// Deletes a key that was put once and is deleted once.
+    /// RocksDB's `SingleDelete`: deletes a key that was put only once.
     fn delete_single(&mut self, key: &[u8]) -> Result<(), rocksdb::Error>;
 }
 
-impl Target for WriteBatch {
+impl BatchSink for WriteBatch {
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), rocksdb::Error> {
         Self::put(self, key, value);
         Ok(())
@@ -150,49 +151,49 @@ pub(super) struct Encoder {
 }
 
 impl Encoder {
-    /// Writes a batch, if there is one, and removals. Every key comes once, and in order: a table accepts nothing else,
-    /// and a memtable is fastest that way.
+    /// Writes the removals and an optional batch. Every key is written once, in ascending order: an SST file requires
+    /// that, and a memtable is fastest that way.
     pub(super) fn write(
         &mut self,
         batch: Option<&Batch>,
         removals: &Removals,
-        target: &mut impl Target,
+        sink: &mut impl BatchSink,
     ) -> Result<(), rocksdb::Error> {
-        removals.index().try_for_each(|key| target.delete(key))?;
+        removals.index().try_for_each(|key| sink.delete(key))?;
         if let Some((key, record)) = removals.rest() {
-            target.put(key, record)?;
+            sink.put(key, record)?;
         }
         if let Some(batch) = batch {
             batch.index.iter().try_for_each(|part| match part {
-                IndexPart::Encoded(run) => target.put(&run.key, &run.record),
+                IndexPart::Encoded(run) => sink.put(&run.key, &run.record),
                 IndexPart::MassDeletion(changes) => {
                     let longest = changes.iter().map(|change| change.key().len()).fold(1, usize::max);
                     let run_max = (RUN_KEY_BYTES_MAX / longest).clamp(1, INDEX_RUN_MAX);
-                    IndexRun::all_of(changes, run_max).try_for_each(|run| target.put(&run.key, &run.record))
+                    IndexRun::all_of(changes, run_max).try_for_each(|run| sink.put(&run.key, &run.record))
                 }
             })?;
-            write_records(batch, ..FIRST_SESSION, target)?;
-            write_state(&batch.state, target)?;
-            write_records(batch, FIRST_SESSION.., target)?;
+            write_records(batch, ..FIRST_SESSION, sink)?;
+            write_state(&batch.state, sink)?;
+            write_records(batch, FIRST_SESSION.., sink)?;
         }
-        self.write_versions(batch, removals, target)
+        self.write_versions(batch, removals, sink)
     }
 
     fn write_versions(
         &mut self,
         batch: Option<&Batch>,
         removals: &Removals,
-        target: &mut impl Target,
+        sink: &mut impl BatchSink,
     ) -> Result<(), rocksdb::Error> {
         let mut removed = removals.versions().peekable();
-        let mut write = |key: &[u8], left: &KeyVersion| {
+        let mut write = |key: &[u8], written: &KeyVersion| {
             self.key.clear();
-            encoding::put_version_key(&mut self.key, key, left.mod_revision);
+            encoding::put_version_key(&mut self.key, key, written.mod_revision);
             while let Some(key) = removed.next_if(|key| *key < &*self.key) {
-                target.delete_single(key)?;
+                sink.delete_single(key)?;
             }
-            encoding::encode_version(&mut self.record, &self.key, left);
-            target.put(&self.key, &self.record)
+            encoding::encode_version(&mut self.record, &self.key, written);
+            sink.put(&self.key, &self.record)
         };
         let mut shared = merged(batch.into_iter().flat_map(Batch::mass_deletions).flat_map(by_revision).collect());
         let mut next = shared.next();
@@ -209,12 +210,12 @@ impl Encoder {
             }
         }
         next.into_iter().chain(shared).try_for_each(|change| write(change.key(), change.left()))?;
-        removed.try_for_each(|key| target.delete_single(key))
+        removed.try_for_each(|key| sink.delete_single(key))
     }
 }
 
-/// The changes of ascending revisions in the order of keys and, of one key, of revisions. Each revision is sorted
-/// already, so this needs no memory for each change.
+/// Merges the changes of ascending revisions, sorted by key and then by revision. Each revision is already sorted, so
+/// this needs no memory for each change.
 fn merged(mut revisions: Vec<&[Change]>) -> impl Iterator<Item = &Change> {
     fn head((number, changes): (usize, &[Change])) -> Option<Reverse<(&[u8], usize)>> {
         Some(Reverse((changes.first()?.key(), number)))
@@ -231,77 +232,78 @@ fn merged(mut revisions: Vec<&[Change]>) -> impl Iterator<Item = &Change> {
 /// Prefetches versions, which in key order are scattered over memory, so that their cache misses overlap.
 fn prefetch(versions: &[&KeyVersion]) {
     const LINE_BYTES: usize = 64;
-    // The processor itself prefetches what follows.
+    // The CPU itself prefetches the rest.
     const LINES_MAX: usize = 8;
     let lines = |bytes: &[u8]| bytes.iter().step_by(LINE_BYTES).take(LINES_MAX).fold(0, |all, byte| all ^ byte);
     black_box(versions.iter().fold(0, |all, version| all ^ lines(version.key()) ^ lines(version.value())));
 }
 
-/// The versions in the order of keys and, of one key, of revisions.
+/// Sorts the versions by key and then by revision.
 fn sorted(versions: &[KeyVersion]) -> Vec<&KeyVersion> {
     let Some(first) = versions.first() else { return Vec::new() };
-    let begin_alike = versions.iter().fold(first.key().len(), |alike, version| {
-        first.key()[..alike].iter().zip(version.key()).take_while(|(a, b)| a == b).count()
+    let shared_prefix_len = versions.iter().fold(first.key().len(), |shared, version| {
+        first.key()[..shared].iter().zip(version.key()).take_while(|(a, b)| a == b).count()
     });
-    let ranked = versions.iter().enumerate();
-    let mut ranked: Vec<_> = ranked.map(|(place, version)| Rank::of(&version.key()[begin_alike..], place)).collect();
-    ranked.sort_unstable();
-    for alike in ranked.chunk_by_mut(|a, b| a.is_like(b)) {
+    let indexed = versions.iter().enumerate();
+    let mut sort_keys: Vec<_> =
+        indexed.map(|(index, version)| SortKey::of(&version.key()[shared_prefix_len..], index)).collect();
+    sort_keys.sort_unstable();
+    for tied in sort_keys.chunk_by_mut(|a, b| a.ties_with(b)) {
         // A stable sort: the versions of a key are in the order of revisions already.
-        alike.sort_by_key(|rank| versions[rank.place].key());
+        tied.sort_by_key(|sort_key| versions[sort_key.index].key());
     }
-    ranked.into_iter().map(|rank| &versions[rank.place]).collect()
+    sort_keys.into_iter().map(|sort_key| &versions[sort_key.index]).collect()
 }
 
-/// The bytes of a key after the beginning that all keys share. They order most keys without a look at the keys
-/// themselves, each of which would be a cache miss.
+/// An abbreviated key: the eight bytes after the prefix that all keys share. It orders most keys without reading the
+/// keys themselves, each of which would be a cache miss.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Rank {
+struct SortKey {
     next: u64,
-    /// How many bytes there are, those beyond `next` counted as one.
+    /// The length of the key after the shared prefix. All bytes beyond `next` count as one.
     bytes: usize,
-    /// Where the version is: of one key, the earlier revision comes first.
-    place: usize,
+    /// The index of the version, which orders the versions of one key by revision.
+    index: usize,
 }
 
-impl Rank {
-    const WHOLE: usize = size_of::<u64>();
+impl SortKey {
+    const PREFIX_BYTES: usize = size_of::<u64>();
 
-    fn of(rest: &[u8], place: usize) -> Self {
-        Self { next: prefix(rest), bytes: rest.len().min(Self::WHOLE + 1), place }
+    fn of(rest: &[u8], index: usize) -> Self {
+        Self { next: prefix(rest), bytes: rest.len().min(Self::PREFIX_BYTES + 1), index }
     }
 
-    /// Whether only the bytes beyond `next` decide their order.
-    fn is_like(&self, other: &Self) -> bool {
-        self.next == other.next && self.bytes > Self::WHOLE && other.bytes > Self::WHOLE
+    /// Whether the abbreviated keys are equal, so that only the full keys decide the order.
+    fn ties_with(&self, other: &Self) -> bool {
+        self.next == other.next && self.bytes > Self::PREFIX_BYTES && other.bytes > Self::PREFIX_BYTES
     }
 }
 
 fn write_records(
     batch: &Batch,
     kind: impl RangeBounds<RecordKey>,
-    target: &mut impl Target,
+    sink: &mut impl BatchSink,
 ) -> Result<(), rocksdb::Error> {
     for (key, value) in batch.records.range(kind) {
         let key = encoding::record_key(*key);
         match value {
-            Some(value) => target.put(&key, &encoding::encode_record(&key, &value.encode()))?,
-            None => target.delete(&key)?,
+            Some(value) => sink.put(&key, &encoding::encode_record(&key, &value.encode()))?,
+            None => sink.delete(&key)?,
         }
     }
     Ok(())
 }
 
-fn write_state(state: &StoreState, target: &mut impl Target) -> Result<(), rocksdb::Error> {
-    target.put(STATE_KEY, &encoding::encode_state(state))?;
+fn write_state(state: &StoreState, sink: &mut impl BatchSink) -> Result<(), rocksdb::Error> {
+    sink.put(STATE_KEY, &encoding::encode_state(state))?;
     if state.epoch != Epoch(0) {
-        target.put(EPOCH_KEY, &encoding::encode_epoch(state.epoch))?;
+        sink.put(EPOCH_KEY, &encoding::encode_epoch(state.epoch))?;
     }
     if state.newer_commands {
-        target.put(NEWER_COMMANDS_KEY, &encoding::encode_newer_commands(state.knows_users))?;
+        sink.put(NEWER_COMMANDS_KEY, &encoding::encode_newer_commands(state.knows_users))?;
     }
     if state.knows_counters {
-        target.put(encoding::COUNTERS_KEY, &encoding::encode_counters())?;
+        sink.put(encoding::COUNTERS_KEY, &encoding::encode_counters())?;
     }
     Ok(())
 }
@@ -334,11 +336,11 @@ mod tests {
             let records = records.map(|(key, value)| Record { key, value }).into();
             batch.add(Submission { records, ..Default::default() }, Vec::new(), 10);
         }
-        assert_eq!((batch.mark().submissions, batch.bytes()), (10, 30));
-        let mut target = WriteBatch::default();
-        Encoder::default().write(Some(&batch), &Removals::default(), &mut target).unwrap();
+        assert_eq!((batch.watermark().submissions, batch.bytes()), (10, 30));
+        let mut sink = WriteBatch::default();
+        Encoder::default().write(Some(&batch), &Removals::default(), &mut sink).unwrap();
         // The state, the lease and the session.
-        assert_eq!(target.len(), 3);
+        assert_eq!(sink.len(), 3);
         let encoded: Vec<_> = values.iter().map(|value| value.0.load(Relaxed)).collect();
         assert_eq!(encoded, [0, 0, 1]);
     }
@@ -347,7 +349,7 @@ mod tests {
     #[derive(Default)]
     struct Keys(Vec<Vec<u8>>);
 
-    impl Target for Keys {
+    impl BatchSink for Keys {
         fn put(&mut self, key: &[u8], _: &[u8]) -> Result<(), rocksdb::Error> {
             self.0.push(key.to_vec());
             Ok(())
@@ -367,7 +369,7 @@ mod tests {
         let mut rng = fastrand::Rng::with_seed(crate::seed::seed());
         let mut batch = Batch::after(0);
         for revision in 1..=1000 {
-            // Some short enough to be ranked whole, some not.
+            // Some keys fit entirely into a `SortKey`, and some do not.
             let mut key = b"all begin with this".to_vec();
             key.extend((0..rng.usize(..12)).map(|_| [0, 1, 0xff][rng.usize(..3)]));
             let changes = Arc::new(vec![Change::deletion(&key, Revision(revision), None)]);
@@ -379,9 +381,9 @@ mod tests {
             let index = if rng.bool() { shared } else { IndexPart::encoded(&submission) };
             batch.add(submission, index, 10);
         }
-        let mut target = Keys::default();
-        Encoder::default().write(Some(&batch), &Removals::default(), &mut target).unwrap();
-        assert_eq!(target.0.len(), 4 * 1000 + 3);
-        assert!(target.0.windows(2).all(|pair| pair[0] < pair[1]));
+        let mut sink = Keys::default();
+        Encoder::default().write(Some(&batch), &Removals::default(), &mut sink).unwrap();
+        assert_eq!(sink.0.len(), 4 * 1000 + 3);
+        assert!(sink.0.windows(2).all(|pair| pair[0] < pair[1]));
     }
 }

@@ -1,13 +1,13 @@
-//! Deletes versions that no readable revision shows any more.
+//! Garbage collection: deletes the versions that are no longer visible at any readable revision.
 //!
-//! The index lists every change, and with it the version that it replaced. For a change before the compacted revision,
-//! that version is deleted; so is the change itself if it is a deletion. The index entry goes in the same batch, so the
-//! index always tells what is left to do, also after a restart. The state just before the compacted revision stays
-//! whole: events at that revision show it as "before".
+//! The index lists every change with the version that it replaced. For a change before the compacted revision, the
+//! replaced version is deleted, and so is the change's tombstone if it is a deletion. The index entry is deleted in the
+//! same batch, so the index always shows the remaining work, even after a restart. The keys just before the compacted
+//! revision are all kept, because events at that revision report them as previous values.
 //!
-//! A version is written once and deleted once, as `single_delete` requires. Unlike an ordinary deletion, that leaves no
-//! tombstone behind, but only memtables support it. A record of the index may be written again, when only some of its
-//! changes are removed.
+//! A version is written once and deleted once, as `single_delete` requires. Unlike an ordinary deletion,
+//! `single_delete` leaves no RocksDB tombstone, but only memtables support it. An index record may be rewritten, if
+//! only some of its changes are removed.
 
 use std::ops::Range;
 
@@ -18,28 +18,28 @@ use super::encoding;
 use super::history::{index_options, index_run};
 use crate::storage::StorageError;
 
-/// The progress of cleaning, which is done in chunks, so that its thread can do other things in between.
+/// The progress of garbage collection, which works in chunks so that its thread can do other work in between.
 pub(super) struct Cleaner {
     /// The changes of revisions before this one are to be cleaned.
     compacted: Revision,
-    /// A key in the index, before which nothing is left. Saves walking over the tombstones of what was removed.
+    /// The index key from which to resume. Avoids iterating over the RocksDB tombstones of the removed records.
     from: Vec<u8>,
     /// Whether anything may be left.
     due: bool,
-    /// Bytes of keys that are removed at once, at least and at most.
+    /// The minimum and maximum bytes of keys that one chunk removes.
     chunk_bytes: Range<usize>,
 }
 
-/// What is to be removed together, each kind in key order.
+/// The deletions of one chunk, each kind in key order.
 #[derive(Default)]
 pub(super) struct Removals {
-    /// Records of the index.
+    /// The keys of the index records to delete.
     index: Vec<Vec<u8>>,
-    /// The key and the rest of a record of the index of which only a part is removed. It comes after those that are
-    /// removed.
+    /// The key and the remaining content of an index record that is only partly removed. It sorts after the deleted
+    /// records.
     rest: Option<(Vec<u8>, Vec<u8>)>,
     versions: Vec<Vec<u8>>,
-    /// Bytes of all keys here.
+    /// The total length of the deleted keys.
     key_bytes: usize,
     /// Bytes of the values removed, which the disk gets back once the removal is flushed and merged.
     freed_bytes: usize,
@@ -62,21 +62,21 @@ impl Removals {
         self.freed_bytes
     }
 
-    /// As [`freed_bytes`](Self::freed_bytes), with each key twice: in its version, and in the index.
+    /// As [`freed_bytes`](Self::freed_bytes), plus each key twice: once in its version, and once in the index.
     pub(super) fn garbage_bytes(&self) -> usize {
         self.freed_bytes + 2 * self.key_bytes
     }
 }
 
 impl Cleaner {
-    /// Starts at the beginning of the index, which tells where the last process stopped.
+    /// Starts at the beginning of the index, which shows where the last process stopped.
     pub(super) fn new(compacted: Revision, chunk_bytes: Range<usize>) -> Self {
         let from = encoding::index_bound(Revision(0)).to_vec();
         Self { compacted, from, due: compacted > Revision(0), chunk_bytes }
     }
 
-    /// Allows it to clean the changes of revisions before `compacted`. The state with this `compacted` must be written
-    /// already, so that no crash leaves a removal without the state that allows it: see [`Database`].
+    /// Allows cleaning the changes of revisions before `compacted`. The state with this `compacted` must already be
+    /// written, so that no crash leaves a removal without the state that allows it: see [`Database`].
     pub(super) fn allow(&mut self, compacted: Revision) {
         if compacted > self.compacted {
             self.compacted = compacted;
@@ -89,8 +89,8 @@ impl Cleaner {
         self.due
     }
 
-    /// What to remove next: the traces of this many changes, within the bounds of a chunk. The caller has to write it
-    /// before the next call.
+    /// The next chunk of removals, which covers this many changes within the size limits of a chunk. The caller must
+    /// write the chunk before the next call.
     pub(super) fn next(&mut self, database: &Database, changes: usize) -> Result<Removals, StorageError> {
         let mut removals = Removals::default();
         if !self.due {
@@ -98,8 +98,8 @@ impl Cleaner {
         }
         let mut cleaned = 0;
         let mut options = index_options(&*self.from);
-        // What is read here is removed right after. In the cache, it would take the place of blocks that readers need
-        // again.
+        // These records are removed right after they are read. In the block cache, they would evict blocks that readers
+        // need again.
         options.fill_cache(false);
         let mut iterator = database.rocks().raw_iterator_opt(options);
         iterator.seek_to_first();

@@ -1,7 +1,7 @@
 //! Reads keys as of one revision: for each key in an interval, the newest version that is not newer than the revision.
 //!
-//! A key that changed often has many versions; the cursor reads a few in a row and then jumps, so that its cost
-//! follows the number of keys rather than the number of versions.
+//! A key that changed often has many versions. The cursor steps through a few and then seeks, so that its cost depends
+//! on the number of keys, and not on the number of versions.
 
 use std::fmt;
 
@@ -13,25 +13,25 @@ use super::database::Database;
 use super::encoding;
 use crate::storage::StorageError;
 
-/// Neighbouring versions read one by one before a jump is cheaper.
-const STEPS_BEFORE_JUMP: u32 = 8;
+/// The number of adjacent versions that are stepped through before a seek is cheaper.
+const STEPS_BEFORE_SEEK: u32 = 8;
 
-/// Which end of an interval comes first.
+/// The direction of a scan.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ScanOrder {
-    /// The smallest key.
+    /// The smallest key first.
     #[default]
     Ascending,
-    /// The largest key.
+    /// The largest key first.
     Descending,
 }
 
-/// The keys from `start` (inclusive) to `end` (exclusive; `None`: to the last) as of one revision.
+/// The keys from `start` (inclusive) to `end` (exclusive; `None`: unbounded) as of one revision.
 ///
 /// Reading blocks on the disk.
 pub struct Cursor<'a> {
     /// An error if the store is closed.
-    walk: Result<Walk<'a>, StorageError>,
+    scan: Result<Scan<'a>, StorageError>,
 }
 
 impl fmt::Debug for Cursor<'_> {
@@ -49,14 +49,14 @@ impl<'a> Cursor<'a> {
         revision: Revision,
         order: ScanOrder,
     ) -> Self {
-        // A read to the last key would only fill the cache with what comes last.
+        // An unbounded scan would only fill the block cache with its last blocks.
         let fills_cache = end.is_some();
-        Self { walk: database.map(|database| Walk::new(database, start, end, revision, order, fills_cache)) }
+        Self { scan: database.map(|database| Scan::new(database, start, end, revision, order, fills_cache)) }
     }
 
-    /// Ascends, and leaves the block cache as it is: for keys that are read once.
+    /// An ascending scan that does not fill the block cache, for keys that are read once.
     pub(super) fn uncached(database: &'a Database, start: &[u8], end: Option<&[u8]>, revision: Revision) -> Self {
-        Self { walk: Ok(Walk::new(database, start, end, revision, ScanOrder::Ascending, false)) }
+        Self { scan: Ok(Scan::new(database, start, end, revision, ScanOrder::Ascending, false)) }
     }
 
     /// The next key that exists at the revision.
@@ -64,26 +64,26 @@ impl<'a> Cursor<'a> {
     /// # Errors
     /// [`StorageError::Corrupt`] or [`StorageError::Io`].
     pub fn advance(&mut self) -> Result<Option<KeyVersion>, StorageError> {
-        self.walk.as_mut().map_err(|closed| closed.clone())?.advance()
+        self.scan.as_mut().map_err(|closed| closed.clone())?.advance()
     }
 }
 
-struct Walk<'a> {
+struct Scan<'a> {
     database: &'a Database,
     iterator: DBRawIterator<'a>,
     revision: Revision,
     order: ScanOrder,
     started: bool,
-    /// The encoded key at which the iterator is; a scratch buffer.
+    /// The encoded user key at the iterator's position; a scratch buffer.
     escaped: Vec<u8>,
-    /// Where to jump; a scratch buffer.
+    /// The seek target; a scratch buffer.
     target: Vec<u8>,
     /// The candidate version: its full key and its record.
     found_key: Vec<u8>,
     found_record: Vec<u8>,
 }
 
-impl<'a> Walk<'a> {
+impl<'a> Scan<'a> {
     fn new(
         database: &'a Database,
         start: &[u8],
@@ -120,8 +120,8 @@ impl<'a> Walk<'a> {
         }
         while self.enter_key()? {
             let found = match self.order {
-                ScanOrder::Ascending => self.newest_upwards()?,
-                ScanOrder::Descending => self.newest_downwards()?,
+                ScanOrder::Ascending => self.find_visible_forward()?,
+                ScanOrder::Descending => self.find_visible_backward()?,
             };
             if found {
                 let version = encoding::decode_version(&self.found_key, &self.found_record)
@@ -134,7 +134,7 @@ impl<'a> Walk<'a> {
         Ok(None)
     }
 
-    /// Remembers the key at which the iterator is; false at the end.
+    /// Remembers the user key at the iterator's position; `false` at the end.
     fn enter_key(&mut self) -> Result<bool, StorageError> {
         let Some(full) = self.iterator.key() else {
             return self.end_of_iterator();
@@ -145,22 +145,23 @@ impl<'a> Walk<'a> {
         Ok(true)
     }
 
-    /// From the oldest version of a key upwards; leaves the iterator at the next key.
-    fn newest_upwards(&mut self) -> Result<bool, StorageError> {
+    /// Finds the key's visible version, starting at its oldest one, and returns whether there is one. Leaves the
+    /// iterator at the next key.
+    fn find_visible_forward(&mut self) -> Result<bool, StorageError> {
         let mut steps = 0;
         loop {
-            match self.revision_here()? {
+            match self.current_revision()? {
                 None => return Ok(steps > 0),
                 Some(revision) if revision > self.revision => {
-                    self.jump_up(Revision(u64::MAX));
+                    self.seek_forward(Revision(u64::MAX));
                     return Ok(steps > 0);
                 }
-                Some(_) if steps == STEPS_BEFORE_JUMP => {
-                    self.jump_down(self.revision);
-                    // A jump that failed must not let the candidate of the last step pass for the newest.
-                    let landed = self.revision_here()?.is_some();
+                Some(_) if steps == STEPS_BEFORE_SEEK => {
+                    self.seek_backward(self.revision);
+                    // After a failed seek, the candidate of the last step must not be mistaken for the visible version.
+                    let landed = self.current_revision()?.is_some();
                     self.take_candidate();
-                    self.jump_up(Revision(u64::MAX));
+                    self.seek_forward(Revision(u64::MAX));
                     return Ok(landed);
                 }
                 Some(_) => {
@@ -172,16 +173,17 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// From the newest version of a key downwards; leaves the iterator at the key before.
-    fn newest_downwards(&mut self) -> Result<bool, StorageError> {
+    /// Finds the key's visible version, starting at its newest one, and returns whether there is one. Leaves the
+    /// iterator at the previous key.
+    fn find_visible_backward(&mut self) -> Result<bool, StorageError> {
         let mut steps = 0;
         loop {
-            match self.revision_here()? {
+            match self.current_revision()? {
                 None => return Ok(false),
                 Some(revision) if revision > self.revision => {
                     steps += 1;
-                    if steps == STEPS_BEFORE_JUMP {
-                        self.jump_down(self.revision);
+                    if steps == STEPS_BEFORE_SEEK {
+                        self.seek_backward(self.revision);
                     } else {
                         self.iterator.prev();
                     }
@@ -189,15 +191,15 @@ impl<'a> Walk<'a> {
                 Some(_) => {
                     self.take_candidate();
                     // No change ever has revision 0.
-                    self.jump_down(Revision(0));
+                    self.seek_backward(Revision(0));
                     return Ok(true);
                 }
             }
         }
     }
 
-    /// The revision of the version at which the iterator is; `None` once it has left the key.
-    fn revision_here(&self) -> Result<Option<Revision>, StorageError> {
+    /// The revision of the version at the iterator's position; `None` once the iterator has left the key.
+    fn current_revision(&self) -> Result<Option<Revision>, StorageError> {
         let Some(full) = self.iterator.key() else {
             self.end_of_iterator()?;
             return Ok(None);
@@ -215,29 +217,29 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// To the first version from `revision` of this key on, or the first of the next key.
-    fn jump_up(&mut self, revision: Revision) {
-        self.aim(revision);
+    /// Seeks to this key's first version from `revision` on, or else to the first version of the next key.
+    fn seek_forward(&mut self, revision: Revision) {
+        self.set_seek_target(revision);
         self.iterator.seek(&self.target);
     }
 
-    /// To the last version up to `revision` of this key, or the last of the key before.
-    fn jump_down(&mut self, revision: Revision) {
-        self.aim(revision);
+    /// Seeks to this key's last version up to `revision`, or else to the last version of the previous key.
+    fn seek_backward(&mut self, revision: Revision) {
+        self.set_seek_target(revision);
         self.iterator.seek_for_prev(&self.target);
     }
 
-    fn aim(&mut self, revision: Revision) {
+    fn set_seek_target(&mut self, revision: Revision) {
         self.target.clear();
         self.target.extend_from_slice(&self.escaped);
         self.target.extend_from_slice(&revision.get().to_be_bytes());
     }
 
-    /// An iterator that stopped either reached the end or failed.
+    /// Distinguishes the end of the iterator from an error.
     fn end_of_iterator(&self) -> Result<bool, StorageError> {
         match self.iterator.status() {
             Ok(()) => Ok(false),
-            Err(error) => Err(self.database.failed("read history in", &error)),
+            Err(error) => Err(self.database.convert_error("read history in", &error)),
         }
     }
 }

@@ -1,9 +1,8 @@
-//! How versions, their index, records and the store's state look on disk. Bytes in, plain values out; nothing here
-//! touches a file.
+//! The on-disk encoding of versions, their index, records and the store's state. Pure functions, without I/O.
 //!
 //! Everything is in one ordered key space. A version's key is the user's key, in an order-preserving, prefix-free
 //! encoding, followed by its revision. So the versions of a key are adjacent, oldest first, and keys are in byte order.
-//! The index lists the same changes in the order of revisions and, within one, of keys; the changes of one log entry
+//! The index lists the same changes sorted by revision and then by key; the changes of one log entry
 //! share one or a few records, each stored under its last change.
 //!
 //! ```text
@@ -12,16 +11,16 @@
 //! l <lease id>                         checksum, the lease
 //! m                                    checksum, state
 //! n                                    checksum, restore epoch; missing: 0
-//! o                                    checksum [, 1: users are known]; missing: every command applied was one that the
-//!                                      first release knows
+//! o                                    checksum [, 1: users are supported]; missing: the first release supports every
+//!                                      command that was applied
 //! p                                    checksum; missing: the log has had no increment
 //! s <session id>                       checksum, the session
-//! t <number>                           checksum, a user, a role, or the switch that turns them on
+//! t <number>                           checksum, a user, a role, or the authentication mode
 //! v <escaped key> 00 01 <revision>     checksum, kind [, create revision, version, lease, value]
 //! ```
 //!
-//! A zero byte inside a key becomes `00 ff`, and `00 01` ends the key: no encoded key is a prefix of another, and
-//! `"a" < "a\0" < "ab"` stays as it is.
+//! A zero byte inside a key becomes `00 ff`, and `00 01` ends the key. So no encoded key is a prefix of another, and
+//! the order `"a" < "a\0" < "ab"` is preserved.
 
 use std::time::Duration;
 
@@ -34,10 +33,10 @@ use crate::storage::LogPosition;
 /// Key of the state record.
 pub(super) const STATE_KEY: &[u8] = b"m";
 
-/// Key of the record of the restore epoch, which is younger than the state's.
+/// Key of the record of the restore epoch, which was added to the format after the state record.
 pub(super) const EPOCH_KEY: &[u8] = b"n";
 
-/// Key of the record that exists once a command was applied that the first release does not know, such as a plan.
+/// Key of the record that exists once a command was applied that the first release does not support, such as a plan.
 pub(super) const NEWER_COMMANDS_KEY: &[u8] = b"o";
 
 /// Key of the record that exists once the log has had an increment.
@@ -65,13 +64,13 @@ const CHECKSUM_BYTES: usize = 4;
 const KIND_DELETE: u8 = 0;
 const KIND_PUT: u8 = 1;
 
-/// Why stored bytes are not what was written.
+/// Why a stored record cannot be decoded.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Malformed {
     /// The record ends too early.
     #[error("the record is too short")]
     TooShort,
-    /// The bytes changed.
+    /// The checksum does not match.
     #[error("the checksum does not match")]
     Checksum,
     /// A kind that is never written.
@@ -100,7 +99,7 @@ pub(super) fn put_key(out: &mut Vec<u8>, key: &[u8]) {
     out.extend_from_slice(&[0x00, 0x01]);
 }
 
-/// The bounds of all versions of the keys from `start` (inclusive) to `end` (exclusive; `None`: to the last).
+/// The bounds of all versions of the keys from `start` (inclusive) to `end` (exclusive; `None`: unbounded).
 pub(super) fn version_bounds(start: &[u8], end: Option<&[u8]>) -> (Vec<u8>, Vec<u8>) {
     let encode = |key: &[u8]| {
         let mut encoded = Vec::with_capacity(key.len() + 8);
@@ -110,7 +109,7 @@ pub(super) fn version_bounds(start: &[u8], end: Option<&[u8]>) -> (Vec<u8>, Vec<
     (encode(start), end.map_or_else(|| AFTER_VERSIONS.to_vec(), encode))
 }
 
-/// Appends the key of the version that `revision` left under `key`.
+/// Appends the storage key of the version of `key` at `revision`.
 pub(super) fn put_version_key(out: &mut Vec<u8>, key: &[u8], revision: Revision) {
     put_key(out, key);
     out.extend_from_slice(&revision.get().to_be_bytes());
@@ -137,24 +136,24 @@ pub(super) fn unescape_key(out: &mut Vec<u8>, escaped: &[u8]) -> Result<(), Malf
     Ok(())
 }
 
-/// Replaces `out` by the record of what a change left. The checksum covers `version_key` too, so that a record under
-/// the wrong key is noticed.
-pub(super) fn encode_version(out: &mut Vec<u8>, version_key: &[u8], left: &KeyVersion) {
+/// Encodes a version or a tombstone into `out`, replacing its content. The checksum covers `version_key` too, so that a
+/// record under the wrong key is detected.
+pub(super) fn encode_version(out: &mut Vec<u8>, version_key: &[u8], written: &KeyVersion) {
     out.clear();
     out.put_u32(0);
-    if left.is_deletion() {
+    if written.is_deletion() {
         out.put_u8(KIND_DELETE);
     } else {
         out.put_u8(KIND_PUT);
-        out.put_u64(left.create_revision.get());
-        out.put_u64(left.version);
-        out.put_u64(left.lease.get());
-        out.put_slice(left.value());
+        out.put_u64(written.create_revision.get());
+        out.put_u64(written.version);
+        out.put_u64(written.lease.get());
+        out.put_slice(written.value());
     }
     put_checksum(out, version_key);
 }
 
-/// The version a record holds; `None` for a deletion.
+/// Decodes a version record; `None` for a tombstone.
 pub(super) fn decode_version(version_key: &[u8], mut record: &[u8]) -> Result<Option<KeyVersion>, Malformed> {
     if record.try_get_u32()? != checksum(version_key, record) {
         return Err(Malformed::Checksum);
@@ -171,7 +170,7 @@ pub(super) fn decode_version(version_key: &[u8], mut record: &[u8]) -> Result<Op
     Ok(Some(KeyVersion::new(&key, record, VersionNumbers { create_revision, mod_revision, version, lease })))
 }
 
-/// The put or the deletion that a record holds, without what it replaced.
+/// Decodes a version record as a put or a deletion, without the version that it replaced.
 pub(super) fn decode_change(version_key: &[u8], record: &[u8]) -> Result<Change, Malformed> {
     match decode_version(version_key, record)? {
         Some(version) => Ok(Change::put(version, None)),
@@ -187,12 +186,12 @@ pub(super) fn decode_version_key(version_key: &[u8]) -> Result<(Vec<u8>, Revisio
     Ok((key, revision))
 }
 
-/// The most changes that share a record of the index.
+/// The maximum number of changes in one index record.
 pub(super) const INDEX_RUN_MAX: usize = 256;
-/// What a change takes in the index besides its revision and key.
+/// The size of a change in the index, besides its revision and key.
 const INDEX_CHANGE_BYTES: usize = 13;
 
-/// Replaces `index_key` and `out` by the key and the record of changes that follow one another.
+/// Encodes consecutive changes as one index record. Replaces the contents of `index_key` and `out`.
 pub(super) fn encode_index_run<'a>(
     index_key: &mut Vec<u8>,
     out: &mut Vec<u8>,
@@ -220,7 +219,7 @@ pub(super) fn encode_index_run<'a>(
     put_checksum(out, index_key);
 }
 
-/// What [`encode_index_run`] wrote, in the order of revisions.
+/// Decodes a record from [`encode_index_run`], in revision order.
 pub(super) fn decode_index_run<'a>(
     index_key: &'a [u8],
     mut record: &'a [u8],
@@ -242,7 +241,7 @@ pub(super) fn decode_index_run<'a>(
     Ok(run)
 }
 
-/// What the index says of one change.
+/// The index's entry for one change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct IndexEntry<'a> {
     pub(super) revision: Revision,
@@ -256,7 +255,7 @@ pub(crate) struct IndexEntry<'a> {
 }
 
 impl<'a> IndexEntry<'a> {
-    /// What to write of a change.
+    /// The index entry for a change.
     pub(super) fn of(change: &'a Change) -> Self {
         let before_bytes = change.before.as_ref().map_or(0, |before| before.value().len());
         Self {
@@ -316,7 +315,7 @@ pub(super) fn encode_record(stored_key: &[u8], body: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Reads back what [`encode_record`] wrote.
+/// Decodes a record from [`encode_record`].
 pub(super) fn decode_record(stored_key: &[u8], mut record: &[u8]) -> Result<(RecordKey, Bytes), Malformed> {
     if record.try_get_u32()? != checksum(stored_key, record) {
         return Err(Malformed::Checksum);
@@ -336,13 +335,13 @@ fn checksum(key: &[u8], body: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(key), body)
 }
 
-/// Fills in the four bytes that `record` begins with.
+/// Fills in the checksum in the first four bytes of `record`.
 fn put_checksum(record: &mut [u8], key: &[u8]) {
     let (head, body) = record.split_at_mut(CHECKSUM_BYTES);
     head.copy_from_slice(&checksum(key, body).to_be_bytes());
 }
 
-/// The state record.
+/// Encodes the state record.
 pub(super) fn encode_state(state: &StoreState) -> Vec<u8> {
     let mut out = Vec::with_capacity(128);
     out.put_u32(0);
@@ -361,7 +360,7 @@ pub(super) fn encode_state(state: &StoreState) -> Vec<u8> {
     out
 }
 
-/// What [`encode_state`] wrote: all that has no record of its own.
+/// Decodes a record from [`encode_state`]. The fields that have their own records get default values.
 pub(super) fn decode_state(mut record: &[u8]) -> Result<StoreState, Malformed> {
     if record.try_get_u32()? != checksum(STATE_KEY, record) {
         return Err(Malformed::Checksum);
@@ -389,7 +388,7 @@ pub(super) fn decode_state(mut record: &[u8]) -> Result<StoreState, Malformed> {
     })
 }
 
-/// The record of the restore epoch.
+/// Encodes the record of the restore epoch.
 pub(super) fn encode_epoch(epoch: Epoch) -> Vec<u8> {
     let mut out = Vec::with_capacity(CHECKSUM_BYTES + 8);
     out.put_u32(0);
@@ -398,7 +397,7 @@ pub(super) fn encode_epoch(epoch: Epoch) -> Vec<u8> {
     out
 }
 
-/// What [`encode_epoch`] wrote.
+/// Decodes a record from [`encode_epoch`].
 pub(super) fn decode_epoch(mut record: &[u8]) -> Result<Epoch, Malformed> {
     if record.try_get_u32()? != checksum(EPOCH_KEY, record) {
         return Err(Malformed::Checksum);
@@ -411,7 +410,7 @@ pub(super) fn encode_newer_commands(knows_users: bool) -> Vec<u8> {
     encode_record(NEWER_COMMANDS_KEY, if knows_users { &[1] } else { &[] })
 }
 
-/// What [`encode_newer_commands`] was given.
+/// Decodes `knows_users` from a record from [`encode_newer_commands`].
 pub(super) fn decode_newer_commands(record: &[u8]) -> Result<bool, Malformed> {
     let mut given = [false, true].into_iter().filter(|knows_users| record == encode_newer_commands(*knows_users));
     given.next().ok_or(Malformed::Checksum)
@@ -527,7 +526,7 @@ mod tests {
         assert_damage_is_noticed(&key, &record, |key, record| decode_version(key, record).is_err());
     }
 
-    /// Every flipped bit of the key and the record, and every shorter record.
+    /// Checks that every flipped bit of the key or the record, and every truncation of the record, is detected.
     fn assert_damage_is_noticed(key: &[u8], record: &[u8], is_noticed: impl Fn(&[u8], &[u8]) -> bool) {
         let flipped = |bytes: &[u8], bit: usize| {
             let mut damaged = bytes.to_vec();

@@ -1,14 +1,15 @@
-//! Replaces a whole directory of versions while the old one is open. A crash leaves one or the other.
+//! Atomically replaces a history directory while the old one is still open. A crash leaves either the old or the new
+//! directory.
 //!
 //! ```text
 //! state              the directory, as long as nothing was installed
 //! state.1.new        being filled
-//! state.1            complete: from the rename on, this is the directory in use, whatever else there is
+//! state.1            complete: from the rename on, this is the directory in use, whichever others exist
 //! ```
-//! The next start gives it the plain name again, so that between runs there is one directory and one name.
+//! The next start renames the directory to the plain name, so that a stopped node has one directory under one name.
 //!
-//! Somebody may keep a copy beside it, such as `state.20260807`. It has no file `INSTALLED`, or one with another
-//! number, and is left alone.
+//! An operator may keep a copy beside it, such as `state.20260807`. Such a copy has no file `INSTALLED`, or one with
+//! another number, and is left alone.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -23,14 +24,14 @@ use crate::storage::{
 };
 
 const UNFINISHED: &str = "new";
-/// Holds the number that a directory was installed under, until it has the plain name.
+/// The file with the number under which a directory was installed. It exists until the directory has the plain name.
 const INSTALLED: &str = "INSTALLED";
 
-/// Directories with their numbers, the greatest last.
+/// Directories with their generation numbers, in ascending order.
 type Generations = Vec<(u64, PathBuf)>;
 
-/// Gives the newest installed directory its plain name and removes the ones it replaced. Call it while none of them is
-/// open.
+/// Renames the newest installed directory to the plain name, and removes the directories that it replaced. None of them
+/// may be open.
 ///
 /// # Errors
 /// [`StorageError::Locked`] when one is in use; [`StorageError::Io`].
@@ -40,7 +41,7 @@ pub(super) fn finish_install(path: &Path) -> Result<(), StorageError> {
         tracing::info!(directory = %text::path(other), "ignoring a directory that is not part of the node's data");
     }
     if let Some(((_, newest), older)) = installed.split_last() {
-        // The plain one is locked too: it may be read for long after another one has replaced it.
+        // Lock the plain directory too: it may still have readers long after another one has replaced it.
         let plain = path.exists().then_some(path);
         let numbered = installed.iter().map(|(_, path)| path.as_path());
         let _locks: Vec<DirectoryLock> = numbered.chain(plain).map(lock_directory).collect::<Result<_, _>>()?;
@@ -55,12 +56,13 @@ pub(super) fn finish_install(path: &Path) -> Result<(), StorageError> {
     } else {
         remove_unfinished(path)?;
     }
-    // Otherwise a copy of the directory under its old number would pass for an installed one.
+    // Otherwise a copy of the directory under its old number would be mistaken for an installed one.
     let _ = fs::remove_file(path.join(INSTALLED));
     Ok(())
 }
 
-/// Copies the directory that is in use for `path`, if there is one, into the new directory `into`. Changes nothing else.
+/// Copies the directory that is in use for `path`, if there is one, into the new directory `into`. Changes nothing
+/// else.
 ///
 /// # Errors
 /// [`StorageError::Locked`] when it is open; [`StorageError::Io`].
@@ -74,23 +76,24 @@ pub(crate) fn copy_newest(path: &Path, into: &Path) -> Result<(), StorageError> 
     copy_files(newest, into)
 }
 
-/// The numbered directories that have replaced `path`, and those that are somebody's copies.
+/// The numbered directories that have replaced `path`, and those that are an operator's copies.
 fn installed_and_others(path: &Path) -> Result<(Generations, Generations), StorageError> {
     let (mut installed, mut others): (Vec<_>, Vec<_>) =
         generations(path)?.into_iter().partition(|(number, directory)| is_installed(*number, directory));
     if installed.is_empty() && !path.exists() {
-        // The first release did not mark the directories that it installed, so the newest complete one is taken. If
-        // that is somebody's copy, its greater number shows that it was made later, and snapshot and log bring it up to
-        // date. If the plain directory exists, the first release was killed before it removed that one, which is
-        // brought up to date in the same way.
+        // The first release did not mark the directories that it installed, so use the newest complete one. If that is
+        // an operator's copy, its greater number shows that it was made later, and the snapshot and the log bring it up
+        // to date. If the plain directory exists, the first release was killed before it removed that directory, which
+        // is brought up to date in the same way.
         let newest = others.iter().rposition(|(_, path)| path.join(FORMAT).exists());
         installed.extend(newest.map(|index| others.remove(index)));
     }
     Ok((installed, others))
 }
 
-/// Replaces `path` by a copy of the directory `from`, which nobody writes to, and returns where the copy is. Files that
-/// never change are hard links, if the file system can. The old directory stays until its owner removes it.
+/// Replaces `path` with a copy of the directory `from`, which must not be written to meanwhile, and returns the path of
+/// the copy. Immutable files are hard-linked if the file system supports it. The old directory stays until its owner
+/// removes it.
 ///
 /// # Errors
 /// [`StorageError::Io`]; then nothing has changed.
@@ -98,7 +101,8 @@ pub(crate) fn install(path: &Path, from: &Path) -> Result<PathBuf, StorageError>
     switch_to(&prepare(path, from)?)
 }
 
-/// The first step of [`install`]: makes the copy, and returns where it is. The next start would remove it.
+/// The first step of [`install`]: makes the copy, and returns its path. Until the second step, a restart removes the
+/// copy.
 pub(super) fn prepare(path: &Path, from: &Path) -> Result<PathBuf, StorageError> {
     remove_unfinished(path)?;
     let number = generations(path)?.last().map_or(1, |(number, _)| number + 1);
@@ -109,16 +113,16 @@ pub(super) fn prepare(path: &Path, from: &Path) -> Result<PathBuf, StorageError>
     Ok(unfinished)
 }
 
-/// The second step: makes that copy the directory in use, and returns where it is then.
+/// The second step of [`install`]: makes the copy the directory in use, and returns its new path.
 pub(super) fn switch_to(unfinished: &Path) -> Result<PathBuf, StorageError> {
-    let whole = unfinished.with_extension("");
-    let renamed = fs::rename(unfinished, &whole).and_then(|()| descriptors::retry(|| sync_parent(&whole)));
+    let installed = unfinished.with_extension("");
+    let renamed = fs::rename(unfinished, &installed).and_then(|()| descriptors::retry(|| sync_parent(&installed)));
     renamed.map_err(|error| io_error("rename", unfinished, &error))?;
     crash_points::reach("install/switched")?;
-    Ok(whole)
+    Ok(installed)
 }
 
-/// Whether a directory that is or was in use for `path` is open, apart from `current`, which is open itself.
+/// Whether any generation of `path` other than `current` is open.
 pub(super) fn is_other_open(path: &Path, current: &Path) -> bool {
     let numbered = generations(path).unwrap_or_default().into_iter().map(|(_, path)| path);
     let mut others = numbered.chain([path.to_owned()]).filter(|other| other.file_name() != current.file_name());
@@ -142,16 +146,16 @@ pub(crate) fn is_installed(number: u64, directory: &Path) -> bool {
     fs::read_to_string(directory.join(INSTALLED)).is_ok_and(|marked| marked == number.to_string())
 }
 
-/// What is beside `path` under its name and a number.
+/// The siblings of `path` that are named `path.NUMBER`, in ascending order.
 fn generations(path: &Path) -> Result<Generations, StorageError> {
     let mut found: Vec<_> =
-        beside(path)?.into_iter().filter_map(|(rest, path)| Some((rest.parse().ok()?, path))).collect();
+        suffixed_siblings(path)?.into_iter().filter_map(|(rest, path)| Some((rest.parse().ok()?, path))).collect();
     found.sort_unstable();
     Ok(found)
 }
 
 fn remove_unfinished(path: &Path) -> Result<(), StorageError> {
-    for (rest, path) in beside(path)? {
+    for (rest, path) in suffixed_siblings(path)? {
         if rest.strip_suffix(UNFINISHED).and_then(|rest| rest.strip_suffix('.')).is_some_and(is_number) {
             remove(&path)?;
         }
@@ -163,8 +167,8 @@ fn is_number(text: &str) -> bool {
     text.parse::<u64>().is_ok()
 }
 
-/// What is named like `path` with a suffix: the suffix, and where.
-fn beside(path: &Path) -> Result<Vec<(String, PathBuf)>, StorageError> {
+/// The siblings of `path` that are named `path.SUFFIX`, each with its suffix.
+fn suffixed_siblings(path: &Path) -> Result<Vec<(String, PathBuf)>, StorageError> {
     let (parent, Some(name)) = (parent(path), path.file_name()) else { return Ok(Vec::new()) };
     let entries = match fs::read_dir(parent) {
         Ok(entries) => entries,

@@ -1,4 +1,5 @@
-//! Reads what is stored beside the versions: their index, in the order of revisions, and the records.
+//! Reads the history: changes in revision order through the index, single versions, and the records of leases, sessions
+//! and users.
 //!
 //! The index and the versions are written, and removed, by the same batches. So in one snapshot of the database, every
 //! version that the index lists exists, and so does the one that it replaced.
@@ -14,35 +15,37 @@ use super::encoding::{self, AFTER_INDEX, IndexEntry, RECORD_INTERVALS};
 use super::{Change, KeyVersion, RecordKey};
 use crate::storage::StorageError;
 
-/// What looking at an index entry costs besides its key.
+/// The bytes that scanning an index entry counts besides its key.
 pub(super) const ENTRY_OVERHEAD_BYTES: usize = 64;
 
-/// A read that has collected this many bytes is large: it asks for memory, and again after each further step.
+/// A read that has collected this many bytes is large: it checks for free memory, and checks again after each further
+/// step.
 const LARGE_BYTES: usize = if cfg!(test) { 2 << 10 } else { 8 << 20 };
 const LARGE_STEP_BYTES: usize = LARGE_BYTES / 8;
 
-/// The changes that a reader wants.
+/// A query for the changes in a range of keys and revisions.
 pub(crate) struct ChangesQuery<'a> {
     pub(crate) start: &'a [u8],
     pub(crate) end: Option<&'a [u8]>,
     pub(crate) revisions: RangeInclusive<Revision>,
-    /// Whether changes carry what the key held before.
+    /// Whether each change includes the key's previous version.
     pub(crate) before: bool,
     pub(crate) bytes_max: usize,
-    /// Whether a large read may go on. A revision is never split, and may have deleted the whole store.
+    /// Whether there is memory for a large read to continue. A revision is never split, and may have deleted the whole
+    /// store.
     pub(crate) has_memory: &'a dyn Fn() -> bool,
 }
 
 /// The result of a [`ChangesQuery`].
-pub(crate) struct Found {
+pub(crate) struct ChangesPage {
     pub(crate) changes: Vec<Change>,
-    /// The last revision that they cover.
+    /// The last revision that the changes cover.
     pub(crate) through: Revision,
     /// Whether the next revision was left out because it does not fit into memory.
     pub(crate) lacks_memory: bool,
 }
 
-impl Found {
+impl ChangesPage {
     pub(super) fn new(changes: Vec<Change>, through: Revision) -> Self {
         Self { changes, through, lacks_memory: false }
     }
@@ -56,7 +59,7 @@ impl Found {
 
 impl ChangesQuery<'_> {
     /// Finds the changes in the index.
-    pub(super) fn run(&self, database: &Database) -> Result<Found, StorageError> {
+    pub(super) fn run(&self, database: &Database) -> Result<ChangesPage, StorageError> {
         let snapshot = database.rocks().snapshot();
         let mut in_snapshot = ReadOptions::default();
         in_snapshot.set_snapshot(&snapshot);
@@ -71,12 +74,12 @@ impl ChangesQuery<'_> {
         while let Some(run) = index_run(database, &iterator)? {
             for entry in run.into_iter().skip_while(|entry| entry.revision < first) {
                 if entry.revision > last {
-                    return Ok(Found::new(changes, last));
+                    return Ok(ChangesPage::new(changes, last));
                 }
                 if entry.revision > covered {
                     // Checked only between revisions: none is ever split, however large it is.
                     if bytes > self.bytes_max {
-                        return Ok(Found::new(changes, covered));
+                        return Ok(ChangesPage::new(changes, covered));
                     }
                     covered = entry.revision;
                 }
@@ -94,7 +97,7 @@ impl ChangesQuery<'_> {
                         change.left().memory_bytes() + change.before.as_ref().map_or(0, KeyVersion::memory_bytes);
                     if kept_bytes > allowed_bytes {
                         if !(self.has_memory)() {
-                            return Ok(Found::without(entry.revision, changes));
+                            return Ok(ChangesPage::without(entry.revision, changes));
                         }
                         allowed_bytes = kept_bytes + LARGE_STEP_BYTES;
                     }
@@ -103,11 +106,11 @@ impl ChangesQuery<'_> {
             }
             iterator.next();
         }
-        Ok(Found::new(changes, last))
+        Ok(ChangesPage::new(changes, last))
     }
 }
 
-/// The version that `revision` put under `key`. It has to exist.
+/// Reads the version of `key` that `revision` wrote, which must exist.
 pub(super) fn version(
     database: &Database,
     key: &[u8],
@@ -123,7 +126,7 @@ pub(super) fn version(
     version.ok_or_else(|| missing(database, &version_key))
 }
 
-/// What `key` held at `revision`, found with a single seek.
+/// The version of `key` that is visible at `revision`, found with a single seek.
 pub(super) fn version_at(
     database: &Database,
     key: &[u8],
@@ -145,7 +148,7 @@ fn version_key(key: &[u8], revision: Revision) -> Vec<u8> {
     version_key
 }
 
-/// Visits the entries of the index for these revisions, in their order.
+/// Visits the index entries of these revisions, in order.
 pub(super) fn for_each_indexed<E: From<StorageError>>(
     database: &Database,
     revisions: RangeInclusive<Revision>,
@@ -163,7 +166,7 @@ pub(super) fn for_each_indexed<E: From<StorageError>>(
     Ok(())
 }
 
-/// All records, leases first, each kind in the order of ids.
+/// All records, leases first, each kind sorted by ID.
 pub(super) fn records(database: &Database) -> Result<Vec<(RecordKey, Bytes)>, StorageError> {
     let mut records = Vec::new();
     for (start, end) in RECORD_INTERVALS {
@@ -206,7 +209,7 @@ pub(super) fn index_run<'a>(
 }
 
 pub(super) fn read_failed(database: &Database, error: &rocksdb::Error) -> StorageError {
-    database.failed("read history in", error)
+    database.convert_error("read history in", error)
 }
 
 fn missing(database: &Database, version_key: &[u8]) -> StorageError {

@@ -1,7 +1,7 @@
-//! Versions of keys, as they are held in memory, and changes of keys.
+//! The in-memory representation of key versions and of changes.
 //!
-//! The store holds a version for every key. So each is a single allocation, with two words more than its numbers, and a
-//! reference to it takes one word.
+//! The store holds a version for every key, so versions are compact: each is a single allocation, with two words of
+//! overhead besides its numbers, and a reference to it takes one word.
 
 use std::fmt;
 use std::ops::Deref;
@@ -10,15 +10,17 @@ use bytes::{Buf, Bytes};
 use d_engine_proto::{LeaseId, Revision};
 use triomphe::ThinArc;
 
-/// A key and a value that together have no more bytes are joined on the stack.
-const USUAL_BYTES: usize = 512;
+/// A key and a value of up to this total length are concatenated on the stack.
+const STACK_BUFFER_BYTES: usize = 512;
 
-/// A log entry whose deleted versions take more memory is a mass deletion. Unit tests exceed it all the time.
+/// A log entry whose deleted versions take more memory than this is a mass deletion. Unit tests use a limit that they
+/// exceed all the time.
 pub(super) const MASS_DELETION_BYTES: usize = if cfg!(test) { 256 } else { 4 << 20 };
 
-/// What one put left under a key. Reference-counted, so that a clone costs nothing. Derefs to its numbers.
+/// One MVCC version of a key: the key, the value and the numbers that a put wrote. Reference-counted, so cloning is
+/// cheap. Derefs to its numbers.
 #[derive(Clone, PartialEq, Eq)]
-pub struct KeyVersion(ThinArc<Head, u8>);
+pub struct KeyVersion(ThinArc<Header, u8>);
 
 /// The numbers of a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,9 +35,9 @@ pub struct VersionNumbers {
     pub lease: LeaseId,
 }
 
-/// Stands before the bytes of the key, which the value follows.
+/// The header of the allocation, which the key and then the value follow.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Head {
+struct Header {
     numbers: VersionNumbers,
     key_bytes: usize,
 }
@@ -44,22 +46,22 @@ impl KeyVersion {
     /// Copies key and value.
     #[must_use]
     pub fn new(key: &[u8], value: &[u8], numbers: VersionNumbers) -> Self {
-        let head = Head { numbers, key_bytes: key.len() };
+        let header = Header { numbers, key_bytes: key.len() };
         let length = key.len() + value.len();
-        let (mut usual, mut large) = ([0; USUAL_BYTES], Vec::new());
-        let both = match usual.get_mut(..length) {
-            Some(both) => both,
+        let (mut on_stack, mut on_heap) = ([0; STACK_BUFFER_BYTES], Vec::new());
+        let joined = match on_stack.get_mut(..length) {
+            Some(joined) => joined,
             None => {
-                large.resize(length, 0);
-                &mut large[..]
+                on_heap.resize(length, 0);
+                &mut on_heap[..]
             }
         };
-        both[..key.len()].copy_from_slice(key);
-        both[key.len()..].copy_from_slice(value);
-        Self(ThinArc::from_header_and_slice(head, both))
+        joined[..key.len()].copy_from_slice(key);
+        joined[key.len()..].copy_from_slice(value);
+        Self(ThinArc::from_header_and_slice(header, joined))
     }
 
-    /// What the deletion of `key` by `revision` leaves.
+    /// The tombstone for the deletion of `key` at `revision`.
     pub(crate) fn tombstone(key: &[u8], revision: Revision) -> Self {
         let (create_revision, lease) = (Revision(0), LeaseId(0));
         Self::new(key, &[], VersionNumbers { create_revision, mod_revision: revision, version: 0, lease })
@@ -82,21 +84,21 @@ impl KeyVersion {
         Self::new(self.key(), &[], **self)
     }
 
-    /// Bytes of its allocation, roughly.
+    /// The approximate size of the allocation.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.0.slice.len() + size_of::<Head>() + 2 * size_of::<usize>()
+        self.0.slice.len() + size_of::<Header>() + 2 * size_of::<usize>()
     }
 
-    /// Whether it stands for the deletion of its key.
+    /// Whether this is a tombstone.
     #[must_use]
     pub fn is_deletion(&self) -> bool {
         self.version == 0
     }
 
-    /// The value, which keeps the memory of the whole version.
+    /// The value, without a copy. It keeps the whole version in memory.
     #[must_use]
     pub fn to_value(&self) -> Bytes {
-        let mut value = Bytes::from_owner(Both(self.clone()));
+        let mut value = Bytes::from_owner(KeyAndValue(self.clone()));
         value.advance(self.key().len());
         value
     }
@@ -104,7 +106,7 @@ impl KeyVersion {
     /// As [`to_value`](Self::to_value), with the key.
     #[must_use]
     pub fn to_bytes(&self) -> (Bytes, Bytes) {
-        let mut value = Bytes::from_owner(Both(self.clone()));
+        let mut value = Bytes::from_owner(KeyAndValue(self.clone()));
         let key = value.split_to(self.key().len());
         (key, value)
     }
@@ -129,19 +131,20 @@ impl fmt::Debug for KeyVersion {
     }
 }
 
-/// The bytes of a version, one behind the other.
-struct Both(KeyVersion);
+/// Exposes the concatenated key and value of a version, as the owner of a `Bytes`.
+struct KeyAndValue(KeyVersion);
 
-impl AsRef<[u8]> for Both {
+impl AsRef<[u8]> for KeyAndValue {
     fn as_ref(&self) -> &[u8] {
         &self.0.0.slice
     }
 }
 
-/// The first bytes of a key. Of two keys whose prefixes differ, the one with the smaller prefix is the smaller.
+/// The first eight bytes of a key, as a number. If the prefixes of two keys differ, they have the same order as the
+/// keys.
 ///
-/// Stored beside a reference to a key, it decides most comparisons without a look at the key, which would be a cache
-/// miss.
+/// Stored beside a reference to a key, the prefix decides most comparisons without reading the key, which would be a
+/// cache miss.
 #[must_use]
 pub fn prefix(key: &[u8]) -> u64 {
     if let Some(first) = key.first_chunk() {
@@ -152,31 +155,32 @@ pub fn prefix(key: &[u8]) -> u64 {
     u64::from_be_bytes(bytes)
 }
 
-/// What one revision did to one key. A revision changes a key at most once.
+/// A put or a deletion of one key at one revision. A revision changes a key at most once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// What it left; for a deletion, a tombstone with nothing but the revision and the key. The tombstone of a
-    /// [shared deletion](Self::shared_deletion) has no key.
+    /// The version that the change wrote. For a deletion, a tombstone with only the revision and the key. The tombstone
+    /// of a [shared deletion](Self::shared_deletion) has no key.
     left: KeyVersion,
-    /// What the key held before the revision; `None` if it did not exist. Its own revision is smaller.
+    /// The key's previous version, which has a smaller revision; `None` if the key did not exist.
     pub before: Option<KeyVersion>,
 }
 
 impl Change {
-    /// A put, by the revision of `after`.
+    /// A put at the revision of `after`.
     #[must_use]
     pub fn put(after: KeyVersion, before: Option<KeyVersion>) -> Self {
         Self { left: after, before }
     }
 
-    /// A deletion of `key`, by `revision`.
+    /// A deletion of `key` at `revision`.
     #[must_use]
     pub fn deletion(key: &[u8], revision: Revision, before: Option<KeyVersion>) -> Self {
         Self { left: KeyVersion::tombstone(key, revision), before }
     }
 
-    /// A deletion that allocates nothing: its key is that of `before`, and `tombstone`, which has the empty key, serves
-    /// all deletions of its revision. It must be [unshared](Self::unshared) before it leaves this crate, or loses `before`.
+    /// A deletion that allocates nothing: it takes its key from `before`, and shares `tombstone`, which has an empty
+    /// key, with all deletions of its revision. It must be [unshared](Self::unshared) before it leaves this crate or
+    /// loses `before`.
     pub(crate) fn shared_deletion(tombstone: &KeyVersion, before: KeyVersion) -> Self {
         Self { left: tombstone.clone(), before: Some(before) }
     }
@@ -195,7 +199,7 @@ impl Change {
         self.left.clone()
     }
 
-    /// The key changed.
+    /// The changed key.
     #[must_use]
     #[inline]
     pub fn key(&self) -> &[u8] {
@@ -205,37 +209,38 @@ impl Change {
         }
     }
 
-    /// The revision that changed it.
+    /// The revision of the change.
     #[must_use]
     pub fn revision(&self) -> Revision {
         self.left.mod_revision
     }
 
-    /// What the revision left under the key; `None` for a deletion.
+    /// The new version of the key; `None` for a deletion.
     #[must_use]
     pub fn after(&self) -> Option<&KeyVersion> {
         if self.left.is_deletion() { None } else { Some(&self.left) }
     }
 
-    /// What the revision left, as events report it: for a deletion, the key and the revision alone.
+    /// The version that the change wrote, as watch events report it: for a deletion, a tombstone with only the key and
+    /// the revision.
     #[must_use]
     pub fn left(&self) -> &KeyVersion {
         &self.left
     }
 
-    /// A copy that does not keep in memory what the key held before.
+    /// A copy without the previous version, so that it does not keep that version in memory.
     #[must_use]
     pub fn without_before(&self) -> Self {
         Self { left: self.left_with_key(), before: None }
     }
 
-    /// Bytes of the values before and after it.
+    /// The total length of the previous value and the new one.
     #[must_use]
     pub fn value_bytes(&self) -> usize {
         self.left.value().len() + self.before.as_ref().map_or(0, |before| before.value().len())
     }
 
-    /// Takes over what a later change of the same key by the same revision left.
+    /// Replaces the new version with that of a later change to the same key in the same revision.
     pub fn end_as(&mut self, later: &Self) {
         self.left = later.left_with_key();
     }
@@ -251,7 +256,7 @@ pub(crate) fn is_mass_deletion(changes: &[Change]) -> bool {
     })
 }
 
-/// Divides the changes of a log entry by revision, without visiting each change.
+/// Splits the changes of a log entry by revision, without visiting each change.
 pub(crate) fn by_revision(mut changes: &[Change]) -> impl Iterator<Item = &[Change]> {
     std::iter::from_fn(move || {
         let revision = changes.first()?.revision();

@@ -19,8 +19,8 @@ const THREADS_MAX: u64 = if cfg!(simulation) { 1 } else { 8 };
 /// Keys that share a longer prefix are read by the same thread.
 const BOUNDARY_BYTES_MAX: usize = 256;
 
-/// Calls `take` with the newest version of every key that exists, in ascending order. The reading threads drop
-/// those that `keep` rejects.
+/// Calls `take` with the newest version of every existing key, in ascending order. The reader threads drop the versions
+/// that `keep` rejects.
 pub(super) fn load(
     database: &Database,
     keep: &(impl Fn(&KeyVersion) -> bool + Sync),
@@ -41,7 +41,7 @@ pub(super) fn load_divided(
     let interval = |number: usize| {
         let start = number.checked_sub(1).map_or(&[][..], |before| &boundaries[before]);
         let end = boundaries.get(number).map(Vec::as_slice);
-        // At the greatest revision there can be, so that the caller notices keys beyond the store's own revision.
+        // Read at the greatest possible revision, so that the caller notices keys beyond the store's own revision.
         let mut cursor = Cursor::uncached(database, start, end, Revision(u64::MAX));
         iter::from_fn(move || cursor.advance().transpose()).filter(move |read| read.as_ref().map_or(true, keep))
     };

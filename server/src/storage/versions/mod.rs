@@ -1,12 +1,12 @@
-//! The history of the key-value store: every version of every key since the last compaction, and the state the
-//! latest of them adds up to.
+//! The MVCC history of the key-value store: every version of every key since the last compaction, and the store's state
+//! after the latest change.
 //!
-//! Changes are written behind ([`VersionStore::submit`] returns once they are queued) and become durable later still.
-//! After a crash, the directory holds everything up to one submission and nothing after it, together with the
-//! [`StoreState`] of exactly that submission. What a change does is not decided here: revisions and versions are the
-//! state machine's business.
+//! Changes are written asynchronously ([`VersionStore::submit`] returns once they are queued), and become durable later
+//! still. After a crash, the directory holds a prefix of the submissions, together with the [`StoreState`] of exactly
+//! the last one. This module does not interpret changes: the state machine assigns revisions and versions.
 
 mod batch;
+mod changes_by_key;
 mod cleaner;
 mod corruption;
 mod cursor;
@@ -16,7 +16,6 @@ mod generations;
 mod history;
 mod key_version;
 mod loader;
-mod narrow;
 mod ordered;
 mod sorter;
 mod store;
@@ -30,7 +29,7 @@ mod write_behind;
 pub(crate) use corruption::Corruption;
 pub use cursor::{Cursor, ScanOrder};
 pub(crate) use generations::{copy_newest, install, is_installed};
-pub(crate) use history::{ChangesQuery, Found};
+pub(crate) use history::{ChangesPage, ChangesQuery};
 pub use key_version::{Change, KeyVersion, VersionNumbers, prefix};
 pub(crate) use key_version::{by_revision, is_mass_deletion};
 pub(crate) use ordered::OrderedCheckpoint;

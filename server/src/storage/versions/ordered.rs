@@ -1,7 +1,7 @@
 //! Reads the versions of a checkpoint in the order of revisions, in bounded memory.
 //!
-//! Versions are stored in the order of keys, and the index lists only those since the last compaction. So their keys are
-//! sorted in a temporary file inside the checkpoint. Large values stay where they are. An entry of that file is:
+//! Versions are stored in key order, and the index lists only those since the last compaction. So their keys are sorted
+//! in a temporary file inside the checkpoint. Large values are not copied. An entry of that file is:
 //! ```text
 //! <whether it is a deletion> <its size> <length of the key> <key of the version> <its record, if that is small>
 //! ```
@@ -25,27 +25,27 @@ const SORTED_RECORD_BYTES_MAX: usize = 256;
 /// An open checkpoint that nothing else uses. All methods block on the disk.
 pub(crate) struct OrderedCheckpoint {
     copy: DB,
-    /// What errors call it.
+    /// The path that errors show.
     source: PathBuf,
     state: StoreState,
     in_memory: InMemory,
 }
 
-/// Finds some version of a key without the disk.
+/// Looks up a key's version in memory, which may not be the version that is needed.
 type InMemory = Box<dyn Fn(&[u8]) -> Option<KeyVersion>>;
 
-/// A version whose value has not been read.
-pub(crate) struct Listed<'a> {
+/// An entry of the sorted file: a version whose value may not have been read yet.
+pub(crate) struct SortedVersion<'a> {
     pub(crate) revision: Revision,
     pub(crate) is_deletion: bool,
     /// As measured for [`OrderedCheckpoint::sort`].
     pub(crate) size: usize,
     version_key: &'a [u8],
-    /// Empty if it is large.
+    /// The encoded version; empty if it is too large to be sorted with its key.
     record: &'a [u8],
 }
 
-impl<'a> Listed<'a> {
+impl<'a> SortedVersion<'a> {
     fn encode(out: &mut Vec<u8>, is_deletion: bool, size: usize, version_key: &[u8], record: &[u8]) {
         out.clear();
         out.push(is_deletion.into());
@@ -106,7 +106,7 @@ impl OrderedCheckpoint {
             if next.key().is_empty() || next.is_deletion() && is_old {
                 return Ok(());
             }
-            Listed::encode(&mut entry, next.is_deletion(), measure(&next)?, key, record);
+            SortedVersion::encode(&mut entry, next.is_deletion(), measure(&next)?, key, record);
             previous = Some(next);
             Ok(())
         })?;
@@ -116,16 +116,18 @@ impl OrderedCheckpoint {
         Ok(sorter.finish()?)
     }
 
-    /// Visits what [`sort`](Self::sort) has listed, in the order of revisions and, within one, of keys.
+    /// Visits the versions that [`sort`](Self::sort) has listed, sorted by revision and then by key.
     pub(crate) fn for_each<E: From<StorageError>>(
         &self,
         sorted: &Sorted,
-        mut visit: impl FnMut(Listed<'_>) -> Result<(), E>,
+        mut visit: impl FnMut(SortedVersion<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
-        sorted.for_each(|entry| visit(Listed::decode(entry).ok_or_else(|| self.corrupt(entry, &Malformed::TooShort))?))
+        sorted.for_each(|entry| {
+            visit(SortedVersion::decode(entry).ok_or_else(|| self.corrupt(entry, &Malformed::TooShort))?)
+        })
     }
 
-    pub(crate) fn read(&self, listed: &Listed<'_>) -> Result<KeyVersion, StorageError> {
+    pub(crate) fn read(&self, listed: &SortedVersion<'_>) -> Result<KeyVersion, StorageError> {
         if !listed.record.is_empty() {
             return self.decode(listed.version_key, listed.record);
         }
@@ -138,7 +140,7 @@ impl OrderedCheckpoint {
         self.decode(listed.version_key, record.as_deref().unwrap_or_default())
     }
 
-    /// Visits the leases, sessions, users and roles, each kind in the order of IDs.
+    /// Visits the leases, sessions, users and roles, each kind sorted by ID.
     pub(crate) fn for_each_record<E: From<StorageError>>(
         &self,
         mut visit: impl FnMut(RecordKey, Bytes) -> Result<(), E>,

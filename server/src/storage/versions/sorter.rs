@@ -13,11 +13,11 @@ use d_engine_proto::Revision;
 
 use crate::storage::{StorageError, directory};
 
-/// Bytes that are sorted in memory. Tests get many runs.
+/// The size of a run, which is sorted in memory. Small in tests, so that they get many runs.
 const RUN_BYTES: usize = if cfg!(test) { 1 << 10 } else { 8 << 20 };
 /// A merge takes this much memory for each run.
 const BUFFER_BYTES: usize = 32 << 10;
-/// Left free for a node on the same disk, which stops if a write fails.
+/// The disk space that is left free for a node on the same disk, which stops if a write fails.
 const DISK_RESERVE_BYTES: u64 = 128 << 20;
 const ACTION: &str = "sort keys in";
 
@@ -26,7 +26,7 @@ pub(super) struct Sorter {
     sorted: Sorted,
     /// The unfinished run as it will be written: the revision, the length and the bytes of each entry.
     bytes: Vec<u8>,
-    places: Vec<(Revision, Range<usize>)>,
+    spans: Vec<(Revision, Range<usize>)>,
 }
 
 /// Entries that can be read in order, any number of times.
@@ -43,7 +43,7 @@ impl Sorter {
     pub(super) fn create(path: PathBuf) -> Result<Self, StorageError> {
         let file = File::create_new(&path).map_err(|error| directory::io_error("create", &path, &error))?;
         let sorted = Sorted { file, path, runs: Vec::new(), file_bytes: 0 };
-        Ok(Self { sorted, bytes: Vec::new(), places: Vec::new() })
+        Ok(Self { sorted, bytes: Vec::new(), spans: Vec::new() })
     }
 
     pub(super) fn add(&mut self, revision: Revision, entry: &[u8]) -> Result<(), StorageError> {
@@ -51,7 +51,7 @@ impl Sorter {
         self.bytes.extend_from_slice(&revision.get().to_ne_bytes());
         self.bytes.extend_from_slice(&entry.len().to_ne_bytes());
         self.bytes.extend_from_slice(entry);
-        self.places.push((revision, start..self.bytes.len()));
+        self.spans.push((revision, start..self.bytes.len()));
         if self.bytes.len() < RUN_BYTES {
             return Ok(());
         }
@@ -65,12 +65,12 @@ impl Sorter {
     }
 
     fn write_run(&mut self) -> io::Result<()> {
-        self.places.sort_by_key(|(revision, _)| *revision);
-        self.sorted.runs.push((self.sorted.file_bytes, self.places.len()));
+        self.spans.sort_by_key(|(revision, _)| *revision);
+        self.sorted.runs.push((self.sorted.file_bytes, self.spans.len()));
         self.sorted.file_bytes += self.bytes.len() as u64;
         let mut out = BufWriter::with_capacity(BUFFER_BYTES, &self.sorted.file);
-        for (_, place) in self.places.drain(..) {
-            out.write_all(&self.bytes[place])?;
+        for (_, span) in self.spans.drain(..) {
+            out.write_all(&self.bytes[span])?;
         }
         self.bytes.clear();
         out.flush()

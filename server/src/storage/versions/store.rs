@@ -1,4 +1,4 @@
-//! The history as its users see it: what it takes, and how it is read.
+//! [`VersionStore`], the interface for writing and reading the history.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -13,7 +13,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::database::Database;
 use super::encoding::IndexEntry;
-use super::history::{self, ChangesQuery, Found};
+use super::history::{self, ChangesPage, ChangesQuery};
 use super::write_behind::{Bounds, WriteBehind};
 use super::{
     Change, Corruption, Cursor, KeyVersion, RecordKey, ScanOrder, StoreState, Submission, generations, loader,
@@ -21,15 +21,15 @@ use super::{
 use crate::storage::space::HistoryUsage;
 use crate::storage::{LogPosition, StorageError, descriptors};
 
-/// The versions on disk. Dropping it without [`flush`](Self::flush) loses what was not written, as a crash would.
+/// The MVCC history on disk. Dropping it without [`flush`](Self::flush) loses the unwritten changes, as a crash would.
 pub struct VersionStore {
     /// `None`: closed.
-    open: Option<Open>,
+    open: Option<OpenStore>,
     recovered: StoreState,
     path: PathBuf,
 }
 
-pub(super) struct Open {
+pub(super) struct OpenStore {
     // Dropped before the database, which its threads use.
     write_behind: WriteBehind,
     pub(super) database: Arc<Database>,
@@ -55,15 +55,15 @@ impl VersionStore {
         let (database, recovered) = Database::open(path)?;
         let database = Arc::new(database);
         let write_behind = WriteBehind::start(Arc::clone(&database), &recovered, bounds)?;
-        Ok(Self { open: Some(Open { write_behind, database }), recovered, path: path.into() })
+        Ok(Self { open: Some(OpenStore { write_behind, database }), recovered, path: path.into() })
     }
 
-    /// A stand-in for a closed store that others may still use: every call fails.
+    /// A placeholder for a closed store that others may still hold: every call fails.
     pub(crate) fn closed(path: &Path) -> Self {
         Self { open: None, recovered: StoreState::default(), path: path.into() }
     }
 
-    pub(super) fn parts(&self) -> Result<&Open, StorageError> {
+    pub(super) fn parts(&self) -> Result<&OpenStore, StorageError> {
         self.open.as_ref().ok_or_else(|| {
             let (action, message) = ("use history in", "the node has stopped".to_owned());
             StorageError::Io { action, path: self.path().to_owned(), message }
@@ -80,8 +80,9 @@ impl VersionStore {
         Self::open(path)
     }
 
-    /// Replaces the directory `path` by a copy of `from`, which [`checkpoint`](Self::checkpoint) made, and opens the
-    /// copy. A crash leaves one or the other, whole. If `path` is open, its owner [retires](Self::retire) it.
+    /// Replaces the directory `path` with a copy of `from`, which [`checkpoint`](Self::checkpoint) made, and opens the
+    /// copy. A crash leaves either the complete old directory or the complete new one. If `path` is open, its owner
+    /// must [retire](Self::retire) it.
     ///
     /// # Errors
     /// As [`open`](Self::open).
@@ -102,37 +103,37 @@ impl VersionStore {
         Ok((descriptors::retry(|| Self::open(&installed))?, validated))
     }
 
-    /// Where readers note corruption. A reader of a past revision does so itself: a version may be missing only because a
-    /// compaction has overtaken the read.
+    /// The flag through which readers report corruption. A reader of a past revision must set the flag itself, because
+    /// a version may be missing only due to a concurrent compaction.
     pub(crate) fn corruption(&self) -> Corruption {
         self.open.as_ref().map(|open| open.database.corruption.clone()).unwrap_or_default()
     }
 
-    /// Removes the directory once this store is dropped: another one has replaced it.
+    /// Removes the directory once this store is dropped. Call this after another store has replaced it.
     pub fn retire(&self) {
         if let Some(open) = &self.open {
             open.database.retire();
         }
     }
 
-    /// Whether a directory that this one has replaced is still open, because somebody reads it.
+    /// Whether a directory that this store has replaced is still open, because it has readers.
     pub(crate) fn has_open_predecessor(&self, path: &Path) -> bool {
         self.open.is_some() && generations::is_other_open(path, &self.path)
     }
 
-    /// Where the directory is.
+    /// The path of the directory.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Opens with bounds so small that a short test crosses all of them many times.
+    /// Opens with limits so small that a short test exceeds all of them many times.
     #[cfg(test)]
     pub(crate) fn open_tiny(path: &Path) -> Result<Self, StorageError> {
         let bounds = Bounds {
             queue_bytes_max: 8 << 10,
             table_bytes: 4 << 10,
-            gather: Duration::from_millis(10),
+            buffer_time: Duration::from_millis(10),
             clean_bytes: 64,
         };
         Self::open_bounded(path, bounds)
@@ -146,16 +147,16 @@ impl VersionStore {
 
     /// Queues the effects of one log entry. Waits while the queue is full.
     ///
-    /// Once a submission raises `compacted`, the versions that only older revisions show are removed in the background,
-    /// also after a restart. Everything from revision `compacted` on stays whole: the keys, the changes, and the
-    /// versions that those changes replaced. A reader of a past revision has to check afterwards that it was not
-    /// compacted meanwhile.
+    /// Once a submission raises `compacted`, the versions that are visible only at older revisions are removed in the
+    /// background, even across a restart. Everything from revision `compacted` on is kept: the keys, the changes, and
+    /// the versions that those changes replaced. A reader of a past revision has to check afterwards that the revision
+    /// was not compacted meanwhile.
     ///
-    /// The `before` of a change must be the version that the submissions so far left under the key: the removal relies
-    /// on it.
+    /// The `before` of a change must be the key's version after all earlier submissions, because the removal relies on
+    /// it.
     ///
     /// # Errors
-    /// [`StorageError::Io`] once anything could not be written; nothing is written from then on.
+    /// [`StorageError::Io`] after any write has failed; nothing is written from then on.
     pub fn submit(&self, submission: Submission) -> Result<(), StorageError> {
         self.parts()?.write_behind.submit(submission)
     }
@@ -166,7 +167,7 @@ impl VersionStore {
         self.open.as_ref().is_some_and(|open| open.write_behind.is_full())
     }
 
-    /// The encoded records that were durable when the directory was opened: leases, then sessions, in the order of ids.
+    /// The encoded records that were durable when the directory was opened: leases, then sessions, sorted by ID.
     /// To be called before anything is submitted. Blocks on the disk.
     ///
     /// # Errors
@@ -175,13 +176,13 @@ impl VersionStore {
         history::records(&self.parts()?.database)
     }
 
-    /// The changes of the keys from `start` (inclusive) to `end` (exclusive; `None`: to the last) that were made by the
-    /// revisions from `first` to `last` inclusive, in the order of revisions and, within one, of keys.
+    /// The changes of the keys from `start` (inclusive) to `end` (exclusive; `None`: unbounded) that were made by the
+    /// revisions from `first` to `last` inclusive, sorted by revision and then by key.
     ///
-    /// Also returns the revision up to which the changes are complete. That is `last`, unless it is not written yet, or
-    /// more than `bytes_max` bytes were looked through or are returned: then no further revision is begun, but one that
-    /// alone has more is still returned whole. If `first` is not written yet, a revision before it is returned.
-    /// `before` is filled in only if asked for.
+    /// Also returns the revision up to which the changes are complete. That is `last`, unless `last` is not written
+    /// yet, or more than `bytes_max` bytes were scanned or are returned. In that case no further revision is started,
+    /// but a single revision that exceeds the limit is still returned whole. If `first` is not written yet, the
+    /// returned revision is before `first`. Changes include the previous version only if `before` is set.
     ///
     /// Blocks on the disk. The caller checks afterwards that `first` was not compacted meanwhile: the history
     /// of compacted revisions has holes.
@@ -202,9 +203,9 @@ impl VersionStore {
     }
 
     /// As [`changes`](Self::changes), but stops before memory runs out.
-    pub(crate) fn find_changes(&self, mut query: ChangesQuery<'_>) -> Result<Found, StorageError> {
-        let Open { write_behind, database } = self.parts()?;
-        // Before the database is read: what is written later must not count as covered.
+    pub(crate) fn find_changes(&self, mut query: ChangesQuery<'_>) -> Result<ChangesPage, StorageError> {
+        let OpenStore { write_behind, database } = self.parts()?;
+        // Read the written revision before the database: later writes must not count as covered.
         query.revisions = *query.revisions.start()..=write_behind.written().min(*query.revisions.end());
         let is_everything = query.start.is_empty() && query.end.is_none();
         let by_key = if is_everything { None } else { query.run_by_key(database).transpose() };
@@ -217,16 +218,16 @@ impl VersionStore {
         self.open.as_ref()?.write_behind.durable()
     }
 
-    /// Waits until `revision` can be read from here, and returns the last revision that can: a smaller one if `timeout`
-    /// passed first. Blocks.
+    /// Waits until `revision` is readable, and returns the last readable revision, which is smaller if `timeout` passed
+    /// first. Blocks.
     ///
     /// # Errors
-    /// [`StorageError::Io`] when it never will be.
+    /// [`StorageError::Io`] if writing has failed, so that the revision will never be readable.
     pub fn wait_written(&self, revision: Revision, timeout: Duration) -> Result<Revision, StorageError> {
         self.parts()?.write_behind.wait_written(revision, timeout)
     }
 
-    /// Receives the error after which nothing can be written any more; `None` until then.
+    /// Subscribes to the error that has stopped all writes; `None` while there is none.
     #[must_use]
     pub fn failure(&self) -> watch::Receiver<Option<StorageError>> {
         match self.parts() {
@@ -238,21 +239,21 @@ impl VersionStore {
     /// Makes everything submitted before the call durable. Blocks.
     ///
     /// # Errors
-    /// [`StorageError::Io`] when the disk refuses.
+    /// [`StorageError::Io`] if a disk operation fails.
     pub fn flush(&self) -> Result<(), StorageError> {
         self.parts()?.write_behind.flush()
     }
 
-    /// As [`flush`](Self::flush), without waiting. If the disk refuses, [`failure`](Self::failure) reports that.
+    /// As [`flush`](Self::flush), without waiting. [`failure`](Self::failure) reports any error.
     pub(crate) fn begin_flush(&self) {
         if let Some(open) = &self.open {
             open.write_behind.begin_flush();
         }
     }
 
-    /// Removes the versions that the compactions so far have released. If that leaves at least `garbage_bytes_min` of
-    /// garbage, or an earlier process may have left some, also returns its space to the disk, except what a checkpoint
-    /// still links. Submitting goes on.
+    /// Removes the versions that earlier compactions have made obsolete. If that leaves at least `garbage_bytes_min` of
+    /// garbage, or an earlier process may have left some, also frees its disk space, except for files that a checkpoint
+    /// still links. Submissions continue meanwhile.
     ///
     /// The result is [`StorageError::Io`] if the disk lacks the space to rewrite the tables. The channel closes without
     /// a result if the store is closed first.
@@ -265,15 +266,15 @@ impl VersionStore {
         self.open.as_ref().map_or(0, |open| open.write_behind.replaced_bytes())
     }
 
-    /// Its disk space. Blocks on the disk.
+    /// The disk usage of the history. Blocks on the disk.
     pub(crate) fn usage(&self) -> HistoryUsage {
         self.open.as_ref().map(|open| open.write_behind.usage()).unwrap_or_default()
     }
 
     /// Writes a copy of everything submitted before the call, and perhaps of some later submissions, into a new
-    /// directory, which [`open`](Self::open) opens. Returns the state of the last submission in the copy, which holds
-    /// nothing of later ones. Large files are hard links, so the copy costs little disk space until this store has
-    /// rewritten them. It is durable on return. Blocks; submitting goes on.
+    /// directory that [`open`](Self::open) can open. Returns the state of the last submission in the copy, which holds
+    /// nothing of later ones. Large files are hard links, so the copy takes little disk space until this store has
+    /// rewritten them. Durable on return. Blocks, but submissions continue.
     ///
     /// After an error, the caller has to remove `into`.
     ///
@@ -285,13 +286,13 @@ impl VersionStore {
         self.parts()?.database.checkpoint(into).inspect_err(|error| self.corruption().note(error))
     }
 
-    /// The error for records that are sound by themselves but contradict each other.
+    /// The error for records that are individually valid, but inconsistent with each other.
     #[must_use]
     pub fn contradiction(&self, message: String) -> StorageError {
         StorageError::Corrupt { what: "history".to_owned(), path: self.path().to_owned(), message }
     }
 
-    /// The keys from `start` (inclusive) to `end` (exclusive; `None`: to the last) as of `revision`, which must be
+    /// The keys from `start` (inclusive) to `end` (exclusive; `None`: unbounded) as of `revision`, which must be
     /// written and not compacted.
     #[must_use]
     pub fn scan(&self, start: &[u8], end: Option<&[u8]>, revision: Revision, order: ScanOrder) -> Cursor<'_> {
@@ -321,8 +322,8 @@ impl VersionStore {
         history::version(&self.parts()?.database, key, revision, &ReadOptions::default())
     }
 
-    /// Visits the changes of these revisions, which must be written and not compacted, without reading any value. Blocks
-    /// on the disk.
+    /// Visits the changes of these revisions, which must be written and not compacted, without reading any value.
+    /// Blocks on the disk.
     pub(crate) fn for_each_indexed<E: From<StorageError>>(
         &self,
         revisions: RangeInclusive<Revision>,

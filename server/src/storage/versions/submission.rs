@@ -1,4 +1,4 @@
-//! What the state machine hands over after each log entry.
+//! The data that the state machine submits to the history after each log entry.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,9 +14,9 @@ use crate::storage::LogPosition;
 /// A record that the state machine keeps beside the versions: stored, replaced and removed as a whole.
 #[derive(Clone)]
 pub struct Record {
-    /// What it belongs to.
+    /// The lease, session, user or role that the record describes.
     pub key: RecordKey,
-    /// Its new value; `None` removes the record.
+    /// The new value; `None` removes the record.
     pub value: Option<Arc<dyn RecordValue>>,
 }
 
@@ -26,14 +26,14 @@ impl fmt::Debug for Record {
     }
 }
 
-/// Names a record.
+/// The key of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum RecordKey {
     /// A lease.
     Lease(LeaseId),
     /// A client session.
     Session(SessionId),
-    /// A user or a role, by its number; 0: the switch that turns them on.
+    /// A user or a role, by its number; 0: the authentication mode.
     Access(u64),
 }
 
@@ -46,7 +46,7 @@ pub trait RecordValue: Send + Sync {
 /// The effects of one log entry.
 #[derive(Debug, Default)]
 pub struct Submission {
-    /// In the order of revisions and, within one, of keys. Shared with watches.
+    /// Sorted by revision and then by key. Shared with watches.
     pub changes: Arc<Vec<Change>>,
     /// Each record at most once.
     pub records: Vec<Record>,
@@ -67,15 +67,16 @@ pub struct StoreState {
     pub revision: Revision,
     /// The oldest revision that can be read. Never after `revision`.
     pub compacted: Revision,
-    /// The greatest lease id ever given by the store itself.
+    /// The greatest lease ID used so far.
     pub last_lease: LeaseId,
-    /// The greatest session id ever given.
+    /// The greatest session ID assigned so far.
     pub last_session: SessionId,
-    /// 0, and greater after each restore from a backup.
+    /// The restore epoch: 0 at first, and greater after each restore from a backup.
     pub epoch: Epoch,
-    /// Whether a command was applied that the first release does not know. If so, every member knows such commands.
+    /// Whether a command was applied that the first release does not support. If so, every member supports such
+    /// commands.
     pub newer_commands: bool,
-    /// Whether users or roles were ever changed. If so, every member knows them.
+    /// Whether users or roles were ever changed. If so, every member supports them.
     pub knows_users: bool,
     /// Whether the log has had an increment. If so, every member can apply increments.
     pub knows_counters: bool,

@@ -1,34 +1,35 @@
-//! Writes a table file for the database to take over.
+//! Writes an SST file for RocksDB to ingest.
 
 use std::fs::File;
 use std::path::Path;
 
 use rocksdb::{Options, SstFileWriter};
 
-use super::batch::Target;
+use super::batch::BatchSink;
 use crate::storage::file_checksum;
 
 /// Bytes that are synced at a time. An fsync of the log waits for one such step at most.
 const STEP_BYTES: u64 = 256 << 10;
-/// The same while the writer never pauses: fewer syncs let it keep up.
+/// As [`STEP_BYTES`], for an urgent table, whose writer never pauses: fewer syncs let it keep up.
 const URGENT_STEP_BYTES: u64 = 1 << 20;
 
-/// Is told the size of a table after each step, and may block to slow it down. Returns whether the table is urgent.
+/// A throttling callback. It receives the size of the table after each step, and may block to slow the writer down.
+/// Returns whether the table is urgent.
 pub(super) type Pace<'a> = &'a dyn Fn(u64) -> bool;
 
-/// Writes a table and syncs it as it grows. RocksDB does so only with files that a database writes itself: all of the
-/// table would be synced when it is finished, and the log's next write would wait for that.
+/// Writes an SST file, and syncs it incrementally. RocksDB does that only for files that a database writes itself.
+/// Otherwise the whole file would be synced when it is finished, and the log's next write would wait for that.
 ///
-/// Its checksum is [saved](file_checksum) for snapshots. RocksDB removes synced files from the page cache, so a
-/// snapshot would have to read the whole table from disk.
+/// The file's checksum is [saved](file_checksum) for snapshots. RocksDB removes synced files from the page cache, so a
+/// snapshot would otherwise have to read the whole file from disk.
 pub(super) struct Table<'a> {
     writer: SstFileWriter<'a>,
     file: Option<File>,
     bytes: u64,
-    /// The size at which it is synced next.
+    /// The size at which the file is synced next.
     next_sync: u64,
     pace: Pace<'a>,
-    /// Length and checksum of what was read of `file`.
+    /// The length and checksum of the part of `file` that was read so far.
     read: (u64, u32),
 }
 
@@ -56,7 +57,7 @@ impl<'a> Table<'a> {
             if let Some(file) = &mut self.file {
                 // If this fails, `finish` reads the rest.
                 let _ = file_checksum::extend(file, &mut self.read);
-                // The system reports a failure to every handle, so `finish` fails with it.
+                // The system reports a failed sync to every file handle, so `finish` fails too.
                 let _ = file.sync_data();
             }
             let is_urgent = (self.pace)(self.bytes);
@@ -65,7 +66,7 @@ impl<'a> Table<'a> {
     }
 }
 
-impl Target for Table<'_> {
+impl BatchSink for Table<'_> {
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), rocksdb::Error> {
         self.grow(key.len() + value.len());
         self.writer.put(key, value)

@@ -1,4 +1,4 @@
-//! The history against a plain list of changes; then damaged, locked and failing directories.
+//! Compares the history with a plain list of changes, and tests corrupt, locked and failing directories.
 
 mod checkpoint;
 mod compaction;
@@ -23,7 +23,7 @@ use super::*;
 use crate::seed::seed;
 use crate::storage::{LogPosition, StorageError};
 
-const GENEROUS: Duration = Duration::from_secs(60);
+const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 const KEYS: &[&[u8]] = &[b"\0", b"\0\xff", b"a", b"a\0", b"a\0\x01", b"b", b"\xff"];
 
 fn state(revision: u64) -> StoreState {
@@ -54,7 +54,7 @@ fn submit(store: &VersionStore, changes: Vec<Change>, state: StoreState) -> Resu
 }
 
 fn wait(store: &VersionStore, revision: u64) {
-    assert_eq!(store.wait_written(Revision(revision), GENEROUS).unwrap(), Revision(revision));
+    assert_eq!(store.wait_written(Revision(revision), LONG_TIMEOUT).unwrap(), Revision(revision));
 }
 
 fn scan(
@@ -134,7 +134,7 @@ fn durability_advances_by_itself_once_enough_is_written() {
     let directory = tempfile::tempdir().unwrap();
     let store = VersionStore::open_tiny(directory.path()).unwrap();
     let mut revision = 0;
-    // A store that never flushed by itself would write on until the test times out.
+    // If the store never flushed by itself, this loop would run until the test times out.
     while store.durable().is_none() {
         revision += 1;
         submit(&store, vec![put(b"k", revision)], state(revision)).unwrap();
@@ -146,7 +146,7 @@ fn waiting_for_what_is_not_submitted_ends_with_the_time_allowed() {
     let directory = tempfile::tempdir().unwrap();
     let store = VersionStore::open(directory.path()).unwrap();
     submit(&store, vec![put(b"a", 1)], state(1)).unwrap();
-    assert_eq!(store.wait_written(Revision(1), GENEROUS).unwrap(), Revision(1));
+    assert_eq!(store.wait_written(Revision(1), LONG_TIMEOUT).unwrap(), Revision(1));
     assert_eq!(store.wait_written(Revision(2), Duration::from_millis(1)).unwrap(), Revision(1));
 }
 
@@ -171,11 +171,11 @@ fn a_directory_in_use_or_not_ours_is_refused() {
 fn a_directory_of_a_newer_format_is_refused() {
     let directory = filled();
     mark_as(directory.path(), "d-engine versions 7");
-    let refused = VersionStore::open(directory.path()).err();
-    assert!(matches!(refused, Some(StorageError::NewerFormat { found: 7, supported: 6, .. })), "{refused:?}");
+    let rejected = VersionStore::open(directory.path()).err();
+    assert!(matches!(rejected, Some(StorageError::NewerFormat { found: 7, supported: 6, .. })), "{rejected:?}");
 }
 
-/// From then on it has the format that is written now: a version that knows only the old one must not open it.
+/// Opening raises the directory to the current format, so that a version that supports only the old one cannot open it.
 #[test]
 fn a_directory_of_the_format_before_is_taken_over() {
     let directory = filled();
@@ -186,13 +186,13 @@ fn a_directory_of_the_format_before_is_taken_over() {
     assert!(marker.starts_with("d-engine versions 3 "), "{marker}");
 }
 
-/// It has no index, so its history could not be followed.
+/// The first format has no index, so its changes could not be read in revision order.
 #[test]
 fn a_directory_of_the_first_format_is_refused() {
     let directory = filled();
     mark_as(directory.path(), "d-engine versions 1");
-    let refused = VersionStore::open(directory.path()).err();
-    assert!(matches!(refused, Some(StorageError::OlderFormat { found: 1, supported: 2, .. })), "{refused:?}");
+    let rejected = VersionStore::open(directory.path()).err();
+    assert!(matches!(rejected, Some(StorageError::OlderFormat { found: 1, supported: 2, .. })), "{rejected:?}");
 }
 
 fn mark_as(path: &Path, content: &str) {
@@ -200,7 +200,7 @@ fn mark_as(path: &Path, content: &str) {
     fs::write(path.join("FORMAT"), marker).unwrap();
 }
 
-/// Its files `LOG` serve people, and nobody looks after them. `MANIFEST` is in every snapshot.
+/// No operator cleans up RocksDB's `LOG` files, and `MANIFEST` is in every snapshot.
 #[test]
 fn log_and_manifest_files_of_rocksdb_are_bounded() {
     let directory = filled();
@@ -222,8 +222,8 @@ fn a_missing_file_is_corruption_not_an_empty_store() {
                 fs::remove_file(path).unwrap();
             }
         }
-        let refused = VersionStore::open(directory.path()).err();
-        assert!(matches!(refused, Some(StorageError::Corrupt { .. })), "without {name}: {refused:?}");
+        let rejected = VersionStore::open(directory.path()).err();
+        assert!(matches!(rejected, Some(StorageError::Corrupt { .. })), "without {name}: {rejected:?}");
     }
 }
 
@@ -264,7 +264,7 @@ fn flip(path: &Path, offset: u64) {
     file.write_all(&[byte[0] ^ 0x40]).unwrap();
 }
 
-/// Changes what [`filled`] left, without the store, as no sound program would.
+/// Changes the database of [`filled`] directly, bypassing the store.
 fn tamper(path: &Path, change: impl FnOnce(&mut WriteBatch)) {
     let rocks = DB::open_default(path).unwrap();
     let mut batch = WriteBatch::default();
@@ -278,7 +278,7 @@ fn version_key(key: &[u8], revision: u64) -> Vec<u8> {
     version_key
 }
 
-/// Damage that RocksDB's own checksums cannot see, since it happened before they were made.
+/// Corruption that RocksDB's own checksums cannot detect, because it happened before they were computed.
 #[test]
 fn a_record_that_is_not_what_was_written_is_corruption() {
     let key = version_key(b"a", 2);
@@ -310,7 +310,7 @@ fn a_record_that_is_not_what_was_written_is_corruption() {
         let directory = filled();
         tamper(directory.path(), |batch| batch.put(key, record));
         let outcome = VersionStore::open(directory.path()).and_then(|store| {
-            // From the revision with the damage on: the index has nothing before its first revision.
+            // From the revision with the corruption on: the index has nothing before its first revision.
             let found = scan_all(&store, 2)?;
             store.changes(b"", None, Revision(0), Revision(100), false, usize::MAX)?;
             store.recovered_records()?;
@@ -320,7 +320,7 @@ fn a_record_that_is_not_what_was_written_is_corruption() {
     }
 }
 
-/// Both the version that a revision left and the one it replaced.
+/// Covers both the version that a revision wrote and the version that it replaced.
 #[test]
 fn a_version_that_the_index_lists_and_is_not_there_is_corruption() {
     for revision in [50, 50 - 7] {
@@ -333,15 +333,15 @@ fn a_version_that_the_index_lists_and_is_not_there_is_corruption() {
     }
 }
 
-/// What to remove is no longer known, so the node must not go on as if it were.
+/// The cleaner can no longer tell which versions to remove, so the node must stop.
 #[test]
 fn cleaning_that_meets_damage_stops_the_writer() {
     let directory = filled();
     tamper(directory.path(), |batch| batch.put([&encoding::index_bound(Revision(3)), &b"a"[..]].concat(), b"nonsense"));
     let store = VersionStore::open(directory.path()).unwrap();
     submit(&store, Vec::new(), StoreState { compacted: Revision(10), ..state(100) }).unwrap();
-    let refused = store.wait_written(Revision(101), GENEROUS);
-    assert!(matches!(refused, Err(StorageError::Corrupt { .. })), "{refused:?}");
+    let rejected = store.wait_written(Revision(101), LONG_TIMEOUT);
+    assert!(matches!(rejected, Err(StorageError::Corrupt { .. })), "{rejected:?}");
     assert!(matches!(submit(&store, Vec::new(), state(101)), Err(StorageError::Corrupt { .. })));
 }
 
@@ -350,8 +350,8 @@ fn next_tables(path: &Path) -> Vec<PathBuf> {
     (1..200).map(|number| path.join(format!("{number:06}.sst"))).filter(|table| !table.exists()).collect()
 }
 
-/// As on a file system without hard links: exFAT, or a folder shared with a virtual machine. Here the link's name is
-/// taken.
+/// Simulates a file system without hard links, such as exFAT or a directory shared with a virtual machine, by taking
+/// the link's name.
 #[test]
 fn a_table_that_cannot_be_linked_is_copied() {
     let directory = tempfile::tempdir().unwrap();
@@ -364,7 +364,7 @@ fn a_table_that_cannot_be_linked_is_copied() {
     assert_eq!(scan_all(&VersionStore::open(directory.path()).unwrap(), 1).unwrap(), [version(b"a", 1)]);
 }
 
-/// A merge takes more space than what is written meanwhile. Writes that wait for it must not wait for ever.
+/// A merge needs more space than the concurrent writes. Writes that wait for it must not hang.
 #[cfg(target_os = "linux")]
 #[test]
 fn a_merge_that_finds_the_disk_full_is_a_failed_write() {
@@ -376,9 +376,9 @@ fn a_merge_that_finds_the_disk_full_is_a_failed_write() {
     // Everything else has space. RocksDB has removed the names that it tried.
     tables.iter().for_each(|table| drop(fs::remove_file(table)));
     submit(&store, vec![put(b"a", 101)], state(101)).unwrap();
-    let refused = store.flush().unwrap_err();
-    assert!(matches!(refused, StorageError::Io { .. }), "{refused:?}");
-    assert!(refused.to_string().contains("No space left on device"), "{refused}");
+    let rejected = store.flush().unwrap_err();
+    assert!(matches!(rejected, StorageError::Io { .. }), "{rejected:?}");
+    assert!(rejected.to_string().contains("No space left on device"), "{rejected}");
 }
 
 #[test]
@@ -387,11 +387,11 @@ fn after_a_failed_write_nothing_is_acknowledged_any_more() {
     let path = root.path().join("versions");
     let store = VersionStore::open(&path).unwrap();
     submit(&store, vec![put(b"a", 1)], state(1)).unwrap();
-    assert_eq!(store.wait_written(Revision(1), GENEROUS).unwrap(), Revision(1));
+    assert_eq!(store.wait_written(Revision(1), LONG_TIMEOUT).unwrap(), Revision(1));
     fs::remove_dir_all(&path).unwrap();
     assert!(matches!(store.flush(), Err(StorageError::Io { .. })));
     assert_eq!(store.durable(), None);
     assert!(matches!(submit(&store, vec![put(b"a", 2)], state(2)), Err(StorageError::Io { .. })));
-    assert!(matches!(store.wait_written(Revision(2), GENEROUS), Err(StorageError::Io { .. })));
+    assert!(matches!(store.wait_written(Revision(2), LONG_TIMEOUT), Err(StorageError::Io { .. })));
     assert!(matches!(store.flush(), Err(StorageError::Io { .. })));
 }

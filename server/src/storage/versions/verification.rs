@@ -1,7 +1,7 @@
 //! Finds corruption in a checkpoint before another member or a backup gets it.
 //!
-//! A corrupt file is copied like any other, and a checksum that is computed over it afterwards proves nothing. Only the
-//! checksums that were written with its blocks and records do, and those are verified only when they are read.
+//! A corrupt file is copied like any other, and a checksum that is computed afterwards proves nothing. Only the
+//! checksums that were written with its blocks and records reveal corruption, and those are verified only on a read.
 
 use std::path::Path;
 
@@ -12,7 +12,7 @@ use super::database::{FORMAT, open_error};
 use super::encoding::{self, AFTER_INDEX, RECORD_INTERVALS};
 use crate::storage::{StorageError, descriptors, directory, rocksdb_options, rocksdb_records};
 
-/// Whether `path` is a directory of versions in a format that this version reads. Blocks.
+/// Whether `path` is a history directory in a format that this version reads. Blocks.
 pub(crate) fn is_history(path: &Path) -> bool {
     directory::has_format(path, FORMAT)
 }
@@ -20,10 +20,10 @@ pub(crate) fn is_history(path: &Path) -> bool {
 /// Reads all of `copy`, a checkpoint of the [`VersionStore`](super::VersionStore) in `source`. Changes no file. Blocks.
 ///
 /// # Errors
-/// [`StorageError::Corrupt`] or [`StorageError::Io`], of `source`.
+/// [`StorageError::Corrupt`] or [`StorageError::Io`], with the path of `source`.
 pub(crate) fn verify_copy(copy: &Path, source: &Path) -> Result<(), StorageError> {
-    // Names the file in `source`: the copy is gone by the time an operator looks.
-    let refused = |error: rocksdb::Error| match open_error(source, &error) {
+    // Errors name the file in `source`, because the copy is gone by the time an operator looks.
+    let to_error = |error: rocksdb::Error| match open_error(source, &error) {
         StorageError::Corrupt { what, path, message } => {
             let message = message.replace(&*copy.to_string_lossy(), &source.to_string_lossy());
             StorageError::Corrupt { what, path, message }
@@ -32,7 +32,7 @@ pub(crate) fn verify_copy(copy: &Path, source: &Path) -> Result<(), StorageError
     };
     let rocks = descriptors::retry(|| {
         rocksdb_records::check_types(copy)?;
-        DB::open_for_read_only(&rocksdb_options::defaults(), copy, false).map_err(refused)
+        DB::open_for_read_only(&rocksdb_options::defaults(), copy, false).map_err(to_error)
     })?;
     let (index, versions) = (encoding::index_bound(Revision(0)), encoding::version_bounds(&[], None));
     let mut options = ReadOptions::default();
@@ -48,7 +48,7 @@ pub(crate) fn verify_copy(copy: &Path, source: &Path) -> Result<(), StorageError
         } else if RECORD_INTERVALS.iter().any(|(start, end)| is_in(start, end)) {
             encoding::decode_record(key, record).err()
         } else {
-            // The state, which was read when the checkpoint was made.
+            // A state record, which was verified when the checkpoint was made.
             None
         };
         if let Some(malformed) = malformed {
@@ -57,5 +57,5 @@ pub(crate) fn verify_copy(copy: &Path, source: &Path) -> Result<(), StorageError
         }
         records.next();
     }
-    records.status().map_err(refused)
+    records.status().map_err(to_error)
 }

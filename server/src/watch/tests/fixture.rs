@@ -43,7 +43,7 @@ impl Fixture {
     pub(super) fn new(settings: HubSettings, recent_bytes: usize) -> Self {
         let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let kv = KvStateMachine::load(VersionStore::open_tiny(directories[0].path()).unwrap()).unwrap();
-        let kv = Arc::new(kv.with_recent_bytes(recent_bytes));
+        let kv = Arc::new(kv.with_change_cache_bytes(recent_bytes));
         let reference = KvStateMachine::open(directories[1].path()).unwrap();
         let metrics = Arc::new(Metrics::new());
         let hub = Hub::start(kv.clone(), settings, metrics.clone(), &Poison::default());

@@ -52,7 +52,9 @@ impl Token {
 
     /// Whether the token was issued for a password that is still valid.
     pub(in crate::engine) fn is_known(&self, access: &Access) -> bool {
-        access.login(self.number).is_some_and(|user| user.passwords.iter().any(|password| self.matches(password)))
+        access
+            .user_by_number(self.number)
+            .is_some_and(|user| user.passwords.iter().any(|password| self.matches(password)))
     }
 
     /// Whether the token was issued for this password.

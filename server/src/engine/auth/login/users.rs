@@ -7,7 +7,7 @@ use super::hash;
 use crate::consensus::{FeatureLevel, Unsupported};
 use crate::engine::write::OnFollower;
 use crate::engine::{Deadline, Engine, EngineError};
-use crate::state_machine::kv::{AccessError, Need};
+use crate::state_machine::kv::{AccessError, Requirement};
 
 impl Engine {
     /// Changes users, roles, or whether authentication is enabled.
@@ -81,7 +81,7 @@ impl Engine {
         request: v1::ShowAccessRequest,
         deadline: Deadline,
     ) -> Result<v1::ShowAccessResponse, EngineError> {
-        self.permit_need(Need::Name)?;
+        self.permit_need(Requirement::Authenticated)?;
         self.trusted().catch_up(deadline).await?;
         let sees_all = match self.permit_admin() {
             // Not a denial: a partial view would be wrong for an administrator.
@@ -93,7 +93,7 @@ impl Engine {
             let access = store.access();
             let caller = self.caller.as_ref().filter(|_| !sees_all);
             let only = caller.map(|caller| caller.login(access)).transpose()?;
-            let only = only.and_then(|login| access.login(login.0)).map(|user| &**user);
+            let only = only.and_then(|login| access.user_by_number(login.0)).map(|user| &**user);
             Ok(v1::ShowAccessResponse { header, ..access.show(only, request.range.as_ref()) })
         })
     }

@@ -18,7 +18,7 @@ use tonic::Status;
 
 use super::super::{header, translate};
 use crate::engine::{Cost, ENVELOPE_BYTES, SMALL_RESPONSE_BYTES_MAX};
-use crate::state_machine::kv::{Picked, answered, key_only, key_value};
+use crate::state_machine::kv::{CollectedRange, borrowed_key_value, key_only, key_value};
 use crate::storage::versions::KeyVersion;
 
 /// A piece ends with the first key that brings it to this many bytes.
@@ -42,7 +42,7 @@ pub(in super::super) struct Listing {
     versions: std::vec::IntoIter<KeyVersion>,
     /// How many versions were taken.
     taken: usize,
-    /// See [`Picked::deferred`].
+    /// See [`CollectedRange::deferred`].
     deferred: VecDeque<(usize, usize)>,
     reader: Option<Reader>,
     with_values: bool,
@@ -56,8 +56,8 @@ pub(in super::super) struct Listing {
 
 impl Listing {
     /// Takes time in proportion to the number of keys.
-    pub(super) fn new(head: Option<v1::ResponseHeader>, picked: Picked, with_values: bool) -> Self {
-        let Picked { versions, deferred, own_bytes, count, more } = picked;
+    pub(super) fn new(head: Option<v1::ResponseHeader>, picked: CollectedRange, with_values: bool) -> Self {
+        let CollectedRange { versions, deferred, own_bytes, count, more } = picked;
         let (mut kvs_bytes, mut held_bytes, mut largest_bytes) = (0, 0, 0);
         let mut missing = deferred.iter().peekable();
         for (place, version) in versions.iter().enumerate() {
@@ -210,7 +210,7 @@ impl Listing {
             }
             let (mut kvs, mut bytes) = (Vec::new(), 0);
             while let Some(version) = if left_out.is_some() { left_out.take() } else { listing.next_version()? } {
-                bytes += version.key().len() + answered(&version, with_values).value.len();
+                bytes += version.key().len() + borrowed_key_value(&version, with_values).value.len();
                 if bytes > MESSAGE_BYTES && !kvs.is_empty() {
                     left_out = Some(version);
                     break;
@@ -225,14 +225,14 @@ impl Listing {
 
 /// Bytes of an encoded `KeyValue`.
 fn protobuf_len(version: &KeyVersion, with_value: bool) -> usize {
-    let kv = answered(version, with_value);
+    let kv = borrowed_key_value(version, with_value);
     let numbers: usize = [kv.create_revision, kv.mod_revision, kv.version, kv.lease].into_iter().map(number_len).sum();
     bytes_len(kv.key.len()) + bytes_len(kv.value.len()) + numbers
 }
 
 /// Appends a key as a field of `RangeResponse`.
 fn put_protobuf(out: &mut Vec<u8>, version: &KeyVersion, with_value: bool) {
-    let kv = answered(version, with_value);
+    let kv = borrowed_key_value(version, with_value);
     encode_key(KVS, WireType::LengthDelimited, out);
     encode_varint(protobuf_len(version, with_value) as u64, out);
     put_bytes(out, 1, kv.key);
@@ -244,7 +244,7 @@ fn put_protobuf(out: &mut Vec<u8>, version: &KeyVersion, with_value: bool) {
 }
 
 fn put_json(out: &mut Vec<u8>, version: &KeyVersion, with_value: bool) {
-    let kv = answered(version, with_value);
+    let kv = borrowed_key_value(version, with_value);
     out.extend_from_slice(br#"{"key":"#);
     put_base64(out, kv.key);
     put_json_number(out, "create_revision", kv.create_revision.cast_signed());
@@ -303,7 +303,8 @@ mod tests {
         for (keys, with_values, more) in [(0, true, false), (1, true, true), (150, true, false), (150, false, true)] {
             let versions: Vec<_> = (0..keys).map(version).collect();
             let selected = v1::Selected { kvs: Vec::new(), more, count: keys };
-            let mut picked = Picked { versions: versions.clone(), more, count: keys, ..Picked::default() };
+            let mut picked =
+                CollectedRange { versions: versions.clone(), more, count: keys, ..CollectedRange::default() };
             for (place, version) in picked.versions.iter_mut().enumerate().skip(1).step_by(5).filter(|_| with_values) {
                 picked.deferred.push_back((place, version.value().len()));
                 *version = version.without_value();

@@ -1,4 +1,4 @@
-//! Changes of users and roles, by the rules of etcd.
+//! Applies changes to users and roles, following etcd's rules.
 
 use std::sync::{Arc, OnceLock};
 
@@ -6,45 +6,46 @@ use d_engine_proto::v1::access_change::Change;
 use d_engine_proto::v1::{self, AccessMode, password::Form};
 use d_engine_proto::{ErrorCode, limits};
 
-use super::{Access, ROOT, Role, SWITCH, User};
+use super::{Access, MODE_RECORD, ROOT, Role, User};
 
 /// How many passwords of a user can be valid at once.
 const PASSWORDS_MAX: usize = 2;
 
-/// Why a change of users or roles is rejected. Where etcd has the same error, the text is etcd's: its clients compare it.
+/// Why a change to users or roles is rejected. Where etcd has the same error, the text is etcd's, because its clients
+/// compare error texts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AccessError {
     /// Authentication cannot be enabled without a user who could disable it again.
     #[error("root user does not exist")]
     NoRoot,
-    /// As [`NoRoot`](Self::NoRoot).
+    /// The user `root` lacks the role `root`, so no user could disable authentication again.
     #[error("root user does not have root role")]
     PowerlessRoot,
-    /// No name.
+    /// The user name is empty.
     #[error("user name is empty")]
     UserEmpty,
-    /// No name.
+    /// The role name is empty.
     #[error("role name is empty")]
     RoleEmpty,
-    /// A name that is taken.
+    /// A user with this name already exists.
     #[error("user name already exists")]
     UserExists,
-    /// A name that is taken.
+    /// A role with this name already exists.
     #[error("role name already exists")]
     RoleExists,
     /// No user has this name.
     #[error("user name not found")]
     UserNotFound,
-    /// A name that no role has.
+    /// No role has this name.
     #[error("role name not found")]
     RoleNotFound,
-    /// A role that the user does not have.
+    /// The user does not have this role.
     #[error("role is not granted to the user")]
     RoleNotGranted,
-    /// A grant that the role does not have.
+    /// The role has no grant for this range.
     #[error("permission is not granted to the role")]
     NotGranted,
-    /// A grant that allows nothing.
+    /// The grant allows neither reading nor writing.
     #[error("permission not given")]
     NothingGranted,
     /// While authentication is enabled, the user `root` cannot be deleted or lose its role.
@@ -53,19 +54,19 @@ pub enum AccessError {
     /// A limit is reached.
     #[error("the change exceeds the limit {0} (see the limits in the documentation)")]
     Limit(&'static str),
-    /// A password that a node should have hashed.
+    /// The password is in plain text, but should have been hashed before it was proposed.
     #[error("a password in the log has to be hashed")]
     PlainPassword,
     /// An empty password, with which the user could not authenticate.
     #[error("the new password is empty")]
     PasswordEmpty,
-    /// A hashed password that cannot be used.
+    /// The password hash has an unsupported format or cost.
     #[error("the hashed password is not a bcrypt hash ($2a$, $2b$ or $2y$) with a cost from 4 to 14")]
     PasswordHash,
 }
 
 impl AccessError {
-    /// The code that callers act on.
+    /// The error code that clients receive.
     #[must_use]
     pub fn code(self) -> ErrorCode {
         match self {
@@ -90,7 +91,7 @@ impl AccessError {
 }
 
 impl Access {
-    /// Applies a change. On an error nothing changed.
+    /// Applies a change. An error leaves users and roles unchanged.
     pub(in super::super) fn change(&mut self, change: &v1::AccessChange) -> Result<(), AccessError> {
         let change = change.change.as_ref().ok_or(AccessError::NothingGranted)?;
         let has_changed = match change {
@@ -107,12 +108,12 @@ impl Access {
         };
         if has_changed {
             self.revision += 1;
-            self.dirty.push((SWITCH, Some(self.stored())));
+            self.dirty.push((MODE_RECORD, Some(self.stored())));
         }
         Ok(())
     }
 
-    fn is_on(&self) -> bool {
+    fn is_enabled(&self) -> bool {
         self.mode == AccessMode::On
     }
 
@@ -126,7 +127,7 @@ impl Access {
             return Err(AccessError::PowerlessRoot);
         }
         self.mode = mode;
-        self.dirty.push((SWITCH, Some(self.stored())));
+        self.dirty.push((MODE_RECORD, Some(self.stored())));
         Ok(())
     }
 
@@ -159,11 +160,11 @@ impl Access {
     }
 
     fn delete_user(&mut self, name: &str) -> Result<bool, AccessError> {
-        if self.is_on() && name == ROOT {
+        if self.is_enabled() && name == ROOT {
             return Err(AccessError::Invalid);
         }
         let user = self.user(name).cloned().ok_or(AccessError::UserNotFound)?;
-        self.forget_user(&user);
+        self.remove_user(&user);
         self.dirty.push((user.number, None));
         Ok(true)
     }
@@ -181,25 +182,26 @@ impl Access {
 
     fn give_role(&mut self, name: &str, role: &str) -> Result<bool, AccessError> {
         let user = self.user(name).cloned().ok_or(AccessError::UserNotFound)?;
-        // This role always exists.
+        // The role `root` can be given without being created first.
         if role != ROOT && !self.roles.contains_key(role) {
             return Err(AccessError::RoleNotFound);
         }
-        let Err(place) = user.roles.binary_search_by(|held| (**held).cmp(role)) else { return Ok(false) };
+        let Err(index) = user.roles.binary_search_by(|assigned| (**assigned).cmp(role)) else { return Ok(false) };
         if user.roles.len() as u64 >= limits::USER_ROLES_MAX {
             return Err(AccessError::Limit("user_roles_max"));
         }
-        self.replace_user(&user, |changed| changed.roles.insert(place, role.into()));
+        self.replace_user(&user, |changed| changed.roles.insert(index, role.into()));
         Ok(true)
     }
 
     fn take_role(&mut self, name: &str, role: &str) -> Result<bool, AccessError> {
-        if self.is_on() && (name, role) == (ROOT, ROOT) {
+        if self.is_enabled() && (name, role) == (ROOT, ROOT) {
             return Err(AccessError::Invalid);
         }
         let user = self.user(name).cloned().ok_or(AccessError::UserNotFound)?;
-        let place = user.roles.binary_search_by(|held| (**held).cmp(role)).map_err(|_| AccessError::RoleNotGranted)?;
-        self.replace_user(&user, |changed| drop(changed.roles.remove(place)));
+        let index =
+            user.roles.binary_search_by(|assigned| (**assigned).cmp(role)).map_err(|_| AccessError::RoleNotGranted)?;
+        self.replace_user(&user, |changed| drop(changed.roles.remove(index)));
         Ok(true)
     }
 
@@ -217,12 +219,12 @@ impl Access {
     }
 
     fn delete_role(&mut self, name: &str) -> Result<bool, AccessError> {
-        if self.is_on() && name == ROOT {
+        if self.is_enabled() && name == ROOT {
             return Err(AccessError::Invalid);
         }
         let role = self.roles.remove(name).ok_or(AccessError::RoleNotFound)?;
         self.dirty.push((role.number, None));
-        for user in self.holders(name) {
+        for user in self.users_with_role(name) {
             self.replace_user(&user, |changed| changed.roles.retain(|role| **role != *name));
         }
         Ok(true)
@@ -240,12 +242,12 @@ impl Access {
         }
         let mut role = self.role(name)?;
         let grant = v1::Grant { range: Some(range), ..*grant };
-        match place_of(&role, grant.range.as_ref()) {
-            Ok(place) => role.grants[place] = grant,
+        match find_grant(&role, grant.range.as_ref()) {
+            Ok(index) => role.grants[index] = grant,
             Err(_) if role.grants.len() as u64 >= limits::ROLE_GRANTS_MAX => {
                 return Err(AccessError::Limit("role_grants_max"));
             }
-            Err(place) => role.grants.insert(place, grant),
+            Err(index) => role.grants.insert(index, grant),
         }
         self.put_role(name, role);
         Ok(true)
@@ -254,8 +256,8 @@ impl Access {
     fn revoke(&mut self, name: &str, grant: Option<&v1::Grant>) -> Result<bool, AccessError> {
         let mut role = self.role(name)?;
         let range = grant.and_then(|grant| grant.range.clone()).unwrap_or_default();
-        let place = place_of(&role, Some(&range)).map_err(|_| AccessError::NotGranted)?;
-        role.grants.remove(place);
+        let index = find_grant(&role, Some(&range)).map_err(|_| AccessError::NotGranted)?;
+        role.grants.remove(index);
         self.put_role(name, role);
         Ok(true)
     }
@@ -264,17 +266,17 @@ impl Access {
         self.roles.get(name).map(|role| Role::clone(role)).ok_or(AccessError::RoleNotFound)
     }
 
-    /// Users that have a role.
-    fn holders(&self, role: &str) -> Vec<Arc<User>> {
-        let users = self.users.values().filter_map(|number| self.logins.get(number));
+    /// The users that have this role.
+    fn users_with_role(&self, role: &str) -> Vec<Arc<User>> {
+        let users = self.users.values().filter_map(|number| self.by_number.get(number));
         users.filter(|user| user.has_role(role)).cloned().collect()
     }
 
-    /// Adds or replaces a role. Its users get what it allows now.
+    /// Adds or replaces a role, and resets the cached permissions of its users.
     fn put_role(&mut self, name: &str, role: Role) {
         self.dirty.push((role.number, Some(role.stored(name))));
         self.roles.insert(name.into(), Arc::new(role));
-        for user in self.holders(name) {
+        for user in self.users_with_role(name) {
             self.insert_user(user.changed(|_| {}));
         }
     }
@@ -285,14 +287,14 @@ impl Access {
     }
 
     fn replace_user(&mut self, user: &User, change: impl FnOnce(&mut User)) {
-        self.forget_user(user);
+        self.remove_user(user);
         self.put_user(user.changed(change));
     }
 
-    fn forget_user(&mut self, user: &User) {
+    fn remove_user(&mut self, user: &User) {
         self.users.remove(&user.name);
         for number in user.numbers() {
-            self.logins.remove(&number);
+            self.by_number.remove(&number);
         }
     }
 }
@@ -328,8 +330,8 @@ fn stored_password(password: Option<&v1::Password>) -> Result<Option<v1::StoredP
     }
 }
 
-/// Where the grant of a range is, or belongs.
-fn place_of(role: &Role, range: Option<&v1::KeyRange>) -> Result<usize, usize> {
+/// Binary search for the grant of a range: its index, or the index at which to insert it.
+fn find_grant(role: &Role, range: Option<&v1::KeyRange>) -> Result<usize, usize> {
     let bounds = |range: Option<&v1::KeyRange>| range.map(|range| (range.start.clone(), range.end.clone()));
     role.grants.binary_search_by(|grant| bounds(grant.range.as_ref()).cmp(&bounds(range)))
 }

@@ -1,4 +1,4 @@
-//! Whether somebody may do something.
+//! Authorization: checks whether the author of a request has the permissions that the request requires.
 
 use d_engine_proto::v1::command::Command;
 use d_engine_proto::v1::{self, AccessMode, Denial};
@@ -9,26 +9,27 @@ use crate::state_machine::kv::error::KeyText;
 use crate::state_machine::kv::key_access::{AccessesKeys, KeyAccess, Keys, keys_of_command};
 use crate::state_machine::kv::store::Store;
 
-/// Who sent a command, as the log has it.
+/// The sender of a command, as recorded in the log: the number of a user or of a password, [`TRUSTED`](Self::TRUSTED),
+/// or 0 for a request without credentials.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Author(pub(crate) u64);
 
-/// What can be done with keys.
+/// A permission on keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Right {
+pub(crate) enum KeyPermission {
     Read,
     Write,
 }
 
-/// What an operation takes.
+/// A condition that the caller must meet for an operation to be authorized.
 #[derive(Clone, Copy)]
-pub(crate) enum Need<'a> {
-    /// An authenticated caller.
-    Name,
-    Keys(Right, Keys<'a>),
-    /// The right to all keys of a lease.
-    Lease(Right, LeaseId),
-    /// Whoever may do everything.
+pub(crate) enum Requirement<'a> {
+    /// Any authenticated caller.
+    Authenticated,
+    Keys(KeyPermission, Keys<'a>),
+    /// The permission on all keys that are attached to a lease.
+    Lease(KeyPermission, LeaseId),
+    /// An administrator, who has every permission.
     Admin,
 }
 
@@ -38,10 +39,10 @@ pub enum Denied {
     /// The request has no credentials.
     #[error("authentication is enabled and the request has no credentials")]
     Nobody,
-    /// The token is not valid, or no longer.
+    /// The token is invalid, expired or revoked.
     #[error("the token is invalid or has expired, or it was revoked by a password change or by deleting the user")]
     Token,
-    /// The certificate names no user.
+    /// No user matches the client certificate.
     #[error("authentication is enabled and no user matches a name in the client certificate")]
     UnknownUser,
     /// The user lacks a permission.
@@ -50,12 +51,13 @@ pub enum Denied {
 }
 
 impl Author {
-    /// Whoever may do everything: the program around a node, a member, or somebody whom `tls.access_file` allows it.
+    /// A caller with every permission: the application that embeds the node, a member, or a client to which
+    /// `tls.access_file` grants everything.
     pub(crate) const TRUSTED: Self = Self(1);
     /// Users and passwords have greater numbers.
     pub(super) const LAST_RESERVED: u64 = 1;
 
-    /// Whether it is a user, whose roles decide what it may do.
+    /// Whether the author is a user, whose roles determine its permissions.
     pub(crate) fn is_user(self) -> bool {
         self.0 > Self::LAST_RESERVED
     }
@@ -71,8 +73,8 @@ impl Denied {
         }
     }
 
-    /// Whether it is unknown who it is.
-    pub(crate) fn is_of_nobody(&self) -> bool {
+    /// Whether the request lacks valid credentials, as opposed to a permission.
+    pub(crate) fn is_unauthenticated(&self) -> bool {
         matches!(self, Self::Nobody | Self::Token)
     }
 
@@ -104,104 +106,108 @@ impl Store {
         &self.access
     }
 
-    /// See [`v1::StoredSession::owner`]. `None`: there is no such session.
+    /// See [`v1::StoredSession::owner`]. `None` if the session does not exist.
     pub(crate) fn session_owner(&self, session: SessionId) -> Option<u64> {
         self.sessions.owner(session)
     }
 
-    /// Refuses a command whose author may not give it. Which keys that takes is known only now.
+    /// Denies a command whose author lacks a permission, if authentication is enabled. The keys that the command
+    /// affects are known only when it is applied.
     pub(crate) fn check_author(&self, author: Author, command: Option<&Command>) -> Result<(), Denied> {
         if self.access.mode() == AccessMode::On { self.check_command(author, command) } else { Ok(()) }
     }
 
-    /// Whether an author may give a command while users are switched on.
+    /// Checks the author's permissions for a command as if authentication were enabled.
     pub(crate) fn check_command(&self, author: Author, command: Option<&Command>) -> Result<(), Denied> {
         if author == Author::TRUSTED {
             return Ok(());
         }
         match command {
-            // The nodes themselves send these.
+            // These are internal commands, which the nodes themselves propose.
             Some(Command::Tick(_) | Command::StateCheck(_) | Command::LeaseReview(_) | Command::LeaseRenewals(_))
             | None => Ok(()),
             Some(Command::LeaseRevoke(revoke)) => {
-                self.check_login(author, Need::Lease(Right::Write, LeaseId(revoke.lease)))
+                self.check_requirement(author, Requirement::Lease(KeyPermission::Write, LeaseId(revoke.lease)))
             }
             Some(command) => match keys_of_command(command) {
                 Some(operation) => self.check_accesses(author, operation),
-                None => self.check_login(author, Need::Admin),
+                None => self.check_requirement(author, Requirement::Admin),
             },
         }
     }
 
-    /// Refuses an operation on keys that a user may not do.
-    pub(crate) fn check_accesses(&self, login: Author, operation: &dyn AccessesKeys) -> Result<(), Denied> {
-        let user = self.user_of(login)?;
+    /// Denies an operation unless the user has permission for each of its key accesses.
+    pub(crate) fn check_accesses(&self, author: Author, operation: &dyn AccessesKeys) -> Result<(), Denied> {
+        let user = self.user_of(author)?;
         let mut checked = Ok(());
         operation.visit_accesses(&mut |access| {
             if checked.is_ok() {
-                checked = needs(access).into_iter().flatten().try_for_each(|need| self.check_need(user, need));
+                checked = requirements_of(access)
+                    .into_iter()
+                    .flatten()
+                    .try_for_each(|requirement| self.check_user(user, requirement));
             }
         });
         checked
     }
 
-    /// Refuses a user who lacks something.
-    pub(crate) fn check_login(&self, login: Author, need: Need<'_>) -> Result<(), Denied> {
-        self.check_need(self.user_of(login)?, need)
+    /// Denies a user who does not meet the requirement.
+    pub(crate) fn check_requirement(&self, author: Author, requirement: Requirement<'_>) -> Result<(), Denied> {
+        self.check_user(self.user_of(author)?, requirement)
     }
 
-    fn user_of(&self, login: Author) -> Result<&User, Denied> {
-        let unknown = if login == Author::default() { Denied::Nobody } else { Denied::Token };
-        self.access.login(login.0).map(|user| &**user).ok_or(unknown)
+    fn user_of(&self, author: Author) -> Result<&User, Denied> {
+        let unknown = if author == Author::default() { Denied::Nobody } else { Denied::Token };
+        self.access.user_by_number(author.0).map(|user| &**user).ok_or(unknown)
     }
 
-    fn check_need(&self, user: &User, need: Need<'_>) -> Result<(), Denied> {
+    fn check_user(&self, user: &User, requirement: Requirement<'_>) -> Result<(), Denied> {
         let name = &user.name;
         let denied = |what: String| {
             Err(Denied::Right(format!("user {name:?} may not {what}: none of the user's roles allows it")))
         };
-        match need {
+        match requirement {
             _ if user.is_root() => Ok(()),
-            Need::Name => Ok(()),
-            Need::Keys(right, keys) if self.access.allows(user, right, keys) => Ok(()),
-            Need::Keys(right, keys) => denied(format!("{right} {keys}")),
-            Need::Lease(right, lease) => match self.first_key_beyond(user, right, lease) {
-                // Its name is none of the user's business.
-                Some(_) => denied(format!("{right} all keys of lease {lease}")),
+            Requirement::Authenticated => Ok(()),
+            Requirement::Keys(permission, keys) if self.access.allows(user, permission, keys) => Ok(()),
+            Requirement::Keys(permission, keys) => denied(format!("{permission} {keys}")),
+            Requirement::Lease(permission, lease) => match self.first_denied_key(user, permission, lease) {
+                // The message must not reveal the name of the key.
+                Some(_) => denied(format!("{permission} all keys of lease {lease}")),
                 None => Ok(()),
             },
-            Need::Admin => denied("perform this operation, which requires the role root".to_owned()),
+            Requirement::Admin => denied("perform this operation, which requires the role root".to_owned()),
         }
     }
 
-    /// A key of a lease to which a user has no right. Skips all keys that one interval of the user's covers: a lease may
-    /// have very many.
-    fn first_key_beyond(&self, user: &User, right: Right, lease: LeaseId) -> Option<KeyText> {
+    /// The first key of a lease for which the user lacks the permission. A lease may have very many keys, so this skips
+    /// all keys within a permitted interval at once.
+    fn first_denied_key(&self, user: &User, permission: KeyPermission, lease: LeaseId) -> Option<KeyText> {
         let allowed = self.access.allowed(user);
-        let covered = if right == Right::Read { &allowed.reads } else { &allowed.writes };
+        let covered = if permission == KeyPermission::Read { &allowed.reads } else { &allowed.writes };
         let mut next = self.leases.next_key(lease, &[]);
         while let Some(key) = next {
-            let Some(around) = covered.around(key) else { return Some(KeyText::new(key)) };
-            next = self.leases.next_key(lease, around.end.as_ref()?);
+            let Some(interval) = covered.interval_containing(key) else { return Some(KeyText::new(key)) };
+            next = self.leases.next_key(lease, interval.end.as_ref()?);
         }
         None
     }
 }
 
-/// What it takes to do something with keys: for a put under a lease, also the right to end that.
-fn needs(access: KeyAccess<'_>) -> [Option<Need<'_>>; 2] {
+/// The permissions that a key access requires. A put with a lease also requires the permission to revoke that lease.
+fn requirements_of(access: KeyAccess<'_>) -> [Option<Requirement<'_>>; 2] {
     match access {
-        KeyAccess::Read(keys) => [Some(Need::Keys(Right::Read, keys)), None],
-        KeyAccess::Delete(keys) => [Some(Need::Keys(Right::Write, keys)), None],
-        KeyAccess::Increment { key, .. } => [Some(Need::Keys(Right::Write, Keys::One(key))), None],
+        KeyAccess::Read(keys) => [Some(Requirement::Keys(KeyPermission::Read, keys)), None],
+        KeyAccess::Delete(keys) => [Some(Requirement::Keys(KeyPermission::Write, keys)), None],
+        KeyAccess::Increment { key, .. } => [Some(Requirement::Keys(KeyPermission::Write, Keys::One(key))), None],
         KeyAccess::Put { key, lease, .. } => {
-            let lease = (lease != 0).then_some(Need::Lease(Right::Write, LeaseId(lease)));
-            [Some(Need::Keys(Right::Write, Keys::One(key))), lease]
+            let lease = (lease != 0).then_some(Requirement::Lease(KeyPermission::Write, LeaseId(lease)));
+            [Some(Requirement::Keys(KeyPermission::Write, Keys::One(key))), lease]
         }
     }
 }
 
-impl std::fmt::Display for Right {
+impl std::fmt::Display for KeyPermission {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(if *self == Self::Read { "read" } else { "write" })
     }

@@ -1,19 +1,19 @@
-//! Which keys some grants cover together.
+//! The union of the key ranges of several grants.
 
 use bytes::Bytes;
 use d_engine_proto::v1;
 
 use crate::state_machine::kv::{Interval, Keys};
 
-/// The first key that can exist.
+/// The smallest valid key.
 const FIRST_KEY: &[u8] = &[0];
 
-/// Intervals in the order of keys, no two of which touch.
+/// Sorted intervals, no two of which overlap or are adjacent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct KeySet(Vec<Interval>);
 
 impl KeySet {
-    /// The keys in any of the ranges.
+    /// The union of the ranges.
     pub(super) fn of<'a>(ranges: impl Iterator<Item = &'a v1::KeyRange>) -> Self {
         let mut intervals: Vec<_> = ranges.cloned().map(Interval::from).collect();
         intervals.sort_by(|a, b| a.start.cmp(&b.start));
@@ -21,7 +21,7 @@ impl KeySet {
         for next in intervals {
             match merged.last_mut() {
                 Some(last) if last.end.as_ref().is_none_or(|end| next.start <= *end) => {
-                    // `None` is the greatest end, but not the greatest `Option`.
+                    // `None` means unbounded, but `Option` orders it first, so a plain `max` would be wrong.
                     last.end = last.end.take().zip(next.end).map(|(end, next): (Bytes, Bytes)| end.max(next));
                 }
                 _ => merged.push(next),
@@ -30,19 +30,19 @@ impl KeySet {
         Self(merged)
     }
 
-    /// Whether all of these keys are in it.
+    /// Whether the set contains all of these keys.
     pub(super) fn covers(&self, keys: Keys<'_>) -> bool {
         match keys {
-            Keys::One(key) => self.around(key).is_some(),
+            Keys::One(key) => self.interval_containing(key).is_some(),
             Keys::Range(v1::KeyRange { start, end }) => {
-                let around = self.around(FIRST_KEY.max(start));
-                around.is_some_and(|interval| interval.end.as_ref().is_none_or(|last| !end.is_empty() && *end <= *last))
+                let first = self.interval_containing(FIRST_KEY.max(start));
+                first.is_some_and(|interval| interval.end.as_ref().is_none_or(|last| !end.is_empty() && *end <= *last))
             }
         }
     }
 
-    /// The interval that has this key.
-    pub(super) fn around(&self, key: &[u8]) -> Option<&Interval> {
+    /// The interval that contains this key.
+    pub(super) fn interval_containing(&self, key: &[u8]) -> Option<&Interval> {
         let after = self.0.partition_point(|interval| *interval.start <= *key);
         self.0[..after].last().filter(|interval| interval.contains(key))
     }

@@ -1,8 +1,8 @@
-//! Users, roles and what they allow, as the log has made them.
+//! Replicated RBAC state: users, roles and their permissions.
 //!
-//! A command carries the number of the login that it was sent under. So a right that was taken away is gone for every
-//! command that comes later in the log, whichever member took it. The rules are those of etcd, whose clients manage users
-//! here, too; so are the texts of refusals, which they compare.
+//! Each command carries the number of the user or password that authenticated it. So a revoked permission is denied to
+//! every later command in the log, whichever member accepted the request. The rules and the error texts are etcd's,
+//! because etcd's clients also manage users here, and they compare those texts.
 
 mod change;
 mod check;
@@ -17,58 +17,58 @@ use prost::Message;
 
 pub use change::AccessError;
 pub use check::Denied;
-pub(crate) use check::{Author, Need, Right};
+pub(crate) use check::{Author, KeyPermission, Requirement};
 
 use super::invariants::Violation;
 use super::key_access::Keys;
 use crate::storage::versions::{Record, RecordKey, RecordValue};
 use key_set::KeySet;
 
-/// The user and the role that may do everything.
+/// The name of the user and of the role that have every permission.
 pub(crate) const ROOT: &str = "root";
 
-/// What a user or a role takes of memory, roughly.
+/// Approximate memory use of a user or a role.
 const ENTRY_BYTES: usize = 500;
 
 const LEGACY_SALT_BYTES: usize = 16;
 
-/// The record of the switch.
-const SWITCH: u64 = 0;
+/// The number of the record that stores the authentication mode, the access revision and the last assigned number.
+const MODE_RECORD: u64 = 0;
 
-/// All users and roles. A copy is cheap.
+/// All users and roles. Cloning is cheap.
 #[derive(Clone)]
 pub(crate) struct Access {
     mode: AccessMode,
-    /// Grows with every change.
+    /// The access revision, which increases with every change to users or roles.
     revision: u64,
-    /// The greatest number ever given to a user, a password or a role.
+    /// The greatest number ever assigned to a user, a password or a role.
     last_number: u64,
     /// The number of each user.
     users: OrdMap<Arc<str>, u64>,
-    /// Users by their own numbers and by those of their passwords.
-    logins: OrdMap<u64, Arc<User>>,
+    /// Each user under its own number, and under the number of each of its passwords.
+    by_number: OrdMap<u64, Arc<User>>,
     roles: OrdMap<Arc<str>, Arc<Role>>,
-    /// The records that the entry being applied changes; none between two entries.
+    /// The records that the current entry has changed. Empty between entries.
     dirty: Vec<(u64, Option<Stored>)>,
 }
 
-/// A user. Its fields change together with its record.
+/// A user. Every change to its fields also changes its stored record.
 #[derive(Debug)]
 pub(crate) struct User {
     pub(crate) number: u64,
     pub(crate) name: Arc<str>,
-    /// In the order of names; some may not exist.
+    /// Sorted by name. Some of the roles may not exist.
     pub(crate) roles: Vec<Arc<str>>,
     /// The newest first.
     pub(crate) passwords: Vec<v1::StoredPassword>,
     /// The access revision at which the last password was set, or the user was added.
     pub(crate) since: u64,
-    /// What its roles allow together; made when it is first needed, and forgotten when one of them changes.
-    allowed: OnceLock<Allowed>,
+    /// The combined permissions of the user's roles. Computed on first use, and reset when one of the roles changes.
+    allowed: OnceLock<EffectivePermissions>,
 }
 
 #[derive(Debug)]
-struct Allowed {
+struct EffectivePermissions {
     reads: KeySet,
     writes: KeySet,
 }
@@ -76,7 +76,7 @@ struct Allowed {
 #[derive(Clone, Debug)]
 struct Role {
     number: u64,
-    /// In the order of their ranges, each of which is there once.
+    /// Sorted by range, with at most one grant for each range.
     grants: Vec<v1::Grant>,
 }
 
@@ -87,7 +87,7 @@ impl Default for Access {
             revision: 1,
             last_number: Author::LAST_RESERVED,
             users: OrdMap::new(),
-            logins: OrdMap::new(),
+            by_number: OrdMap::new(),
             roles: OrdMap::new(),
             dirty: Vec::new(),
         }
@@ -99,24 +99,24 @@ impl Access {
         self.mode
     }
 
-    /// Changes whenever somebody may have got or lost a right.
+    /// A value that changes whenever a user may have gained or lost a permission.
     pub(in super::super) fn state(&self) -> (AccessMode, u64) {
         (self.mode, self.revision)
     }
 
-    /// About how much memory it takes.
+    /// Approximate memory use.
     pub(super) fn bytes(&self) -> usize {
         (self.users.len() + self.roles.len()) * ENTRY_BYTES
     }
 
     /// The user with this name.
     pub(crate) fn user(&self, name: &str) -> Option<&Arc<User>> {
-        self.logins.get(self.users.get(name)?)
+        self.by_number.get(self.users.get(name)?)
     }
 
-    /// The user whom a number stands for: its own, or that of one of its passwords.
-    pub(crate) fn login(&self, number: u64) -> Option<&Arc<User>> {
-        self.logins.get(&number)
+    /// The user that has this number, or that has a password with this number.
+    pub(crate) fn user_by_number(&self, number: u64) -> Option<&Arc<User>> {
+        self.by_number.get(&number)
     }
 
     /// Whether a password has the hash of 0.3.0, whose salt has no version before it: see `engine/auth/login/hash.rs`.
@@ -126,16 +126,16 @@ impl Access {
 
     /// Whether any password has a hash that members of 0.3.0 cannot verify.
     pub(crate) fn has_current_hash(&self) -> bool {
-        self.logins.values().flat_map(|user| &user.passwords).any(|password| !Self::is_legacy_hash(password))
+        self.by_number.values().flat_map(|user| &user.passwords).any(|password| !Self::is_legacy_hash(password))
     }
 
-    /// Everything, or only what a user may see: itself and its roles. With a range, only users who may do something
-    /// with all of it.
+    /// Lists all users and roles, or `only` one user and its roles. With a `range`, lists only the users who may read
+    /// or write the whole range.
     pub(crate) fn show(&self, only: Option<&User>, range: Option<&v1::KeyRange>) -> v1::ShowAccessResponse {
-        let users = self.users.values().filter_map(|number| self.logins.get(number));
+        let users = self.users.values().filter_map(|number| self.by_number.get(number));
         let users = users.filter(|user| only.is_none_or(|only| only.number == user.number)).filter_map(|user| {
-            let may = |right| range.is_some_and(|range| self.allows(user, right, Keys::Range(range)));
-            let (reads, writes) = (may(Right::Read), may(Right::Write));
+            let may = |permission| range.is_some_and(|range| self.allows(user, permission, Keys::Range(range)));
+            let (reads, writes) = (may(KeyPermission::Read), may(KeyPermission::Write));
             let roles = user.roles.iter().map(ToString::to_string).collect();
             let shown = v1::UserAccess {
                 name: user.name.to_string(),
@@ -160,43 +160,43 @@ impl Access {
         }
     }
 
-    fn allowed<'a>(&self, user: &'a User) -> &'a Allowed {
+    fn allowed<'a>(&self, user: &'a User) -> &'a EffectivePermissions {
         user.allowed.get_or_init(|| {
             let grants = || user.roles.iter().filter_map(|role| self.roles.get(role)).flat_map(|role| &role.grants);
-            let ranges = |is_meant: fn(&v1::Grant) -> bool| {
-                KeySet::of(grants().filter(|grant| is_meant(grant)).filter_map(|grant| grant.range.as_ref()))
+            let ranges = |is_included: fn(&v1::Grant) -> bool| {
+                KeySet::of(grants().filter(|grant| is_included(grant)).filter_map(|grant| grant.range.as_ref()))
             };
-            Allowed { reads: ranges(|grant| grant.read), writes: ranges(|grant| grant.write) }
+            EffectivePermissions { reads: ranges(|grant| grant.read), writes: ranges(|grant| grant.write) }
         })
     }
 
-    /// Whether a user may do that with all of these keys.
-    fn allows(&self, user: &User, right: Right, keys: Keys<'_>) -> bool {
+    /// Whether a user has the permission on all of these keys.
+    fn allows(&self, user: &User, permission: KeyPermission, keys: Keys<'_>) -> bool {
         let allowed = || self.allowed(user);
         user.is_root()
-            || match right {
-                Right::Read => allowed().reads.covers(keys),
-                Right::Write => allowed().writes.covers(keys),
+            || match permission {
+                KeyPermission::Read => allowed().reads.covers(keys),
+                KeyPermission::Write => allowed().writes.covers(keys),
             }
     }
 
-    /// Removes all users and roles, and switches users off.
+    /// Removes all users and roles, and disables authentication.
     pub(super) fn clear(&mut self) {
         let numbers = self.users.values().copied().chain(self.roles.values().map(|role| role.number));
         let removed: Vec<_> = numbers.map(|number| (number, None)).collect();
-        // Numbers are never given twice, so that no token of before is valid again.
+        // Numbers are never reused, so that no earlier token becomes valid again.
         *self = Self { revision: self.revision + 1, last_number: self.last_number, dirty: removed, ..Self::default() };
-        self.dirty.push((SWITCH, Some(self.stored())));
+        self.dirty.push((MODE_RECORD, Some(self.stored())));
     }
 
-    /// Whether the entry being applied has changed something.
+    /// Whether the current entry has changed any record.
     pub(super) fn has_changed(&self) -> bool {
         !self.dirty.is_empty()
     }
 
-    /// Takes the records that the entry has changed.
+    /// Takes the records that the current entry has changed.
     pub(super) fn take_records(&mut self) -> impl Iterator<Item = Record> + use<> {
-        // The last value of each record counts.
+        // Only the last value of each record is written.
         let dirty: std::collections::BTreeMap<_, _> = std::mem::take(&mut self.dirty).into_iter().collect();
         dirty.into_iter().map(|(number, stored)| {
             let value = stored.map(|stored| Arc::new(Encoded(stored)) as Arc<dyn RecordValue>);
@@ -204,19 +204,19 @@ impl Access {
         })
     }
 
-    /// Every record, in the order of numbers; none as long as nothing was changed.
+    /// Every record, sorted by number. Empty if users and roles were never changed.
     pub(super) fn records(&self) -> Vec<(u64, Vec<u8>)> {
         if self.revision == 1 && self.last_number == Author::LAST_RESERVED {
             return Vec::new();
         }
-        let users = self.users.values().filter_map(|number| Some((*number, self.logins.get(number)?.stored())));
+        let users = self.users.values().filter_map(|number| Some((*number, self.by_number.get(number)?.stored())));
         let roles = self.roles.iter().map(|(name, role)| (role.number, role.stored(name)));
-        let mut records: Vec<_> = [(SWITCH, self.stored())].into_iter().chain(users).chain(roles).collect();
+        let mut records: Vec<_> = [(MODE_RECORD, self.stored())].into_iter().chain(users).chain(roles).collect();
         records.sort_by_key(|(number, _)| *number);
         records.into_iter().map(|(number, stored)| (number, Encoded(stored).encode())).collect()
     }
 
-    /// Restores what a record holds.
+    /// Restores the mode, a user or a role from its record.
     pub(super) fn restore(&mut self, number: u64, record: &Bytes) -> Result<(), Violation> {
         let violation = |message: String| Violation::Record { key: RecordKey::Access(number), message };
         let stored = v1::StoredAccess::decode(record.clone()).map_err(|error| violation(error.to_string()))?;
@@ -237,18 +237,22 @@ impl Access {
         Ok(())
     }
 
-    /// Checks what must hold between any two entries.
+    /// Checks the invariants that hold between entries.
     pub(super) fn validate(&self) -> Result<(), Violation> {
-        let numbers = self.logins.keys().copied().chain(self.roles.values().map(|role| role.number));
-        let is_given = |number: u64| number > Author::LAST_RESERVED && number <= self.last_number;
-        let logins: usize =
-            self.users.values().filter_map(|number| self.logins.get(number)).map(|user| 1 + user.passwords.len()).sum();
-        let holds = numbers.into_iter().all(is_given) && logins == self.logins.len() && self.dirty.is_empty();
+        let numbers = self.by_number.keys().copied().chain(self.roles.values().map(|role| role.number));
+        let is_assigned = |number: u64| number > Author::LAST_RESERVED && number <= self.last_number;
+        let numbered: usize = self
+            .users
+            .values()
+            .filter_map(|number| self.by_number.get(number))
+            .map(|user| 1 + user.passwords.len())
+            .sum();
+        let holds = numbers.into_iter().all(is_assigned) && numbered == self.by_number.len() && self.dirty.is_empty();
         let message = "users, passwords and roles have numbers that were given, and each user is there once";
         if holds {
             Ok(())
         } else {
-            Err(Violation::Record { key: RecordKey::Access(SWITCH), message: message.to_owned() })
+            Err(Violation::Record { key: RecordKey::Access(MODE_RECORD), message: message.to_owned() })
         }
     }
 
@@ -261,7 +265,7 @@ impl Access {
         let user = Arc::new(user);
         self.users.insert(Arc::clone(&user.name), user.number);
         for number in user.numbers() {
-            self.logins.insert(number, Arc::clone(&user));
+            self.by_number.insert(number, Arc::clone(&user));
         }
     }
 }
@@ -275,7 +279,7 @@ impl User {
         self.roles.binary_search_by(|role| (**role).cmp(name)).is_ok()
     }
 
-    /// Its own number and those of its passwords.
+    /// The user's own number and the numbers of its passwords.
     fn numbers(&self) -> impl Iterator<Item = u64> + use<'_> {
         std::iter::once(self.number).chain(self.passwords.iter().map(|password| password.number))
     }

@@ -1,4 +1,4 @@
-//! Users and roles, and what they mean for the commands that follow in the log.
+//! Users and roles, and their effect on later commands in the log.
 
 use d_engine_proto::v1::access_change::Change;
 use d_engine_proto::v1::command::Command;
@@ -16,7 +16,7 @@ fn change(store: &mut Store, change: Change) -> Result<(), v1::CommandError> {
 }
 
 fn change_by(store: &mut Store, author: u64, change: Change) -> Result<(), v1::CommandError> {
-    refusal(run(store, author, None, Command::Access(v1::AccessChange { change: Some(change) })))
+    rejection(run(store, author, None, Command::Access(v1::AccessChange { change: Some(change) })))
 }
 
 /// Applies a command of an author, as an entry of its own.
@@ -28,7 +28,7 @@ fn run(store: &mut Store, author: u64, session: Option<v1::SessionCall>, command
     decode(&effects.answers).remove(0)
 }
 
-fn refusal(reply: v1::CommandReply) -> Result<(), v1::CommandError> {
+fn rejection(reply: v1::CommandReply) -> Result<(), v1::CommandError> {
     match reply.reply {
         Some(Reply::Error(error)) => Err(error),
         _ => Ok(()),
@@ -37,7 +37,7 @@ fn refusal(reply: v1::CommandReply) -> Result<(), v1::CommandError> {
 
 #[track_caller]
 fn assert_denied(reply: v1::CommandReply, denial: Denial) {
-    assert_eq!(refusal(reply).unwrap_err().denial(), denial);
+    assert_eq!(rejection(reply).unwrap_err().denial(), denial);
 }
 
 fn password() -> v1::Password {
@@ -57,8 +57,8 @@ fn grant(role: &str, start: &'static str, end: &'static str, read: bool, write: 
     v1::RoleGrant { role: role.to_owned(), grant: Some(v1::Grant { range, read, write }) }
 }
 
-/// A store with users switched on: `root`, and `app`, which may read and write the keys that begin with `a/`. Returns
-/// the number of the password of `app`.
+/// A store with authentication enabled, and two users: `root`, and `app`, which may read and write the keys that begin
+/// with `a/`. Also returns the number of the password of `app`.
 fn with_app() -> (Store, u64) {
     let mut store = Store::default();
     for change in [
@@ -77,23 +77,23 @@ fn with_app() -> (Store, u64) {
 }
 
 #[test]
-fn a_command_is_judged_by_the_rights_at_its_place_in_the_log() {
+fn a_command_is_authorized_by_the_permissions_at_its_log_position() {
     let (mut store, app) = with_app();
     let write = |store: &mut Store, author, key| run(store, author, None, Command::Put(put(key, b"v")));
-    assert_eq!(refusal(write(&mut store, app, b"a/1")), Ok(()));
+    assert_eq!(rejection(write(&mut store, app, b"a/1")), Ok(()));
     assert_denied(write(&mut store, app, b"b/1"), Denial::Right);
     assert_denied(write(&mut store, 0, b"a/1"), Denial::Nobody);
     assert_denied(write(&mut store, 99, b"a/1"), Denial::Token);
-    assert_eq!(refusal(write(&mut store, 1, b"b/1")), Ok(()), "somebody who may do everything");
+    assert_eq!(rejection(write(&mut store, 1, b"b/1")), Ok(()), "somebody who may do everything");
 
     change(&mut store, Change::Revoke(grant("a", "a/", "a0", false, false))).unwrap();
     assert_denied(write(&mut store, app, b"a/1"), Denial::Right);
     change(&mut store, Change::GiveRole(role_of("app", ROOT))).unwrap();
-    assert_eq!(refusal(write(&mut store, app, b"b/1")), Ok(()));
+    assert_eq!(rejection(write(&mut store, app, b"b/1")), Ok(()));
     change(&mut store, Change::SetPassword(user("app", Some(password())))).unwrap();
     assert_denied(write(&mut store, app, b"a/1"), Denial::Token);
     change(&mut store, Change::SetMode(AccessMode::Off.into())).unwrap();
-    assert_eq!(refusal(write(&mut store, 0, b"a/1")), Ok(()));
+    assert_eq!(rejection(write(&mut store, 0, b"a/1")), Ok(()));
 }
 
 #[test]
@@ -129,12 +129,12 @@ fn every_way_to_other_keys_takes_a_right_to_them() {
         ("a compaction", Command::Compact(v1::CompactRequest::default())),
     ] {
         let before = store.hash_keys();
-        // An invalid command is refused as such.
-        let reply = refusal(run(&mut store, app, None, command)).unwrap_err();
+        // An invalid command fails validation instead.
+        let reply = rejection(run(&mut store, app, None, command)).unwrap_err();
         assert!(reply.denial() == Denial::Right || what == "a compaction", "{what}: {reply:?}");
         assert_eq!(store.hash_keys(), before, "{what}");
     }
-    assert_eq!(refusal(run(&mut store, app, None, Command::Put(put(b"w/1", b"")))), Ok(()));
+    assert_eq!(rejection(run(&mut store, app, None, Command::Put(put(b"w/1", b"")))), Ok(()));
     assert!(change_by(&mut store, app, Change::AddRole("mine".to_owned())).is_err());
 }
 
@@ -151,8 +151,8 @@ fn a_session_is_its_users_and_a_denial_comes_before_its_cached_response() {
         run(store, author, call(sequence), Command::Put(v1::PutRequest { return_previous: true, ..put(b"a/1", b"v") }))
     };
     let first = write(&mut store, app, 1);
-    assert_eq!(refusal(first.clone()), Ok(()));
-    let expired = refusal(write(&mut store, other, 1)).unwrap_err();
+    assert_eq!(rejection(first.clone()), Ok(()));
+    let expired = rejection(write(&mut store, other, 1)).unwrap_err();
     assert_eq!(expired.code, ErrorCode::SessionExpired.number().unsigned_abs(), "it is another user's");
     run(&mut store, other, None, Command::SessionClose(v1::SessionCloseRequest { session: session.get() }));
 
@@ -162,7 +162,7 @@ fn a_session_is_its_users_and_a_denial_comes_before_its_cached_response() {
     change(&mut store, Change::GiveRole(role_of("app", "a"))).unwrap();
     assert_eq!(write(&mut store, app, 1), first);
     assert_denied(write(&mut store, app, 2), Denial::Right);
-    assert_eq!(refusal(write(&mut store, app, 3)), Ok(()));
+    assert_eq!(rejection(write(&mut store, app, 3)), Ok(()));
     assert_eq!(session, SessionId(1));
 }
 
@@ -184,22 +184,22 @@ fn the_owner_of_a_session_is_stored_but_not_hashed() {
 }
 
 #[test]
-fn root_stays_while_users_are_switched_on() {
+fn root_stays_while_authentication_is_enabled() {
     let mut store = Store::default();
-    let mut refused = |wanted| change(&mut store, wanted).err().map(|error| error.message);
+    let mut rejected = |wanted| change(&mut store, wanted).err().map(|error| error.message);
     let text = |error: AccessError| Some(error.to_string());
     let on = || Change::SetMode(AccessMode::On.into());
-    assert_eq!(refused(on()), text(AccessError::NoRoot));
-    assert_eq!(refused(Change::AddUser(user(ROOT, None))), None);
-    assert_eq!(refused(on()), text(AccessError::PowerlessRoot));
-    assert_eq!(refused(Change::GiveRole(role_of(ROOT, ROOT))), None);
-    assert_eq!(refused(on()), None);
+    assert_eq!(rejected(on()), text(AccessError::NoRoot));
+    assert_eq!(rejected(Change::AddUser(user(ROOT, None))), None);
+    assert_eq!(rejected(on()), text(AccessError::PowerlessRoot));
+    assert_eq!(rejected(Change::GiveRole(role_of(ROOT, ROOT))), None);
+    assert_eq!(rejected(on()), None);
     for forbidden in [
         Change::DeleteUser(ROOT.to_owned()),
         Change::DeleteRole(ROOT.to_owned()),
         Change::TakeRole(role_of(ROOT, ROOT)),
     ] {
-        assert_eq!(refused(forbidden), text(AccessError::Invalid));
+        assert_eq!(rejected(forbidden), text(AccessError::Invalid));
     }
 }
 

@@ -1,15 +1,16 @@
-//! The bound of an answer, whatever it is put together from: what just fits, and what is refused without a trace.
+//! The size limit of a response, however it is composed: the largest response fits, and a larger one is rejected
+//! without any effect.
 
 use bytes::Bytes;
 use d_engine_proto::v1::{self, command::Command, command_reply::Reply, txn_operation::Operation};
 use d_engine_proto::{ErrorCode, limits};
 use prost::Message;
 
-use super::ranges::Both;
+use super::ranges::CurrentAndPast;
 use super::{apply, contents, decode, delete, delete_range, entry, get, put, range, txn};
 use crate::state_machine::kv::{KvError, ReadError, Store};
 
-/// Three keys that fill an answer to its last byte, and a number of bytes more.
+/// Three keys that fill a response exactly, plus `bytes_more`.
 fn pairs(bytes_more: usize) -> Vec<(Bytes, Bytes)> {
     let max = usize::try_from(limits::ANSWER_BYTES_MAX).unwrap();
     let value = |bytes| Bytes::from(vec![b'v'; bytes]);
@@ -39,9 +40,9 @@ fn store(pairs: &[(Bytes, Bytes)]) -> Store {
     store
 }
 
-fn refused<T>(answer: Result<T, ReadError>) -> KvError {
+fn rejected<T>(answer: Result<T, ReadError>) -> KvError {
     match answer {
-        Err(ReadError::Refused(refusal)) => refusal,
+        Err(ReadError::Refused(rejection)) => rejection,
         _ => panic!("it must be refused"),
     }
 }
@@ -57,7 +58,7 @@ fn reads() -> Vec<Vec<Operation>> {
     ]
 }
 
-/// Ways to write the three keys and have what they held before in one answer.
+/// Ways to write the three keys and return their previous values in one response.
 fn writes() -> Vec<Vec<Operation>> {
     let put = |key| Operation::Put(v1::PutRequest { return_previous: true, ..put(key, b"") });
     let delete = |key| Operation::Delete(v1::DeleteRequest { return_previous: true, ..delete(key) });
@@ -75,22 +76,22 @@ fn writes() -> Vec<Vec<Operation>> {
 #[test]
 fn get_many_answers_up_to_the_bound_and_names_it_beyond() {
     let request = v1::GetManyRequest { keys: [&b"a"[..], b"b", b"c"].map(Bytes::from_static).to_vec(), read: None };
-    let both = Both::new(&pairs(0));
+    let both = CurrentAndPast::new(&pairs(0));
     let answer = both.memory.get_many(&request).unwrap();
     assert_eq!(answer.encoded_len() as u64, limits::ANSWER_BYTES_MAX);
     assert!(both.past.get_many(&request).unwrap() == answer);
 
-    let both = Both::new(&pairs(1));
-    let refusal = both.memory.get_many(&request).unwrap_err();
-    assert_eq!(refused(both.past.get_many(&request)), refusal);
-    assert_eq!((&refusal, refusal.code()), (&KvError::AnswerTooLarge, ErrorCode::InvalidArgument));
-    let message = refusal.to_string();
+    let both = CurrentAndPast::new(&pairs(1));
+    let rejection = both.memory.get_many(&request).unwrap_err();
+    assert_eq!(rejected(both.past.get_many(&request)), rejection);
+    assert_eq!((&rejection, rejection.code()), (&KvError::AnswerTooLarge, ErrorCode::InvalidArgument));
+    let message = rejection.to_string();
     assert!(message.contains("4128768 bytes (answer_bytes_max): ask for fewer keys"), "{message}");
 }
 
 #[test]
 fn all_reads_of_a_transaction_share_one_limit() {
-    let (fits, too_large) = (Both::new(&pairs(0)), Both::new(&pairs(1)));
+    let (fits, too_large) = (CurrentAndPast::new(&pairs(0)), CurrentAndPast::new(&pairs(1)));
     for reads in reads() {
         let request = txn(reads);
         let answer = fits.memory.txn(&request).unwrap();
@@ -98,7 +99,7 @@ fn all_reads_of_a_transaction_share_one_limit() {
         assert!(answer.encoded_len() < 4 << 20);
         assert!(fits.past.txn(&request).unwrap() == answer);
         assert_eq!(too_large.memory.txn(&request).err(), Some(KvError::AnswerTooLarge));
-        assert_eq!(refused(too_large.past.txn(&request)), KvError::AnswerTooLarge);
+        assert_eq!(rejected(too_large.past.txn(&request)), KvError::AnswerTooLarge);
     }
 }
 
@@ -114,8 +115,8 @@ fn a_transaction_that_would_answer_too_much_changes_nothing() {
 
         let mut store = too_large.clone();
         let effects = store.apply(&entry(4, &[v1::Command::from(command)]));
-        let refusal = v1::CommandReply { revision: 3, reply: Some(Reply::Error(KvError::AnswerTooLarge.into())) };
-        assert_eq!(decode(&effects.answers), [refusal]);
+        let rejection = v1::CommandReply { revision: 3, reply: Some(Reply::Error(KvError::AnswerTooLarge.into())) };
+        assert_eq!(decode(&effects.answers), [rejection]);
         assert_eq!(effects.changes, []);
         assert!(contents(&store) == before);
     }
@@ -127,9 +128,9 @@ fn deleting_a_range_returns_what_it_held_up_to_the_bound() {
     let Some(Reply::DeleteRange(answer)) = apply(&mut store(&pairs(0)), delete.clone()).reply else { panic!() };
     assert_eq!((answer.deleted, answer.previous.len()), (3, 3));
     let mut store = store(&pairs(1));
-    let refused = apply(&mut store, delete);
-    assert_eq!(refused.reply, Some(Reply::Error(KvError::AnswerTooLarge.into())));
-    assert_eq!((refused.revision, store.key_count()), (3, 3));
+    let rejected = apply(&mut store, delete);
+    assert_eq!(rejected.reply, Some(Reply::Error(KvError::AnswerTooLarge.into())));
+    assert_eq!((rejected.revision, store.key_count()), (3, 3));
     let Some(Reply::DeleteRange(answer)) = apply(&mut store, Command::DeleteRange(delete_range(b"", b""))).reply else {
         panic!()
     };
@@ -139,10 +140,10 @@ fn deleting_a_range_returns_what_it_held_up_to_the_bound() {
 #[test]
 fn keys_at_which_ranges_continue_take_room_too() {
     let longest = Bytes::from(vec![b'k'; usize::try_from(limits::KEY_BYTES_MAX).unwrap()]);
-    let both = Both::new(&[(Bytes::from_static(b"a"), Bytes::new()), (longest, Bytes::new())]);
+    let both = CurrentAndPast::new(&[(Bytes::from_static(b"a"), Bytes::new()), (longest, Bytes::new())]);
     let request = |ranges| txn(vec![Operation::Range(v1::RangeRequest { limit: 1, ..range(b"", b"") }); ranges]);
     let most = usize::try_from(limits::ANSWER_BYTES_MAX / limits::KEY_BYTES_MAX).unwrap();
     assert!(both.memory.txn(&request(most - 1)).is_ok() && both.past.txn(&request(most - 1)).is_ok());
     assert_eq!(both.memory.txn(&request(most)).err(), Some(KvError::AnswerTooLarge));
-    assert_eq!(refused(both.past.txn(&request(most))), KvError::AnswerTooLarge);
+    assert_eq!(rejected(both.past.txn(&request(most))), KvError::AnswerTooLarge);
 }

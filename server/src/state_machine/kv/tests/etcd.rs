@@ -1,4 +1,4 @@
-//! Plans: judged before they write, whole or without a trace. What they answer is compared with etcd in
+//! Plans (etcd transactions) are checked before they write, and are atomic. Their responses are compared with etcd's in
 //! `tests/tests/etcd`.
 
 use bytes::Bytes;
@@ -20,7 +20,7 @@ fn plan(steps: Vec<Step>) -> v1::Plan {
     v1::Plan { then: steps.into_iter().map(|step| v1::PlanStep { step: Some(step) }).collect(), ..Default::default() }
 }
 
-/// Holds as long as the key was never put.
+/// Adds the condition that the key does not exist.
 fn if_absent(key: &[u8], plan: v1::Plan) -> v1::Plan {
     let range = Some(key_range(key, &[key, b"\0"].concat()));
     let check = v1::PlanCheck { range, target: Some(Target::Version(0)), ..Default::default() };
@@ -37,7 +37,7 @@ fn the_first_plan_uses_up_a_revision_and_leaves_nothing_else() {
 }
 
 #[test]
-fn a_nested_plan_is_judged_by_what_was_there_before_all_of_it() {
+fn a_nested_plan_compares_against_the_state_before_the_outer_plan() {
     let mut store = Store::default();
     let nested = Step::Plan(if_absent(b"a", plan(vec![put("b", "2")])));
     let reply = apply(&mut store, Command::Plan(plan(vec![put("a", "1"), nested])));
@@ -95,7 +95,7 @@ fn a_store_goes_on_from_a_greater_revision_without_a_history() {
     assert_eq!((contents(&store).len(), store.state().newer_commands), (2, true));
 }
 
-/// Members of older versions look at each key, and all members must refuse the same plans.
+/// Older members scan each key, and all members must reject the same plans.
 #[test]
 fn keys_that_are_only_counted_use_up_the_budget_of_their_entry() {
     let mut store = Store::default();
@@ -104,10 +104,10 @@ fn keys_that_are_only_counted_use_up_the_budget_of_their_entry() {
     let first =
         |end: &[u8]| Step::Select(v1::Selection { range: Some(key_range(b"0", end)), limit: 1, ..Default::default() });
     let fitting = usize::try_from(PLAN_KEYS_MAX / 3000).unwrap();
-    for (ranges, is_refused) in [(fitting, false), (fitting + 1, true)] {
+    for (ranges, is_rejected) in [(fitting, false), (fitting + 1, true)] {
         let plans = [vec![first(b""); ranges], vec![first(b"1")]].map(|steps| Command::Plan(plan(steps)).into());
         for reply in decode(&apply_at(&mut store, 10, &plans).answers) {
-            assert_eq!(matches!(reply.reply, Some(Reply::Error(_))), is_refused);
+            assert_eq!(matches!(reply.reply, Some(Reply::Error(_))), is_rejected);
         }
     }
 }

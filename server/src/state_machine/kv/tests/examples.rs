@@ -1,4 +1,4 @@
-//! What is left beside the model: bytes that are no command, states that readers hold, and revisions of the past.
+//! Cases that the model does not cover: undecodable commands, snapshots that readers hold, and past revisions.
 
 use bytes::Bytes;
 use d_engine_proto::v1::{self, command::Command, command_reply::Reply};
@@ -30,8 +30,8 @@ fn commands_of_an_entry_fail_independently_and_bytes_that_are_no_command_are_ans
     }
     let replies = decode(&store.apply(&entry).answers);
     assert_eq!(replies.iter().map(|reply| reply.revision).collect::<Vec<_>>(), [1, 1, 1, 1, 2]);
-    let refused: Vec<_> = replies.iter().map(|reply| matches!(&reply.reply, Some(Reply::Error(_)))).collect();
-    assert_eq!(refused, [false, true, true, true, false]);
+    let rejected: Vec<_> = replies.iter().map(|reply| matches!(&reply.reply, Some(Reply::Error(_)))).collect();
+    assert_eq!(rejected, [false, true, true, true, false]);
     for reply in &replies[1..4] {
         let Some(Reply::Error(error)) = &reply.reply else { panic!("{reply:?}") };
         assert_eq!(error.code, ErrorCode::InvalidArgument.number().unsigned_abs());
@@ -84,9 +84,9 @@ fn revisions_that_cannot_be_read_are_told_apart() {
     machine.apply(&entry(1, &[command.clone(), command])).unwrap();
     assert!(matches!(machine.at(Revision(2)), Ok(ReadPoint::Current(_))));
     assert!(matches!(machine.at(Revision(1)), Ok(ReadPoint::Past(_))));
-    let refused = machine.at(Revision(3)).err().unwrap();
-    assert_eq!(refused, future(3, Revision(2)));
-    assert_eq!((refused.code(), refused.revision()), (ErrorCode::FutureRevision, Some(Revision(2))));
+    let rejected = machine.at(Revision(3)).err().unwrap();
+    assert_eq!(rejected, future(3, Revision(2)));
+    assert_eq!((rejected.code(), rejected.revision()), (ErrorCode::FutureRevision, Some(Revision(2))));
 }
 
 #[test]

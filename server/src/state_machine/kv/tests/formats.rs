@@ -1,5 +1,5 @@
-//! Commands as earlier versions wrote them to the log, kept beside this file: they are read as what they were. And
-//! texts that are a part of the state.
+//! Compatibility with released versions: commands from their logs, recorded beside this file, still decode; and the
+//! error texts that are part of the state are unchanged.
 
 use d_engine_proto::LeaseId;
 use d_engine_proto::v1::command::Command;
@@ -7,7 +7,7 @@ use d_engine_proto::v1::command::Command;
 use super::*;
 use crate::state_machine::kv::KvError;
 
-/// Lines of a name and the bytes in hexadecimal. Never written again: lines are added for what is new.
+/// Each line has a name and the bytes in hexadecimal. Never regenerate the file: add lines for new commands.
 const COMMANDS_1: &str = include_str!("commands-1.txt");
 
 fn commands() -> Vec<(&'static str, v1::Command)> {
@@ -93,12 +93,12 @@ fn refusals_that_sessions_keep_have_the_texts_that_were_released() {
     let lease = LeaseId(7);
     let too_large = "the answer would have more than 4128768 bytes (answer_bytes_max): ask for fewer keys or previous \
                      values, or for a smaller transaction";
-    for (refusal, text) in [
+    for (rejection, text) in [
         (KvError::LeaseNotFound { lease }, "lease 7 does not exist"),
         (KvError::LeaseExists { lease }, "lease 7 exists already"),
         (KvError::AnswerTooLarge, too_large),
     ] {
-        assert_eq!(refusal.to_string(), text);
+        assert_eq!(rejection.to_string(), text);
     }
 }
 

@@ -1,5 +1,5 @@
-//! Leases in the leader's care, and how leases end in great numbers. What else there is to know about them, the model
-//! knows: see [`random_commands_are_answered_as_the_model_answers_them`](super::replay).
+//! Leases that the leader keeps, and the expiry of many leases at once. The model covers all other behaviour of leases:
+//! see [`random_commands_are_answered_as_the_model_answers_them`](super::replay).
 
 use bytes::Bytes;
 use d_engine_proto::v1::{self, command::Command, command_reply::Reply, txn_operation::Operation};
@@ -22,7 +22,7 @@ fn keep(leases: &[u64]) -> Command {
     Command::LeaseRenewals(v1::LeaseRenewals { leases: leases.to_vec(), kept: true })
 }
 
-/// A leader's review of lease 1, which was due at `deadline_ms`: renewed until `renewed_ms`, or over.
+/// A leader's review of lease 1, which was due at `deadline_ms`. It extends the lease to `renewed_ms`, or expires it.
 fn review(term: u64, deadline_ms: u64, renewed_ms: Option<u64>) -> Command {
     let nanoseconds = |milliseconds| StoreTime::default().after_ms(milliseconds).as_nanos();
     let (deadline_ns, renewed_deadline_ns) = (nanoseconds(deadline_ms), renewed_ms.map_or(0, nanoseconds));
@@ -45,7 +45,7 @@ fn lease_of(reply: v1::CommandReply) -> u64 {
     }
 }
 
-fn refusal(error: KvError) -> Option<Reply> {
+fn rejection(error: KvError) -> Option<Reply> {
     Some(Reply::Error(error.into()))
 }
 
@@ -129,7 +129,7 @@ fn a_transaction_that_fails_for_its_size_takes_its_leases_back() {
         Operation::Get(get(b"b")),
         Operation::Get(get(b"c")),
     ];
-    assert_eq!(apply(&mut store, Command::Txn(txn(operations))).reply, refusal(KvError::AnswerTooLarge));
+    assert_eq!(apply(&mut store, Command::Txn(txn(operations))).reply, rejection(KvError::AnswerTooLarge));
     assert_eq!((keys_of(&store, 1), store.lease_count()), (vec![Bytes::from("t")], 1));
     assert_eq!(lease_of(apply(&mut store, Command::Put(with_ttl(b"u", 100)))), 2, "its id is free again");
 }

@@ -1,4 +1,4 @@
-//! The store against a naive model, by example and under random commands; then killed and reopened.
+//! Tests of the store: examples, random commands against a naive model, and crash recovery.
 
 mod access;
 mod answers;
@@ -9,14 +9,14 @@ mod etcd;
 mod examples;
 mod formats;
 mod leases;
-mod long;
 mod past;
 mod random;
 mod ranges;
-mod refusals;
 mod replay;
 mod restore;
 mod sessions;
+mod slow_entries;
+mod validation;
 
 use std::time::Duration;
 
@@ -97,7 +97,7 @@ fn operations(operations: Vec<txn_operation::Operation>) -> Vec<v1::TxnOperation
     operations.into_iter().map(|operation| v1::TxnOperation { operation: Some(operation) }).collect()
 }
 
-/// The keys of a store with all they hold.
+/// All keys of a store, with their values and revisions.
 fn contents(store: &Store) -> Vec<v1::KeyValue> {
     all_pages(|request| store.range(request).unwrap())
 }

@@ -1,4 +1,5 @@
-//! Reads at past revisions against a plain list of the keys at each revision, and what such reads may hold and read.
+//! Compares reads at past revisions with a plain list of the keys at each revision, and checks their memory and disk
+//! use.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -11,12 +12,14 @@ use fastrand::Rng;
 
 use super::{apply, contents, delete, delete_range, entry, get, key_range, put, txn};
 use crate::state_machine::StateMachine;
+use crate::state_machine::kv::collector::RangeCollector;
 use crate::state_machine::kv::etcd_range::interval;
-use crate::state_machine::kv::picker::Picker;
-use crate::state_machine::kv::{KvError, KvStateMachine, PastStore, Picked, ReadError, ReadPoint, Room, Store};
+use crate::state_machine::kv::{
+    CollectedRange, KvError, KvStateMachine, PastStore, ReadBudget, ReadError, ReadPoint, Store,
+};
 use crate::storage::versions::VersionStore;
 
-const GENEROUS: Duration = Duration::from_secs(60);
+const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The keys at each revision, in ascending order.
 type Model = BTreeMap<u64, Vec<v1::KeyValue>>;
@@ -95,15 +98,19 @@ fn select_naively(keys: &[v1::KeyValue], selection: &v1::Selection) -> v1::Selec
     v1::Selected { kvs, more, count }
 }
 
-fn complete(past: &PastStore, mut picked: Picked, selection: &v1::Selection) -> Result<v1::Selected, ReadError> {
-    while let Some((place, bytes)) = picked.deferred.pop_front() {
-        picked.versions[place] = past.read_deferred(&picked.versions[place])?;
-        assert_eq!(picked.versions[place].value().len(), bytes);
+fn complete(
+    past: &PastStore,
+    mut collected: CollectedRange,
+    selection: &v1::Selection,
+) -> Result<v1::Selected, ReadError> {
+    while let Some((index, bytes)) = collected.deferred.pop_front() {
+        collected.versions[index] = past.read_deferred(&collected.versions[index])?;
+        assert_eq!(collected.versions[index].value().len(), bytes);
     }
-    Ok(picked.into_selected(selection.keys_only, usize::MAX)?.0)
+    Ok(collected.into_selected(selection.keys_only, usize::MAX)?.0)
 }
 
-/// Makes one random read in every way that there is.
+/// Checks one random read with every read strategy.
 fn check_read(machine: &KvStateMachine, model: &Model, rng: &mut Rng) -> Result<(), ReadError> {
     let (oldest, newest) = machine.with_store(|store| (store.compacted().get().max(1), store.revision().get()));
     let revision = if rng.bool() { rng.u64(oldest..=newest) } else { newest.saturating_sub(rng.u64(..9)).max(oldest) };
@@ -114,7 +121,7 @@ fn check_read(machine: &KvStateMachine, model: &Model, rng: &mut Rng) -> Result<
             assert_eq!(store.select(&selection)?, expected, "{selection:?}");
             return Ok(());
         }
-        ReadPoint::Past(past) => past.in_memory().with_disk(GENEROUS, None),
+        ReadPoint::Past(past) => past.in_memory().with_disk(LONG_TIMEOUT, None),
     };
     assert_eq!(past.select(&selection)?, expected, "{selection:?}");
     let key = any_key(rng);
@@ -127,10 +134,10 @@ fn check_read(machine: &KvStateMachine, model: &Model, rng: &mut Rng) -> Result<
     let page = past.range(&v1::RangeRequest { range: range.clone(), limit, order, keys_only, ..Default::default() })?;
     let plain = select_naively(keys, &v1::Selection { range, limit, descending, keys_only, ..Default::default() });
     assert_eq!((page.kvs, page.more), (plain.kvs, plain.more), "{selection:?}");
-    let room = Room { bytes_max: usize::MAX, defer_after_bytes: rng.usize(..2000) };
-    let picker = || Picker::new(&selection, room);
-    for picked in [past.pick_by_changes(&interval, picker()), past.pick_by_scan(&interval, picker())] {
-        assert_eq!(complete(&past, past.unless_compacted(picked)?, &selection)?, expected, "{selection:?}");
+    let read_budget = ReadBudget { bytes_max: usize::MAX, defer_after_bytes: rng.usize(..2000) };
+    let collector = || RangeCollector::new(&selection, read_budget);
+    for collected in [past.collect_by_changes(&interval, collector()), past.collect_by_scan(&interval, collector())] {
+        assert_eq!(complete(&past, past.unless_compacted(collected)?, &selection)?, expected, "{selection:?}");
     }
     Ok(())
 }
@@ -141,9 +148,9 @@ fn past_reads_match_the_model_during_writes_compactions_and_restarts() {
     let directory = tempfile::tempdir().unwrap();
     let (mut twin, mut model, mut index) = (Store::default(), Model::new(), 0);
     // The changes since a revision are all on disk, partly in memory, or all in memory.
-    for recent_bytes in [0, 8 << 10, 1 << 20] {
+    for cache_bytes in [0, 8 << 10, 1 << 20] {
         let versions = VersionStore::open_tiny(directory.path()).unwrap();
-        let machine = KvStateMachine::load(versions).unwrap().with_recent_bytes(recent_bytes);
+        let machine = KvStateMachine::load(versions).unwrap().with_change_cache_bytes(cache_bytes);
         for _ in 0..20 {
             let mut entries = Vec::new();
             for _ in 0..8 {
@@ -159,7 +166,7 @@ fn past_reads_match_the_model_during_writes_compactions_and_restarts() {
                 entries.push(entry(index, &commands));
             }
             machine.apply(&entries[0]).unwrap();
-            // Its own generator, so that the timing does not change later commands.
+            // The reader has its own generator, so that timing does not change later commands.
             let mut reading = rng.fork();
             thread::scope(|scope| {
                 scope.spawn(|| entries[1..].iter().for_each(|entry| drop(machine.apply(entry).unwrap())));
@@ -181,9 +188,10 @@ fn past_reads_match_the_model_during_writes_compactions_and_restarts() {
 const KEYS: u64 = 200;
 const VALUE_BYTES: usize = 10_000;
 
-/// Puts all keys and then the first `changed` again. Returns the store between the two, which does not use the disk yet.
-fn overwritten(directory: &tempfile::TempDir, changed: u64, recent_bytes: usize) -> PastStore {
-    let machine = KvStateMachine::open(directory.path()).unwrap().with_recent_bytes(recent_bytes);
+/// Puts all keys and then the first `changed` again. Returns the store between the two, which does not use the disk
+/// yet.
+fn overwritten(directory: &tempfile::TempDir, changed: u64, cache_bytes: usize) -> PastStore {
+    let machine = KvStateMachine::open(directory.path()).unwrap().with_change_cache_bytes(cache_bytes);
     for (index, key) in (1..).zip((0..KEYS).chain(0..changed)) {
         machine.apply(&entry(index, &[Command::Put(put(&key.to_be_bytes(), &[7; VALUE_BYTES])).into()])).unwrap();
     }
@@ -198,18 +206,19 @@ fn everything() -> v1::Selection {
 #[test]
 fn a_past_read_holds_only_what_its_response_needs() {
     let directory = tempfile::tempdir().unwrap();
-    let past = overwritten(&directory, KEYS, 0).with_disk(GENEROUS, None);
-    let room = Room::of(5 * VALUE_BYTES);
+    let past = overwritten(&directory, KEYS, 0).with_disk(LONG_TIMEOUT, None);
+    let read_budget = ReadBudget::of(5 * VALUE_BYTES);
     for selection in [
         v1::Selection { keys_only: true, ..everything() },
         v1::Selection { descending: true, limit: 1, ..everything() },
         v1::Selection { order: SelectionOrder::Value.into(), limit: 2, ..everything() },
     ] {
-        assert_eq!(past.pick(&selection, room).unwrap().count, KEYS);
+        assert_eq!(past.collect_range(&selection, read_budget).unwrap().count, KEYS);
     }
-    assert!(matches!(past.pick(&everything(), room), Err(ReadError::Refused(KvError::AnswerTooLarge))));
-    let picked = past.pick(&everything(), Room { defer_after_bytes: 3 * VALUE_BYTES, ..room }).unwrap();
-    assert!(complete(&past, picked, &everything()).unwrap() == past.select(&everything()).unwrap());
+    assert!(matches!(past.collect_range(&everything(), read_budget), Err(ReadError::Refused(KvError::AnswerTooLarge))));
+    let collected =
+        past.collect_range(&everything(), ReadBudget { defer_after_bytes: 3 * VALUE_BYTES, ..read_budget }).unwrap();
+    assert!(complete(&past, collected, &everything()).unwrap() == past.select(&everything()).unwrap());
 }
 
 #[test]
@@ -223,17 +232,17 @@ fn unchanged_keys_and_recent_changes_need_no_disk() {
     let recent = overwritten(&directories[1], 10, 1 << 20);
     assert_eq!(recent.get(&changed).unwrap().kv.unwrap().version, 1);
     assert!(recent.range(&v1::RangeRequest { range: everything().range, ..Default::default() }).unwrap().more);
-    for past in [recent, old.with_disk(GENEROUS, None)] {
-        assert_eq!(past.pick(&everything(), Room::of(usize::MAX)).unwrap().own_bytes / VALUE_BYTES, 10);
+    for past in [recent, old.with_disk(LONG_TIMEOUT, None)] {
+        assert_eq!(past.collect_range(&everything(), ReadBudget::of(usize::MAX)).unwrap().own_bytes / VALUE_BYTES, 10);
     }
 }
 
 #[test]
 fn a_past_page_is_the_same_after_its_values_have_grown_shrunk_or_were_deleted() {
     const LARGE: usize = 400_000;
-    for recent_bytes in [0, 64 << 20] {
+    for cache_bytes in [0, 64 << 20] {
         let directory = tempfile::tempdir().unwrap();
-        let machine = KvStateMachine::open(directory.path()).unwrap().with_recent_bytes(recent_bytes);
+        let machine = KvStateMachine::open(directory.path()).unwrap().with_change_cache_bytes(cache_bytes);
         let (mut stores, mut index) = (Vec::new(), 0);
         for bytes in [Some(1), Some(LARGE), Some(1), None] {
             for key in (0..24).map(|number| [number * 7 % 24]) {
@@ -245,7 +254,7 @@ fn a_past_page_is_the_same_after_its_values_have_grown_shrunk_or_were_deleted() 
             stores.push(machine.current());
             for then in &stores {
                 let Ok(ReadPoint::Past(past)) = machine.at(then.revision()) else { continue };
-                let past = past.wait(GENEROUS).unwrap();
+                let past = past.wait(LONG_TIMEOUT).unwrap();
                 for order in [v1::RangeOrder::Ascending, v1::RangeOrder::Descending] {
                     let request =
                         v1::RangeRequest { range: everything().range, order: order.into(), ..Default::default() };

@@ -1,4 +1,4 @@
-//! Random entries and reads over few keys, so that they collide; now and then one that must be refused.
+//! Random entries and reads over few keys, so that they collide. Some are invalid.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ const KEYS: &[&[u8]] = &[
 const VALUES: &[&[u8]] =
     &[b"", b"\0", b"1", b"2", b"10", b"-3\n", b"\xff\xfe", b"a longer value that tells its bytes apart"];
 
-/// The entry at `index` of the log that follows from a seed.
+/// The entry at `index` of the random log for a seed.
 pub(super) fn log_entry(seed: u64, index: u64) -> CommittedEntry {
     let mut rng = Rng::with_seed(seed ^ index.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let content = match rng.u32(..16) {
@@ -56,10 +56,11 @@ pub(super) fn log_entry(seed: u64, index: u64) -> CommittedEntry {
     CommittedEntry { position: position(index), content }
 }
 
-/// Every so many entries one session is registered, so that the newest id at any entry is known here.
+/// A session is registered once in this many entries, so that the newest session ID at any entry is predictable.
 const ENTRIES_PER_SESSION: u64 = 7;
 
-/// Small steps, now and then back, and a few that are longer than a session lives.
+/// The store time of an entry. It advances in small steps, sometimes goes back, and sometimes jumps by more than a
+/// session's TTL.
 fn time(rng: &mut Rng, index: u64) -> Duration {
     Duration::from_millis(40 * index + rng.u64(..150) + 2500 * (index / 30))
 }
@@ -106,12 +107,13 @@ fn command(rng: &mut Rng, index: u64) -> v1::Command {
     }
 }
 
-/// Mostly one that is alive.
+/// A session ID, usually of a live session.
 fn session(rng: &mut Rng, index: u64) -> u64 {
     (index / ENTRIES_PER_SESSION + 1).saturating_sub(rng.u64(..6))
 }
 
-/// Few sequences, so that they repeat; some out of the window, acknowledged before, or acknowledging themselves.
+/// Uses few sequence numbers, so that they repeat. Some are outside the window, already acknowledged, or acknowledge
+/// themselves.
 fn session_call(rng: &mut Rng, index: u64) -> v1::SessionCall {
     let session = session(rng, index);
     let age = index.saturating_sub(session * ENTRIES_PER_SESSION);
@@ -125,7 +127,7 @@ fn session_call(rng: &mut Rng, index: u64) -> v1::SessionCall {
     v1::SessionCall { session, sequence, acknowledged_through }
 }
 
-/// Few ids, so that they repeat; the last ones are too large to be chosen.
+/// Few IDs, so that they repeat; the last ones are too large to be chosen.
 fn lease(rng: &mut Rng) -> u64 {
     match rng.u32(..60) {
         0 => 0,
@@ -149,7 +151,7 @@ fn compact_target(rng: &mut Rng, index: u64) -> Option<v1::compact_request::Targ
     }
 }
 
-/// A leader's review of the leases of a store, now and then with what it cannot know, or too late.
+/// A leader's review of the leases of a store, sometimes with a wrong deadline or from another term.
 pub(super) fn review(rng: &mut Rng, store: &Store, index: u64) -> CommittedEntry {
     let now = time(rng, index);
     let mut review = |lease: LeaseView<'_>| {
@@ -274,7 +276,7 @@ fn delete(rng: &mut Rng) -> v1::DeleteRequest {
 }
 
 fn delete_range(rng: &mut Rng) -> v1::DeleteRangeRequest {
-    // Mostly small: else nothing would live long.
+    // Mostly small ranges, or no key would live long.
     let start = good_key(rng);
     let end = [&start[..], b"\0"].concat().into();
     let range = match rng.u32(..24) {

@@ -10,14 +10,14 @@ use super::{delete_range, entry, put, range, txn};
 use crate::state_machine::StateMachine;
 use crate::state_machine::kv::{KvStateMachine, PastStore, ReadPoint, Store};
 
-/// A store in memory and the same one in the history: after the keys were put, all of them were deleted.
-pub(super) struct Both {
+/// The same keys in a current store and at a past revision, after which all of them were deleted.
+pub(super) struct CurrentAndPast {
     _directory: tempfile::TempDir,
     pub(super) memory: std::sync::Arc<Store>,
     pub(super) past: PastStore,
 }
 
-impl Both {
+impl CurrentAndPast {
     pub(super) fn new(pairs: &[(Bytes, Bytes)]) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let machine = KvStateMachine::open(directory.path()).unwrap();
@@ -32,7 +32,7 @@ impl Both {
         Self { _directory: directory, memory, past }
     }
 
-    /// The answer, which both must give.
+    /// Reads a range from both, and checks that the responses are equal.
     fn range(&self, request: &v1::RangeRequest) -> v1::RangeResponse {
         let answer = self.memory.range(request).unwrap();
         assert_eq!(self.past.range(request).unwrap(), answer, "{request:?}");
@@ -65,7 +65,7 @@ fn descending(request: v1::RangeRequest) -> v1::RangeRequest {
 fn a_page_ends_at_its_bound_of_bytes_but_holds_at_least_one_key() {
     let value = |kib: usize| Bytes::from(vec![b'v'; kib << 10]);
     let sizes = [("a", 1400), ("b", 500), ("c", 500), ("d", 500), ("e", 1), ("f", 1200)];
-    let both = Both::new(&sizes.map(|(key, kib)| (Bytes::from_static(key.as_bytes()), value(kib))));
+    let both = CurrentAndPast::new(&sizes.map(|(key, kib)| (Bytes::from_static(key.as_bytes()), value(kib))));
     let (keys, pages) = both.pages(range(b"", b""));
     assert_eq!((keys.concat(), pages), (b"abcdef".to_vec(), 4));
     let (keys, pages) = both.pages(descending(range(b"", b"")));
@@ -78,7 +78,7 @@ fn a_page_ends_at_its_bound_of_bytes_but_holds_at_least_one_key() {
 fn a_page_ends_at_its_bound_of_keys() {
     let count = usize::try_from(limits::RANGE_PAGE_KEYS_MAX).unwrap() + 1;
     let pairs: Vec<_> = (0..count).map(|number| (Bytes::from(format!("{number:06}")), Bytes::new())).collect();
-    let both = Both::new(&pairs);
+    let both = CurrentAndPast::new(&pairs);
     for request in [range(b"", b""), descending(v1::RangeRequest { limit: u64::MAX, ..range(b"", b"") })] {
         let page = both.range(&request);
         assert_eq!((page.kvs.len(), page.count, page.more), (count - 1, None, true));
@@ -90,7 +90,7 @@ fn a_page_ends_at_its_bound_of_keys() {
 #[test]
 fn ranges_of_one_transaction_share_a_page() {
     let value = Bytes::from(vec![b'v'; 700 << 10]);
-    let both = Both::new(&[(Bytes::from_static(b"a"), value.clone()), (Bytes::from_static(b"b"), value)]);
+    let both = CurrentAndPast::new(&[(Bytes::from_static(b"a"), value.clone()), (Bytes::from_static(b"b"), value)]);
     let request = txn(vec![
         Operation::Range(range(b"a", b"b")),
         Operation::Range(range(b"a", b"")),

@@ -1,4 +1,4 @@
-//! Random logs: the same answers as the model, whatever was lost and applied again on the way.
+//! Random logs give the same responses as the model, even after crashes and replays.
 
 use std::path::Path;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::state_machine::kv::{KvError, KvStateMachine, ReadError, ReadPoint, St
 use crate::state_machine::{CommittedEntry, EntryContent, StateMachine, StoreTime};
 use crate::storage::versions::{Change, KeyVersion, VersionStore};
 
-const GENEROUS: Duration = Duration::from_secs(60);
+const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) fn apply_to_model(model: &mut Model, entry: &CommittedEntry) -> Vec<v1::CommandReply> {
     let EntryContent::Commands { store_time, .. } = &entry.content else { return Vec::new() };
@@ -26,12 +26,12 @@ pub(super) fn apply_to_model(model: &mut Model, entry: &CommittedEntry) -> Vec<v
     commands(entry).iter().map(|command| model.answer(command)).collect()
 }
 
-/// Applies an entry to the model and compares the answers that the real store gave.
+/// Applies an entry to the model and compares the responses that the real store gave.
 fn check_answers(model: &mut Model, entry: &CommittedEntry, answers: &[Bytes], context: &str) {
     let mut answers = decode(answers);
     for answer in &mut answers {
         if let Some(v1::command_reply::Reply::Error(error)) = &mut answer.reply {
-            // The model knows that a command is refused, not in which words.
+            // The model predicts that a command is rejected, but not the error text.
             assert!(!std::mem::take(&mut error.message).is_empty());
         }
     }
@@ -124,13 +124,13 @@ fn check_reads(model: &Model, machine: &KvStateMachine, rng: &mut Rng, context: 
             (store.get(&get).unwrap(), store.get_many(&many), store.range(&range).unwrap(), store.txn(&txn))
         }
         ReadPoint::Past(past) => {
-            let past = past.wait(GENEROUS).unwrap();
+            let past = past.wait(LONG_TIMEOUT).unwrap();
             assert_eq!(past.revision(), Revision(revision));
             (
                 past.get(&get).unwrap(),
-                past.get_many(&many).map_err(refusal),
+                past.get_many(&many).map_err(rejection),
                 past.range(&range).unwrap(),
-                past.txn(&txn).map_err(refusal),
+                past.txn(&txn).map_err(rejection),
             )
         }
     };
@@ -140,9 +140,9 @@ fn check_reads(model: &Model, machine: &KvStateMachine, rng: &mut Rng, context: 
     assert_eq!(answers.3, model::read_txn(&keys, &txn).ok_or(KvError::AnswerTooLarge), "{context}: {txn:?}");
 }
 
-fn refusal(error: ReadError) -> KvError {
+fn rejection(error: ReadError) -> KvError {
     match error {
-        ReadError::Refused(refusal) => refusal,
+        ReadError::Refused(rejection) => rejection,
         other => panic!("{other}"),
     }
 }
@@ -151,7 +151,7 @@ fn open(path: &Path) -> KvStateMachine {
     KvStateMachine::load(VersionStore::open_tiny(path).unwrap()).unwrap()
 }
 
-/// A second store runs beside the first; now and then it is restored from what the first one recorded.
+/// A second store runs beside the first, and is sometimes restored from the first store's records.
 #[test]
 fn random_commands_are_answered_as_the_model_answers_them() {
     let seed = seed();
@@ -204,7 +204,8 @@ fn every_past_revision_reads_as_it_was() {
     check_state(&model, &machine, 400, seed);
 }
 
-/// Large values are put again and again, so that one answer has several of them, from gets, ranges and previous values.
+/// Large values are put again and again, so that one response has several of them, from gets, ranges and previous
+/// values.
 #[test]
 fn answers_that_would_be_too_large_are_refused_as_in_the_model() {
     static LARGE: [u8; 1_400_000] = [b'v'; 1_400_000];
@@ -212,7 +213,7 @@ fn answers_that_would_be_too_large_are_refused_as_in_the_model() {
     let directory = tempfile::tempdir().unwrap();
     let (machine, mut model) = (KvStateMachine::open(directory.path()).unwrap(), Model::default());
     let mut rng = Rng::with_seed(seed);
-    let mut refused = 0;
+    let mut rejected = 0;
     for index in 1..=60 {
         let entry = match index % 8 {
             1 => {
@@ -225,17 +226,17 @@ fn answers_that_would_be_too_large_are_refused_as_in_the_model() {
         let answers = machine.apply(&entry).unwrap();
         let context = format!("seed {seed}, entry {index}");
         let too_large = Some(v1::command_reply::Reply::Error(KvError::AnswerTooLarge.into()));
-        refused += decode(&answers).iter().filter(|answer| answer.reply == too_large).count();
+        rejected += decode(&answers).iter().filter(|answer| answer.reply == too_large).count();
         check_answers(&mut model, &entry, &answers, &context);
         assert!(contents(&machine.current()) == model.state.keys.values().cloned().collect::<Vec<_>>(), "{context}");
         for _ in 0..4 {
             check_reads(&model, &machine, &mut rng, &context);
         }
     }
-    assert!(refused > 0, "seed {seed}: no command met enough large values");
+    assert!(rejected > 0, "seed {seed}: no command met enough large values");
 }
 
-/// Stops after every prefix of a log, with and without having made it durable, and goes on from what is left.
+/// Stops after every prefix of a log, with and without a flush, and resumes from the recovered state.
 #[test]
 fn replay_from_every_prefix_gives_the_same_answers_and_state() {
     const ENTRIES: u64 = 40;
@@ -253,13 +254,13 @@ fn replay_from_every_prefix_gives_the_same_answers_and_state() {
             assert_eq!(machine.durable(), machine.applied().position);
         }
         drop(machine);
-        go_on(directory.path(), seed, ENTRIES, (stop % 2 == 1).then_some(stop));
+        resume(directory.path(), seed, ENTRIES, (stop % 2 == 1).then_some(stop));
     }
 }
 
 /// Reopens a directory, checks that it holds exactly a prefix of the log, `expected` if that is known, and applies the
 /// rest up to `last`.
-fn go_on(path: &Path, seed: u64, last: u64, expected: Option<u64>) {
+fn resume(path: &Path, seed: u64, last: u64, expected: Option<u64>) {
     let machine = open(path);
     let durable = machine.applied().position.map_or(0, |position| position.index.get());
     assert_eq!(machine.durable(), machine.applied().position);

@@ -1,4 +1,4 @@
-//! A store can be restored from what it records; and what a store issues that was restored from a backup.
+//! Restoring a store from its records, and the revisions and IDs that a store issues after a restore from a backup.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::state_machine::kv::invariants::Violation;
 use crate::state_machine::kv::{KvStateMachine, REVISION_GAP, Store};
 use crate::storage::versions::{KeyVersion, RecordKey, StoreState};
 
-/// What would be on the disk if everything were written at once.
+/// The contents of the disk if every change were written immediately.
 #[derive(Default)]
 pub(super) struct Recorded {
     versions: BTreeMap<Bytes, KeyVersion>,
@@ -73,8 +73,8 @@ fn a_store_made_anew_knows_its_leases_and_their_keys() {
 #[test]
 fn records_that_contradict_each_other_are_found_out() {
     let (lease, session) = (RecordKey::Lease(LeaseId(1)), RecordKey::Session(SessionId(1)));
-    type Harm = fn(&mut Recorded);
-    let harms: [(&str, Harm); 6] = [
+    type Corruption = fn(&mut Recorded);
+    let corruptions: [(&str, Corruption); 6] = [
         ("not a lease", |recorded| {
             recorded.records.insert(RecordKey::Lease(LeaseId(1)), Bytes::from_static(b"\xff"));
         }),
@@ -90,10 +90,10 @@ fn records_that_contradict_each_other_are_found_out() {
         ("a lease never given", |recorded| recorded.state.last_lease = LeaseId(0)),
         ("a session never given", |recorded| recorded.state.last_session = SessionId(0)),
     ];
-    for (what, harm) in harms {
+    for (what, corrupt) in corruptions {
         let mut recorded = recorded();
         assert!(recorded.records.contains_key(&lease) && recorded.records.contains_key(&session));
-        harm(&mut recorded);
+        corrupt(&mut recorded);
         assert!(recorded.restore().is_err(), "{what}");
     }
 }

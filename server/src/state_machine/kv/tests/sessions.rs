@@ -1,4 +1,4 @@
-//! Sessions by example: a call is applied once and answered as often as it is repeated.
+//! Sessions by example: a request is applied exactly once, and every retry gets the same response.
 
 use bytes::Bytes;
 use d_engine_proto::v1::{self, command::Command, command_reply::Reply, txn_operation::Operation};
@@ -12,7 +12,7 @@ fn register(ttl_ms: u64) -> Command {
     Command::SessionRegister(v1::SessionRegisterRequest { ttl_ms })
 }
 
-/// A store with session 1, of a second.
+/// A store with session 1, whose TTL is one second.
 fn store() -> Store {
     let mut store = Store::default();
     let response = v1::SessionRegisterResponse { header: None, session: 1, ttl_ms: 1000 };
@@ -49,7 +49,7 @@ fn is_error(answer: &Bytes) -> bool {
     matches!(decode(std::slice::from_ref(answer))[0].reply, Some(Reply::Error(_)))
 }
 
-/// `NOT_APPLIED`, as errors leave it out.
+/// Errors encode `NOT_APPLIED` by leaving the outcome unset.
 const NOT_APPLIED: v1::Outcome = v1::Outcome::Unspecified;
 
 #[test]
@@ -117,7 +117,7 @@ fn a_comparison_that_failed_is_not_said_to_be_applied_when_it_is_repeated() {
 #[test]
 fn the_large_answers_of_an_entry_are_bounded_together_and_who_gets_none_learns_what_became_of_the_write() {
     let mut store = store();
-    // So many answers with the large value leave room for a few thousand bytes.
+    // This many responses with the large value leave a budget of a few thousand bytes.
     let fitting = ENTRY_ANSWERS_BYTES_MAX >> 20;
     apply(&mut store, Command::Put(put(b"large", &vec![b'v'; (1 << 20) - 200])));
     apply(&mut store, Command::Put(put(b"medium", &[b'v'; 10_000])));
@@ -140,7 +140,7 @@ fn the_large_answers_of_an_entry_are_bounded_together_and_who_gets_none_learns_w
     assert!(!rest[3..].iter().any(is_error), "what a session keeps, and what is small, is given in any case");
     assert_eq!(store.revision(), Revision(fitting + 6), "every put was applied");
 
-    // The session keeps the same as on members that leave nothing out.
+    // The session caches the same as on members that drop no responses.
     let again = decode(&[answer(&mut store, call(fitting + 1, 0, put_and_get(b"large")))]).remove(0);
     assert_eq!(again.reply, Some(Reply::Error(KvError::AnswerNotKept { sequence: fitting + 1 }.into())));
     assert_eq!(answer(&mut store, call(fitting + 2, 0, put_and_get(b"medium"))), rest[3]);
@@ -164,10 +164,10 @@ fn a_session_that_keeps_too_many_bytes_takes_no_further_call_until_some_are_ackn
     while !is_error(&answer(&mut store, swap(sequence, 0))) {
         sequence += 1;
     }
-    // Each answer has almost the bytes of the largest, and there must be room for another one.
+    // Each response is almost as large as the maximum, and the cache must have space for one more.
     assert_eq!(sequence - 1, limits::SESSION_ANSWERS_BYTES_MAX / limits::SESSION_ANSWER_BYTES_MAX);
-    let refused = answer(&mut store, swap(sequence, 0));
-    assert_eq!(error(&refused), (ErrorCode::ResourceExhausted, NOT_APPLIED));
+    let rejected = answer(&mut store, swap(sequence, 0));
+    assert_eq!(error(&rejected), (ErrorCode::ResourceExhausted, NOT_APPLIED));
     assert!(!is_error(&answer(&mut store, swap(1, 0))), "repetitions are answered");
     assert!(!is_error(&answer(&mut store, swap(sequence, 1))));
 }

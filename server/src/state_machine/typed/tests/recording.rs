@@ -1,4 +1,5 @@
-//! The bytes of formats 1 and 2. Never edit them: applications have them in logs and backups. A new format gets its own.
+//! The bytes of formats 1 and 2. Never edit them: applications have them in logs and backups. A new format gets its
+//! own.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! The process dies, or the disk is full: what was acknowledged stays, and nothing half-written shows.
+//! After a process crash or a full disk, acknowledged writes survive, and no partial write is visible.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
@@ -8,7 +8,7 @@ use super::*;
 const WRITER: &str = "storage::rocksdb_engine::tests::crash::writes_until_killed_or_refused";
 const ROUNDS: usize = 25;
 
-/// What the parent tells its child by environment variables.
+/// The environment variables through which the parent configures its child.
 const DIRECTORY: &str = "CRASH_DIRECTORY";
 const SEED: &str = "CRASH_SEED";
 const WRITTEN: &str = "CRASH_WRITTEN";
@@ -45,7 +45,7 @@ fn acknowledged(line: &str) -> Option<usize> {
     line.strip_prefix("acknowledged ").map(|number| number.parse().unwrap())
 }
 
-/// Opens what a process left and returns how many writes it holds: all acknowledged ones, and at most the one after.
+/// Opens the log that a process left, and checks that it has all acknowledged writes and at most one more.
 fn check_left_behind(directory: &Path, script: &mut Script, acknowledged: usize, context: &str) {
     script.skip_to(acknowledged);
     let engine = RocksDBStorageEngine::open_sized(directory, SMALL).unwrap();
@@ -72,7 +72,7 @@ fn a_killed_process_loses_nothing_acknowledged() {
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
-        // 0: while it opens, recovering from the round before.
+        // 0: kill it while it opens the log, recovering from the previous round.
         let wait_for = if rng.u8(0..4) == 0 { 0 } else { rng.usize(1..120) };
         let mut lines = BufReader::new(process.stdout.take().unwrap()).lines().map(Result::unwrap);
         let mut last = script.written;
@@ -95,7 +95,7 @@ fn a_killed_process_loses_nothing_acknowledged() {
     assert!(script.written > ROUNDS, "{} writes in {ROUNDS} rounds", script.written);
 }
 
-/// A limit on the size of files stands for the size of the disk: the system refuses to write on, in mid-record.
+/// A file size limit simulates a full disk: a write fails in the middle of a record.
 #[test]
 fn a_full_disk_stops_every_later_write_and_loses_nothing_acknowledged() {
     let seed = seed();

@@ -1,8 +1,8 @@
-//! Files are cut off, or bytes in them change: an error or the truth, never a wrong record and never a panic.
+//! Truncated or corrupted files give an error or correct data, never a wrong record and never a panic.
 
 use super::*;
 
-/// What a script left in a directory, and the model after each write.
+/// The directory that a script wrote, and the model after each write.
 struct Original {
     root: tempfile::TempDir,
     history: Vec<Model>,
@@ -33,8 +33,8 @@ impl Original {
         copy
     }
 
-    /// The first write, `oldest` or later, after which everything was as it is now, as far as it can be read. States
-    /// alone repeat: a term and an index come back with another payload once they were truncated away.
+    /// The first write, `oldest` or later, after which the model matches everything that the engine can read. Comparing
+    /// states is not enough: after a truncation, a term and an index can return with another payload.
     fn age(&self, engine: &RocksDBStorageEngine, oldest: usize) -> Option<usize> {
         let state = engine.state().ok()?;
         let reads = readable(engine, &state);
@@ -46,7 +46,7 @@ impl Original {
     }
 }
 
-/// All records in one read, or one by one those that are not damaged.
+/// All records in one read, or one by one those that are not corrupt.
 fn readable(engine: &RocksDBStorageEngine, state: &StorageState) -> Vec<(LogIndex, LogIndex, Vec<LogRecord>)> {
     let (start, end) = (LogIndex(0), LogIndex(u64::MAX));
     if let Ok(records) = engine.read(start, end, usize::MAX) {
@@ -108,7 +108,7 @@ fn a_gap_between_write_ahead_logs_is_corruption_unless_the_older_one_is_obsolete
 }
 
 #[test]
-fn any_file_cut_anywhere_shows_an_error_or_the_truth() {
+fn any_file_truncated_anywhere_gives_an_error_or_correct_data() {
     let seed = seed();
     let mut rng = Rng::with_seed(seed);
     let original = Original::write(seed, 150, SMALL);
@@ -125,10 +125,10 @@ fn any_file_cut_anywhere_shows_an_error_or_the_truth() {
 }
 
 #[test]
-fn a_changed_byte_anywhere_shows_an_error_or_the_truth_but_for_the_last_write() {
+fn a_changed_byte_gives_an_error_or_correct_data_except_for_the_last_write() {
     let seed = seed();
     let mut rng = Rng::with_seed(seed);
-    let mut refused = 0;
+    let mut rejected = 0;
     for sizes in [SIZES, SMALL] {
         let original = Original::write(seed, 45, sizes);
         let last = original.history.len() - 1;
@@ -142,22 +142,22 @@ fn a_changed_byte_anywhere_shows_an_error_or_the_truth_but_for_the_last_write() 
             if bytes.is_empty() {
                 continue;
             }
-            // Half of them near the end, where RocksDB takes damage for a write that was cut off.
+            // Half of the changes are near the end, where RocksDB mistakes corruption for a torn write.
             let end = bytes.len();
             let start = if rng.bool() { end.saturating_sub(400) } else { 0 };
             let position = rng.usize(start..end);
             bytes[position] ^= rng.u8(1..);
             fs::write(&path, bytes).unwrap();
             let context = format!("seed {seed}, round {round}, {} changed at {position} of {end}", path.display());
-            refused += usize::from(!check(&original, copy.path(), last - 1, &context));
+            rejected += usize::from(!check(&original, copy.path(), last - 1, &context));
         }
     }
-    assert!(refused > 0, "seed {seed}: no change was ever noticed");
+    assert!(rejected > 0, "seed {seed}: no change was ever noticed");
 }
 
-/// RocksDB tolerates a log that is cut off, and takes a damaged length for a cut. Whatever is damaged in a record that
-/// others follow is refused. In the last record only its length can pass for a cut, and then that write is lost: the
-/// one case where damage shows as the truth of an earlier time.
+/// RocksDB tolerates a truncated log, and mistakes a corrupt length for a truncation. Any corruption in a record that
+/// others follow is rejected. In the last record, only a corrupt length can pass for a truncation, and then that write
+/// is lost: the one case in which corruption yields a stale state.
 #[test]
 fn only_a_damaged_length_of_the_last_record_passes_for_a_cut() {
     let root = small_log();
@@ -211,11 +211,11 @@ fn a_record_type_for_recycled_files_is_reported_as_corruption() {
     }
 }
 
-/// RocksDB reads a manifest that is cut off as one that was shorter, and deletes the tables it does not mention.
+/// RocksDB accepts a truncated manifest, and deletes the tables that it no longer lists.
 #[test]
 fn a_manifest_cut_anywhere_loses_nothing_silently() {
     let root = small_log();
-    // Each opening moves to a table what was in the write-ahead log, so both an older and the last state are in one.
+    // Each opening flushes the write-ahead log to a table, so both an older state and the last one are in tables.
     let engine = RocksDBStorageEngine::open(root.path()).unwrap();
     engine.write(&[append(1, 4, b"four")], Durability::Fsync).unwrap();
     drop(engine);
@@ -223,7 +223,7 @@ fn a_manifest_cut_anywhere_loses_nothing_silently() {
     let manifest = files(root.path(), |name| name.starts_with("MANIFEST")).pop().unwrap();
     let length = fs::metadata(&manifest).unwrap().len();
     let original = Original { root, history: Vec::new() };
-    let mut refused = 0;
+    let mut rejected = 0;
     for cut in (0..length).step_by(3) {
         let copy = original.copy();
         let path = copy.path().join(manifest.file_name().unwrap());
@@ -233,14 +233,14 @@ fn a_manifest_cut_anywhere_loses_nothing_silently() {
                 let records = engine.read(LogIndex(0), LogIndex(9), usize::MAX).unwrap();
                 assert_eq!(records.len(), 4, "cut at {cut} of {length}");
             }
-            Err(_) => refused += 1,
+            Err(_) => rejected += 1,
         }
     }
-    assert!(refused > 0, "{length} bytes of manifest and no cut ever mattered");
+    assert!(rejected > 0, "{length} bytes of manifest and no cut ever mattered");
 }
 
-/// Whether the directory opens; it then holds what was there after some write, not before `oldest`, as far as it can
-/// be read.
+/// Returns whether the directory opens. If so, checks that its readable content matches the state after some write, not
+/// before `oldest`.
 fn check(original: &Original, directory: &Path, oldest: usize, context: &str) -> bool {
     let Ok(engine) = RocksDBStorageEngine::open(directory) else { return false };
     if engine.state().is_ok() {

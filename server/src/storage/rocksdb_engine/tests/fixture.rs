@@ -1,4 +1,4 @@
-//! Directories written by earlier versions, kept beside this file: they open and hold what they held.
+//! Directories written by earlier versions, kept beside this file, still open with the same content.
 
 use super::*;
 use crate::storage::Identity;

@@ -1,5 +1,5 @@
-//! Simulates crashes at every file operation of the engine, from a record of them: the process is killed, also in the
-//! middle of a write, or the power fails and any sectors and names that were not synced may be lost.
+//! Simulates a crash at every recorded file operation of the engine. Either the process is killed, possibly in the
+//! middle of a write, or the power fails and any unsynced sectors and names may be lost.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use super::*;
 use crate::seed::{sample, size};
 use crate::storage::segment_engine::disk::record::{self, Step};
 
-/// A simulated disk, which knows what a power failure may take.
+/// A simulated disk, which tracks the unsynced data that a power failure may lose.
 #[derive(Clone, Default)]
 struct Disk {
     files: Vec<Content>,
@@ -88,7 +88,7 @@ impl Disk {
         }
     }
 
-    /// Kills the process: of a write that it was in, some bytes are there.
+    /// Kills the process. A write in progress is applied partially.
     fn kill_during(&mut self, step: Option<&Step>, rng: &mut Rng) {
         if let Some(Step::Write(path, offset, bytes)) = step {
             let done = rng.usize(0..=bytes.len());
@@ -96,7 +96,7 @@ impl Disk {
         }
     }
 
-    /// Cuts the power: what was synced is left, and a part of the rest.
+    /// Cuts the power: synced data survives, and a random part of the rest.
     fn cut_power(&mut self, rng: &mut Rng) {
         let likely = *rng.choice(&[0.0, 0.5, 0.9, 1.0]).unwrap();
         // Names that were changed since the last sync may have reached the disk or not, in their order.
@@ -105,7 +105,7 @@ impl Disk {
         for (from, to) in self.renames.iter().take(rng.usize(0..=self.renames.len())) {
             let file = names.remove(from);
             if let Some(to) = to {
-                // Created since, so it had no name then.
+                // A file that was created since the last sync has no synced name.
                 let file = file.or_else(|| files.get(to).copied());
                 names.extend(file.map(|file| (to.clone(), file)));
             }
@@ -142,7 +142,7 @@ impl Disk {
     }
 }
 
-/// In memory, if there is such a place: whether this machine's disk works is not tested here.
+/// A temporary directory, in memory if possible, because this machine's disk is not under test.
 pub(super) fn scratch() -> tempfile::TempDir {
     tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap()
 }
@@ -196,7 +196,7 @@ impl Recording {
             |writes: &usize| self.history[*writes].state() == state && self.history[*writes].records() == records;
         let found = candidates.clone().rev().find(matches);
         let found = found.unwrap_or_else(|| panic!("{context}: holds none of the logs after writes {candidates:?}"));
-        // It goes on from there, and what it writes next is found again.
+        // The recovered log accepts further writes, and they survive reopening.
         let mut model = self.history[found].clone();
         let mut rng = Rng::with_seed(found as u64);
         for _ in 0..3 {
@@ -235,7 +235,7 @@ fn no_crash_at_any_call_loses_what_was_acknowledged() {
                 if rng.u8(0..8) != 0 {
                     continue;
                 }
-                // The opening is interrupted: the next one finds the same, or what had been on the disk.
+                // Crash during recovery: the next recovery finds the same writes, or at least the synced ones.
                 for (at, step) in opening.iter().enumerate() {
                     let mut again = crashed.clone();
                     opening[..at].iter().for_each(|step| again.apply(step));
@@ -248,7 +248,7 @@ fn no_crash_at_any_call_loses_what_was_acknowledged() {
                     let oldest = if cut && !power { on_disk } else { found };
                     recording.open(&again, oldest, found.saturating_sub(1), SIZES, &context);
                 }
-                // Once it is open, what it found is on the disk.
+                // After recovery, the recovered writes are durable.
                 let mut after = crashed;
                 opening.iter().for_each(|step| after.apply(step));
                 after.cut_power(&mut rng);
@@ -268,9 +268,9 @@ fn no_crash_at_any_call_loses_what_was_acknowledged() {
     assert!(opened_into_new_segments > 0, "seed {seed}: no crash left anything to drop");
 }
 
-/// The last write is cut off after every one of its bytes.
+/// The last write is torn after each of its bytes in turn.
 #[test]
-fn a_write_cut_off_after_any_byte_is_dropped_as_a_whole() {
+fn a_write_torn_after_any_byte_is_dropped_as_a_whole() {
     let vote = Vote { term: Term(3), node_id: NodeId(1), committed: false };
     let last = [append(3, 3, &[0; 700]), append(3, 4, &[7; 300]), StorageOperation::SaveVote(vote)];
     let root = scratch();
@@ -280,7 +280,7 @@ fn a_write_cut_off_after_any_byte_is_dropped_as_a_whole() {
     let (_, steps) = record::during(|| engine.write(&last, Durability::Fsync).unwrap());
     let state = engine.state().unwrap();
     let [Step::Write(path, offset, bytes), Step::Sync(_)] = &steps[..] else { panic!("{steps:?}") };
-    // Zeros follow, as they stood there before.
+    // The preallocated zeros follow the write.
     let whole = bytes.iter().rposition(|byte| *byte != 0).unwrap() + 1;
     for length in 0..=whole {
         let mut disk = before.clone();

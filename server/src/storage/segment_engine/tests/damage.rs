@@ -1,12 +1,12 @@
-//! Bytes of the files change, files are cut off or go missing, or hold anything at all: an error or the truth, never a
-//! wrong record and never a panic.
+//! Corrupted, truncated, missing or arbitrary files give an error or correct data, never a wrong record and never a
+//! panic.
 
 use proptest::prelude::{Just, ProptestConfig, Strategy, any, prop_oneof, proptest};
 
 use super::crash::scratch;
 use super::*;
 
-/// A closed directory after random writes, all of them on the disk, and what it holds.
+/// A closed directory after random writes, all of them synced, and its model.
 fn written(seed: u64, writes: usize) -> (tempfile::TempDir, Model) {
     let root = scratch();
     let mut rng = Rng::with_seed(seed);
@@ -46,8 +46,8 @@ fn copy(directory: &Path) -> tempfile::TempDir {
     copy
 }
 
-/// Whether the directory can be opened and read; then it holds what the model does.
-fn holds_the_truth(directory: &Path, model: &Model, context: &str) -> bool {
+/// Returns whether the directory can be opened and read. If so, checks that it matches the model.
+fn matches_model(directory: &Path, model: &Model, context: &str) -> bool {
     let engine = match SegmentStorageEngine::open_sized(directory, SMALL) {
         Ok(engine) => engine,
         Err(error) => {
@@ -67,7 +67,7 @@ fn a_changed_bit_anywhere_is_refused_or_changes_nothing() {
     let mut rng = Rng::with_seed(seed);
     let (root, model) = written(seed, 60);
     let files = segments(root.path());
-    let mut refused = 0;
+    let mut rejected = 0;
     for round in 0..400 {
         let copy = copy(root.path());
         let path = copy.path().join(rng.choice(&files).unwrap().file_name().unwrap());
@@ -76,13 +76,13 @@ fn a_changed_bit_anywhere_is_refused_or_changes_nothing() {
         bytes[position] ^= 1 << rng.u8(0..8);
         fs::write(&path, &bytes).unwrap();
         let context = format!("seed {seed}, round {round}, {} changed at {position}", path.display());
-        refused += usize::from(!holds_the_truth(copy.path(), &model, &context));
+        rejected += usize::from(!matches_model(copy.path(), &model, &context));
     }
-    // Most bits are zeros that wait for entries.
-    assert!(refused > 20, "seed {seed}: {refused} of 400 changes were noticed");
+    // Most bits are preallocated zeros.
+    assert!(rejected > 20, "seed {seed}: {rejected} of 400 changes were noticed");
 }
 
-/// In the very last write too: its frames show that they were complete.
+/// Corruption is detected even in the very last write, because its frames show that they were complete.
 #[test]
 fn a_changed_bit_in_the_last_write_is_refused_with_file_and_offset() {
     let (root, _) = written(7, 5);
@@ -101,8 +101,8 @@ fn a_changed_bit_in_the_last_write_is_refused_with_file_and_offset() {
             let mut bytes = fs::read(&path).unwrap();
             bytes[usize::try_from(byte).unwrap()] ^= 1 << bit;
             fs::write(&path, &bytes).unwrap();
-            let refused = SegmentStorageEngine::open_sized(copy.path(), SMALL).unwrap_err();
-            let StorageError::Corrupt { path: named, message, .. } = &refused else { panic!("{refused}") };
+            let rejected = SegmentStorageEngine::open_sized(copy.path(), SMALL).unwrap_err();
+            let StorageError::Corrupt { path: named, message, .. } = &rejected else { panic!("{rejected}") };
             assert_eq!(*named, path);
             assert!(message.contains("at byte "), "{message}");
         }
@@ -118,16 +118,16 @@ fn no_missing_file_makes_the_log_look_shorter() {
     for file in &files[..files.len() - 1] {
         let copy = copy(root.path());
         fs::remove_file(copy.path().join(file.file_name().unwrap())).unwrap();
-        assert!(!holds_the_truth(copy.path(), &model, "a file is missing"), "{}", file.display());
+        assert!(!matches_model(copy.path(), &model, "a file is missing"), "{}", file.display());
     }
     let copy = copy(root.path());
     for file in &files {
         fs::remove_file(copy.path().join(file.file_name().unwrap())).unwrap();
     }
-    assert!(!holds_the_truth(copy.path(), &model, "every file is missing"));
+    assert!(!matches_model(copy.path(), &model, "every file is missing"));
     fs::remove_file(root.path().join("FORMAT")).unwrap();
-    let refused = SegmentStorageEngine::open_sized(root.path(), SMALL).unwrap_err();
-    assert!(matches!(refused, StorageError::Foreign { .. }), "{refused}");
+    let rejected = SegmentStorageEngine::open_sized(root.path(), SMALL).unwrap_err();
+    assert!(matches!(rejected, StorageError::Foreign { .. }), "{rejected}");
 }
 
 #[test]
@@ -137,10 +137,10 @@ fn a_segment_in_another_place_is_refused() {
     let copy = copy(root.path());
     let at = |file: &Path| copy.path().join(file.file_name().unwrap());
     fs::copy(&files[0], at(&files[1])).unwrap();
-    assert!(!holds_the_truth(copy.path(), &model, "another's content"));
+    assert!(!matches_model(copy.path(), &model, "another's content"));
 }
 
-/// What a changed file may hold.
+/// A way to corrupt a file.
 #[derive(Clone, Debug)]
 enum Change {
     Random(Vec<u8>),
@@ -162,7 +162,8 @@ fn change() -> impl Strategy<Value = Change> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Whatever the newest segment holds: it opens with some log, or is refused, and reading it ends the same way.
+    /// Whatever the newest segment contains, it either opens with a log whose last entry matches its state, or is
+    /// rejected.
     #[test]
     fn no_bytes_make_the_reader_panic(
         seed in 0_u64..4,
@@ -171,17 +172,17 @@ proptest! {
         let (root, _) = written(seed, 12);
         let path = segments(root.path()).pop().unwrap();
         let mut bytes = fs::read(&path).unwrap();
-        for (place, change) in changes {
-            let place = place % bytes.len().max(1);
+        for (offset, change) in changes {
+            let offset = offset % bytes.len().max(1);
             let replacement = match change {
                 Change::Random(bytes) => bytes,
                 Change::Zeros(length) => vec![0; length],
-                Change::Cut => { bytes.truncate(place); Vec::new() }
+                Change::Cut => { bytes.truncate(offset); Vec::new() }
                 Change::Copied(from, length) => {
                     bytes.iter().skip(from % bytes.len().max(1)).take(length).copied().collect()
                 }
             };
-            for (byte, new) in bytes.iter_mut().skip(place).zip(replacement) {
+            for (byte, new) in bytes.iter_mut().skip(offset).zip(replacement) {
                 *byte = new;
             }
         }
@@ -196,7 +197,7 @@ proptest! {
         }
     }
 
-    /// A file of nothing but random bytes behind a sound header.
+    /// A file of nothing but random bytes behind a valid header.
     #[test]
     fn random_frames_are_nothing_or_damage(tail in proptest::collection::vec(any::<u8>(), 0..3000)) {
         let root = scratch();

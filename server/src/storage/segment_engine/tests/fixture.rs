@@ -1,4 +1,4 @@
-//! Directories written by earlier versions, kept beside this file: they open and hold what they held.
+//! Directories written by earlier versions, kept beside this file, still open with the same content.
 
 use super::*;
 use crate::storage::Identity;
@@ -55,8 +55,8 @@ fn a_newer_format_is_refused_by_name_and_left_alone() {
         files.into_iter().map(|path| (path.clone(), fs::read(&path).unwrap())).collect()
     };
     let before = content();
-    let refused = SegmentStorageEngine::open(copy.path()).unwrap_err();
-    assert!(matches!(refused, StorageError::NewerFormat { found: 2, supported: 1, .. }), "{refused}");
+    let rejected = SegmentStorageEngine::open(copy.path()).unwrap_err();
+    assert!(matches!(rejected, StorageError::NewerFormat { found: 2, supported: 1, .. }), "{rejected}");
     assert!(content() == before, "the directory was changed");
 }
 

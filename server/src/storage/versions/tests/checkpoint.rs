@@ -1,4 +1,4 @@
-//! Copies of a history that is being written and cleaned.
+//! Checkpoints of a history that is being written and cleaned.
 
 use std::thread;
 
@@ -32,7 +32,7 @@ fn a_copy_is_the_history_up_to_one_submission_while_more_are_submitted() {
         let records: BTreeMap<_, _> = copy.recovered_records().unwrap().into_iter().collect();
         assert_eq!(records, script.records, "{context}");
         script.check(&copy, &mut rng, &context);
-        // It goes on by itself, and its cleaning does nothing to the store it was taken from.
+        // The copy continues independently, and its cleaning does not affect the original.
         script.check_clean(&Contents::when_clean(&copy, state.compacted), &context);
         script.check(&copy, &mut rng, &context);
     }
@@ -51,18 +51,18 @@ fn a_history_that_is_read_after_it_was_replaced_does_not_take_the_new_one_with_i
     old.retire();
     assert!(new.has_open_predecessor(&path));
     drop(new);
-    // A start while the old one is read.
-    let refused = VersionStore::open_newest(&path).err();
-    assert!(matches!(refused, Some(StorageError::Locked { .. })), "{refused:?}");
+    // A start while the old history still has readers.
+    let rejected = VersionStore::open_newest(&path).err();
+    assert!(matches!(rejected, Some(StorageError::Locked { .. })), "{rejected:?}");
     drop(old);
     let new = VersionStore::open_newest(&path).unwrap();
     assert_eq!(scan_all(&new, 1).unwrap(), [version(b"a", 1)]);
     assert!(!new.has_open_predecessor(&path));
 }
 
-/// An administrator may make one before an upgrade.
+/// An operator may make such a copy before an upgrade.
 #[test]
-fn a_copy_that_somebody_keeps_beside_a_history_never_takes_its_place() {
+fn an_operators_copy_beside_a_history_never_replaces_it() {
     let root = tempfile::tempdir().unwrap();
     let (path, kept) = (root.path().join("versions"), root.path().join("versions.20260807"));
     let store = VersionStore::open(&path).unwrap();
@@ -84,7 +84,7 @@ fn a_copy_that_somebody_keeps_beside_a_history_never_takes_its_place() {
     let number = installed.path().to_owned();
     drop(installed);
     drop(reopened(1));
-    // Not even under the number that it was installed under.
+    // A copy is ignored even under the number with which the directory was installed.
     fs::create_dir(&number).unwrap();
     for file in fs::read_dir(&path).unwrap().map(Result::unwrap) {
         fs::copy(file.path(), number.join(file.file_name())).unwrap();

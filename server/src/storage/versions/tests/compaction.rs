@@ -1,4 +1,4 @@
-//! Random histories with compactions, against the plain list of all that happened; then how much disk they take.
+//! Compares random histories with compactions against a plain list of all changes, and checks their disk usage.
 
 use fastrand::Rng;
 
@@ -10,7 +10,7 @@ use crate::storage::versions::database::Database;
 use crate::storage::versions::write_behind::Bounds;
 
 fn wait_written(store: &VersionStore, script: &Script) {
-    assert_eq!(store.wait_written(script.state.revision, GENEROUS).unwrap(), script.state.revision);
+    assert_eq!(store.wait_written(script.state.revision, LONG_TIMEOUT).unwrap(), script.state.revision);
 }
 
 #[test]
@@ -35,7 +35,7 @@ fn compaction_removes_exactly_what_can_no_longer_be_read() {
     assert!(script.state.compacted > Revision(0), "seed {seed}: nothing was compacted");
 }
 
-/// Closes the store wherever its writer and its cleaner happen to be, and goes on from what is left.
+/// Closes the store at arbitrary points of its writer and its cleaner, and resumes from the recovered state.
 #[test]
 fn records_history_and_cleaning_go_on_after_reopening() {
     let seed = seed();
@@ -101,7 +101,7 @@ fn a_page_of_changes_ends_with_a_whole_revision_and_at_what_is_written() {
 fn overwriting_with_compaction_takes_bounded_space() {
     const PUTS: u64 = 100_000;
     let directory = tempfile::tempdir().unwrap();
-    let bounds = Bounds { table_bytes: 1 << 20, gather: Duration::from_millis(100), ..Bounds::default() };
+    let bounds = Bounds { table_bytes: 1 << 20, buffer_time: Duration::from_millis(100), ..Bounds::default() };
     let store = VersionStore::open_bounded(directory.path(), bounds).unwrap();
     let mut held: Vec<Option<KeyVersion>> = vec![None; KEYS.len()];
     for revision in 1..=PUTS {
@@ -114,7 +114,7 @@ fn overwriting_with_compaction_takes_bounded_space() {
     let contents = Contents::when_clean(&store, Revision(PUTS - 1000));
     assert_eq!((contents.index.len(), contents.versions.len()), (1001, 1001 + KEYS.len()));
     store.flush().unwrap();
-    let deadline = std::time::Instant::now() + GENEROUS;
+    let deadline = std::time::Instant::now() + LONG_TIMEOUT;
     while disk_bytes(directory.path()) > 8 << 20 {
         assert!(std::time::Instant::now() < deadline, "{} bytes", disk_bytes(directory.path()));
         std::thread::park_timeout(Duration::from_millis(10));
@@ -126,7 +126,7 @@ fn overwriting_with_compaction_takes_bounded_space() {
 fn a_compaction_frees_the_disk_without_further_writes() {
     const PUTS: u64 = 20_000;
     let directory = tempfile::tempdir().unwrap();
-    let bounds = Bounds { table_bytes: 1 << 20, gather: Duration::from_millis(100), ..Bounds::default() };
+    let bounds = Bounds { table_bytes: 1 << 20, buffer_time: Duration::from_millis(100), ..Bounds::default() };
     let store = VersionStore::open_bounded(directory.path(), bounds).unwrap();
     let mut before = None;
     for revision in 1..=PUTS {
@@ -137,7 +137,7 @@ fn a_compaction_frees_the_disk_without_further_writes() {
     store.flush().unwrap();
     assert!(disk_bytes(directory.path()) > 20 << 20);
     submit(&store, Vec::new(), StoreState { compacted: Revision(PUTS), ..state(PUTS) }).unwrap();
-    let deadline = std::time::Instant::now() + GENEROUS;
+    let deadline = std::time::Instant::now() + LONG_TIMEOUT;
     while disk_bytes(directory.path()) > 4 << 20 {
         assert!(std::time::Instant::now() < deadline, "{} bytes", disk_bytes(directory.path()));
         std::thread::park_timeout(Duration::from_millis(10));
@@ -168,7 +168,7 @@ fn reclaiming_frees_the_disk_before_it_returns() {
     assert!(store.get(b"k", Revision(LARGE + 1)).unwrap().is_some());
 }
 
-/// Otherwise it would fill with blocks that nobody reads again, and the process would grow with it.
+/// Otherwise the block cache would fill with blocks that are never read again, and the process would grow with it.
 #[test]
 fn cleaning_leaves_the_cache_to_readers() {
     const PUTS: u64 = 20_000;

@@ -1,4 +1,4 @@
-//! Kills a process that writes a history with compactions, again and again, and looks at what it left.
+//! Repeatedly kills a process that writes a history with compactions, and checks the recovered state.
 
 use super::script::{Contents, Script};
 use super::*;

@@ -1,4 +1,4 @@
-//! Directories written by earlier versions, kept beside this file: they open and hold what they held.
+//! Directories written by earlier versions, kept beside this file, still open with the same content.
 
 use d_engine_proto::{Epoch, SessionId};
 
@@ -29,7 +29,7 @@ fn version_of(key: &[u8], value: &[u8], create: u64, modified: u64, version: u64
     KeyVersion::new(key, value, VersionNumbers { create_revision, mod_revision, version, lease })
 }
 
-/// What each revision did, from the first on.
+/// The change of each revision, from the first on.
 fn changes() -> Vec<Change> {
     let first = version_of(b"a\0", b"one", 1, 1, 1);
     let second = version_of(b"a\0", b"two", 1, 2, 2);

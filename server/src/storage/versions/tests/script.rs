@@ -8,7 +8,7 @@ use super::*;
 
 type Keys = BTreeMap<Bytes, KeyVersion>;
 
-/// Submissions that follow from a seed alone, and their result.
+/// A seeded sequence of submissions, and their expected result.
 pub(super) struct Script {
     rng: Rng,
     pub(super) state: StoreState,
@@ -86,7 +86,7 @@ impl Script {
         let mut changes = Vec::new();
         for key in touched {
             let before = keys.get(*key).cloned();
-            // Also of a key that does not exist: a transaction put it and took it away again.
+            // The key may not exist, as when a transaction puts it and deletes it again.
             let change = if self.rng.u32(..3) > 0 {
                 let (create_revision, puts) = match &before {
                     Some(held) => (held.create_revision, held.version + 1),
@@ -110,11 +110,10 @@ impl Script {
         changes
     }
 
-    /// Compares a store, in which everything is written, with what it should hold: the records only if nothing was
-    /// submitted since it was opened, a few revisions and stretches of changes of all that can be read.
+    /// Compares a fully written store with the model, at a few readable revisions and for a few ranges of changes.
     pub(super) fn check(&self, store: &VersionStore, rng: &mut Rng, context: &str) {
         let (oldest, newest) = (self.state.compacted.get(), self.state.revision.get());
-        // What the changes of the oldest readable revision replaced is there too.
+        // The versions that the changes of the oldest readable revision replaced are kept too.
         let edge = [oldest.saturating_sub(1), oldest, newest];
         let any: [u64; 4] = std::array::from_fn(|_| rng.u64(oldest..=newest));
         for revision in edge.into_iter().chain(any) {
@@ -181,7 +180,7 @@ impl Script {
         assert_eq!(found, expected, "{context}");
     }
 
-    /// Every key and revision that a store must still hold once it is clean, and nothing else.
+    /// Checks that a fully cleaned store holds exactly the versions and index entries that it must keep.
     pub(super) fn check_clean(&self, contents: &Contents, context: &str) {
         let kept = |change: &&Change| {
             let following =
@@ -190,11 +189,11 @@ impl Script {
             change.revision() >= self.state.compacted
                 || (change.after().is_some() && following.is_none_or(|next| next.revision() >= self.state.compacted))
         };
-        let place = |change: &Change| (Bytes::copy_from_slice(change.key()), change.revision());
-        let versions: BTreeSet<_> = self.changes.iter().filter(kept).map(place).collect();
+        let key_and_revision = |change: &Change| (Bytes::copy_from_slice(change.key()), change.revision());
+        let versions: BTreeSet<_> = self.changes.iter().filter(kept).map(key_and_revision).collect();
         assert_eq!(contents.versions, versions, "{context}");
         let readable = self.changes.iter().filter(|change| change.revision() >= self.state.compacted);
-        assert_eq!(contents.index, readable.map(place).collect(), "{context}");
+        assert_eq!(contents.index, readable.map(key_and_revision).collect(), "{context}");
     }
 }
 
@@ -203,7 +202,7 @@ fn random_range(rng: &mut Rng) -> (&'static [u8], Option<&'static [u8]>) {
     [(&b""[..], None), (start, None), (start, Some(end))][rng.usize(..3)]
 }
 
-/// What the database holds, key by key.
+/// The raw keys of the database.
 #[derive(Debug, Default)]
 pub(super) struct Contents {
     pub(super) versions: BTreeSet<(Bytes, Revision)>,
@@ -233,14 +232,14 @@ impl Contents {
         contents
     }
 
-    /// Index entries of revisions before `compacted`: what is left to clean.
+    /// The number of index entries before `compacted`, which are still to be cleaned.
     pub(super) fn left(&self, compacted: Revision) -> usize {
         self.index.iter().filter(|(_, revision)| *revision < compacted).count()
     }
 
-    /// Once everything before `compacted` is cleaned.
+    /// Waits until everything before `compacted` is cleaned, and returns the contents.
     pub(super) fn when_clean(store: &VersionStore, compacted: Revision) -> Self {
-        let deadline = std::time::Instant::now() + GENEROUS;
+        let deadline = std::time::Instant::now() + LONG_TIMEOUT;
         loop {
             let contents = Self::of(store.parts().unwrap().database.rocks());
             if contents.left(compacted) == 0 {

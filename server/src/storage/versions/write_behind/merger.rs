@@ -1,8 +1,8 @@
-//! Returns the space of removed versions to the disk.
+//! Reclaims the disk space of removed versions with a *merge*: a full RocksDB compaction.
 //!
-//! Cleaning only writes deletions. The space is free once RocksDB merges them with the tables that hold the versions,
-//! which it does after 16 new tables. A store with few writes may take days to get there, so this thread merges all
-//! tables when a good part of them is garbage, or when a caller asks for it.
+//! Cleaning only writes deletion markers. The space is free once RocksDB merges them with the tables that hold the
+//! versions, which it does after 16 new tables. A store with few writes may take days to get there, so this thread
+//! merges all tables when a large share of them is garbage, or when a caller requests it.
 
 use std::mem;
 use std::time::Duration;
@@ -12,37 +12,37 @@ use tokio::sync::oneshot;
 
 use super::{Progress, Shared, WriteBehind};
 use crate::storage::StorageError;
-use crate::storage::space::{HistoryUsage, merge_room};
+use crate::storage::space::{HistoryUsage, merge_budget};
 use crate::storage::{disk_bytes, disk_space};
 
 /// How often the thread decides whether a merge is worth its cost.
 const REVIEW_PERIOD: Duration = Duration::from_secs(10);
-/// A merge that no caller asked for needs one part in this many to be garbage. It then writes at most three bytes for
-/// each byte that it frees.
+/// An automatic merge requires one part in this many to be garbage. It then writes at most three bytes for each byte
+/// that it frees.
 const GARBAGE_SHARE: u64 = 4;
 
-/// What the merger shares with the writer and with callers.
+/// The state that the merger shares with the writer and with callers.
 #[derive(Default)]
-pub(super) struct Merging {
+pub(super) struct MergeState {
     /// Bytes removed since the last merge began. RocksDB's own merges may have freed some of them.
     pub(super) garbage_bytes: u64,
     /// Whether an earlier process may have left garbage, which `garbage_bytes` only estimates.
     has_old_garbage: bool,
-    /// Live bytes that the tables had at least, and `garbage_bytes` at that time. Saves counting them again.
+    /// A lower bound on the live bytes in the tables, and `garbage_bytes` when it was measured. Avoids counting again.
     counted: Option<(u64, u64)>,
     /// Tables written since the last review.
     pub(super) tables: u32,
-    /// Whether versions that compaction has released are still to be removed.
+    /// Whether compacted versions are still to be removed.
     pub(super) is_cleaning: bool,
-    /// Whether the merger waits for that.
+    /// Whether the merger is waiting for cleaning to finish.
     pub(super) awaits_cleaning: bool,
     pub(super) is_running: bool,
     requests: Vec<Request>,
 }
 
-impl Merging {
-    /// `is_compacted`: whether the history was ever compacted. `deleted_bytes`: the garbage that an earlier process seems
-    /// to have left. Unless that is merged away, every start reads it again.
+impl MergeState {
+    /// `is_compacted` says whether the history was ever compacted. `deleted_bytes` estimates the garbage that an
+    /// earlier process left. Until that garbage is merged away, every start reads it again.
     pub(super) fn new(is_compacted: bool, deleted_bytes: u64) -> Self {
         let garbage_bytes = if is_compacted { deleted_bytes } else { 0 };
         Self { garbage_bytes, is_cleaning: is_compacted, has_old_garbage: is_compacted, ..Self::default() }
@@ -70,7 +70,7 @@ impl WriteBehind {
         result
     }
 
-    /// Blocks on the disk.
+    /// The disk usage of the history. Blocks on the disk.
     pub(in super::super) fn usage(&self) -> HistoryUsage {
         let database = &self.shared.database;
         // In this order, a table that is added meanwhile counts twice instead of not at all.
@@ -83,8 +83,8 @@ impl WriteBehind {
 }
 
 impl Shared {
-    /// What the merger thread runs. After a failure it only reports that failure to callers.
-    pub(super) fn merge_all(&self) {
+    /// The main loop of the merger thread. After a failure it only reports that failure to callers.
+    pub(super) fn run_merger(&self) {
         let mut progress = self.progress.lock();
         loop {
             let is_idle = |progress: &mut Progress| progress.merging.requests.is_empty() && !progress.stopping;
@@ -108,7 +108,7 @@ impl Shared {
     }
 
     fn is_worth_merging(&self, progress: &mut MutexGuard<'_, Progress>) -> bool {
-        let Merging { garbage_bytes, is_cleaning, .. } = progress.merging;
+        let MergeState { garbage_bytes, is_cleaning, .. } = progress.merging;
         // At this rate of writes, RocksDB soon merges by itself.
         let is_busy = mem::take(&mut progress.merging.tables) > 2;
         !is_busy
@@ -130,7 +130,7 @@ impl Shared {
         });
         progress.merging.awaits_cleaning = false;
         self.check(progress)?;
-        let Merging { garbage_bytes, has_old_garbage, .. } = progress.merging;
+        let MergeState { garbage_bytes, has_old_garbage, .. } = progress.merging;
         if has_old_garbage || garbage_bytes >= garbage_bytes_min { self.merge(progress) } else { Ok(()) }
     }
 
@@ -139,7 +139,7 @@ impl Shared {
             MutexGuard::unlocked(progress, || (disk_space(self.database.path()), self.database.memtable_bytes()));
         let disk = disk?;
         if disk.size_bytes > 0 {
-            self.check_room(progress, merge_room(&disk, memtable_bytes))?;
+            self.check_space(progress, merge_budget(&disk, memtable_bytes))?;
         }
         self.check(progress)?;
         if progress.stopping {
@@ -150,32 +150,33 @@ impl Shared {
         progress.merging.counted = None;
         progress.merging.is_running = true;
         let merged = MutexGuard::unlocked(progress, || {
-            // A merge that meets a corrupt block stops the node, whose memory may have the only intact copy. A read
-            // only raises the alarm.
+            // Read everything first. A merge that meets a corrupt block stops the node, whose memory may have the only
+            // intact copy; a read only raises the alarm.
             self.database.live_bytes(|_| !self.progress.lock().stopping).and_then(|_| self.database.merge())
         });
         progress.merging.is_running = false;
         merged
     }
 
-    /// Fails if a merge would write more than `room` bytes: one that runs out of space would stop the node.
-    fn check_room(&self, progress: &mut MutexGuard<'_, Progress>, room: u64) -> Result<(), StorageError> {
+    /// Fails if a merge would write more than `budget_bytes`, because a merge that runs out of space stops the node.
+    fn check_space(&self, progress: &mut MutexGuard<'_, Progress>, budget_bytes: u64) -> Result<(), StorageError> {
         let database = &self.database;
-        if MutexGuard::unlocked(progress, || database.table_bytes() + database.memtable_bytes()) <= room {
+        if MutexGuard::unlocked(progress, || database.table_bytes() + database.memtable_bytes()) <= budget_bytes {
             return Ok(());
         }
-        // `garbage_bytes` cannot tell what is live: it may be far too high, or too low after a restart.
-        let Merging { garbage_bytes, counted, .. } = progress.merging;
-        if !counted.is_some_and(|(live_bytes, garbage_then)| garbage_then == garbage_bytes && live_bytes > room) {
-            let go_on = |bytes| bytes <= room && !self.progress.lock().stopping;
-            let live_bytes = MutexGuard::unlocked(progress, || database.live_bytes(go_on))?;
+        // The live bytes cannot be derived from `garbage_bytes`, which may be far too high, or too low after a restart.
+        let MergeState { garbage_bytes, counted, .. } = progress.merging;
+        if !counted.is_some_and(|(live_bytes, garbage_then)| garbage_then == garbage_bytes && live_bytes > budget_bytes)
+        {
+            let should_continue = |bytes| bytes <= budget_bytes && !self.progress.lock().stopping;
+            let live_bytes = MutexGuard::unlocked(progress, || database.live_bytes(should_continue))?;
             progress.merging.counted = Some((live_bytes, garbage_bytes));
-            if live_bytes <= room {
+            if live_bytes <= budget_bytes {
                 return Ok(());
             }
         }
         let message = format!(
-            "the disk has space to rewrite only {room} bytes, and more are in use: compact the history, or enlarge the \
+            "the disk has space to rewrite only {budget_bytes} bytes, and more are in use: compact the history, or enlarge the \
              disk"
         );
         Err(StorageError::Io { action: "defragment the history in", path: database.path().to_owned(), message })
@@ -215,11 +216,11 @@ mod tests {
         let history = with_garbage(&directory);
         assert!(history.usage().table_bytes > 4 * MIB);
         let mut progress = history.shared.progress.lock();
-        assert!(history.shared.check_room(&mut progress, MIB / 2).is_err());
-        assert!(history.shared.check_room(&mut progress, 2 * MIB).is_ok());
-        // RocksDB's own merges have freed this long ago.
+        assert!(history.shared.check_space(&mut progress, MIB / 2).is_err());
+        assert!(history.shared.check_space(&mut progress, 2 * MIB).is_ok());
+        // The counter includes garbage that RocksDB's own merges freed long ago.
         progress.merging.garbage_bytes = 4 * MIB;
-        assert!(history.shared.check_room(&mut progress, MIB / 2).is_err());
+        assert!(history.shared.check_space(&mut progress, MIB / 2).is_err());
     }
 
     #[test]
@@ -272,7 +273,7 @@ mod tests {
             history.usage().table_bytes / MIB
         };
         assert_eq!(reclaim(), 4, "nothing was compacted");
-        history.shared.progress.lock().merging = Merging { is_cleaning: false, ..Merging::new(true, 0) };
+        history.shared.progress.lock().merging = MergeState { is_cleaning: false, ..MergeState::new(true, 0) };
         assert_eq!(reclaim(), 1);
     }
 }

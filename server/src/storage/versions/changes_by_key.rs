@@ -1,5 +1,5 @@
-//! Finds the changes of a narrow interval among its own versions, which are adjacent on disk. The index would cost as
-//! much as all keys have changed, and would cost that again for each watch.
+//! Finds the changes of a narrow key interval by scanning its versions, which are adjacent on disk. Using the index
+//! would cost as much as the changes to all keys, and that again for each watch.
 
 use std::collections::BTreeMap;
 
@@ -7,21 +7,21 @@ use d_engine_proto::Revision;
 use rocksdb::ReadOptions;
 
 use super::database::Database;
-use super::history::{ChangesQuery, ENTRY_OVERHEAD_BYTES, Found, read_failed};
+use super::history::{ChangesPage, ChangesQuery, ENTRY_OVERHEAD_BYTES, read_failed};
 use super::{Change, KeyVersion, encoding};
 use crate::storage::StorageError;
 
 impl ChangesQuery<'_> {
-    /// As [`run`](Self::run), but only the changes returned count towards `bytes_max`. `None` if the interval is so large
-    /// that the index is cheaper.
-    pub(super) fn run_by_key(&self, database: &Database) -> Result<Option<Found>, StorageError> {
+    /// As [`run`](Self::run), but only the changes returned count towards `bytes_max`. `None` if the interval is so
+    /// large that the index is cheaper.
+    pub(super) fn run_by_key(&self, database: &Database) -> Result<Option<ChangesPage>, StorageError> {
         let (first, mut covered) = (*self.revisions.start(), *self.revisions.end());
         let (estimate, step_bytes) = (database.version_bytes(self.start, self.end), self.bytes_max.max(1) as u64);
         // Each step reads the whole interval, and at worst all of it is to be returned.
         if estimate.saturating_mul(estimate.div_ceil(step_bytes)) > database.index_bytes(first) {
             return Ok(None);
         }
-        // The estimate misses what is not flushed.
+        // The estimate does not include unflushed data.
         let mut scan_bytes_left = step_bytes.saturating_add(2 * estimate);
 
         let (lower, upper) = encoding::version_bounds(self.start, self.end);
@@ -56,7 +56,7 @@ impl ChangesQuery<'_> {
             iterator.next();
         }
         iterator.status().map_err(|error| read_failed(database, &error))?;
-        Ok(Some(Found::new(found.into_values().flatten().collect(), covered)))
+        Ok(Some(ChangesPage::new(found.into_values().flatten().collect(), covered)))
     }
 }
 

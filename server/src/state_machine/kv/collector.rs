@@ -1,5 +1,6 @@
-//! Picks the keys of a selection from candidates that come in any order. It keeps little more than the response needs,
-//! and fails with [`KvError::AnswerTooLarge`] instead of exceeding its [`Room`].
+//! Collects the result of a selection (an etcd range) from candidates that arrive in any order: filters, sorts and
+//! limits them. The collector holds little more than the response needs, and fails with [`KvError::AnswerTooLarge`]
+//! instead of exceeding its [`ReadBudget`].
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -11,41 +12,41 @@ use super::budget::{key_only, key_value};
 use super::error::KvError;
 use crate::storage::versions::{KeyVersion, VersionNumbers};
 
-/// What a key of a [`v1::Selected`] counts besides its key and value.
+/// The overhead that is counted for each key of a [`v1::Selected`], besides the key and the value.
 const SELECTED_KEY_BYTES: usize = 64;
 
-/// The memory that a read may take. What it shares with the current store does not count.
+/// The memory budget of a read. Versions that are shared with the current store are not charged.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Room {
-    /// Beyond this, the read fails.
+pub(crate) struct ReadBudget {
+    /// The read fails if it needs more than this.
     pub(crate) bytes_max: usize,
-    /// Beyond this, values are [deferred](Picked::deferred).
+    /// Once the read holds this much, further values are [deferred](CollectedRange::deferred).
     pub(crate) defer_after_bytes: usize,
 }
 
-impl Room {
-    /// No value is deferred.
+impl ReadBudget {
+    /// A budget that defers no values.
     pub(crate) const fn of(bytes_max: usize) -> Self {
         Self { bytes_max, defer_after_bytes: usize::MAX }
     }
 }
 
-/// The result of a selection, still to be encoded.
+/// The result of a selection, before it is encoded.
 #[derive(Clone, Default)]
-pub(crate) struct Picked {
+pub(crate) struct CollectedRange {
     pub(crate) versions: Vec<KeyVersion>,
-    /// The versions whose values were left in the history, in ascending order: the place in `versions`, and the bytes
-    /// of the value.
+    /// The versions whose values are still to be loaded from the history: the index in `versions`, in ascending order,
+    /// and the length of the value.
     pub(crate) deferred: VecDeque<(usize, usize)>,
     /// Bytes of the versions that are not shared with the current store.
     pub(crate) own_bytes: usize,
-    /// Keys in the range, whatever the filters and the limit.
+    /// The number of keys in the range, ignoring the filters and the limit.
     pub(crate) count: u64,
     pub(crate) more: bool,
 }
 
-impl Picked {
-    /// The same as a message, and its size. No value may be deferred.
+impl CollectedRange {
+    /// Converts the result to a message, and also returns its size. Requires that no value is deferred.
     pub(crate) fn into_selected(self, keys_only: bool, bytes_max: usize) -> Result<(v1::Selected, usize), KvError> {
         debug_assert!(self.deferred.is_empty());
         let bytes_of = |version: &KeyVersion| {
@@ -60,61 +61,72 @@ impl Picked {
     }
 }
 
-pub(super) struct Picker<'a> {
+/// Keeps the best candidates for one selection, up to its limit.
+pub(super) struct RangeCollector<'a> {
     selection: &'a v1::Selection,
-    room: Room,
+    read_budget: ReadBudget,
     limit: usize,
-    /// The limit is lowered if the entries take much more than this.
+    /// A soft memory limit: `limit` is lowered if the entries take much more than this.
     enough_bytes: usize,
     entries: Vec<Entry>,
     /// The sum of [`Entry::bytes`].
     bytes: usize,
     is_sorted: bool,
-    /// Whether a candidate was dropped for the limit. Then the first `limit` entries are sorted, and no candidate after
-    /// the last of them can be picked.
+    /// Whether a candidate was dropped because of the limit. If so, the first `limit` entries are sorted, and no
+    /// candidate that sorts after them can be in the result.
     more: bool,
 }
 
 struct Entry {
     version: KeyVersion,
-    kind: Kind,
+    kind: EntryKind,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum EntryKind {
     /// Shared with the current store.
     Current,
-    /// Has all that the selection needs.
+    /// A past version, with every field that the selection needs.
     Past,
-    /// Lacks a value of this many bytes.
+    /// A past version without its value, which has this many bytes.
     Deferred(u32),
-    /// Has only its key and its `mod_revision`.
+    /// A past version of which only the key and the `mod_revision` are known, from the history's index.
     Indexed,
 }
 
 impl Entry {
     fn bytes(&self) -> usize {
-        size_of::<Self>() + if self.kind == Kind::Current { 0 } else { self.version.memory_bytes() }
+        size_of::<Self>() + if self.kind == EntryKind::Current { 0 } else { self.version.memory_bytes() }
     }
 }
 
-impl<'a> Picker<'a> {
-    pub(super) fn new(selection: &'a v1::Selection, room: Room) -> Self {
+impl<'a> RangeCollector<'a> {
+    pub(super) fn new(selection: &'a v1::Selection, read_budget: ReadBudget) -> Self {
         let limit = match selection.limit {
             0 => usize::MAX,
             limit => usize::try_from(limit).unwrap_or(usize::MAX),
         };
         let is_sorted = selection.order() == SelectionOrder::Key;
-        Self { selection, room, limit, enough_bytes: usize::MAX, entries: Vec::new(), bytes: 0, is_sorted, more: false }
+        Self {
+            selection,
+            read_budget,
+            limit,
+            enough_bytes: usize::MAX,
+            entries: Vec::new(),
+            bytes: 0,
+            is_sorted,
+            more: false,
+        }
     }
 
-    /// For a caller that can ask again: may pick fewer keys than the limit once they take `enough_bytes`.
+    /// For a caller that can continue with another read: may collect fewer keys than the limit once they take
+    /// `enough_bytes`.
     pub(super) fn partial(selection: &'a v1::Selection, enough_bytes: usize) -> Self {
-        Self { enough_bytes, ..Self::new(selection, Room::of(usize::MAX)) }
+        Self { enough_bytes, ..Self::new(selection, ReadBudget::of(usize::MAX)) }
     }
 
-    /// Adds versions of the current store, given in ascending order, before any other candidate. Calls `visit` for each
-    /// one that it looks at, and returns whether those were all.
+    /// Adds versions of the current store, which must be in ascending order and precede all other candidates. Calls
+    /// `visit` for each version that it examines, and returns whether it examined all of them.
     pub(super) fn add_current<'k>(
         &mut self,
         mut versions: impl DoubleEndedIterator<Item = &'k KeyVersion>,
@@ -134,14 +146,14 @@ impl<'a> Picker<'a> {
                 return Ok(false);
             }
             self.is_sorted = by_key;
-            self.push(Entry { version: version.clone(), kind: Kind::Current })?;
+            self.push(Entry { version: version.clone(), kind: EntryKind::Current })?;
         }
         Ok(true)
     }
 
-    /// Whether any version of this key could still be picked.
+    /// Whether any version of this key could still be in the result.
     pub(super) fn may_want(&self, key: &[u8]) -> bool {
-        match self.last_picked().filter(|_| self.selection.order() == SelectionOrder::Key) {
+        match self.last_collected().filter(|_| self.selection.order() == SelectionOrder::Key) {
             Some(last) => (key < last.key()) != self.selection.descending,
             None => !self.selection.count_only,
         }
@@ -156,13 +168,14 @@ impl<'a> Picker<'a> {
         self.push(self.entry_of_past(version))
     }
 
-    /// Whether the key and the `mod_revision` of a version decide if it is picked.
+    /// Whether the key and the `mod_revision` are enough to decide if a version is in the result.
     pub(super) fn decides_by_index(&self) -> bool {
         matches!(self.selection.order(), SelectionOrder::Key | SelectionOrder::ModRevision)
             && (self.selection.create_revision_min, self.selection.create_revision_max) == (0, 0)
     }
 
-    /// Adds a version that is [loaded](Self::load) only if it is picked. See [`decides_by_index`](Self::decides_by_index).
+    /// Adds a version that is [loaded](Self::load) only if it ends up in the result. Requires
+    /// [`decides_by_index`](Self::decides_by_index).
     pub(super) fn add_indexed(&mut self, key: &[u8], mod_revision: Revision) -> Result<(), KvError> {
         let numbers = VersionNumbers { create_revision: mod_revision, mod_revision, version: 1, lease: LeaseId(0) };
         let version = KeyVersion::new(key, &[], numbers);
@@ -170,51 +183,51 @@ impl<'a> Picker<'a> {
             return Ok(());
         }
         self.is_sorted = false;
-        self.push(Entry { version, kind: Kind::Indexed })
+        self.push(Entry { version, kind: EntryKind::Indexed })
     }
 
-    /// Completes the picked versions, after the last candidate.
+    /// Loads the missing data of the collected versions. Call this after the last candidate.
     pub(super) fn load<E: From<KvError>>(
         &mut self,
         read: impl Fn(&[u8], Revision) -> Result<KeyVersion, E>,
     ) -> Result<(), E> {
         self.trim();
         let mut complete_bytes = 0;
-        for place in 0..self.entries.len() {
+        for index in 0..self.entries.len() {
             if complete_bytes > self.enough_bytes {
-                self.limit = place;
+                self.limit = index;
                 break;
             }
-            let entry = &self.entries[place];
+            let entry = &self.entries[index];
             let is_needed = match entry.kind {
-                Kind::Indexed => true,
-                // Candidates that were dropped since may have made room.
-                Kind::Deferred(bytes) => self.has_room_for_value(bytes as usize),
-                Kind::Current | Kind::Past => false,
+                EntryKind::Indexed => true,
+                // Dropping candidates may have freed enough memory since.
+                EntryKind::Deferred(bytes) => self.value_fits(bytes as usize),
+                EntryKind::Current | EntryKind::Past => false,
             };
             if is_needed {
                 let loaded = self.entry_of_past(&read(entry.version.key(), entry.version.mod_revision)?);
                 let grown_bytes = loaded.bytes() - entry.bytes();
                 self.take(grown_bytes)?;
-                self.entries[place] = loaded;
+                self.entries[index] = loaded;
             }
-            complete_bytes += self.entries[place].bytes();
+            complete_bytes += self.entries[index].bytes();
         }
         Ok(())
     }
 
-    pub(super) fn finish(mut self, count: u64) -> Picked {
+    pub(super) fn finish(mut self, count: u64) -> CollectedRange {
         self.trim();
         let own_bytes = self.bytes - self.entries.len() * size_of::<Entry>();
         let (mut versions, mut deferred) = (Vec::with_capacity(self.entries.len()), VecDeque::new());
         for Entry { version, kind } in self.entries {
-            debug_assert!(kind != Kind::Indexed);
-            if let Kind::Deferred(bytes) = kind {
+            debug_assert!(kind != EntryKind::Indexed);
+            if let EntryKind::Deferred(bytes) = kind {
                 deferred.push_back((versions.len(), bytes as usize));
             }
             versions.push(version);
         }
-        Picked { versions, deferred, own_bytes, count, more: self.more }
+        CollectedRange { versions, deferred, own_bytes, count, more: self.more }
     }
 
     fn wants(&self, version: &KeyVersion) -> bool {
@@ -226,34 +239,34 @@ impl<'a> Picker<'a> {
         !selection.count_only
             && within(version.mod_revision, selection.mod_revision_min, selection.mod_revision_max)
             && within(version.create_revision, selection.create_revision_min, selection.create_revision_max)
-            && self.last_picked().is_none_or(|last| compare(selection, version, last).is_lt())
+            && self.last_collected().is_none_or(|last| compare(selection, version, last).is_lt())
     }
 
-    fn last_picked(&self) -> Option<&KeyVersion> {
+    fn last_collected(&self) -> Option<&KeyVersion> {
         self.more.then(|| &self.entries[self.limit - 1].version)
     }
 
-    fn has_room_for_value(&self, bytes: usize) -> bool {
-        self.bytes + bytes <= self.room.defer_after_bytes
+    fn value_fits(&self, bytes: usize) -> bool {
+        self.bytes + bytes <= self.read_budget.defer_after_bytes
     }
 
     fn entry_of_past(&self, version: &KeyVersion) -> Entry {
         let is_compared = self.selection.order() == SelectionOrder::Value;
         if !is_compared && self.selection.keys_only {
-            return Entry { version: version.without_value(), kind: Kind::Past };
+            return Entry { version: version.without_value(), kind: EntryKind::Past };
         }
         match u32::try_from(version.value().len()) {
-            Ok(bytes @ 1..) if !is_compared && !self.has_room_for_value(bytes as usize) => {
-                Entry { version: version.without_value(), kind: Kind::Deferred(bytes) }
+            Ok(bytes @ 1..) if !is_compared && !self.value_fits(bytes as usize) => {
+                Entry { version: version.without_value(), kind: EntryKind::Deferred(bytes) }
             }
-            _ => Entry { version: version.clone(), kind: Kind::Past },
+            _ => Entry { version: version.clone(), kind: EntryKind::Past },
         }
     }
 
     fn push(&mut self, entry: Entry) -> Result<(), KvError> {
         self.take(entry.bytes())?;
         self.entries.push(entry);
-        // Some slack, so that many candidates share one sort.
+        // Allow some slack, so that one sort serves many candidates.
         if self.entries.len() > self.limit.saturating_add(self.limit / 2) || self.bytes / 4 > self.enough_bytes {
             self.trim();
         }
@@ -262,14 +275,14 @@ impl<'a> Picker<'a> {
 
     fn take(&mut self, bytes: usize) -> Result<(), KvError> {
         self.bytes += bytes;
-        if self.bytes > self.room.bytes_max { Err(KvError::AnswerTooLarge) } else { Ok(()) }
+        if self.bytes > self.read_budget.bytes_max { Err(KvError::AnswerTooLarge) } else { Ok(()) }
     }
 
     /// Sorts the entries, and drops those beyond the limit.
     fn trim(&mut self) {
         if !self.is_sorted {
             let selection = self.selection;
-            // This sort only merges what is sorted already.
+            // The stable sort only merges the runs that are already sorted.
             self.entries.sort_by(|a, b| compare(selection, &a.version, &b.version));
             self.is_sorted = true;
         }
@@ -288,7 +301,7 @@ impl<'a> Picker<'a> {
     }
 }
 
-/// Ties are in ascending order of keys, also in a descending selection.
+/// The sort order of a selection. Ties are broken by ascending key, even in a descending selection.
 fn compare(selection: &v1::Selection, a: &KeyVersion, b: &KeyVersion) -> Ordering {
     let ascending = match selection.order() {
         SelectionOrder::Key => a.key().cmp(b.key()),

@@ -1,7 +1,7 @@
 //! A sorted array of keyed items: one node of the B+ tree [`Keys`](super::keys::Keys).
 //!
-//! A search compares eight-byte prefixes that lie side by side, and hardly ever touches a key itself, which would be a
-//! cache miss. If all keys begin alike, as in `/registry/pods/…`, the prefix starts after the shared part.
+//! A search compares eight-byte key prefixes in a contiguous array, and rarely reads a key itself, which would be a
+//! cache miss. If all keys share their first bytes, as in `/registry/pods/…`, the prefixes start after the shared part.
 
 use std::ops::{Deref, DerefMut, Range};
 
@@ -9,30 +9,30 @@ use smallvec::SmallVec;
 
 use crate::storage::versions::prefix;
 
-/// The most items in a run. With this number, a leaf takes nearly all of an allocation of 640 bytes.
+/// The maximum number of items in a node. With this number, a leaf nearly fills an allocation of 640 bytes.
 pub(super) const ITEMS_MAX: usize = 36;
 
-/// A key that is inserted before at most this many greater ones counts as one that came a little late. With a larger
-/// number, runs would be less full when keys come in any order.
+/// An insertion before at most this many greater keys still counts as sequential. With a larger number, nodes would be
+/// less full when keys arrive in random order.
 const LATE_MAX: usize = 8;
 
-/// An item of a run.
+/// An item of a node.
 pub(super) trait Keyed {
     fn key(&self) -> &[u8];
 }
 
-/// Derefs to its items, whose keys must not be changed.
+/// The sorted items of a node. Derefs to a slice, through which the keys must not be changed.
 #[derive(Clone)]
-pub(super) struct Run<T> {
-    /// All keys have at least this many first bytes in common.
+pub(super) struct NodeItems<T> {
+    /// All keys have a common prefix of at least this length.
     shared: usize,
-    /// The [`prefix`] of each key after the bytes in common; the greatest number after the last one.
+    /// The [`prefix`] of each key after the shared bytes. Unused slots hold `u64::MAX`.
     prefixes: [u64; ITEMS_MAX],
     items: SmallVec<[T; ITEMS_MAX]>,
 }
 
-impl<T: Keyed> Run<T> {
-    /// Where the key is, or where it belongs.
+impl<T: Keyed> NodeItems<T> {
+    /// Binary search: the index of the key, or the index at which to insert it.
     pub(super) fn find(&self, key: &[u8]) -> Result<usize, usize> {
         let mut rest = key;
         if self.shared > 0
@@ -50,8 +50,8 @@ impl<T: Keyed> Run<T> {
         if candidates.first() != Some(&wanted) {
             return Err(first);
         }
-        let alike = candidates.iter().take_while(|prefix| **prefix == wanted).count();
-        let found = self[first..first + alike].binary_search_by(|item| item.key().cmp(key));
+        let equal_prefixes = candidates.iter().take_while(|prefix| **prefix == wanted).count();
+        let found = self[first..first + equal_prefixes].binary_search_by(|item| item.key().cmp(key));
         found.map(|at| first + at).map_err(|at| first + at)
     }
 
@@ -59,10 +59,11 @@ impl<T: Keyed> Run<T> {
         self.len() == ITEMS_MAX
     }
 
-    /// Inserts an item where it belongs. A full run is split, and its right half is returned.
+    /// Inserts an item at its sorted position `at`. A full node is split, and its right half is returned.
     pub(super) fn insert(&mut self, at: usize, item: T) -> Option<Self> {
         if self.is_full() {
-            // Split at the new key if keys come in order, or a little late: that leaves full runs, or nearly full ones.
+            // For sequential or nearly sequential keys, split at the new key: that leaves the left node full or nearly
+            // full.
             let middle = if at + LATE_MAX >= ITEMS_MAX { at } else { ITEMS_MAX / 2 };
             let mut right = self.split_off(middle);
             let (half, at) = if at < middle { (self, at) } else { (&mut right, at - middle) };
@@ -72,7 +73,7 @@ impl<T: Keyed> Run<T> {
         self.prefixes.copy_within(at..ITEMS_MAX - 1, at + 1);
         self.items.insert(at, item);
         self.prefixes[at] = self.prefix_of(at);
-        self.tell_apart();
+        self.update_shared_prefix();
         None
     }
 
@@ -82,31 +83,31 @@ impl<T: Keyed> Run<T> {
         self.items.remove(at)
     }
 
-    /// Removes the items at these places.
-    pub(super) fn remove_all(&mut self, places: Range<usize>) {
-        self.prefixes.copy_within(places.end.., places.start);
-        self.prefixes[ITEMS_MAX - places.len()..].fill(u64::MAX);
-        self.items.drain(places);
+    /// Removes the items in this index range.
+    pub(super) fn remove_all(&mut self, range: Range<usize>) {
+        self.prefixes.copy_within(range.end.., range.start);
+        self.prefixes[ITEMS_MAX - range.len()..].fill(u64::MAX);
+        self.items.drain(range);
     }
 
-    /// Appends the items of the next run; both must fit into one.
+    /// Appends the items of the right sibling. All items must fit into one node.
     pub(super) fn append(&mut self, next: Self) {
         self.items.extend(next.items);
         self.set_shared(0);
-        self.tell_apart();
+        self.update_shared_prefix();
     }
 
     fn split_off(&mut self, at: usize) -> Self {
         let mut right = Self { items: self.items.drain(at..).collect(), ..Self::default() };
         for half in [&mut *self, &mut right] {
             half.set_shared(0);
-            half.tell_apart();
+            half.update_shared_prefix();
         }
         right
     }
 
-    /// Makes the prefixes start after the bytes that the keys have in common, if they are not all different otherwise.
-    fn tell_apart(&mut self) {
+    /// Makes the prefixes start after the bytes that all keys share, unless the keys' first eight bytes already differ.
+    fn update_shared_prefix(&mut self) {
         if self.shared == 0 && self.prefixes[..self.len()].windows(2).all(|two| two[0] != two[1]) {
             return;
         }
@@ -129,13 +130,13 @@ impl<T: Keyed> Run<T> {
     }
 }
 
-impl<T> Default for Run<T> {
+impl<T> Default for NodeItems<T> {
     fn default() -> Self {
         Self { shared: 0, prefixes: [u64::MAX; ITEMS_MAX], items: SmallVec::new() }
     }
 }
 
-impl<T> Deref for Run<T> {
+impl<T> Deref for NodeItems<T> {
     type Target = [T];
 
     fn deref(&self) -> &[T] {
@@ -143,7 +144,7 @@ impl<T> Deref for Run<T> {
     }
 }
 
-impl<T> DerefMut for Run<T> {
+impl<T> DerefMut for NodeItems<T> {
     fn deref_mut(&mut self) -> &mut [T] {
         &mut self.items
     }

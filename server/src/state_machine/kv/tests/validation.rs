@@ -1,4 +1,4 @@
-//! Every rule for requests: what breaks it, the message, and what is just within it.
+//! Every validation rule: a request that violates it, the error message, and a request that just passes.
 
 use bytes::Bytes;
 use d_engine_proto::v1::{self, command::Command, compare, txn_operation::Operation};
@@ -45,7 +45,7 @@ fn keys_have_at_least_one_and_at_most_the_bound_of_bytes_everywhere() {
     for (key, message) in bad {
         let swap = v1::CompareAndSwapRequest { key: Bytes::copy_from_slice(key), ..Default::default() };
         let compare = v1::TxnRequest { compare: vec![compare_version(key)], ..Default::default() };
-        let refusals = [
+        let rejections = [
             check_put(put(key, b"")),
             check(Command::Delete(delete(key))),
             check(Command::CompareAndSwap(swap)),
@@ -56,10 +56,10 @@ fn keys_have_at_least_one_and_at_most_the_bound_of_bytes_everywhere() {
             validate_get(&get(key)),
             validate_get_many(&v1::GetManyRequest { keys: vec![Bytes::copy_from_slice(key)], read: None }),
         ];
-        for refusal in refusals {
-            let refusal = refusal.unwrap_err();
-            assert!(refusal.to_string().ends_with(message), "{refusal}");
-            assert_eq!(refusal.code(), ErrorCode::InvalidArgument);
+        for rejection in rejections {
+            let rejection = rejection.unwrap_err();
+            assert!(rejection.to_string().ends_with(message), "{rejection}");
+            assert_eq!(rejection.code(), ErrorCode::InvalidArgument);
         }
     }
     assert_eq!(check_put(put(&longest_key(), b"")), Ok(()));
@@ -69,14 +69,14 @@ fn keys_have_at_least_one_and_at_most_the_bound_of_bytes_everywhere() {
 #[test]
 fn a_range_must_be_given_and_end_after_its_start() {
     for (start, end) in [(&b"b"[..], &b"a"[..]), (b"a", b"a"), (b"a\0", b"a")] {
-        let refusals = [
+        let rejections = [
             validate_range(&range(start, end)),
             check(Command::DeleteRange(delete_range(start, end))),
             check_txn(txn(vec![Operation::Range(range(start, end))])),
             check_txn(txn(vec![Operation::DeleteRange(delete_range(start, end))])),
         ];
-        for refusal in refusals {
-            assert!(matches!(refusal, Err(KvError::RangeReversed { .. })), "{refusal:?}");
+        for rejection in rejections {
+            assert!(matches!(rejection, Err(KvError::RangeReversed { .. })), "{rejection:?}");
         }
     }
     let both_ends = validate_range(&range(b"b\xff", b"a")).unwrap_err().to_string();
@@ -142,9 +142,9 @@ fn operations_of_a_transaction_are_counted_with_comparisons_and_nested_ones() {
     };
     let most = usize::try_from(limits::TXN_OPERATIONS_MAX).unwrap();
     assert_eq!(check_txn(request(most - 3)), Ok(()));
-    let refusal = check_txn(request(most - 2)).unwrap_err();
-    assert_eq!(refusal, KvError::TooManyOperations { operations: limits::TXN_OPERATIONS_MAX + 1 });
-    assert!(refusal.to_string().contains("129 operations"), "{refusal}");
+    let rejection = check_txn(request(most - 2)).unwrap_err();
+    assert_eq!(rejection, KvError::TooManyOperations { operations: limits::TXN_OPERATIONS_MAX + 1 });
+    assert!(rejection.to_string().contains("129 operations"), "{rejection}");
 }
 
 #[test]
@@ -163,7 +163,7 @@ fn two_puts_of_a_key_are_refused_unless_only_one_can_take_effect() {
         let (then, otherwise) = (operations(vec![put_a()]), operations(vec![put_a(), put_b()]));
         Operation::Txn(v1::TxnRequest { then, otherwise, ..Default::default() })
     };
-    let refused = [
+    let rejected = [
         vec![put_a(), put_a()],
         vec![put_a(), Operation::Delete(delete(b"a")), put_a()],
         vec![put_a(), either()],
@@ -171,11 +171,11 @@ fn two_puts_of_a_key_are_refused_unless_only_one_can_take_effect() {
         vec![either(), either()],
         vec![either(), Operation::Txn(txn(vec![Operation::Txn(txn(vec![put_b()]))]))],
     ];
-    for branch in refused {
-        let refusal = check_txn(txn(branch.clone()));
-        assert!(matches!(refusal, Err(KvError::TwoPuts { .. })), "{branch:?}");
+    for branch in rejected {
+        let rejection = check_txn(txn(branch.clone()));
+        assert!(matches!(rejection, Err(KvError::TwoPuts { .. })), "{branch:?}");
         let otherwise = v1::TxnRequest { otherwise: operations(branch), ..Default::default() };
-        assert_eq!(check_txn(otherwise), refusal);
+        assert_eq!(check_txn(otherwise), rejection);
     }
     assert_eq!(
         check_txn(txn(vec![put_a(), put_a()])).unwrap_err().to_string(),
@@ -223,8 +223,8 @@ fn a_key_is_attached_to_one_lease_and_times_to_live_have_bounds() {
         assert_eq!(grant(ttl_ms, 0).is_ok(), ttl_ms != 0, "a grant without a time to live means nothing");
     }
     for ttl_ms in [min - 1, max + 1] {
-        let refused = Err(KvError::TtlOutOfBounds { ttl_ms, min_ms: min, max_ms: max });
-        assert_eq!((with_ttl(ttl_ms), grant(ttl_ms, 0)), (refused.clone(), refused));
+        let rejected = Err(KvError::TtlOutOfBounds { ttl_ms, min_ms: min, max_ms: max });
+        assert_eq!((with_ttl(ttl_ms), grant(ttl_ms, 0)), (rejected.clone(), rejected));
     }
     let (min, max) = (limits::SESSION_TTL_MS_MIN, limits::SESSION_TTL_MS_MAX);
     for (ttl_ms, fits) in [(0, true), (min - 1, false), (min, true), (max, true), (max + 1, false)] {

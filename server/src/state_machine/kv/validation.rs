@@ -1,8 +1,8 @@
-//! The checks of requests. One that passes them can be applied or read without surprise; one that fails them is refused
-//! before it costs a log entry.
+//! Request validation. A valid request is safe to apply or to read, and an invalid one is rejected before it costs a
+//! log entry.
 //!
-//! Commands are checked again when they are applied, since the log may hold what another version let through. A rule
-//! is therefore part of what every replica must agree on: changing one needs care in a cluster of mixed versions.
+//! Commands are validated again when they are applied, since the log may have commands that another version accepted.
+//! All replicas must therefore agree on these rules: changing one needs care in a cluster of mixed versions.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -18,18 +18,19 @@ use super::etcd_txn;
 const LEASE_TTL_MS: RangeInclusive<u64> = limits::LEASE_TTL_MS_MIN..=limits::LEASE_TTL_MS_MAX;
 const SESSION_TTL_MS: RangeInclusive<u64> = limits::SESSION_TTL_MS_MIN..=limits::SESSION_TTL_MS_MAX;
 
-/// The greatest lease id that a client may choose. The store's own ids are greater than all that were ever used: this
-/// leaves it enough.
+/// The greatest lease ID that a client may choose. The store assigns IDs above all that were ever used, and this limit
+/// leaves it enough of them.
 pub(super) const CHOSEN_LEASE_MAX: u64 = u64::MAX / 2;
 
 /// The greatest revision to which a store can be raised. Every JSON reader represents numbers below 2^53 exactly, and
 /// this leaves as many revisions to be issued.
 pub(super) const RAISED_REVISION_MAX: u64 = 1 << 52;
 
-/// Checks a command before it is proposed. Its session, if it has one, belongs beside the request, not in it.
+/// Validates a command before it is proposed. Its session, if any, must be set on the command, and not inside the
+/// request.
 ///
 /// # Errors
-/// The first rule broken.
+/// The first validation error.
 pub fn validate(command: &v1::Command) -> Result<(), KvError> {
     let session = command.session.as_ref();
     match required(command.command.as_ref(), "command")? {
@@ -69,35 +70,35 @@ pub fn validate(command: &v1::Command) -> Result<(), KvError> {
             validate_id(revoke.lease, "lease")
         }
         Command::LeaseRenewals(_) | Command::LeaseReview(_) | Command::Tick(_) | Command::StateCheck(_) => {
-            refuse_session(session)
+            reject_session(session)
         }
         Command::Forget(forget) => {
-            refuse_session(session)?;
+            reject_session(session)?;
             if forget.raise && forget.before > RAISED_REVISION_MAX {
                 return Err(KvError::RevisionTooLarge { requested: Revision(forget.before) });
             }
             Ok(())
         }
         Command::SessionRegister(register) => {
-            refuse_session(session)?;
+            reject_session(session)?;
             if register.ttl_ms == 0 { Ok(()) } else { validate_ttl(register.ttl_ms, SESSION_TTL_MS) }
         }
         Command::SessionRenew(renew) => {
-            refuse_session(session)?;
+            reject_session(session)?;
             validate_id(renew.session, "session")
         }
         Command::SessionClose(close) => {
-            refuse_session(session)?;
+            reject_session(session)?;
             validate_id(close.session, "session")
         }
         Command::Plan(planned) => {
-            refuse_session(session)?;
+            reject_session(session)?;
             etcd_txn::validate(planned)
         }
-        // Its own rules depend on the users that there are.
-        Command::Access(_) => refuse_session(session),
+        // Further validation depends on the existing users and roles, so it happens when the change is applied.
+        Command::Access(_) => reject_session(session),
         Command::Compact(compact) => {
-            refuse_session(session)?;
+            reject_session(session)?;
             match required(compact.target.as_ref(), "target")? {
                 compact_request::Target::Revision(_) => Ok(()),
                 compact_request::Target::OlderThanMs(_) | compact_request::Target::RaiseTo(_) => {
@@ -108,8 +109,8 @@ pub fn validate(command: &v1::Command) -> Result<(), KvError> {
     }
 }
 
-/// As [`validate`], for a put that was read field by field.
-pub(super) fn validate_usual_put(put: &Put<'_>) -> Result<(), KvError> {
+/// As [`validate`], for a put that the fast path has decoded.
+pub(super) fn validate_simple_put(put: &Put<'_>) -> Result<(), KvError> {
     validate_session(put.call.as_ref().map(|(session, _)| session), None)?;
     validate_key(put.key, "key")
 }
@@ -117,7 +118,7 @@ pub(super) fn validate_usual_put(put: &Put<'_>) -> Result<(), KvError> {
 /// Checks the renewal of one lease.
 ///
 /// # Errors
-/// The first rule broken.
+/// The first validation error.
 pub fn validate_lease_renew(renew: &v1::LeaseRenewRequest) -> Result<(), KvError> {
     validate_id(renew.lease, "lease")
 }
@@ -125,7 +126,7 @@ pub fn validate_lease_renew(renew: &v1::LeaseRenewRequest) -> Result<(), KvError
 /// Checks a read of one lease.
 ///
 /// # Errors
-/// The first rule broken.
+/// The first validation error.
 pub fn validate_lease_time_to_live(request: &v1::LeaseTimeToLiveRequest) -> Result<(), KvError> {
     validate_id(request.lease, "lease")?;
     validate_lease_read(request.read.as_ref())
@@ -134,15 +135,15 @@ pub fn validate_lease_time_to_live(request: &v1::LeaseTimeToLiveRequest) -> Resu
 /// Checks a listing of leases.
 ///
 /// # Errors
-/// The first rule broken.
+/// The first validation error.
 pub fn validate_lease_list(request: &v1::LeaseListRequest) -> Result<(), KvError> {
     validate_lease_read(request.read.as_ref())
 }
 
-/// Checks a compaction, which may name an age: the log takes revisions only.
+/// Checks a compaction request. The request may give an age, although the log accepts only revisions.
 ///
 /// # Errors
-/// The first rule broken.
+/// The first validation error.
 pub fn validate_compact(request: &v1::CompactRequest) -> Result<(), KvError> {
     required(request.target.as_ref(), "target").map(drop)
 }
@@ -150,7 +151,7 @@ pub fn validate_compact(request: &v1::CompactRequest) -> Result<(), KvError> {
 /// Checks a read of one key.
 ///
 /// # Errors
-/// The first rule broken.
+/// The first validation error.
 pub fn validate_get(get: &v1::GetRequest) -> Result<(), KvError> {
     validate_key(&get.key, "key")?;
     validate_read(get.read.as_ref())
@@ -159,7 +160,7 @@ pub fn validate_get(get: &v1::GetRequest) -> Result<(), KvError> {
 /// Checks a read of several keys.
 ///
 /// # Errors
-/// The first rule broken.
+/// The first validation error.
 pub fn validate_get_many(get: &v1::GetManyRequest) -> Result<(), KvError> {
     let keys = get.keys.len() as u64;
     if keys > limits::GET_MANY_KEYS_MAX {
@@ -172,7 +173,7 @@ pub fn validate_get_many(get: &v1::GetManyRequest) -> Result<(), KvError> {
 /// Checks a read of an interval.
 ///
 /// # Errors
-/// The first rule broken.
+/// The first validation error.
 pub fn validate_range(range: &v1::RangeRequest) -> Result<(), KvError> {
     validate_range_bounds(range.range.as_ref())?;
     validate_enum::<v1::RangeOrder>(range.order, "order")?;
@@ -185,7 +186,7 @@ pub fn validate_range(range: &v1::RangeRequest) -> Result<(), KvError> {
 /// Checks a transaction, whether it writes or not.
 ///
 /// # Errors
-/// The first rule broken.
+/// The first validation error.
 pub fn validate_txn(txn: &v1::TxnRequest) -> Result<(), KvError> {
     let operations = count_operations(txn, 1)?;
     if operations > limits::TXN_OPERATIONS_MAX {
@@ -199,7 +200,7 @@ pub fn validate_txn(txn: &v1::TxnRequest) -> Result<(), KvError> {
     keys_put(txn).map(drop)
 }
 
-/// Whether a transaction cannot write, whichever branches are taken: it is served as a read and proposes nothing.
+/// Whether no branch of a transaction writes. Such a transaction is served as a read, without a log entry.
 #[must_use]
 pub fn is_read_only(txn: &v1::TxnRequest) -> bool {
     txn.then.iter().chain(&txn.otherwise).all(|operation| match &operation.operation {
@@ -217,7 +218,7 @@ pub(super) fn required<T>(message: Option<T>, field: &'static str) -> Result<T, 
 /// Checks a key.
 ///
 /// # Errors
-/// An empty key, or one that is too long.
+/// If the key is empty or too long.
 pub(crate) fn validate_key(key: &[u8], field: &'static str) -> Result<(), KvError> {
     match key.len() as u64 {
         0 => Err(KvError::EmptyKey { field }),
@@ -253,25 +254,24 @@ fn validate_ttl(ttl_ms: u64, bounds: RangeInclusive<u64>) -> Result<(), KvError>
     Err(KvError::TtlOutOfBounds { ttl_ms, min_ms: *bounds.start(), max_ms: *bounds.end() })
 }
 
-/// Neither leases nor sessions have the id 0.
+/// Neither leases nor sessions have the ID 0.
 fn validate_id(id: u64, field: &'static str) -> Result<(), KvError> {
     if id == 0 { Err(KvError::Missing { field }) } else { Ok(()) }
 }
 
-/// Checks the session of a command that may have one. In the request itself a session would have no effect, so it is
-/// refused.
+/// Validates the optional session of a command. A session inside the request would have no effect, so it is rejected.
 fn validate_session(session: Option<&v1::SessionCall>, in_request: Option<v1::SessionCall>) -> Result<(), KvError> {
-    refuse_session(in_request.as_ref())?;
+    reject_session(in_request.as_ref())?;
     let Some(call) = session else { return Ok(()) };
     validate_id(call.session, "session")?;
     validate_id(call.sequence, "sequence")
 }
 
-fn refuse_session(session: Option<&v1::SessionCall>) -> Result<(), KvError> {
+fn reject_session(session: Option<&v1::SessionCall>) -> Result<(), KvError> {
     if session.is_some() { Err(KvError::MisplacedSession) } else { Ok(()) }
 }
 
-/// Refuses a past revision: the history does not have the leases.
+/// Rejects a past revision, because the history does not keep old versions of leases.
 fn validate_lease_read(read: Option<&v1::ReadOptions>) -> Result<(), KvError> {
     if read.is_some_and(|read| read.revision != 0) {
         return Err(KvError::PastLeases);
@@ -279,8 +279,8 @@ fn validate_lease_read(read: Option<&v1::ReadOptions>) -> Result<(), KvError> {
     validate_read(read)
 }
 
-/// An interval must be named, even that of all keys: a forgotten field must not delete the store. Its ends may be
-/// longer than a key.
+/// Requires an explicit range, even for all keys, so that a forgotten field cannot delete the store. The bounds may be
+/// longer than the key size limit.
 fn validate_range_bounds(range: Option<&v1::KeyRange>) -> Result<(), KvError> {
     let v1::KeyRange { start, end } = required(range, "range")?;
     if !end.is_empty() && end <= start {
@@ -302,8 +302,8 @@ fn has_options(read: Option<&v1::ReadOptions>) -> bool {
     read.is_some_and(|read| *read != v1::ReadOptions::default())
 }
 
-/// Comparisons and operations, nested ones included. Must come first: nothing else may recurse into a request before
-/// its depth is known.
+/// Counts comparisons and operations, including nested ones. Must run first: no other check may recurse into a request
+/// before its depth is validated.
 fn count_operations(txn: &v1::TxnRequest, depth: u64) -> Result<u64, KvError> {
     if depth > limits::TXN_DEPTH_MAX {
         return Err(KvError::NestedTooDeep);
@@ -322,32 +322,32 @@ fn validate_branches(txn: &v1::TxnRequest) -> Result<(), KvError> {
     for operation in txn.then.iter().chain(&txn.otherwise) {
         match required(operation.operation.as_ref(), "operation")? {
             Operation::Put(put) => {
-                refuse_session(put.session.as_ref())?;
+                reject_session(put.session.as_ref())?;
                 validate_put(put)?;
             }
             Operation::Get(get) => {
-                refuse_options(get.read.as_ref())?;
+                reject_options(get.read.as_ref())?;
                 validate_get(get)?;
             }
             Operation::Range(range) => {
-                refuse_options(range.read.as_ref())?;
+                reject_options(range.read.as_ref())?;
                 validate_range(range)?;
             }
             Operation::Delete(delete) => {
-                refuse_session(delete.session.as_ref())?;
+                reject_session(delete.session.as_ref())?;
                 validate_key(&delete.key, "key")?;
             }
             Operation::DeleteRange(delete) => {
-                refuse_session(delete.session.as_ref())?;
+                reject_session(delete.session.as_ref())?;
                 validate_range_bounds(delete.range.as_ref())?;
             }
             Operation::Increment(increment) => {
-                refuse_session(increment.session.as_ref())?;
+                reject_session(increment.session.as_ref())?;
                 validate_increment(increment)?;
             }
             Operation::Txn(nested) => {
-                refuse_session(nested.session.as_ref())?;
-                refuse_options(nested.read.as_ref())?;
+                reject_session(nested.session.as_ref())?;
+                reject_options(nested.read.as_ref())?;
                 validate_branches(nested)?;
             }
         }
@@ -361,7 +361,7 @@ fn validate_compare(compare: &v1::Compare) -> Result<(), KvError> {
     required(compare.target.as_ref(), "target of a comparison").map(drop)
 }
 
-fn refuse_options(read: Option<&v1::ReadOptions>) -> Result<(), KvError> {
+fn reject_options(read: Option<&v1::ReadOptions>) -> Result<(), KvError> {
     if has_options(read) { Err(KvError::MisplacedReadOptions) } else { Ok(()) }
 }
 

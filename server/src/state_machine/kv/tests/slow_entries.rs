@@ -24,7 +24,7 @@ fn fill() -> CommittedEntry {
 fn an_entry_that_deletes_many_keys_is_told_from_others() {
     let mut store = Store::default();
     store.apply(&fill());
-    let takes_long = |command: Command| store.takes_long(&entry(2, &[v1::Command::from(command)]));
+    let is_slow_to_apply = |command: Command| store.is_slow_to_apply(&entry(2, &[v1::Command::from(command)]));
     for (end, is_long) in [(&b""[..], true), (b"\0\0\x01", false)] {
         let deletion = delete_range(b"\0", end);
         let step = Step::Delete(v1::PlanDeletion { range: deletion.range.clone(), return_previous: false });
@@ -37,17 +37,17 @@ fn an_entry_that_deletes_many_keys_is_told_from_others() {
             Command::Plan(plan(step.clone())),
             Command::Plan(plan(Step::Plan(plan(step)))),
         ] {
-            assert_eq!(takes_long(command.clone()), is_long, "{command:?}");
+            assert_eq!(is_slow_to_apply(command.clone()), is_long, "{command:?}");
         }
     }
     let review = |renewed_deadline_ns| {
         let reviewed = v1::ReviewedLease { lease: LEASE, deadline_ns: 1, renewed_deadline_ns };
         Command::LeaseReview(v1::LeaseReview { term: 1, leases: vec![reviewed] })
     };
-    assert!(takes_long(Command::LeaseRevoke(v1::LeaseRevokeRequest { lease: LEASE, session: None })));
-    assert_eq!([0, 2].map(|renewed| takes_long(review(renewed))), [true, false]);
-    assert!(!takes_long(Command::Put(put(b"k", b"v"))));
-    assert_eq!([59, 61].map(|s| store.takes_long(&entry_at(2, Duration::from_secs(s), &[]))), [false, true]);
+    assert!(is_slow_to_apply(Command::LeaseRevoke(v1::LeaseRevokeRequest { lease: LEASE, session: None })));
+    assert_eq!([0, 2].map(|renewed| is_slow_to_apply(review(renewed))), [true, false]);
+    assert!(!is_slow_to_apply(Command::Put(put(b"k", b"v"))));
+    assert_eq!([59, 61].map(|s| store.is_slow_to_apply(&entry_at(2, Duration::from_secs(s), &[]))), [false, true]);
 }
 
 #[test]

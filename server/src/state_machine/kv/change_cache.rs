@@ -1,0 +1,258 @@
+//! An in-memory cache of the most recent changes, for watches and for reads at a past revision.
+//!
+//! The cache is limited in bytes, with a much lower limit while the store is idle. A reader that is too slow finds the
+//! changes in the history instead.
+//!
+//! An *oversized* entry, which exceeds the limit by itself (such as the deletion of the whole store), evicts no other
+//! entry. The cache owns it only until the next entry arrives, but keeps a weak reference for as long as the history or
+//! a watch holds it: reading it from disk would allocate its memory again for each reader.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Weak};
+
+use d_engine_proto::Revision;
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::storage::versions::{Change, KeyVersion};
+
+/// The limit on the cached keys and values. Current values are shared with the store, so they are in memory anyway.
+const CACHE_BYTES_MAX: usize = 32 << 20;
+/// The limit while the store is idle. It is not zero, so that a watch that reconnects needs no disk read.
+const IDLE_BYTES_MAX: usize = 1 << 20;
+/// A store is idle while fewer bytes are added and read between two calls of [`ChangeCache::take_idle`].
+const BUSY_BYTES_MIN: usize = IDLE_BYTES_MAX / 4;
+/// Memory overhead of a change, besides its key and values.
+const CHANGE_OVERHEAD_BYTES: usize = 256;
+
+/// The changes of the most recent log entries. The oldest are evicted first.
+pub(super) struct ChangeCache {
+    state: Mutex<State>,
+    bytes_max: usize,
+}
+
+struct State {
+    /// One item for each log entry that changed a key, in revision order.
+    entries: VecDeque<Entry>,
+    bytes: usize,
+    /// The cache has every change after this revision, except for oversized entries.
+    after: Revision,
+    /// Owns the last entry if it is oversized, so that a reader that keeps up never needs the history.
+    oversized: Option<Arc<Vec<Change>>>,
+    /// Bytes added or read since the last call of [`ChangeCache::take_idle`].
+    busy_bytes: usize,
+}
+
+impl State {
+    fn after(revision: Revision) -> Self {
+        Self { entries: VecDeque::new(), bytes: 0, after: revision, oversized: None, busy_bytes: 0 }
+    }
+
+    fn pop_oldest(&mut self) -> Option<Entry> {
+        let oldest = self.entries.pop_front()?;
+        self.bytes -= oldest.owned_bytes();
+        self.after = oldest.last;
+        Some(oldest)
+    }
+}
+
+/// The changes of one log entry.
+struct Entry {
+    changes: Retained,
+    last: Revision,
+    bytes: usize,
+}
+
+enum Retained {
+    Owned(Arc<Vec<Change>>),
+    Oversized(Weak<Vec<Change>>),
+}
+
+impl Entry {
+    fn changes(&self) -> Option<Arc<Vec<Change>>> {
+        match &self.changes {
+            Retained::Owned(changes) => Some(Arc::clone(changes)),
+            Retained::Oversized(changes) => changes.upgrade(),
+        }
+    }
+
+    /// The bytes that count towards the cache's limit.
+    fn owned_bytes(&self) -> usize {
+        if matches!(self.changes, Retained::Owned(_)) { self.bytes } else { CHANGE_OVERHEAD_BYTES }
+    }
+}
+
+impl ChangeCache {
+    /// An empty cache for a store at this revision.
+    pub(super) fn after(revision: Revision) -> Self {
+        Self { state: Mutex::new(State::after(revision)), bytes_max: CACHE_BYTES_MAX }
+    }
+
+    /// Adds the changes of a log entry.
+    pub(super) fn push(&self, changes: &Arc<Vec<Change>>) {
+        let Some(last) = changes.last() else { return };
+        let bytes = changes.iter().map(change_bytes).sum();
+        let oversized = (bytes > self.bytes_max).then(|| Arc::clone(changes));
+        let changes = match oversized {
+            Some(_) => Retained::Oversized(Arc::downgrade(changes)),
+            None => Retained::Owned(Arc::clone(changes)),
+        };
+        let entry = Entry { changes, last: last.revision(), bytes };
+        let mut state = self.state.lock();
+        state.bytes += entry.owned_bytes();
+        state.busy_bytes = state.busy_bytes.saturating_add(bytes);
+        state.entries.push_back(entry);
+        if let Some(previous) = std::mem::replace(&mut state.oversized, oversized) {
+            MutexGuard::unlocked(&mut state, || drop(previous));
+        }
+        while state.bytes > self.bytes_max
+            && state.entries.len() > 1
+            && let Some(oldest) = state.pop_oldest()
+        {
+            // Free the memory outside the lock: an entry may have very many changes.
+            MutexGuard::unlocked(&mut state, || drop(oldest));
+        }
+    }
+
+    /// Whether the last entry is oversized. The next entry then frees it, which is slow.
+    pub(super) fn has_oversized_entry(&self) -> bool {
+        self.state.lock().oversized.is_some()
+    }
+
+    /// Releases the last entry if it is oversized, and returns it.
+    pub(super) fn take_oversized(&self) -> Option<Arc<Vec<Change>>> {
+        self.state.lock().oversized.take()
+    }
+
+    /// Evicts and returns all but the newest changes, if the store was idle since the last call. A watch that is
+    /// catching up counts as activity, and so does a paginated list.
+    pub(super) fn take_idle(&self) -> Vec<Arc<Vec<Change>>> {
+        let (mut state, mut taken) = (self.state.lock(), Vec::new());
+        if std::mem::take(&mut state.busy_bytes) < BUSY_BYTES_MIN {
+            taken.extend(state.oversized.take());
+            while state.bytes > IDLE_BYTES_MAX
+                && let Some(oldest) = state.pop_oldest()
+            {
+                taken.extend(oldest.changes());
+            }
+            state.entries.shrink_to(2 * IDLE_BYTES_MAX / CHANGE_OVERHEAD_BYTES);
+        }
+        taken
+    }
+
+    /// Empties the cache, after the store was replaced with one at this revision.
+    pub(super) fn reset(&self, revision: Revision) {
+        *self.state.lock() = State::after(revision);
+    }
+
+    /// The entries with changes after `revision`. The first entry may also have earlier changes. `None` if some were
+    /// evicted.
+    pub(super) fn after_revision(&self, revision: Revision) -> Option<Vec<Arc<Vec<Change>>>> {
+        self.after_revision_within(revision, usize::MAX)
+    }
+
+    /// As [`after_revision`](Self::after_revision), but stops once the entries reach `bytes_max`, so that a long read
+    /// does not block the writer.
+    pub(super) fn after_revision_within(&self, revision: Revision, bytes_max: usize) -> Option<Vec<Arc<Vec<Change>>>> {
+        let mut state = self.state.lock();
+        if revision < state.after {
+            return None;
+        }
+        let first = state.entries.partition_point(|entry| entry.last <= revision);
+        let mut bytes = 0;
+        let enough = |entry: &&Entry| {
+            let more = bytes < bytes_max;
+            bytes += entry.bytes;
+            more
+        };
+        let found = state.entries.range(first..).take_while(enough).map(Entry::changes).collect();
+        state.busy_bytes = state.busy_bytes.saturating_add(bytes);
+        found
+    }
+
+    /// The revision after which the cached changes begin.
+    pub(super) fn start(&self) -> Revision {
+        self.state.lock().after
+    }
+
+    /// The version that the put of `version` replaced, if that put is cached and replaced a version.
+    pub(super) fn replaced_by(&self, version: &KeyVersion) -> Option<KeyVersion> {
+        let (state, put) = (self.state.lock(), (version.mod_revision, version.key()));
+        let entry = state.entries.get(state.entries.partition_point(|entry| entry.last < version.mod_revision))?;
+        let changes = entry.changes()?;
+        drop(state);
+        let index = changes.binary_search_by(|change| (change.revision(), change.key()).cmp(&put)).ok()?;
+        changes[index].before.clone()
+    }
+
+    /// Overrides the limit.
+    #[cfg(test)]
+    pub(super) fn with_limit(self, bytes_max: usize) -> Self {
+        Self { bytes_max, ..self }
+    }
+}
+
+fn change_bytes(change: &Change) -> usize {
+    CHANGE_OVERHEAD_BYTES + change.key().len() + change.value_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entry(revisions: std::ops::RangeInclusive<u64>, key_bytes: usize) -> Arc<Vec<Change>> {
+        let change = |revision| Change::deletion(&vec![b'k'; key_bytes], Revision(revision), None);
+        Arc::new(revisions.map(change).collect())
+    }
+
+    fn revisions(found: Option<Vec<Arc<Vec<Change>>>>) -> Option<Vec<u64>> {
+        Some(found?.iter().flat_map(|changes| changes.iter().map(|change| change.revision().get())).collect())
+    }
+
+    #[test]
+    fn changes_after_a_revision_are_returned_completely_or_not_at_all() {
+        let cache = ChangeCache { bytes_max: 3000, ..ChangeCache::after(Revision(4)) };
+        assert_eq!(revisions(cache.after_revision(Revision(4))), Some(vec![]));
+        assert_eq!(revisions(cache.after_revision(Revision(3))), None);
+        cache.push(&entry(5..=6, 10));
+        cache.push(&entry(7..=7, 10));
+        cache.push(&Arc::default());
+        assert_eq!(revisions(cache.after_revision(Revision(4))), Some(vec![5, 6, 7]));
+        assert_eq!(revisions(cache.after_revision(Revision(5))), Some(vec![5, 6, 7]), "from the middle of an entry");
+        assert_eq!(revisions(cache.after_revision(Revision(6))), Some(vec![7]));
+        assert_eq!(revisions(cache.after_revision(Revision(9))), Some(vec![]));
+        for (bytes_max, expected) in [(0, vec![]), (1, vec![5, 6]), (600, vec![5, 6, 7])] {
+            assert_eq!(revisions(cache.after_revision_within(Revision(4), bytes_max)), Some(expected));
+        }
+        assert_eq!(revisions(cache.after_revision_within(Revision(3), 600)), None);
+        cache.push(&entry(8..=9, 1200));
+        assert_eq!(revisions(cache.after_revision(Revision(6))), None, "pushed out");
+        assert_eq!(revisions(cache.after_revision(Revision(7))), Some(vec![8, 9]));
+        assert!(!cache.has_oversized_entry());
+        cache.push(&entry(10..=10, 9000));
+        assert_eq!(revisions(cache.after_revision(Revision(9))), Some(vec![10]), "the newest stays");
+        assert!(cache.has_oversized_entry());
+    }
+
+    #[test]
+    fn old_changes_are_freed_once_writers_and_readers_are_idle() {
+        let cache = ChangeCache::after(Revision(0));
+        (1..=10).for_each(|revision| cache.push(&entry(revision..=revision, IDLE_BYTES_MAX / 3)));
+        assert!(cache.take_idle().is_empty(), "a client was writing");
+        cache.after_revision(Revision(0)).unwrap();
+        assert!(cache.take_idle().is_empty(), "a watch was catching up");
+        cache.push(&entry(11..=11, 10));
+        assert_eq!(cache.take_idle().len(), 8);
+        assert_eq!(revisions(cache.after_revision(Revision(7))), None);
+        assert_eq!(revisions(cache.after_revision(Revision(8))), Some(vec![9, 10, 11]));
+    }
+
+    #[test]
+    fn an_oversized_entry_displaces_nothing_and_is_found_while_a_reader_holds_it() {
+        let (cache, held) = (ChangeCache::after(Revision(0)).with_limit(3000), entry(2..=2, 9000));
+        [&entry(1..=1, 10), &held, &entry(3..=3, 10)].into_iter().for_each(|entry| cache.push(entry));
+        assert_eq!(revisions(cache.after_revision(Revision(0))), Some(vec![1, 2, 3]));
+        drop(held);
+        assert_eq!(revisions(cache.after_revision(Revision(0))), None);
+        assert_eq!(revisions(cache.after_revision(Revision(2))), Some(vec![3]));
+    }
+}
