@@ -10,8 +10,9 @@ fn main() {
     require_full_fsync();
 }
 
-/// The feature alone does not decide, because cargo unifies features: with `--all-targets` or `--all-features`, the
-/// server gets those of the tests. PROFILE is `release` for every profile that inherits from that one.
+/// Enables fault points only in debug builds. The feature alone is not enough, because cargo unifies features: with
+/// `--all-targets` or `--all-features`, the server gets the features of the tests. PROFILE is `release` for every
+/// profile that inherits from the release profile.
 fn enable_fault_points() {
     println!("cargo::rustc-check-cfg=cfg(fault_points)");
     if env::var_os("CARGO_FEATURE_FAULT_POINTS").is_some() && env::var("PROFILE").as_deref() == Ok("debug") {
@@ -21,7 +22,8 @@ fn enable_fault_points() {
 
 /// On Apple's systems, `fsync` leaves data in the drive's cache. RocksDB empties that cache only if it is compiled with
 /// `HAVE_FULLFSYNC`, which its crate does not define. That crate is built before this one, so only the environment can
-/// supply the flag. Emptying the cache from here would not be enough: RocksDB also relies on the order of its own syncs.
+/// supply the flag. Emptying the cache from here would not be enough: RocksDB also relies on the order of its own
+/// syncs.
 fn require_full_fsync() {
     if variable("CARGO_CFG_TARGET_VENDOR") == "apple" && !links_a_prebuilt_rocksdb() && !has_flag() {
         println!(

@@ -1,18 +1,18 @@
-//! The only clocks of the server: the one that decides, and the wall clock for people.
+//! The server's only clocks: the monotonic clock for all decisions, and the wall clock for display.
 
 use std::time::Duration;
 
 pub use d_engine_common::clock::Moment;
 
-/// The wall clock, as the time since 1970: for dates that people see, such as that of a backup, to order
-/// restores, which know nothing of each other, and for clients to check their own. Nothing else may depend on it.
+/// The wall clock, as the time since 1970. It is used for displayed dates, such as that of a backup, to order
+/// independent restores, and for clients to check their own clocks. Nothing else may depend on it.
 #[must_use]
 #[expect(clippy::disallowed_methods, reason = "this module is where clocks are read")]
 pub fn unix_time() -> Duration {
     std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default()
 }
 
-/// Whole milliseconds; the greatest number for what is longer.
+/// Whole milliseconds, saturating at `u64::MAX`.
 pub(crate) fn milliseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -1,19 +1,19 @@
-//! Fault points: places at which a test has a node refuse, keep silent, wait, step down or die.
+//! Fault injection: points at which a test makes a node reject a request, hang, delay, step down or crash.
 //!
-//! Nothing here happens by itself. A point does nothing until [`prepare`] was called, which only the tests' own binary
-//! does; no file, flag or environment variable is read. Without the feature `fault-points` there is nothing here.
+//! A point does nothing until [`prepare`] is called, which only the tests' own binary does. No file, flag or
+//! environment variable is read. This module exists only with the feature `fault-points`.
 //!
 //! | point | is reached |
 //! | --- | --- |
-//! | [`RECEIVED`] | by an operation that has come |
+//! | [`RECEIVED`] | by an operation when it arrives |
 //! | [`BEFORE_PROPOSE`] | by a write that has passed every check |
-//! | [`AFTER_COMMIT`] | by a write that was applied, before its caller is told |
+//! | [`AFTER_COMMIT`] | by a write that was applied, before its caller gets the result |
 //! | [`BEFORE_REPLY`] | by an operation when its answer exists, before any of it is sent |
-//! | [`IN_TASK`] | by a task or thread that the node relies on, at every turn |
+//! | [`IN_TASK`] | by an essential task or thread, in every iteration of its loop |
 //!
-//! A point is armed for one operation on keys, by the name of its method: `before-propose/Put`. What happens then is given as
-//! text, see [`Action`]. The point of a task is armed by the task's name with dashes, `in-task/the-proposer`, and makes
-//! the task panic. The points are in async code and delay nothing but the call that reached them.
+//! A point is armed for one key-value operation, by the name of its method: `before-propose/Put`. The fault is given as
+//! text: see [`Action`]. A task's point is armed by the task's name with dashes, `in-task/the-proposer`, and makes the
+//! task panic. The points are in async code, and delay only the request that reached them.
 
 use std::str::FromStr;
 use std::sync::OnceLock;
@@ -25,58 +25,58 @@ use futures_util::future::BoxFuture;
 
 use crate::engine::{Engine, EngineError};
 
-/// See the module's description.
+/// The point that an operation reaches when it arrives.
 pub const RECEIVED: &str = "received";
-/// See the module's description.
+/// The point that a write reaches after all checks, before it is proposed.
 pub const BEFORE_PROPOSE: &str = "before-propose";
-/// See the module's description.
+/// The point that a write reaches after it was applied, before its caller gets the result.
 pub const AFTER_COMMIT: &str = "after-commit";
-/// See the module's description.
+/// The point that an operation reaches before any of its answer is sent.
 pub const BEFORE_REPLY: &str = "before-reply";
 
-/// See the module's description.
+/// The point that an essential task or thread reaches in every iteration of its loop.
 pub const IN_TASK: &str = "in-task";
 
-/// The crash points of building, receiving and installing a snapshot begin with these words and a slash. All that can
-/// happen there is `die`.
+/// The prefixes, before a slash, of the crash points in building, receiving and installing a snapshot. Their only
+/// action is `die`.
 pub const STEPS: [&str; 3] = ["build", "receive", "install"];
 
 const POINTS: [&str; 5] = [RECEIVED, BEFORE_PROPOSE, AFTER_COMMIT, BEFORE_REPLY, IN_TASK];
 
-/// What a task does at its point.
+/// The only action at a task's point.
 const PANIC: &str = "panic";
 
 /// How long a leader that steps down waits for its successor.
-const PATIENCE: Duration = Duration::from_secs(10);
+const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Pause between two attempts to step down.
-const PAUSE: Duration = Duration::from_millis(20);
+const STEP_DOWN_RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 static PREPARED: OnceLock<Prepared> = OnceLock::new();
 
 struct Prepared {
     engine: Engine,
-    told: fn(&str),
+    on_reached: fn(&str),
 }
 
-/// What happens at a point, written as `[step-down] [refuse CODE OUTCOME | silence | delay MS | die | snapshot]`,
-/// such as `step-down refuse Unavailable Unknown`. The words are those of the protocol.
+/// The fault at a point, written as `[step-down] [refuse CODE OUTCOME | silence | delay MS | die | snapshot]`, such as
+/// `step-down refuse Unavailable Unknown`. Codes and outcomes have the protocol's names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Action {
     step_down: bool,
-    then: Then,
+    effect: Effect,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Then {
-    GoOn,
-    Refuse(ErrorCode, Outcome),
-    /// Never answers; ends when the caller goes away.
+enum Effect {
+    Continue,
+    Reject(ErrorCode, Outcome),
+    /// Never responds. Ends when the caller disconnects.
     Silence,
     Delay(Duration),
-    /// As by SIGKILL.
+    /// Kills the process with SIGKILL.
     Die,
-    /// Goes on once the node has made a snapshot, whether one is due or not.
+    /// Continues after the node has taken a snapshot, whether or not one is due.
     Snapshot,
 }
 
@@ -90,28 +90,28 @@ impl FromStr for Action {
             Some((&"step-down", rest)) => (true, rest),
             _ => (false, &words[..]),
         };
-        let then = match words {
-            [] if step_down => Then::GoOn,
+        let effect = match words {
+            [] if step_down => Effect::Continue,
             ["refuse", code, outcome] => {
                 let code = ErrorCode::ALL.iter().find(|known| known.name() == *code).ok_or_else(malformed)?;
                 let outcomes = [Outcome::NotApplied, Outcome::Applied, Outcome::Unknown];
                 let outcome = outcomes.into_iter().find(|known| format!("{known:?}") == *outcome);
-                Then::Refuse(*code, outcome.ok_or_else(malformed)?)
+                Effect::Reject(*code, outcome.ok_or_else(malformed)?)
             }
-            ["silence"] => Then::Silence,
-            ["delay", ms] => Then::Delay(Duration::from_millis(ms.parse().map_err(|_| malformed())?)),
-            ["die"] => Then::Die,
-            ["snapshot"] => Then::Snapshot,
+            ["silence"] => Effect::Silence,
+            ["delay", ms] => Effect::Delay(Duration::from_millis(ms.parse().map_err(|_| malformed())?)),
+            ["die"] => Effect::Die,
+            ["snapshot"] => Effect::Snapshot,
             _ => return Err(malformed()),
         };
-        Ok(Self { step_down, then })
+        Ok(Self { step_down, effect })
     }
 }
 
-/// Enables the points of this process, for its only node. `told` is called with each one that is reached.
-pub fn prepare(engine: Engine, told: fn(&str)) {
+/// Enables the points of this process, for its only node. `on_reached` is called with each point that is reached.
+pub fn prepare(engine: Engine, on_reached: fn(&str)) {
     // A second node in the process has no points.
-    let _ = PREPARED.set(Prepared { engine, told });
+    let _ = PREPARED.set(Prepared { engine, on_reached });
 }
 
 /// Whether this process has points.
@@ -119,7 +119,7 @@ pub(crate) fn is_prepared() -> bool {
     PREPARED.get().is_some()
 }
 
-/// Applies `action` to the next `times` calls that reach `point` (such as `before-reply/Get`); 0 disarms it.
+/// Applies `action` to the next `times` requests that reach `point` (such as `before-reply/Get`); 0 disarms it.
 ///
 /// # Errors
 /// When there is no such point or action. A release build has no points.
@@ -127,14 +127,14 @@ pub fn arm(point: &str, times: u32, action: &str) -> Result<(), String> {
     if !crate::HAS_FAULT_POINTS {
         return Err("a release build has no fault points: run this test without --release".to_owned());
     }
-    if !point.split_once('/').is_some_and(|(place, _)| POINTS.contains(&place) || STEPS.contains(&place)) {
+    if !point.split_once('/').is_some_and(|(kind, _)| POINTS.contains(&kind) || STEPS.contains(&kind)) {
         return Err(format!("no point: {point:?}"));
     }
     if times == 0 {
         fail::remove(point);
         return Ok(());
     }
-    let is_task = point.split_once('/').is_some_and(|(place, _)| place == IN_TASK);
+    let is_task = point.split_once('/').is_some_and(|(kind, _)| kind == IN_TASK);
     if is_task != (action == PANIC) {
         return Err(format!("{action:?} is no action for {point:?}"));
     }
@@ -144,10 +144,10 @@ pub fn arm(point: &str, times: u32, action: &str) -> Result<(), String> {
     fail::cfg(point, &format!("{times}*return({action})"))
 }
 
-/// Passes a point on the way of a call of `method`, such as `Kv/Put`, and does what it is armed with.
+/// Passes a point in a request to `method`, such as `Kv/Put`, and injects the fault that the point is armed with.
 ///
 /// # Errors
-/// What the call is to be refused with.
+/// The error with which the request must be rejected.
 pub(crate) async fn reached(point: &str, method: &str) -> Result<(), EngineError> {
     match armed(point, method) {
         Some(fault) => fault.await,
@@ -157,30 +157,30 @@ pub(crate) async fn reached(point: &str, method: &str) -> Result<(), EngineError
 
 /// As [`reached`], for code that cannot wait: returns the fault, if the point is armed with one.
 pub(crate) fn armed(point: &str, method: &str) -> Option<BoxFuture<'static, Result<(), EngineError>>> {
-    let Prepared { engine, told } = PREPARED.get()?;
+    let Prepared { engine, on_reached } = PREPARED.get()?;
     let point = format!("{point}/{}", method.strip_prefix("Kv/")?);
-    told(&point);
-    Some(Box::pin(act(engine, fail::eval(&point, |action| action?.parse().ok())??)))
+    on_reached(&point);
+    Some(Box::pin(apply_action(engine, fail::eval(&point, |action| action?.parse().ok())??)))
 }
 
-async fn act(engine: &Engine, Action { step_down, then }: Action) -> Result<(), EngineError> {
+async fn apply_action(engine: &Engine, Action { step_down, effect }: Action) -> Result<(), EngineError> {
     if step_down {
         step_down_from(engine).await;
     }
-    match then {
-        Then::GoOn => Ok(()),
-        Then::Refuse(code, outcome) => Err(refusal(engine, code, outcome)),
-        Then::Silence => std::future::pending().await,
-        Then::Delay(time) => {
+    match effect {
+        Effect::Continue => Ok(()),
+        Effect::Reject(code, outcome) => Err(injected_error(engine, code, outcome)),
+        Effect::Silence => std::future::pending().await,
+        Effect::Delay(time) => {
             tokio::time::sleep(time).await;
             Ok(())
         }
-        Then::Die => {
+        Effect::Die => {
             let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
             std::future::pending().await
         }
-        Then::Snapshot => {
-            // The log tells of a failure.
+        Effect::Snapshot => {
+            // A failure is already logged.
             let _ = engine.consensus().trigger_snapshot().await;
             Ok(())
         }
@@ -195,11 +195,11 @@ pub(crate) fn in_task(task: &str) {
     }
 }
 
-/// Passes a crash point, and dies there if it is armed; also before [`prepare`], because a start passes some. For
-/// blocking code.
+/// Passes a crash point, and kills the process if the point is armed. This also works before [`prepare`], because
+/// startup passes some of these points. For blocking code.
 pub(crate) fn die_at(step: &str) {
-    if let Some(Prepared { told, .. }) = PREPARED.get() {
-        told(step);
+    if let Some(Prepared { on_reached, .. }) = PREPARED.get() {
+        on_reached(step);
     }
     if fail::eval(step, |_| ()).is_some() {
         let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
@@ -209,7 +209,7 @@ pub(crate) fn die_at(step: &str) {
     }
 }
 
-/// Hands over until somebody else leads.
+/// Transfers leadership, and retries until another member is the leader.
 async fn step_down_from(engine: &Engine) {
     let node = engine.consensus().node_id().get();
     let mut leader = engine.consensus().leader_changes();
@@ -217,11 +217,11 @@ async fn step_down_from(engine: &Engine) {
     let transfers = async {
         loop {
             let _ = engine.consensus().transfer_leadership(None).await;
-            // It fails at once while there is nobody to hand over to.
-            tokio::time::sleep(PAUSE).await;
+            // The transfer fails at once while no member can take over.
+            tokio::time::sleep(STEP_DOWN_RETRY_PAUSE).await;
         }
     };
-    let _ = tokio::time::timeout(PATIENCE, async {
+    let _ = tokio::time::timeout(STEP_DOWN_TIMEOUT, async {
         tokio::select! {
             _ = other => {}
             () = transfers => {}
@@ -230,8 +230,9 @@ async fn step_down_from(engine: &Engine) {
     .await;
 }
 
-/// The error with which this server itself refuses in such a case, if there is one, because that has further details.
-fn refusal(engine: &Engine, code: ErrorCode, outcome: Outcome) -> EngineError {
+/// The injected error. It is the server's real error for this code and outcome, if there is one, because that has
+/// further details.
+fn injected_error(engine: &Engine, code: ErrorCode, outcome: Outcome) -> EngineError {
     const MESSAGE: &str = "a fault point was armed";
     let node = engine.consensus().node_id();
     match (code, outcome) {
@@ -248,9 +249,9 @@ mod tests {
 
     #[test]
     fn actions_are_read_and_anything_else_is_refused() {
-        let refused = "step-down refuse Unavailable Unknown".parse::<Action>().unwrap();
-        let then = Then::Refuse(ErrorCode::Unavailable, Outcome::Unknown);
-        assert_eq!(refused, Action { step_down: true, then });
+        let action = "step-down refuse Unavailable Unknown".parse::<Action>().unwrap();
+        let effect = Effect::Reject(ErrorCode::Unavailable, Outcome::Unknown);
+        assert_eq!(action, Action { step_down: true, effect });
         for text in ["step-down", "silence", "delay 5", "snapshot", "step-down die", "refuse NotLeader Applied"] {
             text.parse::<Action>().unwrap();
         }
@@ -259,8 +260,8 @@ mod tests {
         }
         assert!(arm("nowhere/Put", 1, "die").is_err());
         assert!(arm("before-reply", 1, "die").is_err());
-        assert!(arm("before-reply/Nobody", 1, "rest").is_err());
-        assert!(arm("before-reply/Nobody", 1, "panic").is_err());
-        assert!(arm("in-task/nobody", 1, "die").is_err());
+        assert!(arm("before-reply/Unknown", 1, "rest").is_err());
+        assert!(arm("before-reply/Unknown", 1, "panic").is_err());
+        assert!(arm("in-task/unknown", 1, "die").is_err());
     }
 }

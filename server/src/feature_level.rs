@@ -1,19 +1,21 @@
-//! Feature levels: what a member must support to follow a cluster's log.
+//! Feature levels: the commands that a member must support to apply a cluster's log.
 //!
-//! A member advertises the latest level that it supports. A command is proposed only if every member supports its level.
-//! The cluster's level is the highest one in use: older nodes cannot join, and members cannot be rolled back below it.
+//! A member advertises the latest level that it supports. A command is proposed only if every member supports its
+//! level. The cluster's level is the highest one in use: older nodes cannot join, and members cannot be rolled back
+//! below it.
 
 /// A row of the table of levels.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Feature {
-    /// The kind of a log entry with such a command. An older member rejects it, instead of skipping the command.
+    /// The log entry kind for a command of this level. An older member rejects the entry, instead of skipping the
+    /// command.
     pub(crate) entry_kind: u8,
-    /// The format of a store that has applied such a command. An older release rejects it, instead of running as a voter
-    /// that accepts no log entries.
+    /// The store format after such a command was applied. An older release rejects the store, instead of running as a
+    /// voter that accepts no log entries.
     pub(crate) store_format: u32,
     /// The first release that supports the level.
     pub(crate) release: &'static str,
-    /// What the level adds, as a plural for error messages.
+    /// The features that the level adds, as a plural noun for error messages.
     pub(crate) name: &'static str,
 }
 

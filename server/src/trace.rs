@@ -1,15 +1,15 @@
-//! The spans of a traced call: the call, what it proposes, and what every member applies of it.
+//! The spans of a traced request: the request itself, its proposal, and its application on every member.
 //!
 //! ```text
 //! client's span ──▶ call ──▶ propose ──▶ (log) ──▶ apply, on each member
 //! ```
 //!
-//! They are `tracing` spans of the target [`TARGET`], at the level `DEBUG`. With the feature `opentelemetry` they take
-//! their parent from the request or from the log, and pass their own context on; this is the only module of the server
-//! that names OpenTelemetry. It never sets up a subscriber or an exporter: the program does.
+//! They are `tracing` spans with the target [`TARGET`], at the level `DEBUG`. With the feature `opentelemetry` they
+//! take their parent from the request or from the log entry, and propagate their own context. This is the only module
+//! of the server that uses OpenTelemetry. It never sets up a subscriber or an exporter: the application does.
 //!
-//! A call whose trace nobody records costs a look at the header. One that came without a trace begins one only where
-//! the target [`ROOT_TARGET`] is enabled.
+//! An unsampled request costs only a look at its header. A request without a trace context starts a trace only if the
+//! target [`ROOT_TARGET`] is enabled.
 
 use d_engine_proto::{Revision, v1};
 use tracing::Span;
@@ -18,9 +18,9 @@ use tracing::level_filters::LevelFilter;
 
 use crate::storage::LogPosition;
 
-/// Target of the spans of calls whose trace somebody records.
+/// The target of the spans of requests with a sampled trace context.
 pub const TARGET: &str = "d_engine::trace";
-/// Target of the spans of calls that came without a trace.
+/// The target of the spans of requests without a trace context.
 pub const ROOT_TARGET: &str = "d_engine::trace::root";
 
 macro_rules! call_span {
@@ -40,30 +40,30 @@ macro_rules! call_span {
     };
 }
 
-/// The span of a call for `method`, such as `Kv/Put`, that belongs to the span `parent` of its caller. Pass it to
-/// [`ended`] when the call has its answer. An operation of a pipelined stream is a call, too.
+/// The span of a request to `method`, such as `Kv/Put`, as a child of the caller's span `parent`. Pass it to [`ended`]
+/// when the response is ready. Each operation of a pipeline counts as a request.
 #[must_use]
 pub fn call(method: &'static str, parent: Option<&v1::TraceContext>) -> Span {
-    // If any crate of the program enables tracing's feature `log`, even a disabled span evaluates its fields.
+    // If any crate of the application enables tracing's feature `log`, even a disabled span evaluates its fields.
     if LevelFilter::current() < LevelFilter::DEBUG {
         return Span::none();
     }
     let span = match parent {
-        Some(parent) if parent.is_sampled() => within(call_span!(TARGET, method), parent),
+        Some(parent) if parent.is_sampled() => with_remote_parent(call_span!(TARGET, method), parent),
         Some(_) => Span::none(),
         None => call_span!(ROOT_TARGET, method),
     };
     if span.is_disabled() { tracing::debug_span!("call", method) } else { span }
 }
 
-/// Records how a call ended: `Ok` or the name of an error code.
+/// Records the result of a request: `Ok` or the name of an error code.
 pub fn ended(call: &Span, code: &'static str) {
     if code != "Ok" {
         call.record("error.type", code).record("otel.status_code", "ERROR");
     }
 }
 
-/// The span of a proposal, if somebody records the current one.
+/// The span of a proposal; disabled unless the current span is sampled.
 #[must_use]
 pub fn propose() -> Span {
     match context(&Span::current()) {
@@ -85,7 +85,7 @@ pub fn apply(parent: &v1::TraceContext, position: LogPosition, revision: Revisio
         d_engine.log_index = position.index.get(),
         d_engine.revision = revision.get(),
     );
-    within(span, parent)
+    with_remote_parent(span, parent)
 }
 
 fn service(method: &str) -> &str {
@@ -103,8 +103,8 @@ mod bridge {
     use tracing::Span;
     use tracing_opentelemetry::OpenTelemetrySpanExt;
 
-    /// A span that was not entered yet, as a part of another process's span.
-    pub(super) fn within(span: Span, parent: &v1::TraceContext) -> Span {
+    /// Makes a span that was not entered yet a child of another process's span.
+    pub(super) fn with_remote_parent(span: Span, parent: &v1::TraceContext) -> Span {
         if !span.is_disabled()
             && let Some((trace_id, span_id)) = parent.ids()
         {
@@ -138,7 +138,7 @@ mod bridge {
     use d_engine_proto::v1;
     use tracing::Span;
 
-    pub(super) fn within(span: Span, _parent: &v1::TraceContext) -> Span {
+    pub(super) fn with_remote_parent(span: Span, _parent: &v1::TraceContext) -> Span {
         span
     }
 
@@ -147,7 +147,7 @@ mod bridge {
     }
 }
 
-use bridge::within;
+use bridge::with_remote_parent;
 
 /// The trace context of a span, for the command that is proposed under it. `None` unless the span is recorded.
 #[must_use]

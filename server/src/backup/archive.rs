@@ -1,15 +1,15 @@
-//! The file of a backup. Numbers are big-endian; every change needs a new version.
+//! The backup file format. Numbers are big-endian, and every change needs a new version.
 //!
 //! ```text
 //! archive   = magic version:u32 frame*
 //! frame     = kind:u8 length:u32 crc32c:u32 payload           the checksum covers kind, length and payload
 //! kind 1    manifest    an ArchiveManifest: first, once
 //! kind 4    name        of a custom state machine: second, once, only in version 2
-//! kind 2    chunk       bytes of the manifest's files, in their order, one behind the other
+//! kind 2    chunk       bytes of the manifest's files, concatenated in order
 //! kind 3    end         bytes:u64 crc32c:u32 of everything before the frame: last, once
 //! ```
-//! The manifest has the lengths of the files. An archive without its end is incomplete. If a client of etcd has saved
-//! it, more follows, as these clients want it: zeros up to a multiple of 512 bytes, and a SHA-256 of everything before.
+//! The manifest has the lengths of the files. An archive without its end frame is incomplete. If an etcd client has
+//! saved the archive, etcd's trailer follows: zeros up to a multiple of 512 bytes, and a SHA-256 of everything before.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -22,14 +22,14 @@ use prost::Message;
 use super::{BackupError, io_error};
 
 const MAGIC: &[u8; 16] = b"d-engine archive";
-/// The newest format known, and that of a custom state machine's archive. Releases that would take its files for the
-/// key-value store's reject it.
+/// The newest known format, which a custom state machine's archive uses. Older releases reject it, instead of mistaking
+/// its files for the key-value store's.
 pub const FORMAT_VERSION: u32 = 2;
 /// The format of the key-value store's archive.
 const STORE_VERSION: u32 = 1;
 
-const HEAD_BYTES: usize = MAGIC.len() + 4;
-const FRAME_HEAD_BYTES: usize = 9;
+const HEADER_BYTES: usize = MAGIC.len() + 4;
+const FRAME_HEADER_BYTES: usize = 9;
 const KIND_MANIFEST: u8 = 1;
 const KIND_CHUNK: u8 = 2;
 const KIND_END: u8 = 3;
@@ -45,9 +45,9 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// Longest payload that is accepted: a manifest lists files, of which there are hundreds at most.
 const PAYLOAD_BYTES_MAX: usize = 4 << 20;
 
-/// Writes the archive of the manifest's files, which lie in `directory`. `check` gets the name, the length and the
-/// CRC-32C of each file that was read; its error leaves the archive without an end. `custom` is the name of the
-/// state machine, unless that is the key-value store.
+/// Writes an archive of the manifest's files, which are in `directory`. `check` gets the name, the length and the
+/// CRC-32C of each file that was read. If it fails, the archive has no end frame. `custom` is the name of the state
+/// machine, unless that is the key-value store.
 pub(super) fn write(
     manifest: &v1::ArchiveManifest,
     custom: Option<&str>,
@@ -56,9 +56,9 @@ pub(super) fn write(
     check: impl Fn(&str, &File, (u64, u32)) -> Result<(), BackupError>,
 ) -> Result<(), BackupError> {
     let failed = |error| io_error("save", Path::new("the archive"))(error);
-    let mut writer = Frames { out, bytes: 0, checksum: 0 };
+    let mut writer = FrameWriter { out, bytes: 0, checksum: 0 };
     let version = if custom.is_some() { FORMAT_VERSION } else { STORE_VERSION };
-    writer.plain(MAGIC).and_then(|()| writer.plain(&version.to_be_bytes())).map_err(failed)?;
+    writer.write_raw(MAGIC).and_then(|()| writer.write_raw(&version.to_be_bytes())).map_err(failed)?;
     writer.frame(KIND_MANIFEST, &manifest.encode_to_vec()).map_err(failed)?;
     if let Some(name) = custom {
         writer.frame(KIND_NAME, name.as_bytes()).map_err(failed)?;
@@ -69,14 +69,14 @@ pub(super) fn write(
         let mut file = File::open(&path).map_err(io_error("save", &path))?.take(*bytes);
         let mut checksum = 0;
         loop {
-            let room = CHUNK_BYTES - chunk.len();
-            let read = file.by_ref().take(room as u64).read_to_end(&mut chunk).map_err(io_error("save", &path))?;
+            let capacity = CHUNK_BYTES - chunk.len();
+            let read = file.by_ref().take(capacity as u64).read_to_end(&mut chunk).map_err(io_error("save", &path))?;
             checksum = crc32c::crc32c_append(checksum, &chunk[chunk.len() - read..]);
             if chunk.len() == CHUNK_BYTES {
                 writer.frame(KIND_CHUNK, &chunk).map_err(failed)?;
                 chunk.clear();
             }
-            if read < room {
+            if read < capacity {
                 break;
             }
         }
@@ -95,54 +95,54 @@ pub(super) fn write(
     writer.frame(KIND_END, &end).and_then(|()| writer.out.flush()).map_err(failed)
 }
 
-/// How many zeros etcd's clients want after this many bytes.
+/// The number of zeros that etcd's clients expect after this many bytes.
 pub(crate) fn padding(bytes: u64) -> usize {
     let over = bytes % PADDED_BYTES as u64;
-    // This always fits: the rest is smaller than the divisor.
+    // The conversion cannot fail: the remainder is smaller than the divisor.
     if over == 0 { 0 } else { PADDED_BYTES - usize::try_from(over).unwrap_or_default() }
 }
 
-/// How long the archive will be.
+/// The size of the archive in bytes.
 pub(super) fn length(manifest: &v1::ArchiveManifest, custom: Option<&str>) -> u64 {
     let content: u64 = manifest.files.iter().map(|file| file.bytes).sum();
     let frames = 2 + content.div_ceil(CHUNK_BYTES as u64);
-    let name = custom.map_or(0, |name| FRAME_HEAD_BYTES + name.len());
-    (HEAD_BYTES + manifest.encoded_len() + name + END_BYTES) as u64 + frames * FRAME_HEAD_BYTES as u64 + content
+    let name = custom.map_or(0, |name| FRAME_HEADER_BYTES + name.len());
+    (HEADER_BYTES + manifest.encoded_len() + name + END_BYTES) as u64 + frames * FRAME_HEADER_BYTES as u64 + content
 }
 
-struct Frames<'a, W: Write> {
+struct FrameWriter<'a, W: Write> {
     out: &'a mut W,
     bytes: u64,
     checksum: u32,
 }
 
-impl<W: Write> Frames<'_, W> {
+impl<W: Write> FrameWriter<'_, W> {
     fn frame(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {
-        let head = frame_head(kind, payload);
-        self.plain(&head)?;
-        self.plain(payload)
+        let header = frame_header(kind, payload);
+        self.write_raw(&header)?;
+        self.write_raw(payload)
     }
 
-    fn plain(&mut self, bytes: &[u8]) -> io::Result<()> {
+    fn write_raw(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.bytes += bytes.len() as u64;
         self.checksum = crc32c::crc32c_append(self.checksum, bytes);
         self.out.write_all(bytes)
     }
 }
 
-fn frame_head(kind: u8, payload: &[u8]) -> [u8; FRAME_HEAD_BYTES] {
-    let mut head = [0; FRAME_HEAD_BYTES];
-    head[0] = kind;
+fn frame_header(kind: u8, payload: &[u8]) -> [u8; FRAME_HEADER_BYTES] {
+    let mut header = [0; FRAME_HEADER_BYTES];
+    header[0] = kind;
     // Payloads are far below 4 GiB.
-    head[1..5].copy_from_slice(&u32::try_from(payload.len()).unwrap_or(u32::MAX).to_be_bytes());
-    let checksum = crc32c::crc32c_append(crc32c::crc32c(&head[..5]), payload);
-    head[5..].copy_from_slice(&checksum.to_be_bytes());
-    head
+    header[1..5].copy_from_slice(&u32::try_from(payload.len()).unwrap_or(u32::MAX).to_be_bytes());
+    let checksum = crc32c::crc32c_append(crc32c::crc32c(&header[..5]), payload);
+    header[5..].copy_from_slice(&checksum.to_be_bytes());
+    header
 }
 
 /// An open archive, whose manifest was read.
 pub struct Archive {
-    /// What errors call it.
+    /// The name in error messages.
     path: PathBuf,
     input: BufReader<Box<dyn Read + Send + Sync>>,
     bytes: u64,
@@ -161,13 +161,13 @@ impl Archive {
     /// Opens the file and reads its manifest.
     ///
     /// # Errors
-    /// [`BackupError`], by name for what is no archive, newer, cut short or damaged.
+    /// A [`BackupError`] whose variant tells whether the file is not an archive, too new, truncated or corrupt.
     pub fn open(path: &Path) -> Result<Self, BackupError> {
         let file = File::open(path).map_err(io_error("open", path))?;
         Self::receive(file, path)
     }
 
-    /// As [`open`](Self::open) for an archive that comes from elsewhere, such as standard input. Errors call it `path`.
+    /// As [`open`](Self::open), for an archive from a stream, such as standard input. `path` is used only in errors.
     ///
     /// # Errors
     /// As [`open`](Self::open).
@@ -175,38 +175,38 @@ impl Archive {
         let input: Box<dyn Read + Send + Sync> = Box::new(input);
         let (input, manifest) = (BufReader::with_capacity(CHUNK_BYTES, input), v1::ArchiveManifest::default());
         let mut archive = Self { path: path.to_owned(), input, bytes: 0, checksum: 0, manifest, custom: None };
-        let begins_as_one = match archive.input.fill_buf() {
+        let has_magic = match archive.input.fill_buf() {
             Ok(start) => {
                 let length = start.len().min(MAGIC.len());
                 start[..length] == MAGIC[..length]
             }
-            // A directory can be opened like a file: it is no archive, and the disk is not at fault.
+            // A directory can be opened like a file. Report that it is not an archive, not an I/O error.
             Err(error) if error.kind() == ErrorKind::IsADirectory => false,
             Err(error) => return Err(io_error("read", path)(error)),
         };
-        if !begins_as_one {
-            return Err(archive.foreign());
+        if !has_magic {
+            return Err(archive.not_an_archive());
         }
-        let mut head = [0; HEAD_BYTES];
-        archive.fill(&mut head)?;
-        let version = head[MAGIC.len()..].iter().fold(0, |version, byte| (version << 8) | u32::from(*byte));
+        let mut header = [0; HEADER_BYTES];
+        archive.read_checksummed(&mut header)?;
+        let version = header[MAGIC.len()..].iter().fold(0, |version, byte| (version << 8) | u32::from(*byte));
         if version > FORMAT_VERSION {
             return Err(BackupError::Newer { path: archive.path, found: version });
         }
         let (kind, payload) = archive.frame()?;
         let manifest = v1::ArchiveManifest::decode(&payload[..]).ok().filter(|_| kind == KIND_MANIFEST);
-        archive.manifest = manifest.ok_or_else(|| archive.damaged("its manifest cannot be decoded"))?;
+        archive.manifest = manifest.ok_or_else(|| archive.corrupt("its manifest cannot be decoded"))?;
         if version > STORE_VERSION {
             let (kind, name) = archive.frame()?;
             let name = String::from_utf8(name).ok().filter(|_| kind == KIND_NAME);
-            archive.custom = Some(name.ok_or_else(|| archive.damaged("it does not name its state machine"))?);
+            archive.custom = Some(name.ok_or_else(|| archive.corrupt("it does not name its state machine"))?);
         }
         let is_inside = |name: &str| match archive.custom {
             Some(_) => name.split('/').all(|part| !["", ".", ".."].contains(&part)),
             None => !name.is_empty() && !name.starts_with('.') && !name.contains(['/', '\\', '\0']),
         };
         if !archive.manifest.files.iter().all(|file| is_inside(&file.name)) {
-            return Err(archive.damaged("its manifest names files outside the snapshot"));
+            return Err(archive.corrupt("its manifest names files outside the snapshot"));
         }
         Ok(archive)
     }
@@ -271,7 +271,7 @@ impl Archive {
                 if used == chunk.len() {
                     chunk = match self.frame()? {
                         (KIND_CHUNK, chunk) if !chunk.is_empty() => chunk,
-                        _ => return Err(self.damaged("files listed in its manifest are missing")),
+                        _ => return Err(self.corrupt("files listed in its manifest are missing")),
                     };
                     used = 0;
                 }
@@ -287,34 +287,38 @@ impl Archive {
         let mut expected = bytes.to_be_bytes().to_vec();
         expected.extend_from_slice(&checksum.to_be_bytes());
         if used != chunk.len() || kind != KIND_END || end != expected {
-            return Err(self.damaged("its trailer does not match its contents"));
+            return Err(self.corrupt("its trailer does not match its contents"));
         }
         let mut rest = Vec::new();
         let read = self.input.by_ref().take((PADDED_BYTES + SHA256_BYTES) as u64).read_to_end(&mut rest);
         read.map_err(|source| BackupError::Io { action: "read", path: self.path.clone(), source })?;
         let padding = padding(self.bytes);
-        let is_of_etcd = rest.len() == padding + SHA256_BYTES && rest[..padding].iter().all(|byte| *byte == 0);
-        // The archive's own checksums have shown all that the SHA-256 could.
-        if rest.is_empty() || is_of_etcd { Ok(()) } else { Err(self.damaged("unexpected data follows its trailer")) }
+        let has_etcd_trailer = rest.len() == padding + SHA256_BYTES && rest[..padding].iter().all(|byte| *byte == 0);
+        // The SHA-256 is not verified, because the archive's own checksums already cover the data.
+        if rest.is_empty() || has_etcd_trailer {
+            Ok(())
+        } else {
+            Err(self.corrupt("unexpected data follows its trailer"))
+        }
     }
 
     fn frame(&mut self) -> Result<(u8, Vec<u8>), BackupError> {
         let at = self.bytes;
-        let mut head = [0; FRAME_HEAD_BYTES];
-        self.fill(&mut head)?;
-        let length = head[1..5].iter().fold(0, |length, byte| (length << 8) | usize::from(*byte));
+        let mut header = [0; FRAME_HEADER_BYTES];
+        self.read_checksummed(&mut header)?;
+        let length = header[1..5].iter().fold(0, |length, byte| (length << 8) | usize::from(*byte));
         if length > PAYLOAD_BYTES_MAX {
-            return Err(self.damaged(&format!("the length at byte {at} is invalid")));
+            return Err(self.corrupt(&format!("the length at byte {at} is invalid")));
         }
         let mut payload = vec![0; length];
-        self.fill(&mut payload)?;
-        if frame_head(head[0], &payload) != head {
-            return Err(self.damaged(&format!("the checksum at byte {at} does not match")));
+        self.read_checksummed(&mut payload)?;
+        if frame_header(header[0], &payload) != header {
+            return Err(self.corrupt(&format!("the checksum at byte {at} does not match")));
         }
-        Ok((head[0], payload))
+        Ok((header[0], payload))
     }
 
-    fn fill(&mut self, buffer: &mut [u8]) -> Result<(), BackupError> {
+    fn read_checksummed(&mut self, buffer: &mut [u8]) -> Result<(), BackupError> {
         match self.input.read_exact(buffer) {
             Ok(()) => {
                 self.bytes += buffer.len() as u64;
@@ -329,11 +333,11 @@ impl Archive {
         }
     }
 
-    fn foreign(&self) -> BackupError {
+    fn not_an_archive(&self) -> BackupError {
         BackupError::Foreign { path: self.path.clone() }
     }
 
-    fn damaged(&self, what: &str) -> BackupError {
+    fn corrupt(&self, what: &str) -> BackupError {
         BackupError::Damaged { path: self.path.clone(), what: what.to_owned() }
     }
 }

@@ -1,16 +1,16 @@
-//! Makes a fresh node with an application's state machine, through the methods of its trait alone.
+//! Restores a new node with a custom state machine, using only the methods of the `StateMachine` trait.
 //!
-//! The state machine and the log may keep their files anywhere, so they cannot be built aside and renamed as the store's
-//! are. Only the directory `restoring` keeps a node from starting on half of them.
+//! The state machine and the log may keep their files anywhere, so they cannot be staged and renamed like the key-value
+//! store's. Only the directory `restoring` keeps a node from starting on a partial restore.
 //!
-//! A survivor's own state is not needed: its snapshot reaches at least as far as its log is purged.
+//! A surviving member's own state is not needed: its snapshot covers at least the purged part of its log.
 
 use std::fs;
 use std::path::Path;
 
 use d_engine_proto::{LogIndex, Term};
 
-use super::restore::{UNFINISHED, sync};
+use super::restore::{STAGING_DIRECTORY, sync};
 use super::{Archive, BackupError, NewNode, io_error};
 use crate::consensus::{
     ReplayError, begin_with_snapshot, latest_membership, newest_intact, remember_survivor, replay_onto_snapshot,
@@ -25,7 +25,7 @@ use crate::storage::{Durability, LogPosition, StorageEngine, lock_directory};
 pub(crate) struct Target<'a> {
     pub(crate) node: NewNode,
     pub(crate) machine: &'a dyn StateMachine,
-    /// `None`: a new one in the data directory.
+    /// `None`: a new log is created in the data directory.
     pub(crate) log: Option<&'a dyn StorageEngine>,
 }
 
@@ -33,11 +33,11 @@ impl Target<'_> {
     /// As [`restore`](fn@super::restore).
     pub(crate) fn restore(&self, file: &Path) -> Result<(), BackupError> {
         let archive = Archive::open(file)?;
-        self.check_name(file, archive.custom_state_machine().ok_or_else(|| only_for_the_cli(file))?)?;
+        self.check_name(file, archive.custom_state_machine().ok_or_else(|| kv_store_needs_cli(file))?)?;
         let manifest = archive.manifest();
         let position = Some(LogPosition { term: Term(manifest.term), index: LogIndex(manifest.index) });
         let store_time = StoreTime::from_nanos(manifest.store_time_ns);
-        self.build(file, |scratch| {
+        self.bootstrap(file, |scratch| {
             archive.unpack_any(scratch)?;
             self.machine.restore(scratch)?;
             let found = self.machine.applied();
@@ -52,20 +52,20 @@ impl Target<'_> {
             return Err(mismatch(survivor, "it has no directory `snapshots`: pass a member's cluster.db_root_dir"));
         }
         let _stopped = lock_directory(&survivor.join(SNAPSHOT_DIRECTORY))?;
-        self.build(survivor, |scratch| {
+        self.bootstrap(survivor, |scratch| {
             if let Some(log) = log {
-                return self.catch_up(survivor, log);
+                return self.replay_survivor(survivor, log);
             }
             if !survivor.join(LOG_DIRECTORY).is_dir() {
                 return Err(mismatch(survivor, "it has no directory `log`: pass its log to `Restore::survivor_log`"));
             }
             let copy = WorkingCopy::of_log(survivor, scratch)?;
             let log = open_log(None, &scratch.join(LOG_DIRECTORY)).map_err(|error| copy.name_original(error))?;
-            self.catch_up(survivor, &*log)
+            self.replay_survivor(survivor, &*log)
         })
     }
 
-    fn catch_up(&self, survivor: &Path, log: &dyn StorageEngine) -> Result<(), BackupError> {
+    fn replay_survivor(&self, survivor: &Path, log: &dyn StorageEngine) -> Result<(), BackupError> {
         let snapshots = survivor.join(SNAPSHOT_DIRECTORY);
         let owner = Owner::read(&snapshots);
         let identity = log.state()?.identity;
@@ -85,17 +85,18 @@ impl Target<'_> {
         remember_survivor(root, survivor, identity, membership).map_err(io_error("write into", root))
     }
 
-    /// Begins a new cluster with what `fill` puts into the state machine. `fill` gets an empty scratch directory.
-    fn build(&self, source: &Path, fill: impl FnOnce(&Path) -> Result<(), BackupError>) -> Result<(), BackupError> {
+    /// Bootstraps a new cluster from the state that `fill` loads into the state machine. `fill` gets an empty scratch
+    /// directory.
+    fn bootstrap(&self, source: &Path, fill: impl FnOnce(&Path) -> Result<(), BackupError>) -> Result<(), BackupError> {
         let Self { node, machine, log } = self;
         let root = &node.data_directory;
-        let unfinished = root.join(UNFINISHED);
-        fs::create_dir(&unfinished).map_err(io_error("create", &unfinished))?;
+        let staging = root.join(STAGING_DIRECTORY);
+        fs::create_dir(&staging).map_err(io_error("create", &staging))?;
         sync(root)?;
-        let filled = fill(&unfinished);
+        let filled = fill(&staging);
         let Some(last) = machine.applied().position else {
-            // Nothing has changed, so the operator can try another source. The first error is the one that counts.
-            let _ = fs::remove_dir_all(&unfinished);
+            // Nothing has changed, so the operator can try another source. Only the first error is reported.
+            let _ = fs::remove_dir_all(&staging);
             return filled.and(Err(mismatch(source, "it has no log entries: use another member or a backup")));
         };
         filled?;
@@ -109,21 +110,21 @@ impl Target<'_> {
         }
         sync(root)?;
         // From here on the node may start.
-        fs::remove_dir_all(&unfinished).map_err(io_error("remove", &unfinished))?;
+        fs::remove_dir_all(&staging).map_err(io_error("remove", &staging))?;
         sync(root)
     }
 
     fn check_name(&self, source: &Path, found: &str) -> Result<(), BackupError> {
         match self.machine.state_machine_name() {
             name if are_compatible(name, found) => Ok(()),
-            _ if found == KEY_VALUE => Err(only_for_the_cli(source)),
+            _ if found == KEY_VALUE => Err(kv_store_needs_cli(source)),
             name => Err(mismatch(source, format!("it was written by the state machine {found:?}, not by {name:?}"))),
         }
     }
 }
 
-/// The store needs a new epoch, too.
-pub(crate) fn only_for_the_cli(source: &Path) -> BackupError {
+/// The error for the key-value store's data. Restoring that also needs a new restore epoch, which the CLI sets.
+pub(crate) fn kv_store_needs_cli(source: &Path) -> BackupError {
     mismatch(
         source,
         "`Restore` is only for custom state machines: restore the key-value store with `d-engine snapshot restore`",

@@ -1,10 +1,11 @@
-//! Backups: the state of a store in one file, and the new cluster that is made of it when the old one is lost.
+//! Backup and disaster recovery: saves a store's state to one file, and creates a new cluster from it when the old
+//! cluster is lost.
 //!
-//! `save` writes an *archive*: a copy of the state machine's directory as of one log entry, with checksums.
-//! `restore` turns it into the data directory of ONE fresh node, which is a cluster of its own: it has a new cluster
-//! id, a later restore epoch, itself as the only voter, and a log that is empty after the restored entry. [`recover`]
-//! does the same with the data directory of a survivor. Other nodes join the new cluster as they join any.
-//! `custom` does both for an application's state machine.
+//! `save` writes an *archive*: a copy of the state machine's directory as of one log entry, with checksums. `restore`
+//! turns it into the data directory of a single new node, which is its own cluster: it has a new cluster ID, a later
+//! restore epoch, itself as the only voter, and a log that is empty after the restored entry. [`recover`] does the same
+//! from the data directory of a *survivor*, a member that is left of a lost cluster. Other nodes then join the new
+//! cluster as usual. `custom` does both for an application's state machine.
 //!
 //! Nothing here uses the network, only files and directories.
 
@@ -24,9 +25,9 @@ use d_engine_common::text;
 pub(crate) use archive::padding;
 pub use archive::{Archive, FORMAT_VERSION};
 pub use restore::{NewNode, Restored, force_recover, forget_users, recover, restore, restore_archive};
-pub(crate) use restore::{create_node, refuse_unfinished};
+pub(crate) use restore::{create_node, reject_unfinished_restore};
 pub use save::{Backup, Origin};
-pub(crate) use save::{Format, Output, remove_left};
+pub(crate) use save::{Format, Output, remove_leftovers};
 pub use survivor::Survivor;
 
 use crate::consensus::ReplayError;
@@ -41,20 +42,20 @@ fn remedy(error: &io::Error) -> &'static str {
     }
 }
 
-/// Why a backup cannot be made or used. Each names the place and the remedy.
+/// Why a backup cannot be saved or restored. Each message names the path and the remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// The operating system refused.
+    /// An I/O operation failed.
     #[error("{action} {}: {}", text::path(path), refusal::explain(path, r#source, remedy(r#source)))]
     Io {
-        /// What was tried.
+        /// The operation.
         action: &'static str,
-        /// Where.
+        /// The file or directory.
         path: PathBuf,
-        /// The error. The message above includes it, so it is no [`source`](std::error::Error::source).
+        /// The error. The message includes it, so it is not a [`source`](std::error::Error::source).
         r#source: io::Error,
     },
-    /// The file is no archive.
+    /// The file is not an archive.
     #[error(
         "{} is not a d-engine snapshot, nor one of etcd: specify a file written by `d-engine snapshot save` or \
          `etcdctl snapshot save`, and decompress it first if it is compressed",
@@ -64,7 +65,7 @@ pub enum BackupError {
         /// The file.
         path: PathBuf,
     },
-    /// It was written by a newer version.
+    /// The file was written by a newer version.
     #[error(
         "{} has snapshot format {found}, but this version only reads formats up to {FORMAT_VERSION}: use the d-engine \
          version that wrote it, or a newer one",
@@ -73,26 +74,26 @@ pub enum BackupError {
     Newer {
         /// The file.
         path: PathBuf,
-        /// Its format.
+        /// The file's format version.
         found: u32,
     },
-    /// The end is missing.
+    /// The file is truncated.
     #[error("{} is truncated after {bytes} bytes: copy it again, or use another snapshot", text::path(path))]
     Truncated {
         /// The file.
         path: PathBuf,
-        /// What could be read.
+        /// The bytes that could be read.
         bytes: u64,
     },
-    /// The content is not what was written.
+    /// The file is corrupt.
     #[error("{} is corrupt: {what}; copy it again, or use another snapshot", text::path(path))]
     Damaged {
         /// The file.
         path: PathBuf,
-        /// What was found.
+        /// The corruption that was found.
         what: String,
     },
-    /// The directory holds something already.
+    /// The target directory is not empty.
     #[error("{} is not empty (it contains {found}): choose an empty directory", text::path(path))]
     NotEmpty {
         /// The directory.
@@ -109,8 +110,8 @@ pub enum BackupError {
     /// The data itself cannot be used.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// A consistency check has marked the survivor. The text of its mark is not shown: it is meant for a cluster that
-    /// still runs, and may say to empty the directory, which may be the last copy.
+    /// A consistency check has marked the survivor as diverged. The marker's text is not shown: it is meant for a
+    /// cluster that still runs, and may say to empty the directory, which may be the last copy.
     #[error(
         "{} is marked as diverged, because its state differed from that of other members: use another member or a \
          backup, or pass --force if this is the best copy",
@@ -125,7 +126,7 @@ pub enum BackupError {
     Replay {
         /// The log's directory.
         path: PathBuf,
-        /// Why. The message includes this, too.
+        /// The cause. The message includes it, too.
         r#source: ReplayError,
     },
     /// The data is not that of the key-value store.
@@ -146,12 +147,12 @@ pub enum BackupError {
     Mismatch {
         /// The backup, or the survivor's data directory.
         path: PathBuf,
-        /// What does not fit, and the remedy.
+        /// The mismatch, and the remedy.
         problem: String,
     },
 }
 
-/// For `map_err`.
+/// Returns the closure for `map_err` that adds the action and the path to an I/O error.
 pub(crate) fn io_error<'a>(action: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> BackupError + 'a {
     move |source| BackupError::Io { action, path: path.to_owned(), source }
 }

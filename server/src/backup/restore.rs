@@ -1,10 +1,10 @@
-//! Makes the data directory of a fresh node.
+//! Creates the data directory of a new node, from a backup or from a surviving member's data.
 //!
 //! ```text
 //! data/restoring/state     the backup, or a copy of the survivor's state or snapshot with its log replayed
-//! data/restoring/log       a copy of the survivor's log until it is replayed; then an identity of its own, and a log
+//! data/restoring/log       a copy of the survivor's log until it is replayed; then a new identity, and a log
 //!                          that is empty after the restored entry
-//! data/log, data/state     renamed to; a node refuses to start while `restoring` is there
+//! data/log, data/state     the targets of the final renames; a node does not start while `restoring` exists
 //! ```
 //! [`KvStateMachine::begin_epoch`] describes what changes in the state.
 
@@ -31,15 +31,15 @@ use crate::storage::owner_file::Owner;
 use crate::storage::versions::{self, StoreState, VersionStore};
 use crate::storage::{Durability, Identity, StorageOperation, create_durably};
 
-/// Holds the directories until they are complete.
-pub(super) const UNFINISHED: &str = "restoring";
+/// The directory in which the log and the state are staged until they are complete.
+pub(super) const STAGING_DIRECTORY: &str = "restoring";
 
 /// The node that a backup is restored into.
 #[derive(Clone, Debug)]
 pub struct NewNode {
     /// Its data directory: empty, or not there yet.
     pub data_directory: PathBuf,
-    /// Its number.
+    /// Its node ID.
     pub node_id: NodeId,
     /// Where peers reach it, host:port.
     pub peer_address: String,
@@ -50,7 +50,7 @@ pub struct NewNode {
 }
 
 impl NewNode {
-    /// Its entry in the membership, with a new incarnation.
+    /// The node's entry in the membership, with a new incarnation (the random ID of its data directory).
     pub(super) fn new_member(&self) -> Member {
         Member {
             peer_address: self.peer_address.clone(),
@@ -67,19 +67,19 @@ impl NewNode {
 pub struct Restored {
     /// The new cluster.
     pub cluster_id: u64,
-    /// The new restore epoch.
+    /// The new restore epoch, which increases with every restore.
     pub epoch: Epoch,
     /// The last revision of the backup.
     pub revision_before: Revision,
     /// The revision that the store begins with; older ones are compacted.
     pub revision: Revision,
-    /// Keys in it.
+    /// The number of keys.
     pub keys: u64,
-    /// Leases in it, each with its full time to live ahead.
+    /// The number of leases. Each restarts with its full TTL.
     pub leases: u64,
 }
 
-/// Makes a fresh node from the archive in a file, as [`restore_archive`] does.
+/// Creates a new node from the archive in a file, as [`restore_archive`] does.
 ///
 /// # Errors
 /// As [`restore_archive`].
@@ -87,10 +87,10 @@ pub fn restore(archive: &Path, node: &NewNode) -> Result<Restored, BackupError> 
     restore_archive(Archive::open(archive)?, node)
 }
 
-/// Makes a fresh node from an archive, every byte of which is checked first.
+/// Creates a new node from an archive, after verifying every byte.
 ///
 /// # Errors
-/// [`BackupError`]; the directory is empty then, as it was.
+/// [`BackupError`]. The directory is then left empty.
 pub fn restore_archive(archive: Archive, node: &NewNode) -> Result<Restored, BackupError> {
     build(node, |state| {
         fs::create_dir(state).map_err(io_error("create", state))?;
@@ -99,14 +99,14 @@ pub fn restore_archive(archive: Archive, node: &NewNode) -> Result<Restored, Bac
     })
 }
 
-/// Makes a fresh node from what a survivor holds: its state, or a snapshot that it was about to install, and its whole
-/// log. Writes that it had not received are lost. Writes that it had received but no majority had are kept, as if they
-/// had been acknowledged.
+/// Creates a new node from a surviving member's data: its state, or a snapshot that it was about to install, and its
+/// whole log. Writes that it had not received are lost. Uncommitted writes in its log are kept, as if they had been
+/// acknowledged.
 ///
-/// The survivor must not run. Its directory is only read. One whose state was found to be wrong is refused.
+/// The survivor must be stopped. Its directory is only read. A survivor that is marked as diverged is rejected.
 ///
 /// # Errors
-/// [`BackupError`]; the directory of the new node is empty then, as it was.
+/// [`BackupError`]. The new node's directory is then left empty.
 pub fn recover(survivor: &Path, node: &NewNode) -> Result<Restored, BackupError> {
     if divergence(survivor).is_some() {
         return Err(BackupError::Diverged { path: survivor.to_owned() });
@@ -129,18 +129,20 @@ pub fn force_recover(survivor: &Path, node: &NewNode) -> Result<Restored, Backup
     fs::metadata(&log).map_err(io_error("open", &log))?;
     build(node, |state| {
         reached!("restore/survivor");
-        let unfinished = node.data_directory.join(UNFINISHED);
-        let copy = WorkingCopy::of_log(survivor, &unfinished)?.with_state()?;
-        // Releases up to 0.4.0 record no owner. The store would reject each of an application's commands, and stay empty.
+        let staging = node.data_directory.join(STAGING_DIRECTORY);
+        let copy = WorkingCopy::of_log(survivor, &staging)?.with_state()?;
+        // Releases up to 0.4.0 record no owner. The store would reject each of an application's commands, and stay
+        // empty.
         let may_be_custom = owner.is_none() && !versions::is_history(state);
         if may_be_custom && newest_intact(&snapshots, None)?.is_some_and(|saved| !saved.join(VERSIONS).exists()) {
             return Err(custom(""));
         }
-        let copied_log = unfinished.join(LOG_DIRECTORY);
-        let (kv, identity, membership) = catch_up(state, &copied_log, &snapshots).map_err(|error| match error {
-            ReplayError::Storage(error) => BackupError::Storage(copy.name_original(error)),
-            source @ ReplayError::Entry { .. } => BackupError::Replay { path: log, source },
-        })?;
+        let copied_log = staging.join(LOG_DIRECTORY);
+        let (kv, identity, membership) =
+            replay_survivor(state, &copied_log, &snapshots).map_err(|error| match error {
+                ReplayError::Storage(error) => BackupError::Storage(copy.name_original(error)),
+                source @ ReplayError::Entry { .. } => BackupError::Replay { path: log, source },
+            })?;
         if may_be_custom && kv.applied().position.is_some() && kv.current().key_count() == 0 {
             return Err(custom(""));
         }
@@ -153,29 +155,30 @@ pub fn force_recover(survivor: &Path, node: &NewNode) -> Result<Restored, Backup
     })
 }
 
-/// Opens a survivor's state, or a newer one of its `snapshots`, and replays its log. Also returns who it was.
-fn catch_up(
+/// Opens a survivor's state, or a newer snapshot from `snapshots`, and replays its log. Also returns the survivor's
+/// identity and its latest membership.
+fn replay_survivor(
     state: &Path,
     log: &Path,
     snapshots: &Path,
 ) -> Result<(KvStateMachine, Option<Identity>, Membership), ReplayError> {
     let engine = open_log(None, log)?;
-    let held = VersionStore::open_newest(state)?.recovered().position;
-    let newer = newest_intact(snapshots, held)?;
+    let applied = VersionStore::open_newest(state)?.recovered().position;
+    let newer = newest_intact(snapshots, applied)?;
     if let Some(newer) = &newer {
         reached!("restore/survivor-snapshot");
-        // It gets the plain name when the state is opened.
+        // Opening the state renames the installed snapshot to its final name.
         versions::install(state, &newer.join(VERSIONS))?;
     }
     let kv = KvStateMachine::open(state)?;
-    let is_snapshot = newer.is_some() || was_restored(snapshots, held);
+    let is_snapshot = newer.is_some() || was_restored(snapshots, applied);
     if is_snapshot { replay_onto_snapshot(&*engine, &kv) } else { replay(&*engine, &kv) }?;
     let membership = latest_membership(&*engine, &kv.applied())?;
     Ok((kv, engine.state()?.identity, membership))
 }
 
-/// Removes the users and roles from a data directory that was just restored: the way back in without the password of
-/// `root`. The node must not run.
+/// Removes the users and roles from a data directory that was just restored, to regain access without the password of
+/// `root`. The node must be stopped.
 ///
 /// # Errors
 /// [`BackupError`]
@@ -183,12 +186,12 @@ pub fn forget_users(data_directory: &Path) -> Result<(), BackupError> {
     Ok(KvStateMachine::open(&node_directory(data_directory).join(STATE_DIRECTORY))?.clear_users()?)
 }
 
-/// Refuses a data directory whose restore was interrupted.
+/// Rejects a data directory whose restore was interrupted.
 ///
 /// # Errors
 /// [`BackupError::Unfinished`].
-pub(crate) fn refuse_unfinished(data_directory: &Path) -> Result<(), BackupError> {
-    match data_directory.join(UNFINISHED).exists() {
+pub(crate) fn reject_unfinished_restore(data_directory: &Path) -> Result<(), BackupError> {
+    match data_directory.join(STAGING_DIRECTORY).exists() {
         true => Err(BackupError::Unfinished { path: data_directory.to_owned() }),
         false => Ok(()),
     }
@@ -198,11 +201,11 @@ fn build(
     node: &NewNode,
     fill: impl FnOnce(&Path) -> Result<KvStateMachine, BackupError>,
 ) -> Result<Restored, BackupError> {
-    create_node(&node.data_directory, node.log_engine, |state| begin(node, fill(state)?))
+    create_node(&node.data_directory, node.log_engine, |state| bootstrap_cluster(node, fill(state)?))
 }
 
-/// Creates the data directory `root`, which must be empty or not exist. `fill` creates the directory of the state that
-/// it is given, closes it, and returns the first writes of the log with its result. After an error, `root` is empty.
+/// Creates the data directory `root`, which must be empty or not exist. `fill` creates the state at the given path,
+/// closes it, and returns the log's initial writes together with its own result. After an error, `root` is empty.
 pub(crate) fn create_node<T, E: From<BackupError>>(
     root: &Path,
     log_engine: LogEngine,
@@ -213,59 +216,59 @@ pub(crate) fn create_node<T, E: From<BackupError>>(
         let found = entry.map_err(io_error("list", root))?.file_name().to_string_lossy().into_owned();
         let path = root.join(&found);
         let is_only_marker = etcd_marker::is_marker(&path) && node_directory(&path) == path;
-        // The first is a file system's own directory at the top of a volume.
+        // File systems create `lost+found` at the root of a volume.
         if found != "lost+found" && !is_only_marker {
             return Err(BackupError::NotEmpty { path: root.to_owned(), found }.into());
         }
     }
-    let unfinished = root.join(UNFINISHED);
-    fs::create_dir(&unfinished).map_err(io_error("create", &unfinished))?;
-    let built = fill(&unfinished.join(STATE_DIRECTORY)).and_then(|(operations, result)| {
-        finish(root, &unfinished, log_engine, &operations)?;
+    let staging = root.join(STAGING_DIRECTORY);
+    fs::create_dir(&staging).map_err(io_error("create", &staging))?;
+    let built = fill(&staging.join(STATE_DIRECTORY)).and_then(|(operations, result)| {
+        commit_staging(root, &staging, log_engine, &operations)?;
         Ok(result)
     });
     if built.is_err() {
-        // Removes what was begun. If that fails too, the first error is the one that counts.
-        for begun in [&root.join(LOG_DIRECTORY), &root.join(STATE_DIRECTORY), &unfinished] {
-            let _ = fs::remove_dir_all(begun);
+        // Removes the partial restore. If that fails too, only the first error is reported.
+        for partial in [&root.join(LOG_DIRECTORY), &root.join(STATE_DIRECTORY), &staging] {
+            let _ = fs::remove_dir_all(partial);
         }
         let _ = fs::remove_file(root.join(FORMER_INCARNATIONS_FILE));
     }
     built
 }
 
-fn begin(node: &NewNode, kv: KvStateMachine) -> Result<(Vec<StorageOperation>, Restored), BackupError> {
+fn bootstrap_cluster(node: &NewNode, kv: KvStateMachine) -> Result<(Vec<StorageOperation>, Restored), BackupError> {
     let before = kv.current();
     let StoreState { position, revision: revision_before, .. } = *before.state();
-    let beginning = begin_alone(node.node_id, node.new_member(), position);
-    let state = kv.begin_epoch_at(unix_time(), beginning.position, beginning.membership)?;
+    let bootstrap = begin_alone(node.node_id, node.new_member(), position);
+    let state = kv.begin_epoch_at(unix_time(), bootstrap.position, bootstrap.membership)?;
     let after = kv.current();
     let restored = Restored {
-        cluster_id: beginning.cluster_id,
+        cluster_id: bootstrap.cluster_id,
         epoch: state.epoch,
         revision_before,
         revision: state.revision,
         keys: after.key_count(),
         leases: after.lease_count(),
     };
-    Ok((beginning.operations, restored))
+    Ok((bootstrap.operations, restored))
 }
 
-fn finish(
+fn commit_staging(
     root: &Path,
-    unfinished: &Path,
+    staging: &Path,
     engine: LogEngine,
     operations: &[StorageOperation],
 ) -> Result<(), BackupError> {
-    let log = unfinished.join(LOG_DIRECTORY);
+    let log = staging.join(LOG_DIRECTORY);
     open_log(Some(engine), &log)?.write(operations, Durability::Fsync)?;
     for directory in [LOG_DIRECTORY, STATE_DIRECTORY] {
-        fs::rename(unfinished.join(directory), root.join(directory)).map_err(io_error("move into", root))?;
+        fs::rename(staging.join(directory), root.join(directory)).map_err(io_error("move into", root))?;
     }
     etcd_marker::write(root)?;
     sync(root)?;
     // From here on the node may start.
-    fs::remove_dir(unfinished).map_err(io_error("remove", unfinished))?;
+    fs::remove_dir(staging).map_err(io_error("remove", staging))?;
     sync(root)
 }
 

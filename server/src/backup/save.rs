@@ -1,4 +1,4 @@
-//! Makes an archive of a state that is in use.
+//! Takes a backup of a running state machine.
 
 use std::fs;
 use std::io::{self, Write};
@@ -22,10 +22,10 @@ use crate::storage::{LogPosition, StorageError, file_checksum};
 /// Writes a backup in one file format. Blocks.
 pub(crate) type Format = fn(&Backup, &mut dyn Output) -> Result<(), BackupError>;
 
-/// Receives a backup.
+/// The destination of a backup.
 pub(crate) trait Output: Write {
-    /// Takes the size of the file, before its first byte.
-    fn announce(&mut self, bytes: u64);
+    /// Sets the size of the file. Called before the first byte is written.
+    fn set_size(&mut self, bytes: u64);
 
     /// Fails if the backup is no longer wanted.
     fn check_open(&self) -> io::Result<()>;
@@ -38,7 +38,7 @@ pub struct Origin {
     pub cluster_id: u64,
     /// The node.
     pub node_id: NodeId,
-    /// Wall clock, in milliseconds since 1970: for people, never for the engine.
+    /// The wall-clock time, in milliseconds since 1970. Only for display: the engine never uses it.
     pub unix_ms: u64,
 }
 
@@ -63,15 +63,16 @@ impl Origin {
     }
 }
 
-/// A copy of the state as of one log entry, for the store made of hard links. It is removed when this is dropped.
+/// A copy of the state as of one log entry. For the key-value store, it consists of hard links. Dropping it removes the
+/// copy.
 #[derive(Debug)]
 pub struct Backup {
     directory: PathBuf,
-    /// The directory of the original.
+    /// The directory of the live store.
     source: PathBuf,
-    /// The original in memory, which goes on changing.
+    /// The live store in memory, which keeps changing.
     store: Weak<RwLock<Store>>,
-    /// That of the original, which shares its tables with the copy.
+    /// The corruption flag of the live store, which shares its SST files with the copy.
     corruption: Corruption,
     manifest: v1::ArchiveManifest,
     /// The name of the state machine, unless that is the key-value store.
@@ -85,7 +86,7 @@ impl Backup {
     /// # Errors
     /// [`BackupError`].
     pub fn begin(kv: &KvStateMachine, into: &Path, origin: Origin) -> Result<Self, BackupError> {
-        // As of now: the copy may be a few entries further.
+        // The counts in the manifest are approximate: the checkpoint may include a few later entries.
         let counted = kv.current();
         let history = kv.history();
         check_space(history.path(), history.usage())?;
@@ -95,7 +96,7 @@ impl Backup {
             Self { directory, source, store, corruption, manifest: v1::ArchiveManifest::default(), custom: None };
         let state = history.checkpoint(into)?;
         let mut files = files(into, "").map_err(io_error("list", into))?;
-        // RocksDB's own.
+        // Excludes RocksDB's info log and lock file.
         files.retain(|file| file.name != "LOG" && !file.name.starts_with("LOG.") && file.name != "LOCK");
         backup.manifest = v1::ArchiveManifest {
             epoch: state.epoch.get(),
@@ -109,7 +110,7 @@ impl Backup {
         Ok(backup)
     }
 
-    /// As [`begin`](Self::begin), with whatever an application's state machine saves.
+    /// As [`begin`](Self::begin), for a custom state machine.
     pub(crate) fn begin_custom(machine: &dyn StateMachine, into: &Path, origin: Origin) -> Result<Self, BackupError> {
         fs::create_dir(into).map_err(io_error("create", into))?;
         let (directory, source, custom) = (into.to_owned(), into.to_owned(), Some(machine.state_machine_name()));
@@ -132,7 +133,7 @@ impl Backup {
             .with_memory(move |key| store.upgrade()?.read().version(key).cloned()))
     }
 
-    /// Writes it in any format, and notes the corruption that this finds.
+    /// Writes the backup in `format`, and reports any corruption that this finds to the live store.
     pub(crate) fn write_as(&self, format: Format, out: &mut dyn Output) -> Result<(), BackupError> {
         format(self, out).inspect_err(|error| {
             if let BackupError::Storage(error) = error {
@@ -143,7 +144,7 @@ impl Backup {
 
     /// d-engine's own [`Format`].
     pub(crate) fn write_archive(&self, mut out: &mut dyn Output) -> Result<(), BackupError> {
-        out.announce(self.archive_bytes());
+        out.set_size(self.archive_bytes());
         self.write(&mut out)
     }
 
@@ -153,19 +154,21 @@ impl Backup {
         archive::length(&self.manifest, self.custom)
     }
 
-    /// Writes the archive, and checks all of the copy. After an error, what was written is no complete archive.
+    /// Writes the archive, and verifies the whole copy. After an error, the output is not a complete archive.
     ///
     /// # Errors
-    /// [`BackupError::Io`], or [`BackupError::Storage`] if the store is damaged.
+    /// [`BackupError::Io`], or [`BackupError::Storage`] if the store is corrupt.
     pub fn write(&self, out: &mut impl Write) -> Result<(), BackupError> {
         if self.custom.is_some() {
             return archive::write(&self.manifest, self.custom, &self.directory, out, |_, _, _| Ok(()));
         }
         let is_table = |name: &str| Path::new(name).extension().is_some_and(|extension| extension == "sst");
         let saved = |name: &str| file_checksum::saved(&self.directory.join(name));
-        // Only RocksDB can check a table that it wrote in a merge, and only by reading all tables.
-        let has_merged = self.manifest.files.iter().any(|file| is_table(&file.name) && saved(&file.name).is_none());
-        if has_merged || self.corruption.is_found() {
+        // An SST file from a RocksDB compaction has no saved checksum. Only RocksDB can verify it, and only by reading
+        // all files.
+        let has_unchecksummed_table =
+            self.manifest.files.iter().any(|file| is_table(&file.name) && saved(&file.name).is_none());
+        if has_unchecksummed_table || self.corruption.is_found() {
             verify_copy(&self.directory, &self.source)?;
         }
         archive::write(&self.manifest, None, &self.directory, out, |name, file, read| match saved(name) {
@@ -195,7 +198,7 @@ impl Drop for Backup {
     }
 }
 
-/// A backup begins with a flush of the history, and a flush that fails stops the node.
+/// Checks that the disk has space: a backup begins with a flush of the history, and a failed flush stops the node.
 fn check_space(history: &Path, usage: HistoryUsage) -> Result<(), BackupError> {
     let disk = disk_space(history).ok().filter(|disk| disk.size_bytes > 0);
     let full = disk.filter(|disk| !Space::of(disk, usage, false).can_flush);
@@ -206,23 +209,23 @@ fn check_space(history: &Path, usage: HistoryUsage) -> Result<(), BackupError> {
     Err(io_error("back up", history)(error))
 }
 
-/// Removes what a killed process has left of a backup: its hard links keep files on the disk that the store has
+/// Removes the copy that a killed process has left behind. Its hard links keep files on the disk that the store has
 /// deleted.
 ///
 /// # Errors
 /// [`BackupError::Io`].
-pub(crate) fn remove_left(directory: &Path) -> Result<(), BackupError> {
-    // RocksDB makes the copy under the second name first.
-    for left in [directory, &directory.with_extension("tmp")] {
-        match fs::remove_dir_all(left) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(io_error("remove", left)(error)),
+pub(crate) fn remove_leftovers(directory: &Path) -> Result<(), BackupError> {
+    // RocksDB first creates a checkpoint with the extension `.tmp`.
+    for leftover in [directory, &directory.with_extension("tmp")] {
+        match fs::remove_dir_all(leftover) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(io_error("remove", leftover)(error)),
             _ => {}
         }
     }
     Ok(())
 }
 
-/// The files below a directory, each named by `prefix` and its path from there.
+/// Lists the files below a directory recursively. Each name is `prefix` and the relative path.
 fn files(directory: &Path, prefix: &str) -> io::Result<Vec<v1::ArchiveFile>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(directory)? {

@@ -1,4 +1,5 @@
-//! What an operator needs to know to choose among the data directories that are left of a cluster.
+//! Inspects the data directories that are left of a lost cluster, so that an operator can choose which one to recover
+//! from.
 
 use std::path::Path;
 
@@ -9,7 +10,7 @@ use crate::storage::LogPosition;
 use crate::storage::layout::{LOG_DIRECTORY, WorkingCopy, divergence, node_directory};
 use crate::storage::log_engine::open_log;
 
-/// The data directory of a stopped node.
+/// A summary of a stopped node's data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Survivor {
@@ -20,7 +21,7 @@ pub struct Survivor {
     /// The last entry of its log. The survivor with the greatest one, by term first, has every committed write that any
     /// of the survivors has.
     pub last_entry: Option<LogPosition>,
-    /// Whether a consistency check has marked it.
+    /// Whether a consistency check has marked the node as diverged.
     pub is_diverged: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Archives, sound and damaged, in real directories, without a running node.
+//! Tests intact and corrupt archives in real directories, without a running node.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -138,9 +138,9 @@ fn a_survivor_whose_state_is_wrong_is_refused_unless_forced() {
     let mark = survivor.join("DIVERGED");
     fs::write(&mark, "empty its data directory\n").unwrap();
     let node = NewNode { data_directory: fixture.directory.path().join("again"), ..fixture.node() };
-    let refused = recover(&survivor, &node).unwrap_err().to_string();
-    assert!(refused.contains("pass --force"), "{refused}");
-    assert!(!refused.contains("empty its"), "it may be the last copy: {refused}");
+    let rejected = recover(&survivor, &node).unwrap_err().to_string();
+    assert!(rejected.contains("pass --force"), "{rejected}");
+    assert!(!rejected.contains("empty its"), "it may be the last copy: {rejected}");
     assert_eq!(force_recover(&survivor, &node).unwrap().keys, KEYS);
     assert!(mark.exists() && !node.data_directory.join("DIVERGED").exists());
 }
@@ -199,8 +199,8 @@ fn recovery_names_the_survivor_if_it_runs_or_is_corrupt() {
     assert!(matches!(recover(&survivor, &node), Err(BackupError::Storage(StorageError::Locked { .. }))));
     drop(running);
     fs::remove_file(survivor.join("state/CURRENT")).unwrap();
-    let refused = recover(&survivor, &node).unwrap_err().to_string();
-    assert!(refused.contains("data/state") && !refused.contains("restoring"), "{refused}");
+    let rejected = recover(&survivor, &node).unwrap_err().to_string();
+    assert!(rejected.contains("data/state") && !rejected.contains("restoring"), "{rejected}");
     assert_eq!(fs::read_dir(&node.data_directory).unwrap().count(), 0);
 }
 
@@ -219,7 +219,7 @@ fn restored_directory_has_the_marker_against_etcd_which_alone_counts_as_empty() 
     assert!(matches!(restore(&fixture.archive, &node), Err(BackupError::NotEmpty { .. })));
 }
 
-/// The archive would have sound checksums of damaged bytes, and could not be restored.
+/// Otherwise the archive would have valid checksums over corrupt bytes, and could not be restored.
 #[test]
 fn a_store_with_a_damaged_file_makes_no_archive() {
     let directory = tempfile::tempdir().unwrap();
@@ -242,10 +242,10 @@ fn a_store_with_a_damaged_file_makes_no_archive() {
             let _ = rustix::fs::removexattr(&table, "user.d-engine.crc32c");
         }
         let mut sent = Vec::new();
-        let refused = backup.write(&mut sent).unwrap_err();
-        assert!(matches!(refused, BackupError::Storage(StorageError::Corrupt { .. })), "{refused}");
+        let rejected = backup.write(&mut sent).unwrap_err();
+        assert!(matches!(rejected, BackupError::Storage(StorageError::Corrupt { .. })), "{rejected}");
         let name = table.file_name().unwrap().to_str().unwrap();
-        assert!(refused.to_string().contains(name), "{refused}");
+        assert!(rejected.to_string().contains(name), "{rejected}");
         assert!(Archive::receive(std::io::Cursor::new(sent), &table).and_then(Archive::verify).is_err());
     }
 }
@@ -257,41 +257,41 @@ fn the_remains_of_a_killed_backup_are_removed() {
     let kv = KvStateMachine::open(&source).unwrap();
     fill(&kv);
     let copy = directory.path().join("copy");
-    // As by a kill.
+    // Leaks the copy, as a killed process would.
     std::mem::forget(Backup::begin(&kv, &copy, Origin { cluster_id: 1, node_id: NodeId(1), unix_ms: 1 }).unwrap());
     let begun = directory.path().join("copy.tmp");
     fs::create_dir(&begun).unwrap();
-    remove_left(&copy).unwrap();
+    remove_leftovers(&copy).unwrap();
     assert!(!copy.exists() && !begun.exists());
-    remove_left(&copy).unwrap();
+    remove_leftovers(&copy).unwrap();
 }
 
 #[test]
 fn every_byte_of_an_archive_counts() {
     let fixture = Fixture::new();
     let whole = fs::read(&fixture.archive).unwrap();
-    let damaged = fixture.directory.path().join("damaged");
-    let verdict = |bytes: &[u8]| {
-        fs::write(&damaged, bytes).unwrap();
-        Archive::open(&damaged).and_then(Archive::verify)
+    let corrupt = fixture.directory.path().join("damaged");
+    let verify_bytes = |bytes: &[u8]| {
+        fs::write(&corrupt, bytes).unwrap();
+        Archive::open(&corrupt).and_then(Archive::verify)
     };
-    verdict(&whole).unwrap();
+    verify_bytes(&whole).unwrap();
     // Every byte of the head and the end, and some between.
     let step = whole.len() / 97;
-    let places = (0..300).chain((0..whole.len()).step_by(step)).chain(whole.len() - 40..whole.len());
-    for place in places {
+    let offsets = (0..300).chain((0..whole.len()).step_by(step)).chain(whole.len() - 40..whole.len());
+    for offset in offsets {
         let mut bytes = whole.clone();
-        bytes[place] ^= 0x10;
-        assert!(verdict(&bytes).is_err(), "byte {place}");
+        bytes[offset] ^= 0x10;
+        assert!(verify_bytes(&bytes).is_err(), "byte {offset}");
     }
     for length in (0..whole.len()).step_by(step).chain(whole.len() - 30..whole.len()) {
-        let refused = verdict(&whole[..length]).unwrap_err();
-        assert!(matches!(refused, BackupError::Truncated { .. }), "{length}: {refused}");
-        assert!(refused.to_string().contains("truncated"), "{refused}");
+        let rejected = verify_bytes(&whole[..length]).unwrap_err();
+        assert!(matches!(rejected, BackupError::Truncated { .. }), "{length}: {rejected}");
+        assert!(rejected.to_string().contains("truncated"), "{rejected}");
     }
     let mut longer = whole.clone();
     longer.push(0);
-    assert!(matches!(verdict(&longer), Err(BackupError::Damaged { .. })));
+    assert!(matches!(verify_bytes(&longer), Err(BackupError::Damaged { .. })));
     // Two whole chunks in the wrong order: each has its checksum, the archive has its own.
     let chunk = 9 + (256 << 10);
     let start = 20 + 9 + Archive::open(&fixture.archive).unwrap().manifest().encoded_len();
@@ -299,13 +299,13 @@ fn every_byte_of_an_archive_counts() {
     swapped.copy_within(start + chunk..start + 2 * chunk, start);
     swapped[start + chunk..start + 2 * chunk].copy_from_slice(&whole[start..start + chunk]);
     if swapped != whole {
-        assert!(matches!(verdict(&swapped), Err(BackupError::Damaged { .. })), "swapped chunks");
+        assert!(matches!(verify_bytes(&swapped), Err(BackupError::Damaged { .. })), "swapped chunks");
     }
     let mut newer = whole;
     newer[19] = 9;
-    let refused = verdict(&newer).unwrap_err();
-    assert!(matches!(refused, BackupError::Newer { found: 9, .. }), "{refused}");
-    assert!(matches!(verdict(b"something else than an archive"), Err(BackupError::Foreign { .. })));
+    let rejected = verify_bytes(&newer).unwrap_err();
+    assert!(matches!(rejected, BackupError::Newer { found: 9, .. }), "{rejected}");
+    assert!(matches!(verify_bytes(b"something else than an archive"), Err(BackupError::Foreign { .. })));
 }
 
 #[test]
@@ -320,13 +320,13 @@ fn a_restore_that_fails_leaves_the_directory_as_it_was() {
     assert_eq!(fs::read_dir(&node.data_directory).unwrap().count(), 0);
 
     fs::write(node.data_directory.join("precious"), "").unwrap();
-    let refused = restore(&fixture.archive, &node).unwrap_err();
-    assert!(refused.to_string().contains("precious"), "{refused}");
+    let rejected = restore(&fixture.archive, &node).unwrap_err();
+    assert!(rejected.to_string().contains("precious"), "{rejected}");
     assert!(node.data_directory.join("precious").exists());
 
     let interrupted = fixture.directory.path().join("interrupted");
     fs::create_dir_all(interrupted.join("restoring")).unwrap();
-    assert!(matches!(refuse_unfinished(&interrupted), Err(BackupError::Unfinished { .. })));
+    assert!(matches!(reject_unfinished_restore(&interrupted), Err(BackupError::Unfinished { .. })));
 }
 
 #[test]

@@ -1,9 +1,9 @@
-//! Network addresses as people write them: host:port, the host a name or a number.
+//! Network addresses in the configuration: host:port, where the host is a name or an IP address.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 
-/// A host and a port, taken apart. Displays as it would be written. Port 0 stands for one that the system chooses.
+/// A parsed host:port. Port 0 stands for an ephemeral port, which the operating system chooses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Address {
     host: String,
@@ -11,7 +11,7 @@ pub(super) struct Address {
 }
 
 impl Address {
-    /// Takes `text` apart, or says what is wrong with it.
+    /// Parses host:port. The error describes the problem.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         if text.is_empty() {
             return Err("the address is empty".to_owned());
@@ -41,29 +41,29 @@ impl Address {
         }
     }
 
-    /// Whether the system is to choose the port, so that nobody can be told of it beforehand.
-    pub(super) fn is_any_port(&self) -> bool {
+    /// Whether the operating system chooses the port, so that other nodes cannot know it in advance.
+    pub(super) fn is_ephemeral_port(&self) -> bool {
         self.port == 0
     }
 
-    /// This address, with the port of `other` if it has none of its own.
+    /// This address, with the port of `other` if its own port is 0.
     pub(super) fn or_port_of(self, other: &Self) -> Self {
-        Self { port: if self.is_any_port() { other.port } else { self.port }, ..self }
+        Self { port: if self.is_ephemeral_port() { other.port } else { self.port }, ..self }
     }
 
-    /// Whether the host is a name that may stand for another address on each machine.
-    pub(super) fn is_name(&self) -> bool {
+    /// Whether the host is a DNS name, which may resolve differently on each machine.
+    pub(super) fn is_dns_name(&self) -> bool {
         self.host != "localhost" && self.host.trim_matches(['[', ']']).parse::<IpAddr>().is_err()
     }
 
-    /// Whether it stands for every address of the machine, so that nobody could be told to connect to it.
+    /// Whether the host is `0.0.0.0` or `[::]`, which cannot be advertised to other machines.
     pub(super) fn is_wildcard(&self) -> bool {
         let host = self.host.trim_matches(['[', ']']);
         host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
     }
 
-    /// This address, or the loopback of its kind if it is a wildcard.
-    pub(super) fn reachable(&self) -> Self {
+    /// This address, with a wildcard host replaced by the loopback address of the same IP version.
+    pub(super) fn wildcard_to_loopback(&self) -> Self {
         let host = match (self.is_wildcard(), self.host.starts_with('[')) {
             (false, _) => self.host.clone(),
             (true, false) => "127.0.0.1".to_owned(),
@@ -72,15 +72,15 @@ impl Address {
         Self { host, port: self.port }
     }
 
-    /// Whether two listeners cannot have both.
+    /// Whether binding both addresses would conflict.
     pub(super) fn collides_with(&self, other: &Self) -> bool {
-        !self.is_any_port()
+        !self.is_ephemeral_port()
             && self.port == other.port
             && (self.host == other.host || self.is_wildcard() || other.is_wildcard())
     }
 }
 
-/// Puts the port that the system chose into an address that leaves it open.
+/// Replaces port 0 in an address with the port that the operating system chose.
 pub(super) fn fill_in_port(address: &mut String, port: u16) {
     if let Some(host) = address.strip_suffix(":0") {
         *address = format!("{host}:{port}");

@@ -1,4 +1,4 @@
-//! What the configuration means for consensus: its timings, and what an acknowledgement promises.
+//! The consensus settings that are derived from the configuration: Raft's timeouts, and the durability of writes.
 
 use std::time::Duration;
 
@@ -12,16 +12,16 @@ use crate::limits;
 pub struct Timings {
     /// How long the leader may serve lease reads after a quorum has acknowledged it.
     pub lease: Duration,
-    /// Shortest time that a voter waits before it campaigns, once it may grant votes again.
+    /// The shortest time that a voter waits before it campaigns, once it may grant votes again.
     pub election_min: Duration,
-    /// Longest such time; also how long a voter grants no vote after it heard a leader.
+    /// The longest such time. Also how long a voter grants no vote after it has heard from a leader.
     pub election_max: Duration,
     /// Time between two heartbeats.
     pub heartbeat: Duration,
 }
 
 impl Timings {
-    /// A member that has been silent for this long counts as dead until it is heard again.
+    /// A member that has been silent for this long counts as down until it responds again.
     pub(crate) fn liveness_timeout(self) -> Duration {
         2 * self.election_max
     }
@@ -40,9 +40,9 @@ pub enum Persistence {
     /// In the page cache of a quorum: survives a crash of every process. Each node syncs its log when one of
     /// these limits is reached, one sync at a time.
     MemFirst {
-        /// After this many entries; 1: at once.
+        /// The number of unsynced entries; 1 syncs at once.
         entries: u64,
-        /// This long after the oldest of them, at the latest.
+        /// The age of the oldest unsynced entry.
         interval: Duration,
     },
 }
@@ -82,8 +82,8 @@ impl RaftConfig {
 }
 
 impl RaftNodeConfig {
-    /// How long a follower waits for a silent leader. Election timeouts and a short lease ask for a certain time of
-    /// failover, so the default does not override them.
+    /// How long a follower waits for a silent leader. Explicit election timeouts or a short lease ask for a specific
+    /// failover time, so the default does not override them.
     pub(crate) fn effective_leader_timeout(&self) -> Duration {
         let (election, timings) = (&self.raft.election, self.raft.timings());
         let is_tuned = election.timeout_min.or(election.timeout_max).is_some()

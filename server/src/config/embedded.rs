@@ -1,5 +1,5 @@
-//! The configuration of an embedded engine that is given a file. `CONFIG_PATH` is a common name, and may be meant for the
-//! application.
+//! Loads the configuration of an embedded engine from a file. `CONFIG_PATH` is a common variable name, so its value may
+//! be meant for the application.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -13,20 +13,24 @@ impl RaftNodeConfig {
     /// that names the application's own configuration.
     pub(crate) fn for_embedding(path: &Path) -> Result<Self, ConfigError> {
         let base = Self::new().or_else(|error| {
-            let named =
-                std::env::var_os(CONFIG_PATH_VARIABLE).filter(|named| is_foreign(named.as_ref())).ok_or(error)?;
+            let named = std::env::var_os(CONFIG_PATH_VARIABLE)
+                .filter(|named| is_application_config(named.as_ref()))
+                .ok_or(error)?;
             let mut config =
                 Self::from_environment(std::env::vars_os().filter(|(name, _)| name != CONFIG_PATH_VARIABLE))?;
             let named = text::path(Path::new(&named));
-            config.mistaken.push(format!("{CONFIG_PATH_VARIABLE} is ignored: {named} is not a d-engine configuration"));
+            config
+                .environment_warnings
+                .push(format!("{CONFIG_PATH_VARIABLE} is ignored: {named} is not a d-engine configuration"));
             Ok::<_, ConfigError>(config)
         })?;
         base.with_override_config(path)
     }
 }
 
-/// False in case of doubt: a node must not start without its TLS settings because their file is missing or has a typo.
-fn is_foreign(path: &Path) -> bool {
+/// Whether `path` is the application's configuration, not d-engine's. False in case of doubt: a node must not start
+/// without its TLS settings because their file is missing or has a typo.
+fn is_application_config(path: &Path) -> bool {
     // A pipe cannot be read again.
     if path.exists() && !path.is_file() && !path.is_dir() {
         return false;
@@ -54,7 +58,7 @@ mod tests {
     fn only_a_file_without_any_of_our_sections_is_foreign() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("configuration");
-        assert!(is_foreign(directory.path()) && !is_foreign(&file));
+        assert!(is_application_config(directory.path()) && !is_application_config(&file));
         for (text, expected) in [
             ("[database]\nname = 'shop'", true),
             ("tls:\n  enabled: true", true),
@@ -64,7 +68,7 @@ mod tests {
             ("tls.cert_file = a", false),
         ] {
             std::fs::write(&file, text).unwrap();
-            assert_eq!(is_foreign(&file), expected, "{text}");
+            assert_eq!(is_application_config(&file), expected, "{text}");
         }
     }
 }

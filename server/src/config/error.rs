@@ -1,4 +1,4 @@
-//! Why a configuration is refused.
+//! Configuration errors.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ pub enum ConfigError {
     /// There is no such file.
     #[error(
         "there is no configuration file {}{}{}; correct the path, or omit it to start with the defaults",
-        text::path(path), with_extension.as_ref().map_or_else(String::new, |path| format!(" or {}", text::path(path))), led_by(path)
+        text::path(path), with_extension.as_ref().map_or_else(String::new, |path| format!(" or {}", text::path(path))), origin_note(path)
     )]
     NotFound {
         /// The path as given.
@@ -27,52 +27,52 @@ pub enum ConfigError {
     #[error(
         "cannot read the configuration file {}{}: {}",
         text::path(path),
-        led_by(path),
+        origin_note(path),
         why_unreadable(path, r#source)
     )]
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// What the operating system says. The text above has it, so it is no [`source`](std::error::Error::source).
+        /// The operating system's error. The message includes it, so it is not a [`source`](std::error::Error::source).
         r#source: io::Error,
     },
     /// Not TOML, an unknown key, or a value of the wrong type.
-    #[error("{place}{}: {message}", place.led_by())]
+    #[error("{place}{}: {message}", place.origin_note())]
     Malformed {
         /// Where the mistake is.
         place: Place,
-        /// What is wrong, and what was expected.
+        /// The problem, and the expected input.
         message: String,
     },
     /// A value that is out of range or contradicts another.
     #[error(
         "{}{key}: {problem}; {remedy}",
-        place.as_ref().map_or_else(String::new, |place| format!("{place}{}: ", place.led_by()))
+        place.as_ref().map_or_else(String::new, |place| format!("{place}{}: ", place.origin_note()))
     )]
     Invalid {
         /// Where it was set; `None` for a default or a value that the application set.
         place: Option<Place>,
         /// The dotted key.
         key: &'static str,
-        /// What is wrong.
+        /// The problem.
         problem: String,
-        /// What would be valid.
+        /// The valid values, or how to fix the problem.
         remedy: String,
     },
 }
 
 fn why_unreadable(path: &Path, source: &io::Error) -> String {
     match source.kind() {
-        // Another encoding: the message has its own remedy.
+        // The file has another encoding, and the message already includes the remedy.
         io::ErrorKind::InvalidData => source.to_string(),
         _ => refusal::explain(path, source, "name a TOML file"),
     }
 }
 
-/// Names the environment variable that led to a file, if one did: users who forgot it, or have it from another program,
-/// could not find out where the path comes from. The environment is read when the message is shown, because the errors
-/// are public and have no field for it.
-pub(super) fn led_by(file: &Path) -> &'static str {
+/// A note for messages if `file` comes from `CONFIG_PATH`, and otherwise empty. Users who forgot the variable, or set
+/// it for another application, could not tell where the path comes from. The environment is read when the message is
+/// formatted, because the errors are public and have no field for the note.
+pub(super) fn origin_note(file: &Path) -> &'static str {
     let Some(named) = std::env::var_os(CONFIG_PATH_VARIABLE).filter(|named| !named.is_empty()) else { return "" };
     let named = path::trimmed(Path::new(&named)).as_os_str().to_owned();
     let mut with_extension = named.clone();

@@ -47,25 +47,27 @@ pub struct EtcdConfig {
     pub member_change_delay: Duration,
     /// Whether `/metrics` on the client port needs no permission.
     pub public_metrics: bool,
-    /// `access.token_ttl_ms`: a token expires this long after its login. Zero: never.
+    /// `access.token_ttl_ms`: a token expires this long after it was issued. Zero: never.
     pub token_ttl: Duration,
     /// `access.token_idle_timeout_ms`: a token expires on a member that has not seen it for this long. Zero: never.
     pub token_idle_timeout: Duration,
-    /// Set by `d-engine etcd`, and by no key.
+    /// Set only by `d-engine etcd`. It has no configuration key.
     pub mode: Option<EtcdMode>,
 }
 
-/// A node in etcd mode sends etcd's clients snapshots in etcd's format, and converts a data directory that `etcdutl
-/// snapshot restore` has written. It needs `cluster.auto_node_id`, and the built-in log and store.
-/// `/health` on its monitoring port is etcd's.
+/// The settings of etcd mode. In that mode, a node sends snapshots to etcd's clients in etcd's format, and converts a
+/// data directory that `etcdutl snapshot restore` has written. It needs `cluster.auto_node_id`, and the built-in log
+/// and store. `/health` on its monitoring port behaves like etcd's.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct EtcdMode {
-    /// Whether the node becomes the only member of a new cluster with its data, unless its previous start had this too.
+    /// Whether the node becomes the only member of a new cluster with its data. Ignored if it was also set at the
+    /// previous start.
     pub force_new_cluster: bool,
     /// Where `etcdutl` has written the WAL, if not into the data directory.
     pub wal_directory: Option<PathBuf>,
-    /// The name of the member at each address in `cluster.initial_cluster`, by which a member that has moved is recognised.
+    /// The name of the member at each address in `cluster.initial_cluster`, by which a member that has moved is
+    /// recognised.
     pub peer_names: BTreeMap<String, String>,
 }
 
@@ -86,31 +88,31 @@ impl Default for EtcdConfig {
 
 /// The name and client URLs of a member, as the membership records them.
 ///
-/// They take the place of the application address, as `etcd:NAME=URL,URL`. Every release replicates and stores that
-/// text unchanged, whereas an older member would drop a new field, and then hold a different state.
+/// They are stored in the field for the application address, as `etcd:NAME=URL,URL`. Every release replicates and
+/// stores that text unchanged, whereas an older member would drop a new field, and its state would diverge.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Profile<'a> {
+pub(crate) struct EtcdMemberInfo<'a> {
     pub(crate) name: &'a str,
     pub(crate) client_urls: Vec<&'a str>,
-    /// The peer address in the member's own configuration, while an operator has replaced it with another one.
+    /// The peer address in the member's own configuration, while an operator has changed its address in the membership.
     pub(crate) moved_from: Option<&'a str>,
 }
 
-const PROFILE_PREFIX: &str = "etcd:";
+const MEMBER_INFO_PREFIX: &str = "etcd:";
 const MOVED_FROM: &str = " moved-from=";
 
-impl<'a> Profile<'a> {
-    /// `None` if the member has no name.
+impl<'a> EtcdMemberInfo<'a> {
+    /// Parses an application address. `None` if the member has no name.
     pub(crate) fn parse(application_address: &'a str) -> Option<Self> {
-        let (name, rest) = application_address.strip_prefix(PROFILE_PREFIX)?.split_once('=')?;
+        let (name, rest) = application_address.strip_prefix(MEMBER_INFO_PREFIX)?.split_once('=')?;
         let (urls, moved_from) = rest.split_once(MOVED_FROM).map_or((rest, None), |(urls, from)| (urls, Some(from)));
         Some(Self { name, client_urls: urls.split(',').filter(|url| !url.is_empty()).collect(), moved_from })
     }
 }
 
-impl fmt::Display for Profile<'_> {
+impl fmt::Display for EtcdMemberInfo<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{PROFILE_PREFIX}{}={}", self.name, self.client_urls.join(","))?;
+        write!(f, "{MEMBER_INFO_PREFIX}{}={}", self.name, self.client_urls.join(","))?;
         self.moved_from.map_or(Ok(()), |address| write!(f, "{MOVED_FROM}{address}"))
     }
 }
@@ -128,7 +130,7 @@ impl MemberUrl {
     /// Parses a URL.
     ///
     /// # Errors
-    /// What is wrong with it, without any password that it contains.
+    /// A description of the problem, with any password redacted.
     pub fn parse(url: &str) -> Result<Self, String> {
         let shown = || d_engine_common::secret::hidden(url);
         let (scheme, address) = url.split_once("://").unwrap_or_default();
@@ -149,11 +151,11 @@ impl fmt::Display for MemberUrl {
 }
 
 impl RaftNodeConfig {
-    /// What the membership records as this node's application address.
+    /// The application address that the membership records for this node.
     pub(crate) fn recorded_application_address(&self) -> String {
         let Some(name) = &self.member.name else { return self.cluster.application_address.clone() };
         let client_urls = self.member.client_urls.iter().map(String::as_str).collect();
-        Profile { name, client_urls, moved_from: None }.to_string()
+        EtcdMemberInfo { name, client_urls, moved_from: None }.to_string()
     }
 }
 
@@ -183,17 +185,17 @@ pub(super) fn validate(config: &RaftNodeConfig) -> Result<(), ConfigError> {
         Some(_) => {}
         None => {
             let is_raised = etcd.request_bytes_max > limits::REQUEST_BYTES_MAX;
-            let needing = [
+            let needs_name = [
                 (URLS, !member.client_urls.is_empty()),
                 ("cluster.auto_node_id", member.auto_id),
                 (REQUEST, is_raised),
             ];
-            if let Some((key, _)) = needing.into_iter().find(|(_, is_set)| *is_set) {
+            if let Some((key, _)) = needs_name.into_iter().find(|(_, is_set)| *is_set) {
                 return Err(invalid(config, key, "this value needs cluster.name".into(), "give every member a name"));
             }
         }
     }
-    // The queue of proposals keeps a part of its memory for small requests.
+    // The proposal queue reserves a part of its memory for small requests.
     let request_bytes_max = limits::ETCD_REQUEST_BYTES_MAX.min(config.raft.backpressure.max_pending_bytes / 2);
     let interval = usize::try_from(etcd.progress_interval.as_millis()).unwrap_or(usize::MAX);
     for (key, value, bounds) in [
@@ -217,9 +219,10 @@ mod tests {
     #[test]
     fn a_profile_keeps_its_format() {
         let text = "etcd:m 1=https://a:1,https://b:1 moved-from=c:2";
-        let profile = Profile { name: "m 1", client_urls: vec!["https://a:1", "https://b:1"], moved_from: Some("c:2") };
-        assert_eq!(profile.to_string(), text);
-        assert_eq!(Profile::parse(text), Some(profile));
-        assert_eq!(Profile::parse("etcd:2379"), None, "the address of an application on the host `etcd`");
+        let member_info =
+            EtcdMemberInfo { name: "m 1", client_urls: vec!["https://a:1", "https://b:1"], moved_from: Some("c:2") };
+        assert_eq!(member_info.to_string(), text);
+        assert_eq!(EtcdMemberInfo::parse(text), Some(member_info));
+        assert_eq!(EtcdMemberInfo::parse("etcd:2379"), None, "the address of an application on the host `etcd`");
     }
 }

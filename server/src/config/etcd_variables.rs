@@ -1,8 +1,8 @@
 //! etcd's `ETCD_*` environment variables, which a server inherits when it replaces etcd in a unit file or a pod.
 //!
-//! Only `d-engine etcd` translates them. For any other server, none of them sets a key, and none is ignored
-//! silently. One that asks for security, or for a cluster, that the configuration does not provide stops the start; the
-//! others are named in a warning. Values are never shown.
+//! Only `d-engine etcd` translates them. For any other server, they set no key, but none is ignored silently. A
+//! variable that requires security or a cluster that the configuration does not provide fails the start. The others are
+//! named in a warning. Values are never shown.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use crate::storage::has_log;
 
 const PREFIX: &str = "ETCD_";
 
-/// What applications and images commonly set to reach or install etcd. No etcd server reads them.
+/// Variables that applications and images commonly set to reach or install etcd. No etcd server reads them.
 const NOT_FOR_SERVERS: [&str; 16] = [
     "ADDR",
     "ADDRESS",
@@ -33,12 +33,12 @@ const NOT_FOR_SERVERS: [&str; 16] = [
     "USERNAME",
 ];
 
-/// Both servers and clients, such as Calico, read these. Beside `ETCD_ENDPOINTS`, they are taken for a client's.
+/// Both servers and clients, such as Calico, read these. If `ETCD_ENDPOINTS` is set, they are assumed to be a client's.
 const ALSO_FOR_CLIENTS: [&str; 3] = ["CERT_FILE", "KEY_FILE", "DISCOVERY_SRV"];
 
-/// What a variable asks for that must not be dropped.
+/// A feature that a variable requests, and that must not be dropped silently.
 #[derive(Clone, Copy)]
-enum Demand {
+enum Requirement {
     Tls,
     ClientCertificates,
     AllowedClients,
@@ -50,9 +50,9 @@ enum Demand {
 }
 
 impl RaftNodeConfig {
-    /// Checks the `ETCD_*` variables in the environment against this [validated](Self::validate) configuration, and adds
-    /// a [warning](Self::warnings) that names those that are ignored. Meant for a standalone server: an application
-    /// that embeds a node may have such variables for its own purposes.
+    /// Checks the `ETCD_*` variables in the environment against this [validated](Self::validate) configuration, and
+    /// adds a [warning](Self::warnings) that names those that are ignored. Meant for a standalone server: an
+    /// application that embeds a node may have such variables for its own purposes.
     ///
     /// # Errors
     /// If a variable asks for TLS, client certificates or a cluster, and the configuration does not provide that.
@@ -84,13 +84,15 @@ fn for_servers(variables: impl Iterator<Item = (String, String)>) -> Vec<(String
 
 fn check(mut config: RaftNodeConfig, variables: &[(String, String)]) -> Result<RaftNodeConfig, ConfigError> {
     for (name, value) in variables {
-        if let Some(demand) = Demand::of(&name[PREFIX.len()..], value).filter(|demand| !demand.is_met_by(&config)) {
-            let (key, asked, remedy) = demand.explained();
+        if let Some(requirement) =
+            Requirement::of(&name[PREFIX.len()..], value).filter(|requirement| !requirement.is_met_by(&config))
+        {
+            let (key, requested, remedy) = requirement.describe();
             return Err(ConfigError::Invalid {
                 place: Some(Place::Setting(name.clone())),
                 key,
                 problem: format!(
-                    "this etcd variable asks for {asked}, but only `d-engine etcd` reads ETCD_* variables"
+                    "this etcd variable asks for {requested}, but only `d-engine etcd` reads ETCD_* variables"
                 ),
                 remedy: format!("{remedy}, or unset {name}"),
             });
@@ -106,9 +108,9 @@ fn check(mut config: RaftNodeConfig, variables: &[(String, String)]) -> Result<R
     Ok(config)
 }
 
-impl Demand {
+impl Requirement {
     fn of(name: &str, value: &str) -> Option<Self> {
-        // As Go's `strconv.ParseBool` reads it.
+        // The false values of Go's `strconv.ParseBool`.
         let is_true = !matches!(value, "0" | "f" | "false");
         let members: BTreeSet<_> = value.split(',').filter_map(|member| Some(member.split_once('=')?.0)).collect();
         Some(match name {
@@ -134,7 +136,7 @@ impl Demand {
     fn is_met_by(self, config: &RaftNodeConfig) -> bool {
         let RaftNodeConfig { cluster, tls, peer, .. } = config;
         let has_plain = tls.allow_plain || !config.extra_addresses.plain.is_empty();
-        // A node with data takes its members from there, as etcd does.
+        // As in etcd, a node that has data takes the membership from its data.
         let has_cluster = || cluster.initial_cluster.len() > 1 || has_log(&cluster.db_root_dir);
         match self {
             Self::Tls => tls.is_on() && (!peer.is_separate() || peer.ca_file.is_some()),
@@ -148,8 +150,8 @@ impl Demand {
         }
     }
 
-    /// The nearest setting, what is asked for, and what to do.
-    fn explained(self) -> (&'static str, &'static str, &'static str) {
+    /// The closest d-engine setting, a description of the requirement, and the remedy.
+    fn describe(self) -> (&'static str, &'static str, &'static str) {
         const MEMBERS: &str = "list the members in cluster.initial_cluster";
         match self {
             Self::Tls => ("tls.cert_file", "TLS", "configure TLS as docs/operating/tls.md shows"),

@@ -1,6 +1,6 @@
 //! Every key of the configuration: how it is written in a file, and which field of [`RaftNodeConfig`] it sets.
 //!
-//! What a source leaves out stays as it was. How a value is written depends on the type of its field alone, see
+//! A key that a source omits keeps its previous value. The syntax of a value depends only on the type of its field: see
 //! [`values`](super::values).
 
 use std::fmt;
@@ -9,27 +9,27 @@ use serde::de::{DeserializeSeed, Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
 use super::RaftNodeConfig;
-use super::values::{Value, Written};
+use super::values::{ConfigValue, Parsed};
 
-/// Makes the table of the keys.
+/// Generates the list of keys, and the functions that set and show their values.
 macro_rules! keys {
     ($($key:literal => $($field:ident).+;)+) => {
         const KEYS: &[&str] = &[$($key),+];
 
-        /// Reads the value of a key.
+        /// Reads the value of `key`, and returns the closure that assigns it.
         fn assignment<'de, A: MapAccess<'de>>(key: &str, source: &mut A) -> Result<Assignment, A::Error> {
             match key {
                 $($key => {
-                    let Written(value) = source.next_value()?;
+                    let Parsed(value) = source.next_value()?;
                     Ok(Box::new(move |config| config.$($field).+ = value))
                 })+
                 _ => Err(unknown(key)),
             }
         }
 
-        /// Every key with its value in TOML, in the order of the documents.
+        /// Every key with its value in TOML, in the order of the documentation.
         pub(super) fn values(config: &RaftNodeConfig) -> Vec<(&'static str, Option<String>)> {
-            vec![$(($key, config.$($field).+.shown())),+]
+            vec![$(($key, config.$($field).+.to_toml())),+]
         }
     };
 }
@@ -123,7 +123,7 @@ keys! {
 
 type Assignment = Box<dyn FnOnce(&mut RaftNodeConfig)>;
 
-/// What a source sets.
+/// The assignments that one source makes.
 #[derive(Default)]
 pub(super) struct Assignments(Vec<Assignment>);
 
@@ -141,7 +141,7 @@ impl<'de> Deserialize<'de> for Assignments {
     }
 }
 
-/// The keys that begin with `prefix`.
+/// Deserializes the TOML table whose keys begin with `prefix`.
 struct Section<'a> {
     prefix: &'a str,
     assignments: &'a mut Assignments,
@@ -175,8 +175,8 @@ impl<'de> Visitor<'de> for Section<'_> {
     }
 }
 
-/// Reads a name in the section with this prefix, and returns the whole key. Fails where the name stands if there is no
-/// such key.
+/// Deserializes a name in the section with this prefix, and returns the full dotted key. An unknown key fails here, so
+/// that the error has the name's position.
 struct Key<'a>(&'a str);
 
 impl<'de> DeserializeSeed<'de> for Key<'_> {
@@ -200,7 +200,7 @@ fn unknown<E: Error>(key: &str) -> E {
     E::custom(format!("unknown field `{name}`, expected {}", names_in(section)))
 }
 
-/// The names of what stands in the section with this prefix.
+/// The names of the keys and subsections in the section with this prefix, for an error message.
 fn names_in(prefix: &str) -> String {
     let names = KEYS.iter().filter_map(|key| key.strip_prefix(prefix)?.split('.').next());
     let mut names: Vec<String> = names.map(|name| format!("`{name}`")).collect();

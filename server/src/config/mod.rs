@@ -15,13 +15,13 @@
 
 mod address;
 pub(crate) mod consensus;
+mod diagnostics;
+mod effective;
 mod embedded;
 mod error;
 mod etcd;
 mod etcd_variables;
-mod in_force;
 mod keys;
-mod misread;
 mod path;
 mod ports;
 mod source;
@@ -38,10 +38,10 @@ use std::time::Duration;
 use d_engine_proto::v1::Consistency;
 use serde::{Deserialize, Serialize};
 
+pub use effective::Setting;
 pub use error::ConfigError;
 pub use etcd::{ETCD_PEER_ADDRESS_DEFAULT, EtcdConfig, EtcdMode, MemberConfig, MemberUrl};
-pub(crate) use etcd::{ETCD_VERSION, Profile};
-pub use in_force::Setting;
+pub(crate) use etcd::{ETCD_VERSION, EtcdMemberInfo};
 pub use ports::{ClientIdentity, ExtraAddresses, PeerConfig, TLS12_CIPHER_SUITES, TlsPolicy};
 pub use source::Place;
 pub(crate) use source::parse_toml;
@@ -109,11 +109,11 @@ pub struct RaftNodeConfig {
     pub worker_threads: Option<usize>,
     /// Warnings for the operator. [`validate`](Self::validate) fills them in, and the node logs them at startup.
     pub warnings: Vec<String>,
-    /// Whether an embedded node opens a port: determined before `validate` fills in an address.
-    embedded_serves: Option<bool>,
+    /// Whether an embedded node opens a port. Determined before `validate` fills in an address.
+    embedded_opens_port: Option<bool>,
     environment: Vec<(String, String)>,
-    /// Warnings of variables whose names are almost right.
-    mistaken: Vec<String>,
+    /// Warnings about environment variables that are misspelled or ignored.
+    environment_warnings: Vec<String>,
     sources: Vec<Source>,
 }
 
@@ -578,9 +578,9 @@ impl Default for RaftNodeConfig {
             etcd: EtcdConfig::default(),
             retained_revisions: 0,
             warnings: Vec::new(),
-            embedded_serves: None,
+            embedded_opens_port: None,
             environment: Vec::new(),
-            mistaken: Vec::new(),
+            environment_warnings: Vec::new(),
             sources: Vec::new(),
         }
     }
@@ -605,14 +605,16 @@ impl RaftNodeConfig {
             let (Ok(name), value) = (name.into().into_string(), value.into()) else { continue };
             if name == CONFIG_PATH_VARIABLE {
                 file = Some(PathBuf::from(value));
-            } else if is_key(&name) {
+            } else if is_key_variable(&name) {
                 let Ok(value) = value.into_string() else {
                     let message = "the value is not UTF-8".to_owned();
                     return Err(ConfigError::Malformed { place: Place::Setting(name), message });
                 };
                 config.environment.push((name, value));
-            } else if let Some(meant) = in_force::variable_meant_by(&name) {
-                config.mistaken.push(format!("the environment variable {name} has no effect: did you mean {meant}?"));
+            } else if let Some(suggestion) = effective::suggest_variable(&name) {
+                config
+                    .environment_warnings
+                    .push(format!("the environment variable {name} has no effect: did you mean {suggestion}?"));
             }
         }
         config.environment.sort();
@@ -670,11 +672,12 @@ impl RaftNodeConfig {
     pub fn without_environment(mut self, origin: &str) -> Self {
         let names =
             std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().filter(|_| !value.is_empty()));
-        let mut ignored: Vec<_> = names.filter(|name| name == CONFIG_PATH_VARIABLE || is_key(name)).collect();
+        let mut ignored: Vec<_> = names.filter(|name| name == CONFIG_PATH_VARIABLE || is_key_variable(name)).collect();
         ignored.sort();
         ignored.extend(etcd_variables::from_environment().iter().map(|(name, _)| d_engine_common::text::visible(name)));
         if !ignored.is_empty() {
-            self.mistaken.push(format!("{origin} ignores the environment: {} has no effect", ignored.join(", ")));
+            self.environment_warnings
+                .push(format!("{origin} ignores the environment: {} has no effect", ignored.join(", ")));
         }
         self
     }
@@ -684,20 +687,19 @@ impl RaftNodeConfig {
     /// # Errors
     /// The first violated rule, with the key and where it was set.
     pub fn validate(mut self) -> Result<Self, ConfigError> {
-        self.embedded_serves = Some(self.embedded_serves());
+        self.embedded_opens_port = Some(self.embedded_opens_port());
         validate::validate(&mut self)?;
         Ok(self)
     }
 
-    /// Whether an embedded node serves gRPC: if it was given an address to listen on, or other members.
-    pub(crate) fn embedded_serves(&self) -> bool {
-        let Self { cluster, embedded_serves, .. } = self;
-        embedded_serves.unwrap_or(cluster.listen_address.is_some() || cluster.initial_cluster.len() > 1)
+    /// Whether an embedded node serves gRPC, which it does if it has a listen address or other members.
+    pub(crate) fn embedded_opens_port(&self) -> bool {
+        let Self { cluster, embedded_opens_port, .. } = self;
+        embedded_opens_port.unwrap_or(cluster.listen_address.is_some() || cluster.initial_cluster.len() > 1)
     }
 
-    /// Fills in the ports that the system has chosen where the configuration leaves that to it. `None`: there is no
-    /// such port.
-    pub(crate) fn listens_on(&mut self, port: Option<u16>, monitoring_port: Option<u16>) {
+    /// Replaces port 0 in the addresses with the ports that were bound. `None`: that port is not open.
+    pub(crate) fn set_bound_ports(&mut self, port: Option<u16>, monitoring_port: Option<u16>) {
         let Self { cluster, monitoring, .. } = self;
         cluster.listen_address.take_if(|_| port.is_none());
         if let Some(port) = port {
@@ -710,26 +712,26 @@ impl RaftNodeConfig {
         }
     }
 
-    /// The warning if the name in `cluster.listen_address` resolves to a loopback address here, `bound`, which members
-    /// on other machines do not reach. Debian gives every machine's own name such an address.
-    pub(crate) fn warning_of_loopback(&self, bound: SocketAddr) -> Option<String> {
+    /// A warning if the name in `cluster.listen_address` has resolved to the loopback address `bound`, which members on
+    /// other machines cannot reach. Debian maps every machine's own name to such an address.
+    pub(crate) fn loopback_warning(&self, bound: SocketAddr) -> Option<String> {
         let listen = self.cluster.listen_address.as_deref()?;
-        let is_name = Address::parse(listen).is_ok_and(|address| address.is_name());
+        let is_dns_name = Address::parse(listen).is_ok_and(|address| address.is_dns_name());
         let is_for_peers = self.cluster.initial_cluster.len() > 1 && !self.peer.is_separate();
-        let is_cut_off = is_name && bound.ip().is_loopback() && is_for_peers;
-        is_cut_off.then(|| {
+        let is_unreachable = is_dns_name && bound.ip().is_loopback() && is_for_peers;
+        is_unreachable.then(|| {
             let remedy = format!("set cluster.listen_address to 0.0.0.0:{}", bound.port());
             format!("{listen} resolves to {bound} here, which other machines cannot reach; {remedy}")
         })
     }
 
     /// Where `key` was set last; `None` for a default.
-    pub(crate) fn place_of(&self, key: &str) -> Option<Place> {
-        self.sources.iter().rev().find_map(|source| source.place_of(key))
+    pub(crate) fn location_of(&self, key: &str) -> Option<Place> {
+        self.sources.iter().rev().find_map(|source| source.location_of(key))
     }
 }
 
 /// Whether an environment variable of this name sets a key.
-fn is_key(name: &str) -> bool {
+fn is_key_variable(name: &str) -> bool {
     name.get(..ENVIRONMENT_PREFIX.len()).is_some_and(|prefix| prefix.eq_ignore_ascii_case(ENVIRONMENT_PREFIX))
 }

@@ -1,4 +1,4 @@
-//! Paths as people write them.
+//! Parses and resolves the paths in the configuration.
 
 use std::path::{Path, PathBuf};
 
@@ -27,7 +27,7 @@ impl RaftNodeConfig {
             &mut access.jwt_key_file,
         ];
         for path in files.into_iter().flatten().chain([&mut cluster.db_root_dir]) {
-            // Otherwise the first use fails, and names the setting.
+            // On an error the path stays relative. Its first use then fails, and names the setting.
             if let Ok(absolute) = std::path::absolute(&path) {
                 *path = absolute;
             }
@@ -44,7 +44,7 @@ pub(super) fn trimmed(path: &Path) -> &Path {
     }
 }
 
-/// The path that a value means, or what is wrong with it.
+/// Parses a configured path. The error describes the problem.
 pub(super) fn parse(value: &str) -> Result<PathBuf, String> {
     if secret::is_pem(value) {
         return Err("this is the content of a PEM file, not a path: write it to a file, and name that file".to_owned());
@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn a_key_in_place_of_a_path_is_refused_and_not_repeated() {
-        let refused = parse("-----BEGIN PRIVATE KEY-----\nMC4CAQ").unwrap_err();
-        assert!(refused.contains("PEM") && !refused.contains("MC4CAQ"), "{refused}");
+        let rejected = parse("-----BEGIN PRIVATE KEY-----\nMC4CAQ").unwrap_err();
+        assert!(rejected.contains("PEM") && !rejected.contains("MC4CAQ"), "{rejected}");
     }
 }

@@ -1,5 +1,5 @@
-//! Ports besides `cluster.listen_address`: a separate one for peers, with its own TLS, and further client and monitoring
-//! addresses.
+//! Ports besides `cluster.listen_address`: a separate one for peers, with its own TLS, and further client and
+//! monitoring addresses.
 
 use std::path::PathBuf;
 
@@ -83,8 +83,8 @@ pub struct ExtraAddresses {
 pub struct TlsPolicy {
     /// Which names in a client's certificate identify the client.
     pub client_identity: ClientIdentity,
-    /// The cipher suites that TLS 1.2 may use, by their IANA names. Unset: all that are implemented. Empty: only TLS 1.3
-    /// is accepted.
+    /// The cipher suites that TLS 1.2 may use, by their IANA names. Unset: all that are implemented. Empty: only TLS
+    /// 1.3 is accepted.
     pub tls12_cipher_suites: Option<Vec<String>>,
     /// File with certificate revocation lists, in DER or PEM.
     pub crl_file: Option<PathBuf>,
@@ -166,10 +166,10 @@ pub(super) fn validate(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
                 .push(format!("{origin}: a self-signed certificate encrypts but does not authenticate, so {risk}"));
         }
     }
-    peer_port(config)
+    check_peer_port(config)
 }
 
-fn peer_port(config: &RaftNodeConfig) -> Result<(), ConfigError> {
+fn check_peer_port(config: &RaftNodeConfig) -> Result<(), ConfigError> {
     let RaftNodeConfig { peer, tls, .. } = config;
     let first_set = |keys: &[(&'static str, bool)]| keys.iter().find(|(_, is_set)| *is_set).map(|(key, _)| *key);
     let verification = first_set(&[

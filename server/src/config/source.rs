@@ -1,4 +1,4 @@
-//! Where values come from: files and single settings, and the place of a key in them.
+//! Configuration sources, which are files and single settings, and the location of a key in them.
 
 use std::fmt;
 use std::io::{self, ErrorKind};
@@ -10,9 +10,9 @@ use serde::de::DeserializeOwned;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::error::{ConfigError, led_by};
+use super::error::{ConfigError, origin_note};
 use super::keys::Assignments;
-use super::{misread, path};
+use super::{diagnostics, path};
 
 /// Where a key was set.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,10 +29,10 @@ pub enum Place {
 }
 
 impl Place {
-    /// Which variable led here, for messages.
-    pub(super) fn led_by(&self) -> &'static str {
+    /// A note for messages if `CONFIG_PATH` named the file, and otherwise empty.
+    pub(super) fn origin_note(&self) -> &'static str {
         match self {
-            Self::File { path, .. } => led_by(path),
+            Self::File { path, .. } => origin_note(path),
             Self::Setting(_) => "",
         }
     }
@@ -50,7 +50,7 @@ impl fmt::Display for Place {
     }
 }
 
-/// Something that sets keys.
+/// A source of configuration values.
 #[derive(Clone, Debug)]
 pub(super) enum Source {
     /// A file, with its content.
@@ -60,7 +60,7 @@ pub(super) enum Source {
 }
 
 impl Source {
-    /// The keys it sets.
+    /// Parses the source into its assignments.
     pub(super) fn parse(&self) -> Result<Assignments, ConfigError> {
         match self {
             Self::File { path, text } => parse_toml(text).map_err(|(line, message)| {
@@ -69,13 +69,13 @@ impl Source {
             }),
             Self::Setting { origin, key, value } => parse_setting(key, value).map_err(|message| {
                 let place = Place::Setting(origin.clone());
-                ConfigError::Malformed { place, message: format!("{key}: {}", misread::told(&message)) }
+                ConfigError::Malformed { place, message: format!("{key}: {}", diagnostics::redact_and_hint(&message)) }
             }),
         }
     }
 
-    /// Where it sets `key`, if it does.
-    pub(super) fn place_of(&self, key: &str) -> Option<Place> {
+    /// The location at which this source sets `key`, if it does.
+    pub(super) fn location_of(&self, key: &str) -> Option<Place> {
         match self {
             Self::File { path, text } => {
                 let document = DeTable::parse(text).ok()?;
@@ -85,7 +85,7 @@ impl Source {
             Self::Setting { origin, key: own, value } => {
                 let is_set = match key.strip_prefix(own.as_str()) {
                     Some("") => true,
-                    // A whole section at once.
+                    // The setting may assign a whole section that contains the key.
                     Some(rest) => rest.strip_prefix('.').is_some_and(|rest| {
                         let value = as_toml(value);
                         value
@@ -100,7 +100,7 @@ impl Source {
         }
     }
 
-    /// Whether it is a file without any key.
+    /// Whether the source is a file without any key.
     pub(super) fn is_empty(&self) -> bool {
         match self {
             Self::File { text, .. } => DeTable::parse(text).is_ok_and(|document| has_no_key(document.get_ref())),
@@ -108,7 +108,7 @@ impl Source {
         }
     }
 
-    /// The file, or the variable or flag.
+    /// The name of the file, variable or flag.
     pub(super) fn name(&self) -> Place {
         match self {
             Self::File { path, .. } => Place::File { path: path.clone(), line: None },
@@ -117,7 +117,7 @@ impl Source {
     }
 }
 
-/// The content of a file whose path may leave out `.toml`. Anything that can be read will do, a pipe too.
+/// Reads a file whose path may omit `.toml`, and returns its actual path and its content. The file may be a pipe.
 pub(super) fn read(path: &Path) -> Result<(PathBuf, String), ConfigError> {
     let path = path::trimmed(path);
     let mut candidates = vec![path.to_owned()];
@@ -127,7 +127,7 @@ pub(super) fn read(path: &Path) -> Result<(PathBuf, String), ConfigError> {
         candidates.push(name.into());
     }
     let with_extension = candidates.get(1).cloned();
-    let mut refused = None;
+    let mut rejected = None;
     for candidate in candidates {
         let source = match std::fs::read(&candidate) {
             Ok(bytes) => match text::decode(&bytes) {
@@ -138,40 +138,40 @@ pub(super) fn read(path: &Path) -> Result<(PathBuf, String), ConfigError> {
             Err(error) => error,
         };
         let is_directory = source.kind() == ErrorKind::IsADirectory;
-        refused = Some(ConfigError::Unreadable { path: candidate, source });
-        // The file beside a directory of that name may be meant.
+        rejected = Some(ConfigError::Unreadable { path: candidate, source });
+        // If the path is a directory, the user may mean the file with the same name and `.toml`.
         if !is_directory {
             break;
         }
     }
-    Err(refused.unwrap_or_else(|| ConfigError::NotFound { path: path.to_owned(), with_extension }))
+    Err(rejected.unwrap_or_else(|| ConfigError::NotFound { path: path.to_owned(), with_extension }))
 }
 
-/// Parses the text of a file. An error has the line, counted from 1, and what is wrong with it.
+/// Parses the text of a file. An error has the line, counted from 1, and a description of the problem.
 pub(crate) fn parse_toml<T: DeserializeOwned>(text: &str) -> Result<T, (Option<usize>, String)> {
     toml::from_str(text).map_err(|error| {
         let span = error.span();
         let line = span.as_ref().map(|span| line_number(text, span.start));
-        (line, misread::explained(error.message(), text, span))
+        (line, diagnostics::describe_error(error.message(), text, span))
     })
 }
 
-/// Reads `value` as TOML, or as a bare string if that does not fit; also without the quotes around it, because some
-/// programs that read environment files leave them there.
+/// Parses `value` as TOML, and falls back to a bare string. Also tries it without surrounding quotes, which some tools
+/// that read environment files do not remove.
 fn parse_setting(key: &str, value: &str) -> Result<Assignments, String> {
     let value = text::trim(value);
     let parsed = as_toml(value);
     let unquoted = parsed.as_ref().and_then(toml::Value::as_str).and_then(as_toml);
     let boolean = value.to_ascii_lowercase().parse::<bool>().ok().map(toml::Value::Boolean);
     let text = toml::Value::String(value.to_owned());
-    let mut refusal = None;
-    for reading in [parsed, unquoted, boolean, Some(text)].into_iter().flatten() {
-        match Assignments::deserialize(nested(key, reading)) {
+    let mut rejection = None;
+    for interpretation in [parsed, unquoted, boolean, Some(text)].into_iter().flatten() {
+        match Assignments::deserialize(nested(key, interpretation)) {
             Ok(config) => return Ok(config),
-            Err(error) => refusal = refusal.or_else(|| Some(error.message().to_owned())),
+            Err(error) => rejection = rejection.or_else(|| Some(error.message().to_owned())),
         }
     }
-    Err(if value.is_empty() { "the value is empty".to_owned() } else { refusal.unwrap_or_default() })
+    Err(if value.is_empty() { "the value is empty".to_owned() } else { rejection.unwrap_or_default() })
 }
 
 pub(super) fn as_toml(value: &str) -> Option<toml::Value> {

@@ -1,6 +1,6 @@
-//! The contract's examples are accepted and mean what they say; every refusal names the place and what is valid.
+//! Tests that the documented examples are accepted, and that every error names its location and the valid values.
 
-mod in_force;
+mod effective;
 mod typed;
 
 use std::path::PathBuf;
@@ -46,7 +46,7 @@ fn error_of(text: &str) -> String {
 }
 
 #[track_caller]
-fn assert_refused(text: &str, parts: &[&str]) {
+fn assert_rejected(text: &str, parts: &[&str]) {
     let error = error_of(text);
     for part in parts {
         assert!(error.contains(part), "`{part}` is missing in: {error}");
@@ -193,10 +193,10 @@ fn a_collector_has_an_address_and_a_share_lies_between_nothing_and_everything() 
         ["collector:4317", "https://collector:4317", "http://collector", "http://collector:0", "http://", ""]
     {
         let text = format!("[monitoring]\notlp_endpoint = \"{endpoint}\"");
-        assert_refused(&text, &["n1.toml:2: monitoring.otlp_endpoint", "http://127.0.0.1:4317"]);
+        assert_rejected(&text, &["n1.toml:2: monitoring.otlp_endpoint", "http://127.0.0.1:4317"]);
     }
     for ratio in ["-0.1", "1.1", "nan", "inf"] {
-        assert_refused(
+        assert_rejected(
             &format!("[monitoring]\notlp_sample_ratio = {ratio}"),
             &["monitoring.otlp_sample_ratio", "0.0 to"],
         );
@@ -233,7 +233,7 @@ fn jwt_authentication_without_audience_or_issuer_causes_a_warning() {
     assert!(neither.contains("access.jwt_audience is not set") && neither.contains("access.jwt_issuer is not set"));
     assert_eq!(warnings("jwt_key_file = 'keys.pem'\njwt_audience = 'a'\njwt_issuer = 'i'"), "");
     assert!(warnings("jwt_issuer = 'i'").contains("no effect without access.jwt_key_file"));
-    assert_refused("[access]\njwt_audience = ' '", &["n1.toml:2: access.jwt_audience", "empty"]);
+    assert_rejected("[access]\njwt_audience = ' '", &["n1.toml:2: access.jwt_audience", "empty"]);
 }
 
 #[test]
@@ -286,48 +286,48 @@ fn a_flag_wins_over_everything_and_is_named_in_errors() {
 
 #[test]
 fn an_unknown_key_is_refused_with_line_and_valid_keys() {
-    assert_refused("[cluster]\nnode = 1", &["n1.toml:2", "unknown field `node`", "`node_id`", "`db_root_dir`"]);
-    assert_refused("[clutser]\nnode_id = 1", &["n1.toml:1", "`clutser`", "`cluster`", "`monitoring`"]);
-    assert_refused("[raft.elections]", &["n1.toml:1", "`elections`", "`election`"]);
-    assert_refused("[network]\n\nfast = true", &["n1.toml:3", "`fast`", "`call_timeout_ms`"]);
-    assert_refused(
+    assert_rejected("[cluster]\nnode = 1", &["n1.toml:2", "unknown field `node`", "`node_id`", "`db_root_dir`"]);
+    assert_rejected("[clutser]\nnode_id = 1", &["n1.toml:1", "`clutser`", "`cluster`", "`monitoring`"]);
+    assert_rejected("[raft.elections]", &["n1.toml:1", "`elections`", "`election`"]);
+    assert_rejected("[network]\n\nfast = true", &["n1.toml:3", "`fast`", "`call_timeout_ms`"]);
+    assert_rejected(
         "[cluster]\ninitial_cluster = [\n{ id = 1, adress = \"a:1\" }]",
         &["n1.toml:3", "`adress`", "`address`"],
     );
     let policy = "[raft.persistence]\nflush_policy = { Batch = { threshold = 1, interval_ms = 1, more = 1 } }";
-    assert_refused(policy, &["n1.toml:2", "`more`", "`interval_ms`"]);
+    assert_rejected(policy, &["n1.toml:2", "`more`", "`interval_ms`"]);
 }
 
 #[test]
 fn a_value_of_the_wrong_kind_is_refused_with_line_and_expectation() {
-    assert_refused("[cluster]\nnode_id = \"one\"", &["n1.toml:2", "node_id", "u32"]);
-    assert_refused("[cluster]\nnode_id = -1", &["n1.toml:2", "u32"]);
-    assert_refused("[raft.read_consistency]\ndefault_policy = \"Fast\"", &["n1.toml:2", "`LeaseRead`"]);
-    assert_refused("[raft.persistence]\nstrategy = \"Never\"", &["n1.toml:2", "`DiskFirst`"]);
-    assert_refused("[raft.persistence]\nengine = \"Paper\"", &["n1.toml:2", "`RocksDB`", "`Segments`"]);
+    assert_rejected("[cluster]\nnode_id = \"one\"", &["n1.toml:2", "node_id", "u32"]);
+    assert_rejected("[cluster]\nnode_id = -1", &["n1.toml:2", "u32"]);
+    assert_rejected("[raft.read_consistency]\ndefault_policy = \"Fast\"", &["n1.toml:2", "`LeaseRead`"]);
+    assert_rejected("[raft.persistence]\nstrategy = \"Never\"", &["n1.toml:2", "`DiskFirst`"]);
+    assert_rejected("[raft.persistence]\nengine = \"Paper\"", &["n1.toml:2", "`RocksDB`", "`Segments`"]);
     let role = "[cluster]\ninitial_cluster = [{ id = 1, address = \"a:1\", role = ";
-    assert_refused(&format!("{role}5 }}]"), &["n1.toml:2", "learner"]);
-    assert_refused(&format!("{role}\"boss\" }}]"), &["n1.toml:2", "boss", "learner"]);
-    assert_refused(&format!("{role}1, status = 9 }}]"), &["n1.toml:2", "joining"]);
-    assert_refused("[cluster]\ninitial_cluster = [{ id = 1 }]", &["n1.toml:2", "`address`"]);
-    assert_refused("[cluster\nnode_id = 1", &["n1.toml:1"]);
-    assert_refused("[cluster]\nnode_id = 1\nnode_id = 2", &["n1.toml:3", "duplicate"]);
+    assert_rejected(&format!("{role}5 }}]"), &["n1.toml:2", "learner"]);
+    assert_rejected(&format!("{role}\"boss\" }}]"), &["n1.toml:2", "boss", "learner"]);
+    assert_rejected(&format!("{role}1, status = 9 }}]"), &["n1.toml:2", "joining"]);
+    assert_rejected("[cluster]\ninitial_cluster = [{ id = 1 }]", &["n1.toml:2", "`address`"]);
+    assert_rejected("[cluster\nnode_id = 1", &["n1.toml:1"]);
+    assert_rejected("[cluster]\nnode_id = 1\nnode_id = 2", &["n1.toml:3", "duplicate"]);
 }
 
 #[test]
 fn members_that_cannot_form_a_cluster_are_refused() {
     let members = |list: &str| format!("[cluster]\nnode_id = 2\ninitial_cluster = [{list}]");
     let key = "n1.toml:3: cluster.initial_cluster";
-    assert_refused(&members("{ id = 1, address = \"a:1\" }"), &[key, "node 2", "not a member", "one of 1"]);
+    assert_rejected(&members("{ id = 1, address = \"a:1\" }"), &[key, "node 2", "not a member", "one of 1"]);
     let twice = "{ id = 2, address = \"a:1\" }, { id = 2, address = \"b:1\" }";
-    assert_refused(&members(twice), &[key, "ID 2 is listed twice"]);
+    assert_rejected(&members(twice), &[key, "ID 2 is listed twice"]);
     let same = "{ id = 1, address = \"Host:1\" }, { id = 2, address = \"host:1\" }";
-    assert_refused(&members(same), &[key, "members 1 and 2 share the address host:1"]);
+    assert_rejected(&members(same), &[key, "members 1 and 2 share the address host:1"]);
     let wildcard = "{ id = 1, address = \"0.0.0.0:1\" }, { id = 2, address = \"127.0.0.1:1\" }";
-    assert_refused(&members(wildcard), &[key, "share the address 127.0.0.1:1"]);
+    assert_rejected(&members(wildcard), &[key, "share the address 127.0.0.1:1"]);
     let zero = "{ id = 0, address = \"a:1\" }, { id = 2, address = \"b:1\" }";
-    assert_refused(&members(zero), &[key, "ID 0", "from 1"]);
-    assert_refused(&members("{ id = 2, address = \"b:1\", role = 4 }"), &[key, "no active member is a voter"]);
+    assert_rejected(&members(zero), &[key, "ID 0", "from 1"]);
+    assert_rejected(&members("{ id = 2, address = \"b:1\", role = 4 }"), &[key, "no active member is a voter"]);
 }
 
 #[test]
@@ -343,7 +343,7 @@ fn a_node_by_itself_may_leave_its_ports_to_the_system_and_is_reached_where_it_li
         ("[cluster]\nlisten_address = \"[::1]:4100\"\nadvertise_address = \"node1:0\"", "node1"),
     ] {
         let mut config = load(text).unwrap();
-        config.listens_on(Some(4100), Some(4200));
+        config.set_bound_ports(Some(4100), Some(4200));
         let expected = format!("{advertised}:4100");
         assert_eq!(config.cluster.advertise_address.as_ref(), Some(&expected), "{text}");
         assert_eq!(config.cluster.initial_cluster[0].address, expected, "{text}");
@@ -356,18 +356,18 @@ fn a_node_by_itself_may_leave_its_ports_to_the_system_and_is_reached_where_it_li
 fn a_name_that_stands_for_loopback_here_is_told_of_if_there_are_other_members() {
     let warning = |members: &str, bound: &str| {
         let config = load(&format!("[cluster]\ninitial_cluster = [{members}]")).unwrap();
-        config.warning_of_loopback(bound.parse().unwrap())
+        config.loopback_warning(bound.parse().unwrap())
     };
     let own = |host: &str| format!("{{ id = 1, address = \"{host}:9081\" }}");
     let two = |host: &str| format!("{}, {{ id = 2, address = \"node2:9081\" }}", own(host));
-    let told = warning(&two("node1"), "127.0.1.1:9081").unwrap();
+    let message = warning(&two("node1"), "127.0.1.1:9081").unwrap();
     for part in ["node1:9081 resolves to 127.0.1.1:9081 here", "cluster.listen_address to 0.0.0.0:9081"] {
-        assert!(told.contains(part), "{told}");
+        assert!(message.contains(part), "{message}");
     }
     assert_eq!(warning(&two("node1"), "10.0.0.1:9081"), None);
     assert_eq!(warning(&own("node1"), "127.0.1.1:9081"), None);
-    for meant in ["127.0.1.1", "localhost", "[::1]"] {
-        assert_eq!(warning(&two(meant), "127.0.1.1:9081"), None, "{meant}");
+    for host in ["127.0.1.1", "localhost", "[::1]"] {
+        assert_eq!(warning(&two(host), "127.0.1.1:9081"), None, "{host}");
     }
 }
 
@@ -383,10 +383,10 @@ fn ports_that_others_must_know_beforehand_are_not_left_to_the_system() {
         format!("[cluster]\n{}\nnode_id = 2", members("node1:0")),
         format!("[cluster]\nlisten_address = \"0.0.0.0:0\"\n{}", members("node1:9081")),
     ] {
-        assert_refused(&text, &several);
+        assert_rejected(&text, &several);
     }
     let elsewhere = "[cluster]\nlisten_address = \"0.0.0.0:0\"\nadvertise_address = \"node1:9081\"";
-    assert_refused(
+    assert_rejected(
         elsewhere,
         &["n1.toml:3: cluster.advertise_address", "will not listen on node1:9081", "port 0 here too"],
     );
@@ -394,8 +394,8 @@ fn ports_that_others_must_know_beforehand_are_not_left_to_the_system() {
 
 #[test]
 fn bad_numbers_and_addresses_of_the_node_are_refused() {
-    assert_refused("[cluster]\nnode_id = 0", &["n1.toml:2: cluster.node_id", "from 1"]);
-    assert_refused("[cluster]\ndb_root_dir = \"\"", &["n1.toml:2: cluster.db_root_dir", "empty"]);
+    assert_rejected("[cluster]\nnode_id = 0", &["n1.toml:2: cluster.node_id", "from 1"]);
+    assert_rejected("[cluster]\ndb_root_dir = \"\"", &["n1.toml:2: cluster.db_root_dir", "empty"]);
     for (address, problem) in [
         ("localhost", "no port"),
         (":9081", "no host"),
@@ -410,15 +410,15 @@ fn bad_numbers_and_addresses_of_the_node_are_refused() {
             [("cluster", "listen_address"), ("cluster", "advertise_address"), ("monitoring", "listen_address")]
         {
             let text = format!("[{section}]\n{key} = \"{address}\"");
-            assert_refused(&text, &[&format!("n1.toml:2: {section}.{key}"), problem, "host:port"]);
+            assert_rejected(&text, &[&format!("n1.toml:2: {section}.{key}"), problem, "host:port"]);
         }
         let text = format!("[cluster]\ninitial_cluster = [{{ id = 1, address = \"{address}\" }}]");
-        assert_refused(&text, &["n1.toml:2: cluster.initial_cluster", problem, "host:port"]);
+        assert_rejected(&text, &["n1.toml:2: cluster.initial_cluster", problem, "host:port"]);
     }
     for monitoring in ["127.0.0.1:9081", "0.0.0.0:9081"] {
         let text =
             format!("[cluster]\nlisten_address = \"127.0.0.1:9081\"\n[monitoring]\nlisten_address = \"{monitoring}\"");
-        assert_refused(&text, &["n1.toml:4: monitoring.listen_address", "a different port"]);
+        assert_rejected(&text, &["n1.toml:4: monitoring.listen_address", "a different port"]);
     }
 }
 
@@ -438,61 +438,61 @@ fn leader_timeout_is_a_second_unless_the_timeouts_are_tuned() {
         assert_eq!(config.effective_leader_timeout().as_millis(), expected_ms, "{keys}");
     }
     let too_short = "[raft.election]\nleader_timeout = 624";
-    assert_refused(too_short, &["n1.toml:2: raft.election.leader_timeout", "624 ms", "choose 625"]);
+    assert_rejected(too_short, &["n1.toml:2: raft.election.leader_timeout", "624 ms", "choose 625"]);
 }
 
 #[test]
 fn times_that_contradict_each_other_are_refused() {
     let election = |keys: &str| format!("[raft.election]\n{keys}");
     let max = "n1.toml:2: raft.election.election_timeout_max";
-    assert_refused(&election("election_timeout_max = 262"), &[max, "lease of 250 ms", "more than 263"]);
-    assert_refused(&election("election_timeout_max = 263"), &[max]);
+    assert_rejected(&election("election_timeout_max = 262"), &[max, "lease of 250 ms", "more than 263"]);
+    assert_rejected(&election("election_timeout_max = 263"), &[max]);
     load(&election("election_timeout_max = 264")).unwrap();
     let equal = election("election_timeout_max = 400\nelection_timeout_min = 400");
-    assert_refused(&equal, &["n1.toml:3: raft.election.election_timeout_min", "less than 400"]);
-    // The message names the value that was set, whatever follows from it, and what it proposes is valid.
+    assert_rejected(&equal, &["n1.toml:3: raft.election.election_timeout_min", "less than 400"]);
+    // The message names the value that the user set, not a derived one, and the value that it proposes is valid.
     let min = "n1.toml:2: raft.election.election_timeout_min";
-    assert_refused(&election("election_timeout_min = 80001"), &[min, "80001 ms", "choose 30 to 80000"]);
+    assert_rejected(&election("election_timeout_min = 80001"), &[min, "80001 ms", "choose 30 to 80000"]);
     load(&election("election_timeout_min = 80000")).unwrap();
-    assert_refused(&election("election_timeout_min = 29"), &[min, "29 ms", "choose 30 to"]);
+    assert_rejected(&election("election_timeout_min = 29"), &[min, "29 ms", "choose 30 to"]);
     load(&election("election_timeout_min = 30")).unwrap();
-    assert_refused(&election("election_timeout_max = 240"), &[max, "240 ms", "more than 263"]);
+    assert_rejected(&election("election_timeout_max = 240"), &[max, "240 ms", "more than 263"]);
     let heartbeat = "n1.toml:2: raft.election.heartbeat_interval";
-    assert_refused(&election("heartbeat_interval = 84"), &[heartbeat, "at most 83"]);
+    assert_rejected(&election("heartbeat_interval = 84"), &[heartbeat, "at most 83"]);
     load(&election("heartbeat_interval = 83")).unwrap();
-    assert_refused(&election("heartbeat_interval = 9"), &[heartbeat, "out of range"]);
+    assert_rejected(&election("heartbeat_interval = 9"), &[heartbeat, "out of range"]);
     let lease = |ms: u64| format!("[raft.read_consistency]\nlease_duration_ms = {ms}");
     for ms in [0, 49, 60_001] {
-        assert_refused(&lease(ms), &["n1.toml:2: raft.read_consistency.lease_duration_ms", "choose 50 to 60000"]);
+        assert_rejected(&lease(ms), &["n1.toml:2: raft.read_consistency.lease_duration_ms", "choose 50 to 60000"]);
     }
 }
 
 #[test]
 fn bounds_that_would_let_nothing_through_are_refused() {
-    assert_refused(
+    assert_rejected(
         "[raft.backpressure]\nmax_pending_bytes = 1000",
         &["n1.toml:2: raft.backpressure.max_pending_bytes", "or more"],
     );
-    assert_refused("[network]\ncall_timeout_ms = 0", &["n1.toml:2: network.call_timeout_ms", "choose 1 to 60000"]);
+    assert_rejected("[network]\ncall_timeout_ms = 0", &["n1.toml:2: network.call_timeout_ms", "choose 1 to 60000"]);
     let retention = |value: &str| format!("[raft.state_machine.history]\nretention_ms = {value}");
-    assert_refused(&retention("999"), &["n1.toml:2: raft.state_machine.history.retention_ms", "1000 to", "or 0"]);
-    assert_refused(&retention("31536000001"), &["raft.state_machine.history.retention_ms", "31536000000"]);
-    assert_refused(
+    assert_rejected(&retention("999"), &["n1.toml:2: raft.state_machine.history.retention_ms", "1000 to", "or 0"]);
+    assert_rejected(&retention("31536000001"), &["raft.state_machine.history.retention_ms", "31536000000"]);
+    assert_rejected(
         "[raft.state_machine]\ncheck_interval_ms = 99",
         &["raft.state_machine.check_interval_ms", "100 or more"],
     );
     assert!(load(&retention("0")).unwrap().raft.state_machine.history_retention.is_zero());
-    assert_refused("[network]\nconnections_max = 0", &["n1.toml:2: network.connections_max", "1 or more"]);
-    assert_refused("[network]\nstreams_per_connection_max = 0", &["network.streams_per_connection_max", "1 or more"]);
-    assert_refused(
+    assert_rejected("[network]\nconnections_max = 0", &["n1.toml:2: network.connections_max", "1 or more"]);
+    assert_rejected("[network]\nstreams_per_connection_max = 0", &["network.streams_per_connection_max", "1 or more"]);
+    assert_rejected(
         "[network]\nstreams_per_connection_max = 100000",
         &["network.streams_per_connection_max", "1 to 65536"],
     );
     let batch = "[raft.persistence]\nflush_policy = { Batch = { threshold = 0, interval_ms = 20 } }";
-    assert_refused(batch, &["n1.toml:2: raft.persistence.flush_policy", "1 or more"]);
+    assert_rejected(batch, &["n1.toml:2: raft.persistence.flush_policy", "1 or more"]);
     for batch in ["threshold = 1, interval_ms = 60001", "threshold = 1000001, interval_ms = 1"] {
         let batch = format!("[raft.persistence]\nflush_policy = {{ Batch = {{ {batch} }} }}");
-        assert_refused(&batch, &["n1.toml:2: raft.persistence.flush_policy", "at most 1000000", "60000"]);
+        assert_rejected(&batch, &["n1.toml:2: raft.persistence.flush_policy", "at most 1000000", "60000"]);
     }
 }
 
@@ -526,11 +526,11 @@ fn keys_of_tls_go_together() {
         (format!("{ALONE}reload_interval_ms = 99"), ["tls.reload_interval_ms", "100 to"]),
         (format!("{three}{ALONE}"), ["tls.peer_ca_file", "CA"]),
     ] {
-        assert_refused(&text, &words);
+        assert_rejected(&text, &words);
     }
     let off = load(&format!("{ALONE}enabled = false\nclient_auth = \"required\"")).unwrap();
     assert!(!off.tls.is_on());
     assert_eq!(load(ALONE).unwrap().tls.client_auth(), ClientAuth::None);
-    let asked = load(&format!("{ALONE}client_ca_file = \"ca\"")).unwrap();
-    assert_eq!((asked.tls.is_on(), asked.tls.client_auth()), (true, ClientAuth::Required));
+    let with_ca = load(&format!("{ALONE}client_ca_file = \"ca\"")).unwrap();
+    assert_eq!((with_ca.tls.is_on(), with_ca.tls.client_auth()), (true, ClientAuth::Required));
 }

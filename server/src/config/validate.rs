@@ -1,4 +1,4 @@
-//! The rules that no single key can be checked for, and what follows from other keys.
+//! Validates ranges and the rules between keys, and fills in derived values.
 
 use d_engine_common::{secret, text};
 use rustls::pki_types::ServerName;
@@ -18,25 +18,25 @@ const PORT_UNKNOWN: &str = "port 0 leaves the port to the system, but the member
                             ports before they start";
 const PORT_REMEDY: &str = "choose a port; port 0 works only in a single-node cluster";
 
-/// Far more than a node can keep busy. Tokio panics if it cannot start a worker.
+/// Far more workers than a node can keep busy. Tokio panics if it cannot start a worker.
 const WORKER_THREADS_MAX: usize = 256;
 
-/// Checks every rule and fills in addresses and members that follow from others.
+/// Checks every rule, and fills in the derived addresses and members.
 pub(super) fn validate(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
-    config.warnings = config.mistaken.clone();
+    config.warnings = config.environment_warnings.clone();
     for source in config.sources.iter().filter(|source| source.is_empty()) {
         config.warnings.push(format!("{} sets no key, so the defaults apply", source.name()));
     }
-    node(config)?;
-    addresses(config)?;
-    members(config)?;
-    timings(config)?;
-    persistence(config)?;
-    tls(config)?;
+    check_node(config)?;
+    resolve_addresses(config)?;
+    resolve_members(config)?;
+    check_timings(config)?;
+    check_persistence(config)?;
+    check_tls(config)?;
     super::ports::validate(config)?;
-    jwt(config)?;
-    tracing(config)?;
-    bounds(config)?;
+    check_jwt(config)?;
+    check_tracing(config)?;
+    check_bounds(config)?;
     super::etcd::validate(config)
 }
 
@@ -47,10 +47,10 @@ pub(super) fn invalid(
     remedy: impl Into<String>,
 ) -> ConfigError {
     let problem = text::visible(&secret::hidden(&problem));
-    ConfigError::Invalid { place: config.place_of(key), key, problem, remedy: remedy.into() }
+    ConfigError::Invalid { place: config.location_of(key), key, problem, remedy: remedy.into() }
 }
 
-fn node(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
+fn check_node(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
     if config.cluster.node_id == 0 {
         return Err(invalid(config, "cluster.node_id", "0 is not a valid node ID".into(), "number the nodes from 1"));
     }
@@ -62,13 +62,13 @@ fn node(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
         let remedy = format!("use 1 to {WORKER_THREADS_MAX} threads, or remove the setting");
         return Err(invalid(config, "runtime.worker_threads", format!("{workers} is out of range"), remedy));
     }
-    // Never the working directory by accident.
+    // An empty path must not select the working directory by accident.
     config.cluster.log_dir.take_if(|path| path.as_os_str().is_empty());
     Ok(())
 }
 
-/// Fills in the addresses that were left out. An advertised one is never a wildcard.
-fn addresses(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
+/// Fills in the omitted addresses. An advertised address is never a wildcard.
+fn resolve_addresses(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
     let node_id = config.cluster.node_id;
     let own = config.cluster.initial_cluster.iter().find(|member| member.id == node_id);
     if config.peer.is_separate() && config.cluster.initial_cluster.is_empty() {
@@ -79,18 +79,18 @@ fn addresses(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
     let own = own.filter(|_| !config.peer.is_separate()).map(|member| member.address.clone());
     let listen = config.cluster.listen_address.clone();
     let listen = listen.or_else(|| own.clone()).unwrap_or_else(|| DEFAULT_LISTEN_ADDRESS.to_owned());
-    let listen = parsed(config, "cluster.listen_address", &listen)?;
+    let listen = parse_address(config, "cluster.listen_address", &listen)?;
     let advertised = match config.cluster.advertise_address.clone().or(own) {
-        Some(address) => parsed(config, "cluster.advertise_address", &address)?.or_port_of(&listen),
+        Some(address) => parse_address(config, "cluster.advertise_address", &address)?.or_port_of(&listen),
         None => listen.clone(),
     };
-    if listen.is_any_port() {
+    if listen.is_ephemeral_port() {
         if config.cluster.initial_cluster.len() > 1 && !config.peer.is_separate() {
-            let key = stands_for(config, "cluster.listen_address");
+            let key = source_key(config, "cluster.listen_address");
             return Err(invalid(config, key, PORT_UNKNOWN.into(), PORT_REMEDY));
         }
-        if !advertised.is_any_port() {
-            let key = stands_for(config, "cluster.advertise_address");
+        if !advertised.is_ephemeral_port() {
+            let key = source_key(config, "cluster.advertise_address");
             let problem = format!(
                 "the node will not listen on {advertised}: cluster.listen_address {listen} leaves the port to the system"
             );
@@ -102,9 +102,9 @@ fn addresses(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
             ));
         }
     }
-    let advertised = reachable(config, "cluster.advertise_address", advertised);
+    let advertised = advertisable(config, "cluster.advertise_address", advertised);
     if let Some(monitoring) = config.monitoring.listen_address.clone() {
-        let monitoring = parsed(config, "monitoring.listen_address", &monitoring)?;
+        let monitoring = parse_address(config, "monitoring.listen_address", &monitoring)?;
         if monitoring.collides_with(&listen) {
             let problem = format!("{monitoring} has the same port as cluster.listen_address {listen}");
             return Err(invalid(config, "monitoring.listen_address", problem, "choose a different port"));
@@ -116,18 +116,19 @@ fn addresses(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
     Ok(())
 }
 
-fn parsed(config: &RaftNodeConfig, key: &'static str, text: &str) -> Result<Address, ConfigError> {
-    Address::parse(text).map_err(|problem| invalid(config, stands_for(config, key), problem, ADDRESS_REMEDY))
+fn parse_address(config: &RaftNodeConfig, key: &'static str, text: &str) -> Result<Address, ConfigError> {
+    Address::parse(text).map_err(|problem| invalid(config, source_key(config, key), problem, ADDRESS_REMEDY))
 }
 
-/// The key that an address came from: the list of members may stand in for one that was left out.
-fn stands_for(config: &RaftNodeConfig, key: &'static str) -> &'static str {
+/// The key to name in an error about an address: `key`, or `cluster.initial_cluster` if the address was taken from
+/// there.
+fn source_key(config: &RaftNodeConfig, key: &'static str) -> &'static str {
     const MEMBERS: &str = "cluster.initial_cluster";
-    if config.place_of(key).is_none() && config.place_of(MEMBERS).is_some() { MEMBERS } else { key }
+    if config.location_of(key).is_none() && config.location_of(MEMBERS).is_some() { MEMBERS } else { key }
 }
 
-fn reachable(config: &mut RaftNodeConfig, key: &str, address: Address) -> Address {
-    let reachable = address.reachable();
+fn advertisable(config: &mut RaftNodeConfig, key: &str, address: Address) -> Address {
+    let reachable = address.wildcard_to_loopback();
     if reachable != address {
         config.warnings.push(format!(
             "{key}: {address} is a wildcard address, so {reachable} is advertised, which only this machine can reach"
@@ -136,8 +137,8 @@ fn reachable(config: &mut RaftNodeConfig, key: &str, address: Address) -> Addres
     reachable
 }
 
-/// Checks the members, and makes up a cluster of this node alone if there are none.
-fn members(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
+/// Checks the members. If none are configured, fills in a single-node cluster.
+fn resolve_members(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
     const KEY: &str = "cluster.initial_cluster";
     let node_id = config.cluster.node_id;
     if config.cluster.initial_cluster.is_empty() {
@@ -149,7 +150,7 @@ fn members(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
         }];
     }
     let listen = config.cluster.listen_address.clone().unwrap_or_default();
-    let listen = parsed(config, "cluster.listen_address", &listen)?;
+    let listen = parse_address(config, "cluster.listen_address", &listen)?;
     let mut members = config.cluster.initial_cluster.clone();
     for index in 0..members.len() {
         let id = members[index].id;
@@ -158,16 +159,16 @@ fn members(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
         }
         let address = Address::parse(&members[index].address)
             .map_err(|problem| invalid(config, KEY, format!("member {id}: {problem}"), ADDRESS_REMEDY))?;
-        if members.len() > 1 && address.is_any_port() {
+        if members.len() > 1 && address.is_ephemeral_port() {
             return Err(invalid(config, KEY, format!("member {id}: {PORT_UNKNOWN}"), PORT_REMEDY));
         }
-        let address = reachable(config, KEY, address.or_port_of(&listen)).to_string();
+        let address = advertisable(config, KEY, address.or_port_of(&listen)).to_string();
         let earlier = &members[..index];
         if earlier.iter().any(|member| member.id == id) {
             return Err(invalid(config, KEY, format!("ID {id} is listed twice"), "give every node a unique ID"));
         }
-        if let Some(twin) = earlier.iter().find(|member| member.address == address) {
-            let problem = format!("members {} and {id} share the address {address}", twin.id);
+        if let Some(duplicate) = earlier.iter().find(|member| member.address == address) {
+            let problem = format!("members {} and {id} share the address {address}", duplicate.id);
             return Err(invalid(config, KEY, problem, "give every node a unique address"));
         }
         members[index].address = address;
@@ -189,7 +190,7 @@ fn members(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
 
 /// Checks the relations between the timings: a leader's lease has to end before another node can lead, and heartbeats
 /// have to be frequent enough that there are no needless elections.
-fn timings(config: &RaftNodeConfig) -> Result<(), ConfigError> {
+fn check_timings(config: &RaftNodeConfig) -> Result<(), ConfigError> {
     const LEASE: &str = "raft.read_consistency.lease_duration_ms";
     const MIN: &str = "raft.election.election_timeout_min";
     const MAX: &str = "raft.election.election_timeout_max";
@@ -260,7 +261,7 @@ fn timings(config: &RaftNodeConfig) -> Result<(), ConfigError> {
     Ok(())
 }
 
-fn persistence(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
+fn check_persistence(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
     const KEY: &str = "raft.persistence.flush_policy";
     let FlushPolicy::Batch(batch) = config.raft.persistence.flush_policy else { return Ok(()) };
     if batch.threshold == 0 || batch.interval_ms == 0 {
@@ -284,7 +285,7 @@ fn persistence(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
 }
 
 /// Checks which keys go together. The contents of the files are checked at start, and again whenever they change.
-fn tls(config: &RaftNodeConfig) -> Result<(), ConfigError> {
+fn check_tls(config: &RaftNodeConfig) -> Result<(), ConfigError> {
     let tls = &config.tls;
     if !tls.is_on() {
         let others = [
@@ -316,9 +317,9 @@ fn tls(config: &RaftNodeConfig) -> Result<(), ConfigError> {
             return Err(invalid(config, key, "the path is empty".into(), "name a PEM file, or remove the setting"));
         }
     }
-    // A missing key has no place in the file, but its section may have one.
+    // A missing key has no line in the file, so the error points to its section, if there is one.
     let needs = |key: &'static str, problem: &str, remedy: &str| {
-        let place = config.place_of(key).or_else(|| config.place_of("tls"));
+        let place = config.location_of(key).or_else(|| config.location_of("tls"));
         Err(ConfigError::Invalid { place, key, problem: problem.to_owned(), remedy: remedy.to_owned() })
     };
     if tls.cert_file.is_none() {
@@ -377,7 +378,7 @@ fn tls(config: &RaftNodeConfig) -> Result<(), ConfigError> {
     Ok(())
 }
 
-fn jwt(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
+fn check_jwt(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
     let (audience, issuer) = (config.jwt.audience.clone(), config.jwt.issuer.clone());
     for (key, value, claim, otherwise) in [
         ("access.jwt_audience", audience, "aud", "a JWT that was issued for any other application is accepted"),
@@ -395,10 +396,10 @@ fn jwt(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
     Ok(())
 }
 
-fn tracing(config: &RaftNodeConfig) -> Result<(), ConfigError> {
+fn check_tracing(config: &RaftNodeConfig) -> Result<(), ConfigError> {
     if let Some(endpoint) = &config.monitoring.otlp_endpoint {
         let address = endpoint.strip_prefix("http://").map(|rest| rest.strip_suffix('/').unwrap_or(rest));
-        if address.and_then(|address| Address::parse(address).ok()).is_none_or(|address| address.is_any_port()) {
+        if address.and_then(|address| Address::parse(address).ok()).is_none_or(|address| address.is_ephemeral_port()) {
             let problem = format!("{:?} is not a valid collector URL", secret::hidden(endpoint));
             let remedy = "write http://host:port, such as \"http://127.0.0.1:4317\"";
             return Err(invalid(config, "monitoring.otlp_endpoint", problem, remedy));
@@ -412,7 +413,7 @@ fn tracing(config: &RaftNodeConfig) -> Result<(), ConfigError> {
     Ok(())
 }
 
-fn bounds(config: &RaftNodeConfig) -> Result<(), ConfigError> {
+fn check_bounds(config: &RaftNodeConfig) -> Result<(), ConfigError> {
     let pending = config.raft.backpressure.max_pending_bytes;
     if pending < limits::PENDING_BYTES_MIN {
         let remedy = format!("choose {} or more", limits::PENDING_BYTES_MIN);

@@ -1,4 +1,4 @@
-//! How the values of the configuration are written, by their types, and how they are shown.
+//! Parses and formats configuration values according to their types.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -15,18 +15,18 @@ use super::{
     MemberStatus, PersistenceStrategy, ReadPolicy, milliseconds, path,
 };
 
-/// How the values of a type are written.
-pub(super) trait Value: Sized {
+/// A type that a configuration key can have.
+pub(super) trait ConfigValue: Sized {
     fn read<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error>;
 
-    /// The value in TOML, passwords hidden; `None`: there is none.
-    fn shown(&self) -> Option<String>;
+    /// The value in TOML, with passwords redacted; `None` if it is unset.
+    fn to_toml(&self) -> Option<String>;
 }
 
-/// A value that is read as its type says.
-pub(super) struct Written<T>(pub(super) T);
+/// Deserializes a `T` through [`ConfigValue::read`].
+pub(super) struct Parsed<T>(pub(super) T);
 
-impl<'de, T: Value> Deserialize<'de> for Written<T> {
+impl<'de, T: ConfigValue> Deserialize<'de> for Parsed<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         T::read(deserializer).map(Self)
     }
@@ -34,12 +34,12 @@ impl<'de, T: Value> Deserialize<'de> for Written<T> {
 
 macro_rules! values {
     ($read:ident: $($type:ty),+) => {$(
-        impl Value for $type {
+        impl ConfigValue for $type {
             fn read<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
                 $read(deserializer)
             }
 
-            fn shown(&self) -> Option<String> {
+            fn to_toml(&self) -> Option<String> {
                 toml(self)
             }
         }
@@ -52,50 +52,50 @@ values! { path: PathBuf }
 values! { keyword: ClientIdentity }
 values! { keyword: AuditScope, ClientAuth, FlushPolicy, InitialClusterState, LogEngine, PersistenceStrategy, ReadPolicy }
 
-impl<T: Value> Value for Option<T> {
+impl<T: ConfigValue> ConfigValue for Option<T> {
     fn read<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         T::read(deserializer).map(Some)
     }
 
-    fn shown(&self) -> Option<String> {
-        self.as_ref().and_then(T::shown)
+    fn to_toml(&self) -> Option<String> {
+        self.as_ref().and_then(T::to_toml)
     }
 }
 
-/// Milliseconds.
-impl Value for Duration {
+/// A duration is written in milliseconds.
+impl ConfigValue for Duration {
     fn read<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         u64::deserialize(deserializer).map(Self::from_millis)
     }
 
-    fn shown(&self) -> Option<String> {
+    fn to_toml(&self) -> Option<String> {
         toml(&milliseconds(*self))
     }
 }
 
-/// A list, or its items separated by commas.
-impl Value for Vec<String> {
+/// A TOML array, or a string of comma-separated items.
+impl ConfigValue for Vec<String> {
     fn read<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         match toml::Value::deserialize(deserializer)? {
             toml::Value::String(items) => Ok(text::list(&items).map(str::to_owned).collect()),
-            list => Vec::<Written<String>>::deserialize(list)
-                .map(|items| items.into_iter().map(|Written(item)| item).collect())
+            list => Vec::<Parsed<String>>::deserialize(list)
+                .map(|items| items.into_iter().map(|Parsed(item)| item).collect())
                 .map_err(D::Error::custom),
         }
     }
 
-    fn shown(&self) -> Option<String> {
+    fn to_toml(&self) -> Option<String> {
         Some(format!("[{}]", self.iter().map(toml).collect::<Option<Self>>()?.join(", ")))
     }
 }
 
-impl Value for Vec<InitialMember> {
+impl ConfigValue for Vec<InitialMember> {
     fn read<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         member_list(deserializer)
     }
 
-    /// One a line.
-    fn shown(&self) -> Option<String> {
+    /// Formats one member per line.
+    fn to_toml(&self) -> Option<String> {
         let mut list = "[\n".to_owned();
         for member in self {
             let address = toml(&member.address)?;
@@ -111,7 +111,7 @@ impl Value for Vec<InitialMember> {
     }
 }
 
-/// A value as a file has it; `None` for one that is not set.
+/// Formats a value as TOML; `None` if it is unset.
 fn toml(value: &impl Serialize) -> Option<String> {
     Some(match toml::Value::try_from(value).ok()? {
         toml::Value::String(text) => quoted(&secret::hidden(&text)),
@@ -119,7 +119,7 @@ fn toml(value: &impl Serialize) -> Option<String> {
     })
 }
 
-/// Text in TOML, with escapes for invisible characters.
+/// Formats a TOML string, with escapes for invisible characters.
 fn quoted(text: &str) -> String {
     let mut quoted = "\"".to_owned();
     for character in text.chars() {
@@ -137,7 +137,7 @@ fn plain<'de, T: Deserialize<'de>, D: Deserializer<'de>>(deserializer: D) -> Res
     T::deserialize(deserializer)
 }
 
-/// Without the white space around it, invisible characters included.
+/// Reads a string, and trims white space and invisible characters.
 fn trimmed<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
     String::deserialize(deserializer).map(|text| text::trim(&text).to_owned())
 }
@@ -146,12 +146,12 @@ fn path<'de, D: Deserializer<'de>>(deserializer: D) -> Result<PathBuf, D::Error>
     path::parse(&String::deserialize(deserializer)?).map_err(D::Error::custom)
 }
 
-/// One of the words that `T` knows, in any letter case and with or without white space around it.
+/// Reads a variant name of the enum `T`, ignoring letter case and surrounding white space.
 fn keyword<'de, T: DeserializeOwned, D: Deserializer<'de>>(deserializer: D) -> Result<T, D::Error> {
     T::deserialize(Keyword(toml::Value::deserialize(deserializer)?)).map_err(D::Error::custom)
 }
 
-/// A value whose word, or whose table's only key, is matched to the known words as [`keyword`] says.
+/// A deserializer that matches a string, or a table's only key, to an enum's variants as [`keyword`] describes.
 struct Keyword(toml::Value);
 
 impl<'de> Deserializer<'de> for Keyword {
@@ -163,14 +163,15 @@ impl<'de> Deserializer<'de> for Keyword {
         words: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Self::Error> {
-        let meant = |written: String| match words.iter().find(|word| word.eq_ignore_ascii_case(text::trim(&written))) {
-            Some(word) => (*word).to_owned(),
-            None => written,
-        };
+        let canonical =
+            |written: String| match words.iter().find(|word| word.eq_ignore_ascii_case(text::trim(&written))) {
+                Some(word) => (*word).to_owned(),
+                None => written,
+            };
         let value = match self.0 {
-            toml::Value::String(written) => toml::Value::String(meant(written)),
+            toml::Value::String(written) => toml::Value::String(canonical(written)),
             toml::Value::Table(table) => {
-                toml::Value::Table(table.into_iter().map(|(key, value)| (meant(key), value)).collect())
+                toml::Value::Table(table.into_iter().map(|(key, value)| (canonical(key), value)).collect())
             }
             other => return Err(Error::unknown_variant(&other.to_string(), words)),
         };
@@ -230,14 +231,14 @@ fn member_list<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Initial
             let members: Vec<_> = text::list(text)
                 .map(|item| member(item).ok_or_else(|| E::invalid_value(Unexpected::Str(item), &self)))
                 .collect::<Result<_, _>>()?;
-            // An empty list is a mistake: a cluster of this node alone needs no list.
+            // An empty list is an error: a single-node cluster needs no list.
             if members.is_empty() { Err(E::invalid_value(Unexpected::Str(text), &self)) } else { Ok(members) }
         }
     }
     deserializer.deserialize_any(Members)
 }
 
-/// Something written as a word or as a number.
+/// A visitor for a value that is written as a name or as a number.
 struct WordOrNumber<T> {
     expected: &'static str,
     read: fn(&str) -> Option<T>,

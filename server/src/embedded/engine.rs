@@ -200,7 +200,7 @@ impl EmbeddedEngine {
         storage: Option<StorageHandle>,
         state_machine: Option<StateMachineHandle>,
     ) -> Result<Self, EmbeddedError> {
-        let serves = config.embedded_serves();
+        let serves = config.embedded_opens_port();
         let unused = unused_keys(&config, serves, storage.is_some());
         let mut config = config.validate()?;
         config.warnings.extend(unused);

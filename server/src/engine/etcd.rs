@@ -14,7 +14,7 @@ use super::read::responses::{Allowance, WHOLE_POOL};
 use super::read::{RangeRead, read_barrier};
 use super::write::OnFollower;
 use super::{Deadline, Engine, EngineError, WAITING_IN_QUEUE, deadline_exceeded};
-use crate::config::Profile;
+use crate::config::EtcdMemberInfo;
 use crate::consensus::Member;
 use crate::limits::{ACCEPT_PLANS_PAUSE, CALL_TIMEOUT_MAX, REQUEST_BYTES_MAX};
 use crate::state_machine::kv::{self, CollectedRange, KvError, ReadBudget, ReadPoint, Requirement};
@@ -303,7 +303,7 @@ impl Engine {
     /// versions that predate member names could not receive the log entry.
     pub(super) fn check_request_size(&self, bytes: usize) -> Result<(), EngineError> {
         let is_current = |(member, _): &(Member, bool)| {
-            !member.has_started() || Profile::parse(&member.application_address).is_some()
+            !member.has_started() || EtcdMemberInfo::parse(&member.application_address).is_some()
         };
         let mut max = self.inner.tuning.request_bytes_max;
         if bytes > REQUEST_BYTES_MAX && !self.consensus().membership().members.values().all(is_current) {

@@ -44,7 +44,7 @@ pub(super) struct Auth {
     roles: BTreeMap<String, Role>,
 }
 
-/// Shows no password hash.
+/// Omits the password hashes.
 impl fmt::Debug for Auth {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Auth").field("is_enabled", &self.is_enabled).finish_non_exhaustive()
@@ -102,7 +102,7 @@ impl Auth {
         Ok((auth, revision))
     }
 
-    /// What [`read`](Self::read) reads.
+    /// Encodes the buckets that [`read`](Self::read) reads.
     pub(super) fn buckets(&self, revision: u64) -> Vec<(&'static str, BTreeMap<&str, Vec<u8>>)> {
         let (enabled, revision) = (vec![u8::from(self.is_enabled)], revision.to_be_bytes().to_vec());
         vec![
@@ -112,7 +112,7 @@ impl Auth {
         ]
     }
 
-    /// What [`from_records`](Self::from_records) has left out.
+    /// A warning about the passwords that [`from_records`](Self::from_records) has left out.
     pub(super) fn export_warning(&self) -> Option<String> {
         let has_password = |user: &&User| user.options.as_ref().is_some_and(|options| !options.no_password);
         let users = self.users.iter().filter(has_password).count();
@@ -214,7 +214,7 @@ impl User {
 }
 
 impl Role {
-    /// One grant for each range. etcd may store a range twice, and then permits what either entry does.
+    /// One grant for each range. etcd may store a range twice, and then permits the union of both entries.
     fn grants(&self) -> impl Iterator<Item = v1::Grant> {
         let mut ranges: BTreeMap<(Bytes, Bytes), (bool, bool)> = BTreeMap::new();
         for etcd::Permission { perm_type, key, range_end } in &self.permissions {
@@ -223,7 +223,7 @@ impl Role {
                 [0] => Bytes::new(),
                 _ => range_end.clone(),
             };
-            // etcd stores an unknown type, and 3.4 an empty range. Neither permits anything.
+            // etcd can store an unknown type, and etcd 3.4 an empty range. Neither permits anything.
             if let Ok(kind) = Type::try_from(*perm_type)
                 && (end.is_empty() || end > *key)
             {
@@ -237,7 +237,7 @@ impl Role {
     }
 }
 
-/// A grant as etcd has it.
+/// Converts a grant into etcd's permission.
 pub(crate) fn permission(grant: v1::Grant) -> etcd::Permission {
     let perm_type = match (grant.read, grant.write) {
         (true, true) => Type::Readwrite,

@@ -29,7 +29,7 @@ const VERSION: u32 = 2;
 const PAGE_HEADER_BYTES: usize = 16;
 const ELEMENT_BYTES: usize = 16;
 const BUCKET_HEADER_BYTES: usize = 16;
-/// A meta page up to the end of its checksum.
+/// The length of a meta page up to the end of its checksum.
 const META_BYTES: usize = 80;
 const BRANCH_PAGE: u16 = 1;
 const LEAF_PAGE: u16 = 2;
@@ -65,14 +65,14 @@ struct Meta {
     transaction: u64,
 }
 
-/// A top-level bucket, as its parent stores it.
+/// A top-level bucket's header, with its inline page if it has one.
 pub(super) struct Bucket(Bytes);
 
 /// Called with each key and value of a bucket, and with the bytes of the file that the walk has read so far.
 type Visit<'a> = dyn FnMut(Bytes, Bytes, u64) -> Result<(), MigrationError> + 'a;
 
 impl Bolt {
-    /// Reads the meta pages of a file of `length` bytes. Errors call it `path`.
+    /// Reads the meta pages of a file of `length` bytes. `path` is used only in errors.
     pub(super) fn open(file: File, path: &Path, length: u64) -> Result<Self, MigrationError> {
         let truncated = || MigrationError::from(BackupError::Truncated { path: path.to_owned(), bytes: length });
         let read_meta = |offset: u64| {
@@ -173,7 +173,7 @@ fn fnv1a(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3))
 }
 
-/// One pass through one tree.
+/// One traversal of one tree.
 struct Walk<'a> {
     bolt: &'a Bolt,
     /// The flags that every leaf element must have: etcd nests no buckets.
@@ -246,7 +246,7 @@ impl<'a> Walk<'a> {
 }
 
 enum Node {
-    /// The pages of its children.
+    /// The page IDs of the children.
     Branch(Vec<u64>),
     Leaf(Vec<Element>),
 }
@@ -263,7 +263,7 @@ impl Node {
         let (kind, count) = (header.get_u16_le(), usize::from(header.get_u16_le()));
         let mut end = PAGE_HEADER_BYTES + count * ELEMENT_BYTES;
         let elements = page.get(PAGE_HEADER_BYTES..end)?.chunks(ELEMENT_BYTES).enumerate();
-        // bbolt writes the data of the elements one after the other. A position counts from its element.
+        // bbolt writes the data of the elements contiguously. A position is relative to its element.
         let mut take = |index: usize, position: Option<u32>, bytes: u32| {
             let start = end;
             let expected = start - PAGE_HEADER_BYTES - index * ELEMENT_BYTES;

@@ -1,7 +1,8 @@
-//! A data directory that `etcdutl snapshot restore` has written, and on which no etcd has joined a leader since.
+//! Converts a data directory that `etcdutl snapshot restore` has written, and on which no etcd has joined a leader
+//! since.
 //!
-//! All members of such a cluster have the same data, so each can convert its own. The WAL tells: it has one entry for
-//! each member, a snapshot record for the last of them, and nothing else.
+//! All members of such a cluster have the same data, so each can convert its own directory. The WAL identifies this
+//! state: it has one entry for each member, a snapshot record for the last of them, and nothing else.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -39,7 +40,7 @@ struct MemberChange {
     context: Bytes,
 }
 
-/// Such a directory, with the cluster that was passed to `etcdutl`.
+/// A directory that `etcdutl` has restored, with the cluster that was passed to `etcdutl`.
 pub(crate) struct EtcdutlRestore {
     database: PathBuf,
     node_id: NodeId,
@@ -72,9 +73,9 @@ impl EtcdutlRestore {
             }
             Ok(())
         })?;
-        // Not the time of modification: a copy that is put back a second time would keep that.
+        // Uses ctime, because a copy that is put back a second time would keep its mtime.
         let changed = file.metadata().map_err(io_error("read", file))?.ctime();
-        // In the order of the names, as `d-engine etcd` numbers them.
+        // Node IDs follow the order of the names, as in `d-engine etcd`.
         let numbered = || (1..).map(NodeId).zip(members.values());
         let own = numbered().find(|(_, (id, _))| *id == metadata.member_id);
         Ok(own.filter(|_| entries == snapshot && entries == members.len() as u64).map(|(node_id, _)| Self {

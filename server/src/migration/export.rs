@@ -1,4 +1,4 @@
-//! Writes a checkpoint as a snapshot of etcd, as a stream. [`source`](super::source) describes the buckets.
+//! Streams a checkpoint in etcd's snapshot format. [`source`](super::source) describes the buckets.
 //!
 //! The file names no version and no members: `etcdutl snapshot restore` adds the members, and etcd rejects a file whose
 //! version is newer than its own.
@@ -24,7 +24,7 @@ use crate::storage::versions::{KeyVersion, OrderedCheckpoint, RecordKey, Sorted,
 pub struct Converted {
     /// The size of the snapshot.
     pub bytes: u64,
-    /// What etcd cannot take over, as whole sentences.
+    /// Warnings about data that etcd cannot use, as whole sentences.
     pub warnings: Vec<String>,
 }
 
@@ -41,7 +41,7 @@ pub fn convert_to_etcd(archive: Archive, scratch: &Path, out: impl Write) -> Res
     let mut out = Checksummed { out, digest: Context::new(&SHA256), bytes: 0 };
     let warnings = export(&OrderedCheckpoint::open(scratch, scratch)?, &manifest, &mut out)?;
     let Checksummed { mut out, digest, bytes } = out;
-    out.write_all(digest.finish().as_ref()).and_then(|()| out.flush()).map_err(unwritten)?;
+    out.write_all(digest.finish().as_ref()).and_then(|()| out.flush()).map_err(write_error)?;
     Ok(Converted { bytes: bytes + SHA256_OUTPUT_LEN as u64, warnings })
 }
 
@@ -59,17 +59,17 @@ fn export(
     out: &mut dyn Output,
 ) -> Result<Vec<String>, BackupError> {
     let sorted =
-        checkpoint.sort(|version| out.check_open().map(|()| key_value(version).encoded_len()).map_err(unwritten))?;
+        checkpoint.sort(|version| out.check_open().map(|()| key_value(version).encoded_len()).map_err(write_error))?;
     let (layout, _) = write(checkpoint, &sorted, manifest, None, io::sink())?;
-    out.announce(layout.bytes());
+    out.set_size(layout.bytes());
     let (written, warnings) = write(checkpoint, &sorted, manifest, Some(layout), out)?;
     match written == layout {
         true => Ok(warnings),
-        false => Err(unwritten(io::Error::other("the store's files changed while they were being read"))),
+        false => Err(write_error(io::Error::other("the store's files changed while they were being read"))),
     }
 }
 
-/// Without a `layout`, this is the dry run that finds it, and reads no values.
+/// Writes the database. Without a `layout`, this is the dry run that computes the layout, and reads no values.
 fn write(
     checkpoint: &OrderedCheckpoint,
     sorted: &Sorted,
@@ -78,7 +78,7 @@ fn write(
     out: impl Write,
 ) -> Result<(Layout, Vec<String>), BackupError> {
     let state = checkpoint.state();
-    let mut writer = Writer::begin(out, layout.unwrap_or_default()).map_err(unwritten)?;
+    let mut writer = Writer::begin(out, layout.unwrap_or_default()).map_err(write_error)?;
 
     let (mut changes, mut last, mut number) = (0, Revision(0), 0);
     checkpoint.for_each(sorted, |listed| {
@@ -88,15 +88,16 @@ fn write(
             Some(_) => key_value(&checkpoint.read(&listed)?).encode_to_vec(),
             None => vec![0; listed.size],
         };
-        writer.put(position(last, number, listed.is_deletion), value).map_err(unwritten)
+        writer.put(revision_key(last, number, listed.is_deletion), value).map_err(write_error)
     })?;
-    // After a jump of the revision. etcdutl takes the revision from the last entry, also to bump it.
+    // If the revision has jumped past the last change, adds a marker. etcdutl takes the revision from the last entry,
+    // also when it bumps the revision.
     if state.revision > last.max(Revision(1)) {
-        writer.put(position(state.revision, 0, true), Vec::new()).map_err(unwritten)?;
+        writer.put(revision_key(state.revision, 0, true), Vec::new()).map_err(write_error)?;
     }
-    writer.end_bucket("key").map_err(unwritten)?;
+    writer.end_bucket("key").map_err(write_error)?;
 
-    let invalid = |error: prost::DecodeError| unwritten(io::Error::other(error));
+    let invalid = |error: prost::DecodeError| write_error(io::Error::other(error));
     let (mut fingerprint, mut access) = (Fingerprint::new(changes, last), BTreeMap::new());
     checkpoint.for_each_record(|key, record| match key {
         RecordKey::Lease(id) => {
@@ -104,7 +105,7 @@ fn write(
             let (id, ttl) = (id.get().cast_signed(), ttl_ms.div_ceil(1000).cast_signed());
             let (key, value) = (id.to_be_bytes().to_vec(), Lease { id, ttl, ttl_ms, of_one_key }.encode_to_vec());
             fingerprint.add(&key, &value);
-            writer.put(key, value).map_err(unwritten)
+            writer.put(key, value).map_err(write_error)
         }
         RecordKey::Access(number) => {
             access.insert(number, record.to_vec());
@@ -112,7 +113,7 @@ fn write(
         }
         RecordKey::Session(_) => Ok(()),
     })?;
-    writer.end_bucket("lease").map_err(unwritten)?;
+    writer.end_bucket("lease").map_err(write_error)?;
 
     let (auth, auth_revision) = Auth::from_records(access.values()).map_err(invalid)?;
     let mut buckets = auth.buckets(auth_revision);
@@ -128,18 +129,18 @@ fn write(
     };
     buckets.push((extension::BUCKET, [(extension::KEY, extension.encode_to_vec())].into()));
     let compactions =
-        ["finishedCompactRev", "scheduledCompactRev"].map(|key| (key, position(state.compacted, 0, false)));
+        ["finishedCompactRev", "scheduledCompactRev"].map(|key| (key, revision_key(state.compacted, 0, false)));
     buckets.push(("meta", compactions.into_iter().filter(|_| state.compacted > Revision(0)).collect()));
     buckets.extend(["alarm", "cluster", "members", "members_removed"].map(|name| (name, BTreeMap::new())));
     for (name, entries) in buckets {
         let written = entries.into_iter().try_for_each(|(key, value)| writer.put(key.into(), value));
-        written.and_then(|()| writer.end_bucket(name)).map_err(unwritten)?;
+        written.and_then(|()| writer.end_bucket(name)).map_err(write_error)?;
     }
-    Ok((writer.finish().map_err(unwritten)?, Vec::from_iter(auth.export_warning())))
+    Ok((writer.finish().map_err(write_error)?, Vec::from_iter(auth.export_warning())))
 }
 
-/// The key of a change in the history.
-fn position(revision: Revision, number: u64, is_deletion: bool) -> Vec<u8> {
+/// etcd's key for a change in the bucket `key`: the revision, the sub-revision and a tombstone mark.
+fn revision_key(revision: Revision, number: u64, is_deletion: bool) -> Vec<u8> {
     let mark: &[u8] = if is_deletion { b"t" } else { b"" };
     [&revision.get().to_be_bytes()[..], b"_", &number.to_be_bytes(), mark].concat()
 }
@@ -159,7 +160,7 @@ fn key_value(version: &KeyVersion) -> etcd::KeyValue {
     }
 }
 
-fn unwritten(error: io::Error) -> BackupError {
+fn write_error(error: io::Error) -> BackupError {
     io_error("save", Path::new("the snapshot"))(error)
 }
 
@@ -180,7 +181,7 @@ impl<W: Write> Write for Checksummed<W> {
 }
 
 impl<W: Write> Output for Checksummed<W> {
-    fn announce(&mut self, bytes: u64) {
+    fn set_size(&mut self, bytes: u64) {
         self.bytes = bytes;
     }
 

@@ -1,12 +1,12 @@
-//! What d-engine adds to a snapshot in etcd's format, so that it is a complete backup: one record in a bucket of its own,
-//! and two fields of each lease. etcd ignores them.
+//! d-engine's additions to a snapshot in etcd's format, which make it a complete backup: one record in a separate
+//! bucket, and two fields of each lease. etcd ignores them.
 //!
 //! etcd also never removes them:
 //! ```text
 //! d-engine saves ──► etcd is restored, and a user is deleted ──► etcd saves ──► d-engine is restored
 //! ```
-//! The second snapshot still has the record, with that user. So the record counts only if no etcd has run on the file,
-//! and what etcd would read is as it was written.
+//! The second snapshot still has the record, with that user. So the record is used only if no etcd has run on the file,
+//! and the data that etcd reads is unchanged.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ use crate::feature_level::FeatureLevel;
 
 pub(super) const BUCKET: &str = "d-engine";
 pub(super) const KEY: &str = "backup";
-/// Raise it for any change that an older version must not ignore.
+/// The record's format version. Raise it for any change that an older version must not ignore.
 pub(super) const FORMAT: u32 = 1;
 /// Far above any real epoch or ID, and far enough from an overflow for the restored cluster to keep counting.
 const COUNTER_MAX: u64 = 3 << 62;
@@ -31,7 +31,7 @@ const COUNTER_MAX: u64 = 3 << 62;
 pub(super) struct Extension {
     #[prost(uint32, tag = "1")]
     pub(super) format: u32,
-    /// Without files.
+    /// The backup's manifest, without its list of files.
     #[prost(message, required, tag = "2")]
     pub(super) manifest: v1::ArchiveManifest,
     #[prost(bytes = "vec", tag = "3")]
@@ -47,7 +47,7 @@ pub(super) struct Extension {
     pub(super) access: BTreeMap<u64, Vec<u8>>,
 }
 
-/// Shows no password hash.
+/// Omits the password hashes.
 impl std::fmt::Debug for Extension {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Extension").field("manifest", &self.manifest).finish_non_exhaustive()
@@ -74,8 +74,8 @@ impl Extension {
         Ok(Some(extension))
     }
 
-    /// Whether the file is unchanged. Its history has this many `changes`, up to the revision `last`.
-    pub(super) fn describes(&self, bolt: &Bolt, changes: u64, last: Revision) -> Result<bool, MigrationError> {
+    /// Whether the file still matches the fingerprint. Its history has this many `changes`, up to the revision `last`.
+    pub(super) fn matches(&self, bolt: &Bolt, changes: u64, last: Revision) -> Result<bool, MigrationError> {
         let mut fingerprint = Fingerprint::new(changes, last);
         for bucket in ["lease", "auth", "authRoles", "authUsers"] {
             bolt.for_each(bucket, |key, value, _| {
@@ -87,7 +87,7 @@ impl Extension {
     }
 }
 
-/// A hash that changes with every write of etcd, and not with a restore by `etcdutl`.
+/// A hash that changes with every write by etcd, but not with a restore by `etcdutl`.
 pub(super) struct Fingerprint(Context);
 
 impl Fingerprint {
@@ -97,7 +97,7 @@ impl Fingerprint {
         fingerprint
     }
 
-    /// Adds an entry, in the order in which [`Extension::describes`] reads them.
+    /// Adds an entry, in the order in which [`Extension::matches`] reads them.
     pub(super) fn add(&mut self, key: &[u8], value: &[u8]) {
         for part in [key, value] {
             self.0.update(&(part.len() as u64).to_be_bytes());

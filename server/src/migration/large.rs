@@ -15,7 +15,7 @@ const SHOWN_KEY_BYTES_MAX: usize = 256;
 pub(super) struct LargeValues(BTreeMap<Vec<u8>, usize>);
 
 impl LargeValues {
-    /// Takes the changes in the order of the history. A deletion has 0 bytes.
+    /// Records a change. Changes must come in revision order, and a deletion has 0 bytes.
     pub(super) fn record(&mut self, key: &[u8], value_bytes: usize) {
         if value_bytes as u64 > REQUEST_BYTES_MAX {
             self.0.insert(key.to_vec(), value_bytes);

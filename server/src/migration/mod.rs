@@ -3,11 +3,11 @@
 //!
 //! ```text
 //! bolt      the format of the file
-//! source    what etcd stores in it: keys, leases and metadata
+//! source    etcd's keys, leases and metadata in that file
 //! auth      users and roles
 //! wal       the writes that the file lacks
 //! large     values above the default limits
-//! extension what d-engine adds to the files that it writes
+//! extension d-engine's additions to the files that it writes
 //! restore   the new node
 //! etcdutl   a data directory that etcd's tool has restored
 //! export    a snapshot for etcd
@@ -85,9 +85,9 @@ pub enum MigrationError {
     Unsupported {
         /// The database.
         path: PathBuf,
-        /// What it contains.
+        /// The unsupported content.
         what: String,
-        /// What to do about it.
+        /// How to fix it.
         remedy: &'static str,
     },
     /// The WAL is not where it is expected.
@@ -122,7 +122,7 @@ pub enum MigrationError {
     IncompleteWal {
         /// The directory or the file.
         path: PathBuf,
-        /// What was found.
+        /// The evidence of the gap.
         what: String,
     },
 }

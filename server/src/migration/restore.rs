@@ -1,12 +1,13 @@
 //! Writes the data directory of one member of a new cluster that continues etcd's history.
 //!
-//! As with etcd, every member is restored on its own machine. They must arrive at the same state, cluster ID and
-//! incarnations without talking to each other, so these are derived from the data and the options. Members that were
-//! restored from different data therefore belong to different clusters, and reject each other. For members that
-//! were restored from the same data at different times, see `consensus::election::restored`.
+//! As with etcd, every member is restored on its own machine. The members must arrive at the same state, cluster ID and
+//! incarnations (the IDs of their data directories) without communicating, so these are derived from the data and the
+//! options. Members that were restored from different data therefore belong to different clusters, and reject each
+//! other. For members that were restored from the same data at different times, see `consensus::election::restored`.
 //!
-//! A file that d-engine has written is a backup. Restored as a single member, it begins a restore epoch as any backup does.
-//! That depends on the clock, so several members follow etcd's rule instead: the operator bumps the revision.
+//! A file that d-engine has written is a backup. Restored as a single member, it begins a new restore epoch, as any
+//! backup does. That depends on the clock, so a cluster of several members follows etcd's rule instead: the operator
+//! bumps the revision.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -21,7 +22,7 @@ use super::source::{EtcdData, Event, Lease, check_key, for_each_event};
 use super::{MigrationError, Pass, Progress};
 use crate::backup::{create_node, io_error};
 use crate::clock::unix_time;
-use crate::config::Profile;
+use crate::config::EtcdMemberInfo;
 use crate::consensus::{Member, begin_cluster};
 use crate::state_machine::kv::{Importer, KvStateMachine, REVISION_GAP, epoch_of_bump};
 use crate::storage::StorageOperation;
@@ -30,7 +31,7 @@ use crate::storage::versions::{KeyVersion, VersionNumbers};
 
 /// etcd's shortest TTL with its default election timeout.
 const TTL_SECONDS_MIN: i64 = 2;
-/// A shorter cluster token is taken for a name, and not for a secret.
+/// A shorter cluster token is assumed to be a name, not a secret.
 const SECRET_BYTES_MIN: usize = 20;
 
 /// The node to create from etcd's data, and its cluster.
@@ -92,7 +93,7 @@ pub struct Migrated {
     pub compacted: Revision,
     /// Its restore epoch: not 0 if the revision was bumped, because the end of etcd's history may then be lost.
     pub epoch: Epoch,
-    /// What the operator should know, as whole sentences.
+    /// Warnings for the operator, as whole sentences.
     pub warnings: Vec<String>,
 }
 
@@ -113,10 +114,12 @@ impl EtcdData {
             let what = format!("the revision would be {revision}, but at most {} is allowed", Importer::REVISION_MAX);
             return Err(self.unsupported(what, "choose a smaller --bump-revision, or use another snapshot"));
         }
-        create_node(&options.data_directory, options.log_engine, |state| self.fill(state, revision, options, progress))
+        create_node(&options.data_directory, options.log_engine, |state| {
+            self.import_state(state, revision, options, progress)
+        })
     }
 
-    fn fill(
+    fn import_state(
         &self,
         state: &Path,
         revision: Revision,
@@ -180,27 +183,28 @@ impl EtcdData {
         let derive = |purpose: &str| hmac::sign(&seed, purpose.as_bytes()).as_ref().get_u64().max(1);
         let members = options.members.iter().map(|(id, address)| {
             let client_address = options.client_address.as_ref().filter(|_| options.members.len() == 1);
-            let profile = options.names.get(id).map(|name| Profile { name, client_urls: Vec::new(), moved_from: None });
+            let member_info =
+                options.names.get(id).map(|name| EtcdMemberInfo { name, client_urls: Vec::new(), moved_from: None });
             let member = Member {
                 peer_address: address.clone(),
                 client_address: client_address.unwrap_or(address).clone(),
-                application_address: profile.map(|profile| profile.to_string()).unwrap_or_default(),
+                application_address: member_info.map(|member_info| member_info.to_string()).unwrap_or_default(),
                 incarnation: derive(&format!("incarnation of {id}")),
                 ..Member::default()
             };
             (*id, member)
         });
-        let beginning = begin_cluster(derive("cluster ID"), options.node_id, members.collect(), None);
-        importer.finish(beginning.position, beginning.membership.clone())?;
+        let bootstrap = begin_cluster(derive("cluster ID"), options.node_id, members.collect(), None);
+        importer.finish(bootstrap.position, bootstrap.membership.clone())?;
         let warnings = self.warnings(options, renamed.len());
-        let mut migrated = Migrated { cluster_id: beginning.cluster_id, revision, compacted, epoch, warnings };
+        let mut migrated = Migrated { cluster_id: bootstrap.cluster_id, revision, compacted, epoch, warnings };
         migrated.warnings.extend(large.warning());
         if backup.is_some() && options.without_users {
             KvStateMachine::open(state)?.clear_users()?;
         }
         if begins_epoch {
             let begun =
-                KvStateMachine::open(state)?.begin_epoch_at(unix_time(), beginning.position, beginning.membership)?;
+                KvStateMachine::open(state)?.begin_epoch_at(unix_time(), bootstrap.position, bootstrap.membership)?;
             (migrated.revision, migrated.compacted, migrated.epoch) = (begun.revision, begun.compacted, begun.epoch);
         } else if backup.is_some() && !is_bumped {
             migrated.warnings.push(
@@ -209,21 +213,23 @@ impl EtcdData {
                     .to_owned(),
             );
         }
-        Ok((beginning.operations, migrated))
+        Ok((bootstrap.operations, migrated))
     }
 
-    /// New IDs for the leases whose IDs are negative, and the ID after which the cluster assigns its own.
+    /// Returns new IDs for the leases with negative IDs, and the ID after which the new cluster assigns lease IDs.
     fn lease_ids(&self) -> (BTreeMap<i64, LeaseId>, LeaseId) {
         let free = (1..).filter(|id| !self.leases.contains_key(id)).map(|id: i64| LeaseId(id.unsigned_abs()));
         let negative = self.leases.range(..0).filter(|_| self.extension.is_none());
         let renamed: BTreeMap<i64, LeaseId> = negative.map(|(id, _)| *id).zip(free).collect();
         let kept = self.leases.range(1..).map(|(id, _)| id.unsigned_abs());
         let greatest = kept.chain(renamed.values().map(|id| id.get())).max().unwrap_or(0);
-        // A client may still renew a later lease of etcd, and must not keep alive a new lease with the same ID.
+        // A client may still renew a lease that etcd granted after the snapshot, and must not keep alive a new lease
+        // with the same ID.
         (renamed, LeaseId(if greatest > 0 { after_gap(greatest, REVISION_GAP) } else { 0 }))
     }
 
-    /// The key from which everything is derived that would otherwise be random.
+    /// The seed for all values that would otherwise be random. It is the same on every member of a multi-member
+    /// cluster.
     fn seed(&self, store_hash: u64, options: &RestoreOptions) -> Result<hmac::Key, MigrationError> {
         if options.members.len() == 1 {
             let key = hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new());
@@ -280,7 +286,7 @@ impl EtcdData {
     }
 }
 
-/// The ID that is `gap` beyond `last`, if that leaves room among etcd's signed IDs.
+/// Returns `last + gap`, or `last` if that would leave too few of etcd's signed IDs.
 fn after_gap(last: u64, gap: u64) -> u64 {
     if last < i64::MAX.unsigned_abs() - REVISION_GAP - gap { last + gap } else { last }
 }

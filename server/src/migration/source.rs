@@ -1,4 +1,4 @@
-//! What etcd stores in its database. A snapshot is that database, followed by its SHA-256.
+//! Reads and validates etcd's database. A snapshot is that database, followed by its SHA-256.
 //!
 //! | bucket | key | value |
 //! | --- | --- | --- |
@@ -31,12 +31,12 @@ use crate::storage::layout::{STATE_DIRECTORY, etcd_marker, node_directory};
 
 /// The newest etcd whose format is known, as major and minor version.
 const VERSION_MAX: (u32, u32) = (3, 7);
-/// A database is a multiple of this, which is how etcd recognizes an appended checksum.
+/// A database's size is a multiple of this, which is how etcd recognizes an appended checksum.
 const SECTOR_BYTES: u64 = 512;
 const CHECKSUM_BYTES: u64 = SHA256_OUTPUT_LEN as u64;
 
-/// The directory that contains `snap/db`, if `path` is an etcd data directory or its `member` directory. If a node has
-/// its data there too, that is the newer one, and the result is `None`.
+/// The directory that contains `snap/db`, if `path` is an etcd data directory or its `member` directory. `None` if a
+/// d-engine node also has data there, because that data is newer.
 #[must_use]
 pub fn etcd_member_directory(path: &Path) -> Option<PathBuf> {
     etcd_marker::etcd_data(path).filter(|_| !node_directory(path).join(STATE_DIRECTORY).exists())
@@ -56,7 +56,7 @@ pub struct EtcdData {
     pub(super) bolt: Bolt,
     pub(super) summary: Summary,
     pub(super) leases: BTreeMap<i64, Lease>,
-    /// If d-engine has written the file, and no etcd has changed it.
+    /// Set if d-engine has written the file, and no etcd has changed it.
     pub(super) extension: Option<Extension>,
     /// Whether `etcdutl` has bumped the revision, and no etcd has run since.
     pub(super) is_bumped: bool,
@@ -65,7 +65,7 @@ pub struct EtcdData {
     pub(super) orphans: HashMap<Box<[u8]>, i64>,
 }
 
-/// What an etcd database contains.
+/// A summary of an etcd database.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Summary {
@@ -117,7 +117,7 @@ pub(super) struct Lease {
     /// In seconds.
     #[prost(int64, tag = "2")]
     pub(super) ttl: i64,
-    /// This field and the next are d-engine's, and count only with an [`Extension`].
+    /// This field and the next are d-engine's additions, and are valid only with an [`Extension`].
     #[prost(uint64, tag = "1001")]
     pub(super) ttl_ms: u64,
     #[prost(bool, tag = "1002")]
@@ -131,7 +131,7 @@ pub(super) enum Event {
 }
 
 impl EtcdData {
-    /// Reads a snapshot, or the `snap/db` of a member. Errors call the file `path`. Until the result is dropped, no
+    /// Reads a snapshot, or the `snap/db` of a member. `path` is used only in errors. Until the result is dropped, no
     /// etcd can start on that file. Blocks, and needs memory for the current keys without their values.
     ///
     /// # Errors
@@ -157,14 +157,14 @@ impl EtcdData {
         let version = version(&bolt)?;
         let (leases, auth) = (leases(&bolt)?, Auth::read(&bolt)?);
         // etcd finishes an interrupted compaction when it starts.
-        let finished = Revision(number(&bolt, "finishedCompactRev")?);
-        let compacted = Revision(number(&bolt, "scheduledCompactRev")?).max(finished);
+        let finished = Revision(meta_number(&bolt, "finishedCompactRev")?);
+        let compacted = Revision(meta_number(&bolt, "scheduledCompactRev")?).max(finished);
         let mut summary = Summary {
             version,
             // An empty etcd has revision 1, and a compaction may have removed the last changes.
             revision: compacted.max(Revision(1)),
             compacted,
-            index: number(&bolt, "consistent_index")?,
+            index: meta_number(&bolt, "consistent_index")?,
             leases: leases.len() as u64,
             users: auth.users(),
             roles: auth.roles(),
@@ -191,7 +191,7 @@ impl EtcdData {
         summary.keys = current.len() as u64;
         let orphans = current.into_iter().filter_map(|(key, revision)| Some((key, revision?))).collect();
         let extension = match Extension::read(&bolt)? {
-            Some(extension) if extension.describes(&bolt, summary.changes, last)? => Some(extension),
+            Some(extension) if extension.matches(&bolt, summary.changes, last)? => Some(extension),
             _ => None,
         };
         summary.revision = summary.revision.max(last);
@@ -207,7 +207,7 @@ impl EtcdData {
         self.extension.as_ref().map(|extension| &extension.manifest)
     }
 
-    /// What the database contains.
+    /// A summary of the database's contents.
     #[must_use]
     pub fn summary(&self) -> &Summary {
         &self.summary
@@ -288,7 +288,7 @@ fn verify_checksum(bolt: &Bolt, bytes: u64, progress: Progress<'_>) -> Result<Ch
 }
 
 /// The number at the start of a value in the bucket `meta`; 0 if there is no such key.
-fn number(bolt: &Bolt, name: &str) -> Result<u64, MigrationError> {
+fn meta_number(bolt: &Bolt, name: &str) -> Result<u64, MigrationError> {
     let Some(mut value) = bolt.get("meta", name)? else { return Ok(0) };
     value.try_get_u64().map_err(|_| bolt.corrupt(format!("its {name} is invalid")))
 }
@@ -298,7 +298,8 @@ fn version(bolt: &Bolt) -> Result<Option<String>, MigrationError> {
     let Some(stored) = bolt.get("meta", "storageVersion")?.or(bolt.get("cluster", "clusterVersion")?) else {
         return Ok(None);
     };
-    let mut numbers = str::from_utf8(&stored).unwrap_or_default().split('.').map(|number| number.parse::<u32>().ok());
+    let mut numbers =
+        str::from_utf8(&stored).unwrap_or_default().split('.').map(|meta_number| meta_number.parse::<u32>().ok());
     let Some((major, minor)) = numbers.next().flatten().zip(numbers.next().flatten()) else {
         return Err(bolt.corrupt("its version is invalid"));
     };

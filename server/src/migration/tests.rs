@@ -16,7 +16,7 @@ use crate::state_machine::kv::{KvStateMachine, REVISION_GAP};
 use crate::state_machine::{CommittedEntry, EntryContent, StateMachine, StoreTime};
 use crate::storage::LogPosition;
 
-/// A store with what etcd's format lacks: a TTL in milliseconds, a key with its own TTL, and a password.
+/// A store with data that etcd's format lacks: a TTL in milliseconds, a key with its own TTL, and a password.
 fn store(path: &Path) -> KvStateMachine {
     let put = |key: &'static str| v1::PutRequest { key: key.into(), value: "v".into(), ..Default::default() };
     let password = Engine::password_from_bcrypt("$2a$05$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW").ok();

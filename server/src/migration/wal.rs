@@ -6,8 +6,8 @@
 //! frame = length:u64 record padding      little-endian; if the top bit is set, the top byte has the padding's length
 //! ```
 //!
-//! A WAL that has lost its end would look like one without such writes. etcd fills the last file with zeros before it
-//! writes there, which tells a torn write from damage:
+//! A truncated WAL would look like one without such writes. etcd preallocates the last file with zeros, which
+//! distinguishes a torn write from corruption:
 //!
 //! | found | means |
 //! | --- | --- |
@@ -17,9 +17,9 @@
 //! | a file does not continue the checksum of the one before | incomplete |
 //! | the entries begin after the database's last one, or end before it | incomplete |
 //!
-//! In doubt the WAL is rejected, although etcd might accept it: after a power cut that wrote sectors out of order, or
-//! once etcd has repaired the file by cutting it. Zeros in place of the last records go unnoticed if the database has
-//! applied none of them.
+//! In case of doubt the WAL is rejected, although etcd might accept it: after a power loss that wrote sectors out of
+//! order, or once etcd has repaired the file by truncating it. Zeros in place of the last records go unnoticed if the
+//! database has applied none of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -49,7 +49,7 @@ const SECTOR_BYTES: usize = 512;
 pub(super) struct Record {
     #[prost(int64, tag = "1")]
     pub(super) kind: i64,
-    /// Of the data of all records up to this one.
+    /// The rolling CRC of the data of all records up to this one.
     #[prost(uint32, tag = "2")]
     checksum: u32,
     #[prost(bytes = "bytes", tag = "3")]
@@ -146,10 +146,10 @@ pub(super) fn unapplied_writes(directory: &Path, applied: u64, leases: &BTreeSet
                     drop(writes.split_off(&entry.index));
                     last = entry.index;
                     if entry.index > applied && entry.kind == NORMAL_ENTRY {
-                        writes.extend(write_in(entry.data).map(|write| (entry.index, write)));
+                        writes.extend(decode_write(entry.data).map(|write| (entry.index, write)));
                     }
                 }
-                // The leader has sent a database that is not installed yet.
+                // The leader has sent a snapshot that is not installed yet.
                 SNAPSHOT_RECORD => {
                     let index = Snapshot::decode(record.data)?.index;
                     last = last.max(index);
@@ -175,8 +175,8 @@ pub(super) fn unapplied_writes(directory: &Path, applied: u64, leases: &BTreeSet
     Ok(others + expected.iter().filter(|(id, exists)| leases.contains(*id) != **exists).count() as u64)
 }
 
-fn write_in(data: Bytes) -> Option<Write> {
-    // What does not decode is a request of the v2 API, with which etcd 3.4 and 3.5 publish their own attributes.
+fn decode_write(data: Bytes) -> Option<Write> {
+    // An entry that does not decode is a v2 API request, with which etcd 3.4 and 3.5 publish their own attributes.
     let request = Request::decode(data).ok()?;
     let granted = request.grant.map(|grant| Write::Lease { id: grant.id, exists: true });
     let revoked = request.revoke.map(|revoke| Write::Lease { id: revoke.id, exists: false });
@@ -187,7 +187,7 @@ fn write_in(data: Bytes) -> Option<Write> {
     granted.or(revoked).or(writes.then_some(Write::Other))
 }
 
-/// The decoder limits the nesting.
+/// Whether a transaction contains a write. The decoder limits the nesting, and so this recursion.
 fn may_write(txn: &etcd::TxnRequest) -> bool {
     txn.success.iter().chain(&txn.failure).any(|operation| match &operation.request {
         Some(Operation::RequestRange(_)) | None => false,
@@ -220,8 +220,8 @@ pub(super) fn files_from(directory: &Path, applied: u64) -> Result<Vec<(u64, Pat
     Ok(files.into_iter().skip(first).map(|((_, index), path)| (index, path)).collect())
 }
 
-/// Visits the records of one file, and returns the checksum at its end. `previous` is that of the file before, if it was
-/// read.
+/// Visits the records of one file, and returns the rolling checksum at its end. `previous` is the checksum of the
+/// preceding file, if that was read.
 pub(super) fn read(
     path: &Path,
     previous: Option<u32>,
@@ -243,7 +243,8 @@ pub(super) fn read(
             Ok(0) if offset == 0 => return Err(corrupt(offset)),
             Ok(0) => break,
             Ok(length) => length,
-            // etcd removes the zeros when it begins the next file, whose first record tells whether this one is whole.
+            // etcd removes the zeros when it begins the next file, whose first record shows whether this file is
+            // complete.
             Err(_) if !is_last && offset > 0 => break,
             Err(_) => return Err(truncated()),
         };
@@ -256,8 +257,8 @@ pub(super) fn read(
         if (frame_bytes as u64) < 8 + bytes + padding {
             return Err(truncated());
         }
-        let Some(record) = intact(data.clone(), checksum) else {
-            let has_wrong_length = own_bytes(&data).and_then(|own| intact(own, checksum)).is_some();
+        let Some(record) = decode_verified(data.clone(), checksum) else {
+            let has_wrong_length = declared_record(&data).and_then(|own| decode_verified(own, checksum)).is_some();
             if is_last && !has_wrong_length && has_unwritten_sector(&data, offset + 8) {
                 break;
             }
@@ -280,13 +281,13 @@ pub(super) fn read(
 }
 
 /// The record in `data`, if it continues `checksum`.
-fn intact(data: Bytes, checksum: u32) -> Option<Record> {
+fn decode_verified(data: Bytes, checksum: u32) -> Option<Record> {
     let record = Record::decode(data).ok()?;
     let is_intact = record.kind == CHECKSUM_RECORD || record.checksum == crc32c::crc32c_append(checksum, &record.data);
     is_intact.then_some(record)
 }
 
-/// No checksum covers the kind, and an entry that is taken for another record would be a write that is not counted.
+/// No checksum covers the kind, and an entry that is mistaken for another record would be an uncounted write.
 fn has_valid_kind(record: &Record) -> bool {
     match record.kind {
         CHECKSUM_RECORD => record.data.is_empty(),
@@ -298,11 +299,11 @@ fn has_valid_kind(record: &Record) -> bool {
     }
 }
 
-/// The start of `data` that its own fields declare to be a record. No checksum covers the length of a frame, and one that
-/// is too great reaches over the later records into the zeros, like a torn write.
-fn own_bytes(data: &Bytes) -> Option<Bytes> {
+/// The prefix of `data` that is a record according to its own protobuf fields. No checksum covers a frame's length, and
+/// a length that is too large extends over the later records into the zeros, like a torn write.
+fn declared_record(data: &Bytes) -> Option<Bytes> {
     let mut rest = &data[..];
-    // The kind and the checksum with their tags, and the tag of the last field.
+    // Skips the kind and the checksum with their tags, and the tag of the last field.
     for _ in 0..5 {
         decode_varint(&mut rest).ok()?;
     }
@@ -396,9 +397,9 @@ mod tests {
         let sector = (fourth + 8).next_multiple_of(SECTOR_BYTES);
         for (range, byte) in [(sector..sector + SECTOR_BYTES, 0), (fourth..fourth + 8, 0), (fourth + 2..fourth + 3, 1)]
         {
-            let mut damaged = whole.clone();
-            damaged[range].fill(byte);
-            assert_rejected(count(&[(0, &damaged)], 3), &format!("is corrupt at byte {fourth}"));
+            let mut corrupt = whole.clone();
+            corrupt[range].fill(byte);
+            assert_rejected(count(&[(0, &corrupt)], 3), &format!("is corrupt at byte {fourth}"));
         }
     }
 

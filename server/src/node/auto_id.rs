@@ -20,7 +20,8 @@ use d_engine_proto::{NodeId, v1};
 
 use super::NodeError;
 use crate::config::{
-    ETCD_PEER_ADDRESS_DEFAULT, InitialClusterState, InitialMember, MemberRole, MemberStatus, Profile, RaftNodeConfig,
+    ETCD_PEER_ADDRESS_DEFAULT, EtcdMemberInfo, InitialClusterState, InitialMember, MemberRole, MemberStatus,
+    RaftNodeConfig,
 };
 use crate::consensus::{AddressBook, DiscoveryClient, Membership, MembershipRefused, StartError};
 use crate::storage::layout::FORMER_MEMBER_FILE;
@@ -86,10 +87,9 @@ pub(super) async fn assign(
 }
 
 fn id_by_name(recorded: &Membership, name: &str) -> Option<u32> {
-    recorded
-        .members
-        .iter()
-        .find_map(|(id, (member, _))| (Profile::parse(&member.application_address)?.name == name).then_some(id.get()))
+    recorded.members.iter().find_map(|(id, (member, _))| {
+        (EtcdMemberInfo::parse(&member.application_address)?.name == name).then_some(id.get())
+    })
 }
 
 /// Marks the data directory if the node has stopped because its cluster knows it with another data directory.

@@ -8,7 +8,7 @@ use d_engine_common::text;
 use rustix::fs::{Access, AtFlags, CWD};
 
 use super::{NodeError, etcd_mode};
-use crate::backup::refuse_unfinished;
+use crate::backup::reject_unfinished_restore;
 use crate::config::RaftNodeConfig;
 use crate::consensus::StopRecord;
 use crate::engine::Issuer;
@@ -109,7 +109,7 @@ pub(super) fn unwritable_audit_file(path: &Path, error: &io::Error) -> NodeError
 /// Checks that a node may start on this data directory, and returns a warning if there is one.
 pub(super) fn data_directory(root: &Path) -> Result<Option<String>, NodeError> {
     StopRecord::check_state(root)?;
-    refuse_unfinished(root)?;
+    reject_unfinished_restore(root)?;
     if replacement::is_unfinished(root) {
         return Err(NodeError::Access {
             key: "cluster.db_root_dir",

@@ -17,7 +17,7 @@ use d_engine_common::text;
 use d_engine_proto::{NodeId, Term};
 
 use super::{NodeError, check, recovered};
-use crate::backup::{NewNode, recover, refuse_unfinished};
+use crate::backup::{NewNode, recover, reject_unfinished_restore};
 use crate::config::{LogEngine, RaftNodeConfig};
 use crate::consensus::{RESTORED_POSITION, StopRecord, term_of_restore};
 use crate::migration::{EtcdutlRestore, MigrationError};
@@ -46,7 +46,7 @@ pub(super) fn prepare(config: &RaftNodeConfig, tls: Option<Arc<Tls>>) -> Result<
     let root = &config.cluster.db_root_dir;
     let log_engine = config.raft.persistence.engine.unwrap_or(LogEngine::Segments);
     replacement::resume(root)?;
-    refuse_unfinished(root)?;
+    reject_unfinished_restore(root)?;
     if let Some(restored) = restored_by_etcdutl(config)? {
         convert(root, restored, log_engine)?;
     }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use d_engine_proto::NodeId;
 
 use super::{Machine, NodeError, StateMachineHandle, StorageHandle, check, lock_data_directory, other_layout};
-use crate::backup::custom::{Target, mismatch, only_for_the_cli};
+use crate::backup::custom::{Target, kv_store_needs_cli, mismatch};
 use crate::backup::{BackupError, NewNode};
 use crate::config::{LogEngine, RaftNodeConfig};
 use crate::state_machine::{Checked, StateMachine};
@@ -62,7 +62,7 @@ impl Restore {
     pub fn run(self, config: RaftNodeConfig, state_machine: impl Into<StateMachineHandle>) -> Result<(), NodeError> {
         match state_machine.into().0 {
             Machine::Custom(machine) => self.run_checked(new_node(config)?, &Checked::new(machine)),
-            Machine::Kv(_) => Err(only_for_the_cli(&self.source).into()),
+            Machine::Kv(_) => Err(kv_store_needs_cli(&self.source).into()),
         }
     }
 

@@ -1,15 +1,15 @@
-//! Repairs requests whose `:authority` is not a valid one. gRPC's C core sends all addresses of a client there, as
-//! `10.0.0.1:2379,10.0.0.2:2379`, and clientv3 3.5.0 sends `#initially=[10.0.0.1:2379]`. Nothing here reads the authority,
-//! but h2 resets such a request before any service sees it, and cannot be told otherwise. So the value is replaced in
-//! what h2 reads:
+//! Repairs requests with an invalid `:authority`. gRPC's C core sends all of a client's endpoints in that header, as
+//! `10.0.0.1:2379,10.0.0.2:2379`, and clientv3 3.5.0 sends `#initially=[10.0.0.1:2379]`. The server never reads the
+//! authority, but h2 resets such a request before any service sees it, and has no option to allow it. So this module
+//! rewrites the value in the byte stream that h2 reads:
 //!
 //! ```text
 //! preface, frame, …, HEADERS, CONTINUATION, …, frame, …
 //!                    └──── header block ─────┘
 //! ```
 //!
-//! A client has one authority for all its requests. So if that of the first request is valid, the rest of the connection
-//! is passed on as it is.
+//! A client uses one authority for all its requests. So if the first request's authority is valid, the rest of the
+//! connection passes through unchanged.
 
 pub(super) mod hpack;
 
@@ -22,13 +22,13 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
 use crate::limits::FRAME_BYTES_MAX;
-use hpack::HeaderBlocks;
+use hpack::HpackRewriter;
 
-/// What an HTTP/2 connection begins with.
+/// The HTTP/2 connection preface.
 pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-const FRAME_HEAD_BYTES: usize = 9;
-/// The payload of a frame that every endpoint accepts (RFC 9113, section 4.2).
-const PAYLOAD_BYTES_ACCEPTED: usize = 16 << 10;
+const FRAME_HEADER_BYTES: usize = 9;
+/// The largest frame payload that every endpoint accepts (RFC 9113, section 4.2).
+const DEFAULT_MAX_FRAME_BYTES: usize = 16 << 10;
 
 const HEADERS: u8 = 1;
 const CONTINUATION: u8 = 9;
@@ -39,32 +39,32 @@ const PADDED: u8 = 0x08;
 const WITH_PRIORITY: u8 = 0x20;
 const PRIORITY_BYTES: usize = 5;
 
-/// As much is read at once until the rest is passed on.
+/// The size of one read, until the connection switches to pass-through.
 const READ_BYTES: usize = 4 << 10;
 
-/// See the module's description.
+/// A connection whose incoming bytes go through an [`AuthorityRewriter`].
 pub(super) struct WithValidAuthority<C> {
     connection: C,
-    repair: Repair,
+    rewriter: AuthorityRewriter,
 }
 
 impl<C> WithValidAuthority<C> {
     pub(super) fn new(connection: C) -> Self {
-        Self { connection, repair: Repair::default() }
+        Self { connection, rewriter: AuthorityRewriter::default() }
     }
 }
 
-/// Turns what a client sends into what h2 reads.
+/// Rewrites the bytes that a client sends into the bytes that h2 reads.
 #[derive(Default)]
-pub(super) struct Repair {
+pub(super) struct AuthorityRewriter {
     stage: Stage,
-    /// What was received and is not complete yet.
-    unexamined: BytesMut,
-    /// The frames of a header block whose end has not arrived, and the part of the block that they hold.
-    held: Option<(BytesMut, Vec<u8>)>,
-    blocks: HeaderBlocks,
-    /// What h2 may read.
-    pub(super) examined: BytesMut,
+    /// Received bytes that do not form a whole frame yet.
+    input: BytesMut,
+    /// The frames of an unfinished header block, and their concatenated fragments.
+    partial_block: Option<(BytesMut, Vec<u8>)>,
+    hpack: HpackRewriter,
+    /// Bytes that are ready for h2.
+    pub(super) output: BytesMut,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -73,49 +73,49 @@ enum Stage {
     Preface,
     FirstRequest,
     Repairing,
-    PassingOn,
+    PassThrough,
 }
 
-impl Repair {
+impl AuthorityRewriter {
     /// Takes the next bytes of the connection.
     pub(super) fn receive(&mut self, bytes: &[u8]) {
-        self.unexamined.extend_from_slice(bytes);
-        if self.stage == Stage::PassingOn || self.examine().is_none() {
-            self.pass_on();
+        self.input.extend_from_slice(bytes);
+        if self.stage == Stage::PassThrough || self.process_frames().is_none() {
+            self.pass_through();
         }
     }
 
-    /// Hands h2 everything that was held back, and from now on whatever follows.
-    pub(super) fn pass_on(&mut self) {
-        self.stage = Stage::PassingOn;
-        self.examined.extend_from_slice(&self.held.take().unwrap_or_default().0);
-        self.examined.extend_from_slice(&std::mem::take(&mut self.unexamined));
+    /// Releases all buffered bytes to h2, and stops rewriting.
+    pub(super) fn pass_through(&mut self) {
+        self.stage = Stage::PassThrough;
+        self.output.extend_from_slice(&self.partial_block.take().unwrap_or_default().0);
+        self.output.extend_from_slice(&std::mem::take(&mut self.input));
     }
 
-    /// Examines what is complete. `None`: the rest needs no repair, or is something that h2 rejects anyway.
-    fn examine(&mut self) -> Option<()> {
+    /// Processes all complete frames. `None`: the rest of the connection is valid, or h2 rejects it anyway.
+    fn process_frames(&mut self) -> Option<()> {
         if self.stage == Stage::Preface {
-            let length = self.unexamined.len().min(PREFACE.len());
-            // HTTP/1.1 rejects no authority.
-            self.unexamined.starts_with(&PREFACE[..length]).then_some(())?;
+            let length = self.input.len().min(PREFACE.len());
+            // Not HTTP/2. The HTTP/1.1 server accepts any authority.
+            self.input.starts_with(&PREFACE[..length]).then_some(())?;
             if length < PREFACE.len() {
                 return Some(());
             }
-            self.examined.extend_from_slice(&self.unexamined.split_to(length));
+            self.output.extend_from_slice(&self.input.split_to(length));
             self.stage = Stage::FirstRequest;
         }
-        while let [a, b, c, ..] = self.unexamined[..] {
+        while let [a, b, c, ..] = self.input[..] {
             let payload_bytes = u32::from_be_bytes([0, a, b, c]);
             (payload_bytes <= FRAME_BYTES_MAX).then_some(())?;
-            let length = FRAME_HEAD_BYTES + payload_bytes as usize;
-            if self.unexamined.len() < length {
+            let length = FRAME_HEADER_BYTES + payload_bytes as usize;
+            if self.input.len() < length {
                 break;
             }
-            let frame = self.unexamined.split_to(length);
-            if frame[3] == HEADERS || self.held.is_some() {
+            let frame = self.input.split_to(length);
+            if frame[3] == HEADERS || self.partial_block.is_some() {
                 self.collect(&frame)?;
             } else {
-                self.examined.extend_from_slice(&frame);
+                self.output.extend_from_slice(&frame);
             }
         }
         Some(())
@@ -123,36 +123,36 @@ impl Repair {
 
     /// Adds a frame to the header block, and repairs the block once it is whole.
     fn collect(&mut self, frame: &[u8]) -> Option<()> {
-        let (frames, block) = self.held.get_or_insert_default();
+        let (frames, block) = self.partial_block.get_or_insert_default();
         let expected = if frames.is_empty() { HEADERS } else { CONTINUATION };
         frames.extend_from_slice(frame);
-        let is_in_order = frame[3] == expected && stream(frame) == stream(frames);
+        let is_in_order = frame[3] == expected && stream_id(frame) == stream_id(frames);
         (is_in_order && frames.len() <= 2 * FRAME_BYTES_MAX as usize).then_some(())?;
         block.extend_from_slice(fragment(frame)?);
         if frame[4] & END_HEADERS == 0 {
             return Some(());
         }
-        let repaired = self.blocks.repair(block)?;
+        let repaired = self.hpack.repair(block)?;
         if repaired != *block {
             self.stage = Stage::Repairing;
-            put_block(&mut self.examined, frames, &repaired);
+            put_block(&mut self.output, frames, &repaired);
         } else if self.stage == Stage::Repairing {
-            self.examined.extend_from_slice(frames);
+            self.output.extend_from_slice(frames);
         } else {
             return None;
         }
-        self.held = None;
+        self.partial_block = None;
         Some(())
     }
 }
 
-fn stream(frame: &[u8]) -> &[u8] {
-    &frame[5..FRAME_HEAD_BYTES]
+fn stream_id(frame: &[u8]) -> &[u8] {
+    &frame[5..FRAME_HEADER_BYTES]
 }
 
-/// The part of a header block that a frame holds.
+/// The header block fragment in a frame.
 fn fragment(frame: &[u8]) -> Option<&[u8]> {
-    let (flags, mut payload) = (if frame[3] == HEADERS { frame[4] } else { 0 }, &frame[FRAME_HEAD_BYTES..]);
+    let (flags, mut payload) = (if frame[3] == HEADERS { frame[4] } else { 0 }, &frame[FRAME_HEADER_BYTES..]);
     if flags & PADDED != 0 {
         let (padding, padded) = payload.split_first()?;
         payload = &padded[..padded.len().checked_sub(usize::from(*padding))?];
@@ -160,15 +160,15 @@ fn fragment(frame: &[u8]) -> Option<&[u8]> {
     if flags & WITH_PRIORITY != 0 { payload.get(PRIORITY_BYTES..) } else { Some(payload) }
 }
 
-/// Appends frames with `block` in place of those that begin with `headers`, without their padding and priority, which h2
-/// ignores.
+/// Appends `block` as frames that replace the original ones, which begin at `headers`. Drops their padding and
+/// priority, which h2 ignores.
 fn put_block(frames: &mut BytesMut, headers: &[u8], block: &[u8]) {
     let (mut kind, mut flags) = (HEADERS, headers[4] & END_STREAM);
-    let mut fragments = block.chunks(PAYLOAD_BYTES_ACCEPTED).peekable();
+    let mut fragments = block.chunks(DEFAULT_MAX_FRAME_BYTES).peekable();
     while let Some(fragment) = fragments.next() {
         frames.put_uint(fragment.len() as u64, 3);
         frames.put_slice(&[kind, if fragments.peek().is_some() { flags } else { flags | END_HEADERS }]);
-        frames.put_slice(stream(headers));
+        frames.put_slice(stream_id(headers));
         frames.put_slice(fragment);
         (kind, flags) = (CONTINUATION, 0);
     }
@@ -176,19 +176,19 @@ fn put_block(frames: &mut BytesMut, headers: &[u8], block: &[u8]) {
 
 impl<C: AsyncRead + Unpin> AsyncRead for WithValidAuthority<C> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let Self { connection, repair } = &mut *self;
-        while repair.examined.is_empty() {
-            if repair.stage == Stage::PassingOn {
+        let Self { connection, rewriter } = &mut *self;
+        while rewriter.output.is_empty() {
+            if rewriter.stage == Stage::PassThrough {
                 return Pin::new(connection).poll_read(cx, buffer);
             }
             let mut bytes = [0; READ_BYTES];
             let mut read = ReadBuf::new(&mut bytes);
             ready!(Pin::new(&mut *connection).poll_read(cx, &mut read))?;
-            if read.filled().is_empty() { repair.pass_on() } else { repair.receive(read.filled()) }
+            if read.filled().is_empty() { rewriter.pass_through() } else { rewriter.receive(read.filled()) }
         }
-        let length = repair.examined.len().min(buffer.remaining());
-        buffer.put_slice(&repair.examined[..length]);
-        repair.examined.advance(length);
+        let length = rewriter.output.len().min(buffer.remaining());
+        buffer.put_slice(&rewriter.output[..length]);
+        rewriter.output.advance(length);
         Poll::Ready(Ok(()))
     }
 }
@@ -243,7 +243,7 @@ mod tests {
         [&[0x83, 0x41][..], authority, &[0x86]].concat()
     }
 
-    /// What h2 reads if the client has sent `sent`, one byte at a time.
+    /// The bytes that h2 reads if the client sends `sent` one byte at a time.
     async fn read(sent: &[u8]) -> Vec<u8> {
         let (mut client, connection) = tokio::io::duplex(1);
         let mut read = Vec::new();
@@ -274,10 +274,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_long_block_is_passed_on_in_frames_that_h2_accepts() {
-        let long = |authority| [block(authority), vec![0x86; PAYLOAD_BYTES_ACCEPTED]].concat();
+        let long = |authority| [block(authority), vec![0x86; DEFAULT_MAX_FRAME_BYTES]].concat();
         let sent = [PREFACE, &frame(HEADERS, END_HEADERS | END_STREAM, &long(b"\x01#"))].concat();
         let repaired = long(b"\x01x");
-        let (first, second) = repaired.split_at(PAYLOAD_BYTES_ACCEPTED);
+        let (first, second) = repaired.split_at(DEFAULT_MAX_FRAME_BYTES);
         let expected = [PREFACE, &frame(HEADERS, END_STREAM, first), &frame(CONTINUATION, END_HEADERS, second)];
         assert_eq!(read(&sent).await, expected.concat());
     }
@@ -303,9 +303,9 @@ mod tests {
 
     #[test]
     fn a_block_that_never_ends_is_not_held_back_without_bound() {
-        let mut repair = Repair::default();
-        repair.receive(&[PREFACE, &frame(HEADERS, 0, b"")].concat());
-        repair.receive(&frame(CONTINUATION, 0, b"").repeat(FRAME_BYTES_MAX as usize));
-        assert!(repair.held.is_none() && repair.unexamined.is_empty());
+        let mut rewriter = AuthorityRewriter::default();
+        rewriter.receive(&[PREFACE, &frame(HEADERS, 0, b"")].concat());
+        rewriter.receive(&frame(CONTINUATION, 0, b"").repeat(FRAME_BYTES_MAX as usize));
+        assert!(rewriter.partial_block.is_none() && rewriter.input.is_empty());
     }
 }

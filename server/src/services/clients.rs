@@ -19,34 +19,34 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
+use super::authenticator::Authenticator;
 use super::error::{status, to_status};
-use super::gate::Gate;
 use crate::engine::{Caller, Engine};
 use crate::limits::CALL_TIMEOUT_MAX;
-use crate::tls::{Caller as Connection, Traffic};
+use crate::tls::{ConnectionInfo, Traffic};
 
 const DURATION_DEFAULT: Duration = Duration::from_secs(1);
 /// Each measurement holds a copy of all counters.
 const MEASUREMENTS_MAX: usize = 8;
 /// A response has the clients with the most requests and those with the most bytes, this many of each.
 const BUSIEST_MAX: usize = 1000;
-/// Fewer connections are not worth a search for closed ones.
+/// Below this number of connections, closed ones are not swept.
 const SWEEP_MIN: usize = 256;
 /// During a measurement, closed connections are kept until there are this many connections.
 const CLOSED_KEPT_MAX: usize = 65_536;
 
-/// The connections on which a client has sent a request.
-pub(super) struct Clients {
+/// The connections on which a client has sent at least one request.
+pub(super) struct ClientRegistry {
     connections: Mutex<Connections>,
     measurements: Semaphore,
 }
 
 #[derive(Default)]
 struct Connections {
-    /// By [`key`].
-    known: HashMap<usize, Client>,
-    /// When more are known, the closed ones are dropped.
-    sweep_above: usize,
+    /// Indexed by [`key`].
+    by_key: HashMap<usize, Client>,
+    /// Closed connections are removed once the map is larger than this.
+    sweep_threshold: usize,
 }
 
 #[derive(Clone)]
@@ -55,20 +55,20 @@ struct Client {
     traffic: Arc<Traffic>,
 }
 
-/// Unique for as long as the counters are referenced.
+/// A connection's ID: the address of its counters, which is unique while they are referenced.
 fn key(traffic: &Arc<Traffic>) -> usize {
     Arc::as_ptr(traffic).addr()
 }
 
-impl Default for Clients {
+impl Default for ClientRegistry {
     fn default() -> Self {
         Self { connections: Mutex::default(), measurements: Semaphore::new(MEASUREMENTS_MAX) }
     }
 }
 
-impl Clients {
-    /// Counts a request.
-    pub(super) fn note(&self, connection: &Connection, caller: Option<&Arc<Caller>>) {
+impl ClientRegistry {
+    /// Counts a request, and registers its connection if it is new.
+    pub(super) fn record_request(&self, connection: &ConnectionInfo, caller: Option<&Arc<Caller>>) {
         let Some(address) = connection.address.map(|address| address.ip().to_canonical()) else { return };
         connection.traffic.count_requests(1);
         if let Some(caller) = caller.filter(|caller| caller.has_credentials()) {
@@ -80,26 +80,26 @@ impl Clients {
         }
         let mut connections = self.connections.lock();
         let client = Client { address, traffic: Arc::clone(&connection.traffic) };
-        connections.known.insert(key(&connection.traffic), client);
-        let count = connections.known.len();
-        if count > connections.sweep_above
+        connections.by_key.insert(key(&connection.traffic), client);
+        let count = connections.by_key.len();
+        if count > connections.sweep_threshold
             && (count > CLOSED_KEPT_MAX || self.measurements.available_permits() == MEASUREMENTS_MAX)
         {
-            connections.known.retain(|_, client| Arc::strong_count(&client.traffic) > 1);
-            connections.sweep_above = SWEEP_MIN.max(2 * connections.known.len());
+            connections.by_key.retain(|_, client| Arc::strong_count(&client.traffic) > 1);
+            connections.sweep_threshold = SWEEP_MIN.max(2 * connections.by_key.len());
         }
     }
 
     fn read(&self) -> HashMap<usize, (Client, [u64; 3])> {
         let connections = self.connections.lock();
-        connections.known.iter().map(|(key, client)| (*key, (client.clone(), client.traffic.read()))).collect()
+        connections.by_key.iter().map(|(key, client)| (*key, (client.clone(), client.traffic.read()))).collect()
     }
 
-    /// The traffic while `time` runs, by user and address, without that of the connection `own`.
+    /// Measures the traffic until `time` completes, by user and address, except on the connection `excluded`.
     async fn measure(
         &self,
         time: impl Future<Output = ()>,
-        own: Option<&Connection>,
+        excluded: Option<&ConnectionInfo>,
         user_of: impl Fn(&Caller) -> Option<String>,
     ) -> Result<Vec<v1::ClientTraffic>, Status> {
         let _measuring = self.measurements.try_acquire().map_err(|_| {
@@ -109,8 +109,8 @@ impl Clients {
         let before = self.read();
         time.await;
         let mut after = self.read();
-        if let Some(own) = own {
-            after.remove(&key(&own.traffic));
+        if let Some(excluded) = excluded {
+            after.remove(&key(&excluded.traffic));
         }
         let mut clients: BTreeMap<(String, IpAddr), v1::ClientTraffic> = BTreeMap::new();
         for (key, (client, counted)) in after {
@@ -144,18 +144,21 @@ fn busiest(mut clients: Vec<v1::ClientTraffic>) -> Vec<v1::ClientTraffic> {
 }
 
 /// Serves `Clients/Top`.
-pub(super) async fn top(gate: &Gate, request: Request<Bytes>) -> Result<Response<Vec<u8>>, Status> {
-    let engine: Engine = gate.engine_for(&request);
+pub(super) async fn top(authenticator: &Authenticator, request: Request<Bytes>) -> Result<Response<Vec<u8>>, Status> {
+    let engine: Engine = authenticator.engine_for(&request);
     engine.audit("Clients/Top", engine.permit_admin()).map_err(to_status)?;
     let invalid = |message| status(ErrorCode::InvalidArgument, Outcome::NotApplied, message);
-    let asked = v1::TopRequest::decode(request.get_ref().clone()).map_err(|error| invalid(error.to_string()))?;
-    let duration = match Duration::from_millis(asked.duration_ms) {
+    let top_request = v1::TopRequest::decode(request.get_ref().clone()).map_err(|error| invalid(error.to_string()))?;
+    let duration = match Duration::from_millis(top_request.duration_ms) {
         Duration::ZERO => DURATION_DEFAULT,
         duration if duration <= CALL_TIMEOUT_MAX => duration,
         duration => return Err(invalid(format!("a measurement takes at most {CALL_TIMEOUT_MAX:?}, not {duration:?}"))),
     };
-    let (began, own) = (Instant::now(), request.extensions().get::<Connection>());
-    let clients = gate.clients().measure(tokio::time::sleep(duration), own, |caller| engine.user_of(caller)).await?;
+    let (began, excluded) = (Instant::now(), request.extensions().get::<ConnectionInfo>());
+    let clients = authenticator
+        .clients()
+        .measure(tokio::time::sleep(duration), excluded, |caller| engine.user_of(caller))
+        .await?;
     let duration_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
     let response = v1::TopResponse { header: engine.header(engine.revision()), duration_us, clients };
     Ok(Response::new(response.encode_to_vec()))
@@ -165,19 +168,19 @@ pub(super) async fn top(gate: &Gate, request: Request<Bytes>) -> Result<Response
 mod tests {
     use super::*;
 
-    fn connection(host: u32) -> Connection {
+    fn connection(host: u32) -> ConnectionInfo {
         let address = Some((std::net::Ipv4Addr::from(0x7f00_0000 + host), 1).into());
-        Connection { address, speaks_tls: false, identity: None, member_called: None, traffic: Arc::default() }
+        ConnectionInfo { address, uses_tls: false, identity: None, peer_seen: None, traffic: Arc::default() }
     }
 
     #[tokio::test]
     async fn a_measurement_counts_what_happens_during_it_including_closed_connections() {
-        let (clients, busy, idle) = (Clients::default(), connection(1), connection(2));
-        clients.note(&busy, None);
-        clients.note(&idle, None);
+        let (clients, busy, idle) = (ClientRegistry::default(), connection(1), connection(2));
+        clients.record_request(&busy, None);
+        clients.record_request(&idle, None);
         let during = async {
             busy.traffic.count_received(70);
-            (0..1000).for_each(|_| clients.note(&connection(1), None));
+            (0..1000).for_each(|_| clients.record_request(&connection(1), None));
         };
         let expected = v1::ClientTraffic {
             address: "127.0.0.1".into(),
@@ -191,14 +194,14 @@ mod tests {
 
     #[tokio::test]
     async fn memory_and_response_are_bounded_and_the_busiest_clients_stay() {
-        let (clients, large) = (Clients::default(), connection(u32::from(u16::MAX) * 9));
-        (0..10_000).for_each(|host| clients.note(&connection(host), None));
-        assert!(clients.connections.lock().known.len() <= SWEEP_MIN + 1);
+        let (clients, large) = (ClientRegistry::default(), connection(u32::from(u16::MAX) * 9));
+        (0..10_000).for_each(|host| clients.record_request(&connection(host), None));
+        assert!(clients.connections.lock().by_key.len() <= SWEEP_MIN + 1);
         let during = async {
-            (0..70_000).for_each(|host| clients.note(&connection(host), None));
-            clients.note(&large, None);
+            (0..70_000).for_each(|host| clients.record_request(&connection(host), None));
+            clients.record_request(&large, None);
             large.traffic.count_sent(1 << 20);
-            assert!(clients.connections.lock().known.len() <= CLOSED_KEPT_MAX);
+            assert!(clients.connections.lock().by_key.len() <= CLOSED_KEPT_MAX);
         };
         let busiest = clients.measure(during, None, |_| None).await.unwrap();
         assert_eq!(busiest.len(), 2 * BUSIEST_MAX);

@@ -1,4 +1,5 @@
-//! `d_engine.v1.Control`: the stream on which a client renews its leases, and learns of the leader and the members.
+//! `d_engine.v1.Control`: the stream on which a client renews its leases, and is notified of leader and membership
+//! changes.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -11,23 +12,23 @@ use prost::Message;
 use tokio::sync::{Notify, watch};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::calls::Calls;
+use super::dispatcher::Dispatcher;
 use super::error::to_status;
-use super::turns::Crowd;
+use super::throttle::ReconnectLimiter;
 use crate::consensus::{LeaderInfo, Membership};
 use crate::engine::{Engine, EngineError};
 use crate::limits::KEEP_ALIVES_TOGETHER_MAX;
 
-/// The method in the audit log.
+/// The method's name in the audit log.
 const METHOD: &str = "Control/Exchange";
 
 /// Serves a control stream.
 pub(super) fn serve(
-    calls: &Calls,
+    dispatcher: &Dispatcher,
     request: Request<Streaming<Bytes>>,
 ) -> Response<impl Stream<Item = Result<Vec<u8>, Status>> + use<>> {
-    let (engine, pinged) = (calls.gate.engine_for(&request), Arc::new(Notify::new()));
-    // A request that cannot be read ends the stream: the client is gone, or there is nothing to answer.
+    let (engine, pinged) = (dispatcher.authenticator.engine_for(&request), Arc::new(Notify::new()));
+    // An unreadable request ends the stream: the client has disconnected, or the request is malformed.
     let read = |request: Result<Bytes, Status>| v1::ControlRequest::decode(request.ok()?).ok();
     let ping = Arc::clone(&pinged);
     let renewals = request.into_inner().scan((), move |(), request| ready(read(request))).flat_map(move |request| {
@@ -40,25 +41,25 @@ pub(super) fn serve(
     leader.mark_unchanged();
     members.mark_unchanged();
     let results = engine.clone().keep_holders(renewals).ready_chunks(KEEP_ALIVES_TOGETHER_MAX).fuse().boxed();
-    let (draining, crowd) = (calls.draining.clone(), calls.gate.announcements().clone());
-    let control = Control { engine, results, pinged, leader, members, draining, crowd };
+    let (draining, limiter) = (dispatcher.draining.clone(), dispatcher.authenticator.announcement_limiter().clone());
+    let control = ControlStream { engine, results, pinged, leader, members, draining, limiter };
     Response::new(stream::try_unfold(control, |mut control| async move {
         let response = control.next().await.map_err(to_status)?;
         Ok(response.map(|response| (response.encode_to_vec(), control)))
     }))
 }
 
-struct Control {
+struct ControlStream {
     engine: Engine,
     results: BoxStream<'static, Vec<Result<v1::RenewalResult, EngineError>>>,
     pinged: Arc<Notify>,
     leader: watch::Receiver<Option<LeaderInfo>>,
     members: watch::Receiver<Membership>,
     draining: watch::Receiver<bool>,
-    crowd: Crowd,
+    limiter: ReconnectLimiter,
 }
 
-impl Control {
+impl ControlStream {
     /// The next response; `None` once the client has closed its side and has all responses.
     async fn next(&mut self) -> Result<Option<v1::ControlResponse>, EngineError> {
         let is_running = tokio::select! {
@@ -79,8 +80,9 @@ impl Control {
         if !is_running {
             return Err(self.engine.unavailable("it is shutting down"));
         }
-        // In a task of its own: this stream is not polled while its client reads nothing, and would keep its turn.
-        let _ = tokio::spawn(self.crowd.clone().wait()).await;
+        // Waits in a separate task: this stream is not polled while its client stops reading, and would keep the
+        // limiter's permit.
+        let _ = tokio::spawn(self.limiter.clone().wait()).await;
         announcement(&self.engine).map(Some)
     }
 }

@@ -1,8 +1,8 @@
-//! Sends the frames of a small unary response in one write.
+//! Coalesces the frames of a small unary response into one write, like `TCP_CORK`.
 //!
 //! h2 flushes after it has acknowledged a ping, and after each data frame of 256 bytes or more. So a response to etcd's
 //! client, which pings all the time, would take three writes. Here, a flush first yields to the other tasks. When h2 is
-//! polled again, it adds the frames that are ready by then. A flush still ends only once everything is written.
+//! polled again, it adds the frames that are ready by then. A flush still completes only once everything is written.
 
 use std::io::{self, IoSlice};
 use std::mem;
@@ -11,38 +11,38 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::AsyncWrite;
 
-/// Bytes that are held at most. Larger writes are not copied.
-const HELD_BYTES_MAX: usize = 8 << 10;
+/// The capacity of the buffer. Larger writes are not copied.
+const BUFFER_BYTES_MAX: usize = 8 << 10;
 
-/// A stream that can hold small writes until they are flushed.
+/// A stream that can buffer small writes until they are flushed.
 pub(super) struct Corked<S> {
     pub(super) inner: S,
-    held: Vec<u8>,
+    buffer: Vec<u8>,
     /// Whether the next flush yields first.
     expects_more: bool,
 }
 
 impl<S: AsyncWrite + Unpin> Corked<S> {
     pub(super) fn new(inner: S) -> Self {
-        Self { inner, held: Vec::new(), expects_more: false }
+        Self { inner, buffer: Vec::new(), expects_more: false }
     }
 
     pub(super) fn poll_write(
         &mut self,
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
-        may_hold: bool,
+        may_buffer: bool,
     ) -> Poll<io::Result<usize>> {
         let bytes: usize = slices.iter().map(|slice| slice.len()).sum();
-        if !may_hold || self.held.len() + bytes > HELD_BYTES_MAX {
-            ready!(self.poll_release(cx))?;
+        if !may_buffer || self.buffer.len() + bytes > BUFFER_BYTES_MAX {
+            ready!(self.poll_write_buffer(cx))?;
             return Pin::new(&mut self.inner).poll_write_vectored(cx, slices);
         }
-        // A second slice is the payload of a data frame, which trailers follow.
-        self.expects_more |= self.held.is_empty() || slices.len() > 1;
-        self.held.reserve(bytes);
+        // A second slice is the payload of a data frame, so trailers will follow.
+        self.expects_more |= self.buffer.is_empty() || slices.len() > 1;
+        self.buffer.reserve(bytes);
         for slice in slices {
-            self.held.extend_from_slice(slice);
+            self.buffer.extend_from_slice(slice);
         }
         Poll::Ready(Ok(bytes))
     }
@@ -52,21 +52,21 @@ impl<S: AsyncWrite + Unpin> Corked<S> {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
-        ready!(self.poll_release(cx))?;
+        ready!(self.poll_write_buffer(cx))?;
         Pin::new(&mut self.inner).poll_flush(cx)
     }
 
     pub(super) fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_release(cx))?;
+        ready!(self.poll_write_buffer(cx))?;
         Pin::new(&mut self.inner).poll_shutdown(cx)
     }
 
-    /// Writes what is held, and frees the buffer, so that an idle connection has none.
-    fn poll_release(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while !self.held.is_empty() {
-            match ready!(Pin::new(&mut self.inner).poll_write(cx, &self.held))? {
+    /// Writes the buffered bytes and frees the buffer, so that an idle connection uses no memory for it.
+    fn poll_write_buffer(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.buffer.is_empty() {
+            match ready!(Pin::new(&mut self.inner).poll_write(cx, &self.buffer))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                written => self.held = self.held.split_off(written),
+                written => self.buffer = self.buffer.split_off(written),
             }
         }
         Poll::Ready(Ok(()))
@@ -97,7 +97,7 @@ mod tests {
     #[tokio::test]
     async fn a_slow_reader_gets_small_and_large_writes_in_order() {
         let (writer, mut reader) = tokio::io::duplex(7);
-        let writes = [vec![1; 100], vec![2; 2 * HELD_BYTES_MAX], vec![3; 100]];
+        let writes = [vec![1; 100], vec![2; 2 * BUFFER_BYTES_MAX], vec![3; 100]];
         let (mut corked, mut received) = (Corked::new(writer), Vec::new());
         let writing = async {
             for mut rest in writes.iter().map(Vec::as_slice) {

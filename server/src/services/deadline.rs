@@ -1,4 +1,4 @@
-//! The deadline of a call: what its `grpc-timeout` header says, or the server's default.
+//! The deadline of a request: from its `grpc-timeout` header, or the server's default.
 
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use super::error::status;
 use crate::engine::Deadline;
 use crate::limits::CALL_TIMEOUT_MAX;
 
-/// The answer has to be sent a little before the client stops waiting, and before tonic's own timer ends the call
-/// without details.
+/// The response must be sent shortly before the client times out, and before tonic's own timer fails the request
+/// without error details.
 const MARGIN_MAX: Duration = Duration::from_millis(5);
 
-/// Gives calls their deadlines.
+/// Computes the deadlines of requests.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Deadlines {
     default: Duration,
@@ -25,7 +25,7 @@ impl Deadlines {
         Self { default }
     }
 
-    /// When the answer to `request` must be ready.
+    /// The time by which the response to `request` must be ready.
     pub(super) fn of<T>(self, request: &Request<T>) -> Result<Deadline, Status> {
         let timeout = match request.metadata().get("grpc-timeout") {
             None => self.default,
@@ -37,18 +37,18 @@ impl Deadlines {
                 status(ErrorCode::InvalidArgument, Outcome::NotApplied, message)
             })?,
         };
-        Ok(Deadline::now() + shortened(timeout))
+        Ok(Deadline::now() + minus_margin(timeout))
     }
 
-    /// How long the answer to a pipeline operation with this timeout in microseconds may take; 0: the server's default.
+    /// The time allowed for a pipeline operation with this timeout. 0 selects the server's default.
     pub(super) fn of_operation(self, timeout_us: u64) -> Duration {
-        shortened(if timeout_us == 0 { self.default } else { Duration::from_micros(timeout_us) })
+        minus_margin(if timeout_us == 0 { self.default } else { Duration::from_micros(timeout_us) })
     }
 }
 
-fn shortened(timeout: Duration) -> Duration {
+fn minus_margin(timeout: Duration) -> Duration {
     let timeout = timeout.min(CALL_TIMEOUT_MAX);
-    // Nearly every operation has a long one, and a division takes a while.
+    // Avoids the slow division for long timeouts, which nearly every operation has.
     timeout - if timeout >= 10 * MARGIN_MAX { MARGIN_MAX } else { timeout / 10 }
 }
 
@@ -96,17 +96,17 @@ mod tests {
             let mut request = Request::new(());
             if let Ok(value) = header.parse() {
                 request.metadata_mut().insert("grpc-timeout", value);
-                let refused = Deadlines::new(Duration::from_secs(1)).of(&request).unwrap_err();
-                assert_eq!(refused.code(), tonic::Code::InvalidArgument);
+                let rejected = Deadlines::new(Duration::from_secs(1)).of(&request).unwrap_err();
+                assert_eq!(rejected.code(), tonic::Code::InvalidArgument);
             }
         }
     }
 
     #[test]
     fn the_server_answers_a_little_before_the_client_gives_up_and_never_waits_forever() {
-        assert_eq!(shortened(Duration::from_secs(5)), Duration::from_millis(4995));
-        assert_eq!(shortened(Duration::from_millis(10)), Duration::from_millis(9));
-        assert_eq!(shortened(Duration::ZERO), Duration::ZERO);
-        assert!(shortened(Duration::MAX) < CALL_TIMEOUT_MAX);
+        assert_eq!(minus_margin(Duration::from_secs(5)), Duration::from_millis(4995));
+        assert_eq!(minus_margin(Duration::from_millis(10)), Duration::from_millis(9));
+        assert_eq!(minus_margin(Duration::ZERO), Duration::ZERO);
+        assert!(minus_margin(Duration::MAX) < CALL_TIMEOUT_MAX);
     }
 }

@@ -1,18 +1,19 @@
 //! Bounds the memory that decoding a request may take, before any service sees the request.
 //!
-//! The size of a message does not bound it: gzip expands a message a thousandfold, and an empty entry of a list has two
-//! bytes on the wire and more than a hundred once it is decoded. So two rules hold for every message of every method:
+//! A message's encoded size is no such bound: gzip can expand a message a thousandfold, and an empty list entry takes
+//! two bytes on the wire but more than a hundred once decoded. So two rules apply to every message of every method:
 //!
 //! - Unless the caller is authenticated, the message must be [small](Size::is_small). Nothing larger is decompressed.
-//! - Its lists may have [`LIST_ENTRIES_MAX`] entries in all. The engine checks the lower limits of each method later.
+//! - Its lists (repeated fields) may have [`LIST_ENTRIES_MAX`] entries in total. The engine checks each method's lower
+//!   limits later.
 //!
-//! Messages are measured while they stream past, without a copy, and a service never gets the end of one that breaks a
-//! rule. Which fields are lists follows from the protocol's descriptors, so a new method needs no change here.
+//! Messages are measured as they stream in, without a copy, and a service never receives the end of a message that
+//! breaks a rule. The protobuf descriptors tell which fields are lists, so a new method needs no change here.
 //!
 //! The pipeline applies the rules to each operation, and etcd's gateway applies them to JSON.
 //!
-//! HTTP/2 interleaves concurrent requests, so all of them may be nearly complete before the engine can reject the first.
-//! Therefore the large unary requests of a connection also have a common limit while they arrive.
+//! HTTP/2 interleaves concurrent requests, so all of them may be almost fully buffered before the engine can reject the
+//! first. Therefore the large unary requests of a connection also share a byte budget while they are being received.
 
 mod entries;
 mod schema;
@@ -29,27 +30,27 @@ use d_engine_proto::{ErrorCode, limits as protocol};
 use futures_util::{TryStreamExt, stream};
 use tonic::{Code, Status};
 
+use super::authenticator::{Authenticator, Credentials};
 use super::compression::{decompress, take_gzip_header};
 use super::error::to_status;
-use super::gate::{Credentials, Gate};
-use super::{MEMBERS, etcd};
+use super::{PEER_PATH_PREFIX, etcd};
 use crate::engine::{ENVELOPE_BYTES, EngineError};
 use crate::limits::{LIST_ENTRIES_MAX, LIST_ENTRY_BYTES, UNAUTHENTICATED_BYTES_MAX};
-use crate::tls::{Caller, Traffic};
+use crate::tls::{ConnectionInfo, Traffic};
 use entries::EntryCounter;
-use schema::{Method, SCHEMA, Shape};
+use schema::{MessageType, Method, SCHEMA};
 
 const PIPELINE: &str = "/d_engine.v1.Pipeline/Exchange";
 
 /// The size of an encoded message, or of several.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Size {
+pub(super) struct MessageSize {
     pub(super) bytes: usize,
-    /// Of all its lists, at any depth.
+    /// The entries of all lists, at any depth.
     pub(super) entries: usize,
 }
 
-impl Size {
+impl MessageSize {
     /// The size of an encoded `Operation` of a pipeline.
     pub(super) fn of_operation(operation: &[u8]) -> Result<Self, Malformed> {
         let mut counter = EntryCounter::new(SCHEMA.operation, operation.len());
@@ -57,13 +58,13 @@ impl Size {
         Ok(Self { bytes: operation.len(), entries: counter.entries() })
     }
 
-    /// An estimate of the memory that it takes once it is decoded.
+    /// An estimate of the memory that the decoded message takes.
     pub(super) fn decoded_bytes(self) -> usize {
         self.bytes.saturating_add(self.entries.saturating_mul(LIST_ENTRY_BYTES))
     }
 
-    /// Whether it may be decoded for a caller that is not authenticated. That is how requests that need no credentials
-    /// are served, and how the audit log learns the keys of an ordinary request that is denied.
+    /// Whether the message may be decoded for an unauthenticated caller. This allows requests that need no credentials,
+    /// and lets the audit log record the keys of an ordinary request that is denied.
     pub(super) fn is_small(self) -> bool {
         self.decoded_bytes() <= UNAUTHENTICATED_BYTES_MAX
     }
@@ -85,47 +86,54 @@ pub(super) fn method_name(path: &str) -> &'static str {
     &SCHEMA.method(path).name
 }
 
-/// Applies the rules to the requests of a port.
-pub(super) struct Decoding {
+/// Enforces these rules on the requests of one port.
+pub(super) struct RequestLimiter {
     /// `None`: the port serves only peers and operators, whose certificates are checked before a body is read.
-    gate: Option<Gate>,
+    authenticator: Option<Authenticator>,
     etcd: etcd::Settings,
-    /// Of one connection. It is more than the engine would accept at once.
+    /// The byte budget of one connection. It is more than the engine would accept at once.
     arriving_bytes_max: usize,
 }
 
-impl Decoding {
-    pub(super) fn new(gate: Option<Gate>, etcd: etcd::Settings, pending_bytes_max: usize) -> Arc<Self> {
-        // Now, so that no request waits for it.
+impl RequestLimiter {
+    pub(super) fn new(
+        authenticator: Option<Authenticator>,
+        etcd: etcd::Settings,
+        pending_bytes_max: usize,
+    ) -> Arc<Self> {
+        // Builds the schema now, so that no request has to wait for it.
         std::sync::LazyLock::force(&SCHEMA);
         let arriving_bytes_max = pending_bytes_max.max(etcd.message_bytes_max()).saturating_mul(2);
-        Arc::new(Self { gate, etcd, arriving_bytes_max })
+        Arc::new(Self { authenticator, etcd, arriving_bytes_max })
     }
 
-    /// The request with a body of plain messages, which ends with an error at the first one that breaks a rule.
-    pub(super) fn bound(self: Arc<Self>, mut request: Request) -> Request {
+    /// Wraps the request's body, so that it yields decompressed messages and fails at the first message that breaks a
+    /// rule.
+    pub(super) fn limit(self: Arc<Self>, mut request: Request) -> Request {
         let path = request.uri().path();
         if etcd::is_gateway(path) {
             return request;
         }
-        let (method, is_pipeline, is_peer) = (SCHEMA.method(path), path == PIPELINE, path.starts_with(MEMBERS));
-        // Peers never compress, so their service rejects that. It checks their certificates before it reads a body.
+        let (method, is_pipeline, is_peer) =
+            (SCHEMA.method(path), path == PIPELINE, path.starts_with(PEER_PATH_PREFIX));
+        // Peers never compress, so the peer service rejects compression. It checks their certificates before it reads a
+        // body.
         let is_compressed = !is_peer && take_gzip_header(request.headers_mut());
         if is_pipeline && !is_compressed {
             return request;
         }
-        let unchecked = (!is_peer).then(|| Credentials::of(request.headers(), request.extensions()));
-        let caller = request.extensions().get::<Caller>().filter(|_| method.is_unary && !is_peer);
-        let arriving = caller.map(|caller| Arriving { traffic: Arc::clone(&caller.traffic), bytes: 0 });
+        let credentials = (!is_peer).then(|| Credentials::of(request.headers(), request.extensions()));
+        let caller = request.extensions().get::<ConnectionInfo>().filter(|_| method.is_unary && !is_peer);
+        let reservation = caller.map(|caller| Reservation { traffic: Arc::clone(&caller.traffic), bytes: 0 });
         request.map(|body| {
-            let reader = Reader {
-                decoding: self,
+            let reader = BodyReader {
+                limiter: self,
                 method,
-                unchecked,
-                arriving,
+                credentials,
+                reservation,
                 body: body.into_data_stream(),
                 compressed: is_compressed.then(BytesMut::new),
-                meter: Meter::new(method.input.filter(|_| !is_pipeline)),
+                meter: MessageMeter::new(method.input.filter(|_| !is_pipeline)),
             };
             Body::from_stream(stream::try_unfold(Box::new(reader), |mut reader| async move {
                 Ok::<_, Status>(reader.next().await?.map(|data| (data, reader)))
@@ -134,52 +142,52 @@ impl Decoding {
     }
 }
 
-/// One request's part of [`Traffic::arriving_bytes`].
-struct Arriving {
+/// One request's share of [`Traffic::arriving_bytes`], released on drop.
+struct Reservation {
     traffic: Arc<Traffic>,
     bytes: usize,
 }
 
-impl Drop for Arriving {
+impl Drop for Reservation {
     fn drop(&mut self) {
         self.traffic.arriving_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
 /// Reads the body of one request.
-struct Reader {
-    decoding: Arc<Decoding>,
+struct BodyReader {
+    limiter: Arc<RequestLimiter>,
     method: &'static Method,
-    /// The caller's credentials, until a message has needed them.
-    unchecked: Option<Credentials>,
-    arriving: Option<Arriving>,
+    /// The caller's credentials. Taken and checked when the first large message arrives.
+    credentials: Option<Credentials>,
+    reservation: Option<Reservation>,
     body: BodyDataStream,
-    /// What has arrived and is not decompressed yet. `None`: the request is not compressed.
+    /// Received bytes that are not decompressed yet. `None`: the request is not compressed.
     compressed: Option<BytesMut>,
-    meter: Meter,
+    meter: MessageMeter,
 }
 
-impl Reader {
+impl BodyReader {
     /// The next bytes for the service.
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         let data = match self.compressed.take() {
             None => self.receive().await?,
             Some(mut compressed) => {
-                // Boxed, so that plain requests do not carry its size.
+                // Boxed, so that this future does not enlarge that of uncompressed requests.
                 let data = Box::pin(self.decompress_next(&mut compressed)).await?;
                 self.compressed = Some(compressed);
                 data
             }
         };
         let Some(data) = data else { return Ok(None) };
-        // As tonic reports a message that it cannot decode.
+        // tonic uses the same code for a message that it cannot decode.
         let size = self.meter.read(&data).map_err(|malformed| Status::internal(malformed.to_string()))?;
         if !size.is_small() {
             self.authenticate().await?;
             self.reserve(size.bytes).await?;
         }
         match self.method.is_etcd {
-            true if size.entries > self.decoding.etcd.entries_max() => Err(etcd::too_many_entries(&self.method.name)),
+            true if size.entries > self.limiter.etcd.entries_max() => Err(etcd::too_many_entries(&self.method.name)),
             false if size.entries > LIST_ENTRIES_MAX => Err(to_status(too_many_entries())),
             _ => Ok(Some(data)),
         }
@@ -189,13 +197,13 @@ impl Reader {
         self.body.try_next().await.map_err(|error| Status::from_error(error.into_inner()))
     }
 
-    /// The next message of a compressed request, as a plain one with its envelope.
+    /// Receives and decompresses the next message. The result includes the gRPC envelope.
     async fn decompress_next(&mut self, compressed: &mut BytesMut) -> Result<Option<Bytes>, Status> {
-        // The most that any service takes. Each checks its own limit afterwards.
-        let bytes_max = self.decoding.etcd.message_bytes_max();
-        // A message that is too large or truncated is passed on as far as it has arrived, and fails below.
+        // The largest limit of any service. Each service checks its own limit afterwards.
+        let bytes_max = self.limiter.etcd.message_bytes_max();
+        // For an oversized or truncated message, the bytes received so far go to `decompress`, which fails.
         let end = loop {
-            if let Some(bytes) = compressed.first_chunk().map(length_in) {
+            if let Some(bytes) = compressed.first_chunk().map(message_length) {
                 if bytes > UNAUTHENTICATED_BYTES_MAX {
                     self.authenticate().await?;
                     self.reserve(bytes).await?;
@@ -213,7 +221,7 @@ impl Reader {
         let message = compressed.split_to(end).freeze();
         // One frame may hold hundreds of messages, and heartbeats must not wait for all of them.
         tokio::task::yield_now().await;
-        if self.unchecked.is_some() {
+        if self.credentials.is_some() {
             match decompress(message.clone(), UNAUTHENTICATED_BYTES_MAX).await {
                 Err(error) if error.code() == Code::OutOfRange => self.authenticate().await?,
                 small => return small.map(Some),
@@ -222,19 +230,20 @@ impl Reader {
         decompress(message, bytes_max).await.map(Some)
     }
 
-    /// Counts a unary request, once, or rejects it. It cannot wait: its unread data would use up the connection's window.
+    /// Reserves a unary request's bytes in the connection's budget, once, or rejects the request. The request cannot
+    /// wait instead, because its unread data would use up the connection's flow-control window.
     async fn reserve(&mut self, bytes: usize) -> Result<(), Status> {
         // The service rejects a message that is too large, at once and with a better error.
-        let fits = bytes <= self.decoding.etcd.message_bytes_max();
-        let Some(arriving) = self.arriving.as_mut().filter(|arriving| arriving.bytes == 0 && fits) else {
+        let fits = bytes <= self.limiter.etcd.message_bytes_max();
+        let Some(reservation) = self.reservation.as_mut().filter(|reservation| reservation.bytes == 0 && fits) else {
             return Ok(());
         };
-        arriving.bytes = bytes;
-        if arriving.traffic.arriving_bytes.fetch_add(bytes, Ordering::Relaxed) < self.decoding.arriving_bytes_max {
+        reservation.bytes = bytes;
+        if reservation.traffic.arriving_bytes.fetch_add(bytes, Ordering::Relaxed) < self.limiter.arriving_bytes_max {
             return Ok(());
         }
-        self.arriving = None;
-        // h2 closes a connection that keeps sending data on streams that were reset.
+        self.reservation = None;
+        // Drains the body first: h2 closes a connection that keeps sending data on streams that were reset.
         while self.receive().await?.is_some() {}
         let reason = "too many large requests are arriving on this connection: send fewer at once".to_owned();
         let error = EngineError::Overloaded { reason };
@@ -243,51 +252,59 @@ impl Reader {
 
     /// Authenticates the caller, once for each request.
     async fn authenticate(&mut self) -> Result<(), Status> {
-        let (Some(gate), Some(credentials)) = (&self.decoding.gate, self.unchecked.take()) else { return Ok(()) };
-        let authenticated = Box::pin(gate.authenticate(credentials, &self.method.name)).await;
+        let (Some(authenticator), Some(credentials)) = (&self.limiter.authenticator, self.credentials.take()) else {
+            return Ok(());
+        };
+        let authenticated = Box::pin(authenticator.authenticate(credentials, &self.method.name)).await;
         authenticated.map_err(if self.method.is_etcd { etcd::to_status } else { to_status })
     }
 }
 
 /// The length of the message that follows an envelope.
-fn length_in(&[_, length @ ..]: &[u8; ENVELOPE_BYTES]) -> usize {
+fn message_length(&[_, length @ ..]: &[u8; ENVELOPE_BYTES]) -> usize {
     u32::from_be_bytes(length) as usize
 }
 
-/// Measures the plain messages of a body, which arrives in arbitrary pieces.
-struct Meter {
+/// Measures the uncompressed messages of a body, which arrives in arbitrary chunks.
+struct MessageMeter {
     /// `None`: the messages have no lists.
-    shape: Option<Shape>,
+    message_type: Option<MessageType>,
     envelope: [u8; ENVELOPE_BYTES],
     /// Bytes of the next envelope that have arrived.
-    filled: usize,
+    envelope_bytes: usize,
     /// Bytes of the current message that have yet to arrive.
-    missing: usize,
+    remaining_bytes: usize,
     counter: EntryCounter,
 }
 
-impl Meter {
-    fn new(shape: Option<Shape>) -> Self {
-        Self { shape, envelope: [0; ENVELOPE_BYTES], filled: 0, missing: 0, counter: EntryCounter::new(shape, 0) }
+impl MessageMeter {
+    fn new(message_type: Option<MessageType>) -> Self {
+        Self {
+            message_type,
+            envelope: [0; ENVELOPE_BYTES],
+            envelope_bytes: 0,
+            remaining_bytes: 0,
+            counter: EntryCounter::new(message_type, 0),
+        }
     }
 
-    /// Returns the most bytes and the most entries so far of any message that this piece belongs to.
-    fn read(&mut self, mut piece: &[u8]) -> Result<Size, Malformed> {
-        let mut largest = Size::default();
-        while let Some((&byte, rest)) = piece.split_first() {
-            if self.missing == 0 {
-                self.envelope[self.filled] = byte;
-                (piece, self.filled) = (rest, (self.filled + 1) % ENVELOPE_BYTES);
-                if self.filled > 0 {
+    /// Returns the largest byte count, and the largest entry count so far, among the messages that this chunk overlaps.
+    fn read(&mut self, mut chunk: &[u8]) -> Result<MessageSize, Malformed> {
+        let mut largest = MessageSize::default();
+        while let Some((&byte, rest)) = chunk.split_first() {
+            if self.remaining_bytes == 0 {
+                self.envelope[self.envelope_bytes] = byte;
+                (chunk, self.envelope_bytes) = (rest, (self.envelope_bytes + 1) % ENVELOPE_BYTES);
+                if self.envelope_bytes > 0 {
                     continue;
                 }
-                self.missing = length_in(&self.envelope);
-                self.counter = EntryCounter::new(self.shape, self.missing);
+                self.remaining_bytes = message_length(&self.envelope);
+                self.counter = EntryCounter::new(self.message_type, self.remaining_bytes);
             }
-            let (part, rest) = piece.split_at(self.missing.min(piece.len()));
+            let (part, rest) = chunk.split_at(self.remaining_bytes.min(chunk.len()));
             self.counter.read(part)?;
-            (piece, self.missing) = (rest, self.missing - part.len());
-            largest.bytes = largest.bytes.max(length_in(&self.envelope));
+            (chunk, self.remaining_bytes) = (rest, self.remaining_bytes - part.len());
+            largest.bytes = largest.bytes.max(message_length(&self.envelope));
             largest.entries = largest.entries.max(self.counter.entries());
         }
         Ok(largest)
@@ -300,46 +317,51 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::services::pipeline::enveloped;
+    use crate::services::pipeline::fill_envelope;
 
     #[tokio::test]
     async fn large_requests_of_one_connection_share_a_limit_while_they_arrive() {
-        let decoding = Decoding::new(None, etcd::Settings::of(&crate::config::RaftNodeConfig::default()), 4_000_000);
+        let limiter =
+            RequestLimiter::new(None, etcd::Settings::of(&crate::config::RaftNodeConfig::default()), 4_000_000);
         let put = v1::PutRequest { value: vec![0; 1_000_000].into(), ..Default::default() };
-        let message = enveloped([vec![0; ENVELOPE_BYTES], put.encode_to_vec()].concat()).unwrap();
-        let begin = async |caller: &Caller| {
+        let message = fill_envelope([vec![0; ENVELOPE_BYTES], put.encode_to_vec()].concat()).unwrap();
+        let begin = async |caller: &ConnectionInfo| {
             let request = http::Request::post("/d_engine.v1.Kv/Put").extension(caller.clone());
             let request = request.body(Body::from(message[..100].to_vec())).unwrap();
-            let mut body = Arc::clone(&decoding).bound(request).into_body().into_data_stream();
+            let mut body = Arc::clone(&limiter).limit(request).into_body().into_data_stream();
             let first = body.try_next().await;
             first.map(|_| body).map_err(|error| Status::from_error(error.into_inner()).code())
         };
-        let connect = || Caller {
+        let connect = || ConnectionInfo {
             address: None,
-            speaks_tls: false,
+            uses_tls: false,
             identity: None,
-            member_called: None,
+            peer_seen: None,
             traffic: Arc::default(),
         };
-        let (busy, mut arriving) = (connect(), Vec::new());
+        let (busy, mut bodies) = (connect(), Vec::new());
         for _ in 0..8 {
-            arriving.push(begin(&busy).await.unwrap());
+            bodies.push(begin(&busy).await.unwrap());
         }
         assert_eq!(begin(&busy).await.err(), Some(Code::ResourceExhausted));
         assert!(begin(&connect()).await.is_ok());
-        arriving.pop();
+        bodies.pop();
         assert!(begin(&busy).await.is_ok());
     }
 
     #[test]
     fn each_message_of_a_stream_is_measured_by_itself_wherever_the_stream_is_cut() {
         let message = |keys| v1::GetManyRequest { keys: vec!["key".into(); keys], read: None }.encode_to_vec();
-        let framed = |keys| enveloped([vec![0; ENVELOPE_BYTES], message(keys)].concat()).unwrap();
+        let framed = |keys| fill_envelope([vec![0; ENVELOPE_BYTES], message(keys)].concat()).unwrap();
         let body = [framed(3), framed(0), framed(40), framed(2)].concat();
-        for piece_bytes in 1..=body.len() {
-            let mut meter = Meter::new(SCHEMA.method("/d_engine.v1.Kv/GetMany").input);
-            let sizes = body.chunks(piece_bytes).map(|piece| meter.read(piece).unwrap());
-            assert_eq!(sizes.max_by_key(|size| size.entries), Some(Size { bytes: 200, entries: 40 }), "{piece_bytes}");
+        for chunk_bytes in 1..=body.len() {
+            let mut meter = MessageMeter::new(SCHEMA.method("/d_engine.v1.Kv/GetMany").input);
+            let sizes = body.chunks(chunk_bytes).map(|chunk| meter.read(chunk).unwrap());
+            assert_eq!(
+                sizes.max_by_key(|size| size.entries),
+                Some(MessageSize { bytes: 200, entries: 40 }),
+                "{chunk_bytes}"
+            );
         }
     }
 }

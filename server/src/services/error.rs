@@ -1,4 +1,4 @@
-//! Errors on their way out: of a call, as a status with details; of the server itself.
+//! Converts request errors into gRPC statuses with details, and defines the errors of the server itself.
 
 use std::io;
 
@@ -12,7 +12,7 @@ use crate::limits::REQUEST_BYTES_MAX;
 /// Why a port cannot be served.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
-    /// Something else listens there.
+    /// Another socket is bound to the address.
     #[error(
         "cannot listen on {address}: the address is already in use; stop the process that uses it, or choose another \
          port"
@@ -21,47 +21,47 @@ pub enum ServeError {
         /// The address, as configured.
         address: String,
     },
-    /// The machine has no such address, or this user may not have that port.
+    /// The address does not belong to this machine, or this user may not bind the port.
     #[error(
         "cannot listen on {address}: {source}; choose an address of this machine and a port that this user may bind"
     )]
     Bind {
         /// The address, as configured.
         address: String,
-        /// What the operating system says. The text above has it, so it is no [`source`](std::error::Error::source).
+        /// The operating system's error. The message includes it, so it is not a [`source`](std::error::Error::source).
         r#source: io::Error,
     },
     /// Serving ended with an error.
     #[error("the server stopped unexpectedly: {message}; restart the node")]
     Ended {
-        /// What happened.
+        /// The cause.
         message: String,
     },
 }
 
-/// An error of a call, with its details.
+/// Converts an engine error into a status with details.
 pub(super) fn to_status(error: EngineError) -> Status {
     DetailedStatus { message: error.to_string(), detail: error.detail() }.into()
 }
 
-/// A status with details, for what fails before the engine is asked.
+/// A status with details, for a request that fails before it reaches the engine.
 pub(super) fn status(code: ErrorCode, outcome: Outcome, message: String) -> Status {
     DetailedStatus { message, detail: ErrorDetail::of(code, outcome) }.into()
 }
 
 /// Adds details to an error that tonic itself returned. Such a request has not reached a service, so nothing was
 /// applied.
-pub(super) fn explain(refusal: &Status) -> Status {
-    let (code, message) = match refusal.code() {
+pub(super) fn with_details(rejection: &Status) -> Status {
+    let (code, message) = match rejection.code() {
         Code::OutOfRange => {
             let limit = format!("the request exceeds the limit of {REQUEST_BYTES_MAX} bytes (request_bytes_max)");
             (ErrorCode::ResourceExhausted, limit)
         }
-        Code::Unimplemented if refusal.message().is_empty() => {
+        Code::Unimplemented if rejection.message().is_empty() => {
             (ErrorCode::Unsupported, "this server does not implement the requested method".to_owned())
         }
-        Code::Unimplemented => (ErrorCode::Unsupported, refusal.message().to_owned()),
-        _ => (ErrorCode::InvalidArgument, format!("the request is malformed: {}", refusal.message())),
+        Code::Unimplemented => (ErrorCode::Unsupported, rejection.message().to_owned()),
+        _ => (ErrorCode::InvalidArgument, format!("the request is malformed: {}", rejection.message())),
     };
     status(code, Outcome::NotApplied, message)
 }

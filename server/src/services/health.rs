@@ -1,4 +1,4 @@
-//! The standard gRPC health service: reports for the server, and for each of its services, whether the node is ready.
+//! The standard gRPC health service. It reports the node's readiness for the whole server and for each service.
 
 use std::time::Duration;
 
@@ -11,11 +11,11 @@ use tonic_health::server::HealthReporter;
 
 use crate::engine::Engine;
 
-/// How often the node's state is checked: a problem such as a failing disk is not published.
-const PERIOD: Duration = Duration::from_millis(500);
+/// How often readiness is polled. Some problems, such as a failing disk, send no notification.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Services that serve while the node is ready; the empty name stands for the server as a whole.
-const SERVICES: [&str; 9] = [
+/// Services that are `SERVING` while the node is ready. The empty name stands for the whole server.
+const SERVING_WHEN_READY: [&str; 9] = [
     "",
     access_server::SERVICE_NAME,
     kv_server::SERVICE_NAME,
@@ -27,11 +27,12 @@ const SERVICES: [&str; 9] = [
     watch_server::SERVICE_NAME,
 ];
 
-/// Services that serve as long as the node is alive: operators ask them about a node that is not ready, and members
-/// need them before there is a cluster.
-const ALWAYS: [&str; 3] = [clients_server::SERVICE_NAME, cluster_server::SERVICE_NAME, peer_server::SERVICE_NAME];
+/// Services that are `SERVING` as long as the node runs: operators use them to diagnose a node that is not ready, and
+/// members need them before the cluster has formed.
+const ALWAYS_SERVING: [&str; 3] =
+    [clients_server::SERVICE_NAME, cluster_server::SERVICE_NAME, peer_server::SERVICE_NAME];
 
-/// What the health service reports.
+/// Publishes the node's readiness to the health service.
 pub(super) struct Health {
     engine: Engine,
     reporter: HealthReporter,
@@ -39,10 +40,10 @@ pub(super) struct Health {
 }
 
 impl Health {
-    /// Reports the current status of every service. This must precede the first connection: a service without a
-    /// status is answered with `NOT_FOUND`, which also ends a watch.
+    /// Reports the current status of every service. This must precede the first connection: for a service without a
+    /// status, the response is `NOT_FOUND`, which also ends a watch.
     pub(super) async fn new(engine: Engine, reporter: HealthReporter) -> Self {
-        for service in ALWAYS {
+        for service in ALWAYS_SERVING {
             reporter.set_service_status(service, ServingStatus::Serving).await;
         }
         let health = Self { is_ready: engine.problem().is_none(), engine, reporter };
@@ -51,7 +52,7 @@ impl Health {
     }
 
     /// Keeps the reported health up to date while this future is polled.
-    pub(super) async fn follow(mut self) {
+    pub(super) async fn run(mut self) {
         let mut leader = self.engine.consensus().leader_changes();
         loop {
             leader.mark_unchanged();
@@ -60,16 +61,16 @@ impl Health {
                 self.is_ready = is_ready;
                 self.report().await;
             }
-            if let Ok(Err(_)) = tokio::time::timeout(PERIOD, leader.changed()).await {
-                // Nobody publishes any more: the node has stopped.
-                tokio::time::sleep(PERIOD).await;
+            if let Ok(Err(_)) = tokio::time::timeout(POLL_INTERVAL, leader.changed()).await {
+                // The channel is closed because the node has stopped.
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
     }
 
     async fn report(&self) {
         let status = if self.is_ready { ServingStatus::Serving } else { ServingStatus::NotServing };
-        for service in SERVICES {
+        for service in SERVING_WHEN_READY {
             self.reporter.set_service_status(service, status).await;
         }
     }

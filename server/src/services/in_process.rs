@@ -1,8 +1,8 @@
 //! The methods of `d_engine.v1` for the application that embeds the node: the same services as on the port, called
 //! without a connection.
 //!
-//! They act with the application's authority because they have a [`Gate`] of their own, which no listener holds. Nothing
-//! in a request selects that gate, so a remote client cannot claim it.
+//! These requests have every permission because they use their own [`Authenticator`], which no listener holds. Nothing
+//! in a request selects that authenticator, so a remote client cannot gain its permissions.
 
 use std::time::Duration;
 
@@ -16,11 +16,11 @@ use tokio::sync::watch;
 use tonic::body::Body;
 use tower::ServiceExt;
 
-use super::PACKAGE;
-use super::calls::Calls;
+use super::PATH_PREFIX;
+use super::authenticator::Authenticator;
 use super::deadline::Deadlines;
+use super::dispatcher::Dispatcher;
 use super::error::status;
-use super::gate::Gate;
 use super::methods::METHODS;
 use super::observe::observe;
 use crate::engine::Engine;
@@ -34,7 +34,7 @@ pub(crate) type InProcessResponse = BoxFuture<'static, http::Response<Body>>;
 #[derive(Debug)]
 pub(crate) struct InProcessServices {
     deadlines: Deadlines,
-    /// Never set: these clients have no other node to move to, and are closed when this one stops.
+    /// Never set: these clients have no other node to fail over to, and are closed when this node stops.
     draining: watch::Sender<bool>,
 }
 
@@ -44,13 +44,13 @@ impl InProcessServices {
     }
 
     pub(crate) fn serve(&self, engine: Engine, request: InProcessRequest) -> InProcessResponse {
-        let name = request.uri().path().strip_prefix(PACKAGE);
+        let name = request.uri().path().strip_prefix(PATH_PREFIX);
         let method = METHODS.iter().copied().find(|method| Some(*method) == name).unwrap_or_default();
         let (metrics, draining) = (engine.metrics().clone(), self.draining.subscribe());
-        let gate = Gate::in_process(engine);
-        let calls = Calls { gate, deadlines: self.deadlines, metrics: metrics.clone(), draining };
-        let answer = move |request: axum::extract::Request| async move { calls.answer(method, request).await };
-        let router: Router = Router::new().fallback(answer).layer(from_fn_with_state(metrics, observe));
+        let authenticator = Authenticator::in_process(engine);
+        let dispatcher = Dispatcher { authenticator, deadlines: self.deadlines, metrics: metrics.clone(), draining };
+        let handler = move |request: axum::extract::Request| async move { dispatcher.dispatch(method, request).await };
+        let router: Router = Router::new().fallback(handler).layer(from_fn_with_state(metrics, observe));
         Box::pin(async move {
             let Ok(response) = router.oneshot(request).await;
             response.map(Body::new)

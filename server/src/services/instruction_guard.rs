@@ -1,4 +1,4 @@
-//! For the program in `bench` that counts instructions: a pipeline without a connection below it. No part of the API.
+//! A pipeline without a connection, for the benchmark in `bench` that counts instructions. Not part of the API.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -10,24 +10,24 @@ use futures_util::{Stream, StreamExt};
 use http::Request;
 use tokio::sync::watch;
 
-use super::calls::Calls;
+use super::authenticator::Authenticator;
 use super::deadline::Deadlines;
-use super::gate::Gate;
+use super::dispatcher::Dispatcher;
 use super::pipeline::serve;
 use crate::engine::Engine;
 use crate::limits::CALL_TIMEOUT_MAX;
 
-/// Serves one pipeline. The two streams are the bodies of its call, as HTTP/2 carries them.
+/// Serves one pipeline. The two streams are the HTTP/2 bodies of the request and the response.
 pub fn pipeline(
     engine: Engine,
     requests: impl Stream<Item = Bytes> + Send + 'static,
 ) -> impl Stream<Item = Bytes> + Send {
     let (serving, draining) = watch::channel(false);
-    let (gate, deadlines) = (Gate::new(engine, None), Deadlines::new(CALL_TIMEOUT_MAX));
-    let calls = Calls { gate, deadlines, metrics: Arc::default(), draining };
-    let response = serve(&calls, Request::new(Body::from_stream(requests.map(Ok::<_, Infallible>))));
+    let (authenticator, deadlines) = (Authenticator::new(engine, None), Deadlines::new(CALL_TIMEOUT_MAX));
+    let dispatcher = Dispatcher { authenticator, deadlines, metrics: Arc::default(), draining };
+    let response = serve(&dispatcher, Request::new(Body::from_stream(requests.map(Ok::<_, Infallible>))));
     Body::new(response.into_body()).into_data_stream().filter_map(move |bytes| {
-        // A sender that is gone would end the pipeline.
+        // Keeps the sender alive, because dropping it would end the pipeline.
         let _ = &serving;
         ready(bytes.ok())
     })

@@ -1,5 +1,5 @@
-//! The names of the methods for clients. Calls are counted by these names. Calls between members are not: they are
-//! heartbeats for the most part.
+//! The names of the client methods, which label the request metrics. Peer requests are not counted, because most of
+//! them are heartbeats.
 
 use std::sync::LazyLock;
 
@@ -8,8 +8,8 @@ use prost_reflect::{DescriptorPool, MethodDescriptor};
 
 use crate::engine::OPERATIONS;
 
-/// Methods of d-engine that are no operations. They may last as long as their client listens.
-pub(super) const OTHERS: [&str; 7] = [
+/// The methods of `d_engine.v1` that are not engine operations. They may run for as long as the client stays connected.
+pub(super) const LONG_RUNNING: [&str; 7] = [
     "Clients/Top",
     "Control/Exchange",
     "Lease/KeepAlive",
@@ -19,12 +19,12 @@ pub(super) const OTHERS: [&str; 7] = [
     "Watch/Watch",
 ];
 
-/// d-engine's own, such as `Kv/Put`.
-pub(super) static METHODS: LazyLock<Vec<&'static str>> = LazyLock::new(|| [OPERATIONS, &OTHERS].concat());
+/// All client methods of `d_engine.v1`, such as `Kv/Put`.
+pub(super) static METHODS: LazyLock<Vec<&'static str>> = LazyLock::new(|| [OPERATIONS, &LONG_RUNNING].concat());
 
-/// etcd's messages and services.
+/// The protobuf descriptors of etcd's messages and services.
 pub(super) static ETCD: LazyLock<DescriptorPool> = LazyLock::new(|| {
-    // `make generate` wrote it; a broken one would fail every test.
+    // `make generate` writes the descriptor set. A broken one would fail every test.
     DescriptorPool::decode(ETCD_DESCRIPTOR_SET).unwrap_or_default()
 });
 
@@ -32,7 +32,7 @@ pub(super) static ETCD: LazyLock<DescriptorPool> = LazyLock::new(|| {
 pub(super) static ETCD_METHODS: LazyLock<Vec<&'static str>> = LazyLock::new(|| {
     let methods = ETCD.services().flat_map(|service| service.methods().collect::<Vec<_>>());
     let name = |method: MethodDescriptor| format!("{}/{}", method.parent_service().full_name(), method.name());
-    // Made once, for as long as the process runs.
+    // Leaks each name once per process.
     methods.map(|method| &*name(method).leak()).collect()
 });
 

@@ -1,22 +1,23 @@
-//! gRPC: the services of the protocol as thin adapters over `Engine`, and the server they run in.
+//! The gRPC server, and the protocol's services as thin adapters over `Engine`.
 //!
-//! The only module that names tonic's server types, apart from the service that peers talk to. It decides nothing about
-//! keys, values or consensus; it gives every call a deadline and every error its details, and bounds every resource
-//! that clients can use.
+//! Apart from the peer service, only this module uses tonic's server types. It decides nothing about keys, values or
+//! consensus. It gives every request a deadline and every error its details, and bounds every resource that clients can
+//! use.
 
+mod admin;
+mod authenticator;
 mod authority;
-mod calls;
 mod clients;
 mod compression;
 mod control;
 mod corked;
 mod deadline;
 mod decoding;
+mod dispatcher;
 mod error;
 mod etcd;
 #[cfg(fuzzing)]
 pub mod fuzzing;
-mod gate;
 mod health;
 mod in_process;
 #[doc(hidden)]
@@ -24,7 +25,6 @@ pub mod instruction_guard;
 mod listener;
 mod methods;
 mod observe;
-mod operators;
 mod pipeline;
 mod reflection;
 mod server;
@@ -32,7 +32,7 @@ mod slow;
 mod small_buffers;
 #[cfg(test)]
 mod tests;
-mod turns;
+mod throttle;
 mod watch;
 
 pub use error::ServeError;
@@ -45,8 +45,8 @@ pub(crate) use in_process::{InProcessRequest, InProcessResponse, InProcessServic
 pub(crate) use listener::Listener;
 pub(crate) use server::{Socket, serve_clients, serve_only_peers, serve_operators};
 
-/// What the paths of d-engine's own methods begin with.
-const PACKAGE: &str = "/d_engine.v1.";
+/// The path prefix of d-engine's own methods.
+const PATH_PREFIX: &str = "/d_engine.v1.";
 
-/// What the paths of calls between members begin with.
-const MEMBERS: &str = "/d_engine.v1.Peer/";
+/// The path prefix of peer requests.
+const PEER_PATH_PREFIX: &str = "/d_engine.v1.Peer/";

@@ -1,8 +1,8 @@
-//! Around every call: a span, the metrics, a line in the log if it was slow, and details for errors that tonic itself
-//! returned.
+//! The middleware that observes every request: it adds a span, records metrics, logs slow requests, and adds details to
+//! errors that tonic itself returned.
 //!
-//! Here a call ends when its answer begins, so a stream counts with the time until it is open. What is done on it is
-//! counted elsewhere: a pipeline counts its operations as calls.
+//! A request counts as complete when its response begins, so a stream is timed only until it is open. The work on a
+//! stream is counted elsewhere: a pipeline counts each operation as a request.
 
 mod etcd_call;
 
@@ -17,17 +17,17 @@ use d_engine_proto::{DetailedStatus, TRACEPARENT};
 use tonic::{Code, Status};
 use tracing::{Instrument, Span};
 
-use super::PACKAGE;
-use super::error::explain;
+use super::PATH_PREFIX;
+use super::error::with_details;
 use super::methods::{ETCD_METHODS, METHODS};
 use super::slow::SlowCalls;
 use crate::limits::SLOW_CALL;
 use crate::metrics::Metrics;
-use crate::tls::Caller;
+use crate::tls::ConnectionInfo;
 use crate::trace;
 use etcd_call::EtcdCall;
 
-/// The codes of answers to etcd's calls, as gRPC names them, in the order of their numbers.
+/// The names of gRPC's status codes, indexed by number. They label the metrics of etcd's methods.
 pub(super) const GRPC_CODES: [&str; 17] = [
     "Ok",
     "Cancelled",
@@ -48,41 +48,42 @@ pub(super) const GRPC_CODES: [&str; 17] = [
     "Unauthenticated",
 ];
 
-/// As `observe`, for etcd's calls. Their errors stay as they are, because clients compare the whole text. Only tonic's
-/// code for a request that is too large, `OutOfRange`, is replaced: clients take it for a compacted or future revision.
+/// As `observe`, for etcd's methods. Their errors are not changed, because clients compare the whole text. Only tonic's
+/// code for an oversized request, `OutOfRange`, is replaced: clients would mistake it for a compacted or future
+/// revision.
 pub(super) async fn observe_etcd(State(metrics): State<Arc<Metrics>>, mut request: Request, next: Next) -> Response {
     let path = request.uri().path().trim_start_matches('/');
     let Some(method) = ETCD_METHODS.iter().find(|method| **method == path).copied() else {
         return next.run(request).await;
     };
     let started = Instant::now();
-    let caller = request.extensions().get::<Caller>().cloned();
-    let span = trace::call(method, parent(&request).as_ref());
+    let caller = request.extensions().get::<ConnectionInfo>().cloned();
+    let span = trace::call(method, trace_parent(&request).as_ref());
     let call = EtcdCall::start(&metrics, method, &mut request);
     let mut response = next.run(request).instrument(span.clone()).await;
     let mut code = Code::Ok;
     if let Some(status) = Status::from_header_map(response.headers()) {
-        let is_by_tonic = !status.message().starts_with("etcdserver: ");
+        let is_from_tonic = !status.message().starts_with("etcdserver: ");
         code = match status.code() {
-            Code::OutOfRange if is_by_tonic => {
+            Code::OutOfRange if is_from_tonic => {
                 response = Status::resource_exhausted(status.message()).into_http();
                 Code::ResourceExhausted
             }
-            // The request is malformed. Counted as `Internal`, it would raise the alert for faults of this node.
-            Code::Internal if is_by_tonic => Code::InvalidArgument,
+            // The request is malformed. Counting it as `Internal` would trigger the alert for server errors.
+            Code::Internal if is_from_tonic => Code::InvalidArgument,
             code => code,
         };
     }
-    ended(&metrics, &span, method, GRPC_CODES[code as usize], started, caller.as_ref());
+    record_completion(&metrics, &span, method, GRPC_CODES[code as usize], started, caller.as_ref());
     match call {
         Some(call) => call.respond(response, code),
         None => response,
     }
 }
 
-/// For an axum middleware around the services.
+/// The axum middleware around the services.
 pub(super) async fn observe(State(metrics): State<Arc<Metrics>>, request: Request, next: Next) -> Response {
-    let Some(path) = request.uri().path().strip_prefix(PACKAGE) else {
+    let Some(path) = request.uri().path().strip_prefix(PATH_PREFIX) else {
         return observe_etcd(State(metrics), request, next).await;
     };
     if path.starts_with("Peer/") {
@@ -90,44 +91,44 @@ pub(super) async fn observe(State(metrics): State<Arc<Metrics>>, request: Reques
     }
     let method = METHODS.iter().find(|method| **method == path).copied().unwrap_or("unknown");
     let started = Instant::now();
-    let caller = request.extensions().get::<Caller>().cloned();
-    let span = trace::call(method, parent(&request).as_ref());
-    let (response, code) = complete(next.run(request).instrument(span.clone()).await);
-    ended(&metrics, &span, method, code, started, caller.as_ref());
+    let caller = request.extensions().get::<ConnectionInfo>().cloned();
+    let span = trace::call(method, trace_parent(&request).as_ref());
+    let (response, code) = add_error_details(next.run(request).instrument(span.clone()).await);
+    record_completion(&metrics, &span, method, code, started, caller.as_ref());
     response
 }
 
-/// Records an answered call: in its span, in the metrics, and in the log if it was slow.
-fn ended(
+/// Records a completed request: in its span, in the metrics, and in the log if it was slow.
+fn record_completion(
     metrics: &Metrics,
     span: &Span,
     method: &'static str,
     code: &'static str,
     started: Instant,
-    caller: Option<&Caller>,
+    caller: Option<&ConnectionInfo>,
 ) {
     trace::ended(span, code);
     let elapsed = started.elapsed();
     metrics.request(method, code, elapsed);
     if elapsed >= SLOW_CALL {
-        SlowCalls { method, code, elapsed, count: 1 }.tell(caller);
+        SlowCalls { method, code, elapsed, count: 1 }.log(caller);
     }
 }
 
-/// The span that the call belongs to.
-fn parent(request: &Request) -> Option<TraceContext> {
+/// The client's trace context, from the `traceparent` header.
+fn trace_parent(request: &Request) -> Option<TraceContext> {
     TraceContext::from_traceparent(request.headers().get(TRACEPARENT)?.to_str().ok()?)
 }
 
-/// The response with details, if it is an error, and the name of its code.
-fn complete(response: Response) -> (Response, &'static str) {
+/// Adds details to an error response that lacks them. Also returns the name of the response's code.
+fn add_error_details(response: Response) -> (Response, &'static str) {
     let Some(status) = Status::from_header_map(response.headers()) else { return (response, "Ok") };
     match DetailedStatus::from_status(&status) {
         Some(error) => (response, error.code().map_or("unknown", |code| code.name())),
         None => {
-            let explained = explain(&status);
-            let code = DetailedStatus::from_status(&explained).and_then(|error| error.code());
-            (explained.into_http(), code.map_or("unknown", |code| code.name()))
+            let detailed = with_details(&status);
+            let code = DetailedStatus::from_status(&detailed).and_then(|error| error.code());
+            (detailed.into_http(), code.map_or("unknown", |code| code.name()))
         }
     }
 }

@@ -1,10 +1,10 @@
-//! `d_engine.v1.Pipeline`: many operations on one stream.
+//! `d_engine.v1.Pipeline`: multiplexes many operations on one stream.
 //!
-//! A message is decoded operation by operation, so that operations for which there is no room yet stay encoded, and the
-//! keys and values of the others share the message's memory. Answers are sent from the memory they were encoded into.
+//! A message is decoded one operation at a time. Operations beyond the in-flight limit stay encoded, and the keys and
+//! values of the others share the message's memory. Answers are sent from the buffer into which they were encoded.
 //!
-//! The rules of `decoding` apply to each operation, and one that breaks them fails alone. For a caller that is not
-//! authenticated, all operations in flight must be small together.
+//! The rules of `decoding` apply to each operation, and an operation that breaks them fails alone. For an
+//! unauthenticated caller, the total size of the operations in flight must be small.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -23,9 +23,9 @@ use http_body::{Body, Frame};
 use prost::Message as _;
 use tonic::{Code, Status, Streaming};
 
-use super::calls::Calls;
 use super::deadline::Deadlines;
-use super::decoding::{Size, too_many_entries};
+use super::decoding::{MessageSize, too_many_entries};
+use super::dispatcher::Dispatcher;
 use super::error::status;
 use super::slow::SlowCalls;
 use crate::engine::{Answered, Deadline, ENVELOPE_BYTES, Engine, EngineError, Message, Pipeline};
@@ -34,89 +34,95 @@ use crate::limits::{
     PIPELINE_MESSAGES_PER_TURN, REQUEST_BYTES_MAX, SLOW_CALL,
 };
 use crate::metrics::Metrics;
-use crate::tls::Caller;
+use crate::tls::ConnectionInfo;
 
 type Response = http::Response<tonic::body::Body>;
 
-/// Field of `OperationBatch`.
-const OPERATIONS: u32 = 1;
+/// The field number of `OperationBatch.operations`.
+const OPERATIONS_FIELD: u32 = 1;
 
 /// Serves a pipeline.
-pub(super) fn serve(calls: &Calls, request: Request) -> Response {
-    let caller = request.extensions().get::<Caller>().cloned();
-    let engine = calls.gate.engine_with(request.headers(), request.extensions());
+pub(super) fn serve(dispatcher: &Dispatcher, request: Request) -> Response {
+    let caller = request.extensions().get::<ConnectionInfo>().cloned();
+    let engine = dispatcher.authenticator.engine_with(request.headers(), request.extensions());
     let requests = Streaming::new_request(EncodedCodec, request.into_body(), None, Some(CLIENT_MESSAGE_BYTES_MAX));
-    response(Answers::new(calls, engine, caller, requests))
+    grpc_response(PipelineStream::new(dispatcher, engine, caller, requests))
 }
 
-/// The response of gRPC with a body that has its envelopes and trailers already.
-pub(super) fn response(body: impl Body<Data = Bytes, Error = Status> + Send + 'static) -> Response {
+/// A gRPC response whose body already includes the message envelopes and the trailers.
+pub(super) fn grpc_response(body: impl Body<Data = Bytes, Error = Status> + Send + 'static) -> Response {
     let mut response = Response::new(tonic::body::Body::new(body));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     response
 }
 
-/// The answers of one stream. Dropping it withdraws what can be withdrawn.
-struct Answers {
+/// The response body of one pipeline, which also reads the requests. Dropping it cancels the operations that can still
+/// be cancelled.
+struct PipelineStream {
     engine: Engine,
     pipeline: Pipeline,
     deadlines: Deadlines,
     metrics: Arc<Metrics>,
-    caller: Option<Caller>,
+    caller: Option<ConnectionInfo>,
     requests: Streaming<Bytes>,
     /// Whether the client may still send operations.
-    open: bool,
-    /// What is left to decode of the current message.
+    is_input_open: bool,
+    /// The undecoded rest of the current message.
     message: Bytes,
-    /// Decides whether the caller is authenticated, once an operation of that message depends on it. `None`: the
+    /// The caller's authentication, polled only once an operation of the current message needs it. `None`: the
     /// credentials were valid when the message arrived.
     authentication: Option<MaybeDone<BoxFuture<'static, Result<(), EngineError>>>>,
-    /// Ready when the client is to be told that this server stops; `None` once it is told.
+    /// Resolves when the server starts to shut down; `None` once the client has been notified.
     draining: Option<BoxFuture<'static, ()>>,
     /// The error that ends the stream once the answers that are ready have been sent.
-    mistake: Option<Status>,
+    fatal_error: Option<Status>,
     ended: bool,
 }
 
-impl Answers {
-    fn new(calls: &Calls, engine: Engine, caller: Option<Caller>, requests: Streaming<Bytes>) -> Self {
-        let mut draining = calls.draining.clone();
+impl PipelineStream {
+    fn new(
+        dispatcher: &Dispatcher,
+        engine: Engine,
+        caller: Option<ConnectionInfo>,
+        requests: Streaming<Bytes>,
+    ) -> Self {
+        let mut draining = dispatcher.draining.clone();
         let draining = async move {
-            // A server that is gone has stopped.
+            // A closed channel also means that the server has stopped.
             let _ = draining.wait_for(|draining| *draining).await;
         };
         let mut pipeline = Pipeline::new(engine.clone());
-        if calls.gate.is_in_process() {
+        if dispatcher.authenticator.is_in_process() {
             pipeline.allow_calls(IN_PROCESS_CALLS_MAX);
         }
         Self {
             engine,
             pipeline,
-            deadlines: calls.deadlines,
-            metrics: calls.metrics.clone(),
+            deadlines: dispatcher.deadlines,
+            metrics: dispatcher.metrics.clone(),
             caller,
             requests,
-            open: true,
+            is_input_open: true,
             message: Bytes::new(),
             authentication: None,
             draining: Some(draining.boxed()),
-            mistake: None,
+            fatal_error: None,
             ended: false,
         }
     }
 
-    /// Begins operations while there is room for them.
-    fn take_in(&mut self, context: &mut Context<'_>) -> Result<(), Status> {
+    /// Reads and starts operations until the pipeline's in-flight limit is reached.
+    fn start_operations(&mut self, context: &mut Context<'_>) -> Result<(), Status> {
         let mut messages = 0;
         while self.pipeline.has_room() {
             if self.message.has_remaining() {
-                if self.begin_next(context)?.is_pending() {
+                if self.start_next_operation(context)?.is_pending() {
                     return Ok(());
                 }
                 continue;
             }
-            if !self.open || messages == PIPELINE_MESSAGES_PER_TURN {
-                if self.open {
+            if !self.is_input_open || messages == PIPELINE_MESSAGES_PER_TURN {
+                if self.is_input_open {
                     context.waker().wake_by_ref();
                 }
                 return Ok(());
@@ -131,45 +137,46 @@ impl Answers {
                     });
                     self.pipeline.arrive();
                 }
-                Poll::Ready(Some(Err(refusal))) => return Err(refused(&refusal)),
-                Poll::Ready(None) => self.open = false,
+                Poll::Ready(Some(Err(rejection))) => return Err(read_error(&rejection)),
+                Poll::Ready(None) => self.is_input_open = false,
                 Poll::Pending => return Ok(()),
             }
         }
         Ok(())
     }
 
-    /// Begins the next operation of the current message. Pending while that waits for the caller to be authenticated.
-    fn begin_next(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Status>> {
+    /// Starts the next operation of the current message. Pending while the operation waits for the caller's
+    /// authentication.
+    fn start_next_operation(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Status>> {
         let mut fields = Fields::of(&self.message);
         let Some(field) = fields.next() else { return Poll::Ready(Ok(())) };
         let length = self.message.len() - fields.rest();
-        let (OPERATIONS, Field::Bytes(operation)) = field.map_err(malformed)? else {
-            // A field of a newer version.
+        let (OPERATIONS_FIELD, Field::Bytes(operation)) = field.map_err(malformed)? else {
+            // Skips an unknown field from a newer version.
             self.message.advance(length);
             return Poll::Ready(Ok(()));
         };
         let mut denial = None;
         if let Some(authentication) = &mut self.authentication {
             let bytes = self.pipeline.bytes_in_flight() + length;
-            let is_small = Size { bytes, entries: 0 }.is_small()
-                && Size { bytes, ..Size::of_operation(operation).map_err(malformed)? }.is_small();
+            let is_small = MessageSize { bytes, entries: 0 }.is_small()
+                && MessageSize { bytes, ..MessageSize::of_operation(operation).map_err(malformed)? }.is_small();
             if !is_small {
                 ready!(authentication.poll_unpin(context));
                 denial = Pin::new(authentication).output_mut().and_then(|result| result.clone().err());
             }
         }
-        let begun = if let Some(denial) = denial {
-            self.pipeline.reject(outline(operation)?, denial)
-        } else if let Some((id, timeout_us, get)) = usual_get(&self.message, operation) {
+        let started = if let Some(denial) = denial {
+            self.pipeline.reject(without_payload(operation)?, denial)
+        } else if let Some((id, timeout_us, get)) = fast_decode_get(&self.message, operation) {
             self.pipeline.get(id, get, length, self.deadlines.of_operation(timeout_us))
-        } else if let Some(put) = usual_put(&self.message, operation) {
+        } else if let Some(put) = fast_decode_put(&self.message, operation) {
             let timeout = self.deadlines.of_operation(put.timeout_us);
             self.pipeline.begin(put, length, timeout)
         } else {
-            let size = Size::of_operation(operation).map_err(malformed)?;
+            let size = MessageSize::of_operation(operation).map_err(malformed)?;
             if size.entries > LIST_ENTRIES_MAX {
-                self.pipeline.reject(outline(operation)?, too_many_entries())
+                self.pipeline.reject(without_payload(operation)?, too_many_entries())
             } else {
                 let operation = v1::Operation::decode(self.message.slice_ref(operation)).map_err(malformed)?;
                 let timeout = self.deadlines.of_operation(operation.timeout_us);
@@ -177,11 +184,11 @@ impl Answers {
             }
         };
         self.message.advance(length);
-        Poll::Ready(begun.map_err(|misuse| mistake(misuse.to_string())))
+        Poll::Ready(started.map_err(|misuse| protocol_error(misuse.to_string())))
     }
 
-    /// The next message with answers, if there are any.
-    fn answers(&mut self) -> Option<Vec<u8>> {
+    /// Takes the next message of answers, if any are ready, and records their metrics.
+    fn next_answers(&mut self) -> Option<Vec<u8>> {
         let Message { bytes, answered } = self.pipeline.take_answers()?;
         let now = Deadline::now();
         for Answered { method, code, began, count } in answered {
@@ -191,13 +198,13 @@ impl Answers {
                 caller.traffic.count_requests(count);
             }
             if elapsed >= SLOW_CALL {
-                SlowCalls { method, code, elapsed, count }.tell(self.caller.as_ref());
+                SlowCalls { method, code, elapsed, count }.log(self.caller.as_ref());
             }
         }
         Some(bytes)
     }
 
-    /// The next message, with its envelope; an error is the status that ends the stream.
+    /// The next message, with space for its envelope. An error is the status that ends the stream.
     fn poll_message(&mut self, context: &mut Context<'_>) -> Poll<Result<Vec<u8>, Status>> {
         if let Some(draining) = &mut self.draining
             && draining.poll_unpin(context).is_ready()
@@ -206,22 +213,22 @@ impl Answers {
             let message = v1::AnswerBatch { answers: Vec::new(), draining: true };
             return Poll::Ready(Ok([vec![0; ENVELOPE_BYTES], message.encode_to_vec()].concat()));
         }
-        // If a whole message of answers is ready, it is sent before anything else is done.
+        // If a full message of answers is ready, it is sent before any further work is done.
         if !self.pipeline.is_full() {
-            if self.mistake.is_none()
-                && let Err(status) = self.take_in(context)
+            if self.fatal_error.is_none()
+                && let Err(status) = self.start_operations(context)
             {
-                self.mistake = Some(status);
+                self.fatal_error = Some(status);
             }
             self.pipeline.poll(context);
         }
-        match (self.answers(), self.mistake.take()) {
-            (Some(answers), mistake) => {
-                self.mistake = mistake;
+        match (self.next_answers(), self.fatal_error.take()) {
+            (Some(answers), fatal_error) => {
+                self.fatal_error = fatal_error;
                 Poll::Ready(Ok(answers))
             }
-            (None, Some(mistake)) => Poll::Ready(Err(mistake)),
-            (None, None) if !self.open && self.message.is_empty() && self.pipeline.is_idle() => {
+            (None, Some(fatal_error)) => Poll::Ready(Err(fatal_error)),
+            (None, None) if !self.is_input_open && self.message.is_empty() && self.pipeline.is_idle() => {
                 Poll::Ready(Err(Status::ok("")))
             }
             (None, None) => Poll::Pending,
@@ -229,7 +236,7 @@ impl Answers {
     }
 }
 
-impl Body for Answers {
+impl Body for PipelineStream {
     type Data = Bytes;
     type Error = Status;
 
@@ -242,7 +249,7 @@ impl Body for Answers {
             return Poll::Ready(None);
         }
         let frame = match ready!(this.poll_message(context)) {
-            Ok(message) => Frame::data(enveloped(message)?),
+            Ok(message) => Frame::data(fill_envelope(message)?),
             Err(status) => {
                 this.ended = true;
                 let mut trailers = HeaderMap::new();
@@ -254,33 +261,33 @@ impl Body for Answers {
     }
 }
 
-/// Fills in the envelope that gRPC puts before a message: that it is not compressed, and its length.
-pub(super) fn enveloped(mut message: Vec<u8>) -> Result<Bytes, Status> {
+/// Fills in gRPC's envelope at the start of `message`: the compression flag stays 0, and the length is set.
+pub(super) fn fill_envelope(mut message: Vec<u8>) -> Result<Bytes, Status> {
     let length = u32::try_from(message.len() - ENVELOPE_BYTES).map_err(|error| Status::internal(error.to_string()))?;
     message[1..ENVELOPE_BYTES].copy_from_slice(&length.to_be_bytes());
     Ok(message.into())
 }
 
-/// An operation with its id, and an empty request of the same kind.
-fn outline(operation: &[u8]) -> Result<v1::Operation, Status> {
-    let (mut outline, mut emptied) = (v1::Operation::default(), Vec::new());
+/// Decodes only the ID and the kind of an operation, and leaves its request empty.
+fn without_payload(operation: &[u8]) -> Result<v1::Operation, Status> {
+    let (mut without_payload, mut emptied) = (v1::Operation::default(), Vec::new());
     for field in Fields::of(operation) {
         match field.map_err(malformed)? {
-            (1, Field::Number(id)) => outline.id = id,
+            (1, Field::Number(id)) => without_payload.id = id,
             (number, Field::Bytes(_)) => {
                 emptied.clear();
                 put_message(&mut emptied, number, |_| {});
-                outline.merge(&emptied[..]).map_err(malformed)?;
+                without_payload.merge(&emptied[..]).map_err(malformed)?;
             }
             _ => {}
         }
     }
-    Ok(outline)
+    Ok(without_payload)
 }
 
-/// The id, the timeout and the request of an operation that is a get without a trace: these are so frequent that
-/// reading them field by field pays.
-pub(super) fn usual_get(message: &Bytes, operation: &[u8]) -> Option<(u64, u64, v1::GetRequest)> {
+/// Decodes the ID, the timeout and the request of an untraced get; `None` for any other operation. Gets are so frequent
+/// that decoding them by hand pays off.
+pub(super) fn fast_decode_get(message: &Bytes, operation: &[u8]) -> Option<(u64, u64, v1::GetRequest)> {
     let (mut id, mut timeout_us, mut get) = (0, 0, None);
     for field in Fields::of(operation) {
         match field.ok()? {
@@ -293,8 +300,8 @@ pub(super) fn usual_get(message: &Bytes, operation: &[u8]) -> Option<(u64, u64, 
     Some((id, timeout_us, get?))
 }
 
-/// An operation that is a put without options or a trace, read field by field for the same reason.
-pub(super) fn usual_put(message: &Bytes, operation: &[u8]) -> Option<v1::Operation> {
+/// As [`fast_decode_get`], for a put without options or a trace.
+pub(super) fn fast_decode_put(message: &Bytes, operation: &[u8]) -> Option<v1::Operation> {
     let mut put = v1::Operation::default();
     for field in Fields::of(operation) {
         match field.ok()? {
@@ -334,23 +341,23 @@ fn read_options(options: &[u8]) -> Option<v1::ReadOptions> {
     Some(read)
 }
 
-/// Nobody can tell what became of the operations that are not answered.
-fn mistake(message: String) -> Status {
+/// The error that ends a stream after a protocol violation. The outcome of the unanswered operations is unknown.
+fn protocol_error(message: String) -> Status {
     status(ErrorCode::InvalidArgument, Outcome::Unknown, message)
 }
 
 fn malformed(error: impl std::fmt::Display) -> Status {
-    mistake(format!("the message is malformed: {error}; see pipeline.proto for the format"))
+    protocol_error(format!("the message is malformed: {error}; see pipeline.proto for the format"))
 }
 
-/// The end of a stream whose client is gone, or sent what cannot be read.
-fn refused(refusal: &Status) -> Status {
-    // A large compressed message from a caller that is not authenticated.
-    if let Some(mut denial) = DetailedStatus::from_status(refusal) {
+/// The status that ends a stream whose client has disconnected, or has sent an unreadable message.
+fn read_error(rejection: &Status) -> Status {
+    // `decoding` has denied a large compressed message from an unauthenticated caller.
+    if let Some(mut denial) = DetailedStatus::from_status(rejection) {
         denial.detail.set_outcome(Outcome::Unknown);
         return denial.into();
     }
-    match refusal.code() {
+    match rejection.code() {
         Code::OutOfRange => {
             let message = format!(
                 "a message exceeds the limit of {CLIENT_MESSAGE_BYTES_MAX} bytes: send at most \
@@ -359,6 +366,6 @@ fn refused(refusal: &Status) -> Status {
             );
             status(ErrorCode::ResourceExhausted, Outcome::Unknown, message)
         }
-        _ => mistake(format!("the message cannot be read: {}", refusal.message())),
+        _ => protocol_error(format!("the message cannot be read: {}", rejection.message())),
     }
 }

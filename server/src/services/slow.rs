@@ -1,7 +1,7 @@
-//! Logs calls that take long, and who made them.
+//! The slow-request log: which requests took long, and which client sent them.
 //!
-//! While a disk is slow, every write is. So a method gets one line per period, which also counts the slow calls left
-//! out. Other methods that are slow then, such as the read of a huge range, still get their own line.
+//! While a disk is slow, every write is slow. So each method logs at most one line per period, with the number of
+//! suppressed lines. Other slow methods, such as the read of a huge range, still get their own line.
 
 use std::collections::BTreeMap;
 use std::iter::once;
@@ -12,12 +12,12 @@ use d_engine_common::text;
 use parking_lot::Mutex;
 use tracing::field::display;
 
-use super::methods::OTHERS;
+use super::methods::LONG_RUNNING;
 use crate::limits::SLOW_CALL_LOG_PAUSE;
-use crate::tls::Caller;
+use crate::tls::ConnectionInfo;
 
-/// The calls besides [`OTHERS`] that take long by design.
-const PATIENT: [&str; 13] = [
+/// The methods besides [`LONG_RUNNING`] that take long by design.
+const EXPECTED_SLOW: [&str; 13] = [
     "Cluster/ChangeMember",
     "Cluster/TransferLeadership",
     "etcdserverpb.Cluster/MemberAdd",
@@ -33,31 +33,31 @@ const PATIENT: [&str; 13] = [
     "v3lockpb.Lock/Lock",
 ];
 
-/// For each method, when its next line may be logged, and how many slow calls have been left out since the last line.
-type Turns = BTreeMap<&'static str, (Instant, u64)>;
+/// For each method, when it may next log a line, and how many slow requests were suppressed since its last line.
+type RateLimits = BTreeMap<&'static str, (Instant, u64)>;
 
-/// Shared by all nodes of a process, as the log is.
-static TURNS: Mutex<Turns> = Mutex::new(Turns::new());
+/// Shared by all nodes of a process, like the log itself.
+static RATE_LIMITS: Mutex<RateLimits> = Mutex::new(RateLimits::new());
 
-/// Calls of one method with the same result, each of which took [`SLOW_CALL`](crate::limits::SLOW_CALL) or longer.
+/// Requests to one method with the same result, each of which took [`SLOW_CALL`](crate::limits::SLOW_CALL) or longer.
 pub(super) struct SlowCalls {
     pub(super) method: &'static str,
     /// `Ok`, or the name of the error.
     pub(super) code: &'static str,
-    /// Until the answer began.
+    /// The time until the response began.
     pub(super) elapsed: Duration,
     pub(super) count: u64,
 }
 
 impl SlowCalls {
-    /// Writes the line, if it is the method's turn.
+    /// Logs a warning, unless the method is rate-limited.
     #[cold]
-    pub(super) fn tell(self, caller: Option<&Caller>) {
+    pub(super) fn log(self, caller: Option<&ConnectionInfo>) {
         let Self { method, code, elapsed, count } = self;
-        if OTHERS.contains(&method) || PATIENT.contains(&method) {
+        if LONG_RUNNING.contains(&method) || EXPECTED_SLOW.contains(&method) {
             return;
         }
-        let Some(left_out) = turn(&mut TURNS.lock(), method, count, Instant::now()) else { return };
+        let Some(left_out) = check_rate_limit(&mut RATE_LIMITS.lock(), method, count, Instant::now()) else { return };
         let from = caller.and_then(|caller| caller.address).map(display);
         let identity = caller.and_then(|caller| caller.identity.as_deref());
         // Some certificates have alternative names only.
@@ -68,15 +68,16 @@ impl SlowCalls {
     }
 }
 
-/// Counts `count` slow calls of a method. If a line may be logged now, returns how many other calls were left out.
-fn turn(turns: &mut Turns, method: &'static str, count: u64, now: Instant) -> Option<u64> {
-    let (next, left_out) = turns.entry(method).or_insert((now, 0));
+/// Counts `count` slow requests to a method. If a line may be logged now, returns how many other requests were
+/// suppressed.
+fn check_rate_limit(rate_limits: &mut RateLimits, method: &'static str, count: u64, now: Instant) -> Option<u64> {
+    let (next, left_out) = rate_limits.entry(method).or_insert((now, 0));
     *left_out += count;
     if now < *next {
         return None;
     }
     *next = now + SLOW_CALL_LOG_PAUSE;
-    // All but the one that the line is about.
+    // The logged request itself is not suppressed.
     Some(mem::take(left_out).saturating_sub(1))
 }
 
@@ -87,16 +88,16 @@ mod tests {
 
     #[test]
     fn a_slow_disk_does_not_flood_the_log_nor_hide_what_else_is_slow() {
-        let (mut turns, now) = (Turns::new(), Instant::now());
-        assert_eq!(turn(&mut turns, "Kv/Put", 3, now), Some(2));
-        assert_eq!(turn(&mut turns, "Kv/Put", 5, now), None);
-        assert_eq!(turn(&mut turns, "Kv/Range", 1, now), Some(0));
-        assert_eq!(turn(&mut turns, "Kv/Put", 1, now + SLOW_CALL_LOG_PAUSE), Some(5));
+        let (mut rate_limits, now) = (RateLimits::new(), Instant::now());
+        assert_eq!(check_rate_limit(&mut rate_limits, "Kv/Put", 3, now), Some(2));
+        assert_eq!(check_rate_limit(&mut rate_limits, "Kv/Put", 5, now), None);
+        assert_eq!(check_rate_limit(&mut rate_limits, "Kv/Range", 1, now), Some(0));
+        assert_eq!(check_rate_limit(&mut rate_limits, "Kv/Put", 1, now + SLOW_CALL_LOG_PAUSE), Some(5));
     }
 
     #[test]
     fn calls_that_wait_by_design_are_calls_that_there_are() {
-        for method in PATIENT {
+        for method in EXPECTED_SLOW {
             assert!(METHODS.contains(&method) || ETCD_METHODS.contains(&method), "{method}");
         }
     }

@@ -1,8 +1,8 @@
-//! `d_engine.v1.Watch`: many watches on one stream.
+//! `d_engine.v1.Watch`: multiplexes many watches on one stream.
 //!
-//! An answer is not encoded once per watch: it is a list of watch ids followed by bytes that they share. Watches of the
-//! same keys that have reached the same point are merged, if their client agrees: one cursor and one answer, so that
-//! thousands on one stream cost a few bytes each.
+//! An answer is not encoded once per watch: it is a list of watch IDs followed by bytes that they share. If the client
+//! allows it, watches on the same keys that have reached the same revision are merged into a group with one cursor and
+//! one answer, so that thousands of them cost a few bytes each.
 
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -21,53 +21,56 @@ use tonic::server::Grpc;
 use tonic::{Request, Response, Status, Streaming};
 use tower::service_fn;
 
-use super::error::{explain, status, to_status};
-use super::gate::Gate;
+use super::authenticator::Authenticator;
+use super::error::{status, to_status, with_details};
 use super::small_buffers::SmallBuffers;
 use crate::engine::{Engine, EngineError};
 use crate::limits::{CLIENT_MESSAGE_BYTES_MAX, WATCHES_PER_STREAM_MAX};
 use crate::watch::{Delivery, Lane, Update, Watch, WatchError};
 
-/// The ids of all watches of a stream fit, beside the largest event, in the 4 MiB that generated stubs accept.
+/// The IDs of all watches of a stream fit, beside the largest event, in the 4 MiB that generated stubs accept.
 const _: () = assert!(
     10 * WATCHES_PER_STREAM_MAX as u64 + 2 * protocol::REQUEST_BYTES_MAX + 4 * protocol::KEY_BYTES_MAX + 1024 < 4 << 20
 );
 
 /// Serves a stream of watches.
-pub(super) async fn serve(gate: &Gate, request: axum::extract::Request) -> http::Response<tonic::body::Body> {
+pub(super) async fn serve(
+    authenticator: &Authenticator,
+    request: axum::extract::Request,
+) -> http::Response<tonic::body::Body> {
     let watch = |request: Request<Streaming<v1::WatchRequest>>| {
-        let engine = gate.engine_for(&request);
-        future::ready(Events::new(engine, request.into_inner()).map(Response::new))
+        let engine = authenticator.engine_for(&request);
+        future::ready(WatchStream::new(engine, request.into_inner()).map(Response::new))
     };
     let mut grpc = Grpc::new(SmallBuffers(WatchCodec)).max_decoding_message_size(CLIENT_MESSAGE_BYTES_MAX);
     grpc.streaming(service_fn(watch), request).await
 }
 
-/// An answer as it is sent: a `WatchResponse` in two parts.
+/// An encoded `WatchResponse`, in two parts that are concatenated on the wire.
 struct Answer {
-    /// The ids of the watches that it is for.
-    names: Bytes,
-    /// Its `kind`.
+    /// The IDs of the watches that the response is for.
+    encoded_ids: Bytes,
+    /// The field `kind`, which many responses may share.
     body: Bytes,
 }
 
 impl Answer {
     fn new(watch_id: u64, kind: Kind) -> Self {
-        Self { names: names(&[watch_id]), body: body(kind) }
+        Self { encoded_ids: encode_ids(&[watch_id]), body: encode_body(kind) }
     }
 
-    fn refused(watch_id: u64, code: ErrorCode, message: String) -> Self {
+    fn ended_with(watch_id: u64, code: ErrorCode, message: String) -> Self {
         let detail = v1::ErrorDetail::of(code, Outcome::NotApplied);
         Self::new(watch_id, Kind::Ended(v1::WatchEnded { error: Some(detail), message }))
     }
 }
 
-fn names(watches: &[u64]) -> Bytes {
+fn encode_ids(watches: &[u64]) -> Bytes {
     let (watch_id, also) = watches.split_first().map_or((0, Vec::new()), |(first, rest)| (*first, rest.to_vec()));
     v1::WatchResponse { watch_id, also, kind: None }.encode_to_vec().into()
 }
 
-fn body(kind: Kind) -> Bytes {
+fn encode_body(kind: Kind) -> Bytes {
     v1::WatchResponse { kind: Some(kind), ..v1::WatchResponse::default() }.encode_to_vec().into()
 }
 
@@ -99,8 +102,8 @@ impl Encoder for WatchCodec {
 
     fn encode(&mut self, answer: Answer, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
         // An `EncodeBuf` grows as needed.
-        buffer.reserve(answer.names.len() + answer.body.len());
-        buffer.put_slice(&answer.names);
+        buffer.reserve(answer.encoded_ids.len() + answer.body.len());
+        buffer.put_slice(&answer.encoded_ids);
         buffer.put_slice(&answer.body);
         Ok(())
     }
@@ -118,32 +121,33 @@ impl Decoder for WatchCodec {
     }
 }
 
-/// The answers of one stream. Dropping it ends its watches.
-struct Events {
+/// The state of one gRPC stream, which yields its answers. Dropping it ends its watches.
+struct WatchStream {
     engine: Engine,
     requests: Streaming<v1::WatchRequest>,
     /// Whether the client may still send requests.
-    open: bool,
+    is_input_open: bool,
     /// The open watches, with the group that each belongs to.
-    ids: HashMap<u64, Arc<Mutex<Group>>>,
-    groups: SelectAll<Abortable<Sending>>,
-    /// The last answer of a group, held back until no other group is ready to join it.
-    held: Option<LastAnswer>,
-    /// Is sent before everything else.
+    ids: HashMap<u64, Arc<Mutex<WatchGroup>>>,
+    groups: SelectAll<Abortable<GroupAnswers>>,
+    /// The latest answer of a group, held back while another ready group might merge with it.
+    merge_candidate: Option<GroupAnswer>,
+    /// A queued answer, which is sent before any other.
     next: Option<Answer>,
+    /// Limits how many watches of this stream read the history on disk at once.
     lane: Lane,
-    /// Ready when this node can no longer serve any watch.
-    over: Pin<Box<dyn Future<Output = EngineError> + Send>>,
-    /// Ready when the caller may have lost the right to some of the watches.
+    /// Resolves when this node can no longer serve any watch.
+    terminated: Pin<Box<dyn Future<Output = EngineError> + Send>>,
+    /// Resolves when the caller may have lost the permission for some of the watches.
     permissions_changed: Pin<Box<dyn Future<Output = ()> + Send>>,
     ended: bool,
 }
 
-impl Events {
+impl WatchStream {
     fn new(engine: Engine, requests: Streaming<v1::WatchRequest>) -> Result<Self, Status> {
         let Some(hub) = engine.watches() else { return Err(to_status(WatchError::Disabled.into())) };
         let (stopped, stale, node) = (hub.stopped(), engine.until_stale(), engine.clone());
-        let over = Box::pin(async move {
+        let terminated = Box::pin(async move {
             tokio::select! {
                 () = stopped => EngineError::from(WatchError::Stopping),
                 () = stale => match node.consensus().leader() {
@@ -153,25 +157,37 @@ impl Events {
             }
         });
         let (ids, groups, lane) = (HashMap::new(), SelectAll::new(), Lane::default());
-        let (open, held, next, ended) = (true, None, None, false);
+        let (is_input_open, merge_candidate, next, ended) = (true, None, None, false);
         let permissions_changed = Box::pin(engine.permissions_changed());
-        Ok(Self { engine, requests, open, ids, groups, held, next, lane, over, permissions_changed, ended })
+        Ok(Self {
+            engine,
+            requests,
+            is_input_open,
+            ids,
+            groups,
+            merge_candidate,
+            next,
+            lane,
+            terminated,
+            permissions_changed,
+            ended,
+        })
     }
 
-    /// The answer to a request, if it has one.
+    /// Handles a request from the client, and returns its answer, if it has one.
     fn handle(&mut self, request: v1::WatchRequest) -> Option<Answer> {
         let id = request.watch_id;
-        // Any request with the id of an open watch ends that watch, even an invalid one.
+        // Any request with the ID of an open watch ends that watch, even an invalid request.
         let existing = self.ids.remove(&id);
         if let Some(group) = &existing {
-            group.lock().part(id);
+            group.lock().remove(id);
         }
         Some(match request.action {
             Some(Action::Create(_)) if existing.is_some() => {
                 let message = format!(
                     "watch {id} already exists on this stream and has now been cancelled: give each watch a unique id"
                 );
-                Answer::refused(id, ErrorCode::InvalidArgument, message)
+                Answer::ended_with(id, ErrorCode::InvalidArgument, message)
             }
             Some(Action::Create(create)) => match self.create(id, &create) {
                 Ok(created) => Answer::new(id, Kind::Created(created)),
@@ -179,9 +195,9 @@ impl Events {
             },
             Some(Action::Cancel(_)) => {
                 existing?;
-                Answer::refused(id, ErrorCode::Cancelled, "the watch was cancelled".to_owned())
+                Answer::ended_with(id, ErrorCode::Cancelled, "the watch was cancelled".to_owned())
             }
-            None => Answer::refused(id, ErrorCode::InvalidArgument, "action is missing".to_owned()),
+            None => Answer::ended_with(id, ErrorCode::InvalidArgument, "action is missing".to_owned()),
         })
     }
 
@@ -194,42 +210,44 @@ impl Events {
         let header = self.engine.header(watch.applied());
         let is_stale = !self.engine.consensus().is_fresh();
         let created = v1::WatchCreated { header, from_revision: watch.from().get(), is_stale };
-        let (over, registration) = AbortHandle::new_pair();
+        let (abort, registration) = AbortHandle::new_pair();
         let (range, shared) = (create.range.clone(), create.shared);
-        let group = Group { ids: vec![id], names: None, range, shared, watch, delivery: None, over };
+        let group = WatchGroup { ids: vec![id], encoded_ids: None, range, shared, watch, delivery: None, abort };
         let group = Arc::new(Mutex::new(group));
         self.ids.insert(id, Arc::clone(&group));
-        self.groups.push(Abortable::new(Sending(group), registration));
+        self.groups.push(Abortable::new(GroupAnswers(group), registration));
         Ok(created)
     }
 
-    /// The next answer of the watches. Those of one watch stay in their order.
+    /// Polls the groups for the next answer. The answers of each watch stay in order.
     fn next_answer(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Answer, Status>>> {
         loop {
             let last = match self.groups.poll_next_unpin(context) {
-                Poll::Ready(Some((group, Ok(body)))) => LastAnswer { group, body },
+                Poll::Ready(Some((group, Ok(body)))) => GroupAnswer { group, body },
                 Poll::Ready(Some((_, Err(WatchError::Stopping)))) => {
                     return self.end(to_status(WatchError::Stopping.into()));
                 }
                 Poll::Ready(Some((group, Err(error)))) => {
                     group.lock().ids.iter().for_each(|id| drop(self.ids.remove(id)));
-                    LastAnswer { group, body: body(ended(&error.into())) }
+                    GroupAnswer { group, body: encode_body(ended(&error.into())) }
                 }
-                // No other group is ready to join it.
-                Poll::Ready(None) | Poll::Pending if self.held.is_some() => {
-                    return Poll::Ready(self.held.take().map(|held| Ok(held.answer())));
+                // No other group is ready, so the candidate cannot be merged.
+                Poll::Ready(None) | Poll::Pending if self.merge_candidate.is_some() => {
+                    return Poll::Ready(self.merge_candidate.take().map(|candidate| Ok(candidate.answer())));
                 }
-                // Without watches there is only the client to wait for.
-                Poll::Ready(None) if self.open => return Poll::Pending,
+                // There are no watches, but the client may still create some.
+                Poll::Ready(None) if self.is_input_open => return Poll::Pending,
                 Poll::Ready(None) => return Poll::Ready(None),
                 Poll::Pending => return Poll::Pending,
             };
-            match self.held.take() {
-                Some(held) if held.may_join(&last) => self.held = Some(self.join(held, last)),
-                held => {
-                    self.held = Some(last);
-                    if let Some(held) = held {
-                        return Poll::Ready(Some(Ok(held.answer())));
+            match self.merge_candidate.take() {
+                Some(candidate) if candidate.can_merge(&last) => {
+                    self.merge_candidate = Some(self.merge(candidate, last))
+                }
+                candidate => {
+                    self.merge_candidate = Some(last);
+                    if let Some(candidate) = candidate {
+                        return Poll::Ready(Some(Ok(candidate.answer())));
                     }
                 }
             }
@@ -237,33 +255,33 @@ impl Events {
     }
 
     /// Merges two groups whose last answers were the same.
-    fn join(&mut self, one: LastAnswer, other: LastAnswer) -> LastAnswer {
+    fn merge(&mut self, one: GroupAnswer, other: GroupAnswer) -> GroupAnswer {
         let larger = one.group.lock().ids.len() >= other.group.lock().ids.len();
-        let (stays, joins) = if larger { (one, other) } else { (other, one) };
+        let (target, source) = if larger { (one, other) } else { (other, one) };
         {
-            let (mut group, mut joining) = (stays.group.lock(), joins.group.lock());
-            for id in &joining.ids {
-                self.ids.insert(*id, Arc::clone(&stays.group));
+            let (mut group, mut merged) = (target.group.lock(), source.group.lock());
+            for id in &merged.ids {
+                self.ids.insert(*id, Arc::clone(&target.group));
             }
-            group.ids.append(&mut joining.ids);
-            group.names = None;
-            group.watch.join(&mut joining.watch);
-            joining.over.abort();
+            group.ids.append(&mut merged.ids);
+            group.encoded_ids = None;
+            group.watch.join(&mut merged.watch);
+            merged.abort.abort();
         }
-        stays
+        target
     }
 
-    /// Ends a watch to which the caller has lost the right, if there is one, and returns the answer that says so.
-    fn end_unpermitted(&mut self) -> Option<Answer> {
+    /// Ends one group for which the caller has lost the permission, if there is any, and returns its final answer.
+    fn cancel_unauthorized(&mut self) -> Option<Answer> {
         let (group, error) = self.ids.values().find_map(|group| {
-            let refused = self.engine.permit_watch(group.lock().range.as_ref());
-            refused.err().map(|error| (Arc::clone(group), error))
+            let rejected = self.engine.permit_watch(group.lock().range.as_ref());
+            rejected.err().map(|error| (Arc::clone(group), error))
         })?;
         let mut group = group.lock();
         let ids = std::mem::take(&mut group.ids);
         ids.iter().for_each(|id| drop(self.ids.remove(id)));
-        group.over.abort();
-        Some(Answer { names: names(&ids), body: body(ended(&error)) })
+        group.abort.abort();
+        Some(Answer { encoded_ids: encode_ids(&ids), body: encode_body(ended(&error)) })
     }
 
     fn end(&mut self, status: Status) -> Poll<Option<Result<Answer, Status>>> {
@@ -272,7 +290,7 @@ impl Events {
     }
 }
 
-impl Stream for Events {
+impl Stream for WatchStream {
     type Item = Result<Answer, Status>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -280,17 +298,17 @@ impl Stream for Events {
         if this.ended {
             return Poll::Ready(None);
         }
-        if let Poll::Ready(error) = this.over.as_mut().poll(context) {
+        if let Poll::Ready(error) = this.terminated.as_mut().poll(context) {
             return this.end(to_status(error));
         }
         if let Some(answer) = this.next.take() {
             return Poll::Ready(Some(Ok(answer)));
         }
         if this.permissions_changed.as_mut().poll(context).is_ready() {
-            // Before the check, so that no change during it is missed.
+            // Subscribes before the check, so that no change during the check is missed.
             let changed_again = this.engine.permissions_changed();
-            match this.end_unpermitted() {
-                // There may be more.
+            match this.cancel_unauthorized() {
+                // Checks again at the next poll, because other groups may be affected too.
                 Some(answer) => {
                     this.permissions_changed = Box::pin(future::ready(()));
                     return Poll::Ready(Some(Ok(answer)));
@@ -301,11 +319,11 @@ impl Stream for Events {
                 }
             }
         }
-        while this.open {
+        while this.is_input_open {
             match this.requests.poll_next_unpin(context) {
                 Poll::Ready(Some(Ok(request))) => {
-                    // The answer held back may be for the same watch, and goes first.
-                    let before = this.held.take().map(LastAnswer::answer);
+                    // The held-back answer may be for the same watch, so it is sent first.
+                    let before = this.merge_candidate.take().map(GroupAnswer::answer);
                     let answer = this.handle(request);
                     if before.is_some() {
                         this.next = answer;
@@ -315,11 +333,11 @@ impl Stream for Events {
                         return Poll::Ready(answer.map(Ok));
                     }
                 }
-                Poll::Ready(Some(Err(refusal))) => {
-                    let detailed = DetailedStatus::from_status(&refusal).is_some();
-                    return this.end(if detailed { refusal } else { explain(&refusal) });
+                Poll::Ready(Some(Err(rejection))) => {
+                    let detailed = DetailedStatus::from_status(&rejection).is_some();
+                    return this.end(if detailed { rejection } else { with_details(&rejection) });
                 }
-                Poll::Ready(None) => this.open = false,
+                Poll::Ready(None) => this.is_input_open = false,
                 Poll::Pending => break,
             }
         }
@@ -328,58 +346,59 @@ impl Stream for Events {
 }
 
 /// One watch, or several that were merged.
-struct Group {
+struct WatchGroup {
     ids: Vec<u64>,
-    /// `ids` as they are sent, once they have been encoded.
-    names: Option<Bytes>,
+    /// The cached encoding of `ids`.
+    encoded_ids: Option<Bytes>,
     /// The keys that are watched.
     range: Option<v1::KeyRange>,
-    /// Whether its answers may be for several watches.
+    /// Whether the client allows one answer to address several watches.
     shared: bool,
-    /// Stands for all of them.
+    /// The single watch that serves the whole group.
     watch: Watch,
-    /// A delivery, and how far it has been sent.
+    /// The batch of events that is being sent, and the position in it.
     delivery: Option<(Arc<Delivery>, usize)>,
     /// Removes the group from its stream.
-    over: AbortHandle,
+    abort: AbortHandle,
 }
 
-impl Group {
-    /// Ends one of its watches.
-    fn part(&mut self, id: u64) {
+impl WatchGroup {
+    /// Ends one watch of the group, and the group with its last watch.
+    fn remove(&mut self, id: u64) {
         self.ids.retain(|other| *other != id);
-        self.names = None;
+        self.encoded_ids = None;
         self.watch.part();
         if self.ids.is_empty() {
-            self.over.abort();
+            self.abort.abort();
         }
     }
 }
 
-/// The last answer of a group.
-struct LastAnswer {
-    group: Arc<Mutex<Group>>,
+/// An answer that a group has produced, before its watch IDs are added.
+struct GroupAnswer {
+    group: Arc<Mutex<WatchGroup>>,
     body: Bytes,
 }
 
-impl LastAnswer {
-    /// Whether the last answer of both groups is the very same frame, so that the next one will be, too.
-    fn may_join(&self, other: &Self) -> bool {
+impl GroupAnswer {
+    /// Whether both groups allow sharing and have produced the same frame in memory, so that their next frames will be
+    /// the same, too.
+    fn can_merge(&self, other: &Self) -> bool {
         std::ptr::eq(self.body.as_ref(), other.body.as_ref()) && self.group.lock().shared && other.group.lock().shared
     }
 
     fn answer(self) -> Answer {
         let mut group = self.group.lock();
-        let Group { ids, names: known, .. } = &mut *group;
-        Answer { names: known.get_or_insert_with(|| names(ids)).clone(), body: self.body }
+        let WatchGroup { ids, encoded_ids: cached, .. } = &mut *group;
+        Answer { encoded_ids: cached.get_or_insert_with(|| encode_ids(ids)).clone(), body: self.body }
     }
 }
 
-/// A group as a stream of its answers. Only [`Events`] locks groups, so nobody ever waits for a lock.
-struct Sending(Arc<Mutex<Group>>);
+/// A group as a stream of its answers. Only [`WatchStream`] locks groups, so the lock is uncontended.
+struct GroupAnswers(Arc<Mutex<WatchGroup>>);
 
-impl Stream for Sending {
-    type Item = (Arc<Mutex<Group>>, Result<Bytes, WatchError>);
+impl Stream for GroupAnswers {
+    type Item = (Arc<Mutex<WatchGroup>>, Result<Bytes, WatchError>);
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let mut group = self.0.lock();
@@ -394,7 +413,7 @@ impl Stream for Sending {
             match std::task::ready!(group.watch.poll_next(context)) {
                 Some(Ok(Update::Events(delivery))) => group.delivery = Some((delivery, 0)),
                 Some(Ok(Update::Bookmark(revision))) => {
-                    break Ok(body(Kind::Bookmark(v1::WatchBookmark { revision: revision.get() })));
+                    break Ok(encode_body(Kind::Bookmark(v1::WatchBookmark { revision: revision.get() })));
                 }
                 Some(Err(error)) => break Err(error),
                 None => return Poll::Ready(None),

@@ -1,5 +1,6 @@
-//! What callers may do, by the names in their certificates: a file with a table for each name, reloaded when it
-//! changes. It is reloaded apart from the certificates, so that a mistake in it does not hold up a new certificate.
+//! Authorization by the names in client certificates. `tls.access_file` has a TOML table of permissions for each name,
+//! and is reloaded when it changes. It is reloaded separately from the certificates, so that an error in it does not
+//! block a new certificate.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,7 +13,8 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::sync::watch;
 
-use super::identity::{Caller, Identity};
+use super::connection::ConnectionInfo;
+use super::identity::Identity;
 use super::material::TlsError;
 use crate::config::{TlsConfig, parse_toml};
 use crate::metrics::Metrics;
@@ -21,31 +23,31 @@ use crate::state_machine::kv::{KeyPermission, Keys, Requirement};
 /// The file that `tls.access_file` names.
 pub(crate) struct AccessFile {
     path: PathBuf,
-    in_force: ArcSwap<Tables>,
+    current: ArcSwap<Acl>,
     /// Tells open watches to check their permissions again.
     changes: watch::Sender<()>,
-    /// What was last logged to be wrong with the file; `None`: it is valid.
-    failure: Mutex<Option<String>>,
+    /// The last reload error that was logged; `None`: the file is valid.
+    last_error: Mutex<Option<String>>,
 }
 
-/// The table of each name that a certificate may contain.
-type Tables = BTreeMap<String, Table>;
+/// The access control list: the permissions of each name that a certificate may contain.
+type Acl = BTreeMap<String, AclEntry>;
 
-/// What a name allows: access to keys with these prefixes, or everything.
+/// The permissions of one name: access to keys with these prefixes, or to everything.
 #[derive(Debug, Default, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, default, expecting = "a table with `read`, `write` or `admin`")]
-struct Table {
+struct AclEntry {
     read: Vec<String>,
-    /// These may be read as well.
+    /// Write access includes read access.
     write: Vec<String>,
     admin: bool,
 }
 
-/// Why a request is refused, for its caller.
+/// The reason for a denial, which is returned to the caller.
 #[derive(Debug)]
 pub(crate) struct Forbidden(pub(crate) String);
 
-/// What a caller may do, by the tables in force at the moment of each check.
+/// One caller's permissions. Each check uses the current version of the file.
 #[derive(Clone)]
 pub(crate) struct Permissions {
     file: Arc<AccessFile>,
@@ -56,90 +58,90 @@ impl AccessFile {
     /// Reads the file, if the configuration names one.
     pub(crate) fn load(config: &TlsConfig) -> Result<Option<Arc<Self>>, TlsError> {
         let Some(path) = config.access_file.clone() else { return Ok(None) };
-        let in_force = ArcSwap::from_pointee(read(&path)?);
-        Ok(Some(Arc::new(Self { path, in_force, changes: watch::Sender::new(()), failure: Mutex::default() })))
+        let current = ArcSwap::from_pointee(read(&path)?);
+        Ok(Some(Arc::new(Self { path, current, changes: watch::Sender::new(()), last_error: Mutex::default() })))
     }
 
-    /// Has the next [`reload`](Self::reload) log what is wrong, even if that was logged before.
-    pub(super) fn forget_failure(&self) {
-        *self.failure.lock() = None;
+    /// Makes the next [`reload`](Self::reload) log its error, even if the same error was logged before.
+    pub(super) fn reset_logged_failure(&self) {
+        *self.last_error.lock() = None;
     }
 
     /// Reloads the file if it has changed. An invalid file changes nothing, and is logged once.
     pub(super) fn reload(&self, metrics: &Metrics) {
-        let mut last_failure = self.failure.lock();
+        let mut last_failure = self.last_error.lock();
         let read = read(&self.path);
         metrics.tls_reload_failing("access_file", read.is_err());
         match read {
-            Ok(tables) => {
+            Ok(acl) => {
                 *last_failure = None;
-                if tables != **self.in_force.load() {
-                    self.in_force.store(Arc::new(tables));
+                if acl != **self.current.load() {
+                    self.current.store(Arc::new(acl));
                     self.changes.send_replace(());
                     metrics.tls_reloaded();
                     tracing::info!("reloaded tls.access_file");
                 }
             }
             Err(error) => {
-                let failure = Some(error.to_string());
-                if *last_failure != failure {
+                let last_error = Some(error.to_string());
+                if *last_failure != last_error {
                     tracing::warn!(%error, "cannot reload tls.access_file; the previous permissions stay in use");
                     metrics.tls_reload_failed();
-                    *last_failure = failure;
+                    *last_failure = last_error;
                 }
             }
         }
     }
 }
 
-fn read(path: &Path) -> Result<Tables, TlsError> {
-    let unfit = |problem: String, remedy: &'static str| TlsError {
+fn read(path: &Path) -> Result<Acl, TlsError> {
+    let invalid = |problem: String, remedy: &'static str| TlsError {
         key: "tls.access_file",
         path: path.to_owned(),
         problem,
         remedy,
     };
     let readable = "name a TOML file that this user can read";
-    let bytes = std::fs::read(path).map_err(|error| unfit(format!("cannot be read: {error}"), readable))?;
-    let content = text::decode(&bytes).map_err(|error| unfit(error.to_string(), readable))?;
+    let bytes = std::fs::read(path).map_err(|error| invalid(format!("cannot be read: {error}"), readable))?;
+    let content = text::decode(&bytes).map_err(|error| invalid(error.to_string(), readable))?;
     let remedy = "write a table for each name, such as [\"app.example.org\"], with the prefixes of keys that it may \
                   read = [\"shared/\"] and write = [\"app/\"], or with admin = true";
-    let tables: Tables = parse_toml(&content).map_err(|(line, problem)| {
+    let acl: Acl = parse_toml(&content).map_err(|(line, problem)| {
         let line = line.map_or_else(String::new, |line| format!("line {line}: "));
-        unfit(format!("{line}{problem}"), remedy)
+        invalid(format!("{line}{problem}"), remedy)
     })?;
-    // A file that is written in place is empty for a moment, and nobody would be let in.
-    if tables.is_empty() { Err(unfit("the file contains no table".to_owned(), remedy)) } else { Ok(tables) }
+    // A file that is rewritten in place is empty for a moment, and would deny every client.
+    if acl.is_empty() { Err(invalid("the file contains no table".to_owned(), remedy)) } else { Ok(acl) }
 }
 
-impl Table {
+impl AclEntry {
     fn allows(&self, need: Requirement<'_>) -> bool {
-        let covers = |prefixes: &[String], keys: Keys<'_>| prefixes.iter().any(|prefix| begin_with(keys, prefix));
+        let covers = |prefixes: &[String], keys: Keys<'_>| prefixes.iter().any(|prefix| is_within_prefix(keys, prefix));
         self.admin
             || match need {
                 Requirement::Authenticated => true,
                 Requirement::Keys(KeyPermission::Read, keys) => covers(&self.read, keys) || covers(&self.write, keys),
                 Requirement::Keys(KeyPermission::Write, keys) => covers(&self.write, keys),
-                // Whoever asks has to name its keys.
+                // The engine checks a lease operation separately, by the keys that are attached to the lease.
                 Requirement::Lease(..) | Requirement::Admin => false,
             }
     }
 }
 
 /// Whether all of these keys begin with the prefix.
-fn begin_with(keys: Keys<'_>, prefix: &str) -> bool {
+fn is_within_prefix(keys: Keys<'_>, prefix: &str) -> bool {
     let prefix = prefix.as_bytes();
     match keys {
         Keys::One(key) => key.starts_with(prefix),
         Keys::Range(v1::KeyRange { start, end }) => {
-            let ends_in_time = end.starts_with(prefix) || is_next(end, prefix);
-            prefix.is_empty() || (start.starts_with(prefix) && ends_in_time)
+            let ends_within = end.starts_with(prefix) || is_prefix_end(end, prefix);
+            prefix.is_empty() || (start.starts_with(prefix) && ends_within)
         }
     }
 }
 
 /// Whether `end` is the first key after those with the prefix. A prefix is text, so its last byte is never 0xFF.
-fn is_next(end: &[u8], prefix: &[u8]) -> bool {
+fn is_prefix_end(end: &[u8], prefix: &[u8]) -> bool {
     match (end.split_last(), prefix.split_last()) {
         (Some((end, before_end)), Some((last, before_last))) => {
             before_end == before_last && last.checked_add(1) == Some(*end)
@@ -149,21 +151,21 @@ fn is_next(end: &[u8], prefix: &[u8]) -> bool {
 }
 
 impl Permissions {
-    pub(crate) fn new(file: Arc<AccessFile>, caller: Option<&Caller>) -> Self {
+    pub(crate) fn new(file: Arc<AccessFile>, caller: Option<&ConnectionInfo>) -> Self {
         Self { file, identity: caller.and_then(|caller| caller.identity.clone()) }
     }
 
-    /// Reports each change of the tables after this call.
+    /// Subscribes to changes of the file after this call.
     pub(crate) fn changes(&self) -> watch::Receiver<()> {
         self.file.changes.subscribe()
     }
 
-    /// Whether one of the caller's names allows it. Members may do everything.
+    /// Whether any name in the caller's certificate has the permission. Peers have every permission.
     pub(crate) fn allow(&self, need: Requirement<'_>) -> bool {
         let Some(identity) = self.identity.as_deref() else { return false };
-        let tables = self.file.in_force.load();
+        let acl = self.file.current.load();
         let mut names = identity.common_name.iter().chain(&identity.names);
-        identity.is_member || names.any(|name| tables.get(name).is_some_and(|table| table.allows(need)))
+        identity.is_member || names.any(|name| acl.get(name).is_some_and(|entry| entry.allows(need)))
     }
 
     pub(crate) fn check(&self, need: Requirement<'_>) -> Result<(), Forbidden> {
@@ -193,7 +195,7 @@ impl Permissions {
 mod tests {
     use super::*;
 
-    /// What a file with this text lets the holder of a certificate do.
+    /// The permissions that a file with this text grants to the holder of a certificate.
     fn permissions(text: &str, common_name: &str, names: &[&str]) -> Result<Permissions, TlsError> {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("access.toml");
@@ -247,9 +249,9 @@ mod tests {
         ] {
             assert_eq!(team.allow(Requirement::Keys(right, Keys::One(key.as_bytes()))), is_allowed, "{key}");
         }
-        let refusal = team.check(Requirement::Keys(KeyPermission::Write, Keys::One(b"shared/a"))).unwrap_err().0;
+        let rejection = team.check(Requirement::Keys(KeyPermission::Write, Keys::One(b"shared/a"))).unwrap_err().0;
         for word in ["CN=team", "app.example.org", "\"shared/a\"", "write", "tls.access_file"] {
-            assert!(refusal.contains(word), "{word} is missing in: {refusal}");
+            assert!(rejection.contains(word), "{word} is missing in: {rejection}");
         }
         assert!(team.allow(Requirement::Authenticated) && !team.allow(Requirement::Admin));
         assert!(permissions(text, "operator", &[]).unwrap().allow(Requirement::Admin));
@@ -264,11 +266,11 @@ mod tests {
             ("[team]\n\nreads = [\"a\"]", ["line 3", "`reads`", "`read`"]),
             ("[team]\nread = \"a\"", ["line 2", "a sequence", "read = [\"shared/\"]"]),
             ("team = true", ["line 1", "a table with", "admin = true"]),
-            ("# nobody\n", ["tls.access_file", "access.toml", "no table"]),
+            ("# empty\n", ["tls.access_file", "access.toml", "no table"]),
         ] {
-            let refusal = permissions(text, "team", &[]).err().unwrap().to_string();
+            let rejection = permissions(text, "team", &[]).err().unwrap().to_string();
             for word in words {
-                assert!(refusal.contains(word), "{word} is missing in: {refusal}");
+                assert!(rejection.contains(word), "{word} is missing in: {rejection}");
             }
         }
     }

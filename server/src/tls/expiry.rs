@@ -1,4 +1,4 @@
-//! When a certificate stops working: at its own expiry, or at that of a CA on its path to a root.
+//! The effective expiry of a certificate: its own, or the earlier expiry of a CA on its path to a root.
 
 use d_engine_common::text;
 use rustls::pki_types::CertificateDer;
@@ -9,7 +9,7 @@ use x509_cert::time::Time;
 
 use super::provider::PROVIDER;
 
-/// The end of a certificate's use.
+/// The time at which a certificate stops being accepted.
 #[derive(Clone, Debug)]
 pub(super) struct Expiry {
     pub(super) time: Time,
@@ -18,8 +18,8 @@ pub(super) struct Expiry {
 }
 
 impl Expiry {
-    /// The expiry of the first certificate in `chain`. Its issuers may be in `chain` or in `ca_files`, all in PEM. Other
-    /// certificates there do not count, such as the old CA during a rotation.
+    /// The expiry of the first certificate in `chain`. Its issuers may be in `chain` or in `ca_files`, all in PEM.
+    /// Other certificates there do not count, such as the old CA during a rotation.
     pub(super) fn of<'a>(chain: &'a [u8], ca_files: impl IntoIterator<Item = &'a [u8]>) -> Option<Self> {
         let pems = std::iter::once(chain).chain(ca_files).flat_map(|pem| CertificateDer::pem_slice_iter(pem).flatten());
         let mut certificates = pems.map(|der| Certificate::from_der(&der).ok());
@@ -32,8 +32,8 @@ impl Expiry {
         self.time.to_unix_duration().as_secs()
     }
 
-    /// A CA that was renewed or cross-signed has several certificates, of which a verifier needs only one. Each of the
-    /// `unused` ones is followed once, so a cycle ends.
+    /// A renewed or cross-signed CA has several certificates, of which a verifier needs only one, so the longest-lived
+    /// path counts. A path uses each of the `unused` certificates at most once, so cycles terminate.
     fn of_best_path(certificate: &Certificate, unused: &mut Vec<Certificate>) -> Self {
         let own = Self { time: certificate.tbs_certificate.validity.not_after, ca: None };
         if has_issued(certificate, certificate) {
@@ -48,7 +48,8 @@ impl Expiry {
     }
 }
 
-/// Checks the signature too, because a new CA often has the name of the old one.
+/// Whether `issuer` has issued `certificate`. Checks the signature too, because a new CA often has the name of the old
+/// one.
 fn has_issued(issuer: &Certificate, certificate: &Certificate) -> bool {
     let key = issuer.tbs_certificate.subject_public_key_info.subject_public_key.raw_bytes();
     let is_signed = |message: Vec<u8>| {

@@ -1,13 +1,8 @@
-//! Who a caller is, by the certificate it showed.
+//! The identity of a client or peer: the names in the certificate that it presented.
 
-use std::any::Any;
 use std::fmt;
-use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use rustls::pki_types::CertificateDer;
-use tokio::sync::Semaphore;
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
 use x509_cert::der::asn1::ObjectIdentifier;
@@ -16,81 +11,7 @@ use x509_cert::ext::pkix::name::GeneralName;
 
 const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
 
-/// The other end of a connection; found in the extensions of every request on it.
-#[derive(Clone, Debug)]
-pub(crate) struct Caller {
-    /// Its address.
-    pub(crate) address: Option<SocketAddr>,
-    /// Whether the connection has TLS.
-    pub(crate) speaks_tls: bool,
-    /// What its certificate says. `None` without TLS, or without a certificate.
-    pub(crate) identity: Option<Arc<Identity>>,
-    /// On a connection beyond the limit, which is for members only: whether a member has made a call on it.
-    pub(crate) member_called: Option<Arc<AtomicBool>>,
-    /// What it has sent and received on this connection.
-    pub(crate) traffic: Arc<Traffic>,
-}
-
-/// Requests that a busy connection may start in one pass of the scheduler.
-const STARTS_PER_PASS: usize = 16;
-
-/// The load of one connection: what it is causing now, and its counters for `d-engine top`.
-#[derive(Debug)]
-pub(crate) struct Traffic {
-    /// Requests whose response has not begun.
-    pub(crate) in_progress: AtomicUsize,
-    /// The announced bytes of the large unary requests that are still arriving.
-    pub(crate) arriving_bytes: AtomicUsize,
-    /// Has [`STARTS_PER_PASS`] permits.
-    pub(crate) starts: Semaphore,
-    /// Whether `d-engine top` knows the connection.
-    pub(crate) is_registered: AtomicBool,
-    /// Whether small writes are held, to be sent together.
-    pub(crate) is_corked: AtomicBool,
-    /// The sender of the latest request that had credentials, in the engine's type.
-    pub(crate) sender: parking_lot::Mutex<Option<Arc<dyn Any + Send + Sync>>>,
-    requests: AtomicU64,
-    received_bytes: AtomicU64,
-    sent_bytes: AtomicU64,
-}
-
-impl Default for Traffic {
-    fn default() -> Self {
-        let (requests, received_bytes, sent_bytes) = Default::default();
-        Self {
-            in_progress: AtomicUsize::new(0),
-            arriving_bytes: AtomicUsize::new(0),
-            starts: Semaphore::new(STARTS_PER_PASS),
-            is_corked: AtomicBool::new(false),
-            is_registered: AtomicBool::new(false),
-            sender: parking_lot::Mutex::default(),
-            requests,
-            received_bytes,
-            sent_bytes,
-        }
-    }
-}
-
-impl Traffic {
-    pub(crate) fn count_requests(&self, count: u64) {
-        self.requests.fetch_add(count, Ordering::Relaxed);
-    }
-
-    pub(crate) fn count_received(&self, bytes: usize) {
-        self.received_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-    }
-
-    pub(crate) fn count_sent(&self, bytes: usize) {
-        self.sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-    }
-
-    /// Requests, bytes received and bytes sent.
-    pub(crate) fn read(&self) -> [u64; 3] {
-        [&self.requests, &self.received_bytes, &self.sent_bytes].map(|counter| counter.load(Ordering::Relaxed))
-    }
-}
-
-/// What a verified certificate says of its holder.
+/// The names in a verified certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Identity {
     /// The subject, as RFC 4514 writes it: `CN=reader,O=example`.
@@ -99,13 +20,13 @@ pub(crate) struct Identity {
     pub(crate) common_name: Option<String>,
     /// The DNS names and URIs among the subject's alternative names.
     pub(crate) names: Vec<String>,
-    /// Whether it is a member of this cluster: the certificate comes from `tls.peer_ca_file` and carries
+    /// Whether the holder is a member of this cluster: the certificate is issued by `tls.peer_ca_file` and contains
     /// `tls.peer_name`, or a separate peer port has accepted it.
     pub(crate) is_member: bool,
 }
 
 impl Identity {
-    /// Reads a certificate, without verifying it. `None` if it cannot be read.
+    /// Parses a certificate without verifying it. `None` if it is malformed.
     pub(super) fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         let certificate = Certificate::from_der(certificate).ok()?.tbs_certificate;
         let alternative = certificate.get::<SubjectAltName>().ok()?.map(|(_, SubjectAltName(names))| names);
@@ -120,8 +41,8 @@ impl Identity {
         Some(Self { subject, common_name, names: names.collect(), is_member: false })
     }
 
-    /// Whether `name` itself is among its names: a wildcard does not match.
-    pub(super) fn carries(&self, name: &str) -> bool {
+    /// Whether the alternative names contain exactly `name`. Wildcards do not match.
+    pub(super) fn has_name(&self, name: &str) -> bool {
         self.names.iter().any(|own| own.eq_ignore_ascii_case(name))
     }
 }

@@ -17,18 +17,24 @@ use super::{PortsTls, Tls};
 use crate::config::RaftNodeConfig;
 
 /// The certificates that a running node has in use.
-pub(crate) struct OwnCertificates(Vec<(Port, Arc<Tls>)>);
+pub(crate) struct OwnCertificates(Vec<(CertificateRequirements, Arc<Tls>)>);
 
 impl OwnCertificates {
     pub(crate) fn new(config: &RaftNodeConfig, tls: &PortsTls) -> Self {
-        let port = |tls: &Tls| if tls.rules.peer_port.is_some() { Port::peers(config) } else { Port::clients(config) };
+        let port = |tls: &Tls| {
+            if tls.rules.peer_port.is_some() {
+                CertificateRequirements::peers(config)
+            } else {
+                CertificateRequirements::clients(config)
+            }
+        };
         Self(tls.distinct().map(|tls| (port(tls), Arc::clone(tls))).collect())
     }
 
     /// Describes the first certificate that has expired.
     pub(crate) fn expired(&self) -> Option<String> {
-        self.0.iter().find_map(|(Port { key, callers, .. }, tls)| {
-            let (expiry, other_key) = &tls.in_force.load().expiry;
+        self.0.iter().find_map(|(CertificateRequirements { key, callers, .. }, tls)| {
+            let (expiry, other_key) = &tls.current.load().expiry;
             let (key, time) = (other_key.unwrap_or(key), expiry.time);
             (expiry.seconds() < UnixTime::now().as_secs()).then(|| match &expiry.ca {
                 None => format!("the certificate from {key} expired at {time}, so {callers} cannot connect: renew it"),
@@ -42,13 +48,16 @@ impl OwnCertificates {
 
     /// Describes the certificates that lack a host which the node advertises.
     pub(crate) fn missing_hosts(&self) -> Option<String> {
-        let found = self.0.iter().filter_map(|(port, tls)| port.check(&tls.in_force.load().contents.certificate));
+        let found = self.0.iter().filter_map(|(port, tls)| port.check(&tls.current.load().contents.certificate));
         found.reduce(|first, second| format!("{first}; {second}"))
     }
 
     /// As [`missing_hosts`](Self::missing_hosts), for the files of a node that is not running. Blocks.
     pub(crate) fn check_files(config: &RaftNodeConfig) -> Vec<String> {
-        let ports = [(Port::clients(config), &config.tls.cert_file), (Port::peers(config), &config.peer.cert_file)];
+        let ports = [
+            (CertificateRequirements::clients(config), &config.tls.cert_file),
+            (CertificateRequirements::peers(config), &config.peer.cert_file),
+        ];
         let warnings = ports.into_iter().filter_map(|(port, path)| {
             // A pipe cannot be read a second time.
             let path = path.as_ref().filter(|path| path.is_file())?;
@@ -58,15 +67,15 @@ impl OwnCertificates {
     }
 }
 
-/// What the certificate of a port has to be valid for.
-struct Port {
+/// The hosts for which a port's certificate must be valid.
+struct CertificateRequirements {
     /// The setting that names the certificate.
     key: &'static str,
     callers: &'static str,
     hosts: BTreeSet<String>,
 }
 
-impl Port {
+impl CertificateRequirements {
     fn clients(config: &RaftNodeConfig) -> Self {
         let urls = config.member.client_urls.iter().filter_map(|url| url.strip_prefix("https://"));
         let addresses = urls.chain(config.cluster.advertise_address.as_deref());

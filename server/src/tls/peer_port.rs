@@ -1,10 +1,10 @@
-//! Who counts as a peer on a separate peer port.
+//! Peer authentication on a separate peer port.
 //!
-//! There, members have no common name in their certificates. As in etcd, each has a certificate for its own host, often
-//! from the CA that also issues the certificates of clients. So the CA alone does not make a peer:
+//! On such a port, the members' certificates share no name. As in etcd, each member has a certificate for its own host,
+//! often from the CA that also issues client certificates. So the CA alone does not prove that a caller is a peer:
 //!
-//! - The certificate must also be valid for a server, as that of every member is. Those of clients usually are not.
-//!   This cannot be required if members connect with a separate client certificate.
+//! - The certificate must also be valid for a server, as every member's is. Client certificates usually are not. This
+//!   cannot be required if members connect with a separate client certificate.
 //! - It must have one of the allowed names, if any are configured.
 //! - It must be valid for a host in `cluster.initial_cluster`, or for the host that it connects from.
 
@@ -24,13 +24,13 @@ use rustls::server::ParsedCertificate;
 use super::identity::Identity;
 use crate::config::RaftNodeConfig;
 
-/// DNS names of one certificate that are resolved to find the address that it connects from.
+/// The most DNS names of one certificate that are resolved to match the connection's source address.
 const LOOKUPS_MAX: usize = 32;
 
 /// Returns the `host:port` of each member that this node last reached at an IP address.
-pub(crate) type MembersAt = Box<dyn Fn(IpAddr) -> Vec<String> + Send + Sync>;
+pub(crate) type MembersByIp = Box<dyn Fn(IpAddr) -> Vec<String> + Send + Sync>;
 
-/// What a certificate must satisfy besides coming from `peer.ca_file`.
+/// The requirements for a peer certificate, besides being issued by `peer.ca_file`.
 #[derive(Clone, Debug)]
 pub(super) struct PeerRules {
     allowed_common_names: Vec<String>,
@@ -53,7 +53,7 @@ impl PeerRules {
         }
     }
 
-    /// Checks a certificate with its intermediates. An error says what it lacks.
+    /// Checks a certificate with its intermediates. The error names the violated rule.
     pub(super) fn check(
         &self,
         chain: &[CertificateDer<'_>],
@@ -82,19 +82,20 @@ impl PeerRules {
         Ok(())
     }
 
-    /// Checks that a certificate belongs where it connects from. Asks DNS only if nothing else shows that.
+    /// Checks that a certificate is valid for the connection's source address or for an initial member. Uses DNS only
+    /// as a last resort.
     pub(super) async fn check_source(
         &self,
         leaf: &CertificateDer<'_>,
         from: Option<SocketAddr>,
-        members_at: Option<&MembersAt>,
+        members_by_ip: Option<&MembersByIp>,
     ) -> Result<(), String> {
         let Some(member_hosts) = &self.member_hosts else { return Ok(()) };
         let source = from.map(|from| from.ip().to_canonical()).ok_or("the address of the connection is not known")?;
         if is_valid_for(leaf, &source.to_string()) || member_hosts.iter().any(|host| is_valid_for(leaf, host)) {
             return Ok(());
         }
-        let last_seen_there = members_at.map(|members_at| members_at(source)).unwrap_or_default();
+        let last_seen_there = members_by_ip.map(|members_by_ip| members_by_ip(source)).unwrap_or_default();
         if last_seen_there.iter().any(|address| is_valid_for(leaf, host_of(address))) {
             return Ok(());
         }

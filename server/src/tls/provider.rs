@@ -1,4 +1,5 @@
-//! The cryptography of TLS: `ring`, and the crate `p521` to verify signatures on the curve P-521, which `ring` lacks.
+//! The rustls crypto provider: `ring`, plus the crate `p521` to verify signatures on the curve P-521, which `ring`
+//! lacks.
 
 use std::sync::LazyLock;
 

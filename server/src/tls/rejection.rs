@@ -15,24 +15,26 @@ use x509_cert::ext::pkix::BasicConstraints;
 use x509_cert::name::Name;
 use x509_cert::{Certificate, TbsCertificate, Version};
 
-use super::material::in_words;
+use super::material::describe_certificate_error;
 use super::provider::PROVIDER;
 
 /// The sizes of an RSA modulus that `ring` verifies.
 const RSA_BYTES: RangeInclusive<usize> = 256..=1024;
-/// A client that is not authenticated chooses the names that are logged.
+/// Logged names are truncated, because an unauthenticated client controls them.
 const NAME_CHARACTERS_MAX: usize = 256;
 
-const REISSUE: &str = "issue a version 3 certificate with `basicConstraints=CA:FALSE` and \
+const REMEDY_REISSUE: &str = "issue a version 3 certificate with `basicConstraints=CA:FALSE` and \
                        `extendedKeyUsage=clientAuth`, for example with `openssl x509 -req -extfile FILE`";
-const NEW_KEY: &str = "issue a certificate for a new key: RSA with 2048 to 8192 bits, P-256, P-384, P-521 or Ed25519";
+const REMEDY_NEW_KEY: &str =
+    "issue a certificate for a new key: RSA with 2048 to 8192 bits, P-256, P-384, P-521 or Ed25519";
 
 tokio::task_local! {
-    /// rustls does not return the certificate of a handshake that failed, and its verifier serves all connections.
+    /// The certificate of the current handshake. A task-local is needed because rustls does not return the certificate
+    /// of a failed handshake, and all connections share one verifier.
     static PRESENTED: Cell<Option<CertificateDer<'static>>>;
 }
 
-/// Runs a handshake, and also returns the certificate that a [`Recording`] verifier saw in it.
+/// Runs a handshake, and also returns the certificate that a [`RecordingVerifier`] verifier saw in it.
 pub(super) async fn with_presented<T>(handshake: impl Future<Output = T>) -> (T, Option<CertificateDer<'static>>) {
     PRESENTED.scope(Cell::new(None), async { (handshake.await, PRESENTED.with(Cell::take)) }).await
 }
@@ -47,47 +49,49 @@ impl Rejection {
     /// Explains an error of rustls.
     pub(super) fn of(leaf: &CertificateDer<'_>, error: &Error) -> Self {
         let Ok(Certificate { tbs_certificate: leaf, .. }) = Certificate::from_der(leaf) else {
-            return Self { problem: "it is not a well-formed X.509 certificate".to_owned(), remedy: REISSUE };
+            return Self { problem: "it is not a well-formed X.509 certificate".to_owned(), remedy: REMEDY_REISSUE };
         };
-        let (reason, remedy) = unsupported(&leaf).unwrap_or_else(|| unverified(&leaf, error));
-        Self { problem: format!("subject {}: {reason}", shown(&leaf.subject)), remedy }
+        let (reason, remedy) = explain_unsupported(&leaf).unwrap_or_else(|| explain_unverified(&leaf, error));
+        Self { problem: format!("subject {}: {reason}", display_name(&leaf.subject)), remedy }
     }
 
-    /// What a handshake would say about a chain, if the client has its private key.
+    /// Predicts whether a handshake would reject a chain, assuming that the client has its private key.
     pub(super) fn predict(verifier: &dyn ClientCertVerifier, chain: &[CertificateDer<'_>]) -> Option<Self> {
         let (leaf, intermediates) = chain.split_first()?;
         let error = verifier.verify_client_cert(leaf, intermediates, UnixTime::now()).err().or_else(|| {
             // rustls looks at the client's own key only when it verifies the signature of the handshake.
-            unsupported(&Certificate::from_der(leaf).ok()?.tbs_certificate)?;
+            explain_unsupported(&Certificate::from_der(leaf).ok()?.tbs_certificate)?;
             Some(CertificateError::BadSignature.into())
         })?;
         Some(Self::of(leaf, &error))
     }
 }
 
-/// What rustls rejects whichever CA has signed it.
-fn unsupported(leaf: &TbsCertificate) -> Option<(String, &'static str)> {
+/// The problem and the remedy, if rustls rejects the certificate whichever CA has signed it.
+fn explain_unsupported(leaf: &TbsCertificate) -> Option<(String, &'static str)> {
     if leaf.version != Version::V3 {
-        return Some(("it has X.509 version 1 or 2, which cannot be verified".to_owned(), REISSUE));
+        return Some(("it has X.509 version 1 or 2, which cannot be verified".to_owned(), REMEDY_REISSUE));
     }
     if matches!(leaf.get::<BasicConstraints>(), Ok(Some((_, BasicConstraints { ca: true, .. })))) {
-        return Some(("it is a CA certificate, which cannot identify a client".to_owned(), REISSUE));
+        return Some(("it is a CA certificate, which cannot identify a client".to_owned(), REMEDY_REISSUE));
     }
     let key = &leaf.subject_public_key_info;
     let algorithm = Any::encode_from(&key.algorithm).ok()?;
     if algorithm.value() == &*alg_id::RSA_ENCRYPTION {
         let numbers = Vec::<UintRef<'_>>::from_der(key.subject_public_key.raw_bytes()).ok()?;
         let bytes = numbers.first()?.as_bytes().len();
-        return (!RSA_BYTES.contains(&bytes)).then(|| (format!("its RSA key has {} bits", 8 * bytes), NEW_KEY));
+        return (!RSA_BYTES.contains(&bytes)).then(|| (format!("its RSA key has {} bits", 8 * bytes), REMEDY_NEW_KEY));
     }
     let known = PROVIDER.signature_verification_algorithms.all;
     let is_known = known.iter().any(|known| algorithm.value() == &*known.public_key_alg_id());
-    (!is_known).then(|| ("the type of its key is not supported".to_owned(), NEW_KEY))
+    (!is_known).then(|| ("the type of its key is not supported".to_owned(), REMEDY_NEW_KEY))
 }
 
-fn unverified(leaf: &TbsCertificate, error: &Error) -> (String, &'static str) {
-    let issuer = shown(&leaf.issuer);
-    let Error::InvalidCertificate(error) = error else { return (d_engine_common::tls::describe(error), REISSUE) };
+fn explain_unverified(leaf: &TbsCertificate, error: &Error) -> (String, &'static str) {
+    let issuer = display_name(&leaf.issuer);
+    let Error::InvalidCertificate(error) = error else {
+        return (d_engine_common::tls::describe(error), REMEDY_REISSUE);
+    };
     match error {
         CertificateError::UnknownIssuer => (
             format!("its issuer {issuer} is not trusted"),
@@ -95,7 +99,7 @@ fn unverified(leaf: &TbsCertificate, error: &Error) -> (String, &'static str) {
         ),
         CertificateError::Revoked => ("it or its issuer is revoked".to_owned(), "issue a certificate for a new key"),
         CertificateError::ExpiredContext { .. } | CertificateError::NotValidYetContext { .. } => {
-            (in_words(error), "renew the certificate, or correct this machine's clock")
+            (describe_certificate_error(error), "renew the certificate, or correct this machine's clock")
         }
         CertificateError::BadSignature => (
             format!("the signature of its issuer {issuer}, or that of the client, is not valid"),
@@ -106,20 +110,20 @@ fn unverified(leaf: &TbsCertificate, error: &Error) -> (String, &'static str) {
             "it or its issuer is signed with an algorithm that is not supported, such as SHA-1".to_owned(),
             "sign it again with SHA-256",
         ),
-        error => (in_words(error), REISSUE),
+        error => (describe_certificate_error(error), REMEDY_REISSUE),
     }
 }
 
-fn shown(name: &Name) -> String {
+fn display_name(name: &Name) -> String {
     let name: String = name.to_string().chars().take(NAME_CHARACTERS_MAX).collect();
     format!("`{}`", d_engine_common::text::visible(&name))
 }
 
-/// Leaves every decision to another verifier, and records the certificate for [`with_presented`].
+/// Delegates every decision to another verifier, and records the certificate for [`with_presented`].
 #[derive(Debug)]
-pub(super) struct Recording(pub(super) Arc<dyn ClientCertVerifier>);
+pub(super) struct RecordingVerifier(pub(super) Arc<dyn ClientCertVerifier>);
 
-impl ClientCertVerifier for Recording {
+impl ClientCertVerifier for RecordingVerifier {
     fn client_auth_mandatory(&self) -> bool {
         self.0.client_auth_mandatory()
     }

@@ -1,9 +1,9 @@
-//! Rejects the certificates on a port's revocation lists.
+//! Rejects the certificates on a port's certificate revocation lists (CRLs).
 //!
-//! rustls applies a list only if its issuer's name has the very bytes of the certificate's. It would ignore the list that
-//! cfssl writes for a CA from OpenSSL, and reject every certificate of a new CA with the name of the old one. So, as in
-//! etcd, the serial number decides, and the file is trusted like the CA file: a list needs no valid signature, and does
-//! not expire.
+//! rustls applies a list only if its issuer's name is byte for byte that of the certificate's issuer. It would ignore
+//! the list that cfssl writes for a CA from OpenSSL, and reject every certificate of a new CA with the name of the old
+//! one. So, as in etcd, the serial number decides, and the file is trusted like the CA file: a list needs no valid
+//! signature, and does not expire.
 
 use std::collections::BTreeSet;
 use std::iter;
@@ -29,7 +29,7 @@ const RANDOM_SERIAL_BYTES_MIN: usize = 8;
 
 /// Why a file has no usable lists.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ListError {
+pub(super) enum CrlError {
     #[error("the file is not valid PEM: {0}")]
     Pem(#[from] pem::Error),
     #[error("the list cannot be parsed: {0}")]
@@ -38,25 +38,25 @@ pub(super) enum ListError {
 
 /// The lists of one port.
 #[derive(Debug, Default)]
-pub(super) struct RevocationLists(Vec<List>);
+pub(super) struct RevocationLists(Vec<Crl>);
 
 impl RevocationLists {
     /// Reads one list in DER, or any number in PEM.
-    pub(super) fn parse(file: &[u8]) -> Result<Self, ListError> {
+    pub(super) fn parse(file: &[u8]) -> Result<Self, CrlError> {
         let pem = text::pem(file.to_vec());
         let mut lists: Vec<_> = CertificateRevocationListDer::pem_slice_iter(&pem).collect::<Result<_, _>>()?;
         if lists.is_empty() {
             lists.push(file.to_vec().into());
         }
-        Ok(Self(lists.iter().map(|list| List::parse(list)).collect::<Result<_, _>>()?))
+        Ok(Self(lists.iter().map(|list| Crl::parse(list)).collect::<Result<_, _>>()?))
     }
 
-    /// The name of the first list's issuer that is none of these CAs.
-    pub(super) fn foreign_issuer<'a>(&self, trusted: impl Iterator<Item = CertificateDer<'a>>) -> Option<String> {
+    /// The name of the first list issuer that is not among the `trusted` CAs.
+    pub(super) fn untrusted_issuer<'a>(&self, trusted: impl Iterator<Item = CertificateDer<'a>>) -> Option<String> {
         let trusted = trusted.filter_map(|ca| Certificate::from_der(&ca).ok());
-        let trusted: Vec<_> = trusted.map(|ca| Authority::subject_of(&ca.tbs_certificate)).collect();
-        let foreign = self.0.iter().find(|list| !trusted.iter().any(|ca| list.issuer.matches(ca)))?;
-        Some(foreign.issuer.name.to_string())
+        let trusted: Vec<_> = trusted.map(|ca| CaIdentity::subject_of(&ca.tbs_certificate)).collect();
+        let untrusted = self.0.iter().find(|list| !trusted.iter().any(|ca| list.issuer.matches(ca)))?;
+        Some(untrusted.issuer.name.to_string())
     }
 
     fn check(&self, leaf: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>]) -> Result<(), CertificateError> {
@@ -74,37 +74,37 @@ impl RevocationLists {
 }
 
 #[derive(Debug)]
-struct List {
-    issuer: Authority,
+struct Crl {
+    issuer: CaIdentity,
     serials: BTreeSet<Vec<u8>>,
 }
 
-impl List {
+impl Crl {
     fn parse(der: &[u8]) -> Result<Self, der::Error> {
         let list = CertificateList::from_der(der)?.tbs_cert_list;
         let revoked = list.revoked_certificates.iter().flatten();
         Ok(Self {
-            issuer: Authority::issuer_of(&list),
+            issuer: CaIdentity::issuer_of(&list),
             serials: revoked.map(|entry| entry.serial_number.as_bytes().to_vec()).collect(),
         })
     }
 
     fn revokes(&self, certificate: &TbsCertificate) -> bool {
         let serial = certificate.serial_number.as_bytes();
-        // Not by the key identifier, which may change when a CA's certificate is renewed.
+        // Compares names, not key identifiers, which may change when a CA's certificate is renewed.
         let has_same_issuer = || self.issuer.may_have_name(&certificate.issuer);
         self.serials.contains(serial) && (serial.len() >= RANDOM_SERIAL_BYTES_MIN || has_same_issuer())
     }
 }
 
-/// A CA, as a certificate or a list names it.
+/// A CA's name and key identifier, from a certificate or a list.
 #[derive(Debug)]
-struct Authority {
+struct CaIdentity {
     name: Name,
     key_id: Option<OctetString>,
 }
 
-impl Authority {
+impl CaIdentity {
     fn issuer_of(list: &TbsCertList) -> Self {
         let extension = list.crl_extensions.iter().flatten().find(|found| found.extn_id == AuthorityKeyIdentifier::OID);
         let identifier = extension.and_then(|found| AuthorityKeyIdentifier::from_der(found.extn_value.as_bytes()).ok());
@@ -116,8 +116,8 @@ impl Authority {
         Self { name: ca.subject.clone(), key_id }
     }
 
-    /// Whether this issuer of a list may be the CA with this name. Go's library, which cfssl uses, changes the string types
-    /// and the order of the attributes, and drops those that it does not know, such as the email address.
+    /// Whether this issuer of a list may be the CA with this name. Go's library, which cfssl uses, changes the string
+    /// types and the order of the attributes, and drops those that it does not know, such as the email address.
     fn may_have_name(&self, name: &Name) -> bool {
         let attributes = |name: &Name| -> BTreeSet<String> {
             name.0.iter().flat_map(|part| part.0.iter()).map(|attribute| attribute.to_string().to_lowercase()).collect()
@@ -131,14 +131,14 @@ impl Authority {
     }
 }
 
-/// A verifier that accepts what `inner` does, unless a certificate of the chain is revoked.
+/// A verifier that delegates to `inner`, and also rejects a chain with a revoked certificate.
 #[derive(Debug)]
-pub(super) struct Unrevoked<V: ?Sized> {
+pub(super) struct CrlVerifier<V: ?Sized> {
     pub(super) inner: Arc<V>,
     pub(super) lists: Arc<RevocationLists>,
 }
 
-/// The methods for the signature of a handshake, which the verifiers of both sides have.
+/// Delegates the handshake signature methods, which client and server verifiers both have.
 macro_rules! delegate_signatures {
     ($($method:ident),*) => {
         $(fn $method(
@@ -156,7 +156,7 @@ macro_rules! delegate_signatures {
     };
 }
 
-impl<V: ClientCertVerifier + ?Sized> ClientCertVerifier for Unrevoked<V> {
+impl<V: ClientCertVerifier + ?Sized> ClientCertVerifier for CrlVerifier<V> {
     fn verify_client_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -179,7 +179,7 @@ impl<V: ClientCertVerifier + ?Sized> ClientCertVerifier for Unrevoked<V> {
     delegate_signatures!(verify_tls12_signature, verify_tls13_signature);
 }
 
-impl<V: ServerCertVerifier> ServerCertVerifier for Unrevoked<V> {
+impl<V: ServerCertVerifier> ServerCertVerifier for CrlVerifier<V> {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,

@@ -24,13 +24,13 @@ use crate::storage::durable_file;
 const P521_PUBLIC_KEY_BYTES: usize = 133;
 
 /// A certificate that does not expire, and its private key, in PEM.
-pub(super) struct Generated {
+pub(super) struct SelfSigned {
     pub(super) certificate: String,
     pub(super) key: String,
 }
 
-impl Generated {
-    /// Uses the key in `key_file` if there is one, such as that of a start that was interrupted.
+impl SelfSigned {
+    /// Generates a certificate. Reuses the key in `key_file` if it exists, for example after an interrupted start.
     pub(super) fn new(hosts: &[String], key_file: Option<&Path>) -> io::Result<Self> {
         let key = match key_file.filter(|file| file.exists()) {
             Some(file) => KeyPair::from_pem(&fs::read_to_string(file)?),
@@ -45,14 +45,15 @@ impl Generated {
         Ok(Self { certificate: certificate.pem(), key: key.serialize_pem() })
     }
 
-    /// The key goes first, so that no crash leaves a certificate without it.
+    /// Writes the key first, so that a crash cannot leave a certificate without its key.
     pub(super) fn save(&self, cert_file: &Path, key_file: &Path) -> io::Result<()> {
         create(key_file, &self.key, 0o600)?;
         create(cert_file, &self.certificate, 0o644)
     }
 }
 
-/// Whether etcd's auto-TLS has generated this certificate. Its key is on the curve P-521, with which a node cannot sign.
+/// Whether etcd's auto-TLS has generated this certificate. Its key is on the curve P-521, with which a node cannot
+/// sign.
 pub(super) fn is_from_etcd(cert_file: &Path) -> bool {
     let certificate = CertificateDer::from_pem_file(cert_file).ok().and_then(|der| Certificate::from_der(&der).ok());
     certificate.map(|certificate| certificate.tbs_certificate).is_some_and(|certificate| {
@@ -61,7 +62,7 @@ pub(super) fn is_from_etcd(cert_file: &Path) -> bool {
     })
 }
 
-/// Renames etcd's files. The certificate goes last, so that the next start recognizes it after a crash.
+/// Renames etcd's files. The certificate is renamed last, so that the next start still recognizes it after a crash.
 pub(super) fn move_aside(cert_file: &Path, key_file: &Path) -> io::Result<()> {
     for file in [key_file, cert_file].into_iter().filter(|file| file.exists()) {
         fs::rename(file, file.with_added_extension("etcd"))?;
@@ -99,9 +100,9 @@ pub(super) fn hosts(node: &RaftNodeConfig) -> Vec<String> {
 
 /// Accepts every server that has the key of its certificate. Only for `peer.self_signed`.
 #[derive(Debug)]
-pub(super) struct AnyServer;
+pub(super) struct AcceptAnyServer;
 
-impl ServerCertVerifier for AnyServer {
+impl ServerCertVerifier for AcceptAnyServer {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

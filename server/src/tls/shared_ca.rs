@@ -1,4 +1,4 @@
-//! Finds a configuration in which a certificate that was issued to a client may pass as that of a peer.
+//! Detects a configuration in which a client certificate could be accepted as a peer certificate.
 
 use std::path::Path;
 
@@ -11,8 +11,8 @@ use x509_cert::der::Decode;
 
 use crate::config::RaftNodeConfig;
 
-/// Whether a separate peer port trusts a CA of the clients, and does not restrict peers by name. Reads the CA files;
-/// what is wrong with them is reported when they are loaded.
+/// Whether a separate peer port trusts a client CA, and does not restrict peers by name. Reads the CA files, and
+/// ignores their errors, which are reported when they are loaded.
 #[must_use]
 pub fn peer_port_trusts_client_ca(node: &RaftNodeConfig) -> bool {
     let (Some(clients), Some(peers)) = (&node.tls.client_ca_file, &node.peer.ca_file) else { return false };
@@ -35,7 +35,8 @@ fn have_same_key(one: &CertificateDer<'_>, other: &CertificateDer<'_>) -> bool {
     matches!(&store.roots[..], [one, other] if one.subject_public_key_info == other.subject_public_key_info)
 }
 
-/// Whether `ca` is an intermediate of `issuer`, by their names: a client can then present a chain that leads there.
+/// Whether `ca` is an intermediate of `issuer`, according to their names. A client can then present a chain up to
+/// `issuer`.
 fn is_issued_by(ca: &CertificateDer<'_>, issuer: &CertificateDer<'_>) -> bool {
     let (Ok(ca), Ok(issuer)) = (Certificate::from_der(ca), Certificate::from_der(issuer)) else { return false };
     let (ca, issuer) = (ca.tbs_certificate, issuer.tbs_certificate);

@@ -1,4 +1,4 @@
-//! Files, variables and flags as people save and type them: they mean the same, or the message names the cause.
+//! Tests input as users save and type it: a variant spelling is accepted, or the error names the cause.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -22,21 +22,24 @@ fn a_file_means_the_same_in_every_encoding_that_editors_mark() {
 #[test]
 fn a_character_that_was_taken_for_another_is_named_with_its_column() {
     let cluster = |line: &str| format!("[cluster]\n{line}");
-    assert_refused(&cluster("db_root_dir =\u{a0}\"x\""), &["n1.toml:2", "column 14 has a no-break space (U+00A0)"]);
+    assert_rejected(&cluster("db_root_dir =\u{a0}\"x\""), &["n1.toml:2", "column 14 has a no-break space (U+00A0)"]);
     // Escaped, so that it is not taken for a plain space again.
-    assert_refused(&cluster("db_root_dir\u{a0}= \"x\""), &["column 12", "`db_root_dir\\u{a0}= \"x\"`"]);
-    assert_refused(&cluster("node_id = 2\u{a0}"), &["column 12 has a no-break space"]);
-    assert_refused(&cluster("  db_root_dir = “x”"), &["column 17 has a typographic quotation mark", "type a plain \""]);
-    assert_refused(&cluster("\u{200b}node_id = 2"), &["column 1 has an invisible character (U+200B): delete it"]);
-    assert_refused(&cluster("node_id ＝ 2"), &["column 9 has a full-width character", "type a plain ="]);
-    assert_refused(&cluster("\"node_id\u{a0}\" = 2"), &["unknown field `node_id\\u{a0}`"]);
-    // Where it is valid, the message does not mention it.
+    assert_rejected(&cluster("db_root_dir\u{a0}= \"x\""), &["column 12", "`db_root_dir\\u{a0}= \"x\"`"]);
+    assert_rejected(&cluster("node_id = 2\u{a0}"), &["column 12 has a no-break space"]);
+    assert_rejected(
+        &cluster("  db_root_dir = “x”"),
+        &["column 17 has a typographic quotation mark", "type a plain \""],
+    );
+    assert_rejected(&cluster("\u{200b}node_id = 2"), &["column 1 has an invisible character (U+200B): delete it"]);
+    assert_rejected(&cluster("node_id ＝ 2"), &["column 9 has a full-width character", "type a plain ="]);
+    assert_rejected(&cluster("\"node_id\u{a0}\" = 2"), &["unknown field `node_id\\u{a0}`"]);
+    // A look-alike character in a valid position is not mentioned.
     assert!(!error_of(&cluster("node_id = 0 # “none”")).contains("column"));
 }
 
 #[test]
 fn text_without_quotes_is_told_how_it_is_written() {
-    for (line, meant) in [
+    for (line, hint) in [
         ("a = 500ms", "write a plain number, without a unit, or text in quotes, in `a = 500ms`"),
         ("listen_address = 127.0.0.1:9081 # here", "needs quotes: write \"127.0.0.1:9081\" in `listen_address = 127"),
         ("listen_address = localhost:9081", "write \"localhost:9081\""),
@@ -44,18 +47,18 @@ fn text_without_quotes_is_told_how_it_is_written() {
         ("initial_cluster = [{ id = 1, address = 10.0.0.1:9081 }]", "write \"10.0.0.1:9081\""),
         ("db_root_dir = ./db", "write \"./db\""),
     ] {
-        assert_refused(&format!("[cluster]\n{line}"), &["n1.toml:2", meant]);
+        assert_rejected(&format!("[cluster]\n{line}"), &["n1.toml:2", hint]);
     }
-    assert_refused("[tls]\nenabled = True", &["write true, in lowercase, in `enabled = True`"]);
+    assert_rejected("[tls]\nenabled = True", &["write true, in lowercase, in `enabled = True`"]);
 }
 
 #[test]
 fn a_time_with_its_unit_is_told_that_the_unit_is_in_the_way() {
-    let meant = "a plain number, without a unit";
-    assert_refused("[raft.election]\nheartbeat_interval = \"50ms\"", &["n1.toml:2", "\"50ms\"", meant]);
+    let hint = "a plain number, without a unit";
+    assert_rejected("[raft.election]\nheartbeat_interval = \"50ms\"", &["n1.toml:2", "\"50ms\"", hint]);
     for value in ["5s", "'5s'"] {
         let error = by_environment(&[("D_ENGINE__NETWORK__CALL_TIMEOUT_MS", value)]).unwrap_err().to_string();
-        assert!(error.contains("network.call_timeout_ms") && error.contains(meant), "{error}");
+        assert!(error.contains("network.call_timeout_ms") && error.contains(hint), "{error}");
     }
 }
 
@@ -115,7 +118,7 @@ fn keywords_are_read_in_any_letter_case_and_others_are_told_what_is_valid() {
         ("raft.read_consistency", "default_policy = \"Linearizable\"", "LinearizableRead"),
         ("tls", "client_auth = true", "none"),
     ] {
-        assert_refused(&format!("[{section}]\n{line}"), &["n1.toml:2", line, valid]);
+        assert_rejected(&format!("[{section}]\n{line}"), &["n1.toml:2", line, valid]);
     }
 }
 
@@ -177,7 +180,7 @@ fn a_path_may_leave_out_its_extension_and_a_directory_is_no_file() {
 #[test]
 fn no_log_directory_is_none() {
     assert_eq!(load("[cluster]\nlog_dir = \"\"").unwrap().cluster.log_dir, None);
-    assert_refused("[tls]\ncert_file = \"\"", &["n1.toml:2: tls.cert_file", "the path is empty"]);
+    assert_rejected("[tls]\ncert_file = \"\"", &["n1.toml:2: tls.cert_file", "the path is empty"]);
 }
 
 #[test]

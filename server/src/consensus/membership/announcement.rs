@@ -7,7 +7,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 
 use super::bootstrap::{CLONE_FOUND, has_addresses, may_abort_move};
 use super::manager::MembershipTask;
-use crate::config::Profile;
+use crate::config::EtcdMemberInfo;
 use crate::consensus::peers::RepeatedWarning;
 use crate::consensus::types::Member;
 
@@ -133,10 +133,10 @@ pub(super) fn is_waiting_for(member: &Member, addresses: &v1::Addresses) -> bool
 pub(super) fn with_addresses(member: &Member, addresses: v1::Addresses) -> Member {
     // A member that still announces the peer address that an operator has replaced keeps the new address.
     if let (Some(recorded), Some(own)) =
-        (Profile::parse(&member.application_address), Profile::parse(&addresses.application))
+        (EtcdMemberInfo::parse(&member.application_address), EtcdMemberInfo::parse(&addresses.application))
         && recorded.moved_from == Some(addresses.peer.as_str())
     {
-        let application_address = Profile { moved_from: recorded.moved_from, ..own }.to_string();
+        let application_address = EtcdMemberInfo { moved_from: recorded.moved_from, ..own }.to_string();
         return Member { client_address: addresses.client, application_address, ..member.clone() };
     }
     Member {

@@ -30,7 +30,7 @@ use super::handshake::{
     next_step,
 };
 use super::replacement::SelfReplacement;
-use crate::config::Profile;
+use crate::config::EtcdMemberInfo;
 use crate::config::consensus::Timings;
 use crate::consensus::election::{Leadership, Role};
 use crate::consensus::failure::{MembershipRefused, StopReason, StopRecord};
@@ -314,7 +314,7 @@ impl Bootstrap {
     /// lost its data. So before a member with an etcd name forms a cluster alone, it waits for requests from any former
     /// peers.
     async fn listen_for_former_cluster(&self) -> Result<(), MembershipRefused> {
-        if self.initial_cluster.len() > 1 || Profile::parse(&self.application_address).is_none() {
+        if self.initial_cluster.len() > 1 || EtcdMemberInfo::parse(&self.application_address).is_none() {
             return Ok(());
         }
         // Counted in rounds, so that a stall of this process does not use up the time.
@@ -733,9 +733,9 @@ fn apply_verdict(
 pub(super) fn has_addresses(member: &Member, addresses: &v1::Addresses) -> bool {
     let is_recorded = member.peer_address == addresses.peer && member.application_address == addresses.application;
     let was_replaced = || {
-        let moved =
-            Profile::parse(&addresses.application).map(|own| Profile { moved_from: Some(&addresses.peer), ..own });
-        moved.is_some() && moved == Profile::parse(&member.application_address)
+        let moved = EtcdMemberInfo::parse(&addresses.application)
+            .map(|own| EtcdMemberInfo { moved_from: Some(&addresses.peer), ..own });
+        moved.is_some() && moved == EtcdMemberInfo::parse(&member.application_address)
     };
     member.client_address == addresses.client && (is_recorded || was_replaced())
 }

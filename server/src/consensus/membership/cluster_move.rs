@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use super::announcement::with_addresses;
 use super::manager::MembershipTask;
 use super::view::View;
-use crate::config::Profile;
+use crate::config::EtcdMemberInfo;
 use crate::consensus::types::Member;
 
 impl MembershipTask {
@@ -41,9 +41,10 @@ impl MembershipTask {
                      addresses in cluster.initial_cluster (--initial-cluster), or remove it",
                     member.peer_address
                 );
-                let profile = Profile::parse(&member.application_address).map(|Profile { name, .. }| {
-                    Profile { name, client_urls: Vec::new(), moved_from: None }.to_string()
-                });
+                let profile =
+                    EtcdMemberInfo::parse(&member.application_address).map(|EtcdMemberInfo { name, .. }| {
+                        EtcdMemberInfo { name, client_urls: Vec::new(), moved_from: None }.to_string()
+                    });
                 let (peer, application) = (new_address.unwrap_or_default(), profile.unwrap_or_default());
                 v1::Addresses { peer, client: String::new(), application }
             }

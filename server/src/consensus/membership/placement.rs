@@ -18,7 +18,7 @@ use openraft::ChangeMembers;
 use super::manager::MembershipTask;
 use super::request::ChangeError;
 use super::view::View;
-use crate::config::Profile;
+use crate::config::EtcdMemberInfo;
 use crate::consensus::types::Member;
 use crate::limits::UNSTARTED_MEMBERS_MAX;
 
@@ -96,10 +96,10 @@ impl MembershipTask {
         }
         // Until it restarts, the member announces its old address. With `moved_from`, `has_addresses` does not treat
         // that as a move.
-        if let Some(profile) = Profile::parse(&member.application_address) {
+        if let Some(profile) = EtcdMemberInfo::parse(&member.application_address) {
             let configured = profile.moved_from.unwrap_or(&member.peer_address);
             let moved_from = Some(configured).filter(|configured| *configured != address);
-            member.application_address = Profile { moved_from, ..profile }.to_string();
+            member.application_address = EtcdMemberInfo { moved_from, ..profile }.to_string();
         }
         tracing::info!(node = id, from = member.peer_address, to = address, "updating a member's peer address");
         address.clone_into(&mut member.peer_address);

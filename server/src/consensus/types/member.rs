@@ -6,7 +6,7 @@ use std::fmt;
 use d_engine_proto::NodeId;
 
 use super::raft::StoredMembership;
-use crate::config::Profile;
+use crate::config::EtcdMemberInfo;
 
 /// A node's record in the membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,7 +33,7 @@ impl Member {
 
     /// The peer address that the member still reports, if an operator has replaced it: see `membership::placement`.
     pub(crate) fn moved_from(&self) -> Option<&str> {
-        Profile::parse(&self.application_address)?.moved_from
+        EtcdMemberInfo::parse(&self.application_address)?.moved_from
     }
 }
 

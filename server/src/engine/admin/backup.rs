@@ -13,7 +13,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
-use crate::backup::{Backup, Format, Origin, Output, remove_left};
+use crate::backup::{Backup, Format, Origin, Output, remove_leftovers};
 use crate::clock::{milliseconds, unix_time};
 use crate::consensus::Consensus;
 use crate::engine::availability::unavailable;
@@ -138,7 +138,7 @@ impl Backups {
             let _slot = slot;
             let Ok(_access) = access.enter() else { return };
             // A killed process may have left files. This backup holds the slot, so no other one uses the directory.
-            let backup = match remove_left(&directory).and_then(|()| copy(&directory, origin)) {
+            let backup = match remove_leftovers(&directory).and_then(|()| copy(&directory, origin)) {
                 Ok(backup) => backup,
                 Err(error) => return drop(begin.send(Err(error))),
             };
@@ -232,7 +232,7 @@ impl Sender {
 }
 
 impl Output for Sender {
-    fn announce(&mut self, bytes: u64) {
+    fn set_size(&mut self, bytes: u64) {
         self.total_bytes = bytes;
     }
 

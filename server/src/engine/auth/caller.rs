@@ -11,7 +11,7 @@ use super::login::Token;
 use crate::consensus::Flow;
 use crate::engine::Engine;
 use crate::state_machine::kv::{Access, Author, Denied};
-use crate::tls::{Caller as Connection, Identity, Permissions};
+use crate::tls::{ConnectionInfo as Connection, Identity, Permissions};
 
 /// The client on whose behalf an [`Engine`] acts.
 pub(crate) struct Caller {

@@ -3,8 +3,8 @@
 //! ```text
 //! meta  meta  freelist  the nodes of each bucket, children before their parent  the root, which lists the buckets
 //! ```
-//! The meta pages name the root and the number of pages. So the caller first makes a dry run, for which only the lengths
-//! of the values count, and passes the resulting [`Layout`] to the real one.
+//! The meta pages name the root and the number of pages. So the caller first makes a dry run, in which only the lengths
+//! of the values matter, and passes the resulting [`Layout`] to the real run.
 
 use std::io::{self, Write};
 use std::mem;
@@ -13,10 +13,10 @@ use bytes::BufMut;
 
 use super::{BRANCH_PAGE, BUCKET_ELEMENT, ELEMENT_BYTES, LEAF_PAGE, MAGIC, PAGE_HEADER_BYTES, VERSION, fnv1a};
 
-/// bbolt takes the page size from the file, whatever that of the machine is.
+/// bbolt takes the page size from the file, not from the machine.
 const PAGE_BYTES: usize = 4096;
-/// A node is written once it is this large. With several pages to a node, little is lost to padding, which counts
-/// against etcd's quota. Tests get deep trees.
+/// A node is written once it is this large. With several pages per node, little is lost to padding, which counts
+/// against etcd's quota. Tests use small nodes to get deep trees.
 const NODE_BYTES: usize = if cfg!(any(test, fuzzing)) { 256 } else { 8 * PAGE_BYTES };
 /// bbolt panics when it rebalances a node that has no sibling.
 const CHILDREN_MIN: usize = 2;
@@ -24,7 +24,7 @@ const META_PAGE: u16 = 4;
 const FREELIST_PAGE: u16 = 16;
 const FREELIST_ID: u64 = 2;
 
-/// What the start of a file says about the rest.
+/// The root page and the page count, which the meta pages at the start of the file record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::migration) struct Layout {
     root: u64,
@@ -49,7 +49,7 @@ struct Node {
 pub(in crate::migration) struct Writer<W> {
     out: W,
     pages: u64,
-    /// Of the current bucket, from its leaf upwards.
+    /// The unfinished node at each level of the current bucket, from the leaf upwards.
     levels: Vec<Node>,
     buckets: Vec<Element>,
 }
@@ -87,7 +87,7 @@ impl<W: Write> Writer<W> {
                     _ => self.node(level, 0, &elements)?.to_le_bytes().to_vec(),
                 };
             }
-            self.complete(level, &elements)?;
+            self.flush_node(level, &elements)?;
             level += 1;
         };
         self.levels.truncate(1);
@@ -110,19 +110,19 @@ impl<W: Write> Writer<W> {
         let node = &mut self.levels[level];
         node.bytes += ELEMENT_BYTES + element.0.len() + element.1.len();
         node.elements.push(element);
-        // For the next branch, which may be the last.
+        // Holds back children for the next branch, which may be the last and still needs the minimum.
         let held_back = if level == 0 { 0 } else { CHILDREN_MIN };
         if node.bytes < NODE_BYTES || node.elements.len() < 2 * held_back {
             return Ok(());
         }
         let mut full = mem::take(node).elements;
         let rest = full.split_off(full.len() - held_back);
-        self.complete(level, &full)?;
+        self.flush_node(level, &full)?;
         rest.into_iter().try_for_each(|element| self.push(level, element))
     }
 
     /// Writes a node, unless it is empty, and adds it to its parent.
-    fn complete(&mut self, level: usize, elements: &[Element]) -> io::Result<()> {
+    fn flush_node(&mut self, level: usize, elements: &[Element]) -> io::Result<()> {
         let Some((first_key, _)) = elements.first() else { return Ok(()) };
         let page = self.node(level, 0, elements)?;
         self.push(level + 1, (first_key.clone(), page.to_le_bytes().to_vec()))

@@ -9,16 +9,16 @@ use axum::http::uri::Authority;
 const STATIC_AUTHORITY: usize = 1;
 const FIRST_DYNAMIC: usize = 62;
 
-/// The header blocks of one connection, in their order.
+/// Rewrites the header blocks of one connection, which must be passed in order.
 #[derive(Default)]
-pub(crate) struct HeaderBlocks {
+pub(crate) struct HpackRewriter {
     /// Which entries of the dynamic table have the name `:authority`; the lowest bit is the newest entry. The table has
     /// at most 4096 bytes, and an entry takes at least 32.
     authorities: u128,
 }
 
-impl HeaderBlocks {
-    /// Returns the next block with only valid authorities. `None`: it is malformed.
+impl HpackRewriter {
+    /// Returns the next block with its invalid authorities replaced. `None`: the block is malformed.
     pub(crate) fn repair(&mut self, block: &[u8]) -> Option<Vec<u8>> {
         let mut repaired = Vec::with_capacity(block.len());
         let mut rest = Reader(block);
@@ -59,7 +59,7 @@ impl HeaderBlocks {
     }
 }
 
-/// What is left of a block.
+/// The unread rest of a header block.
 struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
@@ -70,7 +70,7 @@ impl<'a> Reader<'a> {
         if number < max {
             return Some(number);
         }
-        // h2 reads no more bytes either.
+        // h2 has the same limit on an integer's length.
         for shift in [0, 7, 14, 21] {
             let byte = usize::from(*self.0.split_off_first()?);
             number += (byte & 0x7f) << shift;
@@ -128,7 +128,7 @@ const SHORT_CODES: [&[u8]; 16] = [
     b"<`{",
 ];
 
-/// How many codes there are of each greater length. None stands for a character that an authority may contain.
+/// The number of codes of each greater length. An authority may contain none of their characters.
 const LONG_CODES: [usize; 15] = [0, 0, 0, 3, 8, 13, 26, 29, 12, 4, 15, 19, 29, 0, 4];
 
 impl Literal<'_> {
@@ -138,22 +138,22 @@ impl Literal<'_> {
             return Some(self.bytes.to_vec());
         }
         let mut characters = Vec::new();
-        // The codes of a length follow each other, and those of the next length continue after them, a digit longer.
-        // `place` is how far the present code is behind the first one of its length.
-        let (mut length, mut place) = (0, 0);
+        // The code is canonical: codes of one length are consecutive, and the next length continues after them with one
+        // more bit. `offset` is the distance of the current code from the first code of its length.
+        let (mut length, mut offset) = (0, 0);
         for bit in self.bytes.iter().flat_map(|byte| (0..8).rev().map(move |shift| usize::from(byte >> shift & 1))) {
             length += 1;
-            place = 2 * place + bit;
+            offset = 2 * offset + bit;
             let short = SHORT_CODES.get(length).copied();
             let codes = short.map(<[u8]>::len).or_else(|| LONG_CODES.get(length - SHORT_CODES.len()).copied())?;
-            if place < codes {
-                characters.push(short.map_or(0, |characters| characters[place]));
-                (length, place) = (0, 0);
+            if offset < codes {
+                characters.push(short.map_or(0, |characters| characters[offset]));
+                (length, offset) = (0, 0);
             } else {
-                place -= codes;
+                offset -= codes;
             }
         }
-        // What is left over fills the last byte.
+        // The remaining bits are padding.
         Some(characters)
     }
 }
@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     fn repaired(block: &[u8]) -> Vec<u8> {
-        HeaderBlocks::default().repair(block).unwrap()
+        HpackRewriter::default().repair(block).unwrap()
     }
 
     #[test]
@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn the_name_may_come_from_the_dynamic_table() {
-        let mut blocks = HeaderBlocks::default();
+        let mut blocks = HpackRewriter::default();
         // Afterwards `te` has the index 62, and `:authority` 63.
         blocks.repair(b"\x41\x01#\x40\x02te\x01#").unwrap();
         assert_eq!(blocks.repair(b"\x0f\x2f\x01#\x0f\x30\x01#").unwrap(), b"\x0f\x2f\x01#\x0f\x30\x01x");

@@ -1,54 +1,54 @@
 //! Counts the list entries of an encoded message without decoding it.
 //!
-//! It must count at least what prost allocates, also in a message that prost rejects halfway. So it rejects every field
-//! that reaches beyond its message, which prost notices only after it has decoded the field.
+//! The count must cover everything that prost allocates, even for a message that prost rejects halfway. So the counter
+//! rejects every field that extends beyond its message, which prost notices only after it has decoded the field.
 
 use std::mem;
 
 use d_engine_proto::fields::Malformed;
 
-use super::schema::{SCHEMA, Shape};
+use super::schema::{MessageType, SCHEMA};
 
-/// Nested messages with lists. prost decodes no more than 100.
+/// The nesting limit for messages with lists. prost's own limit is 100.
 const DEPTH_MAX: usize = 128;
 
-/// Reads one message, which may arrive in pieces. It looks only at the keys and lengths of fields, and only in messages
+/// Scans one message, which may arrive in chunks. It reads only the keys and lengths of fields, and only in messages
 /// that have lists.
 pub(super) struct EntryCounter {
     entries: usize,
     /// The innermost message that is being read.
-    current: Open,
-    /// The messages around it.
-    outer: Vec<Open>,
-    /// Bytes to pass over before the next varint.
-    skipped: usize,
-    /// What that varint is.
+    current: OpenMessage,
+    /// The enclosing messages.
+    outer: Vec<OpenMessage>,
+    /// Bytes to skip before the next varint.
+    skip_bytes: usize,
+    /// The meaning of the next varint.
     expected: Expected,
-    /// What has been read of it, and how many bits those are.
+    /// The partly read varint: its value so far, and the number of bits read.
     varint: (u64, u32),
 }
 
 #[derive(Clone, Copy)]
-struct Open {
-    shape: Option<Shape>,
-    /// Its bytes that are neither read, nor skipped, nor part of an open nested message.
-    left: usize,
+struct OpenMessage {
+    message_type: Option<MessageType>,
+    /// The bytes that are not yet read or skipped, excluding those of an open nested message.
+    remaining_bytes: usize,
 }
 
 #[derive(Clone, Copy)]
 enum Expected {
     Key,
     Number,
-    /// The length of a field, which is examined if it has a shape.
-    Length(Option<Shape>),
+    /// The length of a field. The field's content is scanned if it is a message with lists.
+    Length(Option<MessageType>),
 }
 
 impl EntryCounter {
-    /// For a message of `bytes` bytes. Without a shape, it is skipped.
-    pub(super) fn new(shape: Option<Shape>, bytes: usize) -> Self {
-        let (left, skipped) = if shape.is_some() { (bytes, 0) } else { (0, bytes) };
-        let current = Open { shape, left };
-        Self { entries: 0, current, outer: Vec::new(), skipped, expected: Expected::Key, varint: (0, 0) }
+    /// A counter for a message of `bytes` bytes. Without a `message_type`, the whole message is skipped.
+    pub(super) fn new(message_type: Option<MessageType>, bytes: usize) -> Self {
+        let (remaining_bytes, skip_bytes) = if message_type.is_some() { (bytes, 0) } else { (0, bytes) };
+        let current = OpenMessage { message_type, remaining_bytes };
+        Self { entries: 0, current, outer: Vec::new(), skip_bytes, expected: Expected::Key, varint: (0, 0) }
     }
 
     /// The entries that have begun so far.
@@ -56,19 +56,19 @@ impl EntryCounter {
         self.entries
     }
 
-    /// Reads the next piece of the message.
-    pub(super) fn read(&mut self, mut piece: &[u8]) -> Result<(), Malformed> {
+    /// Scans the next chunk of the message.
+    pub(super) fn read(&mut self, mut chunk: &[u8]) -> Result<(), Malformed> {
         loop {
-            let skipped = self.skipped.min(piece.len());
-            self.skipped -= skipped;
-            let Some((&byte, rest)) = piece[skipped..].split_first() else { return Ok(()) };
-            piece = rest;
+            let skip_bytes = self.skip_bytes.min(chunk.len());
+            self.skip_bytes -= skip_bytes;
+            let Some((&byte, rest)) = chunk[skip_bytes..].split_first() else { return Ok(()) };
+            chunk = rest;
             let (value, bits) = self.varint;
             // A message may end only between two fields.
-            while self.current.left == 0 && bits == 0 && matches!(self.expected, Expected::Key) {
+            while self.current.remaining_bytes == 0 && bits == 0 && matches!(self.expected, Expected::Key) {
                 self.current = self.outer.pop().ok_or(Malformed)?;
             }
-            self.take(1)?;
+            self.consume(1)?;
             let value = value | u64::from(byte & 0x7f).checked_shl(bits).ok_or(Malformed)?;
             if byte < 0x80 {
                 self.varint = (0, 0);
@@ -81,35 +81,37 @@ impl EntryCounter {
 
     fn handle(&mut self, varint: u64) -> Result<(), Malformed> {
         match mem::replace(&mut self.expected, Expected::Key) {
-            // By the wire type.
+            // The low three bits of a key are the wire type.
             Expected::Key => match varint & 7 {
                 0 => self.expected = Expected::Number,
-                1 => self.skipped = self.take(8)?,
+                1 => self.skip_bytes = self.consume(8)?,
                 2 => {
-                    let field = self.current.shape.and_then(|shape| SCHEMA.field(shape, varint >> 3));
+                    let field =
+                        self.current.message_type.and_then(|message_type| SCHEMA.field(message_type, varint >> 3));
                     self.entries += usize::from(field.is_some_and(|field| field.is_list));
                     self.expected = Expected::Length(field.and_then(|field| field.nested));
                 }
-                // The bounds of a group. prost skips its fields, and here they count as those of the message.
+                // The start or end of a group. prost skips a group's fields, and here they count as fields of the
+                // message.
                 3 | 4 => {}
-                5 => self.skipped = self.take(4)?,
+                5 => self.skip_bytes = self.consume(4)?,
                 _ => return Err(Malformed),
             },
             Expected::Number => {}
-            Expected::Length(None) => self.skipped = self.take(varint)?,
+            Expected::Length(None) => self.skip_bytes = self.consume(varint)?,
             Expected::Length(_) if self.outer.len() == DEPTH_MAX => return Err(Malformed),
-            Expected::Length(shape) => {
-                let nested = Open { shape, left: self.take(varint)? };
+            Expected::Length(message_type) => {
+                let nested = OpenMessage { message_type, remaining_bytes: self.consume(varint)? };
                 self.outer.push(mem::replace(&mut self.current, nested));
             }
         }
         Ok(())
     }
 
-    /// Takes bytes from what is left of the current message, and returns their number.
-    fn take(&mut self, bytes: u64) -> Result<usize, Malformed> {
+    /// Subtracts `bytes` from the rest of the current message, and returns them as `usize`.
+    fn consume(&mut self, bytes: u64) -> Result<usize, Malformed> {
         let bytes = usize::try_from(bytes).map_err(|_| Malformed)?;
-        self.current.left = self.current.left.checked_sub(bytes).ok_or(Malformed)?;
+        self.current.remaining_bytes = self.current.remaining_bytes.checked_sub(bytes).ok_or(Malformed)?;
         Ok(bytes)
     }
 }
@@ -121,9 +123,9 @@ mod tests {
 
     use super::*;
 
-    fn counted(message: &[u8], piece_bytes: usize) -> Result<usize, Malformed> {
+    fn counted(message: &[u8], chunk_bytes: usize) -> Result<usize, Malformed> {
         let mut counter = EntryCounter::new(SCHEMA.method("/d_engine.v1.Kv/Txn").input, message.len());
-        message.chunks(piece_bytes).try_for_each(|piece| counter.read(piece)).map(|()| counter.entries())
+        message.chunks(chunk_bytes).try_for_each(|chunk| counter.read(chunk)).map(|()| counter.entries())
     }
 
     fn decoded(txn: &v1::TxnRequest) -> usize {
@@ -158,7 +160,7 @@ mod tests {
 
             let at = random.usize(..message.len());
             message[at] = random.u8(..);
-            // What was decoded before an error stays in it.
+            // `merge` keeps the fields that it decoded before an error.
             let mut partial = v1::TxnRequest::default();
             let _ = partial.merge(&message[..]);
             let entries = counted(&message, random.usize(1..50));

@@ -1,4 +1,4 @@
-//! Where the request of each gRPC method has lists, according to the protocol's descriptors.
+//! Which fields of each gRPC method's request are lists, according to the protobuf descriptors.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -6,61 +6,61 @@ use std::sync::LazyLock;
 use d_engine_proto::FILE_DESCRIPTOR_SET;
 use prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MessageDescriptor};
 
-use crate::services::PACKAGE;
+use crate::services::PATH_PREFIX;
 use crate::services::methods::ETCD;
 
 /// The schema of all services that a node may serve.
 pub(super) static SCHEMA: LazyLock<Schema> = LazyLock::new(Schema::new);
 
 pub(super) struct Schema {
-    /// By path.
+    /// Indexed by request path.
     methods: HashMap<String, Method>,
     unknown: Method,
-    /// Of an operation in a pipeline.
-    pub(super) operation: Option<Shape>,
-    /// For each [`Shape`], the full name of the message and the fields that matter.
-    shapes: Vec<(String, Vec<Field>)>,
+    /// The type of a pipeline's `Operation`.
+    pub(super) operation: Option<MessageType>,
+    /// For each [`MessageType`], its full name and the fields that are or contain lists.
+    message_types: Vec<(String, Vec<Field>)>,
 }
 
 pub(super) struct Method {
     /// As in the metrics: `Kv/Put`, or `etcdserverpb.KV/Put`.
     pub(super) name: String,
     pub(super) is_etcd: bool,
-    /// Whether its request is a single message.
+    /// Whether the request is a single message, not a stream.
     pub(super) is_unary: bool,
-    /// Of its request. `None`: that has no lists.
-    pub(super) input: Option<Shape>,
+    /// The type of the request. `None`: the request has no lists.
+    pub(super) input: Option<MessageType>,
 }
 
-/// A type of message that has lists, in itself or in a nested message.
+/// The index of a message type that has lists, directly or in a nested message.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Shape(usize);
+pub(super) struct MessageType(usize);
 
 /// A field that is a list, or a message with lists, or both.
 #[derive(Clone, Copy)]
 pub(super) struct Field {
     number: u32,
     pub(super) is_list: bool,
-    pub(super) nested: Option<Shape>,
+    pub(super) nested: Option<MessageType>,
 }
 
 impl Schema {
     fn new() -> Self {
         let unknown = Method { name: "unknown".to_owned(), is_etcd: false, is_unary: false, input: None };
-        let mut schema = Self { methods: HashMap::new(), unknown, operation: None, shapes: Vec::new() };
+        let mut schema = Self { methods: HashMap::new(), unknown, operation: None, message_types: Vec::new() };
         let descriptors = [
             FILE_DESCRIPTOR_SET,
             tonic_health::pb::FILE_DESCRIPTOR_SET,
             tonic_reflection::pb::v1::FILE_DESCRIPTOR_SET,
             tonic_reflection::pb::v1alpha::FILE_DESCRIPTOR_SET,
         ];
-        // They are generated, and a test finds the methods of each.
+        // Decoding cannot fail: the descriptors are generated, and a test finds the methods of each.
         let pool = DescriptorPool::decode(&descriptors.concat()[..]).unwrap_or_default();
         for (pool, is_etcd) in [(&pool, false), (&*ETCD, true)] {
             for service in pool.services() {
                 for method in service.methods() {
                     let path = format!("/{}/{}", service.full_name(), method.name());
-                    let name = path.strip_prefix(PACKAGE).unwrap_or(&path[1..]).to_owned();
+                    let name = path.strip_prefix(PATH_PREFIX).unwrap_or(&path[1..]).to_owned();
                     let input = schema.add(&method.input());
                     schema
                         .methods
@@ -72,24 +72,24 @@ impl Schema {
         schema
     }
 
-    /// The shape of a message, which is added unless it is known.
-    fn add(&mut self, message: &MessageDescriptor) -> Option<Shape> {
+    /// Registers a message type unless it is already known. `None`: it has no lists.
+    fn add(&mut self, message: &MessageDescriptor) -> Option<MessageType> {
         if !has_lists(message) {
             return None;
         }
-        if let Some(known) = self.shapes.iter().position(|(name, _)| name == message.full_name()) {
-            return Some(Shape(known));
+        if let Some(known) = self.message_types.iter().position(|(name, _)| name == message.full_name()) {
+            return Some(MessageType(known));
         }
-        // Before its fields, which may have this very shape.
-        let index = self.shapes.len();
-        self.shapes.push((message.full_name().to_owned(), Vec::new()));
+        // Registered before its fields, because the type may be recursive.
+        let index = self.message_types.len();
+        self.message_types.push((message.full_name().to_owned(), Vec::new()));
         for field in message.fields() {
             let (is_list, nested) = (is_list(&field), field.kind().as_message().and_then(|nested| self.add(nested)));
             if is_list || nested.is_some() {
-                self.shapes[index].1.push(Field { number: field.number(), is_list, nested });
+                self.message_types[index].1.push(Field { number: field.number(), is_list, nested });
             }
         }
-        Some(Shape(index))
+        Some(MessageType(index))
     }
 
     pub(super) fn method(&self, path: &str) -> &Method {
@@ -97,8 +97,8 @@ impl Schema {
     }
 
     /// `None`: the field is unknown, or has no lists.
-    pub(super) fn field(&self, Shape(index): Shape, number: u64) -> Option<Field> {
-        self.shapes[index].1.iter().find(|field| u64::from(field.number) == number).copied()
+    pub(super) fn field(&self, MessageType(index): MessageType, number: u64) -> Option<Field> {
+        self.message_types[index].1.iter().find(|field| u64::from(field.number) == number).copied()
     }
 }
 
@@ -107,8 +107,8 @@ fn is_list(field: &FieldDescriptor) -> bool {
     field.is_map() || field.is_list() && matches!(field.kind(), Kind::Message(_) | Kind::Bytes | Kind::String)
 }
 
-/// A request may contain a message of its own type only through a list. Otherwise its entries would not bound its
-/// nested messages, and this would not end.
+/// A request may contain a message of its own type only through a list. Otherwise the entry count would not bound its
+/// nested messages, and this recursion would not end.
 fn has_lists(message: &MessageDescriptor) -> bool {
     message.fields().any(|field| is_list(&field) || field.kind().as_message().is_some_and(has_lists))
 }
@@ -121,7 +121,7 @@ mod tests {
     #[test]
     fn every_service_is_known_and_only_requests_with_lists_are_examined() {
         for name in METHODS.iter() {
-            assert_eq!(SCHEMA.method(&format!("{PACKAGE}{name}")).name, *name);
+            assert_eq!(SCHEMA.method(&format!("{PATH_PREFIX}{name}")).name, *name);
         }
         let others = [
             "grpc.health.v1.Health/Check",

@@ -1,5 +1,5 @@
-//! `etcdserverpb.Auth`: etcd's clients manage users and roles, and authenticate. The rules and most error texts are in the
-//! state machine.
+//! `etcdserverpb.Auth`: user and role management, and authentication. The rules and most error texts are in the state
+//! machine.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
@@ -12,28 +12,28 @@ use d_engine_proto::v1::{self, AccessMode, password::Form};
 use tonic::{Request, Response, Status};
 
 use super::error::to_status;
-use super::{Call, Etcd, header, translate};
+use super::{EtcdService, RequestContext, header, translate};
 use crate::engine::{Engine, EngineError};
 use crate::migration::permission;
 use crate::state_machine::kv::{AccessError, ROOT};
 
-impl Etcd {
-    /// Makes a change, and returns the header of its answer.
+impl EtcdService {
+    /// Applies a change of users or roles, and returns the response header.
     async fn change<T>(&self, request: &Request<T>, change: Change) -> Result<Option<ResponseHeader>, Status> {
-        let Call { engine, deadline } = self.begin(request).await?;
-        if let Err(refused) = engine.permit_current_admin(deadline).await {
-            engine.audit_permission_check("Access/Change", None, Err(&refused));
-            return Err(to_status(refused));
+        let RequestContext { engine, deadline } = self.begin(request).await?;
+        if let Err(denied) = engine.permit_current_admin(deadline).await {
+            engine.audit_permission_check("Access/Change", None, Err(&denied));
+            return Err(to_status(denied));
         }
         let change = Some(v1::AccessChange { change: Some(change) });
         let changed = engine.change_access(v1::ChangeAccessRequest { change }, deadline).await;
-        Ok(header(changed.map_err(refused)?.header))
+        Ok(header(changed.map_err(to_auth_status)?.header))
     }
 
-    /// What the caller may see of the users and roles.
-    async fn show<T>(&self, request: &Request<T>, everything: bool) -> Result<v1::ShowAccessResponse, Status> {
-        let Call { engine, deadline } = self.begin(request).await?;
-        if everything {
+    /// Reads the users and roles that the caller may see.
+    async fn show<T>(&self, request: &Request<T>, needs_admin: bool) -> Result<v1::ShowAccessResponse, Status> {
+        let RequestContext { engine, deadline } = self.begin(request).await?;
+        if needs_admin {
             engine.audit_denial("Access/Show", engine.permit_current_admin(deadline).await).map_err(to_status)?;
         }
         engine
@@ -41,18 +41,18 @@ impl Etcd {
             .map_err(to_status)
     }
 
-    /// Why something is not among what the caller sees: others do not even learn that it exists.
-    fn missing<T>(&self, request: &Request<T>, error: AccessError) -> Status {
-        let engine = self.gate.engine_for(request);
+    /// The error for a user or role that the caller cannot see. Only an administrator learns whether it exists.
+    fn not_found<T>(&self, request: &Request<T>, error: AccessError) -> Status {
+        let engine = self.authenticator.engine_for(request);
         match engine.audit_denial("Access/Show", engine.permit_admin()) {
-            Ok(()) => refused(EngineError::Refused(error.into())),
+            Ok(()) => to_auth_status(EngineError::Refused(error.into())),
             Err(denied) => to_status(denied),
         }
     }
 }
 
-/// A refusal in etcd's words, which are those of [`AccessError`].
-fn refused(error: EngineError) -> Status {
+/// Converts an error into etcd's status. [`AccessError`] has the same texts as etcd.
+fn to_auth_status(error: EngineError) -> Status {
     match &error {
         EngineError::Refused(_) | EngineError::Rejected { outcome: v1::Outcome::NotApplied, .. } => {
             match ErrorCode::from_number(error.detail().code) {
@@ -66,7 +66,7 @@ fn refused(error: EngineError) -> Status {
     }
 }
 
-/// The password of a request. As in etcd, `hashed` is a bcrypt hash in base64, and counts only if `text` is empty.
+/// The password of a request. As in etcd, `hashed` is a bcrypt hash in base64, and is used only if `text` is empty.
 fn password(text: String, hashed: &str) -> Result<v1::Password, Status> {
     if !text.is_empty() || hashed.is_empty() {
         return Ok(v1::Password { form: Some(Form::Text(text)) });
@@ -74,12 +74,12 @@ fn password(text: String, hashed: &str) -> Result<v1::Password, Status> {
     let Some(hash) = BASE64_STANDARD.decode(hashed).ok().and_then(|hash| String::from_utf8(hash).ok()) else {
         return Err(Status::invalid_argument("etcdserver: hashedPassword is not a bcrypt hash encoded in base64"));
     };
-    Engine::password_from_bcrypt(&hash).map_err(refused)
+    Engine::password_from_bcrypt(&hash).map_err(to_auth_status)
 }
 
 fn grant(role: String, key: &Bytes, range_end: &Bytes, allowed: Option<Type>) -> Result<v1::RoleGrant, Status> {
     if key.is_empty() {
-        return Err(refused(EngineError::Refused(AccessError::Invalid.into())));
+        return Err(to_auth_status(EngineError::Refused(AccessError::Invalid.into())));
     }
     let grant = v1::Grant {
         range: Some(translate::granted(key, range_end)),
@@ -90,7 +90,7 @@ fn grant(role: String, key: &Bytes, range_end: &Bytes, allowed: Option<Type>) ->
 }
 
 #[tonic::async_trait]
-impl Auth for Etcd {
+impl Auth for EtcdService {
     async fn auth_enable(
         &self,
         request: Request<etcd::AuthEnableRequest>,
@@ -107,24 +107,24 @@ impl Auth for Etcd {
         Ok(Response::new(etcd::AuthDisableResponse { header }))
     }
 
-    /// Clients ask before they log in.
+    /// Needs no credentials, because clients call it before they authenticate.
     async fn auth_status(
         &self,
         request: Request<etcd::AuthStatusRequest>,
     ) -> Result<Response<etcd::AuthStatusResponse>, Status> {
-        let Call { engine, deadline } = self.begin(&request).await?;
+        let RequestContext { engine, deadline } = self.begin(&request).await?;
         let shown = engine.trusted().show_access(v1::ShowAccessRequest::default(), deadline).await;
         let shown = shown.map_err(to_status)?;
         let (enabled, auth_revision) = (shown.mode() == AccessMode::On, shown.access_revision);
         Ok(Response::new(etcd::AuthStatusResponse { header: header(shown.header), enabled, auth_revision }))
     }
 
-    /// While authentication is disabled, clients continue without a token after the error.
+    /// Fails while authentication is disabled. Clients then continue without a token.
     async fn authenticate(
         &self,
         request: Request<etcd::AuthenticateRequest>,
     ) -> Result<Response<etcd::AuthenticateResponse>, Status> {
-        let (engine, deadline) = (self.gate.engine_for(&request), self.deadlines.of(&request)?);
+        let (engine, deadline) = (self.authenticator.engine_for(&request), self.deadlines.of(&request)?);
         let etcd::AuthenticateRequest { name: user, password } = request.into_inner();
         let login = engine.login(v1::LoginRequest { user, password }, deadline).await.map_err(to_status)?;
         Ok(Response::new(etcd::AuthenticateResponse { header: header(login.header), token: login.token }))
@@ -151,7 +151,7 @@ impl Auth for Etcd {
         let shown = self.show(&request, false).await?;
         let name = &request.get_ref().name;
         let user = shown.users.into_iter().find(|user| user.name == *name);
-        let user = user.ok_or_else(|| self.missing(&request, AccessError::UserNotFound))?;
+        let user = user.ok_or_else(|| self.not_found(&request, AccessError::UserNotFound))?;
         Ok(Response::new(etcd::AuthUserGetResponse { header: header(shown.header), roles: user.roles }))
     }
 
@@ -216,7 +216,7 @@ impl Auth for Etcd {
         let shown = self.show(&request, false).await?;
         let name = &request.get_ref().role;
         let role = shown.roles.into_iter().find(|role| role.name == *name);
-        let role = role.ok_or_else(|| self.missing(&request, AccessError::RoleNotFound))?;
+        let role = role.ok_or_else(|| self.not_found(&request, AccessError::RoleNotFound))?;
         let perm = if name == ROOT {
             let (perm_type, range_end) = (Type::Readwrite.into(), Bytes::from_static(b"\0"));
             vec![etcd::Permission { perm_type, key: Bytes::new(), range_end }]
@@ -248,7 +248,7 @@ impl Auth for Etcd {
         request: Request<etcd::AuthRoleGrantPermissionRequest>,
     ) -> Result<Response<etcd::AuthRoleGrantPermissionResponse>, Status> {
         let etcd::AuthRoleGrantPermissionRequest { name, perm } = request.get_ref().clone();
-        let perm = perm.ok_or_else(|| refused(EngineError::Refused(AccessError::NothingGranted.into())))?;
+        let perm = perm.ok_or_else(|| to_auth_status(EngineError::Refused(AccessError::NothingGranted.into())))?;
         let grant = grant(name, &perm.key, &perm.range_end, Some(perm.perm_type()))?;
         let header = self.change(&request, Change::Grant(grant)).await?;
         Ok(Response::new(etcd::AuthRoleGrantPermissionResponse { header }))

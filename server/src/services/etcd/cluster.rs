@@ -1,8 +1,8 @@
 //! `etcdserverpb.Cluster`, and `Maintenance/MoveLeader`.
 //!
 //! In etcd, a member is added first and started afterwards, and counts towards the quorum at once. Here it is a learner
-//! until it has started and caught up, so a mistyped URL cannot cost the quorum. It is listed with the role that was
-//! asked for. Apart from that, the members and their roles are those of d-engine's own API.
+//! until it has started and caught up, so a mistyped URL cannot cost the quorum. It is listed with the requested role.
+//! Apart from that, the members and their roles are those of d-engine's own API.
 
 use d_engine_common::quorum::Quorum;
 use d_engine_proto::etcd::cluster_server::Cluster;
@@ -10,80 +10,83 @@ use d_engine_proto::v1::change_member_request::Change;
 use d_engine_proto::{ErrorCode, NodeId, etcd, v1};
 use tonic::{Code, Request, Response, Status};
 
-use super::error::{MEMBER_NOT_FOUND, Reason, status, to_status};
-use super::{Call, Etcd, header};
-use crate::config::{MemberUrl, Profile};
+use super::error::{EtcdError, MEMBER_NOT_FOUND, status, to_status};
+use super::{EtcdService, RequestContext, header};
+use crate::config::{EtcdMemberInfo, MemberUrl};
 use crate::consensus::{ReportedMember, ReportedMembers, Role};
 use crate::engine::{Deadline, Engine, EngineError};
-use crate::tls::Caller;
+use crate::tls::ConnectionInfo;
 
-/// The name of all changes in the audit log.
-const CHANGE: &str = "Cluster/ChangeMember";
+/// The method name under which the audit log records all membership changes.
+const AUDIT_METHOD: &str = "Cluster/ChangeMember";
 
-/// The ids of added members. They are random, so that the data directory of a removed member matches no later one, and
-/// far above those that people choose.
-const DRAWN_IDS: std::ops::Range<u32> = 1 << 24..1 << 31;
+/// The range of IDs for added members. IDs are random, so that the data directory of a removed member matches no later
+/// member, and far above the IDs that operators choose.
+const RANDOM_ID_RANGE: std::ops::Range<u32> = 1 << 24..1 << 31;
 
-const BAD_URLS: Reason = (Code::InvalidArgument, "given member URLs are invalid");
-const URL_EXISTS: Reason = (Code::FailedPrecondition, "Peer URLs already exists");
-const TOO_FEW_STARTED: Reason = (Code::FailedPrecondition, "re-configuration failed due to not enough started members");
-const UNHEALTHY: Reason = (Code::Unavailable, "unhealthy cluster");
-const NOT_LEARNER: Reason = (Code::FailedPrecondition, "can only promote a learner member");
-const LEARNER_NOT_READY: Reason =
+const BAD_URLS: EtcdError = (Code::InvalidArgument, "given member URLs are invalid");
+const URL_EXISTS: EtcdError = (Code::FailedPrecondition, "Peer URLs already exists");
+const TOO_FEW_STARTED: EtcdError =
+    (Code::FailedPrecondition, "re-configuration failed due to not enough started members");
+const UNHEALTHY: EtcdError = (Code::Unavailable, "unhealthy cluster");
+const NOT_LEARNER: EtcdError = (Code::FailedPrecondition, "can only promote a learner member");
+const LEARNER_NOT_READY: EtcdError =
     (Code::FailedPrecondition, "can only promote a learner member which is in sync with leader");
-const NOT_LEADER: Reason = (Code::FailedPrecondition, "not leader");
-const BAD_TRANSFEREE: Reason = (Code::FailedPrecondition, "bad leader transferee");
+const NOT_LEADER: EtcdError = (Code::FailedPrecondition, "not leader");
+const BAD_TRANSFEREE: EtcdError = (Code::FailedPrecondition, "bad leader transferee");
 
 #[tonic::async_trait]
-impl Cluster for Etcd {
+impl Cluster for EtcdService {
     async fn member_add(
         &self,
         request: Request<etcd::MemberAddRequest>,
     ) -> Result<Response<etcd::MemberAddResponse>, Status> {
-        let (Call { engine, deadline }, before) = self.begin_change(&request).await?;
+        let (RequestContext { engine, deadline }, before) = self.begin_change(&request).await?;
         let peer_address = peer_url(&request.get_ref().peer_ur_ls)?.address;
         check_unused(&before, &peer_address)?;
-        self.check_settled(&before)?;
-        self.check_spare_voter(&before).await?;
-        let (id, promotable) = (fastrand::u32(DRAWN_IDS), !request.get_ref().is_learner);
+        self.check_startup_delay(&before)?;
+        self.check_quorum_after_add(&before).await?;
+        let (id, promotable) = (fastrand::u32(RANDOM_ID_RANGE), !request.get_ref().is_learner);
         let placement = v1::MemberPlacement { id, peer_address: peer_address.clone(), is_new: true, promotable };
-        if let Err(error) = engine.audit(CHANGE, engine.place_member_anywhere(placement, deadline).await) {
-            return Err(explain(&engine, error, deadline, |now| check_unused(now, &peer_address)).await);
+        if let Err(error) = engine.audit(AUDIT_METHOD, engine.place_member_anywhere(placement, deadline).await) {
+            return Err(failed_change_status(&engine, error, deadline, |now| check_unused(now, &peer_address)).await);
         }
         let members = self.members_after_change(&request, deadline).await?;
         let member = members.iter().find(|member| member.id == u64::from(id)).cloned();
-        Ok(Response::new(etcd::MemberAddResponse { header: self.present(), member, members }))
+        Ok(Response::new(etcd::MemberAddResponse { header: self.current_header(), member, members }))
     }
 
     async fn member_remove(
         &self,
         request: Request<etcd::MemberRemoveRequest>,
     ) -> Result<Response<etcd::MemberRemoveResponse>, Status> {
-        let (Call { engine, deadline }, before) = self.begin_change(&request).await?;
-        let (id, found) = find(&before, request.get_ref().id)?;
+        let (RequestContext { engine, deadline }, before) = self.begin_change(&request).await?;
+        let (id, found) = find_member(&before, request.get_ref().id)?;
         if found.is_voter {
             if count_voters(&before) == 1 {
                 return Err(status(TOO_FEW_STARTED));
             }
-            self.check_settled(&before)?;
+            self.check_startup_delay(&before)?;
         }
         if let Err(error) = engine.change_member_anywhere(Change::Remove(v1::RemoveMember { id }), deadline).await {
-            return Err(explain(&engine, error, deadline, |now| find(now, id.into()).map(drop)).await);
+            return Err(
+                failed_change_status(&engine, error, deadline, |now| find_member(now, id.into()).map(drop)).await
+            );
         }
-        // This node may be the one that was removed, and then learns of no further entry.
+        // This node may be the removed member, which receives no further log entries.
         let mut members = self.members(&request, &before);
         members.retain(|member| member.id != u64::from(id));
         if engine.consensus().node_id() != NodeId(id) {
             let _ = engine.catch_up(deadline).await;
         }
-        Ok(Response::new(etcd::MemberRemoveResponse { header: self.present(), members }))
+        Ok(Response::new(etcd::MemberRemoveResponse { header: self.current_header(), members }))
     }
 
     async fn member_update(
         &self,
         request: Request<etcd::MemberUpdateRequest>,
     ) -> Result<Response<etcd::MemberUpdateResponse>, Status> {
-        let (Call { engine, deadline }, mut membership) = self.begin_change(&request).await?;
+        let (RequestContext { engine, deadline }, mut membership) = self.begin_change(&request).await?;
         let MemberUrl { is_tls, address: peer_address } = peer_url(&request.get_ref().peer_ur_ls)?;
         if self.settings.peer_port_has_tls.is_some_and(|has_tls| has_tls != is_tls) {
             // In etcd, this update is the first step of a migration to TLS. Here the membership records no scheme.
@@ -92,17 +95,19 @@ impl Cluster for Etcd {
                 "the scheme of a peer URL changes only when all members restart with the new one"
             );
         }
-        let (id, ReportedMember { member, .. }) = find(&membership, request.get_ref().id)?;
+        let (id, ReportedMember { member, .. }) = find_member(&membership, request.get_ref().id)?;
         if member.peer_address != peer_address {
             check_unused(&membership, &peer_address)?;
-            if member.has_started() && Profile::parse(&member.application_address).is_none() {
+            if member.has_started() && EtcdMemberInfo::parse(&member.application_address).is_none() {
                 return Err(Status::failed_precondition(
                     "etcdserver: a member without cluster.name reports its own address: restart it with the new address \
                      in cluster.initial_cluster",
                 ));
             }
             let placement = v1::MemberPlacement { id, peer_address: peer_address.clone(), ..Default::default() };
-            engine.audit(CHANGE, engine.place_member_anywhere(placement, deadline).await).map_err(change_status)?;
+            engine
+                .audit(AUDIT_METHOD, engine.place_member_anywhere(placement, deadline).await)
+                .map_err(change_status)?;
             // If this node has moved, the leader no longer reaches it.
             if engine.consensus().node_id() != NodeId(id) {
                 let _ = engine.catch_up(deadline).await;
@@ -110,24 +115,24 @@ impl Cluster for Etcd {
             membership.entry(NodeId(id)).and_modify(|moved| moved.member.peer_address = peer_address);
         }
         let members = self.members(&request, &membership);
-        Ok(Response::new(etcd::MemberUpdateResponse { header: self.present(), members }))
+        Ok(Response::new(etcd::MemberUpdateResponse { header: self.current_header(), members }))
     }
 
     async fn member_list(
         &self,
         request: Request<etcd::MemberListRequest>,
     ) -> Result<Response<etcd::MemberListResponse>, Status> {
-        let engine = self.gate.engine_for(&request);
+        let engine = self.authenticator.engine_for(&request);
         engine.audit("Cluster/Members", engine.permit_any_user()).map_err(to_status)?;
         let membership = if request.get_ref().linearizable {
-            let Call { engine, deadline } = self.begin(&request).await?;
+            let RequestContext { engine, deadline } = self.begin(&request).await?;
             engine.linearizable_members(deadline).await.map_err(to_status)?
         } else {
             engine.check_membership().map_err(to_status)?;
             engine.consensus().reported_members()
         };
-        // etcd's answers about members have no revision.
-        let header = self.present().map(|header| etcd::ResponseHeader { revision: 0, ..header });
+        // etcd's responses about members have no revision.
+        let header = self.current_header().map(|header| etcd::ResponseHeader { revision: 0, ..header });
         let members = self.members(&request, &membership);
         Ok(Response::new(etcd::MemberListResponse { header, members }))
     }
@@ -136,8 +141,8 @@ impl Cluster for Etcd {
         &self,
         request: Request<etcd::MemberPromoteRequest>,
     ) -> Result<Response<etcd::MemberPromoteResponse>, Status> {
-        let (Call { engine, deadline }, before) = self.begin_change(&request).await?;
-        let (id, ReportedMember { member, is_voter, .. }) = find(&before, request.get_ref().id)?;
+        let (RequestContext { engine, deadline }, before) = self.begin_change(&request).await?;
+        let (id, ReportedMember { member, is_voter, .. }) = find_member(&before, request.get_ref().id)?;
         if is_voter {
             return Err(status(NOT_LEARNER));
         }
@@ -149,23 +154,23 @@ impl Cluster for Etcd {
             |error| if is_forbidden_by_members(&error) { status(LEARNER_NOT_READY) } else { to_status(error) },
         )?;
         let members = self.members_after_change(&request, deadline).await?;
-        Ok(Response::new(etcd::MemberPromoteResponse { header: self.present(), members }))
+        Ok(Response::new(etcd::MemberPromoteResponse { header: self.current_header(), members }))
     }
 }
 
-impl Etcd {
+impl EtcdService {
     /// `Maintenance/MoveLeader`, which only the leader serves, as in etcd.
     pub(super) async fn transfer_leadership(
         &self,
         request: &Request<etcd::MoveLeaderRequest>,
     ) -> Result<etcd::MoveLeaderResponse, Status> {
         const CALL: &str = "Cluster/TransferLeadership";
-        let (engine, deadline) = (self.gate.engine_for(request), self.deadlines.of(request)?);
+        let (engine, deadline) = (self.authenticator.engine_for(request), self.deadlines.of(request)?);
         engine.audit_denial(CALL, engine.permit_current_admin(deadline).await).map_err(to_status)?;
         if engine.consensus().role() != Role::Leader {
             return Err(status(NOT_LEADER));
         }
-        let target = find(&engine.consensus().reported_members(), request.get_ref().target_id);
+        let target = find_member(&engine.consensus().reported_members(), request.get_ref().target_id);
         let Ok((to, ReportedMember { is_voter: true, .. })) = target else {
             return Err(status(BAD_TRANSFEREE));
         };
@@ -181,29 +186,32 @@ impl Etcd {
         }
     }
 
-    /// Begins a change of the membership, and returns the current members.
-    async fn begin_change<T>(&self, request: &Request<T>) -> Result<(Call, ReportedMembers), Status> {
+    /// Authorizes a membership change, and returns the current members.
+    async fn begin_change<T>(&self, request: &Request<T>) -> Result<(RequestContext, ReportedMembers), Status> {
         let call = self.begin(request).await?;
         let engine: &Engine = &call.engine;
-        // First, so that a denial is recorded, and reveals nothing, also if there is no such member.
-        engine.audit_denial(CHANGE, engine.permit_current_admin(call.deadline).await).map_err(to_status)?;
+        // Checked first, so that a denial is audited and reveals nothing, even if the member does not exist.
+        engine.audit_denial(AUDIT_METHOD, engine.permit_current_admin(call.deadline).await).map_err(to_status)?;
         let membership = engine.linearizable_members(call.deadline).await.map_err(to_status)?;
         Ok((call, membership))
     }
 
-    /// See `etcd.member_change_delay_ms`.
-    fn check_settled(&self, membership: &ReportedMembers) -> Result<(), Status> {
+    /// Rejects a change within `etcd.member_change_delay_ms` of this node's start, unless there is only one voter.
+    fn check_startup_delay(&self, membership: &ReportedMembers) -> Result<(), Status> {
         let is_early = self.started.elapsed() < self.settings.limits.member_change_delay;
         if is_early && count_voters(membership) > 1 { Err(status(UNHEALTHY)) } else { Ok(()) }
     }
 
-    /// etcd's strict check: the voters that respond must be a quorum even with one more voter that is down. A single
-    /// voter could never grow by that rule.
-    async fn check_spare_voter(&self, membership: &ReportedMembers) -> Result<(), Status> {
+    /// etcd's strict reconfiguration check: the reachable voters must still be a quorum after adding a voter that is
+    /// down. A single voter is exempt, because its cluster could never grow.
+    async fn check_quorum_after_add(&self, membership: &ReportedMembers) -> Result<(), Status> {
         let voters = count_voters(membership);
         let is_exempt = voters == 1 || self.settings.limits.member_change_delay.is_zero();
         let quorum = Quorum::of(voters + 1);
-        if is_exempt || quorum.is_reached_by(self.gate.trusted().consensus().count_responding_voters(membership).await)
+        if is_exempt
+            || quorum.is_reached_by(
+                self.authenticator.trusted_engine().consensus().count_responding_voters(membership).await,
+            )
         {
             return Ok(());
         }
@@ -216,40 +224,40 @@ impl Etcd {
         request: &Request<T>,
         deadline: Deadline,
     ) -> Result<Vec<etcd::Member>, Status> {
-        let engine = self.gate.trusted();
+        let engine = self.authenticator.trusted_engine();
         let membership = engine.linearizable_members(deadline).await.map_err(|_| status(super::error::TIMED_OUT))?;
         Ok(self.members(request, &membership))
     }
 
     fn members<T>(&self, request: &Request<T>, membership: &ReportedMembers) -> Vec<etcd::Member> {
-        // The client should connect to the others in the way in which it has connected to this node.
-        let speaks_tls = request.extensions().get::<Caller>().is_some_and(|caller| caller.speaks_tls);
+        // The client URLs get the scheme with which the client has connected to this node.
+        let uses_tls = request.extensions().get::<ConnectionInfo>().is_some_and(|caller| caller.uses_tls);
         let url = |is_tls, address: &str| match address {
             "" => Vec::new(),
             _ => vec![MemberUrl { is_tls, address: address.to_owned() }.to_string()],
         };
         let to_etcd = |(id, ReportedMember { member, is_voter, .. }): (&NodeId, &ReportedMember)| {
-            let profile = Profile::parse(&member.application_address);
-            let is_managed_as_in_etcd = profile.is_some() || !member.has_started();
-            let (name, client_ur_ls) = match profile {
+            let member_info = EtcdMemberInfo::parse(&member.application_address);
+            let is_managed_as_in_etcd = member_info.is_some() || !member.has_started();
+            let (name, client_ur_ls) = match member_info {
                 // Tools recognize a member that has not started by its empty name.
                 _ if !member.has_started() => (String::new(), Vec::new()),
-                Some(Profile { name, client_urls, .. }) if !client_urls.is_empty() => {
+                Some(EtcdMemberInfo { name, client_urls, .. }) if !client_urls.is_empty() => {
                     (name.to_owned(), client_urls.into_iter().map(str::to_owned).collect())
                 }
-                // It was restored, and has not reported a client address yet.
-                Some(Profile { name, .. })
+                // The member was restored, and has not reported a client address yet.
+                Some(EtcdMemberInfo { name, .. })
                     if self.settings.limits.mode.is_some() && member.client_address == member.peer_address =>
                 {
                     (name.to_owned(), Vec::new())
                 }
-                Some(Profile { name, .. }) => (name.to_owned(), url(speaks_tls, &member.client_address)),
-                None => (format!("node-{id}"), url(speaks_tls, &member.client_address)),
+                Some(EtcdMemberInfo { name, .. }) => (name.to_owned(), url(uses_tls, &member.client_address)),
+                None => (format!("node-{id}"), url(uses_tls, &member.client_address)),
             };
             etcd::Member {
                 id: id.get().into(),
                 name,
-                peer_ur_ls: url(self.settings.peer_port_has_tls.unwrap_or(speaks_tls), &member.peer_address),
+                peer_ur_ls: url(self.settings.peer_port_has_tls.unwrap_or(uses_tls), &member.peer_address),
                 client_ur_ls,
                 is_learner: !(*is_voter || member.promotable && is_managed_as_in_etcd),
             }
@@ -258,8 +266,8 @@ impl Etcd {
     }
 }
 
-/// The member with an id from a request.
-fn find(membership: &ReportedMembers, id: u64) -> Result<(u32, ReportedMember), Status> {
+/// Looks up a member by the ID in a request.
+fn find_member(membership: &ReportedMembers, id: u64) -> Result<(u32, ReportedMember), Status> {
     let id = u32::try_from(id).map_err(|_| status(MEMBER_NOT_FOUND))?;
     Ok((id, membership.get(&NodeId(id)).ok_or_else(|| status(MEMBER_NOT_FOUND))?.clone()))
 }
@@ -273,9 +281,9 @@ fn check_unused(membership: &ReportedMembers, peer_address: &str) -> Result<(), 
     if is_used { Err(status(URL_EXISTS)) } else { Ok(()) }
 }
 
-/// The status of a change that failed. The client's earlier attempt may have completed while this one waited for it.
-/// `check` then gives the error by which clients such as kubeadm recognize that.
-async fn explain(
+/// The status of a failed membership change. The client's earlier attempt may have completed while this attempt waited
+/// for it. `check` then returns the error by which clients such as kubeadm recognize that case.
+async fn failed_change_status(
     engine: &Engine,
     error: EngineError,
     deadline: Deadline,
@@ -297,7 +305,7 @@ fn peer_url(urls: &[String]) -> Result<MemberUrl, Status> {
     first.filter(|url| !url.address.ends_with(":0")).ok_or_else(|| status(BAD_URLS))
 }
 
-/// Whether the state of the members forbids a change, by the word of this node or of the leader.
+/// Whether this node or the leader has rejected a change because of the members' state.
 fn is_forbidden_by_members(error: &EngineError) -> bool {
     matches!(
         error,
@@ -305,7 +313,7 @@ fn is_forbidden_by_members(error: &EngineError) -> bool {
     )
 }
 
-/// Keeps the leader's reason, which [`to_status`] would take for a missing key.
+/// Preserves the leader's reason, which [`to_status`] would report as "key not found".
 fn change_status(error: EngineError) -> Status {
     match is_forbidden_by_members(&error) {
         true => Status::failed_precondition(format!("etcdserver: {error}")),

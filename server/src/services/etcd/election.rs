@@ -1,4 +1,5 @@
-//! `v3electionpb.Election`.
+//! `v3electionpb.Election`: leader election for etcd's clients, on top of the wait queue in `queue`. The candidate with
+//! the oldest key is the leader. `Engine::plan` executes a transaction, and `Engine::select` reads a range.
 
 use std::pin::Pin;
 
@@ -16,28 +17,28 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::error::to_status;
-use super::queue::{as_is, created, delete, if_created, one, step_deadline};
+use super::queue::{delete, if_created, key_range_of, select_by_creation, step_deadline, with_header};
 use super::translate::key_value;
-use super::{Call, Etcd, header};
+use super::{EtcdService, RequestContext, header};
 use crate::engine::{Engine, EngineError};
 use crate::watch::{Lane, Update, Watch};
 
 #[tonic::async_trait]
-impl Election for Etcd {
+impl Election for EtcdService {
     type ObserveStream = Pin<Box<dyn Stream<Item = Result<LeaderResponse, Status>> + Send>>;
 
     async fn campaign(&self, request: Request<CampaignRequest>) -> Result<Response<CampaignResponse>, Status> {
         let call = self.begin(&request).await?;
         let CampaignRequest { name, lease, value } = request.into_inner();
-        let place = call.take_place(&name, lease, value).await?;
+        let entry = call.enqueue(&name, lease, value).await?;
         let leader = LeaderKey {
             name: name.clone(),
-            key: place.key.clone(),
-            rev: place.revision.cast_signed(),
-            lease: place.lease.get().cast_signed(),
+            key: entry.key.clone(),
+            rev: entry.create_revision.cast_signed(),
+            lease: entry.lease.get().cast_signed(),
         };
-        let head = call.wait_for_turn(&name, &place).await?;
-        place.keep();
+        let head = call.wait_until_first(&name, &entry).await?;
+        entry.keep();
         Ok(Response::new(CampaignResponse { header: header(head), leader: Some(leader) }))
     }
 
@@ -49,36 +50,36 @@ impl Election for Etcd {
     }
 
     async fn leader(&self, request: Request<LeaderRequest>) -> Result<Response<LeaderResponse>, Status> {
-        let Call { engine, deadline } = self.begin(&request).await?;
-        let first = created(&request.get_ref().name, None);
-        let (head, mut first) = engine.select(first, true, deadline, as_is).await.map_err(to_status)?;
+        let RequestContext { engine, deadline } = self.begin(&request).await?;
+        let first = select_by_creation(&request.get_ref().name, None);
+        let (head, mut first) = engine.select(first, true, deadline, with_header).await.map_err(to_status)?;
         let kv = first.kvs.pop().ok_or_else(|| Status::unknown("election: no leader"))?;
         Ok(Response::new(LeaderResponse { header: header(head), kv: Some(key_value(kv)) }))
     }
 
     async fn observe(&self, request: Request<LeaderRequest>) -> Result<Response<Self::ObserveStream>, Status> {
-        let Call { engine, .. } = self.begin(&request).await?;
-        let leaderless = self.leaderless(&request, self.gate.trusted().until_stale());
-        let (answers, receiver) = mpsc::channel(1);
+        let RequestContext { engine, .. } = self.begin(&request).await?;
+        let leader_lost = self.leader_lost(&request, self.authenticator.trusted_engine().until_stale());
+        let (responses, receiver) = mpsc::channel(1);
         let name = request.into_inner().name;
         tokio::spawn(async move {
             let ended = tokio::select! {
                 biased;
-                () = answers.closed() => return,
-                ended = leaderless => ended,
-                ended = observe(&engine, &name, &answers) => match ended {
+                () = responses.closed() => return,
+                ended = leader_lost => ended,
+                ended = observe(&engine, &name, &responses) => match ended {
                     Ok(()) => return,
                     Err(error) => to_status(error),
                 },
             };
-            // Nobody may be listening any more.
-            let _ = answers.send(Err(ended)).await;
+            // The client may have disconnected.
+            let _ = responses.send(Err(ended)).await;
         });
         Ok(Response::new(ReceiverStream::new(receiver).boxed()))
     }
 
     async fn resign(&self, request: Request<ResignRequest>) -> Result<Response<ResignResponse>, Status> {
-        let Call { engine, deadline } = self.begin(&request).await?;
+        let RequestContext { engine, deadline } = self.begin(&request).await?;
         let leader = request.into_inner().leader.ok_or_else(missing_leader)?;
         let plan = if_created(&leader.key, leader.rev.cast_unsigned(), delete(&leader.key));
         let (head, _) = engine.plan(plan, deadline).await.map_err(to_status)?;
@@ -86,7 +87,7 @@ impl Election for Etcd {
     }
 }
 
-impl Call {
+impl RequestContext {
     async fn proclaim_as(&self, leader: &LeaderKey, value: Bytes) -> Result<Option<etcd::ResponseHeader>, Status> {
         let (key, lease) = (leader.key.clone(), leader.lease.cast_unsigned());
         let put = Step::Put(v1::PlanPut { key, value, lease, ..v1::PlanPut::default() });
@@ -100,39 +101,40 @@ fn missing_leader() -> Status {
     Status::unknown(r#""leader" field must be provided"#)
 }
 
-type Answers = mpsc::Sender<Result<LeaderResponse, Status>>;
+type ResponseSender = mpsc::Sender<Result<LeaderResponse, Status>>;
 
-/// Sends the leader's key, and every change of its value, until nobody listens.
-async fn observe(engine: &Engine, name: &[u8], answers: &Answers) -> Result<(), EngineError> {
+/// Sends the leader's key, and every change of its value, until the client disconnects.
+async fn observe(engine: &Engine, name: &[u8], responses: &ResponseSender) -> Result<(), EngineError> {
     loop {
-        // The read checks the permissions once this member has caught up. Before that, they may be outdated.
+        // The read checks the permissions once this member has caught up. Before that, they may be stale.
         let denied = permission_lost(engine, name);
-        let (head, mut first) = engine.select(created(name, None), true, step_deadline(), as_is).await?;
+        let (head, mut first) =
+            engine.select(select_by_creation(name, None), true, step_deadline(), with_header).await?;
         let from_revision = head.map_or(0, |header| header.revision) + 1;
         let leader = first.kvs.pop();
         let range = match &leader {
-            Some(leader) => one(&leader.key),
-            None => created(name, None).range,
+            Some(leader) => key_range_of(&leader.key),
+            None => select_by_creation(name, None).range,
         };
         let watch =
             engine.watch_in(&v1::WatchCreate { range, from_revision, ..Default::default() }, &Lane::default())?;
-        let is_gone = async {
+        let is_disconnected = async {
             match leader {
-                Some(kv) => match send_leader(engine, answers, kv).await {
-                    Ok(()) => follow(engine, watch, answers).await.map(|followed| followed.is_err()),
-                    Err(Gone) => Ok(true),
+                Some(kv) => match send_leader(engine, responses, kv).await {
+                    Ok(()) => send_leader_updates(engine, watch, responses).await.map(|followed| followed.is_err()),
+                    Err(Disconnected) => Ok(true),
                 },
-                // Until there is a candidate.
+                // Waits for a candidate.
                 None => wait_for_change(watch).await.map(|()| false),
             }
         };
-        let is_gone = tokio::select! {
-            // In this order, so that no value is sent after the permission is gone.
+        let is_disconnected = tokio::select! {
+            // Polled in this order, so that no value is sent after the permission is revoked.
             biased;
             denied = denied => return Err(denied),
-            is_gone = is_gone => is_gone?,
+            is_disconnected = is_disconnected => is_disconnected?,
         };
-        if is_gone {
+        if is_disconnected {
             return Ok(());
         }
     }
@@ -140,7 +142,7 @@ async fn observe(engine: &Engine, name: &[u8], answers: &Answers) -> Result<(), 
 
 /// Resolves when the caller may no longer observe the election. Changes count from this call, not from the first poll.
 fn permission_lost(engine: &Engine, name: &[u8]) -> impl Future<Output = EngineError> {
-    let keys = created(name, None);
+    let keys = select_by_creation(name, None);
     let mut changed = engine.permissions_changed();
     async move {
         loop {
@@ -153,23 +155,27 @@ fn permission_lost(engine: &Engine, name: &[u8]) -> impl Future<Output = EngineE
     }
 }
 
-/// Nobody listens any more.
-struct Gone;
+/// The client has closed the stream.
+struct Disconnected;
 
-async fn send_leader(engine: &Engine, answers: &Answers, kv: v1::KeyValue) -> Result<(), Gone> {
+async fn send_leader(engine: &Engine, responses: &ResponseSender, kv: v1::KeyValue) -> Result<(), Disconnected> {
     let header = header(engine.header(kv.mod_revision.into()));
-    answers.send(Ok(LeaderResponse { header, kv: Some(key_value(kv)) })).await.map_err(|_| Gone)
+    responses.send(Ok(LeaderResponse { header, kv: Some(key_value(kv)) })).await.map_err(|_| Disconnected)
 }
 
 /// Sends the values that a leader sets until its key is deleted.
-async fn follow(engine: &Engine, mut watch: Watch, answers: &Answers) -> Result<Result<(), Gone>, EngineError> {
+async fn send_leader_updates(
+    engine: &Engine,
+    mut watch: Watch,
+    responses: &ResponseSender,
+) -> Result<Result<(), Disconnected>, EngineError> {
     while let Some(update) = watch.next().await {
         let Update::Events(delivery) = update? else { continue };
         for event in delivery.events() {
             match (event.kind(), event.kv) {
                 (v1::watch_event::Kind::Put, Some(kv)) => {
-                    if send_leader(engine, answers, kv).await.is_err() {
-                        return Ok(Err(Gone));
+                    if send_leader(engine, responses, kv).await.is_err() {
+                        return Ok(Err(Disconnected));
                     }
                 }
                 _ => return Ok(Ok(())),

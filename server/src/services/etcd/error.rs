@@ -1,4 +1,4 @@
-//! Errors as etcd words them: clients compare the whole text.
+//! etcd's errors, with their exact texts, because clients compare the whole text.
 
 use d_engine_proto::ErrorCode;
 use d_engine_proto::v1::Outcome;
@@ -7,8 +7,8 @@ use tonic::{Code, Status};
 use crate::engine::EngineError;
 use crate::state_machine::kv::{Denied, KvError};
 
-/// An error with the text that clients know. The text also tells what became of the call: "request timed out" stands
-/// for a write that may have been applied.
+/// Converts an engine error into etcd's status. The text also conveys the outcome: "request timed out" stands for a
+/// write that may have been applied.
 pub(crate) fn to_status(error: EngineError) -> Status {
     match &error {
         EngineError::Refused(KvError::Denied(denied)) => return denied_status(denied),
@@ -53,31 +53,33 @@ fn denied_status(denied: &Denied) -> Status {
     })
 }
 
-/// A code of gRPC, and what follows `etcdserver: `.
-pub(super) type Reason = (Code, &'static str);
+/// A gRPC code, and the text after the prefix `etcdserver: `.
+pub(super) type EtcdError = (Code, &'static str);
 
-pub(super) const TIMED_OUT: Reason = (Code::Unavailable, "request timed out");
-pub(super) const NO_LEADER: Reason = (Code::Unavailable, "no leader");
-pub(super) const STOPPED: Reason = (Code::Unavailable, "server stopped");
-pub(super) const COMPACTED: Reason = (Code::OutOfRange, "mvcc: required revision has been compacted");
-pub(super) const FUTURE_REVISION: Reason = (Code::OutOfRange, "mvcc: required revision is a future revision");
-pub(super) const LEASE_NOT_FOUND: Reason = (Code::NotFound, "requested lease not found");
-pub(super) const LEASE_TTL_TOO_LARGE: Reason = (Code::OutOfRange, "too large lease TTL");
-pub(super) const NO_SPACE: Reason = (Code::ResourceExhausted, "mvcc: database space exceeded");
-pub(super) const TOO_LARGE: Reason = (Code::InvalidArgument, "request is too large");
-pub(super) const KEY_NOT_PROVIDED: Reason = (Code::InvalidArgument, "key is not provided");
-pub(super) const KEY_NOT_FOUND: Reason = (Code::InvalidArgument, "key not found");
-pub(super) const VALUE_PROVIDED: Reason = (Code::InvalidArgument, "value is provided");
-pub(super) const LEASE_PROVIDED: Reason = (Code::InvalidArgument, "lease is provided");
-pub(super) const INVALID_SORT: Reason = (Code::InvalidArgument, "invalid sort option");
-pub(super) const TOO_MANY_OPERATIONS: Reason = (Code::InvalidArgument, "too many operations in txn request");
-pub(super) const NESTED_TOO_DEEP: Reason = (Code::InvalidArgument, "txn request is nested too deeply (txn_depth_max)");
-pub(super) const DUPLICATE_KEY: Reason = (Code::InvalidArgument, "duplicate key given in txn request");
-pub(super) const FORBIDDEN: Reason = (Code::PermissionDenied, "permission denied");
-pub(super) const MEMBER_NOT_FOUND: Reason = (Code::NotFound, "member not found");
-pub(super) const LOGIN_FAILED: Reason = (Code::InvalidArgument, "authentication failed, invalid user ID or password");
-pub(super) const AUTH_NOT_ENABLED: Reason = (Code::FailedPrecondition, "authentication is not enabled");
+pub(super) const TIMED_OUT: EtcdError = (Code::Unavailable, "request timed out");
+pub(super) const NO_LEADER: EtcdError = (Code::Unavailable, "no leader");
+pub(super) const STOPPED: EtcdError = (Code::Unavailable, "server stopped");
+pub(super) const COMPACTED: EtcdError = (Code::OutOfRange, "mvcc: required revision has been compacted");
+pub(super) const FUTURE_REVISION: EtcdError = (Code::OutOfRange, "mvcc: required revision is a future revision");
+pub(super) const LEASE_NOT_FOUND: EtcdError = (Code::NotFound, "requested lease not found");
+pub(super) const LEASE_TTL_TOO_LARGE: EtcdError = (Code::OutOfRange, "too large lease TTL");
+pub(super) const NO_SPACE: EtcdError = (Code::ResourceExhausted, "mvcc: database space exceeded");
+pub(super) const TOO_LARGE: EtcdError = (Code::InvalidArgument, "request is too large");
+pub(super) const KEY_NOT_PROVIDED: EtcdError = (Code::InvalidArgument, "key is not provided");
+pub(super) const KEY_NOT_FOUND: EtcdError = (Code::InvalidArgument, "key not found");
+pub(super) const VALUE_PROVIDED: EtcdError = (Code::InvalidArgument, "value is provided");
+pub(super) const LEASE_PROVIDED: EtcdError = (Code::InvalidArgument, "lease is provided");
+pub(super) const INVALID_SORT: EtcdError = (Code::InvalidArgument, "invalid sort option");
+pub(super) const TOO_MANY_OPERATIONS: EtcdError = (Code::InvalidArgument, "too many operations in txn request");
+pub(super) const NESTED_TOO_DEEP: EtcdError =
+    (Code::InvalidArgument, "txn request is nested too deeply (txn_depth_max)");
+pub(super) const DUPLICATE_KEY: EtcdError = (Code::InvalidArgument, "duplicate key given in txn request");
+pub(super) const FORBIDDEN: EtcdError = (Code::PermissionDenied, "permission denied");
+pub(super) const MEMBER_NOT_FOUND: EtcdError = (Code::NotFound, "member not found");
+pub(super) const LOGIN_FAILED: EtcdError =
+    (Code::InvalidArgument, "authentication failed, invalid user ID or password");
+pub(super) const AUTH_NOT_ENABLED: EtcdError = (Code::FailedPrecondition, "authentication is not enabled");
 
-pub(super) fn status((code, text): Reason) -> Status {
+pub(super) fn status((code, text): EtcdError) -> Status {
     Status::new(code, format!("etcdserver: {text}"))
 }

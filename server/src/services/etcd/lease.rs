@@ -1,4 +1,4 @@
-//! `etcdserverpb.Lease`. etcd counts in seconds, and in signed numbers.
+//! `etcdserverpb.Lease`. etcd's TTLs are in seconds, and its IDs and TTLs are signed.
 
 use std::future::ready;
 use std::pin::Pin;
@@ -10,17 +10,17 @@ use futures_util::{Stream, StreamExt, stream};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::error::{LEASE_NOT_FOUND, LEASE_TTL_TOO_LARGE, STOPPED, status, to_status};
-use super::{Call, Etcd, has_ended, header};
+use super::{EtcdService, RequestContext, has_stopped, header};
 use crate::engine::{Engine, EngineError, KeepAliveApi};
 use crate::limits::WATCH_WITHOUT_LEADER_MAX;
 
-/// The shortest time to live that etcd grants.
+/// The shortest TTL that etcd grants.
 const TTL_SECONDS_MIN: i64 = 2;
-/// etcd refuses longer ones. Here a lease gets a year at most, and the answer says so.
+/// etcd rejects longer TTLs. Here a TTL is capped at one year, and the response has the granted TTL.
 const TTL_SECONDS_MAX: i64 = 9_000_000_000;
 
 #[tonic::async_trait]
-impl Lease for Etcd {
+impl Lease for EtcdService {
     type LeaseKeepAliveStream = Pin<Box<dyn Stream<Item = Result<etcd::LeaseKeepAliveResponse, Status>> + Send>>;
 
     async fn lease_grant(
@@ -31,7 +31,7 @@ impl Lease for Etcd {
         if ttl > TTL_SECONDS_MAX {
             return Err(status(LEASE_TTL_TOO_LARGE));
         }
-        let Call { engine, deadline } = self.begin(&request).await?;
+        let RequestContext { engine, deadline } = self.begin(&request).await?;
         let ttl_ms = (ttl.max(TTL_SECONDS_MIN).unsigned_abs() * 1000).min(limits::LEASE_TTL_MS_MAX);
         let grant = v1::LeaseGrantRequest { ttl_ms, lease: id.cast_unsigned(), session: None };
         let granted = engine.grant_lease_anywhere(grant, deadline).await.map_err(to_status)?;
@@ -43,7 +43,7 @@ impl Lease for Etcd {
         &self,
         request: Request<etcd::LeaseRevokeRequest>,
     ) -> Result<Response<etcd::LeaseRevokeResponse>, Status> {
-        let Call { engine, deadline } = self.begin(&request).await?;
+        let RequestContext { engine, deadline } = self.begin(&request).await?;
         let lease = request.get_ref().id.cast_unsigned();
         if lease == 0 {
             return Err(status(LEASE_NOT_FOUND));
@@ -57,20 +57,21 @@ impl Lease for Etcd {
         &self,
         request: Request<Streaming<etcd::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let leaderless = self.leaderless(&request, until_leaderless(self.gate.trusted().clone()));
-        let engine = self.gate.engine_for(&request);
-        // A request that cannot be read ends the stream.
+        let leader_lost = self.leader_lost(&request, until_leaderless(self.authenticator.trusted_engine().clone()));
+        let engine = self.authenticator.engine_for(&request);
+        // An unreadable request ends the stream.
         let requests = request.into_inner().scan((), |(), request| ready(request.ok()));
         let leases = requests.map(|request| request.id.cast_unsigned());
-        let answers = engine.clone().keep_alive(KeepAliveApi::Etcd, leases).map(move |it| respond(&engine, it));
+        let answers =
+            engine.clone().keep_alive(KeepAliveApi::Etcd, leases).map(move |it| keep_alive_response(&engine, it));
         let answers: Self::LeaseKeepAliveStream = Box::pin(answers);
-        let answers = stream::unfold(Some((answers, leaderless)), |state| async move {
-            let (mut answers, mut leaderless) = state?;
+        let answers = stream::unfold(Some((answers, leader_lost)), |state| async move {
+            let (mut answers, mut leader_lost) = state?;
             let answer = tokio::select! {
                 answer = answers.next() => answer?,
-                ended = &mut leaderless => return Some((Err(ended), None)),
+                ended = &mut leader_lost => return Some((Err(ended), None)),
             };
-            Some((answer, Some((answers, leaderless))))
+            Some((answer, Some((answers, leader_lost))))
         });
         Ok(Response::new(Box::pin(answers)))
     }
@@ -79,10 +80,10 @@ impl Lease for Etcd {
         &self,
         request: Request<etcd::LeaseTimeToLiveRequest>,
     ) -> Result<Response<etcd::LeaseTimeToLiveResponse>, Status> {
-        let Call { engine, deadline } = self.begin(&request).await?;
+        let RequestContext { engine, deadline } = self.begin(&request).await?;
         let etcd::LeaseTimeToLiveRequest { id, keys } = request.into_inner();
-        let asked = v1::LeaseTimeToLiveRequest { lease: id.cast_unsigned(), keys, read: None };
-        let response = match engine.audit("Lease/TimeToLive", engine.time_to_live_anywhere(asked, deadline).await) {
+        let lookup = v1::LeaseTimeToLiveRequest { lease: id.cast_unsigned(), keys, read: None };
+        let response = match engine.audit("Lease/TimeToLive", engine.time_to_live_anywhere(lookup, deadline).await) {
             Ok(found) => etcd::LeaseTimeToLiveResponse {
                 header: header(found.header),
                 id,
@@ -91,7 +92,8 @@ impl Lease for Etcd {
                 keys: found.keys,
             },
             Err(error)
-                if is(&error, ErrorCode::LeaseNotFound) || (id == 0 && is(&error, ErrorCode::InvalidArgument)) =>
+                if has_code(&error, ErrorCode::LeaseNotFound)
+                    || (id == 0 && has_code(&error, ErrorCode::InvalidArgument)) =>
             {
                 let header = header(engine.header(engine.revision()));
                 etcd::LeaseTimeToLiveResponse { header, id, ttl: -1, ..Default::default() }
@@ -105,7 +107,7 @@ impl Lease for Etcd {
         &self,
         request: Request<etcd::LeaseLeasesRequest>,
     ) -> Result<Response<etcd::LeaseLeasesResponse>, Status> {
-        let Call { engine, deadline } = self.begin(&request).await?;
+        let RequestContext { engine, deadline } = self.begin(&request).await?;
         let (head, leases) = engine.audit("Lease/List", engine.all_leases(deadline).await).map_err(to_status)?;
         let leases = leases.into_iter().map(|lease| etcd::LeaseStatus { id: lease.get().cast_signed() }).collect();
         Ok(Response::new(etcd::LeaseLeasesResponse { header: header(head), leases }))
@@ -113,12 +115,12 @@ impl Lease for Etcd {
 }
 
 /// The response to one keep-alive. An error ends the stream.
-fn respond(
+fn keep_alive_response(
     engine: &Engine,
     renewed: Result<v1::LeaseRenewResponse, EngineError>,
 ) -> Result<etcd::LeaseKeepAliveResponse, Status> {
     engine.note_token_use();
-    let renewed = renewed.map_err(|error| if has_ended(engine) { status(STOPPED) } else { to_status(error) })?;
+    let renewed = renewed.map_err(|error| if has_stopped(engine) { status(STOPPED) } else { to_status(error) })?;
     let (id, ttl) = (renewed.lease.cast_signed(), seconds(renewed.ttl_ms));
     Ok(etcd::LeaseKeepAliveResponse { header: header(renewed.header), id, ttl })
 }
@@ -127,14 +129,15 @@ fn seconds(milliseconds: u64) -> i64 {
     (milliseconds / 1000).cast_signed()
 }
 
-fn is(error: &EngineError, code: ErrorCode) -> bool {
+fn has_code(error: &EngineError, code: ErrorCode) -> bool {
     error.detail().code == code.number()
 }
 
-/// Ready once this node has known no leader for [`WATCH_WITHOUT_LEADER_MAX`]. One that only lags still renews leases.
+/// Resolves once this node has known no leader for [`WATCH_WITHOUT_LEADER_MAX`]. A node that only lags still renews
+/// leases.
 async fn until_leaderless(engine: Engine) {
     let mut leader = engine.consensus().leader_changes();
-    // An end of the channel is the end of the node, which has its own error.
+    // The channel closes when the node stops, which is reported by another error.
     while leader.wait_for(Option::is_none).await.is_ok() {
         match tokio::time::timeout(WATCH_WITHOUT_LEADER_MAX, leader.wait_for(Option::is_some)).await {
             Ok(Ok(_)) => {}

@@ -1,9 +1,10 @@
-//! etcd's v3 API: the same store, for clients of etcd. Any member accepts any call.
+//! etcd's v3 API on the same store. Any member accepts any request.
 //!
-//! Only this module knows etcd's messages. It translates them into the engine's own terms, plans and selections.
+//! Only this module knows etcd's messages. It translates them into the engine's types: a transaction becomes a `Plan`,
+//! and a range read a `Selection`.
 //!
 //! ```text
-//! kv ── rules (what etcd refuses) ── translate ──► Engine::plan, select
+//! kv ── rules (etcd's validation) ── translate ──► Engine::plan, select
 //! watch ─────────────────────────────────────────► Engine::watch_in
 //! lease, cluster, maintenance, auth ─────────────► Engine
 //! lock, election ── queue ───────────────────────► Engine
@@ -46,8 +47,8 @@ use futures_util::future::{self, BoxFuture};
 use tonic::service::Routes;
 use tonic::{Request, Status};
 
+use super::authenticator::Authenticator;
 use super::deadline::Deadlines;
-use super::gate::Gate;
 use super::observe::observe_etcd;
 use crate::config::{EtcdConfig, RaftNodeConfig};
 use crate::engine::{Deadline, Engine};
@@ -56,16 +57,16 @@ use crate::metrics::Metrics;
 pub(super) use error::{to_status, too_many_entries};
 pub(super) use gateway::is_gateway;
 
-/// The release of etcd whose API this is. Clients decide by it what they can use.
+/// The etcd version whose API is served. Clients use it to detect features.
 pub const VERSION: &str = crate::config::ETCD_VERSION;
-/// What its stored data would be compatible with.
+/// The storage version that is reported to clients.
 const STORAGE_VERSION: &str = "3.7.0";
 
-/// What the configuration says about etcd's API.
+/// The configuration of etcd's API.
 #[derive(Clone)]
 pub(super) struct Settings {
     limits: EtcdConfig,
-    /// `None`: peers share the port of the clients.
+    /// `None`: peers share the client port.
     peer_port_has_tls: Option<bool>,
 }
 
@@ -75,28 +76,28 @@ impl Settings {
         Self { limits: config.etcd.clone(), peer_port_has_tls }
     }
 
-    /// Bytes of a message from a client. As in etcd, the margin lets a request that is slightly too large reach the
-    /// check whose error clients know.
+    /// The largest message from a client. As in etcd, the margin lets a slightly oversized request reach the check
+    /// whose error clients recognize.
     pub(super) fn message_bytes_max(&self) -> usize {
         self.limits.request_bytes_max.max(REQUEST_BYTES_MAX) + (512 << 10)
     }
 
-    /// List entries in a message from a client: enough for every transaction that the rules allow.
+    /// The most list entries in a message from a client: enough for every valid transaction.
     pub(super) fn entries_max(&self) -> usize {
         LIST_ENTRIES_MAX.max(rules::txn_entries_max(self.limits.txn_operations_max))
     }
 }
 
-/// What serves etcd's clients.
-struct Etcd {
-    gate: Gate,
+/// Implements all of etcd's gRPC services.
+struct EtcdService {
+    authenticator: Authenticator,
     deadlines: Deadlines,
     settings: Settings,
     started: Instant,
 }
 
-/// What serves one of them.
-struct Call {
+/// The context of one request: the engine with the caller's permissions, and the deadline.
+struct RequestContext {
     engine: Engine,
     deadline: Deadline,
 }
@@ -104,21 +105,22 @@ struct Call {
 /// Adds etcd's API, as gRPC and as JSON.
 pub(super) fn add(
     routes: Routes,
-    gate: &Gate,
+    authenticator: &Authenticator,
     deadlines: Deadlines,
     settings: Settings,
     metrics: &Arc<Metrics>,
 ) -> Routes {
-    let etcd = Arc::new(Etcd { gate: gate.clone(), deadlines, settings, started: Instant::now() });
-    // The gateway calls these services directly, past the middleware around the port, so they have their own.
+    let etcd =
+        Arc::new(EtcdService { authenticator: authenticator.clone(), deadlines, settings, started: Instant::now() });
+    // The gateway calls these services directly and bypasses the port's middleware, so they get their own.
     let services = add_services(Routes::default(), etcd.clone()).into_axum_router();
     let services = services.layer(from_fn_with_state(Arc::clone(metrics), observe_etcd));
-    let gateway = gateway::router(Routes::from(services), gate.clone(), &etcd.settings);
-    let scrape = scrape::route(gate.clone(), Arc::clone(metrics), &etcd.settings);
+    let gateway = gateway::router(Routes::from(services), authenticator.clone(), &etcd.settings);
+    let scrape = scrape::route(authenticator.clone(), Arc::clone(metrics), &etcd.settings);
     Routes::from(add_services(routes, etcd).into_axum_router().merge(gateway).merge(scrape))
 }
 
-fn add_services(routes: Routes, etcd: Arc<Etcd>) -> Routes {
+fn add_services(routes: Routes, etcd: Arc<EtcdService>) -> Routes {
     let (range, bytes_max) = (range::route(etcd.clone()), etcd.settings.message_bytes_max());
     let watch = watch::route(etcd.clone());
     let routes = routes
@@ -134,17 +136,18 @@ fn add_services(routes: Routes, etcd: Arc<Etcd>) -> Routes {
     )
 }
 
-impl Etcd {
-    /// Begins every call that deals with revisions: makes sure that the store has one.
-    async fn begin<T>(&self, request: &Request<T>) -> Result<Call, Status> {
-        let (engine, deadline) = (self.gate.engine_for(request), self.deadlines.of(request)?);
+impl EtcdService {
+    /// Begins a request that involves revisions. Makes sure that the store's revision is at least 1, as etcd's always
+    /// is.
+    async fn begin<T>(&self, request: &Request<T>) -> Result<RequestContext, Status> {
+        let (engine, deadline) = (self.authenticator.engine_for(request), self.deadlines.of(request)?);
         engine.have_revision(deadline).await.map_err(to_status)?;
-        Ok(Call { engine, deadline })
+        Ok(RequestContext { engine, deadline })
     }
 
-    /// Ready with the error that ends a stream once `lost` is ready, if the client asked for a leader (`hasleader`). As in
-    /// etcd, other clients keep a stream on which nothing new arrives.
-    fn leaderless<T>(
+    /// If the client requires a leader (`hasleader`), resolves after `lost` with the error that ends its stream.
+    /// Otherwise never resolves: as in etcd, other clients keep a silent stream.
+    fn leader_lost<T>(
         &self,
         request: &Request<T>,
         lost: impl Future<Output = ()> + Send + 'static,
@@ -152,18 +155,18 @@ impl Etcd {
         if request.metadata().get("hasleader").is_none_or(|value| value != "true") {
             return future::pending().boxed();
         }
-        let engine = self.gate.trusted().clone();
+        let engine = self.authenticator.trusted_engine().clone();
         async move {
             lost.await;
-            error::status(if has_ended(&engine) { error::STOPPED } else { error::NO_LEADER })
+            error::status(if has_stopped(&engine) { error::STOPPED } else { error::NO_LEADER })
         }
         .boxed()
     }
 }
 
-/// Whether this node has failed or stopped. It must not answer "no leader" then: clients would give up instead of
+/// Whether this node has failed or stopped. It must not respond with "no leader" then: clients would give up instead of
 /// trying another member.
-fn has_ended(engine: &Engine) -> bool {
+fn has_stopped(engine: &Engine) -> bool {
     engine.consensus().failure().borrow().is_some()
 }
 

@@ -5,12 +5,12 @@ use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
 
-/// The response to `/health`, `/livez` or `/readyz`, or to a single check below the last two. `fault` is why the node
-/// cannot go on, and `problem` why it does not serve now.
+/// The response to `/health`, `/livez` or `/readyz`, or to a single check below the last two. `fault` is the node's
+/// fatal error, if any, and `problem` is why the node is not ready.
 pub(crate) fn respond(uri: &Uri, fault: Option<&str>, problem: Option<&str>, is_learner: bool) -> Response {
-    // A member that finds its data corrupt stops, so that is a fault.
+    // A member that finds its data corrupt stops, so corruption shows as a `fault`.
     let checks = [("serializable_read", fault), ("data_corruption", fault), ("linearizable_read", fault.or(problem))];
-    // A learner serves all requests here, so this check is no part of `/readyz`.
+    // Unlike in etcd, a learner serves all requests, so `/readyz` does not include this check.
     let voting = [("non_learner", is_learner.then_some("this member is a learner"))];
     let checks = match uri.path() {
         _ if is_liveness(uri) => &checks[..1],
@@ -35,7 +35,7 @@ pub(crate) fn respond(uri: &Uri, fault: Option<&str>, problem: Option<&str>, is_
     (status, [(header::CACHE_CONTROL, "no-store")], body).into_response()
 }
 
-/// Whether a request only asks if the node is alive, which needs no quorum.
+/// Whether a request is a liveness probe, which needs no quorum.
 pub(crate) fn is_liveness(uri: &Uri) -> bool {
     matches!(uri.path(), "/livez" | "/livez/serializable_read")
         || uri.path() == "/health" && parameters(uri).any(|parameter| parameter == "serializable=true")

@@ -1,7 +1,7 @@
-//! `KV.Range`, implemented by hand because its response may be as large as the store. The response is encoded in pieces
-//! while it is sent, so that it takes little memory, and no other request and no heartbeat waits for it.
+//! `KV.Range`, implemented by hand because its response may be as large as the store. The response is encoded in chunks
+//! while it is sent, so that it takes little memory and delays no other request or heartbeat.
 
-mod listing;
+mod result;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,80 +18,87 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Status, Streaming};
 
 use super::error::{status, to_status};
-use super::{Call, Etcd, rules, translate};
+use super::{EtcdService, RequestContext, rules, translate};
 use crate::engine::Permit;
-use crate::services::pipeline::response;
-use crate::services::server::Charge;
-use listing::Listing;
+use crate::services::pipeline::grpc_response;
+use crate::services::server::MemoryCharge;
+use result::RangeResult;
 
-/// The extension of a request from the gateway. A large range is left here instead of being encoded as protobuf.
+/// The request extension that marks a gateway request. A large range is returned in this slot instead of being encoded
+/// as protobuf.
 #[derive(Clone, Default)]
-pub(super) struct ForGateway(pub(super) Arc<Mutex<Option<Listing>>>);
+pub(super) struct GatewayRequest(pub(super) Arc<Mutex<Option<RangeResult>>>);
 
-/// The route of this method; it takes precedence over the service that has the others.
-pub(super) fn route(etcd: Arc<Etcd>) -> MethodRouter {
+/// The route of this method. It takes precedence over the generated `KV` service.
+pub(super) fn route(etcd: Arc<EtcdService>) -> MethodRouter {
     any(move |request: axum::extract::Request| {
         let etcd = Arc::clone(&etcd);
         async move { read(&etcd, request).await.unwrap_or_else(Status::into_http) }
     })
 }
 
-async fn read(etcd: &Etcd, request: axum::extract::Request) -> Result<http::Response<tonic::body::Body>, Status> {
+async fn read(
+    etcd: &EtcdService,
+    request: axum::extract::Request,
+) -> Result<http::Response<tonic::body::Body>, Status> {
     let (parts, body) = request.into_parts();
     let mut messages = Streaming::new_request(EncodedCodec, body, None, Some(etcd.settings.message_bytes_max()));
     let message = messages.message().await?.ok_or_else(|| Status::internal("the request contains no message"))?;
     let range = etcd::RangeRequest::decode(message).map_err(|error| Status::internal(error.to_string()))?;
     let request = Request::from_parts(MetadataMap::from_headers(parts.headers), parts.extensions, range);
-    let gateway = request.extensions().get::<ForGateway>().cloned();
-    let (listing, permit) = etcd.list(request).await?;
+    let gateway = request.extensions().get::<GatewayRequest>().cloned();
+    let (result, permit) = etcd.read_range(request).await?;
     let mut response = match gateway {
-        _ if listing.is_small() => {
-            // Encoded at once: the keys of a few bytes may belong to large values.
-            let message = listing.into_protobuf()?.next().await;
-            response(Pieces::new(stream::iter(message)))
+        _ if result.is_small() => {
+            // Encoded at once, because even a few short keys may keep large values in memory.
+            let message = result.into_protobuf()?.next().await;
+            grpc_response(ChunkedBody::new(stream::iter(message)))
         }
-        Some(ForGateway(slot)) => {
-            *slot.lock() = Some(listing);
-            response(Pieces::new(stream::empty::<Result<Bytes, Status>>()))
+        Some(GatewayRequest(slot)) => {
+            *slot.lock() = Some(result);
+            grpc_response(ChunkedBody::new(stream::empty::<Result<Bytes, Status>>()))
         }
-        None => response(Pieces::new(listing.into_protobuf()?)),
+        None => grpc_response(ChunkedBody::new(result.into_protobuf()?)),
     };
-    Charge::add(permit, response.extensions_mut());
+    MemoryCharge::add(permit, response.extensions_mut());
     Ok(response)
 }
 
-impl Etcd {
-    /// Reads a range. A large one may have to wait for its permit.
-    pub(super) async fn list(&self, request: Request<etcd::RangeRequest>) -> Result<(Listing, Option<Permit>), Status> {
+impl EtcdService {
+    /// Reads a range. A large range may have to wait for a memory permit.
+    pub(super) async fn read_range(
+        &self,
+        request: Request<etcd::RangeRequest>,
+    ) -> Result<(RangeResult, Option<Permit>), Status> {
         rules::check_range(request.get_ref()).map_err(status)?;
-        let Call { engine, deadline } = self.begin(&request).await?;
+        let RequestContext { engine, deadline } = self.begin(&request).await?;
         let request = request.into_inner();
         let finish: fn(_, _) -> _ = match request.keys_only {
-            true => |header, picked| Listing::new(header, picked, false),
-            false => |header, picked| Listing::new(header, picked, true),
+            true => |header, picked| RangeResult::new(header, picked, false),
+            false => |header, picked| RangeResult::new(header, picked, true),
         };
         let read =
             |allowance| engine.pick(translate::selection(&request), !request.serializable, deadline, allowance, finish);
-        let (listing, permit) =
-            engine.responses().read_any_size(deadline, read, Listing::cost).await.map_err(to_status)?;
+        let (result, permit) =
+            engine.responses().read_any_size(deadline, read, RangeResult::cost).await.map_err(to_status)?;
         let revision = Revision(request.revision.cast_unsigned());
-        Ok((listing.with_reader(move |version| engine.read_deferred(revision, version).map_err(to_status)), permit))
+        Ok((result.with_reader(move |version| engine.read_deferred(revision, version).map_err(to_status)), permit))
     }
 }
 
-/// A message in pieces, followed by the status: `Ok`, or the error that cut it short.
-pub(super) struct Pieces<I> {
-    pieces: I,
+/// A response body: the chunks of its messages, followed by trailers with `Ok` or the error that ended it.
+pub(super) struct ChunkedBody<I> {
+    chunks: I,
     ended: bool,
 }
 
-impl<I> Pieces<I> {
-    pub(super) fn new(pieces: I) -> Self {
-        Self { pieces, ended: false }
+impl<I> ChunkedBody<I> {
+    pub(super) fn new(chunks: I) -> Self {
+        Self { chunks, ended: false }
     }
 }
 
-impl<I: Stream<Item = Result<Bytes, Status>> + Unpin> Body for Pieces<I> {
+impl<I: Stream<Item = Result<Bytes, Status>> + Unpin> Body for ChunkedBody<I> {
     type Data = Bytes;
     type Error = Status;
 
@@ -99,14 +106,14 @@ impl<I: Stream<Item = Result<Bytes, Status>> + Unpin> Body for Pieces<I> {
         if self.ended {
             return Poll::Ready(None);
         }
-        let status = match ready!(self.pieces.poll_next_unpin(context)) {
-            Some(Ok(piece)) => return Poll::Ready(Some(Ok(Frame::data(piece)))),
+        let status = match ready!(self.chunks.poll_next_unpin(context)) {
+            Some(Ok(chunk)) => return Poll::Ready(Some(Ok(Frame::data(chunk)))),
             Some(Err(status)) => status,
             None => Status::new(Code::Ok, ""),
         };
         self.ended = true;
         let mut trailers = http::HeaderMap::new();
-        let told = status.add_header(&mut trailers);
-        Poll::Ready(Some(told.map(|()| Frame::trailers(trailers))))
+        let added = status.add_header(&mut trailers);
+        Poll::Ready(Some(added.map(|()| Frame::trailers(trailers))))
     }
 }

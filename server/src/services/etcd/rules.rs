@@ -1,4 +1,4 @@
-//! What etcd refuses before it looks at the store.
+//! etcd's request validation: the checks that do not depend on the store's contents.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,13 +9,13 @@ use d_engine_proto::etcd::request_op::Request as Op;
 use d_engine_proto::limits::TXN_DEPTH_MAX;
 
 use super::error::{
-    DUPLICATE_KEY, INVALID_SORT, KEY_NOT_FOUND, KEY_NOT_PROVIDED, LEASE_PROVIDED, NESTED_TOO_DEEP, Reason,
+    DUPLICATE_KEY, EtcdError, INVALID_SORT, KEY_NOT_FOUND, KEY_NOT_PROVIDED, LEASE_PROVIDED, NESTED_TOO_DEEP,
     TOO_MANY_OPERATIONS, VALUE_PROVIDED,
 };
 use super::translate::keys;
 use crate::limits::ETCD_TXN_OPERATIONS_DEFAULT;
 
-pub(super) fn check_range(range: &etcd::RangeRequest) -> Result<(), Reason> {
+pub(super) fn check_range(range: &etcd::RangeRequest) -> Result<(), EtcdError> {
     check_key(&range.key)?;
     match (SortOrder::try_from(range.sort_order), SortTarget::try_from(range.sort_target)) {
         (Ok(_), Ok(_)) => Ok(()),
@@ -23,7 +23,7 @@ pub(super) fn check_range(range: &etcd::RangeRequest) -> Result<(), Reason> {
     }
 }
 
-pub(super) fn check_put(put: &etcd::PutRequest) -> Result<(), Reason> {
+pub(super) fn check_put(put: &etcd::PutRequest) -> Result<(), EtcdError> {
     check_key(&put.key)?;
     if put.ignore_value && !put.value.is_empty() {
         return Err(VALUE_PROVIDED);
@@ -34,28 +34,29 @@ pub(super) fn check_put(put: &etcd::PutRequest) -> Result<(), Reason> {
     Ok(())
 }
 
-pub(super) fn check_delete(delete: &etcd::DeleteRangeRequest) -> Result<(), Reason> {
+pub(super) fn check_delete(delete: &etcd::DeleteRangeRequest) -> Result<(), EtcdError> {
     check_key(&delete.key)
 }
 
-/// Entries in all lists of a transaction, including those of nested transactions. etcd bounds only their depth.
+/// The most entries in all lists of a transaction, including nested transactions. etcd bounds only their depth.
 pub(super) fn txn_entries_max(operations_max: usize) -> usize {
     3 * operations_max.max(ETCD_TXN_OPERATIONS_DEFAULT)
 }
 
 /// `operations_max` bounds the entries in each list: comparisons, and operations of either branch.
-pub(super) fn check_txn(txn: &etcd::TxnRequest, operations_max: usize) -> Result<(), Reason> {
+pub(super) fn check_txn(txn: &etcd::TxnRequest, operations_max: usize) -> Result<(), EtcdError> {
     check_operations(txn, 1, operations_max, &mut txn_entries_max(operations_max))?;
     Writes::of(&txn.success)?;
     Writes::of(&txn.failure).map(drop)
 }
 
-fn check_key(key: &Bytes) -> Result<(), Reason> {
+fn check_key(key: &Bytes) -> Result<(), EtcdError> {
     if key.is_empty() { Err(KEY_NOT_PROVIDED) } else { Ok(()) }
 }
 
-/// A nested transaction may have as many entries as the longest list of the outer one leaves.
-fn check_operations(txn: &etcd::TxnRequest, depth: u64, max: usize, total: &mut usize) -> Result<(), Reason> {
+/// Checks the sizes and operations of a transaction. A nested transaction's limit is `max` minus the longest list of
+/// the outer one.
+fn check_operations(txn: &etcd::TxnRequest, depth: u64, max: usize, total: &mut usize) -> Result<(), EtcdError> {
     if depth > TXN_DEPTH_MAX {
         return Err(NESTED_TOO_DEEP);
     }
@@ -73,21 +74,21 @@ fn check_operations(txn: &etcd::TxnRequest, depth: u64, max: usize, total: &mut 
     })
 }
 
-/// What the operations of a branch may write, nested ones included.
+/// The keys that a branch may write, including in nested transactions.
 #[derive(Default)]
 struct Writes<'a> {
     puts: BTreeSet<&'a Bytes>,
     deletions: Deletions,
 }
 
-/// Intervals of deleted keys: the start of each, and its end, which is empty if it has none. No two of them touch.
+/// Disjoint, non-adjacent ranges of deleted keys, as a map from start to end. An empty end means unbounded.
 #[derive(Default)]
 struct Deletions(BTreeMap<Bytes, Bytes>);
 
 impl<'a> Writes<'a> {
     /// Checks that no key is put twice, or both put and deleted. The order of the checks is etcd's: a nested
     /// transaction may delete what an earlier one puts.
-    fn of(branch: &'a [etcd::RequestOp]) -> Result<Self, Reason> {
+    fn of(branch: &'a [etcd::RequestOp]) -> Result<Self, EtcdError> {
         let mut writes = Self::default();
         for operation in branch {
             if let Some(Op::RequestDeleteRange(delete)) = &operation.request {
@@ -98,7 +99,7 @@ impl<'a> Writes<'a> {
         for operation in branch {
             if let Some(Op::RequestTxn(nested)) = &operation.request {
                 let (then, otherwise) = (Self::of(&nested.success)?, Self::of(&nested.failure)?);
-                // Only one of the two is applied.
+                // Only one of the two branches is applied, so both may put the same key.
                 let puts: BTreeSet<_> = then.puts.union(&otherwise.puts).copied().collect();
                 puts.into_iter().try_for_each(|key| writes.put(key))?;
                 for (start, end) in then.deletions.0.into_iter().chain(otherwise.deletions.0) {
@@ -114,8 +115,8 @@ impl<'a> Writes<'a> {
         Ok(writes)
     }
 
-    fn put(&mut self, key: &'a Bytes) -> Result<(), Reason> {
-        if self.deletions.has(key) || !self.puts.insert(key) { Err(DUPLICATE_KEY) } else { Ok(()) }
+    fn put(&mut self, key: &'a Bytes) -> Result<(), EtcdError> {
+        if self.deletions.contains(key) || !self.puts.insert(key) { Err(DUPLICATE_KEY) } else { Ok(()) }
     }
 }
 
@@ -124,23 +125,23 @@ impl Deletions {
         if !end.is_empty() && end <= start {
             return;
         }
-        while let Some((before, until)) = self.up_to(&end)
-            && (until.is_empty() || start <= *until)
+        while let Some((existing_start, existing_end)) = self.last_starting_by(&end)
+            && (existing_end.is_empty() || start <= *existing_end)
         {
-            let before = before.clone();
-            let until = self.0.remove(&before).unwrap_or_default();
-            start = start.min(before);
-            end = if end.is_empty() || until.is_empty() { Bytes::new() } else { end.max(until) };
+            let existing_start = existing_start.clone();
+            let existing_end = self.0.remove(&existing_start).unwrap_or_default();
+            start = start.min(existing_start);
+            end = if end.is_empty() || existing_end.is_empty() { Bytes::new() } else { end.max(existing_end) };
         }
         self.0.insert(start, end);
     }
 
-    fn has(&self, key: &Bytes) -> bool {
+    fn contains(&self, key: &Bytes) -> bool {
         self.0.range::<Bytes, _>(..=key).next_back().is_some_and(|(_, end)| end.is_empty() || key < end)
     }
 
-    /// The last interval that starts at `end` or before it; if `end` is empty, the last of all.
-    fn up_to(&self, end: &Bytes) -> Option<(&Bytes, &Bytes)> {
+    /// The last range that starts at or before `end`; if `end` is empty, the last of all ranges.
+    fn last_starting_by(&self, end: &Bytes) -> Option<(&Bytes, &Bytes)> {
         if end.is_empty() { self.0.last_key_value() } else { self.0.range::<Bytes, _>(..=end).next_back() }
     }
 }
@@ -165,7 +166,7 @@ mod tests {
         Op::RequestTxn(etcd::TxnRequest { compare: Vec::new(), success: branch(success), failure: branch(failure) })
     }
 
-    fn checked(operations: Vec<Op>) -> Result<(), Reason> {
+    fn checked(operations: Vec<Op>) -> Result<(), EtcdError> {
         match txn(operations, Vec::new()) {
             Op::RequestTxn(txn) => check_txn(&txn, ETCD_TXN_OPERATIONS_DEFAULT),
             _ => panic!(),

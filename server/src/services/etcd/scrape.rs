@@ -1,5 +1,5 @@
-//! `/metrics`, where scrapers of etcd and `etcdctl check datascale` look for it. It is the same as on the port for
-//! monitoring, but here it takes what the port takes: a certificate, if clients have to show one.
+//! `/metrics` on the client port, where etcd's scrapers and `etcdctl check datascale` expect it. The content is that of
+//! the monitoring port, but the client port's TLS settings apply, including a required client certificate.
 
 use std::sync::Arc;
 
@@ -12,27 +12,27 @@ use axum::routing::get;
 use super::Settings;
 use crate::engine::Engine;
 use crate::metrics::{CONTENT_TYPE, Figures, Metrics};
-use crate::services::gate::Gate;
+use crate::services::authenticator::Authenticator;
 use crate::state_machine::kv::Requirement;
 
-pub(super) fn route(gate: Gate, metrics: Arc<Metrics>, settings: &Settings) -> Router {
+pub(super) fn route(authenticator: Authenticator, metrics: Arc<Metrics>, settings: &Settings) -> Router {
     let is_public = settings.limits.public_metrics;
     let scrape = move |request: Request| async move {
-        // No series names a user or a key.
+        // Safe to publish: no series names a user or a key.
         if is_public {
-            return answer(gate.trusted(), &metrics);
+            return metrics_response(authenticator.trusted_engine(), &metrics);
         }
-        let engine = gate.engine_with(request.headers(), request.extensions());
-        // The metrics tell of everybody's keys and calls.
+        let engine = authenticator.engine_with(request.headers(), request.extensions());
+        // The metrics cover the keys and requests of all users.
         match engine.audit("Metrics", engine.permit_diagnostics(Requirement::Admin)) {
-            Ok(()) => answer(&engine, &metrics),
+            Ok(()) => metrics_response(&engine, &metrics),
             Err(forbidden) => (StatusCode::FORBIDDEN, forbidden.to_string()).into_response(),
         }
     };
     Router::new().route("/metrics", get(scrape))
 }
 
-fn answer(engine: &Engine, metrics: &Metrics) -> Response {
+fn metrics_response(engine: &Engine, metrics: &Metrics) -> Response {
     let figures = Figures { ready: engine.problem().is_none(), ..engine.figures() };
     match metrics.encode(&figures) {
         Ok(text) => ([(header::CONTENT_TYPE, CONTENT_TYPE)], text).into_response(),

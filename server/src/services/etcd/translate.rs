@@ -1,18 +1,18 @@
-//! etcd's keys, ranges and transactions in the engine's terms, and the answers back.
+//! Translates etcd's requests into the engine's types, and the results back. A range read becomes a `Selection`. A
+//! transaction becomes a `Plan`, with a `PlanCheck` for each comparison and a `PlanStep` for each operation.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use d_engine_proto::etcd;
 use d_engine_proto::etcd::compare::{CompareResult, CompareTarget, TargetUnion};
 use d_engine_proto::etcd::range_request::{SortOrder, SortTarget};
 use d_engine_proto::etcd::request_op::Request as Op;
-use d_engine_proto::etcd::response_op::Response as OpAnswer;
+use d_engine_proto::etcd::response_op::Response as OpResponse;
 use d_engine_proto::v1::compare::Relation;
 use d_engine_proto::v1::plan_check::Target;
-use d_engine_proto::v1::plan_result::Result as Outcome;
+use d_engine_proto::v1::plan_result::Result as StepResult;
 use d_engine_proto::v1::{self, SelectionOrder, plan_step::Step};
 
-/// The range that `key` and `range_end` stand for. An end that is not after the start stays as it is: nothing is found
-/// there.
+/// The range that etcd's `key` and `range_end` denote. An end that is not after the start is kept, and matches no key.
 pub(super) fn keys(key: &Bytes, range_end: &Bytes) -> v1::KeyRange {
     match &range_end[..] {
         [] => {
@@ -21,14 +21,14 @@ pub(super) fn keys(key: &Bytes, range_end: &Bytes) -> v1::KeyRange {
             next.put_u8(0);
             v1::KeyRange { start: key.clone(), end: next.freeze() }
         }
-        // From the first possible key on. That is all keys, whose number the store knows without counting.
+        // From the smallest key to the end: all keys, whose number the store knows without counting.
         [0] if key[..] == [0] => v1::KeyRange::default(),
         [0] => v1::KeyRange { start: key.clone(), end: Bytes::new() },
         _ => v1::KeyRange { start: key.clone(), end: range_end.clone() },
     }
 }
 
-/// As [`keys`], of a grant: the first possible key stays as it is, so that the grant can be shown as it was given.
+/// As [`keys`], for a permission. The start is never normalized, so that the permission can be shown as it was granted.
 pub(super) fn granted(key: &Bytes, range_end: &Bytes) -> v1::KeyRange {
     v1::KeyRange { start: key.clone(), ..keys(key, range_end) }
 }
@@ -71,7 +71,7 @@ pub(super) fn deletion(delete: &etcd::DeleteRangeRequest) -> v1::PlanDeletion {
     v1::PlanDeletion { range: Some(keys(&delete.key, &delete.range_end)), return_previous: delete.prev_kv }
 }
 
-/// Translates a transaction that has been checked.
+/// Translates a validated transaction.
 pub(super) fn plan(txn: etcd::TxnRequest) -> v1::Plan {
     let steps = |branch: Vec<etcd::RequestOp>| branch.into_iter().map(step).collect();
     v1::Plan {
@@ -91,7 +91,7 @@ fn step(operation: etcd::RequestOp) -> v1::PlanStep {
     v1::PlanStep { step }
 }
 
-/// The target decides what is compared. A value of another kind, or none, counts as 0 or empty.
+/// Translates a comparison. `target` selects the field. An operand of another type, or none, counts as 0 or empty.
 fn check(compare: etcd::Compare) -> v1::PlanCheck {
     let relation = match compare.result() {
         CompareResult::Equal => Relation::Equal,
@@ -117,21 +117,22 @@ fn check(compare: etcd::Compare) -> v1::PlanCheck {
 }
 
 pub(super) fn txn_response(header: Option<etcd::ResponseHeader>, reply: v1::PlanReply) -> etcd::TxnResponse {
-    let responses = reply
-        .results
-        .into_iter()
-        .map(|result| etcd::ResponseOp { response: result.result.map(|outcome| answer(outcome, result.revision)) });
+    let responses = reply.results.into_iter().map(|result| etcd::ResponseOp {
+        response: result.result.map(|step_result| op_response(step_result, result.revision)),
+    });
     etcd::TxnResponse { header, succeeded: reply.succeeded, responses: responses.collect() }
 }
 
-/// The header of an inner answer has only the revision; that of a nested transaction is empty.
-fn answer(outcome: Outcome, revision: u64) -> OpAnswer {
+/// Translates the result of one operation. Its header has only the revision, and is empty for a nested transaction.
+fn op_response(step_result: StepResult, revision: u64) -> OpResponse {
     let header = Some(etcd::ResponseHeader { revision: revision.cast_signed(), ..Default::default() });
-    match outcome {
-        Outcome::Select(selected) => OpAnswer::ResponseRange(range_response(header, selected)),
-        Outcome::Put(put) => OpAnswer::ResponsePut(etcd::PutResponse { header, prev_kv: put.previous.map(key_value) }),
-        Outcome::Delete(deletion) => OpAnswer::ResponseDeleteRange(delete_response(header, deletion)),
-        Outcome::Plan(reply) => OpAnswer::ResponseTxn(txn_response(Some(etcd::ResponseHeader::default()), reply)),
+    match step_result {
+        StepResult::Select(selected) => OpResponse::ResponseRange(range_response(header, selected)),
+        StepResult::Put(put) => {
+            OpResponse::ResponsePut(etcd::PutResponse { header, prev_kv: put.previous.map(key_value) })
+        }
+        StepResult::Delete(deletion) => OpResponse::ResponseDeleteRange(delete_response(header, deletion)),
+        StepResult::Plan(reply) => OpResponse::ResponseTxn(txn_response(Some(etcd::ResponseHeader::default()), reply)),
     }
 }
 

@@ -1,5 +1,5 @@
-//! Follows a call of etcd's API to its end, for the metrics under etcd's names. There, a stream counts as handled only
-//! when it ends: dashboards show the open streams as the difference between started and handled calls.
+//! Tracks a request to etcd's API until it ends, for the etcd-compatible metrics. In those, a stream counts as handled
+//! only when it ends: dashboards compute the open streams as started minus handled requests.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -16,26 +16,26 @@ use tonic::{Code, Status};
 
 use crate::metrics::{EtcdMetrics, GrpcMethod, Metrics};
 
-/// A call in progress. It is counted as handled when this is dropped.
+/// A request in progress. It is counted as handled when this is dropped.
 pub(super) struct EtcdCall {
     metrics: Arc<EtcdMetrics>,
     method: GrpcMethod,
     started: Instant,
-    /// A call that is dropped without a status was canceled.
+    /// The final status. It stays `Cancelled` if the request is dropped without one.
     code: Code,
 }
 
 impl EtcdCall {
-    /// Counts the call, and the bytes of its request. `None` unless etcd's names are exported.
+    /// Counts the request and its bytes. `None` unless the etcd-compatible metrics are enabled.
     pub(super) fn start(metrics: &Metrics, path: &str, request: &mut Request) -> Option<Self> {
         let (metrics, method) = (Arc::clone(metrics.etcd()?), GrpcMethod::at(path)?);
         metrics.call_started(method);
         let body = std::mem::take(request.body_mut());
-        *request.body_mut() = Body::new(Counted { body, bytes: metrics.received_bytes.clone(), call: None });
+        *request.body_mut() = Body::new(CountingBody { body, bytes: metrics.received_bytes.clone(), call: None });
         Some(Self { metrics, method, started: Instant::now(), code: Code::Cancelled })
     }
 
-    /// Counts the bytes of the response, whose headers have this code. A stream that was opened goes on.
+    /// Counts the bytes of the response, whose headers have `code`. A successfully opened stream stays in progress.
     pub(super) fn respond(mut self, response: Response, code: Code) -> Response {
         let bytes = self.metrics.sent_bytes.clone();
         let has_ended = self.method.is_unary() || code != Code::Ok;
@@ -43,7 +43,7 @@ impl EtcdCall {
             self.code = code;
         }
         let call = (!has_ended).then_some(self);
-        response.map(|body| Body::new(Counted { body, bytes, call }))
+        response.map(|body| Body::new(CountingBody { body, bytes, call }))
     }
 }
 
@@ -53,14 +53,14 @@ impl Drop for EtcdCall {
     }
 }
 
-struct Counted {
+struct CountingBody {
     body: Body,
     bytes: Counter,
-    /// The stream that ends with this body.
+    /// The streaming request that ends with this body.
     call: Option<EtcdCall>,
 }
 
-impl http_body::Body for Counted {
+impl http_body::Body for CountingBody {
     type Data = Bytes;
     type Error = axum::Error;
 

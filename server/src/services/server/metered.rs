@@ -1,8 +1,8 @@
-//! Sends a large response under its permit (see `engine::read::responses`).
+//! Sends a large response while holding its memory permit (see `engine::read::responses`).
 //!
-//! The connection stops polling a body whose client reads nothing. So the body is kept behind a shared lock, where the
-//! pool can drop it. The connection only ever gets small pieces that own their memory, and the request fails when the
-//! client reads again. Other requests on the same connection are not affected.
+//! The connection stops polling a body whose client has stopped reading. So the body is kept behind a shared lock,
+//! where the memory pool can drop it. The connection only ever gets small chunks that own their memory, and the request
+//! fails when the client reads again. Other requests on the same connection are not affected.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,19 +17,19 @@ use tonic::Status;
 
 use crate::engine::{Cost, Permit, Responses, SMALL_RESPONSE_BYTES_MAX};
 
-/// Bytes of a frame that is handed to the connection in one piece.
-const PIECE_BYTES_MAX: usize = 2 * SMALL_RESPONSE_BYTES_MAX;
+/// The largest chunk that is passed to the connection. Larger frames are split.
+const CHUNK_BYTES_MAX: usize = 2 * SMALL_RESPONSE_BYTES_MAX;
 
-/// The extension of a response whose memory is counted.
+/// The response extension that charges a response to the memory pool.
 #[derive(Clone)]
-pub(in crate::services) enum Charge {
+pub(in crate::services) enum MemoryCharge {
     /// The permit covers the whole response.
     Whole(Arc<Permit>),
-    /// The response is a stream, each of whose large messages takes a permit.
+    /// The response is a stream, and each large message takes its own permit.
     EachMessage(Responses),
 }
 
-impl Charge {
+impl MemoryCharge {
     /// Adds a permit, if there is one, to the extensions of a response.
     pub(in crate::services) fn add(permit: Option<Permit>, extensions: &mut http::Extensions) {
         if let Some(permit) = permit {
@@ -38,65 +38,65 @@ impl Charge {
     }
 }
 
-/// Meters the body of a response that has a [`Charge`].
+/// Wraps the body of a response that has a [`MemoryCharge`], so that its memory is released as it is sent.
 pub(super) fn metered(mut response: Response) -> Response {
-    let Some(charge) = response.extensions_mut().remove::<Charge>() else { return response };
+    let Some(charge) = response.extensions_mut().remove::<MemoryCharge>() else { return response };
     response.map(|body| {
-        let unsent = Unsent { body, frame: Bytes::new(), frame_bytes: 0, permit: None };
-        let mut metered = Metered { unsent: Arc::new(Mutex::new(Some(unsent))), responses: None };
+        let unsent = UnsentBody { body, frame: Bytes::new(), frame_bytes: 0, permit: None };
+        let mut metered = MeteredBody { unsent: Arc::new(Mutex::new(Some(unsent))), responses: None };
         match charge {
-            Charge::Whole(permit) => {
-                metered.begin(&permit);
+            MemoryCharge::Whole(permit) => {
+                metered.abort_on_eviction(&permit);
                 metered.unsent.lock().iter_mut().for_each(|unsent| unsent.permit = Some(Arc::clone(&permit)));
             }
-            Charge::EachMessage(responses) => metered.responses = Some(responses),
+            MemoryCharge::EachMessage(responses) => metered.responses = Some(responses),
         }
         Body::new(metered)
     })
 }
 
-struct Metered {
+struct MeteredBody {
     /// `None`: the response was aborted.
-    unsent: Arc<Mutex<Option<Unsent>>>,
+    unsent: Arc<Mutex<Option<UnsentBody>>>,
     /// Set if each message takes its own permit.
     responses: Option<Responses>,
 }
 
-struct Unsent {
+struct UnsentBody {
     body: Body,
     /// The rest of a large frame.
     frame: Bytes,
-    /// The whole length of the current frame, which is in memory until its last piece is taken.
+    /// The full length of the current frame, which stays in memory until its last chunk is taken.
     frame_bytes: usize,
     permit: Option<Arc<Permit>>,
 }
 
 /// A part of a response in the connection's send buffer.
-struct Piece {
+struct Chunk {
     bytes: Bytes,
     permit: Arc<Permit>,
 }
 
-impl AsRef<[u8]> for Piece {
+impl AsRef<[u8]> for Chunk {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-impl Drop for Piece {
+impl Drop for Chunk {
     fn drop(&mut self) {
         self.permit.sent(self.bytes.len());
     }
 }
 
-impl Metered {
-    fn begin(&self, permit: &Permit) {
+impl MeteredBody {
+    fn abort_on_eviction(&self, permit: &Permit) {
         let unsent = Arc::downgrade(&self.unsent);
         permit.begin_sending(move || drop(unsent.upgrade().and_then(|unsent| unsent.lock().take())));
     }
 }
 
-impl http_body::Body for Metered {
+impl http_body::Body for MeteredBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -118,16 +118,16 @@ impl http_body::Body for Metered {
             };
             if let Some(responses) = &self.responses {
                 unsent.permit = Cost::of(data.len()).map(|cost| Arc::new(responses.charge(cost)));
-                unsent.permit.iter().for_each(|permit| self.begin(permit));
+                unsent.permit.iter().for_each(|permit| self.abort_on_eviction(permit));
             }
             unsent.frame_bytes = data.len();
-            if data.len() <= PIECE_BYTES_MAX { whole = Some(data) } else { unsent.frame = data }
+            if data.len() <= CHUNK_BYTES_MAX { whole = Some(data) } else { unsent.frame = data }
         }
         let bytes = whole.unwrap_or_else(|| {
             // A copy, because a slice would keep the whole frame in memory after an abort.
-            let piece = Bytes::copy_from_slice(&unsent.frame[..unsent.frame.len().min(PIECE_BYTES_MAX)]);
-            unsent.frame.advance(piece.len());
-            piece
+            let chunk = Bytes::copy_from_slice(&unsent.frame[..unsent.frame.len().min(CHUNK_BYTES_MAX)]);
+            unsent.frame.advance(chunk.len());
+            chunk
         });
         let permit = unsent.permit.clone();
         if unsent.frame.is_empty() {
@@ -138,7 +138,7 @@ impl http_body::Body for Metered {
             unsent.permit.take_if(|_| self.responses.is_some());
         }
         let bytes = match permit {
-            Some(permit) => Bytes::from_owner(Piece { bytes, permit }),
+            Some(permit) => Bytes::from_owner(Chunk { bytes, permit }),
             None => bytes,
         };
         Poll::Ready(Some(Ok(Frame::data(bytes))))

@@ -1,4 +1,4 @@
-//! Users: what a node tells about them, and what it keeps to itself.
+//! Tests authentication, authorization and the audit log on a single node.
 
 use d_engine_proto::v1::access_change::Change;
 use d_engine_proto::v1::{AccessMode, password::Form};
@@ -11,7 +11,7 @@ const SECRET: &str = "hunter2";
 
 async fn change(node: &Node, change: Change) {
     let change = v1::ChangeAccessRequest { change: Some(v1::AccessChange { change: Some(change) }) };
-    // The program around the node may do everything.
+    // The embedding application has every permission.
     node.engine.change_access(change, tokio::time::Instant::now() + TEST_TIMEOUT).await.unwrap();
 }
 
@@ -36,8 +36,8 @@ async fn add_users(node: &Node) {
     }
 }
 
-/// A call with the token of a login.
-async fn logged_in<T>(node: &Node, user: &str, message: T) -> Request<T> {
+/// A request with the token of `user`.
+async fn authenticated<T>(node: &Node, user: &str, message: T) -> Request<T> {
     let login = v1::LoginRequest { user: user.to_owned(), password: SECRET.to_owned() };
     let token = AccessClient::new(node.channel().await).login(login).await.unwrap().into_inner().token;
     let mut request = Request::new(message);
@@ -46,7 +46,7 @@ async fn logged_in<T>(node: &Node, user: &str, message: T) -> Request<T> {
 }
 
 #[tokio::test]
-async fn a_rehearsal_refuses_nobody_and_counts_whom_it_would() {
+async fn auth_dry_run_denies_no_request_and_counts_would_be_denials() {
     let node = Node::start().await;
     add_users(&node).await;
     change(&node, Change::SetMode(AccessMode::Rehearsal.into())).await;
@@ -56,15 +56,15 @@ async fn a_rehearsal_refuses_nobody_and_counts_whom_it_would() {
         line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()
     };
     let mut kv = node.kv().await;
-    kv.put(logged_in(&node, "app", put("app/a", "v")).await).await.unwrap();
+    kv.put(authenticated(&node, "app", put("app/a", "v")).await).await.unwrap();
     assert_eq!(counted(), 0);
     kv.put(put("app/a", "v")).await.unwrap();
-    kv.get(logged_in(&node, "app", v1::GetRequest { key: "b".into(), read: None }).await).await.unwrap();
-    kv.put(logged_in(&node, "app", put("b", "v")).await).await.unwrap();
+    kv.get(authenticated(&node, "app", v1::GetRequest { key: "b".into(), read: None }).await).await.unwrap();
+    kv.put(authenticated(&node, "app", put("b", "v")).await).await.unwrap();
     assert_eq!(counted(), 3);
     change(&node, Change::SetMode(AccessMode::On.into())).await;
-    let refused = kv.put(put("app/a", "v")).await.unwrap_err();
-    assert_eq!((refused.code(), details(&refused).detail.outcome()), (Code::Unauthenticated, Outcome::NotApplied));
+    let rejected = kv.put(put("app/a", "v")).await.unwrap_err();
+    assert_eq!((rejected.code(), details(&rejected).detail.outcome()), (Code::Unauthenticated, Outcome::NotApplied));
 }
 
 #[tokio::test]
@@ -73,32 +73,32 @@ async fn the_audit_log_has_who_did_what_but_no_value_and_no_secret() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("audit.log");
     node.engine.open_audit_log(&path, AuditScope::Writes).unwrap();
-    // A real node opens the audit log before it does this. It is no request, and gets no line.
+    // A real node opens the audit log before it does this. It is not a request, so it gets no line.
     within(node.engine.accept_plans()).await;
     add_users(&node).await;
     change(&node, Change::SetMode(AccessMode::On.into())).await;
     let mut kv = node.kv().await;
-    kv.put(logged_in(&node, "app", put("app/a", SECRET)).await).await.unwrap();
-    kv.put(logged_in(&node, "app", put("b", SECRET)).await).await.unwrap_err();
-    kv.get(logged_in(&node, "app", v1::GetRequest { key: "app/a".into(), read: None }).await).await.unwrap();
-    kv.get(logged_in(&node, "app", v1::GetRequest { key: "c".into(), read: None }).await).await.unwrap_err();
+    kv.put(authenticated(&node, "app", put("app/a", SECRET)).await).await.unwrap();
+    kv.put(authenticated(&node, "app", put("b", SECRET)).await).await.unwrap_err();
+    kv.get(authenticated(&node, "app", v1::GetRequest { key: "app/a".into(), read: None }).await).await.unwrap();
+    kv.get(authenticated(&node, "app", v1::GetRequest { key: "c".into(), read: None }).await).await.unwrap_err();
 
     // Ten lines: seven changes, a put, and two denials. The log is written on another thread.
     let written = || Some(std::fs::read_to_string(&path).unwrap()).filter(|text| text.matches('\n').count() >= 10);
     let text = until_some("ten complete lines", written).await;
     assert!(!text.contains(SECRET), "{text}");
     let lines: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    let told = |line: &Value| {
-        let told = ["user", "by", "call", "outcome"].map(|field| line[field].as_str().unwrap_or_default().to_owned());
-        (told.join(" "), line["keys"][0].as_str().unwrap_or_default().to_owned())
+    let fields = |line: &Value| {
+        let fields = ["user", "by", "call", "outcome"].map(|field| line[field].as_str().unwrap_or_default().to_owned());
+        (fields.join(" "), line["keys"][0].as_str().unwrap_or_default().to_owned())
     };
     let expected = |line: &str, key: &str| (line.to_owned(), key.to_owned());
-    assert_eq!(told(&lines[0]), expected(" program Access/Change done", ""));
+    assert_eq!(fields(&lines[0]), expected(" program Access/Change done", ""));
     assert_eq!(lines[0]["change"], "add user root");
-    assert_eq!(told(&lines[7]), expected("app password Kv/Put done", "app/a"));
+    assert_eq!(fields(&lines[7]), expected("app password Kv/Put done", "app/a"));
     assert!(lines[7]["revision"].as_u64().unwrap() > 0 && lines[7]["address"] == "127.0.0.1");
-    assert_eq!(told(&lines[8]), expected("app password Kv/Put refused", "b"));
-    assert_eq!(told(&lines[9]), expected("app password Kv/Get refused", "c"));
+    assert_eq!(fields(&lines[8]), expected("app password Kv/Put refused", "b"));
+    assert_eq!(fields(&lines[9]), expected("app password Kv/Get refused", "c"));
     assert_eq!(lines.len(), 10);
 }
 
@@ -109,47 +109,47 @@ async fn a_user_sees_itself_alone() {
     change(&node, Change::SetMode(AccessMode::On.into())).await;
     let mut access = AccessClient::new(node.channel().await);
     for (user, seen) in [("app", vec!["app"]), ("root", vec!["app", "root"])] {
-        let shown = access.show(logged_in(&node, user, v1::ShowAccessRequest::default()).await).await.unwrap();
+        let shown = access.show(authenticated(&node, user, v1::ShowAccessRequest::default()).await).await.unwrap();
         assert_eq!(shown.into_inner().users.iter().map(|user| &*user.name).collect::<Vec<_>>(), seen);
     }
 }
 
-/// A method that is added later must not be open to everybody because nobody thought of it.
+/// Covers all methods, so that a new method cannot be left without authentication by accident.
 #[tokio::test]
-async fn nobody_is_served_by_any_method_but_the_login() {
+async fn unauthenticated_caller_can_only_log_in() {
     let node = Node::start().await;
     add_users(&node).await;
     change(&node, Change::SetMode(AccessMode::On.into())).await;
-    // They tell whether somebody has to log in; a watch answers each of its requests by itself.
+    // These methods show whether a client has to authenticate. A watch stream answers each of its requests separately.
     let open = ["Access/Login", "Pipeline/Exchange", "Watch/Watch", "Lease/KeepAlive"];
     let open_in_etcd = ["Auth/AuthStatus", "Auth/Authenticate", "Watch/Watch", "Lease/LeaseKeepAlive"];
     let own =
-        methods::METHODS.iter().filter(|method| !open.contains(method)).map(|method| format!("{PACKAGE}{method}"));
+        methods::METHODS.iter().filter(|method| !open.contains(method)).map(|method| format!("{PATH_PREFIX}{method}"));
     let etcds = methods::ETCD_METHODS.iter().filter(|method| !open_in_etcd.iter().any(|open| method.ends_with(open)));
     let mut calls = tonic::client::Grpc::new(node.channel().await);
-    let mut asked = 0;
+    let mut checked = 0;
     for path in own.chain(etcds.map(|method| format!("/{method}"))) {
         calls.ready().await.unwrap();
         let answer = calls.server_streaming(Request::new(Vec::new()), path.parse().unwrap(), EncodedCodec).await;
-        let refused = match answer {
-            Err(refused) => refused,
+        let rejected = match answer {
+            Err(rejected) => rejected,
             Ok(answer) => match answer.into_inner().message().await {
-                Err(refused) => refused,
-                Ok(answer) => panic!("{path} answers nobody: {answer:?}"),
+                Err(rejected) => rejected,
+                Ok(answer) => panic!("{path} serves an unauthenticated caller: {answer:?}"),
             },
         };
-        // An empty request may be malformed, which is told first.
-        let is_refused = [
+        // An empty request may be malformed, which is reported first.
+        let rejection_codes = [
             Code::Unauthenticated,
             Code::InvalidArgument,
             Code::NotFound,
             Code::FailedPrecondition,
             Code::Unimplemented,
         ];
-        let lacks_leader_key = refused.message().contains("field must be provided");
-        assert!(is_refused.contains(&refused.code()) || lacks_leader_key, "{path}: {refused:?}");
-        asked += 1;
+        let lacks_leader_key = rejected.message().contains("field must be provided");
+        assert!(rejection_codes.contains(&rejected.code()) || lacks_leader_key, "{path}: {rejected:?}");
+        checked += 1;
     }
-    assert!(asked > 50, "{asked}");
+    assert!(checked > 50, "{checked}");
     assert_eq!(node.engine.revision().get(), 0, "a denied request of etcd's API has used up the first revision");
 }

@@ -1,4 +1,4 @@
-//! What etcd's clients and probes see of a node where nothing happens, or that cannot serve them.
+//! Tests how an idle or unavailable node appears to etcd's clients and to health probes.
 
 use d_engine_proto::etcd::{
     self, alarm_request::AlarmAction, kv_client::KvClient, lease_client::LeaseClient,
@@ -11,11 +11,11 @@ use super::*;
 /// A node that is alive, but has no leader, because the other member is silent.
 async fn start_alone() -> (Node, TcpListener) {
     let other = listen().await;
-    let node = Node::start_beside(Some(&other), &RaftNodeConfig::default()).await;
+    let node = Node::start_with_peer(Some(&other), &RaftNodeConfig::default()).await;
     (node, other)
 }
 
-/// The HTTP code of an answer on the port for clients.
+/// The HTTP status of a `GET` on the client port.
 async fn http_code(node: &Node, path: &str) -> u16 {
     let mut stream = TcpStream::connect(node.address).await.unwrap();
     let request = format!("GET {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n", node.address);
@@ -25,7 +25,7 @@ async fn http_code(node: &Node, path: &str) -> u16 {
     answer.split(' ').nth(1).unwrap().parse().unwrap()
 }
 
-/// Otherwise a node would be restarted because others are missing, or get calls that it cannot answer.
+/// Otherwise a node would be restarted because its peers are down, or get requests that it cannot serve.
 #[tokio::test(flavor = "multi_thread")]
 async fn probes_tell_a_node_without_a_quorum_from_one_that_serves_and_from_a_dead_one() {
     let codes = async |node: &Node| {
@@ -63,7 +63,7 @@ async fn unknown_paths_are_not_found_and_unknown_methods_are_unimplemented() {
     assert_eq!(raw_call(&node, "/package.Service/Method", b"").await.code(), Code::Unimplemented);
 }
 
-/// `clientv3` asks for that on every such stream, to renew its leases elsewhere.
+/// `clientv3` requires a leader on every keep-alive stream, so that it can renew its leases on another member.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_keep_alive_that_needs_a_leader_ends_without_one() {
     let (alone, _other) = start_alone().await;
@@ -75,16 +75,16 @@ async fn a_keep_alive_that_needs_a_leader_ends_without_one() {
     assert_eq!((ended.code(), ended.message()), (Code::Unavailable, "etcdserver: no leader"));
 }
 
-/// At "no leader", clients give up their watch for good.
+/// After "no leader", clients give up their watch permanently.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_on_a_node_without_a_leader_or_a_revision_is_told_to_try_again() {
     let (alone, _other) = start_alone().await;
     let mut watches = WatchClient::new(alone.channel().await);
-    let refused = within(watches.watch(tokio_stream::pending())).await.unwrap_err();
-    assert_eq!((refused.code(), refused.message()), (Code::Unavailable, "etcdserver: request timed out"));
+    let rejected = within(watches.watch(tokio_stream::pending())).await.unwrap_err();
+    assert_eq!((rejected.code(), rejected.message()), (Code::Unavailable, "etcdserver: request timed out"));
 }
 
-/// Users of etcd with a greater `--max-txn-ops` have programs that need it.
+/// Applications that run against an etcd with a raised `--max-txn-ops` depend on this.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_may_have_a_thousand_operations_in_each_branch() {
     let node = Node::start().await;
@@ -98,7 +98,7 @@ async fn a_transaction_may_have_a_thousand_operations_in_each_branch() {
     assert_eq!((answer.succeeded, answer.responses.len()), (true, 1024));
 }
 
-/// Clients compare the text, to tell people what to do.
+/// Clients compare the error text to tell users what to do.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_store_is_what_etcd_calls_a_database_without_space() {
     let node = Node::start().await;
@@ -109,19 +109,19 @@ async fn a_full_store_is_what_etcd_calls_a_database_without_space() {
     node.engine.limit_store(1);
     let success = vec![etcd::RequestOp { request: Some(Op::RequestPut(put("new"))) }];
     let txn = etcd::TxnRequest { success, ..Default::default() };
-    for refused in [
+    for rejected in [
         kv.put(put("new")).await.unwrap_err(),
         kv.txn(txn.clone()).await.unwrap_err(),
         leases.lease_grant(etcd::LeaseGrantRequest { ttl: 60, id: 0 }).await.unwrap_err(),
     ] {
         let expected = (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded");
-        assert_eq!((refused.code(), refused.message()), expected);
+        assert_eq!((rejected.code(), rejected.message()), expected);
     }
     kv.delete_range(etcd::DeleteRangeRequest { key: "k".into(), ..Default::default() }).await.unwrap();
     kv.txn(txn).await.unwrap();
 }
 
-/// Programs that watch an etcd look at these, to warn before it is full and when it is.
+/// Tools that monitor etcd read the alarms and the status, to warn before and when the quota is exceeded.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_store_has_etcds_alarm_until_there_is_room() {
     let node = Node::start().await;

@@ -1,11 +1,11 @@
-//! What old clients of etcd send, and hardly anybody else.
+//! Tests unusual requests that old etcd clients send.
 
 use d_engine_proto::etcd::{self, kv_client::KvClient as EtcdClient};
 use tonic::codec::CompressionEncoding;
 
 use super::*;
 
-/// The types of the frames that answer a call, as RFC 9113 numbers them.
+/// The frame types that respond to a request, as RFC 9113 numbers them.
 const DATA: u8 = 0;
 const RST_STREAM: u8 = 3;
 
@@ -52,18 +52,18 @@ async fn compressed_requests_have_the_limits_of_plain_ones() {
     let range = etcd::RangeRequest { key: "k".into(), ..Default::default() };
     assert_eq!(etcd.range(range).await.unwrap().into_inner().kvs[0].value, value(1 << 20));
     for bytes in [REQUEST_BYTES_MAX, CLIENT_MESSAGE_BYTES_MAX, 4 << 20] {
-        let refused = details(&kv.put(put("k", value(bytes))).await.unwrap_err());
-        assert_eq!(refused.code(), Some(ErrorCode::ResourceExhausted), "{bytes}: {refused:?}");
-        assert!(refused.message.contains("request_bytes_max"), "{refused:?}");
+        let rejected = details(&kv.put(put("k", value(bytes))).await.unwrap_err());
+        assert_eq!(rejected.code(), Some(ErrorCode::ResourceExhausted), "{bytes}: {rejected:?}");
+        assert!(rejected.message.contains("request_bytes_max"), "{rejected:?}");
         let large = etcd::PutRequest { key: "k".into(), value: value(bytes), ..Default::default() };
-        let refused = etcd.put(large).await.unwrap_err().code();
+        let rejected = etcd.put(large).await.unwrap_err().code();
         let expected = if bytes < 2 << 20 { Code::InvalidArgument } else { Code::ResourceExhausted };
-        assert_eq!(refused, expected, "{bytes}");
+        assert_eq!(rejected, expected, "{bytes}");
     }
 
     let mut request = Request::new(put("k", "v"));
     request.metadata_mut().insert("grpc-encoding", "deflate".parse().unwrap());
-    let refused = node.kv().await.put(request).await.unwrap_err();
-    assert_eq!(refused.code(), Code::Unimplemented);
-    assert_eq!(refused.metadata().get("grpc-accept-encoding").unwrap(), "gzip,identity");
+    let rejected = node.kv().await.put(request).await.unwrap_err();
+    assert_eq!(rejected.code(), Code::Unimplemented);
+    assert_eq!(rejected.metadata().get("grpc-accept-encoding").unwrap(), "gzip,identity");
 }

@@ -1,7 +1,7 @@
 //! Every member gives a caller the same permissions: the leader, a follower, and a follower that is behind or empty.
 
+mod fixture;
 mod samples;
-mod stage;
 
 use std::net::Ipv4Addr;
 
@@ -14,15 +14,15 @@ use futures_util::{FutureExt, StreamExt, stream};
 
 use super::*;
 use crate::seed::{seed, size};
-use samples::{CONTROL, PIPELINE, Rule, Sample, UNIQUE};
-use stage::{AuditLog, Client, HIDDEN_LEASE, Member, Stage, new_address, soon};
+use fixture::{AuditLog, Client, HIDDEN_LEASE, Member, TestCluster, new_address, soon};
+use samples::{AuthSource, CONTROL, PIPELINE, Sample, UNIQUE};
 
-/// What a caller learns from a response, as far as that must be the same on every member.
+/// The part of a response that must be the same on every member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Verdict {
-    /// `shows_hidden`: whether it names a key or a user that only administrators may see.
+enum Observed {
+    /// `shows_hidden`: whether the response names a key or a user that only administrators may see.
     Served { shows_hidden: bool },
-    /// The message is without its digits, since it may name a revision.
+    /// The message has its digits removed, since it may name a revision.
     Failed(Code, String),
     /// The client has to try again, or to ask another member.
     Unavailable,
@@ -32,7 +32,7 @@ struct Outcome<'a> {
     client: &'a Client,
     sample: &'a Sample,
     address: Ipv4Addr,
-    verdict: Verdict,
+    observed: Observed,
 }
 
 fn unique_number(address: Ipv4Addr) -> String {
@@ -45,18 +45,18 @@ async fn send<'a>(member: &Member, client: &'a Client, sample: &'a Sample, timeo
         message.splice(at..at + UNIQUE.len(), unique_number(address).bytes());
     }
     let response = member.send(client, address, (&sample.path, message, sample.is_stream), timeout).await;
-    let verdict = match response.and_then(|response| error_in(&sample.path, &response).map_or(Ok(response), Err)) {
-        Ok(response) => Verdict::Served { shows_hidden: response.windows(6).any(|bytes| bytes == b"hidden") },
+    let observed = match response.and_then(|response| error_in(&sample.path, &response).map_or(Ok(response), Err)) {
+        Ok(response) => Observed::Served { shows_hidden: response.windows(6).any(|bytes| bytes == b"hidden") },
         Err(status) => match status.code() {
-            Code::Unavailable | Code::DeadlineExceeded | Code::ResourceExhausted => Verdict::Unavailable,
-            _ if status.message() == "etcdserver: not leader" => Verdict::Unavailable,
+            Code::Unavailable | Code::DeadlineExceeded | Code::ResourceExhausted => Observed::Unavailable,
+            _ if status.message() == "etcdserver: not leader" => Observed::Unavailable,
             code => {
                 let message = status.message().replace(&unique_number(address), UNIQUE);
-                Verdict::Failed(code, message.replace(|c: char| c.is_ascii_digit(), ""))
+                Observed::Failed(code, message.replace(|c: char| c.is_ascii_digit(), ""))
             }
         },
     };
-    Outcome { client, sample, address, verdict }
+    Outcome { client, sample, address, observed }
 }
 
 /// The error that a message of a stream carries.
@@ -82,11 +82,11 @@ fn error_in(path: &str, response: &[u8]) -> Option<Status> {
     }
 }
 
-/// Sends all requests to a member that has caught up. The leader is asked until it decides.
+/// Sends all requests to a member that has caught up. Requests to the leader are retried while it is unavailable.
 async fn send_all<'a>(member: &Member, requests: &[(&'a Client, &'a Sample)]) -> Vec<Outcome<'a>> {
     let decided = async |&(client, sample): &(&'a Client, &'a Sample)| loop {
         let outcome = send(member, client, sample, TEST_TIMEOUT).await;
-        if outcome.verdict != Verdict::Unavailable || member.name != "leader" {
+        if outcome.observed != Observed::Unavailable || member.name != "leader" {
             return outcome;
         }
     };
@@ -95,16 +95,16 @@ async fn send_all<'a>(member: &Member, requests: &[(&'a Client, &'a Sample)]) ->
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_caller_gets_the_same_response_and_audit_line_for_every_method_on_every_member() {
-    let (mut stage, samples) = (Stage::start().await, samples::all());
-    let holds = stage.take_holds();
-    let requests = samples.iter().flat_map(|sample| stage.clients.iter().map(move |client| (client, sample)));
+    let (mut cluster, samples) = (TestCluster::start().await, samples::all());
+    let holds = cluster.take_holds();
+    let requests = samples.iter().flat_map(|sample| cluster.clients.iter().map(move |client| (client, sample)));
     let requests = requests.filter(|(client, sample)| !(client.is_admin && sample.is_disruptive));
     // Every run has all requests without credentials.
     let mut rng = fastrand::Rng::with_seed(seed());
     let requests: Vec<_> =
-        requests.filter(|(client, _)| client.name == "nobody" || rng.u8(..size(5, 1)) == 0).collect();
+        requests.filter(|(client, _)| client.name == "anonymous" || rng.u8(..size(5, 1)) == 0).collect();
 
-    // Each request goes as far as it can while its member is held up, and ends after that has caught up.
+    // Each request runs as far as it can while its member is paused, and completes after the member has caught up.
     let begin = |member| {
         let begun = requests.iter().map(move |(client, sample)| {
             let mut outcome = Box::pin(maybe_done(send(member, client, sample, TEST_TIMEOUT)));
@@ -116,45 +116,48 @@ async fn every_caller_gets_the_same_response_and_audit_line_for_every_method_on_
         });
         join_all(begun.collect::<Vec<_>>())
     };
-    let (behind, empty) = (begin(&stage.behind), begin(&stage.empty));
+    let (behind, empty) = (begin(&cluster.behind), begin(&cluster.empty));
     drop(holds);
     let (behind, empty) = tokio::join!(behind, empty);
-    let (leader, follower) = (send_all(&stage.leader, &requests).await, send_all(&stage.follower, &requests).await);
+    let (leader, follower) = (send_all(&cluster.leader, &requests).await, send_all(&cluster.follower, &requests).await);
 
     let lines = |log: &AuditLog, outcome: &Outcome<'_>| {
         let lines: &[serde_json::Value] = log.get(&Some(outcome.address.into())).map_or(&[], Vec::as_slice);
         serde_json::to_string(lines).unwrap().replace(&unique_number(outcome.address), UNIQUE)
     };
-    let (leader_log, mut problems) = (stage.leader.audit_log().await, Vec::new());
+    let (leader_log, mut problems) = (cluster.leader.audit_log().await, Vec::new());
     for line in leader_log[&None].iter().filter(|line| line["by"] != "program") {
         problems.push(format!("the leader has a line without a client: {line}"));
     }
-    for outcome in leader.iter().filter(|outcome| outcome.client.name == "nobody" && outcome.sample.rule != Rule::Open)
+    for outcome in leader
+        .iter()
+        .filter(|outcome| outcome.client.name == "anonymous" && outcome.sample.auth_source != AuthSource::Open)
     {
-        if matches!(outcome.verdict, Verdict::Served { .. }) || !lines(&leader_log, outcome).contains("refused") {
-            problems.push(format!("{} is not denied without credentials: {:?}", outcome.sample.name, outcome.verdict));
+        if matches!(outcome.observed, Observed::Served { .. }) || !lines(&leader_log, outcome).contains("refused") {
+            problems.push(format!("{} is not denied without credentials: {:?}", outcome.sample.name, outcome.observed));
         }
     }
     type MayDiffer = fn(&Outcome<'_>) -> bool;
     let others: [(_, _, MayDiffer); 3] = [
-        (&stage.follower, follower, |_| false),
-        (&stage.behind, behind, |outcome| {
-            outcome.client.has_changed && matches!(outcome.sample.rule, Rule::Applied | Rule::Diagnostics)
+        (&cluster.follower, follower, |_| false),
+        (&cluster.behind, behind, |outcome| {
+            outcome.client.has_changed
+                && matches!(outcome.sample.auth_source, AuthSource::Applied | AuthSource::Diagnostics)
         }),
-        (&stage.empty, empty, |outcome| outcome.sample.rule == Rule::Diagnostics),
+        (&cluster.empty, empty, |outcome| outcome.sample.auth_source == AuthSource::Diagnostics),
     ];
     for (member, outcomes, may_differ) in others {
         let log = member.audit_log().await;
-        let decided = outcomes.iter().zip(&leader).filter(|(outcome, _)| outcome.verdict != Verdict::Unavailable);
+        let decided = outcomes.iter().zip(&leader).filter(|(outcome, _)| outcome.observed != Observed::Unavailable);
         println!("the {} has decided {} of {} requests", member.name, decided.clone().count(), requests.len());
         assert!(decided.clone().count() > requests.len() / 4, "the {} is mostly unavailable", member.name);
         for (outcome, expected) in decided.filter(|(outcome, _)| !may_differ(outcome)) {
             let (found, wanted) =
-                ((&outcome.verdict, lines(&log, outcome)), (&expected.verdict, lines(&leader_log, expected)));
+                ((&outcome.observed, lines(&log, outcome)), (&expected.observed, lines(&leader_log, expected)));
             // A member that catches up announces the new members, and may deny that before it denies the renewal.
             let is_denied_earlier = outcome.sample.path == CONTROL
                 && found.1.contains("Control/Exchange")
-                && matches!((found.0, wanted.0), (Verdict::Failed(..), Verdict::Failed(..)));
+                && matches!((found.0, wanted.0), (Observed::Failed(..), Observed::Failed(..)));
             if found != wanted && !is_denied_earlier {
                 let (client, sample) = (outcome.client.name, &outcome.sample.name);
                 problems.push(format!("{client}: {sample}\n  {}: {found:?}\n  leader: {wanted:?}", member.name));
@@ -167,15 +170,15 @@ async fn every_caller_gets_the_same_response_and_audit_line_for_every_method_on_
 /// The member stays behind until the deadline, so it cannot rely on catching up.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_denied_request_changes_nothing_and_shows_nothing_on_a_member_that_stays_behind() {
-    let (stage, samples) = (Stage::start().await, samples::all());
+    let (cluster, samples) = (TestCluster::start().await, samples::all());
     let state = || {
-        let store = stage.leader.kv.current();
+        let store = cluster.leader.kv.current();
         let counts = (store.last_lease(), store.lease_count(), store.session_count());
         (store.revision(), store.state().knows_counters, counts, store.access().show(None, None))
     };
     let before = state();
-    let current = || samples.iter().filter(|sample| sample.rule == Rule::Current);
-    let unknown = ["nobody", "revoked", "revoked JWT"].map(|name| stage.client(name));
+    let current = || samples.iter().filter(|sample| sample.auth_source == AuthSource::Current);
+    let unknown = ["anonymous", "revoked", "revoked JWT"].map(|name| cluster.client(name));
     let mut requests: Vec<_> = current().flat_map(|sample| unknown.map(|client| (client, sample))).collect();
     let is_for_others = |sample: &&Sample| {
         let hidden_lease = [format!("\"ID\":{HIDDEN_LEASE}"), format!("\"lease\":{HIDDEN_LEASE}")];
@@ -183,26 +186,26 @@ async fn a_denied_request_changes_nothing_and_shows_nothing_on_a_member_that_sta
             hidden_lease.iter().any(|id| sample.name.contains(id)) && !sample.name.contains("\"keys\":false");
         is_about_keys || sample.name.starts_with("Kv/Increment") || sample.is_disruptive && sample.path.contains("v3")
     };
-    requests.extend(current().filter(is_for_others).map(|sample| (stage.client("demoted"), sample)));
+    requests.extend(current().filter(is_for_others).map(|sample| (cluster.client("demoted"), sample)));
 
     // Pipelines take their timeout from the operation, and wait for as long as the test allows.
     let timeout = Duration::from_secs(1);
-    let sent = [&stage.follower, &stage.behind].into_iter().flat_map(|member| {
+    let sent = [&cluster.follower, &cluster.behind].into_iter().flat_map(|member| {
         requests
             .iter()
             .map(move |(client, sample)| tokio::time::timeout(2 * timeout, send(member, client, sample, timeout)))
     });
-    for Outcome { client, sample, verdict, .. } in join_all(sent).await.into_iter().flatten() {
-        assert!(!matches!(verdict, Verdict::Served { .. }), "{}: {}", client.name, sample.name);
+    for Outcome { client, sample, observed, .. } in join_all(sent).await.into_iter().flatten() {
+        assert!(!matches!(observed, Observed::Served { .. }), "{}: {}", client.name, sample.name);
     }
     assert_eq!(state(), before);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_started_empty_shows_its_application_no_keys_until_it_has_joined() {
-    let mut stage = Stage::start().await;
-    let holds = stage.take_holds();
-    let (engine, eventual) = (&stage.empty.engine, v1::Consistency::Eventual);
+    let mut cluster = TestCluster::start().await;
+    let holds = cluster.take_holds();
+    let (engine, eventual) = (&cluster.empty.engine, v1::Consistency::Eventual);
     let key = b"hidden/key";
     let range = Some(v1::KeyRange { start: "hidden/".into(), end: "hidden0".into() });
     let past = Some(v1::ReadOptions { consistency: eventual.into(), revision: 1, min_revision: 0 });
@@ -216,7 +219,7 @@ async fn a_member_that_started_empty_shows_its_application_no_keys_until_it_has_
         ]
         .map(|error| error.map(|error| error.detail().code))
     };
-    assert!(stage.empty.kv.current().value(key).is_some());
+    assert!(cluster.empty.kv.current().value(key).is_some());
     assert_eq!(engine.value_now(key, eventual).unwrap(), None);
     assert_eq!(errors().await, [Some(ErrorCode::Unavailable.number()); 5]);
     assert!(engine.problem().is_some());
@@ -239,7 +242,7 @@ async fn operate(member: &Member, client: &Client, request: Operation) -> Result
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_other_caller_can_read_from_a_session_or_break_it() {
-    let stage = Stage::start().await;
+    let cluster = TestCluster::start().await;
     let others = ["root", "team", "access file entry", "other access file entry", "access file administrator"];
     let increment = |session, sequence, acknowledged_through| {
         let session = Some(v1::SessionCall { session, sequence, acknowledged_through });
@@ -253,17 +256,17 @@ async fn no_other_caller_can_read_from_a_session_or_break_it() {
     let value = |reply| if let Ok(Reply::Increment(response)) = reply { response.value } else { panic!("{reply:?}") };
     for name in others.into_iter().chain(["peer certificate", "embedded"]) {
         let (owner, register) =
-            (stage.client(name), Operation::SessionRegister(v1::SessionRegisterRequest { ttl_ms: 600_000 }));
+            (cluster.client(name), Operation::SessionRegister(v1::SessionRegisterRequest { ttl_ms: 600_000 }));
         let Ok(Reply::SessionRegister(v1::SessionRegisterResponse { session, .. })) =
-            operate(&stage.follower, owner, register).await
+            operate(&cluster.follower, owner, register).await
         else {
             panic!("{name} has no session");
         };
-        let first = value(operate(&stage.follower, owner, increment(session, 1, 0)).await);
-        for member in [&stage.leader, &stage.follower] {
-            let denied = operate(member, stage.client("demoted"), increment(session, 1, 0)).await;
+        let first = value(operate(&cluster.follower, owner, increment(session, 1, 0)).await);
+        for member in [&cluster.leader, &cluster.follower] {
+            let denied = operate(member, cluster.client("demoted"), increment(session, 1, 0)).await;
             assert_eq!(denied, Err(Some(ErrorCode::FailedPrecondition)), "the session of {name}");
-            for other in others.into_iter().filter(|other| *other != name).map(|other| stage.client(other)) {
+            for other in others.into_iter().filter(|other| *other != name).map(|other| cluster.client(other)) {
                 let renew = Operation::SessionRenew(v1::SessionRenewRequest { session });
                 for request in [increment(session, 1, 0), increment(session, 9, 8), renew] {
                     let reply = operate(member, other, request).await;
@@ -272,41 +275,41 @@ async fn no_other_caller_can_read_from_a_session_or_break_it() {
                 operate(member, other, Operation::SessionClose(v1::SessionCloseRequest { session })).await.unwrap();
             }
         }
-        assert_eq!(value(operate(&stage.leader, owner, increment(session, 1, 0)).await), first, "{name}");
-        assert_eq!(value(operate(&stage.leader, owner, increment(session, 2, 1)).await), first + 1, "{name}");
-        operate(&stage.leader, owner, Operation::SessionClose(v1::SessionCloseRequest { session })).await.unwrap();
-        assert_eq!(stage.leader.kv.current().session_count(), 1, "{name} has closed its session");
+        assert_eq!(value(operate(&cluster.leader, owner, increment(session, 1, 0)).await), first, "{name}");
+        assert_eq!(value(operate(&cluster.leader, owner, increment(session, 2, 1)).await), first + 1, "{name}");
+        operate(&cluster.leader, owner, Operation::SessionClose(v1::SessionCloseRequest { session })).await.unwrap();
+        assert_eq!(cluster.leader.kv.current().session_count(), 1, "{name} has closed its session");
     }
 }
 
 /// A member that is behind may still be in the dry run when the leader has enabled authentication.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_user_cannot_use_the_session_of_another_caller_in_the_dry_run() {
-    let stage = Stage::start().await;
-    stage.leader.change(Change::SetMode(v1::AccessMode::Rehearsal.into())).await;
-    let renew = Operation::SessionRenew(v1::SessionRenewRequest { session: stage::SESSION });
-    let by_user = operate(&stage.leader, stage.client("team"), renew.clone()).await;
+    let cluster = TestCluster::start().await;
+    cluster.leader.change(Change::SetMode(v1::AccessMode::Rehearsal.into())).await;
+    let renew = Operation::SessionRenew(v1::SessionRenewRequest { session: fixture::SESSION });
+    let by_user = operate(&cluster.leader, cluster.client("team"), renew.clone()).await;
     assert_eq!(by_user, Err(Some(ErrorCode::SessionExpired)));
-    operate(&stage.leader, stage.client("nobody"), renew).await.unwrap();
+    operate(&cluster.leader, cluster.client("anonymous"), renew).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn roles_permit_nothing_through_a_member_that_has_not_applied_auth_disable() {
-    let mut stage = Stage::start().await;
-    let holds = stage.take_holds();
-    stage.leader.change(Change::SetMode(v1::AccessMode::Off.into())).await;
-    let before = stage.leader.kv.current().revision();
-    let (by_roles, by_file) = (stage.client("certificate of a user"), stage.client("access file entry"));
+    let mut cluster = TestCluster::start().await;
+    let holds = cluster.take_holds();
+    cluster.leader.change(Change::SetMode(v1::AccessMode::Off.into())).await;
+    let before = cluster.leader.kv.current().revision();
+    let (by_roles, by_file) = (cluster.client("certificate of a user"), cluster.client("access file entry"));
     let put = || Operation::Put(v1::PutRequest { key: "team/key".into(), ..Default::default() });
-    let renew = || Operation::LeaseRenew(v1::LeaseRenewRequest { lease: stage::TEAM_LEASE });
+    let renew = || Operation::LeaseRenew(v1::LeaseRenewRequest { lease: fixture::TEAM_LEASE });
     let denied = |member| join_all([put(), renew()].map(|request| operate(member, by_roles, request)));
     // Polled in this order, so the requests are forwarded while the member is behind.
-    let (behind, ()) = join(denied(&stage.behind), async {
-        operate(&stage.behind, by_file, renew()).await.unwrap();
+    let (behind, ()) = join(denied(&cluster.behind), async {
+        operate(&cluster.behind, by_file, renew()).await.unwrap();
         drop(holds);
     })
     .await;
     assert_eq!(behind, [const { Err(Some(ErrorCode::FailedPrecondition)) }; 2]);
-    assert_eq!(behind, denied(&stage.leader).await);
-    assert_eq!(stage.leader.kv.current().revision(), before);
+    assert_eq!(behind, denied(&cluster.leader).await);
+    assert_eq!(cluster.leader.kv.current().revision(), before);
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use d_engine_proto::v1::answer::Reply;
-use d_engine_proto::v1::operation::Request as Asked;
+use d_engine_proto::v1::operation::Request as OperationRequest;
 use d_engine_proto::v1::pipeline_client::PipelineClient;
 use d_engine_proto::v1::{self, Consistency};
 use tokio::sync::mpsc;
@@ -47,8 +47,8 @@ impl Exchange {
         (answer.id, answer.reply.expect("a reply"))
     }
 
-    /// Asks one thing and waits for its answer.
-    async fn ask(&mut self, request: Asked) -> Reply {
+    /// Sends one operation and waits for its answer.
+    async fn round_trip(&mut self, request: OperationRequest) -> Reply {
         self.send(vec![operation(1, request)]).await;
         let (id, reply) = self.next().await;
         assert_eq!(id, 1);
@@ -56,12 +56,12 @@ impl Exchange {
     }
 }
 
-fn operation(id: u64, request: Asked) -> v1::Operation {
+fn operation(id: u64, request: OperationRequest) -> v1::Operation {
     v1::Operation { id, request: Some(request), ..Default::default() }
 }
 
 fn cancel(id: u64) -> v1::Operation {
-    operation(id, Asked::Cancel(v1::CancelOperation {}))
+    operation(id, OperationRequest::Cancel(v1::CancelOperation {}))
 }
 
 fn get(key: impl Into<Bytes>, consistency: Consistency) -> v1::GetRequest {
@@ -70,9 +70,9 @@ fn get(key: impl Into<Bytes>, consistency: Consistency) -> v1::GetRequest {
 }
 
 /// A read that waits for a revision that never comes.
-fn waiting() -> Asked {
+fn waiting() -> OperationRequest {
     let read = v1::ReadOptions { min_revision: 1_000_000, consistency: Consistency::Eventual.into(), revision: 0 };
-    Asked::Get(v1::GetRequest { key: "k".into(), read: Some(read) })
+    OperationRequest::Get(v1::GetRequest { key: "k".into(), read: Some(read) })
 }
 
 #[track_caller]
@@ -82,8 +82,8 @@ fn error_of(reply: &Reply) -> (ErrorCode, Outcome, &str) {
     (ErrorCode::from_number(detail.code).unwrap(), detail.outcome(), &error.message)
 }
 
-/// What the unary method that does the same answers.
-async fn unary(channel: &Channel, request: Asked) -> Reply {
+/// Sends a request to the equivalent unary method.
+async fn unary(channel: &Channel, request: OperationRequest) -> Reply {
     let mut kv = KvClient::new(channel.clone());
     let mut leases = LeaseClient::new(channel.clone());
     let mut sessions = SessionClient::new(channel.clone());
@@ -92,52 +92,70 @@ async fn unary(channel: &Channel, request: Asked) -> Reply {
     let mut access = AccessClient::new(channel.clone());
     // Without a catch-all arm, so that a new request has to be added here.
     let answer = match request {
-        Asked::Cancel(_) => panic!("there is nothing to cancel"),
-        Asked::Put(request) => kv.put(request).await.map(|answer| Reply::Put(answer.into_inner())),
-        Asked::Get(request) => kv.get(request).await.map(|answer| Reply::Get(answer.into_inner())),
-        Asked::GetMany(request) => kv.get_many(request).await.map(|answer| Reply::GetMany(answer.into_inner())),
-        Asked::Range(request) => kv.range(request).await.map(|answer| Reply::Range(answer.into_inner())),
-        Asked::Delete(request) => kv.delete(request).await.map(|answer| Reply::Delete(answer.into_inner())),
-        Asked::DeleteRange(request) => {
+        OperationRequest::Cancel(_) => panic!("there is nothing to cancel"),
+        OperationRequest::Put(request) => kv.put(request).await.map(|answer| Reply::Put(answer.into_inner())),
+        OperationRequest::Get(request) => kv.get(request).await.map(|answer| Reply::Get(answer.into_inner())),
+        OperationRequest::GetMany(request) => {
+            kv.get_many(request).await.map(|answer| Reply::GetMany(answer.into_inner()))
+        }
+        OperationRequest::Range(request) => kv.range(request).await.map(|answer| Reply::Range(answer.into_inner())),
+        OperationRequest::Delete(request) => kv.delete(request).await.map(|answer| Reply::Delete(answer.into_inner())),
+        OperationRequest::DeleteRange(request) => {
             kv.delete_range(request).await.map(|answer| Reply::DeleteRange(answer.into_inner()))
         }
-        Asked::CompareAndSwap(request) => {
+        OperationRequest::CompareAndSwap(request) => {
             kv.compare_and_swap(request).await.map(|answer| Reply::CompareAndSwap(answer.into_inner()))
         }
-        Asked::Increment(request) => kv.increment(request).await.map(|answer| Reply::Increment(answer.into_inner())),
-        Asked::Txn(request) => kv.txn(request).await.map(|answer| Reply::Txn(answer.into_inner())),
-        Asked::LeaseGrant(request) => leases.grant(request).await.map(|answer| Reply::LeaseGrant(answer.into_inner())),
-        Asked::LeaseRevoke(request) => {
+        OperationRequest::Increment(request) => {
+            kv.increment(request).await.map(|answer| Reply::Increment(answer.into_inner()))
+        }
+        OperationRequest::Txn(request) => kv.txn(request).await.map(|answer| Reply::Txn(answer.into_inner())),
+        OperationRequest::LeaseGrant(request) => {
+            leases.grant(request).await.map(|answer| Reply::LeaseGrant(answer.into_inner()))
+        }
+        OperationRequest::LeaseRevoke(request) => {
             leases.revoke(request).await.map(|answer| Reply::LeaseRevoke(answer.into_inner()))
         }
-        Asked::LeaseRenew(request) => leases.renew(request).await.map(|answer| Reply::LeaseRenew(answer.into_inner())),
-        Asked::LeaseTimeToLive(request) => {
+        OperationRequest::LeaseRenew(request) => {
+            leases.renew(request).await.map(|answer| Reply::LeaseRenew(answer.into_inner()))
+        }
+        OperationRequest::LeaseTimeToLive(request) => {
             leases.time_to_live(request).await.map(|answer| Reply::LeaseTimeToLive(answer.into_inner()))
         }
-        Asked::LeaseList(request) => leases.list(request).await.map(|answer| Reply::LeaseList(answer.into_inner())),
-        Asked::SessionRegister(request) => {
+        OperationRequest::LeaseList(request) => {
+            leases.list(request).await.map(|answer| Reply::LeaseList(answer.into_inner()))
+        }
+        OperationRequest::SessionRegister(request) => {
             sessions.register(request).await.map(|answer| Reply::SessionRegister(answer.into_inner()))
         }
-        Asked::SessionRenew(request) => {
+        OperationRequest::SessionRenew(request) => {
             sessions.renew(request).await.map(|answer| Reply::SessionRenew(answer.into_inner()))
         }
-        Asked::SessionClose(request) => {
+        OperationRequest::SessionClose(request) => {
             sessions.close(request).await.map(|answer| Reply::SessionClose(answer.into_inner()))
         }
-        Asked::Compact(request) => maintenance.compact(request).await.map(|answer| Reply::Compact(answer.into_inner())),
-        Asked::Members(request) => cluster.members(request).await.map(|answer| Reply::Members(answer.into_inner())),
-        Asked::ChangeMember(request) => {
+        OperationRequest::Compact(request) => {
+            maintenance.compact(request).await.map(|answer| Reply::Compact(answer.into_inner()))
+        }
+        OperationRequest::Members(request) => {
+            cluster.members(request).await.map(|answer| Reply::Members(answer.into_inner()))
+        }
+        OperationRequest::ChangeMember(request) => {
             cluster.change_member(request).await.map(|answer| Reply::ChangeMember(answer.into_inner()))
         }
-        Asked::TransferLeadership(request) => {
+        OperationRequest::TransferLeadership(request) => {
             cluster.transfer_leadership(request).await.map(|answer| Reply::TransferLeadership(answer.into_inner()))
         }
-        Asked::Status(request) => cluster.status(request).await.map(|answer| Reply::Status(answer.into_inner())),
-        Asked::Login(request) => access.login(request).await.map(|answer| Reply::Login(answer.into_inner())),
-        Asked::ChangeAccess(request) => {
+        OperationRequest::Status(request) => {
+            cluster.status(request).await.map(|answer| Reply::Status(answer.into_inner()))
+        }
+        OperationRequest::Login(request) => access.login(request).await.map(|answer| Reply::Login(answer.into_inner())),
+        OperationRequest::ChangeAccess(request) => {
             access.change(request).await.map(|answer| Reply::ChangeAccess(answer.into_inner()))
         }
-        Asked::ShowAccess(request) => access.show(request).await.map(|answer| Reply::ShowAccess(answer.into_inner())),
+        OperationRequest::ShowAccess(request) => {
+            access.show(request).await.map(|answer| Reply::ShowAccess(answer.into_inner()))
+        }
     };
     answer.unwrap_or_else(|status| {
         let error = details(&status);
@@ -205,8 +223,8 @@ fn comparable(mut reply: Reply) -> Reply {
     reply
 }
 
-/// Every kind of request, some of them well and some of them badly made, in an order in which all of them do something.
-fn requests() -> Vec<Asked> {
+/// Every kind of request, valid and invalid, in an order in which each has an effect.
+fn requests() -> Vec<OperationRequest> {
     let range = Some(v1::KeyRange { start: "a".into(), end: "z".into() });
     let past = Some(v1::ReadOptions { revision: 1, ..Default::default() });
     let behind = Some(v1::ReadOptions { revision: 1_000, ..Default::default() });
@@ -217,83 +235,94 @@ fn requests() -> Vec<Asked> {
     let put_in_txn = txn(v1::txn_operation::Operation::Put(put("t", "1")));
     let session = |sequence| Some(v1::SessionCall { session: 1, sequence, acknowledged_through: 0 });
     vec![
-        Asked::Put(put("k", "1")),
-        Asked::Put(v1::PutRequest { return_previous: true, ..put("k", "2") }),
-        Asked::Put(put("", "")),
-        Asked::Put(v1::PutRequest { lease: 77, ..put("k", "") }),
-        Asked::Get(get("k", Consistency::Unspecified)),
-        Asked::Get(get("k", Consistency::Linearizable)),
-        Asked::Get(get("k", Consistency::Lease)),
-        Asked::Get(get("k", Consistency::Eventual)),
-        Asked::Get(get("none", Consistency::Eventual)),
-        Asked::Get(get("", Consistency::Eventual)),
-        Asked::Get(v1::GetRequest { key: "k".into(), read: past }),
-        Asked::Get(v1::GetRequest { key: "k".into(), read: behind }),
-        Asked::GetMany(v1::GetManyRequest { keys: vec!["k".into(), "none".into()], read: None }),
-        Asked::GetMany(v1::GetManyRequest { keys: vec!["k".into()], read: past }),
-        Asked::GetMany(v1::GetManyRequest { keys: vec!["".into()], read: None }),
-        Asked::Range(v1::RangeRequest { range: range.clone(), ..Default::default() }),
-        Asked::Range(v1::RangeRequest { range: range.clone(), read: past, ..Default::default() }),
-        Asked::Range(v1::RangeRequest::default()),
-        Asked::CompareAndSwap(v1::CompareAndSwapRequest {
+        OperationRequest::Put(put("k", "1")),
+        OperationRequest::Put(v1::PutRequest { return_previous: true, ..put("k", "2") }),
+        OperationRequest::Put(put("", "")),
+        OperationRequest::Put(v1::PutRequest { lease: 77, ..put("k", "") }),
+        OperationRequest::Get(get("k", Consistency::Unspecified)),
+        OperationRequest::Get(get("k", Consistency::Linearizable)),
+        OperationRequest::Get(get("k", Consistency::Lease)),
+        OperationRequest::Get(get("k", Consistency::Eventual)),
+        OperationRequest::Get(get("none", Consistency::Eventual)),
+        OperationRequest::Get(get("", Consistency::Eventual)),
+        OperationRequest::Get(v1::GetRequest { key: "k".into(), read: past }),
+        OperationRequest::Get(v1::GetRequest { key: "k".into(), read: behind }),
+        OperationRequest::GetMany(v1::GetManyRequest { keys: vec!["k".into(), "none".into()], read: None }),
+        OperationRequest::GetMany(v1::GetManyRequest { keys: vec!["k".into()], read: past }),
+        OperationRequest::GetMany(v1::GetManyRequest { keys: vec!["".into()], read: None }),
+        OperationRequest::Range(v1::RangeRequest { range: range.clone(), ..Default::default() }),
+        OperationRequest::Range(v1::RangeRequest { range: range.clone(), read: past, ..Default::default() }),
+        OperationRequest::Range(v1::RangeRequest::default()),
+        OperationRequest::CompareAndSwap(v1::CompareAndSwapRequest {
             key: "k".into(),
             expected: Some("2".into()),
             value: "3".into(),
             ..Default::default()
         }),
-        Asked::CompareAndSwap(v1::CompareAndSwapRequest { key: "k".into(), ..Default::default() }),
-        Asked::Increment(v1::IncrementRequest { key: "n".into(), delta: -2, ..Default::default() }),
-        Asked::Increment(v1::IncrementRequest { key: "n".into(), delta: 9, max: Some(1), ..Default::default() }),
-        Asked::Delete(v1::DeleteRequest { key: "n".into(), ..Default::default() }),
-        Asked::Txn(v1::TxnRequest { then: vec![put_in_txn.clone(), in_txn("t")], ..Default::default() }),
-        Asked::Txn(v1::TxnRequest { then: vec![in_txn("t"), in_txn("k")], read: lease, ..Default::default() }),
-        Asked::Txn(v1::TxnRequest { then: vec![in_txn("k")], read: past, ..Default::default() }),
-        Asked::Txn(v1::TxnRequest { then: vec![put_in_txn], read: past, ..Default::default() }),
-        Asked::Delete(v1::DeleteRequest { key: "t".into(), return_previous: true, session: None }),
-        Asked::Delete(v1::DeleteRequest { key: "t".into(), ..Default::default() }),
-        Asked::DeleteRange(v1::DeleteRangeRequest { range, return_previous: true, session: None }),
-        Asked::DeleteRange(v1::DeleteRangeRequest::default()),
-        Asked::LeaseGrant(v1::LeaseGrantRequest { ttl_ms: 600_000, ..Default::default() }),
-        Asked::LeaseGrant(v1::LeaseGrantRequest { ttl_ms: 600_000, lease: 1, ..Default::default() }),
-        Asked::LeaseGrant(v1::LeaseGrantRequest { ttl_ms: 1, ..Default::default() }),
-        Asked::Put(v1::PutRequest { lease: 1, ..put("l", "") }),
-        Asked::Put(v1::PutRequest { ttl_ms: 600_000, ..put("m", "") }),
-        Asked::LeaseRenew(v1::LeaseRenewRequest { lease: 1 }),
-        Asked::LeaseRenew(v1::LeaseRenewRequest { lease: 77 }),
-        Asked::LeaseTimeToLive(v1::LeaseTimeToLiveRequest { lease: 1, keys: true, read: None }),
-        Asked::LeaseTimeToLive(v1::LeaseTimeToLiveRequest { lease: 77, ..Default::default() }),
-        Asked::LeaseList(v1::LeaseListRequest { read: lease, ..Default::default() }),
-        Asked::LeaseList(v1::LeaseListRequest { read: past, ..Default::default() }),
-        Asked::LeaseRevoke(v1::LeaseRevokeRequest { lease: 1, session: None }),
-        Asked::LeaseRevoke(v1::LeaseRevokeRequest { lease: 1, session: None }),
-        Asked::SessionRegister(v1::SessionRegisterRequest::default()),
-        Asked::SessionRegister(v1::SessionRegisterRequest { ttl_ms: 1 }),
-        Asked::SessionRenew(v1::SessionRenewRequest { session: 1 }),
-        Asked::SessionRenew(v1::SessionRenewRequest { session: 77 }),
-        Asked::Put(v1::PutRequest { session: session(1), ..put("s", "1") }),
-        Asked::Put(v1::PutRequest { session: session(1), ..put("s", "1") }),
-        Asked::Put(v1::PutRequest { session: session(1), ..put("s", "other") }),
-        Asked::SessionClose(v1::SessionCloseRequest { session: 1 }),
-        Asked::Compact(v1::CompactRequest { target: Some(v1::compact_request::Target::Revision(3)) }),
-        Asked::Compact(v1::CompactRequest { target: Some(v1::compact_request::Target::OlderThanMs(600_000)) }),
-        Asked::Compact(v1::CompactRequest { target: Some(v1::compact_request::Target::Revision(1)) }),
-        Asked::Compact(v1::CompactRequest::default()),
-        Asked::Get(v1::GetRequest { key: "k".into(), read: past }),
-        Asked::Members(v1::MembersRequest {}),
-        Asked::Status(v1::StatusRequest::default()),
-        Asked::Login(v1::LoginRequest { user: "app".to_owned(), password: "secret".to_owned() }),
-        Asked::ChangeAccess(v1::ChangeAccessRequest {
+        OperationRequest::CompareAndSwap(v1::CompareAndSwapRequest { key: "k".into(), ..Default::default() }),
+        OperationRequest::Increment(v1::IncrementRequest { key: "n".into(), delta: -2, ..Default::default() }),
+        OperationRequest::Increment(v1::IncrementRequest {
+            key: "n".into(),
+            delta: 9,
+            max: Some(1),
+            ..Default::default()
+        }),
+        OperationRequest::Delete(v1::DeleteRequest { key: "n".into(), ..Default::default() }),
+        OperationRequest::Txn(v1::TxnRequest { then: vec![put_in_txn.clone(), in_txn("t")], ..Default::default() }),
+        OperationRequest::Txn(v1::TxnRequest {
+            then: vec![in_txn("t"), in_txn("k")],
+            read: lease,
+            ..Default::default()
+        }),
+        OperationRequest::Txn(v1::TxnRequest { then: vec![in_txn("k")], read: past, ..Default::default() }),
+        OperationRequest::Txn(v1::TxnRequest { then: vec![put_in_txn], read: past, ..Default::default() }),
+        OperationRequest::Delete(v1::DeleteRequest { key: "t".into(), return_previous: true, session: None }),
+        OperationRequest::Delete(v1::DeleteRequest { key: "t".into(), ..Default::default() }),
+        OperationRequest::DeleteRange(v1::DeleteRangeRequest { range, return_previous: true, session: None }),
+        OperationRequest::DeleteRange(v1::DeleteRangeRequest::default()),
+        OperationRequest::LeaseGrant(v1::LeaseGrantRequest { ttl_ms: 600_000, ..Default::default() }),
+        OperationRequest::LeaseGrant(v1::LeaseGrantRequest { ttl_ms: 600_000, lease: 1, ..Default::default() }),
+        OperationRequest::LeaseGrant(v1::LeaseGrantRequest { ttl_ms: 1, ..Default::default() }),
+        OperationRequest::Put(v1::PutRequest { lease: 1, ..put("l", "") }),
+        OperationRequest::Put(v1::PutRequest { ttl_ms: 600_000, ..put("m", "") }),
+        OperationRequest::LeaseRenew(v1::LeaseRenewRequest { lease: 1 }),
+        OperationRequest::LeaseRenew(v1::LeaseRenewRequest { lease: 77 }),
+        OperationRequest::LeaseTimeToLive(v1::LeaseTimeToLiveRequest { lease: 1, keys: true, read: None }),
+        OperationRequest::LeaseTimeToLive(v1::LeaseTimeToLiveRequest { lease: 77, ..Default::default() }),
+        OperationRequest::LeaseList(v1::LeaseListRequest { read: lease, ..Default::default() }),
+        OperationRequest::LeaseList(v1::LeaseListRequest { read: past, ..Default::default() }),
+        OperationRequest::LeaseRevoke(v1::LeaseRevokeRequest { lease: 1, session: None }),
+        OperationRequest::LeaseRevoke(v1::LeaseRevokeRequest { lease: 1, session: None }),
+        OperationRequest::SessionRegister(v1::SessionRegisterRequest::default()),
+        OperationRequest::SessionRegister(v1::SessionRegisterRequest { ttl_ms: 1 }),
+        OperationRequest::SessionRenew(v1::SessionRenewRequest { session: 1 }),
+        OperationRequest::SessionRenew(v1::SessionRenewRequest { session: 77 }),
+        OperationRequest::Put(v1::PutRequest { session: session(1), ..put("s", "1") }),
+        OperationRequest::Put(v1::PutRequest { session: session(1), ..put("s", "1") }),
+        OperationRequest::Put(v1::PutRequest { session: session(1), ..put("s", "other") }),
+        OperationRequest::SessionClose(v1::SessionCloseRequest { session: 1 }),
+        OperationRequest::Compact(v1::CompactRequest { target: Some(v1::compact_request::Target::Revision(3)) }),
+        OperationRequest::Compact(v1::CompactRequest {
+            target: Some(v1::compact_request::Target::OlderThanMs(600_000)),
+        }),
+        OperationRequest::Compact(v1::CompactRequest { target: Some(v1::compact_request::Target::Revision(1)) }),
+        OperationRequest::Compact(v1::CompactRequest::default()),
+        OperationRequest::Get(v1::GetRequest { key: "k".into(), read: past }),
+        OperationRequest::Members(v1::MembersRequest {}),
+        OperationRequest::Status(v1::StatusRequest::default()),
+        OperationRequest::Login(v1::LoginRequest { user: "app".to_owned(), password: "secret".to_owned() }),
+        OperationRequest::ChangeAccess(v1::ChangeAccessRequest {
             change: Some(v1::AccessChange { change: Some(v1::access_change::Change::AddRole("app".to_owned())) }),
         }),
-        Asked::ChangeAccess(v1::ChangeAccessRequest::default()),
-        Asked::ShowAccess(v1::ShowAccessRequest::default()),
-        Asked::ChangeMember(v1::ChangeMemberRequest::default()),
-        Asked::ChangeMember(v1::ChangeMemberRequest {
+        OperationRequest::ChangeAccess(v1::ChangeAccessRequest::default()),
+        OperationRequest::ShowAccess(v1::ShowAccessRequest::default()),
+        OperationRequest::ChangeMember(v1::ChangeMemberRequest::default()),
+        OperationRequest::ChangeMember(v1::ChangeMemberRequest {
             change: Some(v1::change_member_request::Change::Remove(v1::RemoveMember { id: 1 })),
             force: true,
         }),
-        Asked::TransferLeadership(v1::TransferLeadershipRequest { to: 7 }),
-        Asked::TransferLeadership(v1::TransferLeadershipRequest { to: 1 }),
+        OperationRequest::TransferLeadership(v1::TransferLeadershipRequest { to: 7 }),
+        OperationRequest::TransferLeadership(v1::TransferLeadershipRequest { to: 1 }),
     ]
 }
 
@@ -307,7 +336,7 @@ async fn every_operation_is_answered_as_the_unary_method_answers_it() {
         let encoded = v1::Operation { request: Some(request.clone()), ..Default::default() }.encode_to_vec();
         fields.insert(i32::try_from(prost::encoding::decode_key(&mut encoded.as_slice()).unwrap().0).unwrap());
         let expected = comparable(unary(&channel, request.clone()).await);
-        let found = comparable(exchange.ask(request.clone()).await);
+        let found = comparable(exchange.round_trip(request.clone()).await);
         assert_eq!(found, expected, "{request:?}");
     }
 
@@ -327,15 +356,15 @@ async fn a_deadline_is_answered_and_says_what_became_of_the_operation() {
     exchange.send(vec![long, short]).await;
     let (id, reply) = exchange.next().await;
     assert_eq!((id, error_of(&reply).0, error_of(&reply).1), (1, ErrorCode::Behind, Outcome::NotApplied));
-    let gone = v1::Operation { timeout_us: 1, ..operation(3, Asked::Put(put("k", "v"))) };
+    let gone = v1::Operation { timeout_us: 1, ..operation(3, OperationRequest::Put(put("k", "v"))) };
     exchange.send(vec![gone]).await;
     let (id, reply) = exchange.next().await;
     assert_eq!((id, error_of(&reply).0, error_of(&reply).1), (3, ErrorCode::DeadlineExceeded, Outcome::NotApplied));
     exchange.send(vec![cancel(2)]).await;
     let (id, reply) = exchange.next().await;
     assert_eq!((id, error_of(&reply).0, error_of(&reply).1), (2, ErrorCode::Cancelled, Outcome::NotApplied));
-    // Ids of operations that were answered are free, and cancelling what is unknown means nothing.
-    exchange.send(vec![cancel(2), operation(2, Asked::Get(get("k", Consistency::Linearizable)))]).await;
+    // The ID of an answered operation can be reused, and cancelling an unknown ID has no effect.
+    exchange.send(vec![cancel(2), operation(2, OperationRequest::Get(get("k", Consistency::Linearizable)))]).await;
     assert!(matches!(exchange.next().await, (2, Reply::Get(v1::GetResponse { kv: None, .. }))));
 }
 
@@ -354,36 +383,39 @@ async fn ended(exchange: &mut Exchange) -> (DetailedStatus, Vec<u64>) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mistake_ends_the_stream_and_names_the_remedy_after_what_was_answered() {
     let node = Node::start().await;
-    let read = || Asked::Get(get("k", Consistency::Eventual));
-    for (mistake, said) in [
+    let read = || OperationRequest::Get(get("k", Consistency::Eventual));
+    for (violation, expected) in [
         (vec![operation(0, read())], "greater than 0"),
         (vec![operation(7, waiting()), operation(7, read())], "operation 7 is already in flight"),
-        (vec![operation(7, waiting()), operation(7, Asked::Put(put("k", "v")))], "operation 7 is already in flight"),
+        (
+            vec![operation(7, waiting()), operation(7, OperationRequest::Put(put("k", "v")))],
+            "operation 7 is already in flight",
+        ),
         (vec![v1::Operation { id: 7, ..Default::default() }], "has no request"),
     ] {
         let mut exchange = Exchange::open(&node).await;
-        exchange.send([vec![operation(5, read())], mistake].concat()).await;
+        exchange.send([vec![operation(5, read())], violation].concat()).await;
         let (error, answered) = ended(&mut exchange).await;
         assert_eq!((error.code(), error.outcome()), (Some(ErrorCode::InvalidArgument), Outcome::Unknown));
-        assert!(error.message.contains(said), "{}", error.message);
+        assert!(error.message.contains(expected), "{}", error.message);
         assert_eq!(answered, [5]);
     }
     let mut exchange = Exchange::open(&node).await;
-    exchange.send(vec![operation(1, Asked::Put(put("k", vec![0; CLIENT_MESSAGE_BYTES_MAX])))]).await;
+    exchange.send(vec![operation(1, OperationRequest::Put(put("k", vec![0; CLIENT_MESSAGE_BYTES_MAX])))]).await;
     let (error, _) = ended(&mut exchange).await;
     assert_eq!((error.code(), error.outcome()), (Some(ErrorCode::ResourceExhausted), Outcome::Unknown));
     assert!(error.message.contains("pipeline_batch_bytes_max"), "{}", error.message);
-    // One that the server can read is refused alone.
+    // An oversized operation that the server can still read is rejected without ending the stream.
     let mut exchange = Exchange::open(&node).await;
-    let reply = exchange.ask(Asked::Put(put("k", vec![0; REQUEST_BYTES_MAX + 1]))).await;
+    let reply = exchange.round_trip(OperationRequest::Put(put("k", vec![0; REQUEST_BYTES_MAX + 1]))).await;
     assert_eq!((error_of(&reply).0, error_of(&reply).1), (ErrorCode::ResourceExhausted, Outcome::NotApplied));
-    assert!(matches!(exchange.ask(read()).await, Reply::Get(_)));
+    assert!(matches!(exchange.round_trip(read()).await, Reply::Get(_)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bytes_that_are_no_operations_end_the_stream_and_harm_nobody() {
+async fn malformed_operations_end_only_their_own_stream() {
     let node = Node::start().await;
-    // Cut short, longer than the message, a wrong wire type inside, and a field of a newer version before a mistake.
+    // Truncated, longer than the message, a wrong nested wire type, and an unknown field before an invalid operation.
     for bytes in
         [b"\x0a\x05\x08".as_slice(), b"\x0a\xff\xff\xff\xff\x0f\x00", b"\x0a\x02\x0d\x01", b"\x7a\x01x\x0a\x02\x08\x07"]
     {
@@ -392,8 +424,8 @@ async fn bytes_that_are_no_operations_end_the_stream_and_harm_nobody() {
         let path = "/d_engine.v1.Pipeline/Exchange".parse().unwrap();
         let request = Request::new(tokio_stream::once(bytes.to_vec()));
         let mut answers = client.streaming(request, path, EncodedCodec).await.unwrap().into_inner();
-        let refused = details(&within(answers.message()).await.unwrap_err());
-        assert_eq!((refused.code(), refused.outcome()), (Some(ErrorCode::InvalidArgument), Outcome::Unknown));
+        let rejected = details(&within(answers.message()).await.unwrap_err());
+        assert_eq!((rejected.code(), rejected.outcome()), (Some(ErrorCode::InvalidArgument), Outcome::Unknown));
     }
     node.kv().await.put(put("k", "v")).await.unwrap();
 }
@@ -404,7 +436,7 @@ async fn a_client_that_never_reads_is_not_read_from_and_others_are_served() {
     let node = Node::start().await;
     node.kv().await.put(put("large", vec![0; 1 << 20])).await.unwrap();
     let mut exchange = Exchange::open(&node).await;
-    let read = |id| operation(id, Asked::Get(get("large", Consistency::Eventual)));
+    let read = |id| operation(id, OperationRequest::Get(get("large", Consistency::Eventual)));
     exchange.send((1..=READS).map(read).collect()).await;
     let mut other = Exchange::open(&node).await;
     let answered = || {
@@ -414,12 +446,12 @@ async fn a_client_that_never_reads_is_not_read_from_and_others_are_served() {
         line.map_or(0, |count| count.parse::<u64>().unwrap())
     };
     while answered() == 0 {
-        assert!(matches!(other.ask(Asked::Put(put("k", "v"))).await, Reply::Put(_)));
+        assert!(matches!(other.round_trip(OperationRequest::Put(put("k", "v"))).await, Reply::Put(_)));
     }
     for _ in 0..200 {
-        assert!(matches!(other.ask(Asked::Put(put("k", "v"))).await, Reply::Put(_)));
+        assert!(matches!(other.round_trip(OperationRequest::Put(put("k", "v"))).await, Reply::Put(_)));
     }
-    assert!(answered() < 100, "{} answers of a mebibyte wait for somebody", answered());
+    assert!(answered() < 100, "{} answers of a mebibyte are buffered", answered());
     let mut ids: Vec<u64> = Vec::new();
     for _ in 0..READS {
         let (id, reply) = exchange.next().await;
@@ -454,18 +486,21 @@ async fn more_operations_than_may_be_in_flight_are_all_answered() {
 async fn a_stream_that_drains_answers_what_it_has_and_ends_with_its_client() {
     let node = Node::start().await;
     let mut exchange = Exchange::open(&node).await;
-    exchange.ask(Asked::Put(put("k", "v"))).await;
+    exchange.round_trip(OperationRequest::Put(put("k", "v"))).await;
     exchange.send(vec![operation(1, waiting())]).await;
-    // It has arrived once the next operation is answered.
-    exchange.send(vec![operation(2, Asked::Get(get("k", Consistency::Eventual)))]).await;
+    // The waiting operation has arrived once the next operation is answered.
+    exchange.send(vec![operation(2, OperationRequest::Get(get("k", Consistency::Eventual)))]).await;
     assert!(matches!(exchange.next().await, (2, Reply::Get(_))));
     node.engine.consensus().stop().await;
     node.stop.send(()).unwrap();
-    let told = within(exchange.answers.message()).await.unwrap().unwrap();
-    assert_eq!((told.draining, told.answers), (true, Vec::new()));
-    // Operations that arrive now are not refused because the server stops, but because there is no leader.
+    let notice = within(exchange.answers.message()).await.unwrap().unwrap();
+    assert_eq!((notice.draining, notice.answers), (true, Vec::new()));
+    // Operations that arrive now are rejected because there is no leader, not because the server is stopping.
     exchange
-        .send(vec![operation(3, Asked::Put(put("k", "w"))), operation(4, Asked::Get(get("k", Consistency::Eventual)))])
+        .send(vec![
+            operation(3, OperationRequest::Put(put("k", "w"))),
+            operation(4, OperationRequest::Get(get("k", Consistency::Eventual))),
+        ])
         .await;
     let mut late = BTreeMap::from([exchange.next().await, exchange.next().await]);
     assert_eq!(error_of(&late[&3]).1, Outcome::NotApplied);
@@ -497,15 +532,17 @@ async fn every_operation_gets_exactly_one_true_answer() {
             let key: Bytes = format!("w{id}").into();
             let value = vec![b'v'; random.usize(..2000)].into();
             let request = match random.u32(..100) {
-                0..45 => Asked::Put(v1::PutRequest { key, value, ..Default::default() }),
-                45..50 => Asked::CompareAndSwap(v1::CompareAndSwapRequest { key, value, ..Default::default() }),
-                50..53 => Asked::Get(get("large", consistency)),
+                0..45 => OperationRequest::Put(v1::PutRequest { key, value, ..Default::default() }),
+                45..50 => {
+                    OperationRequest::CompareAndSwap(v1::CompareAndSwapRequest { key, value, ..Default::default() })
+                }
+                50..53 => OperationRequest::Get(get("large", consistency)),
                 53..55 => waiting(),
-                55..57 => Asked::Get(v1::GetRequest {
+                55..57 => OperationRequest::Get(v1::GetRequest {
                     key: "large".into(),
                     read: Some(v1::ReadOptions { revision: 1, ..Default::default() }),
                 }),
-                _ => Asked::Get(get(format!("w{}", random.u64(1..=id)), consistency)),
+                _ => OperationRequest::Get(get(format!("w{}", random.u64(1..=id)), consistency)),
             };
             let timeout_us = match random.u32(..4) {
                 0 => random.u64(1..20_000),
@@ -521,7 +558,9 @@ async fn every_operation_gets_exactly_one_true_answer() {
     let written: BTreeSet<u64> = batches
         .iter()
         .flatten()
-        .filter(|operation| matches!(operation.request, Some(Asked::Put(_) | Asked::CompareAndSwap(_))))
+        .filter(|operation| {
+            matches!(operation.request, Some(OperationRequest::Put(_) | OperationRequest::CompareAndSwap(_)))
+        })
         .map(|operation| operation.id)
         .collect();
     let sender = exchange.operations.clone();
@@ -533,7 +572,7 @@ async fn every_operation_gets_exactly_one_true_answer() {
     let mut outcomes = BTreeMap::new();
     while !left.is_empty() {
         if random.u32(..500) == 0 {
-            // A reader that is slow.
+            // Simulates a slow reader.
             node.kv().await.put(put("k", "v")).await.unwrap();
         }
         let (id, reply) = exchange.next().await;
@@ -558,6 +597,6 @@ async fn every_operation_gets_exactly_one_true_answer() {
             _ => {}
         }
     }
-    // Nothing is left behind: the stream is good for more.
-    assert!(matches!(exchange.ask(Asked::Put(put("k", "v"))).await, Reply::Put(_)));
+    // Nothing has leaked: the stream still works.
+    assert!(matches!(exchange.round_trip(OperationRequest::Put(put("k", "v"))).await, Reply::Put(_)));
 }

@@ -22,12 +22,12 @@ impl Watches {
         Self { requests, answers }
     }
 
-    async fn ask(&self, watch_id: u64, action: Option<Action>) {
+    async fn send(&self, watch_id: u64, action: Option<Action>) {
         within(self.requests.send(v1::WatchRequest { watch_id, action })).await.unwrap();
     }
 
     async fn create(&self, watch_id: u64, create: v1::WatchCreate) {
-        self.ask(watch_id, Some(Action::Create(create))).await;
+        self.send(watch_id, Some(Action::Create(create))).await;
     }
 
     async fn next(&mut self) -> (u64, Kind) {
@@ -125,8 +125,8 @@ async fn a_watch_of_an_unchanged_key_begins_at_the_compacted_revision_that_was_a
     assert_eq!(events.events[0].kv.as_ref().unwrap().mod_revision, 5);
 }
 
-/// Watches that agree to it have the events that they share in one answer; others have answers of their own. Each gets
-/// every event once and in order, also the last ones of a watch that is cancelled meanwhile.
+/// Watches that allow sharing get their common events in one answer, and the others get separate answers. Each watch
+/// gets every event once and in order, including the last events of a watch that is cancelled meanwhile.
 #[tokio::test(flavor = "multi_thread")]
 async fn watches_that_agree_to_it_share_answers() {
     const WATCHES: u64 = 2000;
@@ -134,7 +134,7 @@ async fn watches_that_agree_to_it_share_answers() {
     let node = Node::start().await;
     let mut watches = Watches::open(&node).await;
     for id in 0..WATCHES {
-        // The first ones do not agree.
+        // The first three watches do not allow sharing.
         watches.create(id, v1::WatchCreate { shared: id >= 3, ..watch("k", "l") }).await;
         watches.created(id).await;
     }
@@ -144,7 +144,7 @@ async fn watches_that_agree_to_it_share_answers() {
     for number in 1..=PUTS {
         kv.put(v1::PutRequest { key: format!("k{number}").into(), ..Default::default() }).await.unwrap();
         if number == PUTS / 2 {
-            watches.ask(7, Some(Action::Cancel(v1::WatchCancel {}))).await;
+            watches.send(7, Some(Action::Cancel(v1::WatchCancel {}))).await;
         }
     }
     let whole = |id: usize, seen: &[u64]| seen.len() as u64 == PUTS || id == 7;
@@ -176,8 +176,8 @@ async fn watches_that_agree_to_it_share_answers() {
     assert!(answers < WATCHES, "{answers} answers: they share none");
 }
 
-/// Watches that began at different moments come to share every answer, and go on when any of them ends or another one
-/// begins; each counts until it ends.
+/// Watches that were created at different times end up sharing every answer, and continue when one of them ends or
+/// another is created. The metric counts each watch until it ends.
 #[tokio::test(flavor = "multi_thread")]
 async fn watches_that_share_answers_come_and_go_alone() {
     let node = Node::start().await;
@@ -185,8 +185,7 @@ async fn watches_that_share_answers_come_and_go_alone() {
     let mut kv = node.kv().await;
     let mut ids: std::collections::BTreeSet<u64> = std::collections::BTreeSet::new();
     for round in 0..12 {
-        // Each round adds a watch, or adds one and ends one, or ends one: any of them, also the one that is named
-        // first.
+        // Each round adds a watch, ends one, or does both. The ended watch may be the first one that an answer names.
         if round < 9 {
             watches.create(round, v1::WatchCreate { shared: true, ..watch("k", "l") }).await;
             watches.created(round).await;
@@ -194,7 +193,7 @@ async fn watches_that_share_answers_come_and_go_alone() {
         }
         if round >= 6 {
             let leaves = if round % 2 == 0 { ids.pop_first() } else { ids.pop_last() }.unwrap();
-            watches.ask(leaves, Some(Action::Cancel(v1::WatchCancel {}))).await;
+            watches.send(leaves, Some(Action::Cancel(v1::WatchCancel {}))).await;
             assert_eq!(code(&watches.ended(leaves).await), Some(ErrorCode::Cancelled));
         }
         let text = node.metrics.encode(&Figures::default()).unwrap();
@@ -202,19 +201,19 @@ async fn watches_that_share_answers_come_and_go_alone() {
         // Watches that are woken a moment later get an answer of their own, and are merged then.
         loop {
             let revision = kv.put(put("k", "")).await.unwrap().into_inner().header.unwrap().revision;
-            let (mut told, mut answers) = (Vec::new(), 0);
-            while told.len() < ids.len() {
+            let (mut notified, mut answers) = (Vec::new(), 0);
+            while notified.len() < ids.len() {
                 let answer = within(watches.answers.message()).await.unwrap().expect("an answer");
                 if let Some(Kind::Events(events)) = answer.kind {
                     let revisions: Vec<_> =
                         events.events.iter().map(|event| event.kv.as_ref().unwrap().mod_revision).collect();
                     assert_eq!(revisions, [revision]);
-                    told.extend(answer.also.into_iter().chain([answer.watch_id]));
+                    notified.extend(answer.also.into_iter().chain([answer.watch_id]));
                     answers += 1;
                 }
             }
-            told.sort_unstable();
-            assert!(told.iter().eq(&ids), "{told:?} were told instead of {ids:?}");
+            notified.sort_unstable();
+            assert!(notified.iter().eq(&ids), "{notified:?} were told instead of {ids:?}");
             if answers == 1 {
                 break;
             }
@@ -228,7 +227,7 @@ async fn thousands_of_watches_share_a_stream_and_each_stream_gets_its_own() {
     let node = Node::start().await;
     let mut streams = [Watches::open(&node).await, Watches::open(&node).await];
     for watches in &mut streams {
-        // Watch 0 has no number on the wire.
+        // Protobuf omits the ID of watch 0 on the wire.
         for id in 0..WATCHES {
             watches.create(id, watch(format!("k{id:04}"), format!("k{id:04}\0"))).await;
             watches.created(id).await;
@@ -254,7 +253,7 @@ async fn thousands_of_watches_share_a_stream_and_each_stream_gets_its_own() {
 async fn an_invalid_watch_ends_alone_and_leaves_the_stream_open() {
     let node = Node::start().await;
     let mut watches = Watches::open(&node).await;
-    for (create, said) in [
+    for (create, expected) in [
         (v1::WatchCreate::default(), "range is missing"),
         (watch("b", "a"), "the range end"),
         (v1::WatchCreate { no_puts: true, no_deletes: true, ..watch("a", "b") }, "no_puts"),
@@ -262,11 +261,11 @@ async fn an_invalid_watch_ends_alone_and_leaves_the_stream_open() {
         watches.create(1, create).await;
         let ended = watches.ended(1).await;
         assert_eq!(code(&ended), Some(ErrorCode::InvalidArgument));
-        assert!(ended.message.contains(said), "{}", ended.message);
+        assert!(ended.message.contains(expected), "{}", ended.message);
     }
-    watches.ask(1, None).await;
+    watches.send(1, None).await;
     assert_eq!(code(&watches.ended(1).await), Some(ErrorCode::InvalidArgument));
-    // It is unclear which of the two is meant, so both end.
+    // A duplicate ID is ambiguous, so both watches end.
     watches.create(1, watch("a", "b")).await;
     watches.created(1).await;
     watches.create(1, watch("a", "b")).await;
@@ -282,12 +281,12 @@ async fn an_invalid_watch_ends_alone_and_leaves_the_stream_open() {
 async fn a_cancelled_watch_is_answered_once_and_silent_from_then_on() {
     let node = Node::start().await;
     let mut watches = Watches::open(&node).await;
-    watches.ask(9, Some(Action::Cancel(v1::WatchCancel {}))).await;
+    watches.send(9, Some(Action::Cancel(v1::WatchCancel {}))).await;
     for id in [1, 2] {
         watches.create(id, watch("a", "b")).await;
         watches.created(id).await;
     }
-    watches.ask(1, Some(Action::Cancel(v1::WatchCancel {}))).await;
+    watches.send(1, Some(Action::Cancel(v1::WatchCancel {}))).await;
     assert_eq!(code(&watches.ended(1).await), Some(ErrorCode::Cancelled));
     let mut kv = node.kv().await;
     for _ in 0..2 {
@@ -353,7 +352,7 @@ async fn a_server_without_watches_says_so() {
     config.raft.watch.enabled = false;
     let node = Node::start_with(&config).await;
     let mut client = WatchClient::new(node.channel().await);
-    let refused = within(client.watch(tokio_stream::pending())).await.unwrap_err();
-    assert_eq!(details(&refused).code(), Some(ErrorCode::FailedPrecondition));
-    assert!(refused.message().contains("raft.watch.enabled"), "{}", refused.message());
+    let rejected = within(client.watch(tokio_stream::pending())).await.unwrap_err();
+    assert_eq!(details(&rejected).code(), Some(ErrorCode::FailedPrecondition));
+    assert!(rejected.message().contains("raft.watch.enabled"), "{}", rejected.message());
 }

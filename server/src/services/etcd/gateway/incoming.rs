@@ -1,22 +1,23 @@
-//! The body of a gateway request, read in steps, so that little of it is kept before its sender is authenticated.
+//! The body of a gateway request. It is read incrementally, so that little is buffered before the sender is
+//! authenticated.
 
 use axum::body::{Body, BodyDataStream};
 use futures_util::stream::Fuse;
 use futures_util::{StreamExt, TryStreamExt};
 use tonic::Status;
 
-pub(super) struct Incoming {
+pub(super) struct IncomingBody {
     received: Vec<u8>,
     rest: Fuse<BodyDataStream>,
     discarded_bytes_max: usize,
 }
 
-impl Incoming {
+impl IncomingBody {
     pub(super) fn new(body: Body, discarded_bytes_max: usize) -> Self {
         Self { received: Vec::new(), rest: body.into_data_stream().fuse(), discarded_bytes_max }
     }
 
-    /// The whole body, or a prefix of more than `bytes`.
+    /// Reads and returns the whole body, or a prefix that is longer than `bytes`.
     pub(super) async fn read_beyond(&mut self, bytes: usize) -> Result<&[u8], Status> {
         let unreadable = |error| Status::invalid_argument(format!("the body cannot be read: {error}"));
         while self.received.len() <= bytes
@@ -27,7 +28,8 @@ impl Incoming {
         Ok(&self.received)
     }
 
-    /// Discards the body before it returns the error, which an HTTP/1.1 client that is still sending would miss.
+    /// Drains the body and then returns `error`. An HTTP/1.1 client that is still sending would otherwise miss the
+    /// error.
     pub(super) async fn reject(mut self, error: Status) -> Status {
         let mut discarded = std::mem::take(&mut self.received).len();
         while discarded <= self.discarded_bytes_max

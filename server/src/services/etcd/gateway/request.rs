@@ -8,10 +8,10 @@ use prost_reflect::{DeserializeOptions, DynamicMessage, Kind, MessageDescriptor,
 use serde::de::IgnoredAny;
 use tonic::Status;
 
-use crate::services::decoding::Size;
+use crate::services::decoding::MessageSize;
 use crate::services::etcd::too_many_entries;
 
-/// Messages in the body of one streaming request. All of them are decoded before the first one is handled.
+/// The most messages in the body of one streaming request. All of them are decoded before the first is handled.
 const MESSAGES_MAX: usize = 65_536;
 
 /// Every way to write a line break in a JSON string.
@@ -20,13 +20,13 @@ const LINE_BREAKS: [&[u8]; 6] = [br"\n", br"\r", br"\u000a", br"\u000A", br"\u00
 /// Whether a body may be parsed for a caller that is not authenticated.
 pub(super) fn is_small(body: &[u8]) -> bool {
     let bytes = body.len();
-    Size { bytes, entries: 0 }.is_small() && Size { bytes, entries: list_entries(body) }.is_small()
+    MessageSize { bytes, entries: 0 }.is_small() && MessageSize { bytes, entries: list_entries(body) }.is_small()
 }
 
 /// The messages in `body`: all of them if `method` accepts a stream, and otherwise the first, as in etcd.
 ///
-/// One malformed message fails the whole request, so that no message is dropped silently. So does one whose lists have
-/// more than `entries_max` entries, which is not parsed.
+/// One malformed message fails the whole request, so that no message is dropped silently. So does a message whose lists
+/// have more than `entries_max` entries, which is not parsed.
 pub(super) fn messages(method: &MethodDescriptor, body: &[u8], entries_max: usize) -> Result<Vec<Vec<u8>>, Status> {
     let input = method.input();
     let check_entries = |json: &[u8]| match json.len() > entries_max && list_entries(json) > entries_max {
@@ -56,9 +56,9 @@ pub(super) fn messages(method: &MethodDescriptor, body: &[u8], entries_max: usiz
     Ok(messages)
 }
 
-/// The entries of all arrays in a JSON text. If the text is malformed, at least those before the error.
+/// Counts the entries of all arrays in a JSON text. For malformed text, counts at least those before the error.
 fn list_entries(mut json: &[u8]) -> usize {
-    // Whether each value that has begun and not ended is an array.
+    // `open` is the stack of unclosed values: true for an array, false for an object.
     let (mut open, mut entries, mut is_entry_next) = (Vec::new(), 0, false);
     while let Some((&byte, rest)) = json.trim_ascii_start().split_first() {
         json = rest;
@@ -85,8 +85,8 @@ fn encode(message: &MessageDescriptor, json: &[u8]) -> serde_json::Result<Vec<u8
     Ok(DynamicMessage::deserialize_with_options(message.clone(), &mut json, &options)?.encode_to_vec())
 }
 
-/// Removes line breaks from the values of `bytes` fields. `base64` and MIME encoders wrap their output, and etcd accepts
-/// that. Text fields, such as passwords, keep their line breaks.
+/// Removes line breaks from the values of `bytes` fields. `base64` and MIME encoders wrap their output, and etcd
+/// accepts that. Text fields, such as passwords, keep their line breaks.
 ///
 /// This works on the JSON text because a parsed tree could take a hundred times the memory of the body.
 fn unwrap_base64<'a>(message: &MessageDescriptor, body: &'a [u8]) -> Cow<'a, [u8]> {
@@ -116,7 +116,7 @@ fn unwrap_base64<'a>(message: &MessageDescriptor, body: &'a [u8]) -> Cow<'a, [u8
     Cow::Owned(unwrapped)
 }
 
-/// The first byte or escape sequence of what remains of a JSON string; `None` at its end.
+/// The next byte or escape sequence in the rest of a JSON string; `None` at the string's end.
 fn first_character(string: &[u8]) -> Option<&[u8]> {
     let length = match string {
         [] | [b'"', ..] => return None,

@@ -1,7 +1,7 @@
 //! Encodes the responses of a watch stream while they are sent.
 //!
-//! Unless a watch accepts fragments, all events of a revision are one message, also if they delete the whole store. So a
-//! large message is measured first, and then encoded in pieces.
+//! Unless a watch accepts fragments, all events of a revision are one message, even if they delete the whole store. So
+//! a large message is measured first, and then encoded in chunks.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -19,102 +19,106 @@ use tonic::Status;
 use crate::services::etcd::translate::key_value;
 use crate::watch::{Delivery, block_if_many};
 
-/// Bytes of the events in a message, for watches that accept fragments.
+/// The most bytes of events in one message, for watches that accept fragments.
 const FRAGMENT_BYTES: usize = 2 << 20;
 /// For other watches, a message with this many bytes of events ends with the current revision. The largest event still
 /// fits beside them in the 4 MiB that most clients accept: a larger message would end the watch.
-const WHOLE_BYTES: usize = 512 << 10;
-const _: () = assert!(WHOLE_BYTES as u64 + 2 * limits::REQUEST_BYTES_MAX + 4 * limits::KEY_BYTES_MAX + 1024 < 4 << 20);
-/// A piece ends once it has this many bytes. Small messages share one.
-const PIECE_BYTES: usize = 32 << 10;
+const UNFRAGMENTED_BYTES: usize = 512 << 10;
+const _: () =
+    assert!(UNFRAGMENTED_BYTES as u64 + 2 * limits::REQUEST_BYTES_MAX + 4 * limits::KEY_BYTES_MAX + 1024 < 4 << 20);
+/// A chunk ends once it has this many bytes. Small messages share a chunk.
+const CHUNK_BYTES: usize = 32 << 10;
 /// The field number of `WatchResponse.events`.
 const EVENTS: u32 = 11;
 
 /// A response, which becomes several messages if its events are large.
-pub(super) struct Answer {
+pub(super) struct PendingResponse {
     /// The response without its events.
-    pub(super) about: etcd::WatchResponse,
+    pub(super) base: etcd::WatchResponse,
+    /// The batch of events, if there are any.
     pub(super) delivery: Option<Arc<Delivery>>,
-    /// Whether the watch accepts parts of a revision.
-    pub(super) splits: bool,
+    /// Whether a revision may be split across messages.
+    pub(super) accepts_fragments: bool,
 }
 
-impl From<etcd::WatchResponse> for Answer {
-    fn from(about: etcd::WatchResponse) -> Self {
-        Self { about, delivery: None, splits: false }
+impl From<etcd::WatchResponse> for PendingResponse {
+    fn from(base: etcd::WatchResponse) -> Self {
+        Self { base, delivery: None, accepts_fragments: false }
     }
 }
 
-/// Turns a stream of answers into the bytes of gRPC messages.
+/// Encodes a stream of responses as the bytes of gRPC messages.
 pub(super) struct Encoder<S> {
-    answers: Fuse<S>,
-    unsent: Option<Unsent>,
-    /// Follows the bytes that were encoded before it.
+    responses: Fuse<S>,
+    partial: Option<PartlyEncoded>,
+    /// An error to return after the bytes that were encoded before it.
     error: Option<Status>,
 }
 
 impl<S: Stream> Encoder<S> {
-    pub(super) fn new(answers: S) -> Self {
-        Self { answers: answers.fuse(), unsent: None, error: None }
+    pub(super) fn new(responses: S) -> Self {
+        Self { responses: responses.fuse(), partial: None, error: None }
     }
 }
 
-impl<S: Stream<Item = Result<Answer, Status>> + Unpin> Stream for Encoder<S> {
+impl<S: Stream<Item = Result<PendingResponse, Status>> + Unpin> Stream for Encoder<S> {
     type Item = Result<Bytes, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let mut piece = Vec::new();
-        while piece.len() < PIECE_BYTES && self.error.is_none() {
-            let unsent = match self.unsent.take() {
-                Some(unsent) => Ok(unsent),
-                None => match self.answers.poll_next_unpin(context) {
-                    Poll::Ready(Some(answer)) => answer.map(|answer| Unsent { answer, next: 0, message_end: 0 }),
-                    Poll::Pending if piece.is_empty() => return Poll::Pending,
+        let mut chunk = Vec::new();
+        while chunk.len() < CHUNK_BYTES && self.error.is_none() {
+            let partial = match self.partial.take() {
+                Some(partial) => Ok(partial),
+                None => match self.responses.poll_next_unpin(context) {
+                    Poll::Ready(Some(pending)) => {
+                        pending.map(|pending| PartlyEncoded { pending, next: 0, message_end: 0 })
+                    }
+                    Poll::Pending if chunk.is_empty() => return Poll::Pending,
                     Poll::Ready(None) | Poll::Pending => break,
                 },
             };
-            match unsent.and_then(|unsent| unsent.encode(&mut piece)) {
-                Ok(rest) => self.unsent = rest,
+            match partial.and_then(|partial| partial.encode(&mut chunk)) {
+                Ok(rest) => self.partial = rest,
                 Err(status) => self.error = Some(status),
             }
         }
-        Poll::Ready(if piece.is_empty() { self.error.take().map(Err) } else { Some(Ok(piece.into())) })
+        Poll::Ready(if chunk.is_empty() { self.error.take().map(Err) } else { Some(Ok(chunk.into())) })
     }
 }
 
-struct Unsent {
-    answer: Answer,
+struct PartlyEncoded {
+    pending: PendingResponse,
     /// The first event that is not encoded yet.
     next: usize,
     /// The first event that is not part of the current message.
     message_end: usize,
 }
 
-impl Unsent {
-    /// Encodes some more, and returns what is left.
-    fn encode(mut self, piece: &mut Vec<u8>) -> Result<Option<Self>, Status> {
-        let Answer { about, delivery, splits } = &self.answer;
+impl PartlyEncoded {
+    /// Appends the next part to `chunk`, and returns `self` if events remain.
+    fn encode(mut self, chunk: &mut Vec<u8>) -> Result<Option<Self>, Status> {
+        let PendingResponse { base, delivery, accepts_fragments } = &self.pending;
         let count = delivery.as_ref().map_or(0, |delivery| delivery.event_count());
         let first = self.next;
         let events = delivery.iter().flat_map(move |delivery| delivery.events().skip(first)).map(event);
         if first == self.message_end {
-            let head = block_if_many(count - first, || Head::of(about.clone(), events, *splits));
-            let encoded_bytes = head.response.encoded_len();
-            let length = u32::try_from(encoded_bytes + head.later_bytes).map_err(|_| {
+            let start = block_if_many(count - first, || MessageStart::of(base.clone(), events, *accepts_fragments));
+            let encoded_bytes = start.response.encoded_len();
+            let length = u32::try_from(encoded_bytes + start.remaining_bytes).map_err(|_| {
                 Status::resource_exhausted("the events of one revision exceed 4 GiB: set `fragment` for this watch")
             })?;
-            // Not compressed, and the length.
-            piece.reserve(5 + encoded_bytes);
-            piece.put_u8(0);
-            piece.put_u32(length);
-            head.response.encode_raw(piece);
-            self.next += head.response.events.len();
-            self.message_end = self.next + head.later_events;
+            // The gRPC envelope: the compression flag and the length.
+            chunk.reserve(5 + encoded_bytes);
+            chunk.put_u8(0);
+            chunk.put_u32(length);
+            start.response.encode_raw(chunk);
+            self.next += start.response.events.len();
+            self.message_end = self.next + start.remaining_events;
         } else {
             for event in events.take(self.message_end - first) {
-                message::encode(EVENTS, &event, piece);
+                message::encode(EVENTS, &event, chunk);
                 self.next += 1;
-                if piece.len() >= PIECE_BYTES {
+                if chunk.len() >= CHUNK_BYTES {
                     break;
                 }
             }
@@ -123,44 +127,45 @@ impl Unsent {
     }
 }
 
-/// The beginning of a message.
-struct Head {
-    /// With the events of the first piece, which for most messages are all.
+/// The first chunk of a message, and the size of the rest.
+struct MessageStart {
+    /// The response with the events of the first chunk. For most messages, those are all events.
     response: etcd::WatchResponse,
-    later_events: usize,
-    later_bytes: usize,
+    remaining_events: usize,
+    remaining_bytes: usize,
 }
 
-impl Head {
-    /// Decides how many of the events the next message has. A revision is split only for a watch that accepts fragments.
-    fn of(response: etcd::WatchResponse, events: impl Iterator<Item = etcd::Event>, splits: bool) -> Self {
-        let (mut head, mut bytes, mut last) = (Self { response, later_events: 0, later_bytes: 0 }, 0, 0);
+impl MessageStart {
+    /// Decides how many of the events the next message has. A revision is split only for a watch that accepts
+    /// fragments.
+    fn of(response: etcd::WatchResponse, events: impl Iterator<Item = etcd::Event>, accepts_fragments: bool) -> Self {
+        let (mut start, mut bytes, mut last) = (Self { response, remaining_events: 0, remaining_bytes: 0 }, 0, 0);
         for event in events {
             let (size, revision) =
                 (message::encoded_len(EVENTS, &event), event.kv.as_ref().map_or(0, |kv| kv.mod_revision));
-            let is_full = if splits {
+            let is_full = if accepts_fragments {
                 bytes > 0 && bytes + size > FRAGMENT_BYTES
             } else {
-                bytes >= WHOLE_BYTES && revision != last
+                bytes >= UNFRAGMENTED_BYTES && revision != last
             };
             if is_full {
-                head.response.fragment = splits;
-                // Some clients resume after the revision in the header. Those that accept fragments keep the first header
-                // for all of them.
-                if let (false, Some(header)) = (splits, &mut head.response.header) {
+                start.response.fragment = accepts_fragments;
+                // Some clients resume after the revision in the header. Clients that accept fragments keep the first
+                // fragment's header for the whole response.
+                if let (false, Some(header)) = (accepts_fragments, &mut start.response.header) {
                     header.revision = last;
                 }
                 break;
             }
-            if bytes < PIECE_BYTES {
-                head.response.events.push(event);
+            if bytes < CHUNK_BYTES {
+                start.response.events.push(event);
             } else {
-                head.later_events += 1;
-                head.later_bytes += size;
+                start.remaining_events += 1;
+                start.remaining_bytes += size;
             }
             (bytes, last) = (bytes + size, revision);
         }
-        head
+        start
     }
 }
 
@@ -176,17 +181,18 @@ fn event(event: v1::WatchEvent) -> etcd::Event {
 mod tests {
     use super::*;
 
-    /// Messages as the revisions that their headers name, whether more is to come, and the revisions of their events.
-    fn divided(mut events: &[(i64, usize)], splits: bool) -> Vec<(i64, bool, Vec<i64>)> {
+    /// Splits events into messages. Returns each message's header revision, fragment flag and event revisions.
+    fn divided(mut events: &[(i64, usize)], accepts_fragments: bool) -> Vec<(i64, bool, Vec<i64>)> {
         let put = |&(mod_revision, kibibytes): &(i64, usize)| {
             let kv = etcd::KeyValue { mod_revision, value: vec![0; kibibytes << 10].into(), ..Default::default() };
             etcd::Event { kv: Some(kv), ..Default::default() }
         };
         let header = Some(etcd::ResponseHeader { revision: 4, ..Default::default() });
-        let (about, mut sent) = (etcd::WatchResponse { header, ..Default::default() }, Vec::new());
+        let (base, mut sent) = (etcd::WatchResponse { header, ..Default::default() }, Vec::new());
         while !events.is_empty() {
-            let Head { response, later_events, .. } = Head::of(about.clone(), events.iter().map(put), splits);
-            let taken = events.split_off(..response.events.len() + later_events).unwrap();
+            let MessageStart { response, remaining_events, .. } =
+                MessageStart::of(base.clone(), events.iter().map(put), accepts_fragments);
+            let taken = events.split_off(..response.events.len() + remaining_events).unwrap();
             sent.push((
                 response.header.unwrap().revision,
                 response.fragment,

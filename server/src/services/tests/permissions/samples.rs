@@ -9,7 +9,7 @@ use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, MethodDescriptor};
 use serde_json::{Value, json};
 
-use super::stage::{HIDDEN_LEASE, PASSWORD, SESSION, TEAM_LEASE, password_hash};
+use super::fixture::{HIDDEN_LEASE, PASSWORD, SESSION, TEAM_LEASE, password_hash};
 use crate::engine::OPERATIONS;
 use crate::services::methods::{ETCD, ETCD_METHODS, METHODS};
 
@@ -19,14 +19,14 @@ pub(super) const UNIQUE: &str = "########";
 pub(super) const CONTROL: &str = "/d_engine.v1.Control/Exchange";
 pub(super) const PIPELINE: &str = "/d_engine.v1.Pipeline/Exchange";
 
-/// By which permissions `SECURITY.md` lets a member decide.
+/// The permissions by which a member decides a request, according to `SECURITY.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Rule {
-    /// Those of the leader.
+pub(super) enum AuthSource {
+    /// The leader's current permissions.
     Current,
-    /// Those that it has applied, once it has joined.
+    /// The permissions that the member has applied, once it has joined.
     Applied,
-    /// Those that it has applied, even before that.
+    /// The permissions that the member has applied, even before it has joined.
     Diagnostics,
     /// The request needs no credentials.
     Open,
@@ -34,13 +34,13 @@ pub(super) enum Rule {
 
 #[derive(Clone, Debug)]
 pub(super) struct Sample {
-    /// For messages.
+    /// The name in failure messages.
     pub(super) name: String,
     pub(super) path: String,
     pub(super) message: Vec<u8>,
     /// Whether the client keeps its stream of requests open.
     pub(super) is_stream: bool,
-    pub(super) rule: Rule,
+    pub(super) auth_source: AuthSource,
     /// Whether it would change the results of other requests, or take long. Administrators do not send it.
     pub(super) is_disruptive: bool,
 }
@@ -71,22 +71,26 @@ fn find(pool: &DescriptorPool, name: &str) -> MethodDescriptor {
 fn of_method(method: &MethodDescriptor, name: &str) -> Vec<Sample> {
     let mut cases = cases(name);
     if method.input().get_field_by_name("read").is_some() {
-        let with = |case: &Case, consistency: &str, rule| {
+        let with = |case: &Case, consistency: &str, auth_source| {
             let mut request = case.request.clone();
             request["read"] = json!({ "consistency": consistency });
-            Case { request, rule, ..*case }
+            Case { request, auth_source, ..*case }
         };
         let policies = |case: Case| {
-            [with(&case, "CONSISTENCY_LEASE", Rule::Current), with(&case, "CONSISTENCY_EVENTUAL", Rule::Applied), case]
+            [
+                with(&case, "CONSISTENCY_LEASE", AuthSource::Current),
+                with(&case, "CONSISTENCY_EVENTUAL", AuthSource::Applied),
+                case,
+            ]
         };
         cases = cases.into_iter().flat_map(policies).collect();
     }
-    let sample = |Case { request, rule, is_disruptive }| Sample {
+    let sample = |Case { request, auth_source, is_disruptive }| Sample {
         name: format!("{name} {request}"),
         path: format!("/{}/{}", method.parent_service().full_name(), method.name()),
         message: DynamicMessage::deserialize(method.input(), request).expect(name).encode_to_vec(),
         is_stream: method.is_client_streaming(),
-        rule,
+        auth_source,
         is_disruptive,
     };
     cases.into_iter().map(sample).collect()
@@ -104,13 +108,13 @@ fn in_pipeline(sample: &Sample, method: &MethodDescriptor, operation: &MessageDe
 
 struct Case {
     request: Value,
-    rule: Rule,
+    auth_source: AuthSource,
     is_disruptive: bool,
 }
 
 fn cases(method: &str) -> Vec<Case> {
-    let case = |rule, request| Case { request, rule, is_disruptive: false };
-    let current = |request| case(Rule::Current, request);
+    let case = |auth_source, request| Case { request, auth_source, is_disruptive: false };
+    let current = |request| case(AuthSource::Current, request);
     let disruptive = |case: Case| Case { is_disruptive: true, ..case };
     let bytes = |text: &str| BASE64_STANDARD.encode(text);
     let (key, hidden, absent) = (bytes("team/key"), bytes("hidden/key"), bytes("team/absent"));
@@ -143,7 +147,7 @@ fn cases(method: &str) -> Vec<Case> {
         "Lease/Renew" | "Lease/KeepAlive" => leases("lease", None),
         "Control/Exchange" => {
             let renewal = |lease| current(json!({ "renewals": [{ "lease": lease, "holder": { "key": key } }] }));
-            vec![case(Rule::Diagnostics, json!({})), renewal(TEAM_LEASE), renewal(HIDDEN_LEASE)]
+            vec![case(AuthSource::Diagnostics, json!({})), renewal(TEAM_LEASE), renewal(HIDDEN_LEASE)]
         }
         "Lease/TimeToLive" => [false, true].into_iter().flat_map(|keys| leases("lease", Some(keys))).collect(),
         "Session/Renew" => one(json!({ "session": SESSION })),
@@ -151,11 +155,11 @@ fn cases(method: &str) -> Vec<Case> {
         "Maintenance/Compact" | "etcdserverpb.KV/Compact" => one(json!({ "revision": 1_u64 << 40 })),
         "Cluster/ChangeMember" => one(json!({ "promote": { "id": 99 } })),
         "Cluster/TransferLeadership" => one(json!({ "to": 99 })),
-        "Access/Login" => vec![case(Rule::Open, json!({ "user": "team", "password": PASSWORD }))],
+        "Access/Login" => vec![case(AuthSource::Open, json!({ "user": "team", "password": PASSWORD }))],
         "Access/Change" => one(json!({ "change": { "delete_role": "absent" } })),
-        "Clients/Top" => vec![case(Rule::Applied, json!({ "duration_ms": 1 }))],
+        "Clients/Top" => vec![case(AuthSource::Applied, json!({ "duration_ms": 1 }))],
         "Watch/Watch" => {
-            vec![case(Rule::Applied, json!({ "watch_id": 1, "create": { "range": range, "from_revision": 1 } }))]
+            vec![case(AuthSource::Applied, json!({ "watch_id": 1, "create": { "range": range, "from_revision": 1 } }))]
         }
         "Lease/List"
         | "Session/Register"
@@ -169,22 +173,28 @@ fn cases(method: &str) -> Vec<Case> {
         | "Cluster/Status"
         | "etcdserverpb.Cluster/MemberList"
         | "etcdserverpb.Maintenance/Status" => {
-            vec![case(Rule::Diagnostics, json!({}))]
+            vec![case(AuthSource::Diagnostics, json!({}))]
         }
         "Maintenance/Snapshot" | "etcdserverpb.Maintenance/Snapshot" | "etcdserverpb.Maintenance/Defragment" => {
-            vec![disruptive(case(Rule::Applied, json!({})))]
+            vec![disruptive(case(AuthSource::Applied, json!({})))]
         }
 
         "etcdserverpb.KV/Range" | "etcdserverpb.KV/RangeStream" => {
-            vec![current(json!({ "key": key })), case(Rule::Applied, json!({ "key": hidden, "serializable": true }))]
+            vec![
+                current(json!({ "key": key })),
+                case(AuthSource::Applied, json!({ "key": hidden, "serializable": true })),
+            ]
         }
         "etcdserverpb.KV/Txn" => vec![
             current(json!({ "success": [{ "request_put": { "key": key } }] })),
             current(json!({ "success": [{ "request_range": { "key": key } }] })),
-            case(Rule::Applied, json!({ "success": [{ "request_range": { "key": hidden, "serializable": true } }] })),
+            case(
+                AuthSource::Applied,
+                json!({ "success": [{ "request_range": { "key": hidden, "serializable": true } }] }),
+            ),
         ],
         "etcdserverpb.Watch/Watch" => {
-            vec![case(Rule::Applied, json!({ "create_request": { "key": key, "start_revision": 1 } }))]
+            vec![case(AuthSource::Applied, json!({ "create_request": { "key": key, "start_revision": 1 } }))]
         }
         "etcdserverpb.Lease/LeaseGrant" => one(json!({ "ID": TEAM_LEASE, "TTL": 60 })),
         "etcdserverpb.Lease/LeaseRevoke" => {
@@ -199,15 +209,17 @@ fn cases(method: &str) -> Vec<Case> {
         | "etcdserverpb.Cluster/MemberUpdate"
         | "etcdserverpb.Cluster/MemberPromote" => one(json!({ "ID": 99 })),
         "etcdserverpb.Maintenance/Alarm" => {
-            vec![case(Rule::Diagnostics, json!({})), case(Rule::Applied, json!({ "action": "DEACTIVATE" }))]
+            vec![case(AuthSource::Diagnostics, json!({})), case(AuthSource::Applied, json!({ "action": "DEACTIVATE" }))]
         }
         "etcdserverpb.Maintenance/Downgrade" | "etcdserverpb.Maintenance/Hash" | "etcdserverpb.Maintenance/HashKV" => {
-            vec![case(Rule::Applied, json!({}))]
+            vec![case(AuthSource::Applied, json!({}))]
         }
         "etcdserverpb.Maintenance/MoveLeader" => one(json!({ "targetID": 99 })),
         "etcdserverpb.Auth/AuthDisable" => vec![disruptive(current(json!({})))],
-        "etcdserverpb.Auth/AuthStatus" => vec![case(Rule::Open, json!({}))],
-        "etcdserverpb.Auth/Authenticate" => vec![case(Rule::Open, json!({ "name": "team", "password": PASSWORD }))],
+        "etcdserverpb.Auth/AuthStatus" => vec![case(AuthSource::Open, json!({}))],
+        "etcdserverpb.Auth/Authenticate" => {
+            vec![case(AuthSource::Open, json!({ "name": "team", "password": PASSWORD }))]
+        }
         "etcdserverpb.Auth/UserAdd" | "etcdserverpb.Auth/UserGet" | "etcdserverpb.Auth/RoleAdd" => {
             one(json!({ "name": "team" }))
         }

@@ -1,6 +1,6 @@
-//! The response to a range, encoded piece by piece as the client reads it. Until then it holds one reference for each
-//! key, and shares the keys and values with the store. Of the values that the store has replaced since a past revision,
-//! it holds only some, and reads the others from disk when their turn comes.
+//! The response to a range, encoded chunk by chunk as the client reads it. Until then it holds one reference for each
+//! key, and shares the keys and values with the store. At a past revision, it holds only some of the values that have
+//! since been overwritten. The others are *deferred*: they are read from disk when they are encoded.
 
 use std::collections::VecDeque;
 use std::io::Write;
@@ -21,57 +21,57 @@ use crate::engine::{Cost, ENVELOPE_BYTES, SMALL_RESPONSE_BYTES_MAX};
 use crate::state_machine::kv::{CollectedRange, borrowed_key_value, key_only, key_value};
 use crate::storage::versions::KeyVersion;
 
-/// A piece ends with the first key that brings it to this many bytes.
-const PIECE_BYTES: usize = 64 << 10;
+/// A chunk ends with the first key that brings it to this size.
+const CHUNK_BYTES: usize = 64 << 10;
 /// Bytes of a response that the connection may buffer.
 const SEND_BUFFER_BYTES: usize = 512 << 10;
 /// Bytes of the keys and values in one message of `RangeStream`.
 const MESSAGE_BYTES: usize = 3 << 19;
-/// The field of `RangeResponse` that holds the keys.
+/// The field number of `RangeResponse.kvs`.
 const KVS: u32 = 2;
 
-/// Reads the whole version of a key whose value was deferred. Blocks.
-type Reader = Box<dyn Fn(&KeyVersion) -> Result<KeyVersion, Status> + Send>;
-/// The parts of a response. An error is the last one.
-type Parts<T> = BoxStream<'static, Result<T, Status>>;
+/// Reads a key version with its deferred value from disk. Blocks.
+type DeferredReader = Box<dyn Fn(&KeyVersion) -> Result<KeyVersion, Status> + Send>;
+/// The chunks or messages of a response. The stream ends after an error.
+type PartStream<T> = BoxStream<'static, Result<T, Status>>;
 
-/// A range that has been read.
-pub(in super::super) struct Listing {
+/// The result of a range read, not yet encoded.
+pub(in super::super) struct RangeResult {
     /// The response without its keys.
     summary: etcd::RangeResponse,
     versions: std::vec::IntoIter<KeyVersion>,
-    /// How many versions were taken.
-    taken: usize,
+    /// The index of the next version in the whole result.
+    next_index: usize,
     /// See [`CollectedRange::deferred`].
     deferred: VecDeque<(usize, usize)>,
-    reader: Option<Reader>,
+    reader: Option<DeferredReader>,
     with_values: bool,
     /// Bytes of the keys in the encoded response.
     kvs_bytes: usize,
-    /// Bytes of the versions in memory, of those that are not shared with the store, and of the largest one.
+    /// The memory of all versions, of those that are not shared with the store, and of the largest version.
     held_bytes: usize,
     own_bytes: usize,
     largest_bytes: usize,
 }
 
-impl Listing {
+impl RangeResult {
     /// Takes time in proportion to the number of keys.
     pub(super) fn new(head: Option<v1::ResponseHeader>, picked: CollectedRange, with_values: bool) -> Self {
         let CollectedRange { versions, deferred, own_bytes, count, more } = picked;
         let (mut kvs_bytes, mut held_bytes, mut largest_bytes) = (0, 0, 0);
         let mut missing = deferred.iter().peekable();
-        for (place, version) in versions.iter().enumerate() {
-            let missing_bytes = missing.next_if(|(at, _)| *at == place).map_or(0, |(_, bytes)| *bytes);
+        for (index, version) in versions.iter().enumerate() {
+            let missing_bytes = missing.next_if(|(at, _)| *at == index).map_or(0, |(_, bytes)| *bytes);
             kvs_bytes += bytes_len(protobuf_len(version, with_values) + bytes_len(missing_bytes));
             held_bytes += version.memory_bytes();
             largest_bytes = (version.memory_bytes() + missing_bytes).max(largest_bytes);
         }
         let summary = translate::range_response(header(head), v1::Selected { kvs: Vec::new(), more, count });
-        let (versions, taken, reader) = (versions.into_iter(), 0, None);
+        let (versions, next_index, reader) = (versions.into_iter(), 0, None);
         Self {
             summary,
             versions,
-            taken,
+            next_index,
             deferred,
             reader,
             with_values,
@@ -82,7 +82,7 @@ impl Listing {
         }
     }
 
-    /// Has `reader` read the deferred values, if there are any.
+    /// Sets the function that reads the deferred values, if there are any.
     pub(super) fn with_reader(
         mut self,
         reader: impl Fn(&KeyVersion) -> Result<KeyVersion, Status> + Send + 'static,
@@ -93,7 +93,7 @@ impl Listing {
         self
     }
 
-    /// What it holds until it is sent; `None` if it is small enough to be encoded at once.
+    /// The memory that the result holds until it is sent; `None` if it is small enough to be encoded at once.
     pub(super) fn cost(&self) -> Option<Cost> {
         let lists = self.versions.len() * size_of::<KeyVersion>() + self.deferred.len() * size_of::<(usize, usize)>();
         let buffers = self.kvs_bytes.min(SEND_BUFFER_BYTES + self.largest_bytes);
@@ -104,9 +104,9 @@ impl Listing {
 
     /// Blocks if the value was deferred.
     fn next_version(&mut self) -> Result<Option<KeyVersion>, Status> {
-        let is_deferred = self.deferred.front().is_some_and(|(place, _)| *place == self.taken);
+        let is_deferred = self.deferred.front().is_some_and(|(index, _)| *index == self.next_index);
         let Some(version) = self.versions.next() else { return Ok(None) };
-        self.taken += 1;
+        self.next_index += 1;
         if !is_deferred {
             return Ok(Some(version));
         }
@@ -115,11 +115,11 @@ impl Listing {
         reader(&version).map(Some)
     }
 
-    /// Calls `next` for each part, on a blocking thread if it may need the disk.
+    /// Builds a stream that calls `next` for each part, on a blocking thread if any value is deferred.
     fn into_parts<T: Send + 'static>(
         mut self,
         mut next: impl FnMut(&mut Self) -> Result<Option<T>, Status> + Send + 'static,
-    ) -> Parts<T> {
+    ) -> PartStream<T> {
         let is_in_memory = self.deferred.is_empty();
         let parts = iter::from_fn(move || next(&mut self).transpose());
         if is_in_memory {
@@ -137,60 +137,61 @@ impl Listing {
         self.kvs_bytes <= SMALL_RESPONSE_BYTES_MAX
     }
 
-    /// The pieces of the gRPC message, with its envelope. A small response has only one.
+    /// The chunks of the gRPC message, including its envelope. A small response is one chunk.
     ///
     /// # Errors
     /// If the message is larger than gRPC allows.
-    pub(super) fn into_protobuf(mut self) -> Result<Parts<Bytes>, Status> {
+    pub(super) fn into_protobuf(mut self) -> Result<PartStream<Bytes>, Status> {
         let length = self.summary.encoded_len() + self.kvs_bytes;
         let too_large = |_| Status::resource_exhausted("the response exceeds 4 GiB: request the range in pages");
         let envelope = u32::try_from(length).map_err(too_large)?;
-        let capacity = (ENVELOPE_BYTES + length).min(2 * PIECE_BYTES);
-        let mut piece = Vec::with_capacity(capacity);
-        piece.put_u8(0);
-        piece.put_u32(envelope);
+        let capacity = (ENVELOPE_BYTES + length).min(2 * CHUNK_BYTES);
+        let mut chunk = Vec::with_capacity(capacity);
+        chunk.put_u8(0);
+        chunk.put_u32(envelope);
         // The fields are written in the order of their numbers, as etcd does.
-        etcd::RangeResponse { header: self.summary.header.take(), ..Default::default() }.encode_raw(&mut piece);
+        etcd::RangeResponse { header: self.summary.header.take(), ..Default::default() }.encode_raw(&mut chunk);
         let mut is_done = false;
-        Ok(self.into_parts(move |listing| {
+        Ok(self.into_parts(move |result| {
             if is_done {
                 return Ok(None);
             }
-            piece.reserve(capacity.saturating_sub(piece.len()));
-            let end = piece.len() + PIECE_BYTES;
-            while piece.len() < end
-                && let Some(version) = listing.next_version()?
+            chunk.reserve(capacity.saturating_sub(chunk.len()));
+            let end = chunk.len() + CHUNK_BYTES;
+            while chunk.len() < end
+                && let Some(version) = result.next_version()?
             {
-                put_protobuf(&mut piece, &version, listing.with_values);
+                put_protobuf(&mut chunk, &version, result.with_values);
             }
-            is_done = listing.versions.len() == 0;
+            is_done = result.versions.len() == 0;
             if is_done {
-                listing.summary.encode_raw(&mut piece);
+                result.summary.encode_raw(&mut chunk);
             }
-            Ok(Some(mem::take(&mut piece).into()))
+            Ok(Some(mem::take(&mut chunk).into()))
         }))
     }
 
-    /// The pieces of the gateway's JSON, which omits fields that are 0, false or empty. There must be a key.
-    pub(in super::super) fn into_json(self, header_json: &[u8]) -> Parts<Bytes> {
-        let mut piece = [br#"{"header":"#, header_json, br#","kvs":["#].concat();
-        self.into_parts(move |listing| {
-            if listing.versions.len() == 0 {
+    /// The chunks of the gateway's JSON, which omits fields that are 0, false or empty. The result must have at least
+    /// one key.
+    pub(in super::super) fn into_json(self, header_json: &[u8]) -> PartStream<Bytes> {
+        let mut chunk = [br#"{"header":"#, header_json, br#","kvs":["#].concat();
+        self.into_parts(move |result| {
+            if result.versions.len() == 0 {
                 return Ok(None);
             }
-            piece.reserve(2 * PIECE_BYTES);
-            while piece.len() < PIECE_BYTES
-                && let Some(version) = listing.next_version()?
+            chunk.reserve(2 * CHUNK_BYTES);
+            while chunk.len() < CHUNK_BYTES
+                && let Some(version) = result.next_version()?
             {
-                put_json(&mut piece, &version, listing.with_values);
-                piece.push(if listing.versions.len() == 0 { b']' } else { b',' });
+                put_json(&mut chunk, &version, result.with_values);
+                chunk.push(if result.versions.len() == 0 { b']' } else { b',' });
             }
-            if listing.versions.len() == 0 {
-                piece.extend_from_slice(if listing.summary.more { br#","more":true"# } else { b"" });
-                put_json_number(&mut piece, "count", listing.summary.count);
-                piece.push(b'}');
+            if result.versions.len() == 0 {
+                chunk.extend_from_slice(if result.summary.more { br#","more":true"# } else { b"" });
+                put_json_number(&mut chunk, "count", result.summary.count);
+                chunk.push(b'}');
             }
-            Ok(Some(mem::take(&mut piece).into()))
+            Ok(Some(mem::take(&mut chunk).into()))
         })
     }
 
@@ -199,25 +200,25 @@ impl Listing {
     }
 
     /// The messages of `RangeStream`. Everything but the keys is in the last one.
-    pub(in super::super) fn into_messages(mut self) -> Parts<etcd::RangeStreamResponse> {
+    pub(in super::super) fn into_messages(mut self) -> PartStream<etcd::RangeStreamResponse> {
         let (mut summary, with_values) = (Some(mem::take(&mut self.summary)), self.with_values);
         let to_message = if with_values { key_value } else { key_only };
         // The version that did not fit into the last message.
-        let mut left_out: Option<KeyVersion> = None;
-        self.into_parts(move |listing| {
+        let mut overflow: Option<KeyVersion> = None;
+        self.into_parts(move |result| {
             if summary.is_none() {
                 return Ok(None);
             }
             let (mut kvs, mut bytes) = (Vec::new(), 0);
-            while let Some(version) = if left_out.is_some() { left_out.take() } else { listing.next_version()? } {
+            while let Some(version) = if overflow.is_some() { overflow.take() } else { result.next_version()? } {
                 bytes += version.key().len() + borrowed_key_value(&version, with_values).value.len();
                 if bytes > MESSAGE_BYTES && !kvs.is_empty() {
-                    left_out = Some(version);
+                    overflow = Some(version);
                     break;
                 }
                 kvs.push(translate::key_value(to_message(&version)));
             }
-            let rest = summary.take_if(|_| left_out.is_none()).unwrap_or_default();
+            let rest = summary.take_if(|_| overflow.is_none()).unwrap_or_default();
             Ok(Some(etcd::RangeStreamResponse { range_response: Some(etcd::RangeResponse { kvs, ..rest }) }))
         })
     }
@@ -282,11 +283,12 @@ mod tests {
 
     fn json(name: &str, message: &impl Message) -> Vec<u8> {
         let mut json = Vec::new();
-        gateway::write(ETCD.get_message_by_name(name).unwrap(), message.encode_to_vec().into(), &mut json).unwrap();
+        gateway::write_json(ETCD.get_message_by_name(name).unwrap(), message.encode_to_vec().into(), &mut json)
+            .unwrap();
         json
     }
 
-    async fn all<T>(parts: Parts<T>) -> Vec<T> {
+    async fn all<T>(parts: PartStream<T>) -> Vec<T> {
         parts.map(Result::unwrap).collect().await
     }
 
@@ -305,32 +307,32 @@ mod tests {
             let selected = v1::Selected { kvs: Vec::new(), more, count: keys };
             let mut picked =
                 CollectedRange { versions: versions.clone(), more, count: keys, ..CollectedRange::default() };
-            for (place, version) in picked.versions.iter_mut().enumerate().skip(1).step_by(5).filter(|_| with_values) {
-                picked.deferred.push_back((place, version.value().len()));
+            for (index, version) in picked.versions.iter_mut().enumerate().skip(1).step_by(5).filter(|_| with_values) {
+                picked.deferred.push_back((index, version.value().len()));
                 *version = version.without_value();
             }
-            let listing = || {
-                Listing::new(head, picked.clone(), with_values)
+            let result = || {
+                RangeResult::new(head, picked.clone(), with_values)
                     .with_reader(move |deferred| Ok(version(deferred.create_revision.get() - 1)))
             };
             let kvs = versions.iter().map(if with_values { key_value } else { key_only }).collect();
             let expected = translate::range_response(header(head), v1::Selected { kvs, ..selected.clone() });
 
-            let message = all(listing().into_protobuf().unwrap()).await.concat();
+            let message = all(result().into_protobuf().unwrap()).await.concat();
             let length = u32::try_from(expected.encoded_len()).unwrap().to_be_bytes();
             assert!(message == [&[0][..], &length, &expected.encode_to_vec()].concat());
 
             let mut merged = etcd::RangeStreamResponse::default();
-            all(listing().into_messages())
+            all(result().into_messages())
                 .await
                 .iter()
                 .for_each(|message| merged.merge(&message.encode_to_vec()[..]).unwrap());
             assert!(merged.range_response.as_ref() == Some(&expected));
 
             if keys > 0 {
-                let header = json("etcdserverpb.ResponseHeader", &listing().header());
-                let pieces = all(listing().into_json(&header)).await.concat();
-                assert!(pieces == json("etcdserverpb.RangeResponse", &expected));
+                let header = json("etcdserverpb.ResponseHeader", &result().header());
+                let chunks = all(result().into_json(&header)).await.concat();
+                assert!(chunks == json("etcdserverpb.RangeResponse", &expected));
             }
         }
     }

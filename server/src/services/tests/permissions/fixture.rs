@@ -1,4 +1,4 @@
-//! One cluster with a member in every state, and every kind of caller.
+//! The test fixture: a cluster with a member in every state, and every kind of caller.
 //!
 //! Requests go to the services without a connection, so that any certificate and any address can be claimed.
 
@@ -33,13 +33,13 @@ use crate::config::{AuditScope, TlsConfig};
 use crate::consensus::Consensus;
 use crate::engine::{Deadline, Engine, EngineConfig, Issuer};
 use crate::metrics::Metrics;
-use crate::services::calls::Calls;
+use crate::services::authenticator::Authenticator;
 use crate::services::deadline::Deadlines;
-use crate::services::gate::Gate;
+use crate::services::dispatcher::Dispatcher;
 use crate::services::{etcd, serve};
 use crate::state_machine::kv::KvStateMachine;
 use crate::storage::MemoryStorageEngine;
-use crate::tls::{AccessFile, Caller as Connection, Identity};
+use crate::tls::{AccessFile, ConnectionInfo, Identity};
 
 pub(super) const PASSWORD: &str = "hunter2";
 /// Has only keys under `team/`.
@@ -51,10 +51,10 @@ pub(super) const SESSION: u64 = 1;
 
 const ACCESS_FILE: &str = "[listed]\nwrite = [\"team/\"]\n[neighbour]\nwrite = [\"team/\"]\n[operator]\nadmin = true\n";
 
-/// Lines by the client's address.
+/// Audit log lines, grouped by the client's address.
 pub(super) type AuditLog = BTreeMap<Option<IpAddr>, Vec<Value>>;
 
-pub(super) struct Stage {
+pub(super) struct TestCluster {
     pub(super) leader: Member,
     pub(super) follower: Member,
     /// Has not applied the last changes of users.
@@ -81,9 +81,9 @@ pub(super) struct Client {
     token: Option<String>,
     certificate: Option<&'static str>,
     is_embedded: bool,
-    /// Whether it may do everything now.
+    /// Whether the client currently has every permission.
     pub(super) is_admin: bool,
-    /// Whether the member that is behind knows other permissions for it.
+    /// Whether the lagging member has stale permissions for this client.
     pub(super) has_changed: bool,
 }
 
@@ -121,7 +121,7 @@ fn role(user: &str, role: &str) -> v1::UserRole {
     v1::UserRole { user: user.to_owned(), role: role.to_owned() }
 }
 
-impl Stage {
+impl TestCluster {
     pub(super) async fn start() -> Self {
         let listeners = [listen().await, listen().await, listen().await, listen().await];
         // With one voter, no election can move the leader.
@@ -205,14 +205,20 @@ impl Member {
         let file = AccessFile::load(&TlsConfig { access_file: Some(path("access.toml")), ..TlsConfig::default() });
 
         let (draining, deadlines) = (watch::Sender::new(false), Deadlines::new(TEST_TIMEOUT));
-        let services = |gate: Gate| {
-            let calls =
-                Calls { gate: gate.clone(), deadlines, metrics: metrics.clone(), draining: draining.subscribe() };
-            let routes = Routes::from(calls.add_to(Router::new()));
-            etcd::add(routes, &gate, deadlines, etcd::Settings::of(&config), &metrics).prepare().into_axum_router()
+        let services = |authenticator: Authenticator| {
+            let dispatcher = Dispatcher {
+                authenticator: authenticator.clone(),
+                deadlines,
+                metrics: metrics.clone(),
+                draining: draining.subscribe(),
+            };
+            let routes = Routes::from(dispatcher.add_to(Router::new()));
+            etcd::add(routes, &authenticator, deadlines, etcd::Settings::of(&config), &metrics)
+                .prepare()
+                .into_axum_router()
         };
-        let port = services(Gate::new(engine.clone(), file.unwrap()));
-        let in_process = services(Gate::in_process(engine.clone()));
+        let port = services(Authenticator::new(engine.clone(), file.unwrap()));
+        let in_process = services(Authenticator::in_process(engine.clone()));
         let (stop, stopped) = oneshot::channel::<()>();
         let shutdown = async {
             let _ = stopped.await;
@@ -270,7 +276,7 @@ impl Member {
         let with_certificate = |name, subject| Client { name, certificate: Some(subject), ..Client::default() };
         let shown = self.engine.show_access(v1::ShowAccessRequest::default(), soon()).await.unwrap();
         vec![
-            Client { name: "nobody", ..Client::default() },
+            Client { name: "anonymous", ..Client::default() },
             with_token("wrong token", "99.00".to_owned()),
             Client { is_admin: true, ..with_password("root").await },
             with_password("team").await,
@@ -315,8 +321,8 @@ impl Member {
             Arc::new(Identity { subject, common_name, names: Vec::new(), is_member: name == "peer" })
         });
         // Without TLS, the access file does not apply.
-        let (address, speaks_tls) = (Some(SocketAddr::from((address, 1))), identity.is_some());
-        let connection = Connection { address, speaks_tls, identity, member_called: None, traffic: Arc::default() };
+        let (address, uses_tls) = (Some(SocketAddr::from((address, 1))), identity.is_some());
+        let connection = ConnectionInfo { address, uses_tls, identity, peer_seen: None, traffic: Arc::default() };
         request.extensions_mut().insert(connection);
         let mut grpc = tonic::client::Grpc::new(if client.is_embedded { &self.in_process } else { &self.port }.clone());
         let mut responses = grpc.streaming(request, path.parse().unwrap(), EncodedCodec).await?.into_inner();

@@ -1,9 +1,9 @@
-//! Keeps a connection with thousands of concurrent requests, or thousands of clients at once, from filling the runtime's
-//! queue of tasks.
+//! Throttles the start of requests, so that neither a connection with thousands of concurrent requests nor thousands of
+//! reconnecting clients can fill the runtime's task queue.
 //!
 //! Each unary request is a task, and tasks run in the order in which they wake. Every step of another client's write,
 //! and every heartbeat, would wait for a thousand of them. So a busy connection starts only a few requests in each pass
-//! of the scheduler. This is no rate limit: a pass takes next to no time when there is nothing else to do.
+//! of the scheduler. This is not a rate limit: a pass takes almost no time when there is nothing else to do.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,47 +12,47 @@ use tokio::sync::Semaphore;
 
 use crate::tls::Traffic;
 
-/// A connection with more requests in progress is busy.
-const REQUESTS_MAX: usize = 128;
+/// A connection with this many requests in progress is busy.
+const BUSY_THRESHOLD: usize = 128;
 
-/// How many of a [`Crowd`] go on in one pass of the scheduler.
-const CROWD_PER_PASS_MAX: usize = 16;
+/// How many waiters a [`ReconnectLimiter`] releases in one pass of the scheduler.
+const RECONNECTS_PER_PASS_MAX: usize = 16;
 
-/// Work that all clients cause at the moment of a failover, when the members most need to hear each other.
+/// Paces the thundering herd of clients after a failover, when the members most need timely heartbeats.
 #[derive(Clone)]
-pub(super) struct Crowd(Arc<Semaphore>);
+pub(super) struct ReconnectLimiter(Arc<Semaphore>);
 
-impl Default for Crowd {
+impl Default for ReconnectLimiter {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(CROWD_PER_PASS_MAX)))
+        Self(Arc::new(Semaphore::new(RECONNECTS_PER_PASS_MAX)))
     }
 }
 
-impl Crowd {
-    /// Returns when it is the caller's turn, in the order of arrival.
+impl ReconnectLimiter {
+    /// Waits until the caller may proceed. Waiters proceed in FIFO order.
     pub(super) async fn wait(self) {
-        let _turn = self.0.acquire().await;
+        let _permit = self.0.acquire().await;
         tokio::task::yield_now().await;
     }
 }
 
-/// A request that counts as in progress until this is dropped.
-pub(super) struct Turn(Arc<Traffic>);
+/// Counts a request as in progress on its connection until this is dropped.
+pub(super) struct RequestPermit(Arc<Traffic>);
 
-impl Turn {
-    /// Returns when a request of this connection may start. Requests that wait start in the order of their arrival.
-    pub(super) async fn wait(traffic: Arc<Traffic>) -> Self {
+impl RequestPermit {
+    /// Waits until a request of this connection may start. Waiters start in FIFO order.
+    pub(super) async fn acquire(traffic: Arc<Traffic>) -> Self {
         let earlier = traffic.in_progress.fetch_add(1, Ordering::Relaxed);
-        let turn = Self(traffic);
-        if earlier >= REQUESTS_MAX {
-            let _starting = turn.0.starts.acquire().await;
+        let permit = Self(traffic);
+        if earlier >= BUSY_THRESHOLD {
+            let _starting = permit.0.starts.acquire().await;
             tokio::task::yield_now().await;
         }
-        turn
+        permit
     }
 }
 
-impl Drop for Turn {
+impl Drop for RequestPermit {
     fn drop(&mut self) {
         self.0.in_progress.fetch_sub(1, Ordering::Relaxed);
     }
@@ -68,14 +68,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_heartbeat_does_not_wait_for_a_whole_fleet_that_came_before_it() {
-        let (crowd, served) = (Crowd::default(), Arc::new(AtomicUsize::new(0)));
+        let (limiter, served) = (ReconnectLimiter::default(), Arc::new(AtomicUsize::new(0)));
         let client = |_| {
             let served = Arc::clone(&served);
-            tokio::spawn(crowd.clone().wait().map(move |()| served.fetch_add(1, Ordering::Relaxed)))
+            tokio::spawn(limiter.clone().wait().map(move |()| served.fetch_add(1, Ordering::Relaxed)))
         };
         let fleet: Vec<_> = (0..5000).map(client).collect();
         let heartbeat = tokio::spawn(async move {
-            // It takes several tasks to receive, handle and answer one.
+            // Receiving, handling and responding to a heartbeat takes several tasks.
             for _ in 0..5 {
                 tokio::task::yield_now().await;
             }
@@ -89,10 +89,10 @@ mod tests {
     #[tokio::test]
     async fn a_busy_connection_starts_a_few_requests_per_pass_and_another_one_starts_at_once() {
         let (busy, other) = (Arc::<Traffic>::default(), Arc::<Traffic>::default());
-        let mut waiting: Vec<_> = (0..1000).map(|_| Box::pin(Turn::wait(Arc::clone(&busy)))).collect();
+        let mut waiting: Vec<_> = (0..1000).map(|_| Box::pin(RequestPermit::acquire(Arc::clone(&busy)))).collect();
         let mut started = Vec::new();
         let mut pass = || {
-            // Outside the runtime's budget, which would end the pass early.
+            // Bypasses Tokio's cooperative budget, which would end the pass early.
             let poll = |request| tokio::task::unconstrained(request).now_or_never();
             let results: Vec<_> = waiting.iter_mut().map(poll).collect();
             let mut is_waiting = results.iter().map(Option::is_none);
@@ -100,11 +100,11 @@ mod tests {
             started.extend(results.into_iter().flatten());
             started.len()
         };
-        assert_eq!(pass(), REQUESTS_MAX);
-        assert!(Turn::wait(other).now_or_never().is_some());
-        assert!((REQUESTS_MAX + 1..2 * REQUESTS_MAX).contains(&pass()));
+        assert_eq!(pass(), BUSY_THRESHOLD);
+        assert!(RequestPermit::acquire(other).now_or_never().is_some());
+        assert!((BUSY_THRESHOLD + 1..2 * BUSY_THRESHOLD).contains(&pass()));
         assert!((0..1000).any(|_| pass() == 1000), "it starts them all, although none has ended");
         drop(started);
-        assert!(Turn::wait(busy).now_or_never().is_some());
+        assert!(RequestPermit::acquire(busy).now_or_never().is_some());
     }
 }

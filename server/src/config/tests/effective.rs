@@ -1,8 +1,8 @@
-//! The values in force are shown with their sources, and mean the same when they are read again.
+//! Tests that the effective values are shown with their sources, and can be loaded again unchanged.
 
 use super::*;
 
-fn told(config: &RaftNodeConfig, key: &str) -> (String, String) {
+fn value_and_source(config: &RaftNodeConfig, key: &str) -> (String, String) {
     let setting = config.settings().into_iter().find(|setting| setting.key == key).unwrap();
     (setting.value.unwrap_or_default(), setting.source)
 }
@@ -20,9 +20,9 @@ fn every_value_is_told_with_its_source() {
         ("raft.election.election_timeout_min", "250", "default"),
         ("monitoring.listen_address", "", "default"),
     ] {
-        assert_eq!(told(&config, key), (value.to_owned(), source.to_owned()), "{key}");
+        assert_eq!(value_and_source(&config, key), (value.to_owned(), source.to_owned()), "{key}");
     }
-    assert!(told(&config, "cluster.log_dir").1.ends_with("n1.toml:12"));
+    assert!(value_and_source(&config, "cluster.log_dir").1.ends_with("n1.toml:12"));
 }
 
 #[test]
@@ -42,16 +42,16 @@ fn settings_in_force_can_be_loaded_again_as_shown() {
 #[test]
 fn a_password_is_not_told() {
     let config = load("[cluster]\napplication_address = \"db://ops:hunter2@host/a\"").unwrap();
-    assert_eq!(told(&config, "cluster.application_address").0, "\"db://ops:***@host/a\"");
+    assert_eq!(value_and_source(&config, "cluster.application_address").0, "\"db://ops:***@host/a\"");
 }
 
 #[test]
 fn invisible_characters_in_a_setting_are_shown_escaped_and_load_again() {
     let config = RaftNodeConfig::dev("/data/a\u{a0}b\u{1}\"c\\").validate().unwrap();
-    let told = told(&config, "cluster.db_root_dir").0;
-    assert_eq!(told, r#""/data/a\U000000A0b\U00000001\"c\\""#);
+    let shown = value_and_source(&config, "cluster.db_root_dir").0;
+    assert_eq!(shown, r#""/data/a\U000000A0b\U00000001\"c\\""#);
     assert_eq!(
-        load(&format!("[cluster]\ndb_root_dir = {told}")).unwrap().cluster.db_root_dir,
+        load(&format!("[cluster]\ndb_root_dir = {shown}")).unwrap().cluster.db_root_dir,
         config.cluster.db_root_dir
     );
 }

@@ -1,4 +1,4 @@
-//! The configuration in force: every key with its value and where that came from, and a line for the log.
+//! The effective configuration: every key with its value and its source, and a summary for the log.
 
 use d_engine_common::text;
 use serde::{Serialize, Serializer};
@@ -6,8 +6,9 @@ use serde::{Serialize, Serializer};
 use super::{ENVIRONMENT_PREFIX, ElectionConfig, InitialClusterState, RaftNodeConfig, keys, source};
 use crate::storage::layout::has_log;
 
-/// The keys that a value follows from unless it is set itself: those of the first row in which one is set.
-const FOLLOWS: [(&str, &[&str]); 11] = [
+/// For each derived key, the keys that it is derived from unless it is set itself. The first row with a set key
+/// applies.
+const DERIVED_FROM: [(&str, &[&str]); 11] = [
     ("cluster.listen_address", &["cluster.initial_cluster"]),
     ("cluster.advertise_address", &["cluster.initial_cluster"]),
     ("cluster.advertise_address", &["cluster.listen_address"]),
@@ -30,8 +31,8 @@ const LEASE: &str = "raft.read_consistency.lease_duration_ms";
 pub struct Setting {
     /// The dotted key.
     pub key: &'static str,
-    /// The value in TOML, passwords hidden; `None`: there is none.
-    #[serde(serialize_with = "as_data")]
+    /// The value in TOML, with passwords redacted; `None` if it is unset.
+    #[serde(serialize_with = "serialize_typed")]
     pub value: Option<String>,
     /// Where it came from: file and line, variable or flag, another key that it is derived from, or `default`, also
     /// for a value that the application set.
@@ -62,8 +63,8 @@ impl RaftNodeConfig {
     pub fn summary(&self) -> String {
         let cluster = &self.cluster;
         let data = std::path::absolute(&cluster.db_root_dir).unwrap_or_else(|_| cluster.db_root_dir.clone());
-        let begins = match cluster.initial_cluster.len() {
-            // The members of the cluster are now those in this node's data.
+        let start_mode = match cluster.initial_cluster.len() {
+            // The node takes the membership from its data, not from `initial_cluster`.
             _ if has_log(&data) => "resumes".to_owned(),
             _ if self.member.auto_id && cluster.initial_cluster_state == InitialClusterState::Existing => {
                 "joins an existing cluster".to_owned()
@@ -73,7 +74,7 @@ impl RaftNodeConfig {
         };
         let mut sources: Vec<String> = Vec::new();
         for source in self.sources.iter().map(source::Source::name) {
-            let source = format!("{source}{}", source.led_by());
+            let source = format!("{source}{}", source.origin_note());
             if !sources.contains(&source) {
                 sources.push(source);
             }
@@ -88,7 +89,7 @@ impl RaftNodeConfig {
         };
         let monitoring = self.monitoring.listen_address.as_ref();
         format!(
-            "node {node} {begins}, with its data in {}, listening on {}{peers}{}, configured by {}",
+            "node {node} {start_mode}, with its data in {}, listening on {}{peers}{}, configured by {}",
             text::path(&data),
             cluster.listen_address.as_deref().unwrap_or("no port"),
             monitoring.map_or_else(String::new, |address| format!(", metrics and health on {address}")),
@@ -100,18 +101,18 @@ impl RaftNodeConfig {
     /// `cluster.listen_address (default)`.
     #[must_use]
     pub fn origin(&self, key: &str) -> String {
-        match self.place_of(key) {
-            Some(place) => format!("{place}{}: {key}", place.led_by()),
+        match self.location_of(key) {
+            Some(place) => format!("{place}{}: {key}", place.origin_note()),
             None => format!("{key} ({})", self.source_of(key)),
         }
     }
 
     fn source_of(&self, key: &str) -> String {
-        if let Some(place) = self.place_of(key) {
+        if let Some(place) = self.location_of(key) {
             return place.to_string();
         }
-        for (_, others) in FOLLOWS.iter().filter(|(own, _)| *own == key) {
-            let set: Vec<_> = others.iter().copied().filter(|other| self.place_of(other).is_some()).collect();
+        for (_, others) in DERIVED_FROM.iter().filter(|(own, _)| *own == key) {
+            let set: Vec<_> = others.iter().copied().filter(|other| self.location_of(other).is_some()).collect();
             if !set.is_empty() {
                 return format!("follows from {}", set.join(" and "));
             }
@@ -120,8 +121,8 @@ impl RaftNodeConfig {
     }
 }
 
-/// The variable that was meant, if `name` differs from it only in its underscores and in letter case.
-pub(super) fn variable_meant_by(name: &str) -> Option<String> {
+/// The variable that the user probably meant, if `name` differs from it only in underscores and letter case.
+pub(super) fn suggest_variable(name: &str) -> Option<String> {
     let letters = |name: &str| name.replace('_', "").to_ascii_uppercase();
     if !letters(name).starts_with(&letters(ENVIRONMENT_PREFIX)) {
         return None;
@@ -131,7 +132,7 @@ pub(super) fn variable_meant_by(name: &str) -> Option<String> {
     variables.find(|variable| letters(variable) == letters(name))
 }
 
-/// Numbers as numbers, lists as lists.
-fn as_data<S: Serializer>(value: &Option<String>, serializer: S) -> Result<S::Ok, S::Error> {
+/// Serializes a value with its TOML type, such as a number or a list, instead of as a string.
+fn serialize_typed<S: Serializer>(value: &Option<String>, serializer: S) -> Result<S::Ok, S::Error> {
     value.as_deref().and_then(source::as_toml).serialize(serializer)
 }

@@ -1,7 +1,7 @@
-//! The methods of `d_engine.v1` on a node with a custom state machine: only those that operators need.
+//! The methods of `d_engine.v1` on a node with a custom state machine, which serves only the administrative ones.
 //!
-//! A backup has all of the application's data, and such a node has no users. So only a caller that could join the cluster
-//! anyway is served, or one that `tls.access_file` names.
+//! A backup has all of the application's data, and such a node has no users. So the node serves only callers that could
+//! join the cluster anyway, and those that `tls.access_file` names.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use tonic::server::Grpc;
 use tonic::{Request, Response, Status};
 use tower::service_fn;
 
-use super::PACKAGE;
+use super::PATH_PREFIX;
 use super::deadline::Deadlines;
 use super::error::{status, to_status};
 use super::methods::METHODS;
@@ -26,13 +26,13 @@ use super::server::Socket;
 use crate::engine::{CustomAdmin, EngineError};
 use crate::limits::UNAUTHENTICATED_BYTES_MAX;
 use crate::state_machine::kv::Requirement;
-use crate::tls::{AccessFile, Caller, Forbidden, Permissions};
+use crate::tls::{AccessFile, ConnectionInfo, Forbidden, Permissions};
 
-/// Serves these methods.
+/// Serves the administrative methods.
 #[derive(Clone)]
-pub(super) struct Operators {
+pub(super) struct AdminService {
     pub(super) admin: Arc<CustomAdmin>,
-    pub(super) access: Access,
+    pub(super) access: AdminAccess,
     pub(super) deadlines: Deadlines,
 }
 
@@ -45,27 +45,27 @@ enum Method {
     Check,
 }
 
-impl Operators {
+impl AdminService {
     /// Adds a route for each method.
     pub(super) fn add_to(&self, routes: Router) -> Router {
         METHODS.iter().fold(routes, |routes, name| {
             let unary = |method| {
-                let operators = self.clone();
-                any(move |request| operators.unary(method, request))
+                let service = self.clone();
+                any(move |request| service.unary(method, request))
             };
-            let operators = self.clone();
+            let service = self.clone();
             let handler = match *name {
                 "Cluster/Status" => unary(Method::Status),
                 "Cluster/Members" => unary(Method::Members),
                 "Cluster/ChangeMember" => unary(Method::ChangeMember),
                 "Cluster/TransferLeadership" => unary(Method::TransferLeadership),
                 "Maintenance/Check" => unary(Method::Check),
-                "Maintenance/Snapshot" => any(move |request| operators.snapshot(request)),
-                // Where these are not implemented, clients send unary requests.
+                "Maintenance/Snapshot" => any(move |request| service.snapshot(request)),
+                // Left unimplemented, so that clients fall back to unary requests.
                 "Pipeline/Exchange" | "Control/Exchange" => return routes,
                 _ => any(|| ready(no_store())),
             };
-            routes.route(&format!("{PACKAGE}{name}"), handler)
+            routes.route(&format!("{PATH_PREFIX}{name}"), handler)
         })
     }
 
@@ -83,7 +83,7 @@ impl Operators {
 
     async fn snapshot(self, request: axum::extract::Request) -> http::Response<Body> {
         match self.access.check(request.extensions().get(), Requirement::Admin) {
-            Ok(()) => grpc().server_streaming(service_fn(|_| self.pieces()), request).await,
+            Ok(()) => grpc().server_streaming(service_fn(|_| self.chunks()), request).await,
             Err(forbidden) => denied(forbidden),
         }
     }
@@ -100,25 +100,25 @@ impl Operators {
         response.map(Response::new)
     }
 
-    async fn pieces(&self) -> Result<Response<impl Stream<Item = Result<Vec<u8>, Status>> + use<>>, Status> {
+    async fn chunks(&self) -> Result<Response<impl Stream<Item = Result<Vec<u8>, Status>> + use<>>, Status> {
         Ok(Response::new(self.admin.backup().await.map_err(to_status)?.map(encode)))
     }
 }
 
-/// Which callers a port serves.
+/// Which callers may use the administrative methods on a port.
 #[derive(Clone)]
-pub(super) enum Access {
-    /// All: the port accepts any caller as a peer.
+pub(super) enum AdminAccess {
+    /// All callers, because the port accepts any caller as a peer.
     Open,
-    /// Those with the peer certificate.
+    /// Callers with a peer certificate.
     Peers,
-    /// Those with the peer certificate, and those that the file names.
+    /// Callers with a peer certificate, and those that the access file names.
     File(Arc<AccessFile>),
-    /// None: peers have another port, and a firewall may protect only that one.
+    /// No caller: peers have another port, and a firewall may protect only that port.
     Closed,
 }
 
-impl Access {
+impl AdminAccess {
     pub(super) fn of(sockets: &[Socket], serves_peers: bool) -> Self {
         match sockets.iter().find_map(|socket| socket.tls.as_ref()).map(|tls| tls.access.clone()) {
             Some(Some(file)) => Self::File(file),
@@ -128,7 +128,7 @@ impl Access {
         }
     }
 
-    fn check(&self, caller: Option<&Caller>, need: Requirement<'_>) -> Result<(), Forbidden> {
+    fn check(&self, caller: Option<&ConnectionInfo>, need: Requirement<'_>) -> Result<(), Forbidden> {
         let is_peer = caller.and_then(|caller| caller.identity.as_ref()).is_some_and(|identity| identity.is_member);
         let required = match self {
             Self::Open => return Ok(()),
@@ -142,7 +142,7 @@ impl Access {
 }
 
 fn grpc() -> Grpc<EncodedCodec> {
-    // No request has more than an address.
+    // These requests are small: none contains more than an address.
     Grpc::new(EncodedCodec).max_decoding_message_size(UNAUTHENTICATED_BYTES_MAX)
 }
 
@@ -158,7 +158,8 @@ fn denied(Forbidden(reason): Forbidden) -> http::Response<Body> {
     to_status(EngineError::Forbidden { reason }).into_http()
 }
 
-/// Not `Unsupported`, for which clients recommend an upgrade.
+/// The response to a method of the key-value store. Its code is not `Unsupported`, for which clients recommend an
+/// upgrade.
 fn no_store() -> http::Response<Body> {
     let message = "this node runs a custom state machine, and has no keys, leases or users: it serves only `d-engine \
                    status`, `member`, `check` and `snapshot save`";

@@ -1,4 +1,5 @@
-//! The methods of `d_engine.v1`. Nearly all are operations of the engine: a new one is served without a change here.
+//! Dispatches the gRPC methods of `d_engine.v1`. Nearly all are engine operations, so a new operation needs no change
+//! here.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -16,12 +17,12 @@ use tonic::server::Grpc;
 use tonic::{Request, Response, Status, Streaming};
 use tower::service_fn;
 
-use super::PACKAGE;
+use super::PATH_PREFIX;
+use super::authenticator::Authenticator;
 use super::deadline::Deadlines;
 use super::error::to_status;
-use super::gate::Gate;
 use super::methods::METHODS;
-use super::server::Charge;
+use super::server::MemoryCharge;
 use super::small_buffers::SmallBuffers;
 use super::{clients, control, pipeline, watch};
 use crate::engine::{Cost, decode, encode};
@@ -29,32 +30,34 @@ use crate::limits::CLIENT_MESSAGE_BYTES_MAX;
 use crate::metrics::Metrics;
 use crate::state_machine::kv::is_read_only;
 
-/// Serves these methods.
+/// Routes each request to the handler of its method.
 #[derive(Clone)]
-pub(super) struct Calls {
-    pub(super) gate: Gate,
+pub(super) struct Dispatcher {
+    pub(super) authenticator: Authenticator,
     pub(super) deadlines: Deadlines,
     pub(super) metrics: Arc<Metrics>,
-    /// Whether the server stops.
+    /// Becomes true when the server starts to shut down.
     pub(super) draining: Receiver<bool>,
 }
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
-impl Calls {
+impl Dispatcher {
     /// Adds a route for each method.
     pub(super) fn add_to(&self, routes: Router) -> Router {
         METHODS.iter().copied().fold(routes, |routes, method| {
-            let calls = self.clone();
-            let answer = move |request| async move { calls.answer(method, request).await };
-            routes.route(&format!("{PACKAGE}{method}"), any(answer))
+            let dispatcher = self.clone();
+            let handler = move |request| async move { dispatcher.dispatch(method, request).await };
+            routes.route(&format!("{PATH_PREFIX}{method}"), any(handler))
         })
     }
 
-    pub(super) async fn answer(&self, method: &'static str, request: axum::extract::Request) -> http::Response<Body> {
+    pub(super) async fn dispatch(&self, method: &'static str, request: axum::extract::Request) -> http::Response<Body> {
         let mut grpc = Grpc::new(SmallBuffers(EncodedCodec)).max_decoding_message_size(CLIENT_MESSAGE_BYTES_MAX);
         match method {
-            "Clients/Top" => grpc.unary(service_fn(|request| clients::top(&self.gate, request)), request).await,
+            "Clients/Top" => {
+                grpc.unary(service_fn(|request| clients::top(&self.authenticator, request)), request).await
+            }
             "Maintenance/Check" => grpc.unary(service_fn(|request| self.check(request)), request).await,
             "Control/Exchange" => {
                 grpc.streaming(service_fn(|request| ready(Ok::<_, Status>(control::serve(self, request)))), request)
@@ -66,17 +69,19 @@ impl Calls {
             }
             "Pipeline/Exchange" => {
                 let mut response = pipeline::serve(self, request);
-                response.extensions_mut().insert(Charge::EachMessage(self.gate.trusted().responses().clone()));
+                response
+                    .extensions_mut()
+                    .insert(MemoryCharge::EachMessage(self.authenticator.trusted_engine().responses().clone()));
                 response
             }
-            "Watch/Watch" => watch::serve(&self.gate, request).await,
-            method => grpc.unary(service_fn(|request| self.operate(method, request)), request).await,
+            "Watch/Watch" => watch::serve(&self.authenticator, request).await,
+            method => grpc.unary(service_fn(|request| self.run_operation(method, request)), request).await,
         }
     }
 
-    async fn operate(&self, method: &str, request: Request<Bytes>) -> Answer<Vec<u8>> {
+    async fn run_operation(&self, method: &str, request: Request<Bytes>) -> RpcResult<Vec<u8>> {
         let deadline = self.deadlines.of(&request)?;
-        let engine = self.gate.engine_for(&request);
+        let engine = self.authenticator.engine_for(&request);
         let operation = decode(method, request.into_inner()).ok_or_else(|| Status::unimplemented(""))?;
         let operation = operation.map_err(|error| Status::internal(error.to_string()))?;
         let cost_of = |message: &Vec<u8>| Cost::of(message.len());
@@ -90,12 +95,12 @@ impl Calls {
             (message, permit)
         };
         let mut response = Response::new(message);
-        Charge::add(permit, response.extensions_mut());
+        MemoryCharge::add(permit, response.extensions_mut());
         Ok(response)
     }
 
-    async fn check(&self, request: Request<Bytes>) -> Answer<Vec<u8>> {
-        let (engine, deadline) = (self.gate.engine_for(&request), self.deadlines.of(&request)?);
+    async fn check(&self, request: Request<Bytes>) -> RpcResult<Vec<u8>> {
+        let (engine, deadline) = (self.authenticator.engine_for(&request), self.deadlines.of(&request)?);
         let checked = engine.leave_denial_to_leader(engine.check(deadline).await);
         let checked = engine.audit("Maintenance/Check", checked).map_err(to_status)?;
         Ok(Response::new(checked.encode_to_vec()))
@@ -104,22 +109,25 @@ impl Calls {
     fn keep_alive(
         &self,
         request: Request<Streaming<Bytes>>,
-    ) -> Answer<impl Stream<Item = Result<Vec<u8>, Status>> + use<>> {
-        // A request that cannot be read ends the stream: the client is gone, or there is nothing to answer.
+    ) -> RpcResult<impl Stream<Item = Result<Vec<u8>, Status>> + use<>> {
+        // An unreadable request ends the stream: the client has disconnected, or the request is malformed.
         let read = |request: Result<Bytes, Status>| v1::LeaseRenewRequest::decode(request.ok()?).ok();
-        let engine = self.gate.engine_for(&request);
+        let engine = self.authenticator.engine_for(&request);
         let requests = request.into_inner().scan((), move |(), request| ready(read(request)));
         let answers = engine.keep_leases(requests);
         Ok(Response::new(answers.map(|answer| answer.map(|answer| answer.encode_to_vec()).map_err(to_status))))
     }
 
-    async fn snapshot(&self, request: Request<Bytes>) -> Answer<impl Stream<Item = Result<Vec<u8>, Status>> + use<>> {
-        let pieces = self.gate.engine_for(&request).backup().await.map_err(to_status)?;
-        Ok(Response::new(pieces.map(|piece| piece.map(|piece| piece.encode_to_vec()).map_err(to_status))))
+    async fn snapshot(
+        &self,
+        request: Request<Bytes>,
+    ) -> RpcResult<impl Stream<Item = Result<Vec<u8>, Status>> + use<>> {
+        let chunks = self.authenticator.engine_for(&request).backup().await.map_err(to_status)?;
+        Ok(Response::new(chunks.map(|chunk| chunk.map(|chunk| chunk.encode_to_vec()).map_err(to_status))))
     }
 }
 
-/// Whether an operation only reads keys, so that it can wait for memory and run again.
+/// Whether an operation only reads keys, so that it can safely run again after waiting for response memory.
 fn reads_keys(operation: &v1::operation::Request) -> bool {
     use v1::operation::Request::{Get, GetMany, Range, Txn};
     match operation {

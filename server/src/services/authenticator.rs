@@ -1,34 +1,34 @@
-//! Who makes a call, by its certificate and its token. What the caller may do, the engine decides.
+//! Identifies the caller of a request by its certificate and its token. Authorization is left to the engine.
 
 use std::sync::Arc;
 
 use axum::http::{Extensions, HeaderMap, HeaderValue, header};
 use tonic::Request;
 
-use super::clients::Clients;
-use super::turns::Crowd;
+use super::clients::ClientRegistry;
+use super::throttle::ReconnectLimiter;
 use crate::engine::{Caller, Engine, EngineError};
-use crate::tls::{AccessFile, Caller as Connection, Permissions};
+use crate::tls::{AccessFile, ConnectionInfo, Permissions};
 
-/// Where etcd's clients put the token.
+/// The header in which etcd's clients send the token.
 const TOKEN: &str = "token";
 
-/// The engine behind a port. Services get it only on behalf of a caller, unless they say otherwise.
+/// Gives the services of a port an [`Engine`] that acts with the permissions of a request's caller.
 #[derive(Clone)]
-pub(super) struct Gate {
+pub(super) struct Authenticator {
     engine: Engine,
     /// `None`: there is no `tls.access_file`.
-    file: Option<Arc<AccessFile>>,
-    clients: Arc<Clients>,
-    announcements: Crowd,
-    /// Whether all requests come from the application that embeds the node. Never true for the gate of a port.
+    access_file: Option<Arc<AccessFile>>,
+    clients: Arc<ClientRegistry>,
+    announcement_limiter: ReconnectLimiter,
+    /// Whether all requests come from the application that embeds the node. Never true for a network port.
     is_in_process: bool,
 }
 
-/// The parts of a request that tell who sends it, for a check while its body is being read.
+/// A request's token and connection, kept to authenticate the caller while the body is being read.
 pub(super) struct Credentials {
     token: Option<HeaderValue>,
-    connection: Option<Connection>,
+    connection: Option<ConnectionInfo>,
 }
 
 impl Credentials {
@@ -37,12 +37,18 @@ impl Credentials {
     }
 }
 
-impl Gate {
-    pub(super) fn new(engine: Engine, file: Option<Arc<AccessFile>>) -> Self {
-        Self { engine, file, clients: Arc::default(), announcements: Crowd::default(), is_in_process: false }
+impl Authenticator {
+    pub(super) fn new(engine: Engine, access_file: Option<Arc<AccessFile>>) -> Self {
+        Self {
+            engine,
+            access_file,
+            clients: Arc::default(),
+            announcement_limiter: ReconnectLimiter::default(),
+            is_in_process: false,
+        }
     }
 
-    /// The gate for the application that embeds the node, which has every permission.
+    /// The authenticator for the application that embeds the node, which has every permission.
     pub(super) fn in_process(engine: Engine) -> Self {
         Self { is_in_process: true, ..Self::new(engine, None) }
     }
@@ -51,34 +57,34 @@ impl Gate {
         self.is_in_process
     }
 
-    /// The control streams that wait to announce a change.
-    pub(super) fn announcements(&self) -> &Crowd {
-        &self.announcements
+    /// Paces the control streams that announce a leader or membership change.
+    pub(super) fn announcement_limiter(&self) -> &ReconnectLimiter {
+        &self.announcement_limiter
     }
 
-    /// The connections whose requests have passed here.
-    pub(super) fn clients(&self) -> &Clients {
+    /// The client connections that have sent requests to this port.
+    pub(super) fn clients(&self) -> &ClientRegistry {
         &self.clients
     }
 
-    /// The engine for what no caller asks for.
-    pub(super) fn trusted(&self) -> &Engine {
+    /// The engine without permission checks, for the server's own work.
+    pub(super) fn trusted_engine(&self) -> &Engine {
         &self.engine
     }
 
-    /// The engine as the caller may use it.
+    /// The engine with the permissions of the request's caller.
     pub(super) fn engine_for<T>(&self, request: &Request<T>) -> Engine {
         self.engine_with(request.metadata().as_ref(), request.extensions())
     }
 
-    /// As [`engine_for`](Self::engine_for), by the parts of a request that tell who makes it.
+    /// As [`engine_for`](Self::engine_for), from the request's headers and extensions.
     pub(super) fn engine_with(&self, headers: &HeaderMap, extensions: &Extensions) -> Engine {
         if self.is_in_process {
             return self.engine.trusted();
         }
-        let connection = extensions.get::<Connection>();
+        let connection = extensions.get::<ConnectionInfo>();
         let caller = self.caller(token_header(headers), connection);
-        self.count(connection, caller.as_ref());
+        self.count_request(connection, caller.as_ref());
         self.engine.on_behalf_of(caller)
     }
 
@@ -89,21 +95,22 @@ impl Gate {
         let caller = self.caller(credentials.token.as_ref(), connection);
         let engine = self.engine.on_behalf_of(caller.clone());
         let authenticated = engine.audit_denial(method, engine.authenticate().await);
-        authenticated.inspect_err(|_| self.count(connection, caller.as_ref()))
+        authenticated.inspect_err(|_| self.count_request(connection, caller.as_ref()))
     }
 
-    fn caller(&self, token_header: Option<&HeaderValue>, connection: Option<&Connection>) -> Option<Arc<Caller>> {
-        // While `tls.allow_plain` lets callers in, the cluster is still moving to TLS, and they pass the file by.
-        let file = self.file.clone().filter(|_| connection.is_none_or(|connection| connection.speaks_tls));
-        let file = file.map(|file| Permissions::new(file, connection));
-        // An expired token is as invalid as a malformed one, and clients authenticate again.
+    fn caller(&self, token_header: Option<&HeaderValue>, connection: Option<&ConnectionInfo>) -> Option<Arc<Caller>> {
+        // The access file does not apply to connections without TLS, which `tls.allow_plain` admits while the cluster
+        // migrates to TLS.
+        let access_file = self.access_file.clone().filter(|_| connection.is_none_or(|connection| connection.uses_tls));
+        let access_file = access_file.map(|access_file| Permissions::new(access_file, connection));
+        // An expired token is treated like a malformed one, so that the client authenticates again.
         let token = token_header.map(token).map(|token| if self.engine.has_token_expired(token) { "" } else { token });
-        Caller::new(file, connection, token, self.engine.issuer())
+        Caller::new(access_file, connection, token, self.engine.issuer())
     }
 
-    fn count(&self, connection: Option<&Connection>, caller: Option<&Arc<Caller>>) {
+    fn count_request(&self, connection: Option<&ConnectionInfo>, caller: Option<&Arc<Caller>>) {
         if let Some(connection) = connection {
-            self.clients.note(connection, caller);
+            self.clients.record_request(connection, caller);
         }
     }
 }

@@ -1,0 +1,70 @@
+//! Turns TOML parse errors into messages for users who do not know TOML.
+
+use std::ops::Range;
+
+use d_engine_common::{secret, text};
+use toml::de::DeTable;
+
+use super::source::as_toml;
+
+/// Extends a parse error with the offending line. Adds a remedy for a look-alike Unicode character or an unquoted
+/// string.
+pub(super) fn describe_error(message: &str, content: &str, span: Option<Range<usize>>) -> String {
+    let message = redact_and_hint(message);
+    let Some((span, rest)) = span.and_then(|span| content.get(span.start..).map(|rest| (span, rest))) else {
+        return message;
+    };
+    let begin = content[..span.start].rfind('\n').map_or(0, |at| at + 1);
+    let line = content[begin..].lines().next().unwrap_or_default();
+    let excerpt = match line.trim_matches([' ', '\t']) {
+        // The message already names an unknown field, and the field's value may be a secret.
+        excerpt if excerpt.is_empty() || message.starts_with("unknown field") => String::new(),
+        excerpt => format!(" in `{}`", text::visible(&secret::hidden(excerpt))),
+    };
+    // An empty span refers to the character at its start.
+    let unexpected = rest.char_indices().take_while(|(at, _)| *at == 0 || *at < span.len());
+    for (at, character) in unexpected {
+        let Some((name, intended)) = text::look_alike(character) else { continue };
+        let column = content[begin..span.start + at].chars().count() + 1;
+        let remedy = match intended {
+            Some(' ') => "type a plain space".to_owned(),
+            Some(intended) => format!("type a plain {intended}"),
+            None => "delete it".to_owned(),
+        };
+        return format!("{message}{excerpt}; column {column} has {name} (U+{:04X}): {remedy}", u32::from(character));
+    }
+    // Suggests a value only for a syntax error. If the text is valid TOML, the problem is another one.
+    let suggestion = DeTable::parse(content).err().and_then(|_| suggest_value(line, span.start - begin));
+    format!("{}{excerpt}", suggestion.unwrap_or(message))
+}
+
+/// Redacts secrets in a message. Adds a hint if a string was given instead of a number, such as a duration with a unit.
+pub(super) fn redact_and_hint(message: &str) -> String {
+    let message = text::visible(&secret::hidden(message));
+    let is_text = message.starts_with("invalid type: string ");
+    if is_text && [", expected u32", ", expected u64", ", expected usize"].iter().any(|end| message.ends_with(end)) {
+        return format!("{message} (a plain number, without a unit)");
+    }
+    message
+}
+
+/// Suggests a replacement for a value that is not valid TOML. `at` is the offset in `line` at which parsing failed.
+fn suggest_value(line: &str, at: usize) -> Option<String> {
+    let is_single_value = !line.contains(['{', ',']);
+    let begin = if is_single_value { line.find('=')? } else { line.get(..at)?.rfind(['=', ',', '[', '{'])? } + 1;
+    let end: &[char] = if is_single_value { &['#'] } else { &['#', ',', ']', '}'] };
+    let value = text::trim(line[begin..].split(end).next()?);
+    let is_list = value.starts_with(['[', '{']) && !value.contains("]:");
+    if value.is_empty() || is_list || value.starts_with(['"', '\'']) || as_toml(value).is_some() {
+        return None;
+    }
+    let lowercase = value.to_lowercase();
+    if as_toml(&lowercase).is_some() {
+        return Some(format!("write {lowercase}, in lowercase,"));
+    }
+    if value.starts_with(|first: char| first.is_ascii_digit()) && !value.contains([':', '.', '/']) {
+        return Some("write a plain number, without a unit, or text in quotes,".to_owned());
+    }
+    let quoted = toml::Value::String(secret::hidden(value)).to_string();
+    Some(format!("text needs quotes: write {}", text::visible(&quoted)))
+}

@@ -1,0 +1,85 @@
+//! Per-connection state: the client's address, its verified identity, and its traffic counters.
+
+use std::any::Any;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+
+use tokio::sync::Semaphore;
+
+use super::identity::Identity;
+
+/// Describes a connection and its remote end. Every request on the connection has it as an extension.
+#[derive(Clone, Debug)]
+pub(crate) struct ConnectionInfo {
+    /// The remote address.
+    pub(crate) address: Option<SocketAddr>,
+    /// Whether the connection uses TLS.
+    pub(crate) uses_tls: bool,
+    /// The identity in the client's certificate. `None` without TLS, or without a certificate.
+    pub(crate) identity: Option<Arc<Identity>>,
+    /// Set for a connection in a slot that is reserved for peers: whether a peer request has arrived on it.
+    pub(crate) peer_seen: Option<Arc<AtomicBool>>,
+    /// The connection's load and counters.
+    pub(crate) traffic: Arc<Traffic>,
+}
+
+/// Requests that a busy connection may start in one pass of the scheduler.
+const STARTS_PER_PASS: usize = 16;
+
+/// One connection's current load, and its counters for `d-engine top`.
+#[derive(Debug)]
+pub(crate) struct Traffic {
+    /// Requests whose response has not begun.
+    pub(crate) in_progress: AtomicUsize,
+    /// The announced bytes of the large unary requests that are still arriving.
+    pub(crate) arriving_bytes: AtomicUsize,
+    /// Throttles the start of requests while the connection is busy. Has [`STARTS_PER_PASS`] permits.
+    pub(crate) starts: Semaphore,
+    /// Whether the connection is in the registry for `d-engine top`.
+    pub(crate) is_registered: AtomicBool,
+    /// Whether small writes are buffered, to be sent together.
+    pub(crate) is_corked: AtomicBool,
+    /// The caller of the latest request that had credentials. It is the engine's `ConnectionInfo`, which this layer
+    /// cannot name.
+    pub(crate) sender: parking_lot::Mutex<Option<Arc<dyn Any + Send + Sync>>>,
+    requests: AtomicU64,
+    received_bytes: AtomicU64,
+    sent_bytes: AtomicU64,
+}
+
+impl Default for Traffic {
+    fn default() -> Self {
+        let (requests, received_bytes, sent_bytes) = Default::default();
+        Self {
+            in_progress: AtomicUsize::new(0),
+            arriving_bytes: AtomicUsize::new(0),
+            starts: Semaphore::new(STARTS_PER_PASS),
+            is_corked: AtomicBool::new(false),
+            is_registered: AtomicBool::new(false),
+            sender: parking_lot::Mutex::default(),
+            requests,
+            received_bytes,
+            sent_bytes,
+        }
+    }
+}
+
+impl Traffic {
+    pub(crate) fn count_requests(&self, count: u64) {
+        self.requests.fetch_add(count, Ordering::Relaxed);
+    }
+
+    pub(crate) fn count_received(&self, bytes: usize) {
+        self.received_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    pub(crate) fn count_sent(&self, bytes: usize) {
+        self.sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    /// Requests, bytes received and bytes sent.
+    pub(crate) fn read(&self) -> [u64; 3] {
+        [&self.requests, &self.received_bytes, &self.sent_bytes].map(|counter| counter.load(Ordering::Relaxed))
+    }
+}
