@@ -1,4 +1,4 @@
-//! One change of one key, as it is shown: a line for people, an object for programs.
+//! One change of one key, as it is shown: a line of text, or a JSON object.
 
 use d_engine_cli_common::encoding::Encoding;
 use d_engine_client::{Bytes, KeyValue, Revision, WatchEvent};

@@ -50,7 +50,7 @@ pub(crate) async fn run(args: &ClientArgs) -> Result<(), Failure> {
     let different = different.join(", ");
     if different.is_empty() {
         // The hashes are of the members' memory.
-        let nodes = status::survey(args).await?;
+        let nodes = status::member_statuses(args).await?;
         let corrupt: Vec<_> = nodes.iter().filter_map(Node::corruption).collect();
         if corrupt.is_empty() { Ok(()) } else { Err(Failure::Unhealthy(corrupt.join(". "))) }
     } else if members.iter().any(|member| member.finding == CheckFinding::Same) {

@@ -44,9 +44,9 @@ pub(crate) enum Failure {
     /// A request was rejected, and the command knows the cause and the remedy better than the client.
     #[error("{cause}. Outcome: not applied. {remedy}")]
     Rejected {
-        /// What is wrong, and with which object.
+        /// The problem, and the object that has it.
         cause: String,
-        /// What to do about it.
+        /// The remedy.
         remedy: String,
         /// The client's kind of error, which decides the exit code.
         kind: ErrorKind,
@@ -66,13 +66,13 @@ pub(crate) enum Failure {
     /// An argument is not valid in the chosen encoding.
     #[error("{0}; see --encoding")]
     Encoding(#[from] DecodeError),
-    /// What was asked for is not there. With what it is, such as "key a".
+    /// The requested object does not exist. With its description, such as "key a".
     #[error("{0} does not exist")]
     NotFound(String),
     /// The condition of a write did not hold. For a cas or txn, what was found is on standard output.
     #[error("{0}")]
     ConditionFailed(String),
-    /// The cluster as a whole does not serve. Its table is on standard output.
+    /// The cluster as a whole is not healthy. Its table is on standard output.
     #[error("{0}")]
     Unhealthy(String),
     /// No endpoint is ready to supply a backup. With the problem of each.
@@ -84,21 +84,21 @@ pub(crate) enum Failure {
     /// Standard output cannot be written.
     #[error("cannot write to standard output: {0}")]
     Output(std::io::Error),
-    /// The same for a command that writes: the write may be applied.
+    /// Standard output cannot be written by a command that writes: the write may be applied.
     #[error("cannot write to standard output: {0}. Outcome: may be applied. Check the state before you retry")]
     OutputAfterWrite(std::io::Error),
     /// Another operation of the operating system failed.
     #[error("{what}: {source}")]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         what: String,
-        /// What the operating system says.
+        /// The error of the operating system.
         source: std::io::Error,
     },
     /// A backup is invalid, or cannot be restored.
     #[error("{0}")]
     Backup(#[from] BackupError),
-    /// The etcd to import from refuses to be read, or does not answer.
+    /// The etcd to import from rejects a read, or does not respond.
     #[error("{0}")]
     Etcd(#[from] EtcdError),
     /// A key from etcd cannot be written.
@@ -106,7 +106,7 @@ pub(crate) enum Failure {
     Copy {
         /// As text.
         key: String,
-        /// Why.
+        /// The error of the write.
         source: Error,
     },
     /// The server could not start, or stopped because of a fault.
@@ -118,9 +118,9 @@ pub(crate) enum Failure {
     /// The command to run cannot be run.
     #[error("cannot run {program}: {source}")]
     Command {
-        /// The program.
+        /// The name of the executable.
         program: String,
-        /// What the operating system says.
+        /// The error of the operating system.
         source: std::io::Error,
     },
     /// A signal ended the command before it was done.
@@ -221,7 +221,7 @@ impl Failure {
             let lines = self.to_string().split('\n').map(visible).collect::<Vec<_>>().join("\n");
             let message = format!("d-engine: {lines}{hint}");
             match self {
-                // A supervisor waits for the end of a server, whoever reads its log.
+                // A supervisor waits for the server to exit, so the exit must not wait for the reader of the log.
                 Self::Server(_) | Self::Removed(_) => last_message(&message),
                 _ => output::message(&message),
             }

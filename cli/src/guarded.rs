@@ -1,7 +1,7 @@
 //! Runs a command only while a lock or a leadership is held.
 //!
-//! The command ends, with everything that it has started, when the lock is lost, when this program is asked to end, and
-//! when this program is killed or paused beyond the lock's deadline: see [`supervisor`], which runs it.
+//! The command ends, with everything that it has started, when the lock is lost, when this process is asked to end, and
+//! when this process is killed or paused beyond the lock's deadline: see [`supervisor`], which runs it.
 
 use std::ffi::OsString;
 use std::io::IsTerminal;
@@ -32,8 +32,8 @@ Exit codes:
   126, 127  COMMAND could not be run, or was not found
 Other failures have the exit codes that `d-engine --help` lists.";
 
-/// What is left of the [`release_timeout`] after a signal.
-pub(crate) const LAST_TRY: Duration = Duration::from_secs(1);
+/// The remaining part of the [`release_timeout`] after a signal.
+pub(crate) const FINAL_WAIT: Duration = Duration::from_secs(1);
 
 /// How long to wait for the cluster after the command has ended, unless --timeout is given. A cluster that comes back gives
 /// a lease its whole TTL again, and only a release spares the next holder that wait.
@@ -57,7 +57,7 @@ pub(crate) struct WorkArgs {
 pub(crate) enum End {
     /// By itself, with this exit code.
     Finished(u8),
-    /// After this program was asked to end.
+    /// After this process was asked to end.
     Interrupted(u8),
     /// It was ended because the lock or the leadership was lost.
     Lost,
@@ -77,10 +77,10 @@ impl WorkArgs {
         // Before there is a child, so that none of its changes is missed.
         let mut changes = signal(SignalKind::child()).map_err(Failure::io("cannot listen for signals"))?;
         adopt_orphans()?;
-        // A command that may read from the terminal must be in the process group of the shell's job, as this program
+        // A command that may read from the terminal must be in the process group of the shell's job, as this process
         // is.
         let shares_group = std::io::stdin().is_terminal();
-        // Ctrl-Z stops only that group: a command in another one would go on while the time to live runs out.
+        // Ctrl-Z stops only that group: a command in another one would go on while the TTL runs out.
         let pause = SignalKind::from_raw(Signal::TSTP.as_raw());
         let pauses = (!shares_group).then(|| signal(pause)).transpose();
         let mut pauses = pauses.map_err(Failure::io("cannot listen for signals"))?;
@@ -123,7 +123,7 @@ impl WorkArgs {
             // The supervisor was killed, which has made the command a child of this process.
             kill_descendants().await?;
         }
-        // It may have been lost while this program was stopped, when its timers did not run.
+        // The lock may have been lost while this process was stopped, when its timers did not run.
         is_lost |= deadline.has_passed() || remaining().is_zero();
         // systemd signals all processes of a service at once, so the command may have been the first to react.
         is_interrupted |= signals.next().now_or_never().is_some();

@@ -12,7 +12,7 @@ use crate::failure::Failure;
 use crate::output::{self, HeaderJson};
 use crate::table;
 
-/// Time limit of the whole command, unless --timeout is given.
+/// The timeout of the whole command, unless --timeout is given.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Shows the changes of the key, from the oldest revision that is left to its current version.

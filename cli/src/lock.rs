@@ -169,7 +169,7 @@ pub(crate) async fn elect(elect: ElectArgs, args: &ClientArgs) -> Result<ExitCod
     holding.keep(&elect.work, args, &mut signals).await
 }
 
-/// What is left of --wait. It is never zero, which would mean another attempt with the request timeout.
+/// The remaining time of --wait. It is never zero, which would mean another attempt with the request timeout.
 fn rest(wait: Duration, began: Instant) -> Duration {
     wait.saturating_sub(began.elapsed()).max(Duration::from_millis(1))
 }
@@ -299,7 +299,7 @@ impl<H: Held> Holding<'_, H> {
         };
         let released = tokio::select! {
             released = self.held.release(release_timeout) => released,
-            _ = signals.next() => self.held.release(guarded::LAST_TRY).await,
+            _ = signals.next() => self.held.release(guarded::FINAL_WAIT).await,
         };
         let Some(code) = code else { return Err(self.lost()) };
         if let Err(error) = released {

@@ -1,4 +1,4 @@
-//! The program's own log: on standard error, for a server also in files, filtered by environment variables.
+//! The binary's own log: on standard error, for a server also in files, filtered by environment variables.
 
 use std::error::Error;
 use std::fmt::Display;
@@ -142,7 +142,7 @@ fn today() -> u64 {
     unix_time().as_secs() / (24 * 60 * 60)
 }
 
-/// Deletes the oldest log files, so that there is room for one more.
+/// Deletes the oldest log files, so that one more stays within the limit.
 fn prune(directory: &Path) -> io::Result<()> {
     let mut names = Vec::new();
     for entry in std::fs::read_dir(directory)? {

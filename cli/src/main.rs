@@ -68,7 +68,7 @@ fn main() -> ExitCode {
     if let Some(etcd) = etcd::EtcdArgs::of_process() {
         exit_server(etcd::run(etcd, OutputFormat::Table), |failure| failure.report_with(""));
     }
-    let Cli { client, command } = Cli::try_parse().unwrap_or_else(|error| refuse(&error));
+    let Cli { client, command } = Cli::try_parse().unwrap_or_else(|error| exit_with_usage_error(&error));
     match run(command, &client) {
         Ok(code) => code,
         Err(failure) => failure.report(&client),
@@ -91,7 +91,7 @@ fn exit_server(result: Result<(), Failure>, report: impl FnOnce(&Failure) -> Exi
 }
 
 /// Reports the error and exits as clap does, but shows invisible characters and hides secrets.
-fn refuse(error: &clap::Error) -> ! {
+fn exit_with_usage_error(error: &clap::Error) -> ! {
     if error.kind() == ErrorKind::InvalidUtf8 {
         output::message(
             "d-engine: an argument is not valid UTF-8. In a key or a value, write such bytes as \\xNN, or read the value \
@@ -158,13 +158,13 @@ fn block_on<T>(command: impl Future<Output = Result<T, Failure>>) -> Result<T, F
     result
 }
 
-/// Waits a moment for background tasks to end, such as leaving a queue: the runtime would cut them off.
+/// Waits a moment for background tasks to end, such as leaving a queue: the runtime would abort them.
 async fn wait_for_tasks() {
-    const PATIENCE: Duration = Duration::from_secs(2);
-    const PACE: Duration = Duration::from_millis(2);
+    const TIMEOUT: Duration = Duration::from_secs(2);
+    const POLL_INTERVAL: Duration = Duration::from_millis(2);
     let tasks = tokio::runtime::Handle::current().metrics();
-    let until = tokio::time::Instant::now() + PATIENCE;
+    let until = tokio::time::Instant::now() + TIMEOUT;
     while tasks.num_alive_tasks() > 0 && tokio::time::Instant::now() < until {
-        tokio::time::sleep(PACE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -1,4 +1,4 @@
-//! `d-engine member`: who belongs to the cluster, and who leads it.
+//! `d-engine member`: lists and changes the members, and transfers leadership.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -174,7 +174,7 @@ async fn print_change(
     done: &str,
     args: &ClientArgs,
 ) -> Result<(), Failure> {
-    // The change is made, even if nobody knows the leader now.
+    // The change is made, even if the leader is unknown now.
     let leader = client.members().await.ok().and_then(|members| members.leader);
     let begun = match args.output {
         OutputFormat::Json => Ok(()),
@@ -223,12 +223,12 @@ async fn replace(client: &Client, id: NodeId, address: Option<&str>, args: &Clie
         if error.outcome() == Outcome::NotApplied {
             return Err(error.into());
         }
-        tell(&format!("the outcome of removing member {id} is unknown, retrying: {}", error.message()));
+        report_progress(&format!("the outcome of removing member {id} is unknown, retrying: {}", error.message()));
     }
     let stays_learner = member.role == MemberRole::Learner && !member.promotable;
     let (option, done) = if stays_learner { (" --learner", "replaced by a learner") } else { ("", "replaced") };
     // Said beforehand, in case this is interrupted or fails.
-    tell(&format!(
+    report_progress(&format!(
         "member {id} is removed; waiting for an empty node at {address}. To add it later instead: \
          d-engine member add {address}{option}"
     ));
@@ -244,7 +244,7 @@ async fn add_once_it_runs(client: &Client, address: &str, stays_learner: bool) -
         match request.await {
             Err(error) if error.is_retryable() || error.outcome() == Outcome::Unknown => {
                 if !has_told {
-                    tell(&format!("still waiting: {}", error.message()));
+                    report_progress(&format!("still waiting: {}", error.message()));
                     has_told = true;
                 }
             }
@@ -255,7 +255,7 @@ async fn add_once_it_runs(client: &Client, address: &str, stays_learner: bool) -
 }
 
 /// Addresses and errors come from others: escapes what a terminal would interpret.
-fn tell(progress: &str) {
+fn report_progress(progress: &str) {
     output::message(&text::visible(progress));
 }
 

@@ -190,7 +190,7 @@ async fn execute(
             }
             Err(error) => error.to_string(),
         },
-        () = signals.next().then(|_| tokio::time::sleep(guarded::LAST_TRY)) => "a signal ended the wait".to_owned(),
+        () = signals.next().then(|_| tokio::time::sleep(guarded::FINAL_WAIT)) => "a signal ended the wait".to_owned(),
     };
     output::message(&format!("d-engine: the result of {name} may not have been recorded: {problem}"));
     Ok(code.into())

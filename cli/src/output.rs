@@ -1,4 +1,4 @@
-//! Standard output: lines for people, JSON for programs. Messages go to standard error.
+//! Standard output: human-readable lines, or JSON. Messages go to standard error.
 
 use std::io::Write;
 
@@ -9,7 +9,8 @@ use serde::Serialize;
 
 use crate::failure::Failure;
 
-/// Prints a line for people. Parts of it may come from other clients, so what a terminal would interpret is escaped.
+/// Prints a human-readable line. Parts of it may come from other clients, so what a terminal would interpret is
+/// escaped.
 pub(crate) fn line(text: &str) -> Result<(), Failure> {
     bytes(format!("{}\n", visible(text)).as_bytes())
 }

@@ -24,7 +24,7 @@ use crate::args::{OutputFormat, trimmed};
 use crate::failure::Failure;
 use crate::otlp::OtlpExport;
 use crate::signals::{Hangup, STOP_REQUEST_WINDOW};
-use crate::umask::keep_others_out;
+use crate::umask::deny_other_users;
 use crate::{logging, settings, systemd};
 
 /// openraft logs every step, every failed attempt to reach a peer, and an error for each message that arrives during a
@@ -201,7 +201,7 @@ pub(crate) fn run(args: &ServerArgs, format: OutputFormat) -> Result<(), Failure
 
 /// Runs a server with a validated configuration until it is told to stop.
 pub(crate) fn serve(config: &RaftNodeConfig, startup: &Startup, format: OutputFormat) -> Result<(), Failure> {
-    keep_others_out();
+    deny_other_users();
     raise_open_files_limit();
     // Measured: with as many workers as cores, workers and storage threads get in each other's way.
     let workers = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2));
@@ -225,12 +225,12 @@ pub(crate) fn serve(config: &RaftNodeConfig, startup: &Startup, format: OutputFo
     let ended = runtime.block_on(async {
         // Before anything slow: from here on a signal means a graceful stop.
         let no_signals = || Failure::io("cannot listen for signals");
-        let mut told_to_stop = pin!(stop_signal().map_err(no_signals())?);
+        let mut stop_requested = pin!(stop_signal().map_err(no_signals())?);
         let reloads = Hangup::listen().map_err(no_signals())?;
         let node = tokio::select! {
             node = Node::start(config.clone()) => node,
-            // Starting may take minutes more, and a node that has not started has nothing to hand over.
-            () = &mut told_to_stop => return Ok(()),
+            // Starting may take minutes more, and a node that has not started has no leadership to transfer.
+            () = &mut stop_requested => return Ok(()),
         };
         let node = node.map_err(|error| {
 if matches!(error, NodeError::Consensus(StartError::Refused(MembershipRefused::Removed { .. }))) {
@@ -250,8 +250,8 @@ return Failure::Removed(error.to_string());
                 tokio::spawn(log_when_ready(engine.clone()));
             }
         }
-        tokio::spawn(reload_when_asked(reloads, node.all_tls().cloned().collect(), node.engine().cloned()));
-        let ended = run_bounded(node, told_to_stop).await.ok_or_else(|| {
+        tokio::spawn(reload_on_sighup(reloads, node.all_tls().cloned().collect(), node.engine().cloned()));
+        let ended = run_bounded(node, stop_requested).await.ok_or_else(|| {
             Failure::Server(format!(
                 "the node did not stop within {CLOSING_TIMEOUT:?}: check its disk; the next start replays the log"
             ))
@@ -292,7 +292,7 @@ return Failure::Removed(error.to_string());
 }
 
 /// As [`Node::run_until`], but does not wait for a hung disk. `None` if the node was told to stop and did not in time.
-async fn run_bounded(node: Node, told_to_stop: impl Future<Output = ()>) -> Option<Result<(), NodeError>> {
+async fn run_bounded(node: Node, stop_requested: impl Future<Output = ()>) -> Option<Result<(), NodeError>> {
     let failure = node.engine().map(|engine| engine.consensus().failure());
     let abandoned = async {
         let failure =
@@ -302,7 +302,7 @@ async fn run_bounded(node: Node, told_to_stop: impl Future<Output = ()>) -> Opti
     };
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let overdue = async {
-        told_to_stop.await;
+        stop_requested.await;
         drop(stop);
         tokio::time::sleep(CLOSING_TIMEOUT).await;
     };
@@ -351,7 +351,7 @@ fn stop_signal() -> std::io::Result<impl Future<Output = ()>> {
             _ = interrupt.recv() => {}
             () = hangup.ends() => {}
         }
-        // The node may have ended by itself; then nobody listens.
+        // The node may have ended by itself, and dropped the receiver.
         let _ = stop.send(());
         tokio::time::sleep(STOP_REQUEST_WINDOW).await;
         // New streams see only signals that arrive from now on.
@@ -371,7 +371,7 @@ fn stop_signal() -> std::io::Result<impl Future<Output = ()>> {
 }
 
 /// Reloads the certificates, the access file and the JWT keys at every SIGHUP that asks for it.
-async fn reload_when_asked(mut hangup: Hangup, tls: Vec<Arc<Tls>>, engine: Option<Engine>) {
+async fn reload_on_sighup(mut hangup: Hangup, tls: Vec<Arc<Tls>>, engine: Option<Engine>) {
     loop {
         hangup.reloads().await;
         let has_jwt_keys = engine.as_ref().is_some_and(Engine::reload_jwt_keys);

@@ -1,6 +1,6 @@
-//! Signals that ask the program to end, for commands that have something to tidy up.
+//! Termination signals, for commands that have something to clean up.
 //!
-//! A signal that was ignored when the program started, as `nohup` arranges, stays ignored.
+//! A signal that was ignored when the process started, as `nohup` arranges, stays ignored.
 
 use std::task::Poll;
 
@@ -15,7 +15,7 @@ pub(crate) const KEYBOARD_SIGNALS: [u8; 2] = [2, 3];
 /// The number of SIGTERM.
 pub(crate) const TERMINATE: u8 = 15;
 
-/// The signals that ask for an end, with the numbers that exit codes are made of.
+/// The termination signals, with the numbers that exit codes are made of.
 const KINDS: [(SignalKind, u8); 4] = [
     (SignalKind::hangup(), 1),
     (SignalKind::interrupt(), KEYBOARD_SIGNALS[0]),
@@ -23,7 +23,7 @@ const KINDS: [(SignalKind, u8); 4] = [
     (SignalKind::terminate(), TERMINATE),
 ];
 
-/// Receives the signals that ask for an end. From then on they no longer end the program by themselves.
+/// Receives the termination signals. From then on they no longer end the process by themselves.
 #[derive(Debug)]
 pub(crate) struct EndSignals(Vec<(Signal, u8)>);
 
@@ -48,7 +48,7 @@ impl EndSignals {
         .await
     }
 
-    /// Does this unless a signal asks the program to end before it is done.
+    /// Runs `work`, unless a termination signal arrives before it is done.
     pub(crate) async fn unless_ended<T, E: Into<Failure>>(
         &mut self,
         work: impl Future<Output = Result<T, E>>,
@@ -60,19 +60,19 @@ impl EndSignals {
     }
 }
 
-/// What SIGHUP means to a server.
+/// The meaning of SIGHUP for a server.
 #[derive(Debug)]
 pub(crate) enum Hangup {
     /// Nothing: it is ignored, as `nohup` arranges.
     Nothing,
     /// The terminal that the server was started from is closed.
     End(Signal),
-    /// There is no such terminal: somebody asks the server to read its files again.
+    /// There is no such terminal: an operator requests that the server reload its files.
     Reload(Signal),
 }
 
 impl Hangup {
-    /// Starts to listen. From then on SIGHUP no longer ends the program by itself. Must be called within a runtime.
+    /// Starts to listen. From then on SIGHUP no longer ends the process by itself. Must be called within a runtime.
     pub(crate) fn listen() -> std::io::Result<Self> {
         if is_ignored(SignalKind::hangup()) {
             return Ok(Self::Nothing);

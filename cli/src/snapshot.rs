@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum, value_parser};
-use d_engine_cli_common::members::{Node, ask_one};
+use d_engine_cli_common::members::{Node, query_node};
 use d_engine_cli_common::units::{self, format_age, format_size};
 use d_engine_client::{Client, NodeRole, Snapshot};
 use d_engine_common::text::{self, parse_duration};
@@ -40,7 +40,7 @@ use crate::output::{self, quoted};
 use crate::signals::EndSignals;
 use crate::status;
 use crate::table;
-use crate::umask::keep_others_out;
+use crate::umask::deny_other_users;
 use etcd::{EtcdArgs, Input, ReadArgs, Source};
 use members::{MemberArgs, Members};
 
@@ -48,7 +48,7 @@ use members::{MemberArgs, Members};
 const STANDARD: &str = "-";
 
 /// How often a save looks again for an endpoint that is ready.
-const READY_PACE: Duration = Duration::from_millis(200);
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long it does so: an election takes a second or two.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -155,7 +155,7 @@ enum Engine {
 }
 
 pub(crate) fn run(command: SnapshotCommand, args: &ClientArgs) -> Result<(), Failure> {
-    keep_others_out();
+    deny_other_users();
     match command {
         SnapshotCommand::Save { target, keep: None, format, .. } if is_standard(&target) => {
             block_on(save_to_output(format, args))
@@ -251,13 +251,13 @@ struct Saved {
 }
 
 impl Saved {
-    fn line(&self, place: &dyn Display) -> String {
+    fn line(&self, destination: &dyn Display) -> String {
         let Self { manifest, bytes, custom } = self;
         let content = match custom {
             Some(name) => format!("the state machine {name:?} at log entry {}", manifest.index),
             None => format!("revision {} with {}", manifest.revision, units::keys(manifest.keys)),
         };
-        format!("saved {content} ({}) to {place}, verified", format_size(*bytes))
+        format!("saved {content} ({}) to {destination}, verified", format_size(*bytes))
     }
 
     fn json(&self, file: &Path) -> serde_json::Value {
@@ -316,7 +316,7 @@ async fn stream(
     let (check, bar) = (Arc::new(check), progress(snapshot.total_bytes()));
     while let Some(piece) = snapshot.next().await? {
         let (check, bytes) = (Arc::clone(&check), piece.len() as u64);
-        // On another thread, because a signal must end this program while the reader takes its time.
+        // On another thread, because a signal must end this process while the reader takes its time.
         let sent = spawn_blocking(move || {
             copy(&piece)?;
             Ok::<_, Failure>((&*check).write_all(&piece).is_ok())
@@ -341,10 +341,10 @@ fn name_at(time: Duration) -> String {
     (Timestamp::UNIX_EPOCH + time).strftime("%Y-%m-%dT%H%M%SZ.snapshot").to_string()
 }
 
-/// Deletes the backups of this cluster that [`name_at`] named too long before `begun`, and what a `save` of that time has
-/// left because it was killed. Enough of them stay if there were none for a while, or if a clock was wrong: the newest
-/// ones may already lack what somebody has deleted by mistake. Backups of another cluster stay: if this one has taken its
-/// place, nothing else is left of it.
+/// Deletes the backups of this cluster that [`name_at`] named too long before `begun`, and the partial files that a
+/// killed `save` of that time has left. A minimum number of backups stays, in case there were none for a while or a
+/// clock was wrong: the newest backups may already lack keys that a user has deleted by mistake. Backups of another
+/// cluster stay: if this cluster has replaced it, nothing else is left of it.
 fn delete_older(directory: &Path, begun: Duration, keep: Keep, cluster_id: u64) -> Result<(), Failure> {
     let failed = || Failure::io(format!("cannot list {}", directory.display()));
     let form = |name: &str| name.replace(|character: char| character.is_ascii_digit(), "0");
@@ -398,7 +398,7 @@ async fn receive(file: &Path, format: Format, args: &ClientArgs) -> Result<Saved
         }
         bar.finish_and_clear();
         let path = partial.path().to_owned();
-        // On another thread: it may take long, and a signal must end this program meanwhile.
+        // On another thread: it may take long, and a signal must end this process meanwhile.
         joined(spawn_blocking(move || Archive::open(&path).and_then(verify))).await?.map_err(backup_failure)?
     };
     partial.as_file().sync_all().map_err(failed())?;
@@ -414,7 +414,7 @@ async fn begin(client: &Client, args: &ClientArgs) -> Result<Snapshot, Failure> 
     loop {
         let (mut problems, mut failure, mut is_unready) = (Vec::new(), None, false);
         for endpoint in args.endpoints() {
-            let node = ask_one(client, None, endpoint.to_owned()).await;
+            let node = query_node(client, None, endpoint.to_owned()).await;
             // One that does not tell its state says more when it is asked for the backup.
             if let Ok(status) = &node.status
                 && !status.ready
@@ -447,7 +447,7 @@ async fn begin(client: &Client, args: &ClientArgs) -> Result<Snapshot, Failure> 
         match failure {
             Some(error) if !is_unready => return Err(error.into()),
             _ if Instant::now() >= until => return Err(Failure::NotReady(problems.join("; "))),
-            _ => tokio::time::sleep(READY_PACE).await,
+            _ => tokio::time::sleep(READY_POLL_INTERVAL).await,
         }
     }
 }
@@ -464,7 +464,7 @@ async fn begin_at_intact_member(
     args: &ClientArgs,
     is_suitable: fn(&Node) -> bool,
 ) -> Result<Option<Snapshot>, Failure> {
-    for node in status::survey(args).await? {
+    for node in status::member_statuses(args).await? {
         if node.corruption().is_none()
             && is_suitable(&node)
             && node.status.is_ok_and(|status| status.ready)

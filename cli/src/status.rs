@@ -80,7 +80,7 @@ pub(crate) async fn run(status: StatusArgs, args: &ClientArgs) -> Result<(), Fai
     if status.check {
         return check::run(&client, args).await;
     }
-    let rows = ask_everybody(&client, args).await;
+    let rows = query_cluster(&client, args).await;
     match args.output {
         OutputFormat::Json => output::json(&rows.iter().map(NodeJson::from).collect::<Vec<_>>())?,
         OutputFormat::Table => {
@@ -107,20 +107,20 @@ pub(crate) async fn run(status: StatusArgs, args: &ClientArgs) -> Result<(), Fai
 
 /// Whether this node answers and belongs to the cluster. One that has lost its data belongs to none, or to a new one.
 pub(crate) async fn has_data(client: &Client, id: NodeId, cluster_id: u64, args: &ClientArgs) -> bool {
-    let rows = ask_everybody(client, args).await;
+    let rows = query_cluster(client, args).await;
     let mut headers = rows.iter().flat_map(|row| &row.status).map(|status| &status.header);
     headers.any(|header| header.node_id == id && header.cluster_id == cluster_id)
 }
 
 /// The status of each member that responds soon.
-pub(crate) async fn survey(args: &ClientArgs) -> Result<Vec<Node>, Failure> {
+pub(crate) async fn member_statuses(args: &ClientArgs) -> Result<Vec<Node>, Failure> {
     let (client, endpoints) = (args.builder()?.call_timeout(TIMEOUT).build()?, args.endpoints());
     let members = members::list(&client, &endpoints).await;
-    Ok(members::ask_members(&client, &endpoints, args.only_endpoints, &members).await)
+    Ok(members::query_members(&client, &endpoints, args.only_endpoints, &members).await)
 }
 
-async fn ask_everybody(client: &Client, args: &ClientArgs) -> Vec<Node> {
-    members::ask_everybody(client, &args.endpoints(), args.only_endpoints).await
+async fn query_cluster(client: &Client, args: &ClientArgs) -> Vec<Node> {
+    members::query_cluster(client, &args.endpoints(), args.only_endpoints).await
 }
 
 fn failure(row: &Node) -> Option<NoStatus> {

@@ -167,11 +167,11 @@ pub(crate) async fn run(txn: TxnArgs, args: &ClientArgs) -> Result<(), Failure> 
 
 /// Parses a description.
 fn parse(text: &str) -> Result<Txn, String> {
-    // serde also accepts an array with the fields in order, which nobody means.
+    // serde also accepts an array with the fields in order, which no user intends.
     if let Some(line) = text.lines().map(trim).find(|line| !line.is_empty()).filter(|line| !line.starts_with('{')) {
         return Err(format!("the transaction is not a JSON object: it begins with `{}`", truncate_str(line, 40, "…")));
     }
-    let text: TxnText = serde_json::from_str(text).map_err(|error| match misread(text, &error) {
+    let text: TxnText = serde_json::from_str(text).map_err(|error| match look_alike_at_error(text, &error) {
         Some((character, name)) => format!("{error}: `{}` is {name}", visible(&character.to_string())),
         None => error.to_string(),
     })?;
@@ -179,7 +179,7 @@ fn parse(text: &str) -> Result<Txn, String> {
 }
 
 /// The character at which parsing failed, with its name, if it looks like another one.
-fn misread(text: &str, error: &serde_json::Error) -> Option<(char, &'static str)> {
+fn look_alike_at_error(text: &str, error: &serde_json::Error) -> Option<(char, &'static str)> {
     let line = text.split('\n').nth(error.line().checked_sub(1)?)?;
     let (_, character) = line.char_indices().take_while(|(at, _)| *at < error.column()).last()?;
     Some((character, look_alike(character)?.0))
@@ -278,7 +278,7 @@ impl OpText {
     }
 }
 
-/// What a range of keys is used for.
+/// The operation for which a range of keys is used.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose {
     Read,

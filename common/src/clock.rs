@@ -1,16 +1,18 @@
-//! The clock by which server and client judge leases: monotonic, and counting time the machine was suspended.
+//! The clock by which server and client measure leases: monotonic, and including the time for which the machine was
+//! suspended.
 //!
-//! A lease measured by a clock that stands still during suspend outlives its promise, and a process that was stopped,
-//! or a laptop that slept, must see its lease as lost the moment it resumes. Timers use a clock that does not promise
-//! this, so they only wake tasks, which then read this clock. Wall clocks play no part in any decision.
+//! A lease measured by a clock that stops during a suspend would outlive its TTL. A process that was stopped, or a
+//! laptop that slept, must see its lease as lost the moment it resumes. Timers use a clock without this guarantee, so
+//! they only wake tasks, which then read this clock. Wall clocks play no part in any decision.
 //!
-//! One pause escapes it: a host that stops a virtual machine stops `kvm-clock`, and with it every clock of the guest.
-//! QEMU saves the clock then, and restores it when the machine goes on (`hw/i386/kvm/clock.c`). Nothing in the guest
-//! can notice this, so whatever has to be right even then asks a majority.
+//! One kind of pause is invisible to this clock: a host that stops a virtual machine stops `kvm-clock`, and with it
+//! every clock of the guest. QEMU saves the clock then, and restores it when the machine resumes
+//! (`hw/i386/kvm/clock.c`). Nothing in the guest can notice this, so an operation that must be correct even then
+//! consults a quorum.
 
 use std::time::Duration;
 
-/// A moment, as elapsed time since boot; on Windows, since the first one.
+/// A moment, as elapsed time since boot; on Windows, since the first call of `now`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Moment(Duration);
 

@@ -24,12 +24,12 @@ tokio::task_local! {
 }
 
 thread_local! {
-    /// Whether `WORK` is set. Every local read asks that, and this is cheaper to read.
+    /// Whether `WORK` is set. Every local read checks that, and this flag is cheaper to read.
     static IS_IN_SCOPE: Cell<bool> = const { Cell::new(false) };
 }
 
 struct Work {
-    /// Its own condition, and those of the work around it.
+    /// The condition of this work, and those of the enclosing work.
     conditions: Vec<Arc<dyn Fn() -> bool + Send + Sync>>,
     interruptions: Cell<u32>,
 }

@@ -1,7 +1,7 @@
-//! What d-engine's server, client and binaries share and is not protocol: parsing [`text`] that people wrote, redacting
-//! [`secret`]s, the environment [`variables`] of clients, the [`clock`] for leases, connections and DNS ([`net`]),
-//! certificates (`tls`), non-blocking log output (`program_log`), stopping [`exclusive`] work, the size of a [`quorum`],
-//! and the guards and marks of the [`simulation`].
+//! Utilities that d-engine's server, client and binaries share, apart from the protocol: parsing user-written [`text`],
+//! redacting [`secret`]s, the environment [`variables`] of clients, the [`clock`] for leases, connections and DNS
+//! ([`net`]), certificates (`tls`), non-blocking log output (`program_log`), stopping [`exclusive`] work, the size of a
+//! [`quorum`], and the guards and marks of the [`simulation`].
 //!
 //! This crate is internal: applications do not depend on it directly. It depends on no other crate of the workspace.
 

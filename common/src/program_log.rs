@@ -1,9 +1,9 @@
-//! The log of a program that must not wait for whoever reads it. A log driver without its backend, a stopped terminal
-//! or a hung disk would otherwise hold up every thread that logs something, and with it answers, leases and the
-//! program's end.
+//! Non-blocking log output, for a binary that must not wait for the reader of its log. A log driver without its
+//! backend, a stopped terminal or a hung disk would otherwise block every thread that logs, and with it responses,
+//! lease renewals and the exit of the process.
 //!
-//! A thread writes the lines. What it cannot write in time is lost, and counted: the log says how many lines are
-//! missing as soon as somebody reads it again.
+//! A thread writes the lines. Lines that it cannot write in time are dropped and counted: the log reports how many are
+//! missing as soon as the reader resumes.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, Write};
@@ -19,7 +19,7 @@ pub use tracing_appender::non_blocking::NonBlocking;
 /// Lines that wait to be written; further ones are lost.
 const LINES_WAITING_MAX: usize = 8192;
 
-/// How long a program that ends waits for its last lines to be written.
+/// How long an exiting process waits for its last lines to be written.
 const LAST_LINES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Writes the lines that still wait when it is dropped, for `LAST_LINES_TIMEOUT` at most.
@@ -27,13 +27,13 @@ const LAST_LINES_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub struct LastLines(Option<WorkerGuard>);
 
-/// Starts a thread that writes lines to `out`. `place` says where that is, such as `on standard error`.
+/// Starts a thread that writes lines to `out`. `destination` names that output, such as `on standard error`.
 ///
 /// # Panics
 /// When the system refuses to start a thread.
-pub fn writer(out: impl Write + Send + 'static, place: &'static str) -> (NonBlocking, LastLines) {
+pub fn writer(out: impl Write + Send + 'static, destination: &'static str) -> (NonBlocking, LastLines) {
     let lost = Arc::new(OnceLock::new());
-    let out = Counted { out, place, lost: Arc::clone(&lost), unwritten: 0, reported: 0 };
+    let out = Counted { out, destination, lost: Arc::clone(&lost), unwritten: 0, reported: 0 };
     let (lines, guard) = NonBlockingBuilder::default()
         .lossy(true)
         .buffered_lines_limit(LINES_WAITING_MAX)
@@ -43,7 +43,7 @@ pub fn writer(out: impl Write + Send + 'static, place: &'static str) -> (NonBloc
     (lines, LastLines(Some(guard)))
 }
 
-/// Has panics reported as lines: by default, a thread that panics waits for the reader of standard error.
+/// Sends panic messages to the log: by default, a thread that panics waits for the reader of standard error.
 pub fn report_panics(lines: &NonBlocking) {
     let lines = lines.clone();
     std::panic::set_hook(Box::new(move |panic| {
@@ -56,8 +56,8 @@ pub fn report_panics(lines: &NonBlocking) {
     }));
 }
 
-/// Writes the last line of a program, such as the reason of its end, to standard error. Gives up if nobody takes it for
-/// `LAST_LINES_TIMEOUT`.
+/// Writes the last line of a process, such as the reason for its exit, to standard error. Gives up if the write blocks
+/// for `LAST_LINES_TIMEOUT`.
 pub fn last_message(text: &str) {
     let line = Arc::new(format!("{text}\n"));
     let written = Arc::clone(&line);
@@ -75,7 +75,8 @@ impl Drop for LastLines {
     }
 }
 
-/// Does `work` on a thread of its own, and waits for that no longer than `timeout`. Fails if there can be no thread.
+/// Does `work` on a thread of its own, and waits for that no longer than `timeout`. Fails if the thread cannot be
+/// started.
 fn within(timeout: Duration, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let (done, ended) = sync_channel::<()>(1);
     thread::Builder::new().name("d-engine-last".into()).spawn(move || {
@@ -89,10 +90,10 @@ fn within(timeout: Duration, work: impl FnOnce() + Send + 'static) -> io::Result
 /// Reports how many lines were lost, once those that waited are written.
 struct Counted<W> {
     out: W,
-    place: &'static str,
-    /// Lines for which there was no room.
+    destination: &'static str,
+    /// Lines that were dropped because the buffer was full.
     lost: Arc<OnceLock<ErrorCounter>>,
-    /// Lines that `out` has refused.
+    /// Lines that could not be written to `out`.
     unwritten: usize,
     reported: usize,
 }
@@ -111,7 +112,10 @@ impl<W: Write> Write for Counted<W> {
         let lost = self.lost.get().map_or(0, ErrorCounter::dropped_lines) + self.unwritten;
         if lost > self.reported {
             let lines = lost - std::mem::replace(&mut self.reported, lost);
-            tracing::warn!("{lines} lines of this log are missing {}: they could not be written in time", self.place);
+            tracing::warn!(
+                "{lines} lines of this log are missing {}: they could not be written in time",
+                self.destination
+            );
         }
         self.out.flush()
     }
@@ -144,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_nobody_reads_holds_up_nobody_and_says_later_what_it_lacks() {
+    fn an_unread_log_blocks_no_writer_and_reports_its_lost_lines_later() {
         let (log, last, lines) = log();
         let written = 2 * LINES_WAITING_MAX;
         let subscriber = tracing_subscriber::fmt().with_writer(log.clone()).without_time().with_ansi(false).finish();
@@ -158,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_lines_are_written_before_the_end_if_somebody_reads() {
+    fn the_last_lines_are_written_before_the_end_if_the_log_is_read() {
         let (mut log, last, lines) = log();
         log.write_all(b"the reason").unwrap();
         let reader = thread::spawn(move || lines.recv().unwrap());

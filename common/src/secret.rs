@@ -1,7 +1,7 @@
-//! Hides what messages and listings must not show.
+//! Redacts secrets from messages and listings.
 
-/// The text with `***` for what may be secret in the addresses in it: passwords, user names without a password, which
-/// may be tokens, and the values of queries. Hides too much rather than too little.
+/// Replaces possible secrets in the URLs of a text with `***`: passwords, user names without a password, which may be
+/// tokens, and query values. It redacts too much rather than too little.
 #[must_use]
 pub fn hidden(text: &str) -> String {
     // An address ends with its quotes, not with a space: a password may have one.

@@ -1,4 +1,4 @@
-//! What the deterministic simulation needs to test itself: guards that it can disable, and marks that it counts.
+//! Hooks with which the deterministic simulation tests itself: guards that it can disable, and marks that it counts.
 //!
 //! A guard is a check that a guarantee depends on. If no run fails without it, the simulation lacks a fault or a checker.
 //! `tests/simulation/guards.md` lists the guards. A mark is a rare branch: if no run reaches it, the simulation lacks a

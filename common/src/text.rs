@@ -1,5 +1,5 @@
-//! Text that people type, paste and save: in whatever encoding an editor writes, with white space around it that nobody
-//! sees, and with characters that only look like those that are meant.
+//! Parsing of text that users type, paste and save: in whatever encoding an editor writes, with invisible white space
+//! around it, and with characters that only look like the intended ones.
 //!
 //! For configuration and paths. Users' keys and values are bytes, and stay as they are.
 
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::secret;
 
-/// Why a file is not read as text. Displays as what is wrong and what helps.
+/// The reason why a file cannot be read as text. Its message names the problem and the remedy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EncodingError {
     /// Neither UTF-8 nor marked as something else.
@@ -19,7 +19,7 @@ pub enum EncodingError {
         /// That byte.
         byte: u8,
     },
-    /// UTF-16 that is cut off or damaged.
+    /// UTF-16 that is truncated or invalid.
     DamagedUtf16,
     /// UTF-32.
     Utf32,
@@ -38,7 +38,7 @@ impl fmt::Display for EncodingError {
 
 impl std::error::Error for EncodingError {}
 
-/// A text that is not a duration. Displays as what is expected.
+/// A text that is not a duration. Its message names the expected format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InvalidDuration;
 
@@ -175,8 +175,8 @@ fn is_mark(character: char) -> bool {
         | '\u{ffa0}' | '\u{fff9}'..='\u{fffb}' | '\u{e0000}'..='\u{e007f}')
 }
 
-/// The name of a character that is easily taken for an ASCII one, and that one, if there is any: word processors, chats
-/// and web pages put such characters into text that is copied.
+/// The name of a character that is easily mistaken for an ASCII character, and that ASCII character, if there is one.
+/// Word processors, chats and web pages put such characters into text that is copied.
 #[must_use]
 pub fn look_alike(character: char) -> Option<(&'static str, Option<char>)> {
     Some(match character {

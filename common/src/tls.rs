@@ -1,5 +1,5 @@
-//! Reads certificates and private keys, and puts the errors of rustls into words. Its own `Display` falls back to the
-//! names of enum variants.
+//! Reads certificates and private keys, and describes the errors of rustls in words. The `Display` of rustls falls back
+//! to the names of enum variants.
 
 use std::fmt::Debug;
 
@@ -12,7 +12,7 @@ use rustls::{CertificateError, Error, OtherError};
 /// The certificates in a PEM text; at least one.
 ///
 /// # Errors
-/// What is wrong with "the file".
+/// A message that describes the problem, and calls the input "the file".
 pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     let read: Vec<_> =
         CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().map_err(|error| invalid(&error))?;
@@ -92,7 +92,7 @@ fn cause(error: &CertificateError) -> Option<&webpki::Error> {
     cause.downcast_ref()
 }
 
-/// What has gone wrong, for people.
+/// A human-readable description of a TLS error.
 #[must_use]
 pub fn describe(error: &Error) -> String {
     match error {
@@ -109,7 +109,7 @@ pub fn describe(error: &Error) -> String {
     }
 }
 
-/// What is wrong with a certificate, which the text calls "it".
+/// A description of the problem with a certificate. The text calls the certificate "it".
 #[must_use]
 pub fn describe_certificate(error: &CertificateError) -> String {
     match (error, cause(error)) {

@@ -4,9 +4,9 @@ use std::env;
 
 use crate::text;
 
-/// Nodes to start from, a [list](text::list).
+/// The endpoints for the initial connection, a [list](text::list).
 pub const ENDPOINTS: &str = "D_ENGINE_ENDPOINTS";
-/// Whether to use no other addresses than those, a [switch](parse_switch).
+/// Whether to use no other addresses than the endpoints, a [switch](parse_switch).
 pub const ONLY_ENDPOINTS: &str = "D_ENGINE_ONLY_ENDPOINTS";
 /// PEM file of the CA that the servers' certificates come from.
 pub const TLS_CA: &str = "D_ENGINE_TLS_CA";
@@ -17,7 +17,7 @@ pub const TLS_KEY: &str = "D_ENGINE_TLS_KEY";
 /// Name that is expected in the servers' certificates.
 pub const TLS_SERVER_NAME: &str = "D_ENGINE_TLS_SERVER_NAME";
 
-/// The user that the client logs in as.
+/// The user that the client authenticates as.
 pub const USER: &str = "D_ENGINE_USER";
 /// File with that user's password. It takes precedence over [`PASSWORD`].
 pub const PASSWORD_FILE: &str = "D_ENGINE_PASSWORD_FILE";
@@ -48,7 +48,8 @@ pub fn parse_switch(value: &str) -> Result<bool, String> {
     }
 }
 
-/// The same as text that follows the value: ` (from the environment variable D_ENGINE_TLS_CA)`, or nothing.
+/// Names the variable that holds `value`, as a suffix for a message: ` (from the environment variable
+/// D_ENGINE_TLS_CA)`, or nothing.
 #[must_use]
 pub fn origin(value: &str) -> String {
     holding(value).map_or_else(String::new, |name| format!(" (from the environment variable {name})"))

@@ -16,7 +16,7 @@ pub(crate) enum Elected {
     #[default]
     Unknown,
     /// No replica is active.
-    Nobody,
+    NoLeader,
     /// One candidate is active.
     Active {
         /// The value of the election, such as the address of the replica or the name of its pod.
@@ -29,17 +29,17 @@ pub(crate) enum Elected {
 impl Elected {
     /// A leader with an empty value is not active: it is about to begin, or to resign.
     pub(crate) fn by(leader: Option<ElectionLeader>) -> Self {
-        let Some(ElectionLeader { value, token }) = leader else { return Self::Nobody };
+        let Some(ElectionLeader { value, token }) = leader else { return Self::NoLeader };
         let value = String::from_utf8_lossy(&value).trim().to_owned();
-        if value.is_empty() { Self::Nobody } else { Self::Active { value, token } }
+        if value.is_empty() { Self::NoLeader } else { Self::Active { value, token } }
     }
 }
 
 /// Follows the election `name` until the receiver is dropped. Must be called within a runtime.
 ///
 /// It goes on when nodes are lost and when their leader changes. While the cluster cannot be reached, the last result
-/// stays. A slow receiver may miss earlier results, never the latest. Following ends if another cluster has taken the
-/// place of this one, which needs a new client.
+/// stays. A slow receiver may miss earlier results, never the latest. Following ends if another cluster has replaced
+/// this one, which needs a new client.
 pub(crate) fn follow(client: &Client, name: &str) -> watch::Receiver<Elected> {
     let (tx, rx) = watch::channel(Elected::Unknown);
     let (election, name) = (client.election(name.as_bytes().to_vec()), name.to_owned());
@@ -97,6 +97,9 @@ mod tests {
             Elected::by(Some(ElectionLeader { value: Bytes::from_static(value.as_bytes()), token }))
         };
         assert_eq!(elected("10.0.0.1:80\n"), Elected::Active { value: "10.0.0.1:80".to_owned(), token });
-        assert_eq!([elected(""), elected(" "), Elected::by(None)], [Elected::Nobody, Elected::Nobody, Elected::Nobody]);
+        assert_eq!(
+            [elected(""), elected(" "), Elected::by(None)],
+            [Elected::NoLeader, Elected::NoLeader, Elected::NoLeader]
+        );
     }
 }

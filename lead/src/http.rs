@@ -13,13 +13,13 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::port;
 
-/// Connections that are served at once. A further one takes the place of the oldest, so that silent clients cannot
-/// make a load balancer take the primary for dead.
+/// Connections that are served at once. A further connection evicts the oldest, so that idle clients cannot make a load
+/// balancer take the primary for dead.
 const CONNECTIONS_MAX: usize = 256;
-/// How long a connection keeps its place in any case.
-const SILENCE_MIN: Duration = Duration::from_millis(100);
+/// How long a connection is safe from eviction.
+const EVICTION_AGE_MIN: Duration = Duration::from_millis(100);
 /// How long a connection may take to send a request.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves `router`, one request for each connection, until this future is dropped.
 pub(crate) async fn serve(listener: TcpListener, router: Router) {
@@ -29,13 +29,13 @@ pub(crate) async fn serve(listener: TcpListener, router: Router) {
         connections.retain(|(_, task)| !task.is_finished());
         if connections.len() >= CONNECTIONS_MAX
             && let Some((accepted, mut oldest)) = connections.pop_front()
-            && timeout_at(accepted + SILENCE_MIN, &mut oldest).await.is_err()
+            && timeout_at(accepted + EVICTION_AGE_MIN, &mut oldest).await.is_err()
         {
             oldest.abort();
         }
         let service = TowerToHyperService::new(router.clone());
         let mut server = http1::Builder::new();
-        server.timer(TokioTimer::new()).header_read_timeout(SILENCE_MAX).keep_alive(false);
+        server.timer(TokioTimer::new()).header_read_timeout(REQUEST_TIMEOUT).keep_alive(false);
         let task = tokio::spawn(async move {
             if let Err(error) = server.serve_connection(TokioIo::new(stream), service).await {
                 tracing::debug!(%error, "a connection closed early");

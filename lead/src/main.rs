@@ -1,4 +1,4 @@
-//! `d-engine-lead`: traffic for the one active replica, and for nobody else.
+//! `d-engine-lead`: routes traffic to the one active replica, and to no other.
 //!
 //! Each subcommand is a module with its `Arguments` and a `run` that ends when its work is done or a signal asks for
 //! it.

@@ -9,7 +9,7 @@ use kube::api::ListParams;
 use tokio::sync::mpsc;
 
 use crate::Failure;
-use crate::controller::{Reconciler, ReconcilerArguments, Resources, Settings, ask, companions, desired};
+use crate::controller::{Reconciler, ReconcilerArguments, Resources, Settings, companions, desired, read_claims};
 use crate::decision::{Claims, Phase, Reason, simulate};
 
 #[derive(Debug, Args)]
@@ -34,7 +34,7 @@ pub(crate) async fn table(reconciler: &Reconciler, services: Vec<Service>) -> Ta
     table.set_header(["NAMESPACE", "SERVICE", "COMPANION", "NOW", "NEXT", "WHY"]);
     for service in services {
         if let Some(settings) = Settings::of(&service, &[]) {
-            let [now, next, why] = outlook(reconciler, &service)
+            let [now, next, why] = forecast(reconciler, &service)
                 .await
                 .unwrap_or_else(|failure| ["?".to_owned(), "?".to_owned(), crate::with_causes(&*failure)]);
             let namespace = service.namespace().unwrap_or_default();
@@ -45,7 +45,7 @@ pub(crate) async fn table(reconciler: &Reconciler, services: Vec<Service>) -> Ta
 }
 
 /// Which replica is active now, which will be, and why.
-async fn outlook(reconciler: &Reconciler, service: &Service) -> Result<[String; 3], Failure> {
+async fn forecast(reconciler: &Reconciler, service: &Service) -> Result<[String; 3], Failure> {
     let companions = companions(&reconciler.kube_api, service).await?;
     let settings = Settings::of(service, &companions).ok_or("the Service is not enabled")?;
     if !settings.is_enabled {
@@ -77,7 +77,7 @@ async fn outlook(reconciler: &Reconciler, service: &Service) -> Result<[String; 
     };
     let resources = Resources::load(&reconciler.kube_api, service, companions).await?;
     let claims =
-        ask(&reconciler.kube_api, &reconciler.sources, service, &settings.leader_source, &resources.pods).await;
+        read_claims(&reconciler.kube_api, &reconciler.sources, service, &settings.leader_source, &resources.pods).await;
     if claims == Claims::Unknown {
         why.push("the active pod is unknown: routing is unchanged".to_owned());
     }

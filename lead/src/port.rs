@@ -10,8 +10,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use crate::Failure;
 
-/// Pause after the system refused to hand out a connection, so that a lack of file descriptors does not become a busy
-/// loop.
+/// The pause after `accept` has failed, so that a lack of file descriptors does not become a busy loop.
 const PAUSE: Duration = Duration::from_millis(100);
 /// Connections that wait to be accepted, as many as [`TcpListener::bind`] allows.
 const WAITING_MAX: u32 = 1024;

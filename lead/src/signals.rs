@@ -1,8 +1,8 @@
-//! Signals that ask the program to end.
+//! Termination signals.
 //!
-//! A signal that was ignored when the program started, as `nohup` arranges, stays ignored. Without a terminal that could
-//! be closed, SIGHUP asks a program to read its certificates again. The client does so for every connection, so there is
-//! nothing to do.
+//! A signal that was ignored when the process started, as `nohup` arranges, stays ignored. Without a terminal that
+//! could be closed, SIGHUP asks a process to reload its certificates. The client does so for every connection, so there
+//! is nothing to do.
 
 use std::io;
 
@@ -10,11 +10,11 @@ use d_engine_cli_common::signals::{has_terminal, is_ignored};
 use d_engine_client::CancellationToken;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The signals that ask for an end. A closing terminal and Ctrl-\ send some of them.
+/// The termination signals. A closing terminal and Ctrl-\ send some of them.
 const KINDS: [SignalKind; 4] =
     [SignalKind::hangup(), SignalKind::interrupt(), SignalKind::quit(), SignalKind::terminate()];
 
-/// Returns a token that is cancelled when one of them arrives. From then on they no longer end the program by
+/// Returns a token that is cancelled when one of them arrives. From then on they no longer end the process by
 /// themselves. Must be called within a runtime.
 pub(crate) fn end() -> io::Result<CancellationToken> {
     let end = CancellationToken::new();
@@ -43,9 +43,9 @@ mod tests {
         // Those that were ignored when the test began stay so.
         for signal in [Signal::INT, Signal::QUIT, Signal::TERM] {
             if !is_ignored(SignalKind::from_raw(signal.as_raw())) {
-                let asked = end().unwrap();
+                let shutdown = end().unwrap();
                 kill_process(getpid(), signal).unwrap();
-                asked.cancelled().await;
+                shutdown.cancelled().await;
             }
         }
     }
@@ -55,15 +55,15 @@ mod tests {
         if is_ignored(SignalKind::hangup()) {
             return;
         }
-        let (asked, mut hangup) = (end().unwrap(), signal(SignalKind::hangup()).unwrap());
+        let (shutdown, mut hangup) = (end().unwrap(), signal(SignalKind::hangup()).unwrap());
         kill_process(getpid(), Signal::HUP).unwrap();
         hangup.recv().await;
         if has_terminal() {
-            asked.cancelled().await;
+            shutdown.cancelled().await;
         } else {
-            // Whoever waited for the same signal has been woken by now.
+            // Every task that waited for the same signal has been woken by now.
             tokio::task::yield_now().await;
-            assert!(!asked.is_cancelled());
+            assert!(!shutdown.is_cancelled());
         }
     }
 }

@@ -137,7 +137,7 @@ impl ErrorCode {
         }
     }
 
-    /// What the caller can do about it, in one sentence.
+    /// The suggested remedy, in one sentence.
     #[must_use]
     pub const fn remedy(self) -> &'static str {
         match self {

@@ -8,7 +8,7 @@ use http::{Uri, uri};
 /// Parses `HOST:PORT`, an address to connect to.
 ///
 /// # Errors
-/// What is wrong with the text.
+/// A message that says why the text is invalid.
 pub fn address(typed: &str) -> Result<String, String> {
     let address = text::trim(typed);
     let port = match address.parse::<SocketAddr>() {
@@ -30,7 +30,7 @@ pub fn is_host(text: &str) -> bool {
 /// Parses a URL of plain HTTP.
 ///
 /// # Errors
-/// What is wrong with the text.
+/// A message that says why the text is invalid.
 pub fn url(typed: &str) -> Result<Uri, String> {
     let url: Uri = text::trim(typed).parse().map_err(|error: uri::InvalidUri| error.to_string())?;
     match (url.scheme_str(), url.authority()) {
@@ -42,7 +42,7 @@ pub fn url(typed: &str) -> Result<Uri, String> {
 /// Parses an argument that means nothing if it is empty, as after an unset shell variable.
 ///
 /// # Errors
-/// What is wrong with the text.
+/// A message that says why the text is invalid.
 pub fn not_blank(typed: &str) -> Result<String, &'static str> {
     if text::trim(typed).is_empty() { Err("the value must not be empty") } else { Ok(typed.to_owned()) }
 }

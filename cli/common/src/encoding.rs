@@ -28,15 +28,15 @@ pub enum DecodeError {
     /// It is not hexadecimal.
     #[error("`{text}` is not hexadecimal: two digits per byte are expected")]
     Hex {
-        /// What was typed.
+        /// The input.
         text: String,
     },
     /// It is not base64.
     #[error("`{text}` is not base64: {reason}")]
     Base64 {
-        /// What was typed.
+        /// The input.
         text: String,
-        /// What is wrong with it.
+        /// The decoder's error.
         reason: base64::DecodeError,
     },
 }
@@ -55,10 +55,10 @@ impl Encoding {
         }
     }
 
-    /// Decodes what [`encode`](Self::encode) returns.
+    /// Decodes the output of [`encode`](Self::encode).
     ///
     /// # Errors
-    /// If it is not valid in this encoding. Any text is valid as text.
+    /// If the text is not valid in this encoding. With `Text`, decoding cannot fail.
     pub fn decode(self, text: &str) -> Result<Vec<u8>, DecodeError> {
         match self {
             Self::Text => Ok(decode_text(text)),

@@ -6,9 +6,9 @@ use d_engine_client::{Client, Error, ErrorKind, Revision, WatchEvent, WatchStrea
 
 /// A key that does not exist has no version at which to stop: its history is over once nothing more arrives for this
 /// long.
-const QUIET: Duration = Duration::from_millis(300);
+const IDLE_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// What comes after the history of a key.
+/// The result of reading a key's history: where it begins, and a watch of later changes.
 #[derive(Debug)]
 pub struct Read {
     /// The oldest revision that is kept.
@@ -45,7 +45,7 @@ pub async fn read(
     while current.is_none_or(|current| reached < current) {
         let next = match current {
             Some(_) => changes.next().await,
-            None => tokio::time::timeout(QUIET, changes.next()).await.unwrap_or_default(),
+            None => tokio::time::timeout(IDLE_TIMEOUT, changes.next()).await.unwrap_or_default(),
         };
         let Some(update) = next else { break };
         for event in update?.events {

@@ -1,6 +1,6 @@
-//! What the command line shares with the console: how they learn the state of a cluster, and the words and notations in
-//! which both show it. With `d-engine-lead`, it shares [`credentials`], [`signals`], [`health`] checks and the
-//! [`supervisor`]. With the fuzz targets, it shares the parsers in [`kv_file`].
+//! Code that the CLI shares with the console: querying the state of a cluster, and the terms and formats in which both
+//! show it. With `d-engine-lead`, it shares [`credentials`], [`signals`], [`health`] checks and the [`supervisor`].
+//! With the fuzz targets, it shares the parsers in [`kv_file`].
 
 pub mod arguments;
 pub mod causes;

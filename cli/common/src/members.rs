@@ -1,4 +1,4 @@
-//! The state of every member at one moment, those that do not answer included.
+//! The status of every member at one moment, including the members that do not respond.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -19,16 +19,17 @@ const CONNECTIONS_PER_MEMBER: usize = 10;
 /// How long the search for members behind load balancers may take.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A node and its answer.
+/// A node and its response to a status request.
 #[derive(Clone, Debug)]
 pub struct Node {
     /// `None` for an endpoint whose node is not known.
     pub id: Option<NodeId>,
-    /// Where it was asked. A member that only an endpoint leads to keeps the address that it advertises.
+    /// The address at which the node was queried. A member that only an endpoint leads to keeps the address that it
+    /// advertises.
     pub address: String,
-    /// What it says, or why it does not.
+    /// The node's status, or the error of the request.
     pub status: Result<NodeStatus, Error>,
-    /// What it carries, if it says so: older versions do not.
+    /// The node's load, if it reports one: older versions do not.
     pub load: Option<Box<NodeLoad>>,
 }
 
@@ -88,7 +89,7 @@ impl Node {
 pub async fn list(client: &Client, endpoints: &[&str]) -> Vec<Member> {
     let none_has_cluster = async {
         tokio::time::sleep(MEMBER_LIST_DELAY).await;
-        ask_members(client, endpoints, true, &[]).await.iter().all(Node::has_no_cluster)
+        query_members(client, endpoints, true, &[]).await.iter().all(Node::has_no_cluster)
     };
     tokio::select! {
         listed = client.members() => listed.map(|listed| listed.members).unwrap_or_default(),
@@ -96,21 +97,21 @@ pub async fn list(client: &Client, endpoints: &[&str]) -> Vec<Member> {
     }
 }
 
-/// Asks all members; without a member list, the endpoints.
-pub async fn ask_everybody(client: &Client, endpoints: &[&str], only_endpoints: bool) -> Vec<Node> {
+/// Queries the status of all members or, without a member list, of the endpoints.
+pub async fn query_cluster(client: &Client, endpoints: &[&str], only_endpoints: bool) -> Vec<Node> {
     search(client, endpoints, only_endpoints, &list(client, endpoints).await).await
 }
 
-/// As [`ask_members`], and then looks for the missing members behind the endpoints, which may be load balancers.
+/// As [`query_members`], and then looks for the missing members behind the endpoints, which may be load balancers.
 pub async fn search(client: &Client, endpoints: &[&str], only_endpoints: bool, members: &[Member]) -> Vec<Node> {
-    let mut nodes = ask_members(client, endpoints, only_endpoints, members).await;
+    let mut nodes = query_members(client, endpoints, only_endpoints, members).await;
     // An address that exactly one member advertises is its own.
     let is_own = |endpoint: &str| members.iter().filter(|member| member.client_address == endpoint).count() == 1;
     let responses = endpoints.iter().filter(|endpoint| !is_own(endpoint)).map(|endpoint| {
         let responses = stream::repeat(*endpoint).take(CONNECTIONS_PER_MEMBER * members.len());
         Box::pin(responses.then(move |endpoint| async move {
             client.reconnect(endpoint);
-            ask_one(client, None, endpoint.to_owned()).await
+            query_node(client, None, endpoint.to_owned()).await
         }))
     });
     let mut responses = pin!(stream::select_all(responses).take_until(tokio::time::sleep(SEARCH_TIMEOUT)));
@@ -133,12 +134,12 @@ pub async fn search(client: &Client, endpoints: &[&str], only_endpoints: bool, m
     nodes
 }
 
-/// Asks the members of a list that is known already. Endpoints of another cluster come last. Takes no longer than the
-/// call timeout.
-pub async fn ask_members(client: &Client, endpoints: &[&str], only_endpoints: bool, members: &[Member]) -> Vec<Node> {
+/// Queries the status of the members in a list that is already known. Endpoints of another cluster come last. Takes no
+/// longer than the call timeout.
+pub async fn query_members(client: &Client, endpoints: &[&str], only_endpoints: bool, members: &[Member]) -> Vec<Node> {
     let mut endpoints: Vec<_> = endpoints.iter().map(|endpoint| (None, (*endpoint).to_owned())).collect();
     if members.is_empty() || only_endpoints {
-        return ask(client, endpoints).await;
+        return query_nodes(client, endpoints).await;
     }
     // Through a published port or a tunnel, a member is not reached at the address that it advertises.
     endpoints.retain(|(_, endpoint)| members.iter().all(|member| member.client_address != *endpoint));
@@ -147,7 +148,7 @@ pub async fn ask_members(client: &Client, endpoints: &[&str], only_endpoints: bo
         "" => (Some(member.id), member.peer_address.clone()),
         address => (Some(member.id), address.to_owned()),
     });
-    let (mut nodes, found) = join(ask(client, members.collect()), ask(client, endpoints)).await;
+    let (mut nodes, found) = join(query_nodes(client, members.collect()), query_nodes(client, endpoints)).await;
     for found in found {
         // An endpoint that does not answer has no id, and matches no member.
         if found.is_of_another_cluster() {
@@ -159,13 +160,13 @@ pub async fn ask_members(client: &Client, endpoints: &[&str], only_endpoints: bo
     nodes
 }
 
-/// Asks these nodes at the same time, each by its number, if that is known, and its address.
-async fn ask(client: &Client, nodes: Vec<(Option<NodeId>, String)>) -> Vec<Node> {
-    join_all(nodes.into_iter().map(|(id, address)| ask_one(client, id, address))).await
+/// Queries these nodes concurrently. Each is given by its ID, if that is known, and its address.
+async fn query_nodes(client: &Client, nodes: Vec<(Option<NodeId>, String)>) -> Vec<Node> {
+    join_all(nodes.into_iter().map(|(id, address)| query_node(client, id, address))).await
 }
 
-/// Asks the node at `address`, which must be member `id` if that is given.
-pub async fn ask_one(client: &Client, id: Option<NodeId>, address: String) -> Node {
+/// Queries the node at `address`, which must be member `id` if that is given.
+pub async fn query_node(client: &Client, id: Option<NodeId>, address: String) -> Node {
     let mut load = None;
     let response = match id {
         Some(id) => client.ask_member_status(id, &address).await,
@@ -222,7 +223,7 @@ impl NoStatus {
 #[must_use]
 pub fn outage(nodes: &[Node]) -> Option<&'static str> {
     let answers: Vec<_> = nodes.iter().flat_map(|node| &node.status).collect();
-    if is_led(&answers) {
+    if has_leader(&answers) {
         return None;
     }
     let any = |cause| nodes.iter().any(|node| node.status.as_ref().is_err_and(|error| NoStatus::of(error) == cause));
@@ -243,8 +244,8 @@ pub fn outage(nodes: &[Node]) -> Option<&'static str> {
     })
 }
 
-/// Whether there is a leader: it says so itself or, if it does not answer here, a follower does.
-fn is_led(answers: &[&NodeStatus]) -> bool {
+/// Whether there is a leader: it reports that itself or, if it does not respond here, a follower does.
+fn has_leader(answers: &[&NodeStatus]) -> bool {
     let has_answered = |id| answers.iter().any(|status| status.header.node_id == id);
     answers.iter().filter(|status| status.ready).any(|status| {
         status.role == NodeRole::Leader || status.leader.as_ref().is_some_and(|leader| !has_answered(leader.id))
@@ -279,7 +280,7 @@ mod tests {
 
     use super::*;
 
-    /// What node `id` says if it knows this leader.
+    /// The status of node `id` if it knows this leader.
     fn answer(id: u32, leader_id: u32, ready: bool) -> NodeStatus {
         let role = if id == leader_id { v1::NodeRole::Leader } else { v1::NodeRole::Follower };
         let leader = v1::LeaderHint { node_id: leader_id, ..v1::LeaderHint::default() };
@@ -299,7 +300,7 @@ mod tests {
             (vec![&new_leader, &follower], false),
             (vec![], false),
         ] {
-            assert_eq!(is_led(&answers), expected, "{answers:?}");
+            assert_eq!(has_leader(&answers), expected, "{answers:?}");
         }
     }
 }

@@ -1,5 +1,5 @@
-//! How to read signals: which ones the program was told to ignore, whether it has a terminal, and which ones are one
-//! request.
+//! Signal handling: which signals the process inherited as ignored, whether it has a terminal, and which signals count
+//! as one stop request.
 
 use std::fs::File;
 use std::process::{Command, Stdio};

@@ -1,4 +1,4 @@
-//! What all pages are made from.
+//! The state that all pages share.
 
 use std::fmt;
 use std::ops::Deref;
@@ -42,8 +42,8 @@ impl App {
             writable,
         }));
         // Only to learn the user's name. If this fails, the page of users tries again.
-        let asking = app.clone();
-        tokio::spawn(async move { crate::access::read(&asking).await });
+        let background = app.clone();
+        tokio::spawn(async move { crate::access::read(&background).await });
         app
     }
 

@@ -1,4 +1,4 @@
-//! Times as people say them.
+//! Human-readable times and durations.
 
 use std::time::Duration;
 
@@ -15,11 +15,11 @@ pub(crate) fn time_of_day(age: Duration) -> String {
 
 /// `5 minutes ago`
 pub(crate) fn ago(age: Duration) -> String {
-    if age < Duration::from_secs(1) { "just now".to_owned() } else { format!("{} ago", words(age)) }
+    if age < Duration::from_secs(1) { "just now".to_owned() } else { format!("{} ago", duration_words(age)) }
 }
 
 /// The longest unit of a duration, and the next one where it matters.
-pub(crate) fn words(time: Duration) -> String {
+pub(crate) fn duration_words(time: Duration) -> String {
     let seconds = time.as_secs();
     let unit = |count: u64, name: &str| if count == 1 { format!("1 {name}") } else { format!("{count} {name}s") };
     let two =
@@ -38,7 +38,8 @@ mod tests {
 
     #[test]
     fn times_are_in_words() {
-        let said = [0, 1, 59, 60, 3599, 3600, 3660, 90_000, 172_800].map(|seconds| words(Duration::from_secs(seconds)));
+        let said = [0, 1, 59, 60, 3599, 3600, 3660, 90_000, 172_800]
+            .map(|seconds| duration_words(Duration::from_secs(seconds)));
         assert_eq!(
             said,
             [

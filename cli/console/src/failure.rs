@@ -8,7 +8,7 @@ use d_engine_client::{Error, ErrorKind, Outcome};
 use maud::{Markup, html};
 
 use crate::app::App;
-use crate::page::{self, Place, plain, sentence};
+use crate::page::{self, Section, plain, sentence};
 
 /// Bytes of the reason that the web framework gives for rejecting a request.
 const REJECTION_BYTES_MAX: usize = 4096;
@@ -99,22 +99,22 @@ fn explain(error: &Error) -> (&'static str, Markup) {
     (title, html! { p { (plain(&sentence(error.message()))) } p { (advice) } })
 }
 
-fn error_page(app: &App, place: Place, status: StatusCode, title: &str, text: &Markup) -> Response {
+fn error_page(app: &App, section: Section, status: StatusCode, title: &str, text: &Markup) -> Response {
     let body = html! {
         h1 { (title) }
         div.notice.bad role="alert" { (text) }
-        p { a href=(place.address()) { "Back to " (place.title()) } }
+        p { a href=(section.address()) { "Back to " (section.title()) } }
     };
-    (status, page::layout(app, title, place, None, &body)).into_response()
+    (status, page::layout(app, title, section, None, &body)).into_response()
 }
 
-/// A page, or one that says why there is none.
-pub(crate) fn shown(app: &App, place: Place, page: Result<impl IntoResponse, Failure>) -> Response {
+/// Responds with the page, or with an error page that explains the failure.
+pub(crate) fn page_or_error(app: &App, section: Section, page: Result<impl IntoResponse, Failure>) -> Response {
     match page {
         Ok(page) => page.into_response(),
         Err(failure) => {
             let (title, text) = failure.explain();
-            error_page(app, place, failure.status(), title, &text)
+            error_page(app, section, failure.status(), title, &text)
         }
     }
 }
@@ -140,7 +140,7 @@ pub(crate) async fn rejection_as_page(State(app): State<App>, response: Response
             ("Invalid input", format!("A parameter of this request is not valid ({reason})."))
         }
     };
-    error_page(&app, Place::Cluster, status, title, &html! { p { (plain(&text)) } })
+    error_page(&app, Section::Cluster, status, title, &html! { p { (plain(&text)) } })
 }
 
 /// A problem where the rest of the page is still useful.

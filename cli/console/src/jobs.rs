@@ -14,10 +14,10 @@ use serde::Deserialize;
 use crate::app::App;
 use crate::failure::Failure;
 use crate::live::Live;
-use crate::page::{Place, key_bytes, layout, link, name};
+use crate::page::{Section, key_bytes, layout, link, name};
 
 const SHOWN_MAX: usize = 500;
-const PACE: Duration = Duration::from_secs(2);
+const UPDATE_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(crate) fn routes() -> Router<App> {
     Router::new().route("/jobs", get(page)).route("/jobs-live", get(live))
@@ -25,50 +25,50 @@ pub(crate) fn routes() -> Router<App> {
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-struct Asked {
+struct Params {
     prefix: String,
     namespace: String,
 }
 
 /// `GET /jobs`
-async fn page(State(app): State<App>, Query(asked): Query<Asked>) -> Response {
-    let jobs = list(&app, &asked).await;
+async fn page(State(app): State<App>, Query(params): Query<Params>) -> Response {
+    let jobs = list(&app, &params).await;
     let body = html! {
         h1 { "Scheduled jobs" }
         div.actions {
             form.find action="jobs" role="search" {
-                input #prefix type="search" name="prefix" value=(asked.prefix) placeholder="Prefix of job names"
+                input #prefix type="search" name="prefix" value=(params.prefix) placeholder="Prefix of job names"
                     aria-label="Prefix of job names" autocomplete="off" accesskey="f";
-                input #namespace type="search" name="namespace" value=(asked.namespace) placeholder="Namespace"
+                input #namespace type="search" name="namespace" value=(params.namespace) placeholder="Namespace"
                     aria-label="Namespace of the clients" autocomplete="off";
                 button { "Search" }
             }
         }
         (jobs)
     };
-    let live = link("jobs-live", &[("prefix", &asked.prefix), ("namespace", &asked.namespace)]);
-    layout(&app, "Jobs", Place::Jobs, Some(&live), &body).into_response()
+    let live = link("jobs-live", &[("prefix", &params.prefix), ("namespace", &params.namespace)]);
+    layout(&app, "Jobs", Section::Jobs, Some(&live), &body).into_response()
 }
 
 /// `GET /jobs-live`
-async fn live(State(app): State<App>, Query(asked): Query<Asked>) -> Response {
-    app.streams.serve(Updates { app: app.clone(), asked })
+async fn live(State(app): State<App>, Query(params): Query<Params>) -> Response {
+    app.streams.serve(Updates { app: app.clone(), params })
 }
 
 struct Updates {
     app: App,
-    asked: Asked,
+    params: Params,
 }
 
 impl Live for Updates {
     async fn next(&mut self) -> Option<Markup> {
-        tokio::time::sleep(PACE).await;
-        Some(list(&self.app, &self.asked).await)
+        tokio::time::sleep(UPDATE_INTERVAL).await;
+        Some(list(&self.app, &self.params).await)
     }
 }
 
-async fn list(app: &App, asked: &Asked) -> Markup {
-    let found = app.client.namespace(key_bytes(&asked.namespace)).jobs(&asked.prefix).await;
+async fn list(app: &App, params: &Params) -> Markup {
+    let found = app.client.namespace(key_bytes(&params.namespace)).jobs(&params.prefix).await;
     html! {
         section #jobs {
             @match found {

@@ -1,7 +1,7 @@
 //! A console in the browser: the cluster at a glance, keys with their history, locks, leases and users.
 //!
 //! It runs on the user's machine and is a client like any other: it opens no port on a server, and can do what the user
-//! can. Pages are made here; the browser only shows them, and replaces the parts that a page's stream sends anew.
+//! can. Pages are rendered here; the browser only shows them, and replaces the parts that a page's stream sends anew.
 //!
 //! ```text
 //!   guard      lets in only the browser of the user who started it
@@ -47,20 +47,20 @@ use app::App;
 use guard::Guard;
 pub use keys::{MessageTypes, MessageTypesError};
 
-/// What a console shows, and what it may do.
+/// The configuration of a console.
 #[derive(Debug)]
 pub struct Settings {
     /// The client for everything that the console reads and writes.
     pub client: Client,
     /// The nodes that the client started from.
     pub endpoints: Vec<String>,
-    /// Whether members are asked at these endpoints only, and not at the addresses that they advertise.
+    /// Whether members are queried at these endpoints only, and not at the addresses that they advertise.
     pub only_endpoints: bool,
     /// The name of the user that the client authenticates as. It is shown unless the cluster reveals the name.
     pub user: Option<String>,
     /// Whether keys can be changed.
     pub writable: bool,
-    /// How values in Protobuf are read.
+    /// The descriptors for decoding Protobuf values.
     pub message_types: MessageTypes,
 }
 
@@ -91,7 +91,7 @@ impl Console {
         self.guard.address()
     }
 
-    /// Serves until `shutdown` is ready. Streams that are still open are cut off.
+    /// Serves until `shutdown` is ready. Streams that are still open are aborted.
     ///
     /// # Errors
     /// If the port can no longer be served.

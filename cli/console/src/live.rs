@@ -1,8 +1,8 @@
 //! The live parts of pages: a stream of events, each with elements that replace those of the same id.
 //!
-//! A stream makes a new part when something has changed, but not before the browser has taken the last one, and not more
-//! often than people can read. So a browser that is slow, or asleep, costs no memory. The number of streams is bounded;
-//! a page closes its own while it is hidden.
+//! A stream renders a new part when something has changed, but not before the browser has taken the last one, and not
+//! more often than people can read. So a browser that is slow, or asleep, costs no memory. The number of streams is
+//! bounded; a page closes its own while it is hidden.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -16,14 +16,14 @@ use maud::Markup;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until};
 
-/// How old "5 minutes ago" may become on an open page.
-pub(crate) const AGES_FRESH_FOR: Duration = Duration::from_secs(10);
+/// How often an open page refreshes relative times, such as "5 minutes ago".
+pub(crate) const AGE_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 /// Streams at the same time. A browser opens at most six connections to one server, and needs one to load pages.
 const STREAMS_MAX: usize = 5;
 /// Shortest time between two events of a stream.
-const PACE: Duration = Duration::from_millis(400);
+const UPDATE_INTERVAL: Duration = Duration::from_millis(400);
 
-/// The streams that may be opened.
+/// Limits the number of open streams.
 #[derive(Clone, Debug)]
 pub(crate) struct Streams(Arc<Semaphore>);
 
@@ -33,7 +33,7 @@ impl Default for Streams {
     }
 }
 
-/// Something that a page shows while it changes.
+/// A part of a page that is updated live.
 pub(crate) trait Live: Send + 'static {
     /// Waits for the next change and returns the elements that show it; `None` once there can be no more. Is never
     /// dropped halfway, except with the whole stream.
@@ -41,7 +41,7 @@ pub(crate) trait Live: Send + 'static {
 }
 
 impl Streams {
-    /// Answers with a stream.
+    /// Responds with a stream of server-sent events.
     pub(crate) fn serve(&self, live: impl Live) -> Response {
         let Ok(permit) = Arc::clone(&self.0).try_acquire_owned() else {
             return (StatusCode::SERVICE_UNAVAILABLE, "too many pages are open").into_response();
@@ -51,7 +51,7 @@ impl Streams {
             let part = live.next().await?;
             Some((
                 Ok::<_, Infallible>(Event::default().data(part.into_string())),
-                (live, permit, Instant::now() + PACE),
+                (live, permit, Instant::now() + UPDATE_INTERVAL),
             ))
         });
         Sse::new(events).keep_alive(KeepAlive::default()).into_response()

@@ -1,4 +1,4 @@
-//! What all pages share: their frame, their files, and how text and links are written.
+//! The layout, static files, and helpers for text and links that all pages share.
 
 use std::ops::Range;
 
@@ -11,9 +11,9 @@ use maud::{DOCTYPE, Markup, html};
 
 use crate::app::App;
 
-/// The parts of the console, as its navigation lists them.
+/// The sections of the console, as its navigation lists them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum Section {
     Cluster,
     Keys,
     Locks,
@@ -22,7 +22,7 @@ pub(crate) enum Place {
     Users,
 }
 
-impl Place {
+impl Section {
     const ALL: [Self; 6] = [Self::Cluster, Self::Keys, Self::Locks, Self::Jobs, Self::Leases, Self::Users];
 
     pub(crate) fn address(self) -> &'static str {
@@ -62,7 +62,7 @@ pub(crate) fn routes() -> Router<App> {
 }
 
 /// A whole page. `live` is the address of the stream that keeps parts of it up to date.
-pub(crate) fn layout(app: &App, title: &str, place: Place, live: Option<&str>, body: &Markup) -> Markup {
+pub(crate) fn layout(app: &App, title: &str, section: Section, live: Option<&str>, body: &Markup) -> Markup {
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -80,8 +80,10 @@ pub(crate) fn layout(app: &App, title: &str, place: Place, live: Option<&str>, b
                 header {
                     a.brand href="./" { "d-engine" }
                     nav aria-label="Sections" {
-                        @for each in Place::ALL {
-                            a href=(each.address()) aria-current=[(each == place).then_some("page")] { (each.title()) }
+                        @for each in Section::ALL {
+                            a href=(each.address()) aria-current=[(each == section).then_some("page")] {
+                                (each.title())
+                            }
                         }
                     }
                     span.session {
@@ -109,7 +111,7 @@ pub(crate) fn link(path: &str, parameters: &[(&str, &str)]) -> String {
     if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") }
 }
 
-/// A number with its thousands apart.
+/// A number with thousands separators.
 pub(crate) fn count(number: u64) -> String {
     let digits = number.to_string();
     let groups: Vec<_> = digits.as_bytes().rchunks(3).rev().map(String::from_utf8_lossy).collect();
@@ -134,7 +136,7 @@ pub(crate) fn key_text(key: &[u8]) -> String {
 
 /// The reverse of [`key_text`].
 pub(crate) fn key_bytes(text: &str) -> Vec<u8> {
-    // Any text is valid as text.
+    // Decoding as `Text` cannot fail.
     Encoding::Text.decode(text).unwrap_or_default()
 }
 

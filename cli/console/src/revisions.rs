@@ -1,7 +1,7 @@
-//! When a revision was the current one, as far as the members remember.
+//! Maps revisions to times, as far back as the members' samples go.
 //!
-//! Members remember samples since their start, in store time: the time for which the cluster has had a leader. That time
-//! comes from the log, so the samples of all members go together.
+//! Members keep samples since their start, in store time: the time for which the cluster has had a leader. That time
+//! comes from the log, so the samples of all members can be merged.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,23 +11,23 @@ use d_engine_proto::v1::{RevisionTime, StatusRequest};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 
-use crate::clock::{ago, time_of_day, words};
+use crate::clock::{ago, duration_words, time_of_day};
 
-/// For how long an answer is used again.
-const FRESH: Duration = Duration::from_secs(2);
-const PATIENCE: Duration = Duration::from_secs(1);
+/// For how long the fetched samples are cached.
+const CACHE_TTL: Duration = Duration::from_secs(2);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The last answers.
+/// The cache of the samples that were fetched last.
 #[derive(Debug, Default)]
 pub(crate) struct RevisionTimes(Mutex<Option<Times>>);
 
-/// What is known at one moment.
+/// The samples of all members, as of one fetch.
 #[derive(Clone, Debug)]
 pub(crate) struct Times {
-    asked: Instant,
+    fetched_at: Instant,
     now_ms: u64,
     /// Revisions that were current, by time. Both ascend.
-    known: Arc<[RevisionTime]>,
+    samples: Arc<[RevisionTime]>,
     /// The oldest revision that can be read.
     oldest: Revision,
 }
@@ -35,68 +35,68 @@ pub(crate) struct Times {
 /// How long ago a revision was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Age {
-    /// About so long ago.
+    /// Approximately this long ago.
     About(Duration),
-    /// Before the first moment that a member remembers.
+    /// Before the oldest sample, which has this age.
     Over(Duration),
-    /// No member says.
+    /// No member reports samples.
     Unknown,
 }
 
 impl RevisionTimes {
-    /// Asks all members, unless somebody just did.
+    /// Fetches the samples from all members, unless the cache is fresh.
     pub(crate) async fn get(&self, client: &Client) -> Times {
-        if let Some(times) = self.0.lock().clone().filter(|times| times.asked.elapsed() < FRESH) {
+        if let Some(times) = self.0.lock().clone().filter(|times| times.fetched_at.elapsed() < CACHE_TTL) {
             return times;
         }
-        let client = client.within(PATIENCE);
+        let client = client.within(STATUS_TIMEOUT);
         let members = client.members().await.map(|members| members.members).unwrap_or_default();
         let request = StatusRequest { revision_times: true };
         let answers = join_all(members.iter().map(|member| client.ask_status(&member.client_address, request))).await;
-        let (mut now_ms, mut known, mut oldest) = (0, Vec::new(), 0);
+        let (mut now_ms, mut samples, mut oldest) = (0, Vec::new(), 0);
         for load in answers.into_iter().flatten().filter_map(|answer| answer.load) {
             now_ms = now_ms.max(load.store_time_ms.unwrap_or_default());
-            known.extend(load.revision_times);
+            samples.extend(load.revision_times);
             oldest = oldest.max(load.compacted_revision);
         }
-        let times = Times::new(now_ms, known, Revision(oldest));
+        let times = Times::new(now_ms, samples, Revision(oldest));
         *self.0.lock() = Some(times.clone());
         times
     }
 }
 
 impl Times {
-    fn new(now_ms: u64, mut known: Vec<RevisionTime>, oldest: Revision) -> Self {
-        known.sort_unstable_by_key(|time| (time.store_time_ms, time.revision));
-        known.dedup();
-        // Without a leader, nobody knows the time now, but it is not before the last sample.
-        let now_ms = now_ms.max(known.last().map_or(0, |last| last.store_time_ms));
-        Self { asked: Instant::now(), now_ms, known: known.into(), oldest }
+    fn new(now_ms: u64, mut samples: Vec<RevisionTime>, oldest: Revision) -> Self {
+        samples.sort_unstable_by_key(|time| (time.store_time_ms, time.revision));
+        samples.dedup();
+        // Without a leader, no member knows the current store time, but it is not before the last sample.
+        let now_ms = now_ms.max(samples.last().map_or(0, |last| last.store_time_ms));
+        Self { fetched_at: Instant::now(), now_ms, samples: samples.into(), oldest }
     }
 
     fn since(&self, time: &RevisionTime) -> Duration {
-        Duration::from_millis(self.now_ms.saturating_sub(time.store_time_ms)) + self.asked.elapsed()
+        Duration::from_millis(self.now_ms.saturating_sub(time.store_time_ms)) + self.fetched_at.elapsed()
     }
 
     /// When this revision was written.
     pub(crate) fn age(&self, revision: Revision) -> Age {
-        match self.known.partition_point(|time| time.revision < revision.get()) {
-            _ if self.known.is_empty() => Age::Unknown,
-            // It was there when the first member that remembers began to look.
-            0 => Age::Over(self.since(&self.known[0])),
-            after => Age::About(self.known.get(after).map_or(Duration::ZERO, |time| self.since(time))),
+        match self.samples.partition_point(|time| time.revision < revision.get()) {
+            _ if self.samples.is_empty() => Age::Unknown,
+            // The revision already existed when the oldest sample was taken.
+            0 => Age::Over(self.since(&self.samples[0])),
+            after => Age::About(self.samples.get(after).map_or(Duration::ZERO, |time| self.since(time))),
         }
     }
 
-    /// The revision that was current so long ago; `None` if nobody remembers.
+    /// The revision that was current `age` ago; `None` if the samples do not go back that far.
     pub(crate) fn revision_before(&self, age: Duration) -> Option<Revision> {
-        let after = self.known.partition_point(|time| self.since(time) >= age);
-        self.known.get(after.checked_sub(1)?).map(|time| Revision(time.revision).max(self.oldest))
+        let after = self.samples.partition_point(|time| self.since(time) >= age);
+        self.samples.get(after.checked_sub(1)?).map(|time| Revision(time.revision).max(self.oldest))
     }
 
-    /// How far back anybody remembers; `None` if nobody does.
+    /// The age of the oldest sample; `None` if there is none.
     pub(crate) fn reach(&self) -> Option<Duration> {
-        self.known.first().map(|first| self.since(first))
+        self.samples.first().map(|first| self.since(first))
     }
 }
 
@@ -105,7 +105,7 @@ impl Age {
     pub(crate) fn ago(self) -> String {
         match self {
             Self::About(age) => ago(age),
-            Self::Over(age) => format!("over {} ago", words(age)),
+            Self::Over(age) => format!("over {} ago", duration_words(age)),
             Self::Unknown => String::new(),
         }
     }
@@ -124,9 +124,9 @@ impl Age {
 mod tests {
     use super::*;
 
-    fn times(now_ms: u64, known: &[(u64, u64)]) -> Times {
-        let known = known.iter().map(|&(store_time_ms, revision)| RevisionTime { store_time_ms, revision });
-        Times::new(now_ms, known.collect(), Revision(3))
+    fn times(now_ms: u64, samples: &[(u64, u64)]) -> Times {
+        let samples = samples.iter().map(|&(store_time_ms, revision)| RevisionTime { store_time_ms, revision });
+        Times::new(now_ms, samples.collect(), Revision(3))
     }
 
     fn seconds(age: Age) -> (char, u64) {

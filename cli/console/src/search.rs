@@ -1,4 +1,4 @@
-//! What the user typed into a search field: a substring, matched in any case.
+//! The text of a search field: a substring that is matched case-insensitively.
 
 use std::ops::Range;
 

@@ -87,7 +87,7 @@ fn restricted_to(shown: &v1::ShowAccessResponse) -> Option<&str> {
     }
 }
 
-/// What a caller without the role `root` can see.
+/// A message that says which users and roles a caller without the role `root` can see.
 fn restriction(caller: &str) -> String {
     format!(
         "user {caller} can see only itself and its own roles. To see all, authenticate as a user with the role root"
@@ -109,7 +109,7 @@ fn warn_if_restricted(shown: &v1::ShowAccessResponse) {
     }
 }
 
-/// What a grant allows, in words.
+/// The permissions of a grant, in words.
 fn rights(grant: &v1::Grant) -> &'static str {
     match (grant.read, grant.write) {
         (true, true) => "read and write",

@@ -21,7 +21,7 @@ use crate::output;
 /// A bundle of all public CAs has a few hundred KiB.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
-/// What matters to an operator in a certificate.
+/// The fields of a certificate that matter to an operator.
 #[derive(Serialize)]
 pub(crate) struct Summary {
     pub(crate) subject: String,

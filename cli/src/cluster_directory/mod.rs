@@ -61,9 +61,9 @@ pub(crate) struct IssueArgs {
 /// A file that is yet to be written: its name and its content.
 type NewFile = (String, String);
 
-/// See the module's description.
+/// The directory with a cluster's CAs, certificates and configuration files; see the module documentation.
 pub(crate) struct ClusterDirectory {
-    /// As it was typed, for commands that the user runs from the same place.
+    /// As it was typed, for commands that the user runs from the same working directory.
     typed: String,
     /// For paths in files.
     absolute: String,
@@ -349,7 +349,7 @@ fn read(path: &Path) -> Result<String, Failure> {
     text::decode(&bytes).map_err(|error| Failure::Usage(format!("cannot read {}: {error}", text::path(path))))
 }
 
-/// What is left for the user to do, and the commands for it.
+/// A step that is left for the user, and the commands for it.
 #[derive(serde::Serialize)]
 pub(crate) struct Step {
     pub(crate) what: String,

@@ -1,14 +1,14 @@
-//! The flags of etcd 3.4 to 3.7, and what becomes of each.
+//! The flags of etcd 3.4 to 3.7, and how each is treated.
 
-/// What becomes of a flag.
+/// The treatment of a flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Treatment {
     /// `translate` reads it.
     Translated,
     /// It has no meaning here, or d-engine's fixed behaviour is at least as safe.
     Ignored,
-    /// It affects safety or security and cannot be honoured: unless it is switched off, the server does not start. With
-    /// the reason and the remedy.
+    /// It affects safety or security and cannot be honoured: unless it is disabled, the server does not start. With the
+    /// reason and the remedy.
     Unsupported(&'static str),
 }
 

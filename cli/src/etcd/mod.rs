@@ -96,7 +96,7 @@ fn check_client_certificates(settings: &Settings, config: &RaftNodeConfig) -> Re
     Ok(())
 }
 
-/// What the flags say beyond the configuration.
+/// The startup options that the flags set besides the configuration.
 fn startup(settings: &Settings, task: Task) -> Result<Startup, Failure> {
     let log_format = match settings.get("log-format") {
         Some(given) if given.value.eq_ignore_ascii_case("console") => LogFormat::Text,
@@ -104,7 +104,7 @@ fn startup(settings: &Settings, task: Task) -> Result<Startup, Failure> {
         _ => LogFormat::Json,
     };
     let log_level = match settings.get("log-level") {
-        None if settings.switched_on("debug")?.is_some() => "debug",
+        None if settings.enabled("debug")?.is_some() => "debug",
         None => "info",
         Some(given) => match given.value.to_ascii_lowercase().as_str() {
             "debug" => "debug",

@@ -74,13 +74,13 @@ impl Given {
 #[derive(Debug, Default)]
 pub(super) struct Settings {
     given: BTreeMap<&'static str, Given>,
-    /// About what was set and has no effect in etcd either.
+    /// Warnings about settings that have no effect in etcd either.
     pub(super) warnings: Vec<String>,
     /// The files of `--check-client-cert`.
     pub(super) client_certificates: Vec<PathBuf>,
 }
 
-/// What the command line asks for besides settings.
+/// The action that the command line requests besides its settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Task {
     Serve,
@@ -120,7 +120,7 @@ impl Settings {
     }
 
     /// The setting, if it is a boolean that is true.
-    pub(super) fn switched_on(&self, name: &str) -> Result<Option<&Given>, Failure> {
+    pub(super) fn enabled(&self, name: &str) -> Result<Option<&Given>, Failure> {
         let Some(given) = self.get(name) else { return Ok(None) };
         Ok(given.switch()?.then_some(given))
     }

@@ -1,4 +1,4 @@
-//! What etcd's settings become, and which of them stop the start.
+//! Tests of how etcd's settings are translated, and of which settings prevent the start.
 
 use super::*;
 

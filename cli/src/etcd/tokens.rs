@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::sources::{Given, Settings};
 use crate::failure::Failure;
 
-/// What etcd uses in place of 0.
+/// The TTL that etcd uses in place of 0.
 const TTL_DEFAULT: Duration = Duration::from_secs(300);
 
 /// The setting that limits the lifetime, its configuration key, and the limit. As in etcd, `ttl=` counts from the login

@@ -62,7 +62,7 @@ enum Certificate {
 pub(super) fn translate(settings: &Settings, base: RaftNodeConfig) -> Result<RaftNodeConfig, Failure> {
     let mut translation =
         Translation { settings, keys: Vec::new(), warnings: settings.warnings.clone(), ignored: Vec::new() };
-    translation.sort_out()?;
+    translation.check_treatments()?;
     let members = translation.members()?;
     translation.client_port()?;
     translation.tls_policy()?;
@@ -85,7 +85,7 @@ pub(super) fn translate(settings: &Settings, base: RaftNodeConfig) -> Result<Raf
     }
     let mut config = config.validate().map_err(invalid)?;
     let mode = config.etcd.mode.get_or_insert_default();
-    mode.force_new_cluster = settings.switched_on("force-new-cluster")?.is_some();
+    mode.force_new_cluster = settings.enabled("force-new-cluster")?.is_some();
     mode.wal_directory = settings.get("wal-dir").map(|given| given.value.as_str().into());
     mode.peer_names = members.into_iter().map(|(name, url)| (url.address, name)).collect();
     if peer_port_trusts_client_ca(&config) {
@@ -140,7 +140,7 @@ impl<'a> Translation<'a> {
     }
 
     /// Notes the flags that are ignored, and rejects those that are not supported.
-    fn sort_out(&mut self) -> Result<(), Failure> {
+    fn check_treatments(&mut self) -> Result<(), Failure> {
         for given in self.settings.all() {
             let is_off = match given.flag.is_switch {
                 true => !given.switch()?,
@@ -308,7 +308,7 @@ impl<'a> Translation<'a> {
         }
         if self.certificate(LISTEN, &PEER_CERTIFICATE)? == Certificate::Given {
             self.require_file(LISTEN, "peer-trusted-ca-file")?;
-        } else if let Some(given) = self.settings.switched_on("peer-client-cert-auth")? {
+        } else if let Some(given) = self.settings.enabled("peer-client-cert-auth")? {
             return Err(given.error("--peer-auto-tls cannot authenticate peers; remove one of the two"));
         }
         self.copy("peer-client-cert-file", "peer.client_cert_file");
@@ -323,7 +323,7 @@ impl<'a> Translation<'a> {
                 self.set(flag, key, given.list().collect::<Vec<_>>());
             }
         }
-        if self.settings.switched_on("peer-skip-client-san-verification")?.is_some() {
+        if self.settings.enabled("peer-skip-client-san-verification")?.is_some() {
             self.set("peer-skip-client-san-verification", "peer.verify_source", false);
         }
         Ok(())
@@ -372,7 +372,7 @@ impl<'a> Translation<'a> {
         self.copy("client-crl-file", "tls.crl_file");
         // As in etcd, a CA alone makes certificates mandatory, and only --client-cert-auth makes their names count.
         self.copy("trusted-ca-file", "tls.client_ca_file");
-        let identity = match self.settings.switched_on("client-cert-auth")? {
+        let identity = match self.settings.enabled("client-cert-auth")? {
             Some(given) if self.get("trusted-ca-file").is_none() => {
                 return Err(given.error("the system's CAs are not trusted; name the clients' CA in --trusted-ca-file"));
             }
@@ -390,7 +390,7 @@ impl<'a> Translation<'a> {
     fn certificate(&mut self, listen: &str, flags: &CertificateFlags) -> Result<Certificate, Failure> {
         let (auto_tls, self_signed) = flags.auto_tls;
         let has_files = flags.files.iter().any(|(flag, ..)| self.get(flag).is_some());
-        if has_files || self.settings.switched_on(auto_tls)?.is_none() {
+        if has_files || self.settings.enabled(auto_tls)?.is_none() {
             for (flag, key, _) in flags.files {
                 self.require_file(listen, flag)?;
                 self.copy(flag, key);
@@ -457,7 +457,7 @@ impl<'a> Translation<'a> {
             return Err(given.invalid("simple or jwt"));
         }
         if let Some((given, key, time)) = super::tokens::lifetime(self.settings)? {
-            match self.settings.switched_on("allow-tokens-without-ttl")? {
+            match self.settings.enabled("allow-tokens-without-ttl")? {
                 Some(off) => self.warnings.push(format!("{}: the TTL has no effect with {}", given.origin, off.origin)),
                 None => self.set(given.flag.name, key, milliseconds(time)),
             }
@@ -574,7 +574,7 @@ impl<'a> Translation<'a> {
             self.set(LISTEN, "monitoring.listen_address", first.as_str());
             self.set(LISTEN, "monitoring.extra_listen_addresses", others);
         }
-        if self.settings.switched_on(TRACING)?.is_some() {
+        if self.settings.enabled(TRACING)?.is_some() {
             let address = self.get("distributed-tracing-address").map_or("localhost:4317", |given| &given.value);
             self.set(TRACING, "monitoring.otlp_endpoint", format!("http://{address}"));
             let per_million = self.get("distributed-tracing-sampling-rate").map(Given::number::<u32>).transpose()?;

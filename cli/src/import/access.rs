@@ -17,7 +17,7 @@ use crate::access::ROOT;
 use crate::failure::Failure;
 use crate::password;
 
-/// What the cluster has after the copy.
+/// The users, roles and authentication state of the cluster after the copy.
 #[derive(Debug, Serialize)]
 pub(super) struct Copied {
     users: usize,
@@ -38,11 +38,11 @@ pub(super) async fn check(
 ) -> Result<bool, Failure> {
     let accounts = match source.accounts().await {
         Ok(accounts) => accounts,
-        Err(EtcdError::Refused { .. }) if !file.is_given() => {
+        Err(EtcdError::Rejected { .. }) if !file.is_given() => {
             warn("users and roles are not copied: etcd shows them only to a user with the role root");
             return Ok(false);
         }
-        Err(EtcdError::Refused { .. }) => {
+        Err(EtcdError::Rejected { .. }) => {
             let problem = "--passwords-file needs an --etcd-user with the role root: etcd does not list its users";
             return Err(Failure::Usage(problem.to_owned()));
         }
@@ -56,14 +56,14 @@ pub(super) async fn check(
     }
     let passwords = validate(source, &accounts, &present, file).await?;
     for line in &passwords.unused {
-        warn(&format!("{} is ignored: etcd has no such user", file.place(*line)));
+        warn(&format!("{} is ignored: etcd has no such user", file.location(*line)));
     }
     for (user, entry) in &passwords.of_user {
         if source.uses_other_password(user, entry.password) {
-            warn(&format!("{}: the password of user {user} differs from the one in etcd", file.place(entry.line)));
+            warn(&format!("{}: the password of user {user} differs from the one in etcd", file.location(entry.line)));
         }
     }
-    if accounts.are_on && present.mode() != AccessMode::On && !passwords.of_user.contains_key(ROOT) {
+    if accounts.auth_enabled && present.mode() != AccessMode::On && !passwords.of_user.contains_key(ROOT) {
         warn("authentication is enabled in etcd, but will stay disabled in d-engine: root is not in --passwords-file");
     }
     Ok(true)
@@ -84,7 +84,7 @@ pub(super) async fn copy(source: &Source, client: &Client, file: &PasswordsFile)
         Ok::<_, Failure>((accounts, present, passwords))
     };
     let (accounts, present, passwords) = read.await.map_err(|failure| incomplete(failure.to_string()))?;
-    let enables = accounts.are_on && passwords.of_user.contains_key(ROOT);
+    let enables = accounts.auth_enabled && passwords.of_user.contains_key(ROOT);
     let mut changes = missing(&accounts, &present, &passwords);
     changes.extend(enables.then(|| ("enable authentication".to_owned(), Change::SetMode(AccessMode::On.into()))));
     for (action, change) in changes {
@@ -121,7 +121,7 @@ async fn validate<'a>(
             return Err(Failure::Usage(format!(
                 "{}: the password of user {user} begins or ends with a space or an invisible character, and etcd does \
                  not accept it. Write USER:PASSWORD without spaces",
-                file.place(entry.line)
+                file.location(entry.line)
             )));
         }
     }
@@ -225,7 +225,7 @@ fn grant(permission: &etcd::Permission) -> v1::Grant {
 }
 
 impl Copied {
-    /// What the user should know, line by line.
+    /// The summary for the user, line by line.
     pub(super) fn lines(&self) -> Vec<String> {
         let mut lines = vec![format!("imported {} users and {} roles", self.users, self.roles)];
         if !self.users_without_password.is_empty() {
@@ -246,7 +246,7 @@ mod tests {
     fn a_limit_that_etcd_lacks_names_the_user_or_role() {
         let problem = |roles: usize, permission: etcd::Permission| {
             let users = [("ci".to_owned(), (0..roles).map(|role| role.to_string()).collect())].into();
-            check_limits(&Accounts { are_on: true, users, roles: [("team".to_owned(), vec![permission])].into() })
+            check_limits(&Accounts { auth_enabled: true, users, roles: [("team".to_owned(), vec![permission])].into() })
         };
         let range = |key: &'static str, end: &'static str| etcd::Permission {
             key: key.into(),

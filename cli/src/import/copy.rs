@@ -7,7 +7,7 @@ use d_engine_client::KeyRange;
 use d_engine_proto::etcd;
 
 use super::source::FIRST;
-use super::target::{Change, is_place};
+use super::target::{Change, is_queue_entry};
 use super::{Import, Stop, copying};
 
 /// Size that a page should have, in bytes of keys and values.
@@ -37,13 +37,13 @@ impl Import<'_> {
         if !self.clean {
             self.target.clear_leases().await?;
         }
-        // Places in locks and elections come last, in an order of their own.
-        let mut places: Vec<(Bytes, i64, ())> = Vec::new();
+        // Entries in the queues of locks and elections are written last, in the order of their creation.
+        let mut queue_entries: Vec<(Bytes, i64, ())> = Vec::new();
         let mut keys_max = PAGE_KEYS;
         let mut next = Some(self.page(FIRST, revision, keys_max).await?);
         while let Some(page) = next {
             let bytes: usize = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
-            keys_max = fitting(page.kvs.len(), bytes, keys_max);
+            keys_max = next_page_size(page.kvs.len(), bytes, keys_max);
             let end = page.end.clone();
             let read = async {
                 match end {
@@ -51,7 +51,7 @@ impl Import<'_> {
                     None => Ok(None),
                 }
             };
-            let (written, rest) = tokio::join!(self.write(page, &mut places), read);
+            let (written, rest) = tokio::join!(self.write(page, &mut queue_entries), read);
             written?;
             next = rest?;
         }
@@ -63,7 +63,7 @@ impl Import<'_> {
             self.bar.inc(1);
             Ok(())
         };
-        self.target.write_in_order(places, copy).await?;
+        self.target.write_in_order(queue_entries, copy).await?;
         self.target.leases.reconcile().await?;
         Ok(revision)
     }
@@ -77,15 +77,15 @@ impl Import<'_> {
         Ok(Page { start, end, kvs: response.kvs })
     }
 
-    async fn write(&self, page: Page, places: &mut Vec<(Bytes, i64, ())>) -> Result<(), Stop> {
+    async fn write(&self, page: Page, queue_entries: &mut Vec<(Bytes, i64, ())>) -> Result<(), Stop> {
         let Page { start, end, kvs } = page;
         let mut changes = BTreeMap::new();
         for kv in kvs {
-            if !is_place(&kv) {
+            if !is_queue_entry(&kv) {
                 changes.insert(kv.key.clone(), Change::Put(kv));
             } else {
                 // Copied, as the key is a slice that would keep the whole page in memory.
-                places.push((Bytes::copy_from_slice(&kv.key), kv.create_revision, ()));
+                queue_entries.push((Bytes::copy_from_slice(&kv.key), kv.create_revision, ()));
             }
         }
         let written = changes.len() as u64;
@@ -112,9 +112,9 @@ impl Import<'_> {
 }
 
 /// How many keys the next page is to have, after one of so many keys and bytes.
-fn fitting(keys: usize, bytes: usize, keys_max: i64) -> i64 {
-    let fitting = PAGE_BYTES.saturating_mul(keys) / bytes.max(1);
-    i64::try_from(fitting).unwrap_or(i64::MAX).clamp(1, PAGE_KEYS_MAX.min(keys_max.saturating_mul(2)))
+fn next_page_size(keys: usize, bytes: usize, keys_max: i64) -> i64 {
+    let next_page_size = PAGE_BYTES.saturating_mul(keys) / bytes.max(1);
+    i64::try_from(next_page_size).unwrap_or(i64::MAX).clamp(1, PAGE_KEYS_MAX.min(keys_max.saturating_mul(2)))
 }
 
 #[cfg(test)]
@@ -123,10 +123,10 @@ mod tests {
 
     #[test]
     fn pages_grow_slowly_and_shrink_at_once() {
-        assert_eq!(fitting(100, 1000, 100), 200);
-        assert_eq!(fitting(10_000, 1000, 10_000), PAGE_KEYS_MAX);
-        assert_eq!(fitting(200, 200 << 20, 200), 4);
-        assert_eq!(fitting(1, 64 << 20, 1), 1);
-        assert_eq!(fitting(0, 0, 100), 1);
+        assert_eq!(next_page_size(100, 1000, 100), 200);
+        assert_eq!(next_page_size(10_000, 1000, 10_000), PAGE_KEYS_MAX);
+        assert_eq!(next_page_size(200, 200 << 20, 200), 4);
+        assert_eq!(next_page_size(1, 64 << 20, 1), 1);
+        assert_eq!(next_page_size(0, 0, 100), 1);
     }
 }

@@ -1,4 +1,4 @@
-//! What changes in etcd after the copy.
+//! Follows the changes in etcd after the copy, and applies them to the cluster.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -10,7 +10,7 @@ use d_engine_proto::etcd::event::EventType;
 use futures_util::StreamExt;
 
 use super::source::{Count, EtcdError};
-use super::target::{Change, is_place};
+use super::target::{Change, is_queue_entry};
 use super::{Import, Stop, following};
 
 /// How many messages are applied together, if as many have arrived.
@@ -27,8 +27,8 @@ struct Latest {
 }
 
 impl Import<'_> {
-    /// Follows every change after `revision`, until the end is asked for and both sides are equal; returns what etcd
-    /// has then.
+    /// Follows every change after `revision`, until a shutdown is requested and both sides are equal. Returns etcd's
+    /// key count and revision at that point.
     pub(super) async fn follow(&self, mut revision: i64, copies: &mut u32) -> Result<Count, Stop> {
         self.bar.set_style(following());
         self.bar.reset();
@@ -36,8 +36,8 @@ impl Import<'_> {
         loop {
             let mut messages = pin!(self.source.watch(revision + 1).await?.ready_chunks(MESSAGES_MAX));
             loop {
-                if self.shutdown.is_asked()
-                    && let Some(reached) = self.level(revision).await?
+                if self.shutdown.is_requested()
+                    && let Some(reached) = self.caught_up(revision).await?
                 {
                     return Ok(reached);
                 }
@@ -53,7 +53,7 @@ impl Import<'_> {
                         // The connection has ended.
                         None => break,
                     },
-                    () = self.shutdown.asked() => {}
+                    () = self.shutdown.requested() => {}
                     _ = leases.tick() => self.target.leases.reconcile().await?,
                 }
                 self.bar.set_message(format!("up to revision {revision}"));
@@ -61,8 +61,8 @@ impl Import<'_> {
         }
     }
 
-    /// What etcd has, if nothing has happened there after `revision`, as far as can be known.
-    async fn level(&self, revision: i64) -> Result<Option<Count>, Stop> {
+    /// Returns etcd's key count and revision if, as far as can be known, nothing has changed there after `revision`.
+    async fn caught_up(&self, revision: i64) -> Result<Option<Count>, Stop> {
         if self.source.count(0).await?.revision > revision {
             return Ok(None);
         }
@@ -82,7 +82,7 @@ impl Import<'_> {
                 return Err(EtcdError::Compacted.into());
             }
             if message.canceled {
-                return Err(EtcdError::Refused { problem: message.cancel_reason }.into());
+                return Err(EtcdError::Rejected { problem: message.cancel_reason }.into());
             }
             for event in message.events {
                 let is_put = event.r#type() == EventType::Put;
@@ -94,12 +94,12 @@ impl Import<'_> {
                 latest.kv = is_put.then_some(kv);
             }
         }
-        let (mut free, mut places) = (Vec::new(), Vec::new());
+        let (mut free, mut queue_entries) = (Vec::new(), Vec::new());
         for (key, Latest { kv, is_new }) in latest {
             match kv {
                 None => free.push(Change::Delete(key)),
-                Some(kv) if !is_place(&kv) => free.push(Change::Put(kv)),
-                Some(kv) => places.push((key, kv.create_revision, (kv, is_new))),
+                Some(kv) if !is_queue_entry(&kv) => free.push(Change::Put(kv)),
+                Some(kv) => queue_entries.push((key, kv.create_revision, (kv, is_new))),
             }
         }
         self.target.write(free).await?;
@@ -109,7 +109,7 @@ impl Import<'_> {
             }
             self.target.put(kv).await
         };
-        self.target.write_in_order(places, write).await?;
+        self.target.write_in_order(queue_entries, write).await?;
         Ok(revision)
     }
 }

@@ -16,7 +16,7 @@ use crate::failure::Failure;
 /// Calls at once.
 const CALLS_MAX: usize = 64;
 /// Time between two checks for leases that are due for renewal.
-const PACE: Duration = Duration::from_millis(200);
+const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Clone)]
 pub(super) struct Leases {
@@ -60,7 +60,7 @@ impl Leases {
         let ttl = ttl.clamp(Duration::from_secs(1), Duration::from_millis(limits::LEASE_TTL_MS_MAX));
         let renewed = Instant::now();
         let grant = self.client.grant_lease(ttl);
-        // A negative id cannot be kept: the cluster assigns another one, which nobody renews after the import.
+        // A negative id cannot be kept: the cluster assigns another one, which no client renews after the import.
         let id = match u64::try_from(lease).map(LeaseId) {
             Ok(id) => match grant.id(id).await {
                 Ok(_) => id,
@@ -102,7 +102,7 @@ impl Leases {
     /// Renews each lease in time. Returns only when one has expired that should not have, with the reason.
     pub(super) async fn keep(&self) -> Result<String, Failure> {
         loop {
-            tokio::time::sleep(PACE).await;
+            tokio::time::sleep(RENEWAL_CHECK_INTERVAL).await;
             if !self.renew(|kept| kept.renewed.elapsed() > kept.ttl / 3).await? {
                 return Ok("a lease expired in d-engine".to_owned());
             }

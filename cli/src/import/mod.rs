@@ -63,7 +63,7 @@ file has a password for root.
 
 To finish an interrupted import, run it again with --replace.";
 
-/// Time limit of a call to the cluster, unless --timeout is given: a change of leaders must not end a long copy.
+/// The timeout of a request to the cluster, unless --timeout is given: a leader change must not end a long copy.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// After this many failed copies in a row, the import gives up.
 const COPIES_MAX: u32 = 5;
@@ -135,12 +135,12 @@ pub(crate) async fn run(import: ImportArgs, args: &ClientArgs) -> Result<(), Fai
     let mut signals = EndSignals::listen()?;
     let shutdown = Shutdown::default();
     if import.once {
-        shutdown.ask();
+        shutdown.request();
     }
     let on_stop = || notify(&bar, "waiting until nothing is left to copy; press Ctrl-C again to abort");
     tokio::select! {
         done = take_over(import, source, client, args.output, &bar, &shutdown) => done,
-        signal = shutdown.given_up(&mut signals, on_stop) => {
+        signal = shutdown.aborted(&mut signals, on_stop) => {
             notify(&bar, "the import was aborted: the copy may be incomplete");
             Err(Failure::Interrupted { signal })
         }
@@ -184,7 +184,7 @@ async fn take_over(
         false => found.revision,
     };
     if !import.replace {
-        // Somebody may have written before the revision was raised.
+        // Another client may have written before the revision was raised.
         import.check_empty(&target.count().await?)?;
         target.expect(begins);
     }
@@ -232,11 +232,11 @@ struct Import<'a> {
 }
 
 impl Import<'_> {
-    /// Copies, and follows until nothing is left to follow; returns what etcd has then.
+    /// Copies, and follows until the cluster has caught up. Returns etcd's key count and revision at that point.
     async fn copy_and_follow(&mut self, copies: &mut u32) -> Result<Count, Stop> {
         let revision = self.copy().await?;
         self.shutdown.has_copied.set(true);
-        if !self.shutdown.is_asked() {
+        if !self.shutdown.is_requested() {
             let next =
                 "stop etcd's clients, press Ctrl-C here, and start the clients on d-engine after the import exits";
             notify(self.bar, &format!("everything is copied, and changes are followed. To switch over: {next}"));

@@ -45,7 +45,7 @@ impl PasswordsFile {
     }
 
     /// Names a line in a message.
-    pub(super) fn place(&self, line: usize) -> String {
+    pub(super) fn location(&self, line: usize) -> String {
         format!("line {line} of {}", self.name.as_deref().unwrap_or_default())
     }
 
@@ -54,7 +54,7 @@ impl PasswordsFile {
     pub(super) fn assign(&self, is_user: impl Fn(&str) -> bool) -> Result<Passwords<'_>, Failure> {
         let mut passwords = Passwords::default();
         for (number, line) in &self.lines {
-            let invalid = |problem: &str| Failure::Usage(format!("{}: {problem}", self.place(*number)));
+            let invalid = |problem: &str| Failure::Usage(format!("{}: {problem}", self.location(*number)));
             if line.split_once(':').is_none_or(|(user, _)| text::trim(user).is_empty()) {
                 return Err(invalid("expected USER:PASSWORD"));
             }

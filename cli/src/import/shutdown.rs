@@ -8,44 +8,44 @@ use tokio::time::Instant;
 
 use crate::signals::{EndSignals, KEYBOARD_SIGNALS, StopRequest, TERMINATE};
 
-/// See the module's description.
+/// The shutdown state of an import; see the module documentation.
 #[derive(Default)]
 pub(super) struct Shutdown {
     /// Whether everything was copied at least once. From then on a signal lets the import finish, even while it copies
     /// again.
     pub(super) has_copied: Cell<bool>,
-    is_asked: Cell<bool>,
-    asked: Notify,
+    is_requested: Cell<bool>,
+    requested: Notify,
 }
 
 impl Shutdown {
-    /// Whether it is to end once nothing is left to follow.
-    pub(super) fn is_asked(&self) -> bool {
-        self.is_asked.get()
+    /// Whether the import is to end once it has caught up.
+    pub(super) fn is_requested(&self) -> bool {
+        self.is_requested.get()
     }
 
-    pub(super) fn ask(&self) {
-        self.is_asked.set(true);
-        self.asked.notify_one();
+    pub(super) fn request(&self) {
+        self.is_requested.set(true);
+        self.requested.notify_one();
     }
 
-    /// Waits until the end is asked for.
-    pub(super) async fn asked(&self) {
-        self.asked.notified().await;
+    /// Waits until a shutdown is requested.
+    pub(super) async fn requested(&self) {
+        self.requested.notified().await;
     }
 
     /// Returns the number of the signal that ends the import at once. Calls `on_stop` at the signal that lets it
     /// finish.
-    pub(super) async fn given_up(&self, signals: &mut EndSignals, on_stop: impl Fn()) -> u8 {
-        let (mut stop_request, ends_by_itself) = (StopRequest::default(), self.is_asked());
+    pub(super) async fn aborted(&self, signals: &mut EndSignals, on_stop: impl Fn()) -> u8 {
+        let (mut stop_request, ends_by_itself) = (StopRequest::default(), self.is_requested());
         loop {
             let signal = signals.next().await;
             let is_gentle = signal == KEYBOARD_SIGNALS[0] || signal == TERMINATE;
             if stop_request.is_repeated(Instant::now()) || ends_by_itself || !(is_gentle && self.has_copied.get()) {
                 return signal;
             }
-            if !self.is_asked() {
-                self.ask();
+            if !self.is_requested() {
+                self.request();
                 on_stop();
             }
         }

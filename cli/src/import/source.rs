@@ -31,16 +31,16 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// Pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(500);
-/// How long to keep trying while no member answers, once one has answered.
-const PATIENCE: Duration = Duration::from_secs(300);
+/// How long to keep retrying while no member responds, once any member has responded.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Why nothing can be read from etcd.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EtcdError {
-    /// etcd refused a call, and would refuse it again.
+    /// etcd rejected a request, and would reject it again.
     #[error("cannot read from etcd: {problem}")]
-    Refused {
-        /// In etcd's words, with what helps.
+    Rejected {
+        /// etcd's error message, with a remedy.
         problem: String,
     },
     /// No member has answered for too long.
@@ -81,7 +81,7 @@ pub(super) struct Count {
 /// Users and roles.
 pub(super) struct Accounts {
     /// Whether authentication is enabled.
-    pub(super) are_on: bool,
+    pub(super) auth_enabled: bool,
     pub(super) roles: BTreeMap<String, Vec<etcd::Permission>>,
     /// With their roles.
     pub(super) users: BTreeMap<String, Vec<String>>,
@@ -152,7 +152,7 @@ impl From<Status> for Problem {
             }
             None => status.message().to_owned(),
         };
-        let refused = |help: &str| Self::Permanent(EtcdError::Refused { problem: format!("{message}{help}") });
+        let refused = |help: &str| Self::Permanent(EtcdError::Rejected { problem: format!("{message}{help}") });
         match status.code() {
             Code::OutOfRange if message.contains("compacted") => Self::Permanent(EtcdError::Compacted),
             // Permissions were changed: a new login gets the new ones.
@@ -200,7 +200,7 @@ impl Source {
         let left = self
             .call(async |connection| connection.lease().lease_time_to_live(connection.request(request)).await)
             .await?;
-        // An overdue lease may still get its full time to live, from a new leader of etcd.
+        // An overdue lease may still get its full TTL, from a new leader of etcd.
         Ok((left.granted_ttl > 0).then(|| Duration::from_secs(left.granted_ttl.unsigned_abs())))
     }
 
@@ -209,7 +209,7 @@ impl Source {
         let request = etcd::AuthenticateRequest { name: user.to_owned(), password: password.to_owned() };
         match self.call(async |to| to.auth().authenticate(request.clone()).await).await {
             Ok(_) => Ok(true),
-            Err(EtcdError::Refused { .. }) => Ok(false),
+            Err(EtcdError::Rejected { .. }) => Ok(false),
             Err(error) => Err(error),
         }
     }
@@ -234,9 +234,9 @@ impl Source {
             let got = self.call(async |to| to.auth().user_get(to.request(get.clone())).await).await?;
             users.insert(name, got.roles);
         }
-        // Older members do not tell whether users are switched on, but give out tokens only then.
-        let are_on = self.connection.borrow().as_ref().is_some_and(|connection| connection.token.is_some());
-        Ok(Accounts { are_on, roles, users })
+        // Older members do not report whether authentication is enabled, but issue tokens only if it is.
+        let auth_enabled = self.connection.borrow().as_ref().is_some_and(|connection| connection.token.is_some());
+        Ok(Accounts { auth_enabled, roles, users })
     }
 
     /// Every change from a revision on. The stream ends when the connection does.
@@ -250,7 +250,7 @@ impl Source {
             // The end of the requests would be the end of the watch.
             let requests = stream::iter([create.clone()]).chain(stream::pending());
             let mut request = connection.request(requests);
-            // A member that is cut off from the others ends the stream instead of falling silent.
+            // Makes a member that is partitioned from the others end the stream instead of falling silent.
             request.metadata_mut().insert("hasleader", AsciiMetadataValue::from_static("true"));
             connection.watch().watch(request).await
         };
@@ -276,14 +276,16 @@ impl Source {
             self.connection.take();
             let is_first = failing_since.is_none();
             let silence = failing_since.get_or_insert_with(Instant::now).elapsed();
-            let patience = if self.has_answered.get() { PATIENCE } else { Duration::ZERO };
-            if silence >= patience && self.attempts.get() >= self.endpoints.len() {
+            let outage_timeout = if self.has_answered.get() { OUTAGE_TIMEOUT } else { Duration::ZERO };
+            if silence >= outage_timeout && self.attempts.get() >= self.endpoints.len() {
                 return Err(EtcdError::Silent { endpoints: self.endpoints.join(", "), problem });
             }
             if is_first && self.has_answered.get() {
                 let line = d_engine_common::text::visible(&problem);
-                let line =
-                    format!("d-engine: etcd does not respond, retrying for {}: {line}", format_duration(PATIENCE));
+                let line = format!(
+                    "d-engine: etcd does not respond, retrying for {}: {line}",
+                    format_duration(OUTAGE_TIMEOUT)
+                );
                 self.bar.suspend(|| output::message(&line));
             }
             tokio::time::sleep(PAUSE).await;
@@ -309,7 +311,7 @@ impl Source {
         let opened = open_channel(endpoint, self.tls.clone(), CONNECT_TIMEOUT).await;
         let channel = opened.map_err(|error| match error.kind() {
             ErrorKind::InvalidArgument => {
-                Problem::Permanent(EtcdError::Refused { problem: error.message().to_owned() })
+                Problem::Permanent(EtcdError::Rejected { problem: error.message().to_owned() })
             }
             _ => Problem::Temporary(error.message().to_owned()),
         })?;

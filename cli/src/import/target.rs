@@ -1,7 +1,7 @@
 //! The cluster that is imported into.
 //!
-//! Many keys are written at once, and so in any order, except places in the queues of locks and elections. There etcd's
-//! clients go by the order of creation, so these keys are created here in the same order.
+//! Many keys are written at once, and so in any order, except entries in the queues of locks and elections. There
+//! etcd's clients go by the order of creation, so these keys are created here in the same order.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -32,8 +32,9 @@ pub(super) struct Count {
     pub(super) keys: u64,
 }
 
-/// Whether a key is a client's place in the queue of a lock or an election: etcd's clients name it by their lease.
-pub(super) fn is_place(kv: &etcd::KeyValue) -> bool {
+/// Whether a key is a client's entry in the queue of a lock or an election: etcd's clients name such a key by their
+/// lease.
+pub(super) fn is_queue_entry(kv: &etcd::KeyValue) -> bool {
     kv.lease != 0 && kv.key.ends_with(format!("/{:x}", kv.lease).as_bytes())
 }
 
@@ -59,7 +60,7 @@ impl Target {
     }
 
     /// Fails if others have written here. No write of this import may be in flight.
-    async fn check_alone(&self) -> Result<(), Failure> {
+    async fn check_sole_writer(&self) -> Result<(), Failure> {
         let Some(expected) = self.revision.get() else { return Ok(()) };
         let found = self.client.get("any").consistency(Consistency::Linearizable).await?.header.revision;
         if found == expected {
@@ -75,7 +76,7 @@ impl Target {
 
     /// Revokes all leases here, which deletes their keys.
     pub(super) async fn clear_leases(&self) -> Result<(), Failure> {
-        self.check_alone().await?;
+        self.check_sole_writer().await?;
         self.count_own(self.leases.clear().await?);
         Ok(())
     }
@@ -107,7 +108,7 @@ impl Target {
     pub(super) async fn write(&self, changes: impl IntoIterator<Item = Change>) -> Result<(), Stop> {
         let mut changes = changes.into_iter().peekable();
         if changes.peek().is_some() {
-            self.check_alone().await?;
+            self.check_sole_writer().await?;
         }
         let writes = stream::iter(changes).map(async |change| match change {
             Change::Put(kv) => self.put(kv).await,
@@ -129,7 +130,7 @@ impl Target {
             families.entry(key.slice(..parent)).or_default().push((created, key, rest));
         }
         if !families.is_empty() {
-            self.check_alone().await?;
+            self.check_sole_writer().await?;
         }
         let families = stream::iter(families.into_values()).map(async |mut family| {
             family.sort_by(|(created, key, _), (other, other_key, _)| (created, key).cmp(&(other, other_key)));

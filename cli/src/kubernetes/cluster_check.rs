@@ -102,7 +102,7 @@ mod tests {
     const OTHER: u64 = 0xb;
     const DOWN: PodState = PodState::Down(String::new());
 
-    /// What the third pod decides, given the first and the second.
+    /// The decision of the third pod, given the states of the first and the second.
     async fn decide(is_restored: bool, others: [PodState; 2], record: &FakeRecord) -> Decision {
         let (set, others) = (stateful_set(3), (1..).zip(others).collect::<Vec<_>>());
         PodWithData { set: &set, id: 3, cluster_id: OWN, is_restored }.check(&others, Some(record)).await.unwrap()

@@ -1,4 +1,4 @@
-//! `d-engine kubernetes`: what the pods and the hooks of the Helm chart in `deploy/helm` run.
+//! `d-engine kubernetes`: the commands that the pods and the hooks of the Helm chart in `deploy/helm` run.
 //!
 //! ```text
 //! helm install    pods start: the first one bootstraps, the others join                      reconcile
@@ -129,7 +129,7 @@ impl PodState {
     }
 }
 
-/// What a pod does next.
+/// The next action of a pod.
 #[derive(Debug, PartialEq, Eq)]
 enum Decision {
     /// It starts its node.

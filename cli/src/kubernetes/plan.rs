@@ -38,14 +38,14 @@ pub(super) struct Observation {
     pub(super) pods: BTreeMap<u32, PodState>,
 }
 
-/// What a hook does next.
+/// The next action of a hook.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     Promote(u32),
     TransferTo(u32),
     Demote(u32),
     Remove(u32),
-    /// With what it waits for.
+    /// With the condition that the hook waits for.
     Wait(String),
     Done,
 }

@@ -26,7 +26,7 @@ use crate::failure::Failure;
 use crate::output;
 use crate::server::{self, LogFormat, Startup};
 use crate::signals::EndSignals;
-use crate::umask::keep_others_out;
+use crate::umask::deny_other_users;
 
 const MONITORING_PORT: u16 = 9181;
 /// In the volume: the node's data.
@@ -113,7 +113,7 @@ pub(super) fn run(pod: &PodArgs, args: &ClientArgs) -> Result<(), Failure> {
     let limit_for_quota = pod.limit_for_quota(&base);
     let mut config = pod.configuration(id, api::is_ipv6(), base)?;
     let is_wanted = id <= set.replicas;
-    keep_others_out();
+    deny_other_users();
     claims::protect_in_background(set.clone())?;
     if has_log(&config.cluster.db_root_dir) {
         before_start(&config, async |reason| {

@@ -11,7 +11,7 @@ use super::StatefulSet;
 use super::record::ConfigMapRecord;
 use crate::failure::Failure;
 
-/// What a node needs besides three times the quota.
+/// The memory that a node needs besides three times the quota.
 const OVERHEAD_BYTES: u64 = 400 << 20;
 /// The smallest memory limit that leaves a useful quota.
 const MEMORY_BYTES_MIN: u64 = 512 << 20;

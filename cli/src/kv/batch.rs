@@ -150,15 +150,17 @@ pub(super) async fn read(
             bytes += key.len() as u64 + OPERATION_OVERHEAD_BYTES;
             bytes <= BATCH_BYTES_MAX
         });
-        let (asked, rest) = keys.split_at(fitting.count().max(1));
-        match client.get_many(asked).min_revision(args.min_revision()).await {
+        let (batch_keys, rest) = keys.split_at(fitting.count().max(1));
+        match client.get_many(batch_keys).min_revision(args.min_revision()).await {
             Ok(response) => {
                 response.kvs.into_iter().for_each(&mut found);
-                bar.inc(asked.len() as u64);
+                bar.inc(batch_keys.len() as u64);
                 (keys, keys_max) = (rest, READ_KEYS_MAX.min(keys_max * 2));
             }
             // The values do not fit into one response.
-            Err(error) if error.kind() == ErrorKind::InvalidArgument && asked.len() > 1 => keys_max = asked.len() / 2,
+            Err(error) if error.kind() == ErrorKind::InvalidArgument && batch_keys.len() > 1 => {
+                keys_max = batch_keys.len() / 2
+            }
             Err(error) => return Err(error.into()),
         }
     }

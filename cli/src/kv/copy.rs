@@ -43,7 +43,7 @@ pub(crate) struct CopyArgs {
     force: bool,
 }
 
-/// What happens to the source keys.
+/// Whether the source keys are kept or deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Source {
     Keep,

@@ -157,7 +157,7 @@ fn pruned_range(document: &Document, prefix: Option<Vec<u8>>) -> Result<KeyRange
     match document.entries.iter().find(|(key, _)| !key.starts_with(&prefix)) {
         Some((key, entry)) => Err(format!(
             "{}: key {} is outside the prefix to prune, {}. If you renamed the keys, pass their prefix as --prefix",
-            entry.place,
+            entry.location,
             format::escape_key(key),
             format::escape_key(&prefix)
         )),

@@ -13,7 +13,7 @@ use signal_hook::iterator::{Handle, SignalsInfo};
 use tokio::signal::unix::SignalKind;
 use tokio::sync::mpsc;
 
-/// What a terminal sends to its whole foreground process group.
+/// The signals that a terminal sends to its whole foreground process group.
 const FROM_TERMINAL: [Signal; 3] = [Signal::INT, Signal::QUIT, Signal::WINCH];
 /// At a terminal, these pause and continue the whole job. Elsewhere, gunicorn and others give them their own meaning.
 const JOB_CONTROL: [Signal; 4] = [Signal::TSTP, Signal::CONT, Signal::TTIN, Signal::TTOU];

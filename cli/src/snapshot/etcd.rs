@@ -79,7 +79,7 @@ pub(super) enum Input {
 /// etcd's database.
 pub(super) struct Source {
     file: File,
-    /// What messages call the file.
+    /// The name of the file in messages.
     path: PathBuf,
     /// The `member` directory that contains it; `None` for a snapshot.
     member: Option<PathBuf>,

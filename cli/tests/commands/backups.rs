@@ -24,9 +24,9 @@ use crate::shell::{LONG_TIMEOUT, PROGRAM, Server, code_and_message, ended, outpu
 enum Fake {
     /// It begins, and never continues.
     Stuck,
-    /// It reports that its own data is damaged.
+    /// It reports that its own data is corrupt.
     Damaged,
-    /// It rejects this many requests as it would a provisional token, and then reports damaged data.
+    /// It rejects this many requests as it would a provisional token, and then reports corrupt data.
     CatchingUp(AtomicI32),
 }
 
@@ -73,8 +73,8 @@ fn an_interrupted_save_removes_only_its_own_unfinished_file() {
     let names = || -> Vec<_> { root.path().read_dir().unwrap().map(|entry| entry.unwrap().file_name()).collect() };
     let mut first = Command::new(PROGRAM).args(save).env("D_ENGINE_ENDPOINTS", &address).spawn().unwrap();
     let begun = until("the unfinished file", || Some(names()).filter(|names| !names.is_empty()));
-    let nobody = nobody();
-    let (code, message) = code_and_message(run(&nobody, &save, b""));
+    let dead_address = nobody();
+    let (code, message) = code_and_message(run(&dead_address, &save, b""));
     assert_eq!(code, 5, "{message}");
     assert_eq!(names(), begun, "another run that fails takes nothing away");
     let told = Command::new("kill").args(["-TERM", &first.id().to_string()]).status().unwrap();
@@ -96,8 +96,8 @@ fn a_node_that_is_down_is_passed_over_and_one_with_damaged_data_is_not() {
     let (code, message) = save(&damaged);
     assert_eq!(code, 5, "{message}");
     assert!(message.contains(&damaged), "{message}");
-    let nobody = nobody();
-    let (code, message) = save(&nobody);
+    let dead_address = nobody();
+    let (code, message) = save(&dead_address);
     assert_eq!(code, 0, "{message}");
 }
 
@@ -169,8 +169,8 @@ fn a_backup_goes_through_pipes() {
 /// The node would count a backup that was never stored.
 #[test]
 fn no_node_is_asked_for_what_cannot_be_written() {
-    let nobody = nobody();
-    let (code, message) = code_and_message(run(&nobody, &["snapshot", "save", "/nowhere/backup"], b""));
+    let dead_address = nobody();
+    let (code, message) = code_and_message(run(&dead_address, &["snapshot", "save", "/nowhere/backup"], b""));
     assert_eq!(code, 5, "{message}");
     assert!(message.contains("cannot write /nowhere/backup"), "{message}");
 }

@@ -187,7 +187,7 @@ fn the_cluster_is_shown_with_its_leader() {
 
 /// As behind a published port or a tunnel.
 #[test]
-fn a_member_that_advertises_an_address_of_somebody_else_is_asked_at_the_endpoint() {
+fn a_member_that_advertises_a_foreign_address_is_queried_at_the_endpoint() {
     let elsewhere = stranger();
     let nodes = cluster(1);
     nodes[0].script.lock().members[0].client_address.clone_from(&elsewhere);
@@ -200,24 +200,24 @@ fn a_member_that_advertises_an_address_of_somebody_else_is_asked_at_the_endpoint
 
 #[test]
 fn failures_say_what_became_of_the_call() {
-    let nobody = nobody();
-    let (code, message) = code_and_message(run(&nobody, &["kv", "put", "k", "v", "--timeout", "4s"], b""));
+    let dead_address = nobody();
+    let (code, message) = code_and_message(run(&dead_address, &["kv", "put", "k", "v", "--timeout", "4s"], b""));
     assert_eq!(code, 5);
-    for part in [&nobody, "refused", "Outcome: not applied", "quorum"] {
+    for part in [&dead_address, "refused", "Outcome: not applied", "quorum"] {
         assert!(message.contains(part), "{part}: {message}");
     }
-    let (code, message) = code_and_message(run(&nobody, &["status"], b""));
+    let (code, message) = code_and_message(run(&dead_address, &["status"], b""));
     assert_eq!(code, 5);
     assert!(message.contains("no member reported its status"), "{message}");
-    assert_eq!(code_and_message(run(&nobody, &["--encoding", "hex", "kv", "put", "q", "v"], b"")).0, 2);
-    let (code, message) = code_and_message(run(&format!("1={nobody}"), &["kv", "get", "k"], b""));
+    assert_eq!(code_and_message(run(&dead_address, &["--encoding", "hex", "kv", "put", "q", "v"], b"")).0, 2);
+    let (code, message) = code_and_message(run(&format!("1={dead_address}"), &["kv", "get", "k"], b""));
     assert_eq!(code, 2, "{message}");
-    assert!(message.contains(&format!("write {nobody}")), "{message}");
-    let (code, message) = code_and_message(run(&nobody, &["kv", "range", "--limit", "5\r5"], b""));
+    assert!(message.contains(&format!("write {dead_address}")), "{message}");
+    let (code, message) = code_and_message(run(&dead_address, &["kv", "range", "--limit", "5\r5"], b""));
     assert_eq!(code, 2);
     assert!(message.contains("'5\\r5'"), "{message}");
     assert_eq!(code_and_message(run("nowhere", &["kv", "get", "k"], b"")).0, 2);
-    assert_eq!(code_and_message(run(&nobody, &["kv", "get"], b"")).0, 2);
+    assert_eq!(code_and_message(run(&dead_address, &["kv", "get"], b"")).0, 2);
 }
 
 /// A file on which every write fails, as on a full disk.
@@ -226,7 +226,7 @@ fn full() -> File {
 }
 
 #[test]
-fn a_message_that_nobody_can_read_changes_no_exit_code() {
+fn an_unwritable_message_changes_no_exit_code() {
     let server = Server::start();
     for (arguments, code) in [(&["kv", "get", "k"][..], 1), (&["kv", "range", "--limit", "5\r5"][..], 2)] {
         let mut command = server.command();
@@ -236,7 +236,7 @@ fn a_message_that_nobody_can_read_changes_no_exit_code() {
 }
 
 #[test]
-fn a_write_whose_answer_nobody_reads_is_not_called_undone() {
+fn a_write_whose_output_is_not_read_is_not_called_undone() {
     let server = Server::start();
     let code = |arguments: &[&str], output: Stdio| {
         let mut command = server.command();

@@ -26,7 +26,7 @@ fn failure(command: &mut Command) -> (i32, String) {
     code_and_message(command.output().unwrap())
 }
 
-/// What a server logs until it serves, on ports that the system chose.
+/// The lines that a server logs until it is ready, on ports that the system chose.
 fn first_lines(directory: &Path, with: impl FnOnce(&mut Command) -> &mut Command) -> String {
     let mut command = server(directory);
     let command = with(command.args(["--listen-address", "127.0.0.1:0"])).stderr(Stdio::piped());
@@ -65,7 +65,7 @@ fn the_configuration_in_force_is_shown_and_nothing_is_started() {
     let names: Vec<_> = root.path().read_dir().unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert_eq!(names, ["n1.toml"]);
 
-    // What was shown is itself a configuration with the same meaning.
+    // The output is itself a configuration with the same meaning.
     std::fs::write(root.path().join("shown.toml"), &shown).unwrap();
     let again = server(root.path()).args(["--config", "shown", "--check-config"]).output().unwrap();
     let values = |text: &str| -> Vec<String> {
@@ -326,7 +326,7 @@ fn a_log_directory_that_cannot_be_used_is_told_once() {
 }
 
 #[test]
-fn a_directory_of_somebody_else_is_told_with_its_owner() {
+fn a_directory_of_another_user_is_reported_with_its_owner() {
     let root = TempDir::new().unwrap();
     let theirs = root.path().join("theirs");
     std::fs::create_dir(&theirs).unwrap();

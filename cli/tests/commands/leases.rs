@@ -83,13 +83,13 @@ fn a_lease_lives_while_it_is_kept_alive() {
     server.text(&["lease", "grant", "9s", "--id", "3"]);
     server.text(&["kv", "put", "k", "v", "--lease", "3"]);
     assert_eq!(server.text(&["lease", "keep-alive", "3", "--once"]), "lease 3 renewed, TTL 9s\n");
-    let keeping = server.spawn(&["lease", "keep-alive", "3"]);
+    let keep_alive = server.spawn(&["lease", "keep-alive", "3"]);
     // It is renewed three times per TTL, so five renewals span more than one TTL.
     for _ in 0..5 {
-        assert_eq!(keeping.line(), "lease 3 renewed, TTL 9s");
+        assert_eq!(keep_alive.line(), "lease 3 renewed, TTL 9s");
     }
     assert_eq!(server.text(&["kv", "get", "k", "--raw"]), "v");
-    drop(keeping);
+    drop(keep_alive);
     assert_eq!(server.text(&["watch", "k", "--from", "2", "--count", "1"]), "2 [DELETE] k\n");
     assert_eq!(server.failure(&["lease", "ttl", "3"]).0, 1);
 }

@@ -93,10 +93,10 @@ fn a_lock_has_one_holder_until_that_is_told_to_end() {
     let (code, message) = server.failure(&["lock", "l", "--try", "--", "true"]);
     assert_eq!(code, 3, "{message}");
 
-    // A waiting program that is told to end leaves the queue: its place there would hold up the next one for an hour.
+    // A waiting process that is told to end leaves the queue: its entry would hold up the next waiter for an hour.
     let mut waiting = server.spawn(&["lock", "l", "--ttl", "1h"]);
-    let places = ["kv", "range", "--prefix", "l/", "--count-only"];
-    server.prints(&places, "2\n");
+    let count_entries = ["kv", "range", "--prefix", "l/", "--count-only"];
+    server.prints(&count_entries, "2\n");
     waiting.signal("TERM");
     assert_eq!(waiting.code(), 128 + 15);
     let mut next = server.spawn(&["lock", "l"]);
@@ -106,7 +106,7 @@ fn a_lock_has_one_holder_until_that_is_told_to_end() {
     assert_ne!(next.line(), token);
     next.signal("TERM");
     assert_eq!(next.code(), 0);
-    server.prints(&places, "0\n");
+    server.prints(&count_entries, "0\n");
 }
 
 #[test]
@@ -364,8 +364,8 @@ fn candidates_lead_one_after_the_other_and_observers_hear_it() {
     assert_eq!(observer.line(), format!("second is the leader, token {token}"));
     assert_eq!(observer.code(), 0);
     assert_eq!(second.code(), 4);
-    let nobody = server.text(&["-o", "json", "elect", "e", "--observe", "--count", "1"]);
-    assert_eq!(nobody, "{\"leader\":null,\"leader_base64\":null,\"token\":null}\n");
+    let no_leader = server.text(&["-o", "json", "elect", "e", "--observe", "--count", "1"]);
+    assert_eq!(no_leader, "{\"leader\":null,\"leader_base64\":null,\"token\":null}\n");
 }
 
 #[test]

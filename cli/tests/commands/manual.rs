@@ -1,4 +1,4 @@
-//! What is generated from the definition of the command line: the reference, man pages and shell completion.
+//! The files that are generated from the definition of the command line: the reference, man pages and shell completion.
 
 use std::process::Command;
 

@@ -65,7 +65,7 @@ fn a_server_that_is_told_to_stop_stops_well() {
 
 /// As a log driver without its backend, or a terminal that was stopped by Ctrl-S.
 #[test]
-fn a_server_whose_log_nobody_reads_serves_and_stops() {
+fn a_server_whose_log_is_not_read_serves_and_stops() {
     let root = TempDir::new().unwrap();
     let (_reader, mut pipe) = std::io::pipe().unwrap();
     let flags = rustix::fs::fcntl_getfl(&pipe).unwrap();
@@ -136,7 +136,7 @@ fn without_a_terminal_a_hangup_has_certificates_read_again() {
     make(&["node", "n1"]);
     signal("-HUP", &server);
     assert!(said(&mut log, "reloaded the TLS certificates"));
-    // What is wrong is told each time that somebody asks.
+    // The problem is logged at every reload.
     std::fs::write(root.path().join("certificates/n1.pem"), "nonsense").unwrap();
     for _ in 0..2 {
         signal("-HUP", &server);
@@ -161,17 +161,17 @@ fn other_users_can_read_nothing_that_is_written() {
     let restore = ["snapshot", "restore", backup.to_str().unwrap(), "--node-id", "1", "--data-dir"];
     saving.text(&[&restore[..], &[restored.to_str().unwrap()]].concat());
 
-    let (mut places, data) = (vec![root.path().to_owned()], root.path().join("data"));
+    let (mut directories, data) = (vec![root.path().to_owned()], root.path().join("data"));
     let mut seen = 0;
-    while let Some(place) = places.pop() {
-        for entry in place.read_dir().unwrap() {
+    while let Some(directory) = directories.pop() {
+        for entry in directory.read_dir().unwrap() {
             let (path, found) = entry.map(|entry| (entry.path(), entry.metadata().unwrap())).unwrap();
             let mode = found.permissions().mode();
             assert_eq!(mode & 0o007, 0, "{path:?} {mode:o}");
             assert!(mode & 0o040 != 0 || !path.starts_with(&data), "{path:?} {mode:o}");
             seen += 1;
             if found.is_dir() {
-                places.push(path);
+                directories.push(path);
             }
         }
     }

@@ -52,7 +52,7 @@ impl Server {
         output_of(self.command().args(arguments), input)
     }
 
-    /// What a successful command prints.
+    /// The output of a successful command.
     pub(crate) fn text(&self, arguments: &[&str]) -> String {
         let output = self.run(arguments);
         assert!(output.status.success(), "{arguments:?}: {output:?}");

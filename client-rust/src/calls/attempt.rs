@@ -1,5 +1,5 @@
-//! One attempt at a call: a request to one node, and what its answer or silence means. Whether another attempt follows
-//! is decided elsewhere.
+//! One attempt of a call: sends a request to one node, and classifies the response or the timeout. `call` and `retry`
+//! decide whether another attempt follows.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,18 +19,19 @@ use crate::connection::{
     Address, Connection, Expiry, Gate, GatedChannel, OperationHandle, Pipeline, REPLY_BYTES_MAX, ReceivedBytes, Reply,
     SUSPECT_AFTER, SubmitError,
 };
-use crate::protocol::{Cause, Failure, Unary, broken, frame};
+use crate::protocol::{Cause, Failure, Unary, frame, transport_failure};
 use crate::topology::Route;
 
 /// How long a cancelled call waits for its node to report the outcome.
-const CANCEL_PATIENCE: Duration = Duration::from_millis(100);
-/// A node that rejects so many new tokens in a row accepts none, as behind a proxy that removes them.
-const TOKENS_MAX: u32 = 4;
+const CANCEL_TIMEOUT: Duration = Duration::from_millis(100);
+/// How often a request is retried with a new token. A node that rejects this many in a row accepts none, as behind a
+/// proxy that removes tokens.
+const REAUTH_RETRIES_MAX: u32 = 4;
 
 impl Shared {
     /// Sends a request to one node, once, over the connection's pipeline if both sides support it. `now` is the start
-    /// of the attempt. What the node has to forward takes the pipeline in any case: unary calls are not forwarded.
-    /// `late` is set if a response may still follow the failure.
+    /// of the attempt. A request that the node must forward always uses the pipeline, because unary calls are not
+    /// forwarded. `late` is set if a response may still follow the failure.
     pub(super) async fn attempt<R: Unary>(
         self: &Arc<Self>,
         target: Target<'_>,
@@ -51,18 +52,20 @@ impl Shared {
             Some(connection) => {
                 Pipeline::submit(&self.network, address, Arc::clone(connection), operation(), now, expiry)
             }
-            None => Err(SubmitError::Over),
+            None => Err(SubmitError::Closed),
         };
         let submitted = match submitted {
             Ok(submitted) => Some(submitted),
             Err(SubmitError::Unary) => None,
-            Err(SubmitError::Over) => Box::pin(self.submit_anew(address, operation, deadline, now, expiry)).await?,
+            Err(SubmitError::Closed) => {
+                Box::pin(self.submit_on_new_connection(address, operation, deadline, now, expiry)).await?
+            }
         };
         let Some(mut submitted) = submitted else {
             return self.attempt_unary(target, request.clone(), deadline, observed.trace(), late).boxed().await;
         };
         let reply = if deadline.can_be_cancelled() || !self.network.tasks.is_current_runtime() {
-            Box::pin(self.reply_or_end(&mut submitted, deadline)).await
+            Box::pin(self.reply_or_interrupt(&mut submitted, deadline)).await
         } else {
             submitted.reply().await
         };
@@ -70,7 +73,7 @@ impl Shared {
         match target.read_reply::<R>(&mut answer, reply, now) {
             Some(Ok(())) => Ok(answer),
             Some(Err(failure)) => {
-                self.mend_connection(address, &submitted.connection, submitted.received_bytes, &failure).await;
+                self.repair_connection(address, &submitted.connection, submitted.received_bytes, &failure).await;
                 *late = late_reply::<R>(submitted);
                 Err(failure)
             }
@@ -79,7 +82,7 @@ impl Shared {
     }
 
     /// Submits an operation to the pipeline of a new connection; `None` if the node has no pipeline.
-    async fn submit_anew(
+    async fn submit_on_new_connection(
         self: &Arc<Self>,
         address: &Address,
         operation: impl Fn() -> Vec<u8>,
@@ -88,14 +91,14 @@ impl Shared {
         expiry: Expiry,
     ) -> Result<Option<OperationHandle>, Failure> {
         self.routes.clear();
-        // If the pipeline ended in the meantime, the next connection has a new one. If that one ends at once too, the
-        // node is at fault.
+        // If the pipeline has ended in the meantime, the next connection has a new pipeline. If the new pipeline also
+        // ends at once, the node is at fault.
         for _ in 0..2 {
             let connection = self.connection(address, deadline, now).await?;
             match Pipeline::submit(&self.network, address, connection, operation(), now, expiry) {
                 Ok(submitted) => return Ok(Some(submitted)),
                 Err(SubmitError::Unary) => return Ok(None),
-                Err(SubmitError::Over) => {}
+                Err(SubmitError::Closed) => {}
             }
         }
         Err(Failure::NotSent(Cause::text("the connection closed twice before the request could be sent")))
@@ -120,8 +123,9 @@ impl Shared {
         }
     }
 
-    /// Like [`connection`](Self::connection), but waits for a slow handshake, because no other node will do.
-    pub(crate) async fn sole_connection(
+    /// Like [`connection`](Self::connection), but waits for a slow handshake, because the request is for this node
+    /// only.
+    pub(crate) async fn wait_for_connection(
         &self,
         address: &Address,
         deadline: &Deadline<'_>,
@@ -141,8 +145,8 @@ impl Shared {
         }
     }
 
-    /// Sends a request to one node as a unary call, and again only after a new login.
-    pub(crate) async fn ask_node<R: Unary>(
+    /// Sends a request to one node as a unary call. It is resent only after the client has authenticated again.
+    pub(crate) async fn send_to_node<R: Unary>(
         &self,
         address: &Address,
         request: R,
@@ -153,16 +157,19 @@ impl Shared {
         loop {
             let target = Target::begin(self, self.route(address));
             let answer = self.attempt_unary(target, request.clone(), deadline, trace.clone(), &mut None).await;
-            if retries == TOKENS_MAX || !answer.as_ref().is_err_and(|failure| self.logs_in_after(failure)) {
+            if retries == REAUTH_RETRIES_MAX
+                || !answer.as_ref().is_err_and(|failure| self.should_reauthenticate(failure))
+            {
                 return answer;
             }
             retries += 1;
         }
     }
 
-    /// Whether a request may succeed after a new login, which its next attempt waits for.
-    pub(crate) fn logs_in_after(&self, failure: &Failure) -> bool {
-        failure.is_refused_as(ErrorCode::Unauthenticated) && self.network.connections.can_log_in()
+    /// Whether the request may succeed once the client has authenticated again. The next attempt waits for the new
+    /// token.
+    pub(crate) fn should_reauthenticate(&self, failure: &Failure) -> bool {
+        failure.is_rejected_with(ErrorCode::Unauthenticated) && self.network.connections.can_log_in()
     }
 
     /// Sends a request to one node, once, as a unary call.
@@ -186,7 +193,7 @@ impl Shared {
                 let after = deadline.at.saturating_duration_since(started);
                 let failure = Failure::TimedOut { sent: !gate.close(), after };
                 target.penalize(&failure, started);
-                self.mend_connection(&target.route.address, &connection, received_bytes, &failure).await;
+                self.repair_connection(&target.route.address, &connection, received_bytes, &failure).await;
                 let classified = move |status| classify(status, &gate, after);
                 *late = Some(exchange.map(|answer| Some(answer.map_err(classified))).boxed());
                 return Err(failure);
@@ -206,7 +213,7 @@ impl Shared {
                     self.network.connections.discard(&target.route.address, &connection);
                 }
                 // The failure may be a timeout, too, if the transport's own timer fired first.
-                self.mend_connection(&target.route.address, &connection, received_bytes, &failure).await;
+                self.repair_connection(&target.route.address, &connection, received_bytes, &failure).await;
                 Err(failure)
             }
         }
@@ -214,7 +221,7 @@ impl Shared {
 
     /// Waits for the reply to an operation whose caller may cancel it, or runs on another runtime than the client. That
     /// runtime's timer then enforces the deadline, as the client's runtime may not be running.
-    pub(crate) async fn reply_or_end(&self, submitted: &mut OperationHandle, deadline: &Deadline<'_>) -> Reply {
+    pub(crate) async fn reply_or_interrupt(&self, submitted: &mut OperationHandle, deadline: &Deadline<'_>) -> Reply {
         let begun = Instant::now();
         let ended = if self.network.tasks.is_current_runtime() {
             tokio::select! {
@@ -227,8 +234,8 @@ impl Shared {
             if matches!(reply, Err(WaitError::Deadline))
                 && submitted.connection.received_bytes() != submitted.received_bytes
             {
-                // Bytes have arrived, so the client's runtime does run. It ends the attempt itself, unless the answer
-                // is on its way.
+                // Bytes have arrived, so the client's runtime is running. That runtime times the attempt out itself,
+                // unless the response is still being received.
                 reply = deadline.of_call().wait(submitted.reply()).await;
             }
             match reply {
@@ -244,25 +251,25 @@ impl Shared {
             return failed;
         }
         submitted.cancel();
-        let last_reply = Box::pin(async { tokio::time::timeout(CANCEL_PATIENCE, submitted.reply()).await });
+        let last_reply = Box::pin(async { tokio::time::timeout(CANCEL_TIMEOUT, submitted.reply()).await });
         self.network.tasks.with_runtime(last_reply).await.unwrap_or(failed)
     }
 
-    /// Replaces the connection of a failed attempt, if the failure is due to it: if nothing at all was received on it for
-    /// long enough, or the client needs a new login there. Several short attempts count together. `received_bytes` is the
-    /// value from the start of this attempt.
-    pub(crate) async fn mend_connection(
+    /// Repairs the connection of a failed attempt if it caused the failure: discards it if nothing at all was received
+    /// for long enough, and authenticates again if the node rejected the token. The silences of several short attempts
+    /// add up. `received_bytes` is the connection's count at the start of this attempt.
+    pub(crate) async fn repair_connection(
         &self,
         address: &Address,
         connection: &Connection,
         received_bytes: ReceivedBytes,
         failure: &Failure,
     ) {
-        if failure.is_refused_as(ErrorCode::Unauthenticated) {
+        if failure.is_rejected_with(ErrorCode::Unauthenticated) {
             self.network.log_in(address, connection);
         }
         let Failure::TimedOut { after, .. } = failure else { return };
-        // If this whole process was paused, lets the client read first what has arrived in the meantime.
+        // If this whole process was paused, the client must first read the bytes that have arrived in the meantime.
         tokio::task::yield_now().await;
         if connection.is_dead(received_bytes, *after) {
             tracing::debug!(%address, ?after, "closing an unresponsive connection");
@@ -279,7 +286,7 @@ impl Shared {
     ) -> Result<(), Failure> {
         let header = header.copied().unwrap_or_default();
         let mut state = self.state.lock();
-        state.topology.answered(address, &header, latency).map_err(|wrong| Failure::WrongCluster(wrong.0))?;
+        state.topology.record_answer(address, &header, latency).map_err(|wrong| Failure::WrongCluster(wrong.0))?;
         state.note_response();
         Ok(())
     }
@@ -316,7 +323,7 @@ async fn exchange<R: Unary>(
     Ok(reply.into_inner())
 }
 
-/// Classifies a status by what is certain about the request.
+/// Classifies a gRPC status by whether the request was certainly not sent, timed out, or got a server error.
 fn classify(status: tonic::Status, gate: &Gate, after: Duration) -> Failure {
     if let Some(detailed) = DetailedStatus::from_status(&status) {
         return Failure::ServerError(Box::new(detailed));
@@ -328,7 +335,7 @@ fn classify(status: tonic::Status, gate: &Gate, after: Duration) -> Failure {
     if !sent {
         return Failure::NotSent(Cause::of_status(status));
     }
-    broken(status)
+    transport_failure(status)
 }
 
 /// Whether the transport's own timer, set to the same deadline, ended the attempt.
@@ -348,16 +355,16 @@ fn is_timeout(status: &tonic::Status) -> bool {
 pub(crate) struct Target<'a> {
     pub(crate) shared: &'a Shared,
     pub(crate) route: Arc<Route>,
-    /// Whether the node has to have the leader do what only the leader can do.
+    /// Whether the node must forward leader-only requests to the leader.
     forward: bool,
     /// Whether the node may work on the request until the call ends, even after the attempt has timed out.
-    may_finish: bool,
+    outlives_attempt: bool,
 }
 
 impl<'a> Target<'a> {
     pub(crate) fn begin(shared: &'a Shared, route: Arc<Route>) -> Self {
         route.stats.begin();
-        Self { shared, route, forward: false, may_finish: false }
+        Self { shared, route, forward: false, outlives_attempt: false }
     }
 
     pub(crate) fn forwarding(mut self, forward: bool) -> Self {
@@ -365,14 +372,14 @@ impl<'a> Target<'a> {
         self
     }
 
-    pub(super) fn finishing(mut self, may_finish: bool) -> Self {
-        self.may_finish = may_finish;
+    pub(super) fn outliving_attempt(mut self, outlives_attempt: bool) -> Self {
+        self.outlives_attempt = outlives_attempt;
         self
     }
 
     fn expiry(&self, deadline: &Deadline<'_>) -> Expiry {
         let (attempt, call) = (deadline.at, deadline.call_ends);
-        Expiry { attempt, node: if self.may_finish { call } else { attempt }, call }
+        Expiry { attempt, node: if self.outlives_attempt { call } else { attempt }, call }
     }
 
     /// Decodes the reply to an operation that began at `begun` into `answer`, which is empty. Returns `None` if the
@@ -395,9 +402,9 @@ impl<'a> Target<'a> {
         Some(result)
     }
 
-    /// Records the time that an attempt waited for nothing. This also applies to a node that lacks a revision: it still
-    /// answers requests for the members quickly, so it would otherwise stay the nearest one, and every read would wait
-    /// for it first.
+    /// Penalizes a node by the time that a failed attempt waited for it. This also applies to a node that lags behind
+    /// the requested revision: it still returns the member list quickly, so it would otherwise stay the nearest node,
+    /// and every read would wait for it first.
     fn penalize(&self, failure: &Failure, begun: Instant) {
         let wait = match failure {
             Failure::TimedOut { after, .. } => *after,
@@ -412,7 +419,7 @@ impl<'a> Target<'a> {
 
     /// Records the answer, and checks that it comes from this cluster.
     fn answered(&self, header: Option<&v1::ResponseHeader>, latency: Duration) -> Result<(), Failure> {
-        if header.is_some_and(|header| self.route.expected(header, latency)) {
+        if header.is_some_and(|header| self.route.record_if_expected(header, latency)) {
             return Ok(());
         }
         self.shared.record_answer(&self.route.address, header, latency)

@@ -17,7 +17,7 @@ use super::attempt::Target;
 use super::choose::NoRoute;
 use super::deadline::{Deadline, WaitError};
 use super::fast_path::FastAttempt;
-use super::late::{Ended, LateReply, is_from_store};
+use super::late::{AttemptResult, LateReply, is_state_machine_error};
 use super::observed::ObservedCall;
 use super::restore::Generation;
 use super::retry::{Decision, decide};
@@ -30,23 +30,26 @@ use crate::protocol::{Failure, Idempotency, StripPrefix as _, Unary};
 use crate::topology::{Route, ServedBy, Topology};
 use crate::types::{Error, ErrorKind, Outcome};
 
-/// An attempt that may be repeated gets this fraction of the call's timeout, so that other nodes get a chance if its
-/// node is silent. If that was too short, the next attempt gets half of the remaining time. A call that only the leader
-/// serves gives all of it to the third attempt. A [late](super::late) response to any of them still ends the call.
-const ATTEMPTS: u32 = 4;
-/// A larger request may take longer than one attempt to arrive over a slow link, and a copy would only queue up behind
-/// it. So if only the leader serves the call, its first attempt gets the whole timeout. It ends early if another node
-/// leads. It also ends if its connection was dropped, but only after half of the time, and not before a slow link could
-/// have carried everything in flight.
+/// An attempt that may be retried gets the call's timeout divided by this, which leaves time for other nodes if its
+/// node does not respond. If that was too short, the next attempt gets half of the remaining time. A leader-only call
+/// gives all the remaining time to its third attempt. A [late](super::late) response to any attempt still ends the
+/// call.
+const ATTEMPT_TIMEOUT_DIVISOR: u32 = 4;
+/// A larger request may take longer than one attempt to arrive over a slow link, and a retry would only queue up behind
+/// it. So the first attempt of a large leader-only call gets the whole timeout. That attempt ends early if another node
+/// becomes the leader. It also ends if its connection was dropped, but only after half of the time, and not before a
+/// slow link could have carried everything in flight.
 pub(super) const LARGE_REQUEST_BYTES: usize = 64 << 10;
-/// The request bytes that a link of 1 Mbit/s carries. While the link is busy with them nothing is received, and the
-/// connection is dropped. How much has really been sent is unknown, as the system buffers hundreds of kilobytes.
+/// The throughput of a link of 1 Mbit/s. While such a link is busy with requests, nothing is received, and the
+/// connection is dropped. The client cannot tell how much has really been sent, because the operating system buffers
+/// hundreds of kilobytes.
 const SLOW_LINK_BYTES_PER_MS: u64 = 100;
 
-/// The message if the runtime of the client does not run.
-const IDLE: &str = "the Tokio runtime in which the client was built is not running: keep it running while the client \
-                    is used, or build the client in the runtime that uses it";
-/// How long the client's runtime may take to run the probe. If it does not run, a call may end this much too late.
+/// The error message if the client's runtime is not running.
+const RUNTIME_STALLED: &str = "the Tokio runtime in which the client was built is not running: keep it running while \
+                               the client is used, or build the client in the runtime that uses it";
+/// How long the client's runtime may take to run the probe task. If the runtime is not running, a call may overrun its
+/// deadline by this much.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Which nodes may serve a call, whether it can be repeated, and its timeout.
@@ -63,27 +66,28 @@ impl CallPolicy {
         if number.is_some() { Idempotency::Idempotent } else { self.idempotency }
     }
 
-    /// Whether the node may work on an attempt until the call ends, after so many that lacked time. One attempt may: the
-    /// first if it goes to the leader, and otherwise the second. The others end on the node too, which then reports what
-    /// it lacks, such as a leader or a revision.
-    pub(super) fn lets_node_finish(&self, route: &Route, short_of_time: u32) -> bool {
-        self.served_by != ServedBy::Any && short_of_time == u32::from(!route.leads)
+    /// Whether the node may keep working on an attempt until the call's deadline, after `short_attempts` attempts that
+    /// were too short. Only one attempt may: the first if it goes to the leader, and otherwise the second. The other
+    /// attempts also time out on the node, which then reports what it was waiting for, such as a leader or a revision.
+    pub(super) fn may_outlive_attempt(&self, route: &Route, short_attempts: u32) -> bool {
+        self.served_by != ServedBy::Any && short_attempts == u32::from(!route.is_leader)
     }
 
-    /// How long an attempt may take; `another`: one more could follow. The last one has all the remaining time.
-    pub(super) fn patience(&self, idempotency: Idempotency, another: bool) -> Duration {
+    /// The timeout of an attempt. `can_retry` says whether another attempt could follow. The last attempt gets all the
+    /// remaining time.
+    pub(super) fn attempt_timeout(&self, idempotency: Idempotency, can_retry: bool) -> Duration {
         let timeout = bounded(self.timeout);
         match idempotency {
-            Idempotency::NoSideEffects | Idempotency::Idempotent if another => timeout / ATTEMPTS,
+            Idempotency::NoSideEffects | Idempotency::Idempotent if can_retry => timeout / ATTEMPT_TIMEOUT_DIVISOR,
             _ => timeout,
         }
     }
 }
 
 /// An attempt that failed.
-pub(super) struct Failed<T> {
+pub(super) struct FailedAttempt<T> {
     pub(super) route: Arc<Route>,
-    /// The number under the session, and when the request was sent.
+    /// The sequence number in the session, and the time when the request was sent.
     pub(super) number: Option<(SequenceNumber, Moment)>,
     pub(super) begun: Instant,
     pub(super) failure: Failure,
@@ -119,12 +123,12 @@ impl Shared {
                 let reply = if scope.cancel.is_none() && self.network.tasks.is_current_runtime() {
                     attempt.submitted.reply().await
                 } else {
-                    Box::pin(attempt.reply_or_end(policy, scope.cancel.as_ref())).await
+                    Box::pin(attempt.reply_or_interrupt(policy, scope.cancel.as_ref())).await
                 };
                 let mut answer = R::Reply::default();
                 match attempt.finish::<R>(&mut answer, reply, policy, &mut observed) {
                     Ok(()) => {
-                        observed.ends_well();
+                        observed.succeeded();
                         answer.strip_prefix(&scope.namespace);
                         return Ok(answer);
                     }
@@ -132,7 +136,7 @@ impl Shared {
                 }
             }
             let span = observed.span();
-            // An attempt without a failure has executed nothing, so the call begins anew.
+            // If the attempt ended without a failure, the node has executed nothing, so the call starts over.
             let failed = attempt.take().zip(failure);
             let rest = self.admit(request, policy, scope, &mut observed, failed, generation).instrument(span);
             let rest = self.network.tasks.with_runtime(Box::pin(rest));
@@ -156,8 +160,10 @@ impl Shared {
         let call = async {
             let _permit = self.in_flight.permit(R::OPERATION, request.encoded_len(), deadline).await?;
             let attempt = observed.attempt(&address);
-            let result = match self.sole_connection(&address, deadline).await {
-                Ok(_) => self.ask_node(&address, request, deadline, attempt.trace()).instrument(attempt.span()).await,
+            let result = match self.wait_for_connection(&address, deadline).await {
+                Ok(_) => {
+                    self.send_to_node(&address, request, deadline, attempt.trace()).instrument(attempt.span()).await
+                }
                 Err(failure) => Err(failure),
             };
             attempt.ends(&result, Idempotency::NoSideEffects);
@@ -167,7 +173,7 @@ impl Shared {
         self.finish(result, &mut observed)
     }
 
-    /// Records how a call of a user ended, and explains its error.
+    /// Records the result of one of the application's calls, and adds the reason to its error.
     fn finish<T>(&self, result: Result<T, Error>, observed: &mut ObservedCall<'_>) -> Result<T, Error> {
         let result = result.map_err(|error| self.explain(error));
         observed.ends(&result);
@@ -180,8 +186,8 @@ impl Shared {
         result
     }
 
-    /// Makes a call that the client needs for itself. Also returns when the answered attempt was sent.
-    pub(crate) async fn own_call<R: Unary>(
+    /// Makes a call on the client's own behalf, such as a renewal. Also returns when the successful attempt was sent.
+    pub(crate) async fn internal_call<R: Unary>(
         self: &Arc<Self>,
         mut request: R,
         policy: CallPolicy,
@@ -193,7 +199,8 @@ impl Shared {
         let result = attempts.run(&mut request, None, &mut observed).instrument(span).await;
         let result = result.map_err(|error| if attempts.in_doubt { error.in_doubt() } else { error });
         observed.ends(&result);
-        // Always known for internal calls. The default is long past, so nothing would be relied on.
+        // The send time is always known for internal calls. The default is far in the past, so it could not extend any
+        // lease.
         result.map(|(reply, sent)| (reply, sent.unwrap_or_default()))
     }
 
@@ -235,16 +242,16 @@ impl Shared {
             }
             Err(error) => {
                 let error = if attempts.in_doubt { error.in_doubt() } else { error };
-                let unserved = matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::DeadlineExceeded);
-                let idle = match probe {
+                let is_unavailable = matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::DeadlineExceeded);
+                let is_runtime_stalled = match probe {
                     // If the attempt on the fast path took all of the call's time, the probe has only just been
                     // spawned.
-                    Some((probe, until)) if unserved => {
+                    Some((probe, until)) if is_unavailable => {
                         !matches!(tokio::time::timeout_at(until, probe).await, Ok(Ok(())))
                     }
                     _ => false,
                 };
-                Err(if idle { error.with_message(IDLE) } else { error })
+                Err(if is_runtime_stalled { error.with_message(RUNTIME_STALLED) } else { error })
             }
         }
     }
@@ -261,14 +268,14 @@ impl Shared {
         if bytes as u64 > limits::REQUEST_BYTES_MAX { Err(too_large(R::OPERATION, bytes)) } else { Ok(bytes) }
     }
 
-    /// Whether a request goes under the client's session.
-    pub(super) fn is_under_session<R: Unary>(&self, request: &mut R, policy: CallPolicy) -> bool {
+    /// Whether the request needs a sequence number in the client's session.
+    pub(super) fn uses_session<R: Unary>(&self, request: &mut R, policy: CallPolicy) -> bool {
         policy.idempotency == Idempotency::NotIdempotent && self.settings.sessions && request.session().is_some()
     }
 }
 
-/// The error of a request that every server refuses. A server could not even decode it, and would end the stream with
-/// all operations on it.
+/// The error of a request that exceeds every server's size limit. A server could not even decode the request, and would
+/// end the stream with all operations on it.
 fn too_large(operation: &'static str, bytes: usize) -> Error {
     let max = limits::REQUEST_BYTES_MAX;
     let message = format!("the request has {bytes} bytes, the limit is {max} (request_bytes_max)");
@@ -278,9 +285,10 @@ fn too_large(operation: &'static str, bytes: usize) -> Error {
 /// The attempts of one call. [`run`](Self::run) goes from one state to the next:
 ///
 /// ```text
-///   number ──▶ choose ──▶ ask ──▶ answered
-///     ▲                    │ failed
-///     └──── pause ◀── judge ──▶ given up
+///   assign_sequence_number ──▶ choose ──▶ send ──▶ response
+///     ▲                                    │ failure
+///     │                                    ▼
+///     └──────────── pause ◀──────── handle_failure ──▶ error
 /// ```
 struct Attempts<'a> {
     shared: &'a Arc<Shared>,
@@ -288,20 +296,21 @@ struct Attempts<'a> {
     policy: CallPolicy,
     deadline: Deadline<'a>,
     generation: Generation,
-    under_session: bool,
+    uses_session: bool,
     /// Whether the request exceeds [`LARGE_REQUEST_BYTES`].
     is_large: bool,
-    /// The number under the session, if the call has one.
+    /// The sequence number in the session, if the call has one.
     number: Option<SequenceNumber>,
     /// Nodes at which an attempt failed.
     tried: Vec<Address>,
     retries: u32,
     /// The last attempt that failed.
     last: Option<(Address, Failure)>,
-    /// Whether an attempt may have been applied, or may still be. Stays true unless a later one tells.
+    /// Whether an attempt may have been applied, or may still be. Stays true unless a later attempt reveals the
+    /// outcome.
     in_doubt: bool,
-    /// Number of attempts that may have failed only for lack of time.
-    short_of_time: u32,
+    /// The number of attempts that may have failed only because their timeout was too short.
+    short_attempts: u32,
     /// The current time, read once for several steps, as reading the clock is a good part of the cost of an attempt.
     now: Instant,
 }
@@ -315,7 +324,7 @@ impl<'a> Attempts<'a> {
         generation: Generation,
     ) -> Self {
         Self {
-            under_session: shared.is_under_session(request, policy),
+            uses_session: shared.uses_session(request, policy),
             is_large: request.encoded_len() > LARGE_REQUEST_BYTES,
             shared,
             operation: R::OPERATION,
@@ -327,38 +336,38 @@ impl<'a> Attempts<'a> {
             retries: 0,
             last: None,
             in_doubt: false,
-            short_of_time: 0,
+            short_attempts: 0,
             now: Instant::now(),
         }
     }
 
-    /// Makes attempts until one succeeds or no other may follow. `failed` is an attempt on the fast path, if there was
-    /// one. Also returns when the answered attempt was sent, where that is needed.
+    /// Makes attempts until one succeeds or no retry is allowed. `failed` is an attempt on the fast path, if there was
+    /// one. Also returns when the successful attempt was sent, where that is needed.
     async fn run<R: Unary>(
         &mut self,
         request: &mut R,
-        failed: Option<Failed<R::Reply>>,
+        failed: Option<FailedAttempt<R::Reply>>,
         observed: &mut ObservedCall<'_>,
     ) -> Result<(R::Reply, Option<Moment>), Error> {
         let mut late = FuturesUnordered::new();
-        let mut failed = failed.map(|Failed { route, number, begun, failure, late: reply }| {
+        let mut failed = failed.map(|FailedAttempt { route, number, begun, failure, late: reply }| {
             let sent;
             (self.number, sent) = number.unzip();
             late.extend(reply.map(|reply| self.shared.await_late::<R>(reply, Arc::clone(&route), begun, sent)));
             (route, failure)
         });
         loop {
-            let pause = failed.take().map(|(route, failure)| self.judge(&route, failure)).transpose()?;
+            let pause = failed.take().map(|(route, failure)| self.handle_failure(&route, failure)).transpose()?;
             let (expects_late, mut timed_out) = (!late.is_empty(), None);
             let next = async {
                 if let Some(pause) = pause {
                     self.pause(pause, expects_late).await?;
                 }
-                self.number(request).await?;
-                let (route, another) = self.choose().await?;
+                self.assign_sequence_number(request).await?;
+                let (route, can_retry) = self.choose().await?;
                 self.shared.check_generation(self.operation, self.generation)?;
-                let asked = self.ask(request, &route, another, observed, &mut timed_out).await;
-                Ok::<_, Error>(asked.map_err(|failure| (route, failure)))
+                let result = self.send(request, &route, can_retry, observed, &mut timed_out).await;
+                Ok::<_, Error>(result.map_err(|failure| (route, failure)))
             };
             let ended = tokio::select! {
                 biased;
@@ -378,9 +387,9 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    /// Gives the request a number under the session, if it needs one.
-    async fn number<R: Unary>(&mut self, request: &mut R) -> Result<(), Error> {
-        if !self.under_session || self.number.is_some() {
+    /// Assigns a sequence number in the session to the request, if it needs one.
+    async fn assign_sequence_number<R: Unary>(&mut self, request: &mut R) -> Result<(), Error> {
+        if !self.uses_session || self.number.is_some() {
             return Ok(());
         }
         self.number = match self.shared.try_sequence_number() {
@@ -389,7 +398,7 @@ impl<'a> Attempts<'a> {
             TrySequenceNumber::MustWait => self.shared.sequence_number(self.operation, &self.deadline).await?,
         };
         // The servers may not support sessions.
-        self.under_session = self.number.is_some();
+        self.uses_session = self.number.is_some();
         if let Some(session) = request.session() {
             *session = self.number.as_ref().map(SequenceNumber::call);
         }
@@ -397,7 +406,7 @@ impl<'a> Attempts<'a> {
         Ok(())
     }
 
-    /// Waits until there is a node to ask. Also returns whether another attempt could follow.
+    /// Waits until a node is available. Also returns whether another attempt could follow.
     async fn choose(&mut self) -> Result<(Arc<Route>, bool), Error> {
         let served_by = self.policy.served_by;
         if let Some(chosen) = self.shared.try_route(served_by, &self.tried, &self.deadline, self.now) {
@@ -405,44 +414,45 @@ impl<'a> Attempts<'a> {
         }
         let chosen = self.shared.choose_route(served_by, &self.tried, &self.deadline).await;
         self.now = Instant::now();
-        chosen.map_err(|unchosen| match unchosen {
-            NoRoute::Ended(ended) => ended.error(self.operation, || self.out_of_time()),
-            NoRoute::Refused(refusal) => refusal.error(self.operation),
+        chosen.map_err(|no_route| match no_route {
+            NoRoute::Ended(ended) => ended.error(self.operation, || self.timeout_error()),
+            NoRoute::Rejected(rejection) => rejection.error(self.operation),
         })
     }
 
     /// Makes one attempt. Sets `late` if a response may still follow its failure.
-    async fn ask<R: Unary>(
+    async fn send<R: Unary>(
         &mut self,
         request: &R,
         route: &Arc<Route>,
-        another: bool,
+        can_retry: bool,
         observed: &mut ObservedCall<'_>,
-        late: &mut Option<BoxFuture<'a, Option<Ended<R::Reply>>>>,
+        late: &mut Option<BoxFuture<'a, Option<AttemptResult<R::Reply>>>>,
     ) -> Result<(R::Reply, Option<Moment>), Failure> {
         let idempotency = self.policy.idempotency(self.number.as_ref());
         let forward = route.forwards(self.policy.served_by);
-        let may_finish = self.policy.lets_node_finish(route, self.short_of_time);
-        let target = Target::begin(self.shared, Arc::clone(route)).forwarding(forward).finishing(may_finish);
-        let deadline = self.deadline.sooner(self.now + self.patience(idempotency, another));
-        // Not needed for a read.
+        let outlives_attempt = self.policy.may_outlive_attempt(route, self.short_attempts);
+        let target =
+            Target::begin(self.shared, Arc::clone(route)).forwarding(forward).outliving_attempt(outlives_attempt);
+        let deadline = self.deadline.sooner(self.now + self.attempt_timeout(idempotency, can_retry));
+        // A read does not need the send time.
         let sent = (self.number.is_some() || observed.is_internal()).then(Moment::now);
         let attempt = observed.attempt(&route.address);
         let mut late_reply = None;
-        let asked = self
+        let response = self
             .shared
             .attempt(target, request, &deadline, self.now, &attempt, &mut late_reply)
             .instrument(attempt.span());
-        // During a long attempt another node may become the leader. The node that was asked may be cut off, and never
+        // During a long attempt, another node may become the leader. The target node may be partitioned, and never
         // report that.
-        let can_be_left = self.leader_needs_time() && idempotency != Idempotency::NotIdempotent;
+        let can_abandon = self.needs_full_timeout() && idempotency != Idempotency::NotIdempotent;
         let left = deadline.at.saturating_duration_since(self.now);
         // Leaves some time for another attempt, however much is in flight, as the connection may be dead.
         let sending = Duration::from_millis(self.shared.in_flight.bytes() / SLOW_LINK_BYTES_PER_MS).min(left * 7 / 8);
         let result = tokio::select! {
             biased;
-            result = asked => result,
-            () = self.shared.until_obsolete(route, self.now + sending.max(left / 2)), if can_be_left => {
+            result = response => result,
+            () = self.shared.until_obsolete(route, self.now + sending.max(left / 2)), if can_abandon => {
                 Err(Failure::TimedOut { sent: true, after: self.now.elapsed() })
             }
         };
@@ -455,29 +465,31 @@ impl<'a> Attempts<'a> {
         Ok((reply, sent))
     }
 
-    /// How long an attempt may take that begins now, according to [`ATTEMPTS`]; `another`: one more could follow.
-    fn patience(&self, idempotency: Idempotency, another: bool) -> Duration {
-        if another && self.short_of_time > 0 && self.policy.served_by != ServedBy::Leader {
-            // Another node might serve the call sooner: the other half of the time is for that one.
+    /// The timeout of an attempt that begins now; see [`ATTEMPT_TIMEOUT_DIVISOR`]. `can_retry` says whether another
+    /// attempt could follow.
+    fn attempt_timeout(&self, idempotency: Idempotency, can_retry: bool) -> Duration {
+        if can_retry && self.short_attempts > 0 && self.policy.served_by != ServedBy::Leader {
+            // Another node might serve the call sooner, so half of the time is kept for a retry there.
             return self.deadline.at.saturating_duration_since(self.now) / 2;
         }
-        self.policy.patience(idempotency, another && !self.leader_needs_time())
+        self.policy.attempt_timeout(idempotency, can_retry && !self.needs_full_timeout())
     }
 
     /// Whether only the leader serves the call and needs all the remaining time: the request is large, or two attempts
-    /// were too short. A single short one may have been due to a connection that died while the answer was on its way.
-    fn leader_needs_time(&self) -> bool {
-        self.policy.served_by == ServedBy::Leader && (self.is_large || self.short_of_time > 1)
+    /// were too short. A single short attempt may have failed because of a connection that died while the answer was on
+    /// its way.
+    fn needs_full_timeout(&self) -> bool {
+        self.policy.served_by == ServedBy::Leader && (self.is_large || self.short_attempts > 1)
     }
 
     /// Records a failed attempt, and decides whether another one follows. Returns the pause before it, or the error
     /// with which the call ends.
-    fn judge(&mut self, route: &Route, failure: Failure) -> Result<Duration, Error> {
+    fn handle_failure(&mut self, route: &Route, failure: Failure) -> Result<Duration, Error> {
         let (shared, address) = (self.shared, &route.address);
         let idempotency = self.policy.idempotency(self.number.as_ref());
         let redirected = shared.note_failure(address, &failure);
         self.in_doubt |= failure.outcome(idempotency) == Outcome::Unknown;
-        self.short_of_time += u32::from(self.lacked_time(address, &failure));
+        self.short_attempts += u32::from(self.was_too_short(address, &failure));
         let Decision::Retry { elsewhere, at_least } = self.decide(&failure, idempotency) else {
             return Err(failure.into_error(self.operation, idempotency, address.as_str()));
         };
@@ -510,30 +522,33 @@ impl<'a> Attempts<'a> {
         if elsewhere && !self.tried.contains(address) {
             self.tried.push(address.clone());
         }
-        // That another node does not reach the leader either says less than why this client does not.
-        let is_second_hand = route.forwards(self.policy.served_by) && failure.is_refused_as(ErrorCode::NotLeader);
-        // An attempt that times out while it connects says less than why the previous connection to that node failed.
+        // A forwarder's `NotLeader` is less informative than the reason why this client cannot reach the leader.
+        let is_forwarder_error =
+            route.forwards(self.policy.served_by) && failure.is_rejected_with(ErrorCode::NotLeader);
+        // A timeout while connecting is less informative than the reason why the previous connection to that node
+        // failed.
         let is_cut_short = matches!(failure, Failure::TimedOut { sent: false, .. })
             && matches!(&self.last, Some((previous, Failure::NotSent(_))) if previous == address);
-        // Nor does the deadline say more than that one token after another was rejected.
+        // A timeout is also less informative than a series of rejected tokens.
         let follows_logins = matches!(failure, Failure::TimedOut { after, .. } if after < SUSPECT_AFTER && self.retries > 2)
-            && self.last.as_ref().is_some_and(|(_, last)| shared.logs_in_after(last));
-        if !is_second_hand && !is_cut_short && !follows_logins {
+            && self.last.as_ref().is_some_and(|(_, last)| shared.should_reauthenticate(last));
+        if !is_forwarder_error && !is_cut_short && !follows_logins {
             self.last = Some((address.clone(), failure));
         }
         Ok(pause)
     }
 
-    /// Whether the next attempt waits until a leader is found. A pause before it could last longer than that.
+    /// Whether the next attempt waits for a leader anyway. A backoff before it could outlast that wait.
     fn waits_for_leader(&self, topology: &Topology) -> bool {
         self.policy.served_by == ServedBy::Leader && !topology.leader_is_usable()
     }
 
-    /// Whether an attempt may have failed only for lack of time.
-    fn lacked_time(&self, address: &Address, failure: &Failure) -> bool {
+    /// Whether an attempt may have failed only because its timeout was too short.
+    fn was_too_short(&self, address: &Address, failure: &Failure) -> bool {
         match failure {
-            // A connection on which nothing was received has been dropped. The leader is asked again over a new one,
-            // and may need more time. Another node may be gone, so its failure was not for lack of time.
+            // A connection on which nothing was received has been dropped. The request goes to the leader again over a
+            // new connection, and may need more time. Any other node may be down, so its timeout does not count as too
+            // short.
             Failure::TimedOut { .. } => {
                 self.policy.served_by == ServedBy::Leader || self.shared.network.connections.ready(address).is_some()
             }
@@ -541,21 +556,22 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    /// Decides what to do after a failure. The failure may also concern the session.
+    /// Decides whether to retry after a failure, and updates the session if the failure concerns it.
     fn decide(&mut self, failure: &Failure, idempotency: Idempotency) -> Decision {
-        if self.shared.logs_in_after(failure) {
+        if self.shared.should_reauthenticate(failure) {
             return Decision::Retry { elsewhere: false, at_least: Duration::ZERO };
         }
         if self.shared.settings.in_process.is_some()
             && self.policy.served_by == ServedBy::Leader
-            && failure.is_refused_as(ErrorCode::Unauthenticated)
+            && failure.is_rejected_with(ErrorCode::Unauthenticated)
         {
-            // Authentication was enabled a moment ago. The node vouches for its application once it has applied that.
+            // Authentication was enabled a moment ago. The embedded node authenticates its application's requests once
+            // it has applied that change.
             return Decision::Retry { elsewhere: false, at_least: Duration::ZERO };
         }
         if failure.code() == Some(ErrorCode::FutureRevision) && self.policy.served_by == ServedBy::Any {
             // The revision may come from another node's answer, and this node may be slightly behind. The leader is
-            // not, so its answer, or that of its successor, is final.
+            // never behind, so its answer, or that of its successor, is final.
             self.policy.served_by = ServedBy::PreferLeader;
             return Decision::Retry { elsewhere: true, at_least: Duration::ZERO };
         }
@@ -568,13 +584,14 @@ impl<'a> Attempts<'a> {
                         return Decision::Retry { elsewhere: false, at_least: Duration::ZERO };
                     }
                 }
-                // A new number acknowledges the calls that have ended since, which may free the room that was missing.
+                // A new sequence number acknowledges the calls that have ended since, which may free enough of the
+                // session's cached responses.
                 Some(ErrorCode::ResourceExhausted) if !self.in_doubt => {
-                    if let Some(refused) = self.number.take() {
-                        self.shared.sessions.refused(refused);
+                    if let Some(rejected) = self.number.take() {
+                        self.shared.sessions.rejected(rejected);
                     }
                 }
-                _ if is_from_store(failure) => self.in_doubt = false,
+                _ if is_state_machine_error(failure) => self.in_doubt = false,
                 _ => {}
             }
         }
@@ -584,7 +601,7 @@ impl<'a> Attempts<'a> {
     async fn pause(&mut self, pause: Duration, expects_late: bool) -> Result<(), Error> {
         self.now = Instant::now();
         if self.now >= self.deadline.at || (self.now + pause >= self.deadline.at && !expects_late) {
-            return Err(self.out_of_time());
+            return Err(self.timeout_error());
         }
         if !pause.is_zero() {
             let paused = Box::pin(self.deadline.wait(tokio::time::sleep(pause))).await;
@@ -596,17 +613,17 @@ impl<'a> Attempts<'a> {
         Ok(())
     }
 
-    /// The error of a call whose time is up between two attempts. The last failure is the better reason, as a mere
-    /// timeout does not say what to do.
-    fn out_of_time(&mut self) -> Error {
+    /// The error of a call whose deadline passes between two attempts. It reports the last failure, because a mere
+    /// timeout does not tell the user what to do.
+    fn timeout_error(&mut self) -> Error {
         let timeout = self.policy.timeout;
         match self.last.take() {
             Some((address, failure)) => {
                 let idempotency = self.policy.idempotency(self.number.as_ref());
                 let error = failure.into_error(self.operation, idempotency, address.as_str());
-                error.with_effort(format!("{timeout:?} and {} retries", self.retries))
+                error.with_retry_summary(format!("{timeout:?} and {} retries", self.retries))
             }
-            None => self.shared.unserved(self.operation, self.policy.served_by, timeout),
+            None => self.shared.no_node_error(self.operation, self.policy.served_by, timeout),
         }
     }
 }

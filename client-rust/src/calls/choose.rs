@@ -1,5 +1,5 @@
-//! Chooses the node of an attempt, and records what its failure says about the node. The topology makes the choice;
-//! here calls wait for it.
+//! Chooses the node for an attempt, and reports failed attempts to the topology. The topology makes the choice; the
+//! functions here wait until it can.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,28 +11,28 @@ use super::deadline::{Deadline, WaitError};
 use super::shared::{Shared, State};
 use crate::connection::{Address, SUSPECT_AFTER};
 use crate::protocol::{Cause, Failure};
-use crate::topology::{Pick, Refusal, Route, ServedBy};
+use crate::topology::{Pick, Rejection, Route, ServedBy};
 use crate::types::{Error, ErrorKind, Leader, Outcome};
 
 /// Why no node could be chosen.
 pub(crate) enum NoRoute {
     Ended(WaitError),
-    /// Every node that answers refuses this client.
-    Refused(Refusal),
+    /// Every node that answers rejects this client.
+    Rejected(Rejection),
 }
 
-/// What a failed attempt says of the cluster.
+/// The conclusion that a failed attempt allows about the cluster's leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum News {
+enum ClusterHint {
     Nothing,
-    /// Another node may lead: a reason to refresh the member list.
-    AskForMembers,
+    /// The leader may have changed, so the member list should be refreshed.
+    RefreshMembers,
     /// The node named another leader.
-    OtherLeader,
+    NewLeader,
 }
 
 impl Shared {
-    /// Waits until there is a node to ask, and returns its address.
+    /// Waits until a node is available, and returns its address.
     pub(crate) async fn choose(
         &self,
         served_by: ServedBy,
@@ -51,15 +51,16 @@ impl Shared {
                 match state.topology.pick(served_by, tried, now, &mut state.rng) {
                     Pick::Node(address) => return Ok(address),
                     Pick::Wait(retry_at) => {
-                        if let Some(refusal) = state.topology.refusal() {
-                            return Err(NoRoute::Refused(refusal.clone()));
+                        if let Some(rejection) = state.topology.rejection() {
+                            return Err(NoRoute::Rejected(rejection.clone()));
                         }
                         retry_at.map_or(deadline.at, |again| again.min(deadline.at))
                     }
                 }
             };
-            // Each round ends with a change, so rounds go on while a request waits. A stream tries the nodes in turn.
-            if served_by != ServedBy::Home {
+            // Each refresh round ends by notifying `changed`, so rounds continue for as long as a request waits. A
+            // stream needs no refresh: it tries the nodes in turn.
+            if served_by != ServedBy::Sticky {
                 self.network.refresh_requested.notify_one();
             }
             match deadline.sooner(retry_at).wait(changed).await {
@@ -69,7 +70,7 @@ impl Shared {
         }
     }
 
-    /// Waits until there is a node to ask. Returns the route to it, and whether another attempt could follow.
+    /// Waits until a node is available. Returns the route to it, and whether another attempt could follow.
     pub(super) async fn choose_route(
         &self,
         served_by: ServedBy,
@@ -105,32 +106,32 @@ impl Shared {
     /// cache for the next calls.
     fn route_to(&self, state: &mut State, address: &Address, now: Instant) -> (Arc<Route>, bool) {
         let connection = |address: &Address| self.network.connections.ready(address);
-        let another = state.budget.affords_one(now, self.counters.calls());
-        if another && self.settings.pipelined {
+        let can_retry = state.budget.has_token(now, self.counters.calls());
+        if can_retry && self.settings.pipelined {
             state.topology.cache_routes(now, connection);
         }
-        (Arc::new(state.topology.route_to(address, connection(address))), another)
+        (Arc::new(state.topology.route_to(address, connection(address))), can_retry)
     }
 
-    /// Returns the route to a node that is asked whatever is known of it.
+    /// Returns the route to a specific node, regardless of its health.
     pub(super) fn route(&self, address: &Address) -> Arc<Route> {
         Arc::new(self.state.lock().topology.route_to(address, self.network.connections.ready(address)))
     }
 
-    /// Resolves when an attempt by `route` has become pointless: another node is known to lead, or the connection was
-    /// dropped. The latter counts only from `doubtful_at` on, as a slow link that is busy with requests is silent for a
-    /// while, too.
-    pub(super) async fn until_obsolete(&self, route: &Route, doubtful_at: Instant) {
+    /// Resolves when an attempt over `route` has become pointless: another node is known to be the leader, or the
+    /// connection was dropped. A dropped connection counts only from `grace_ends` on, because a slow link that is busy
+    /// with requests is also silent for a while.
+    pub(super) async fn until_obsolete(&self, route: &Route, grace_ends: Instant) {
         loop {
-            // Created before the check, so that no change after it is missed. Each refresh ends with one.
+            // Created before the check, so that no change after it is missed. Each refresh ends with a notification.
             let changed = self.changed.notified();
-            let leads_elsewhere = route.leads && self.state.lock().topology.leads_elsewhere(&route.address);
-            if leads_elsewhere || (Instant::now() >= doubtful_at && self.was_discarded(route)) {
+            let leads_elsewhere = route.is_leader && self.state.lock().topology.leads_elsewhere(&route.address);
+            if leads_elsewhere || (Instant::now() >= grace_ends && self.was_discarded(route)) {
                 return;
             }
-            if Instant::now() < doubtful_at {
+            if Instant::now() < grace_ends {
                 // Either way, the state has to be checked again.
-                let _ = tokio::time::timeout_at(doubtful_at, changed).await;
+                let _ = tokio::time::timeout_at(grace_ends, changed).await;
             } else {
                 changed.await;
             }
@@ -139,7 +140,7 @@ impl Shared {
 
     /// Records that a node has forwarded a call to the leader, which cannot be reached from here.
     pub(super) fn note_forwarded(&self, address: &Address) {
-        if self.state.lock().topology.forwarded(address) {
+        if self.state.lock().topology.record_forwarded(address) {
             self.changed.notify_waiters();
         }
     }
@@ -150,68 +151,69 @@ impl Shared {
         route.connection.as_ref().is_some_and(|used| ready.is_none_or(|ready| !Arc::ptr_eq(&ready, used)))
     }
 
-    /// Records what a failed attempt says about its node. Returns whether it named another leader.
+    /// Reports a failed attempt to the topology. Returns whether the node named a new leader.
     pub(crate) fn note_failure(&self, address: &Address, failure: &Failure) -> bool {
-        let news = self.note(address, failure);
-        match news {
-            News::Nothing => {}
-            News::AskForMembers => self.network.refresh_requested.notify_one(),
-            News::OtherLeader => self.notice_leader(),
+        let cluster_hint = self.update_topology(address, failure);
+        match cluster_hint {
+            ClusterHint::Nothing => {}
+            ClusterHint::RefreshMembers => self.network.refresh_requested.notify_one(),
+            ClusterHint::NewLeader => self.notice_leader(),
         }
-        news == News::OtherLeader
+        cluster_hint == ClusterHint::NewLeader
     }
 
-    /// The same for the control stream or a watch. All clients of a member lose those at once, so each only moves on to
-    /// the next member, without asking all of them.
+    /// Reports a failure of the control stream or a watch. All clients of a member lose their streams at once, so each
+    /// client only moves on to the next member, without querying all members.
     pub(crate) fn note_stream_failure(&self, address: &Address, failure: &Failure) {
-        let is_refused =
+        let is_rejected =
             matches!(failure, Failure::WrongCluster(_) | Failure::NotSent(Cause { is_wrong_port: true, .. }));
-        if is_refused || !self.state.lock().control.is_supported {
+        if is_rejected || !self.state.lock().control.is_supported {
             self.note_failure(address, failure);
             return;
         }
-        if failure.is_refused_as(ErrorCode::Unavailable) {
+        if failure.is_rejected_with(ErrorCode::Unavailable) {
             self.note_leaderless(address);
         }
         if matches!(failure.kind(), ErrorKind::Unavailable | ErrorKind::DeadlineExceeded) {
             let state = &mut *self.state.lock();
-            state.topology.failed(address, failure.message(), Instant::now(), &mut state.rng);
+            state.topology.record_failure(address, failure.message(), Instant::now(), &mut state.rng);
         }
         self.look_for_other_members();
     }
 
     /// Tries the advertised addresses that have never answered, so that streams can move there.
     pub(super) fn look_for_other_members(&self) {
-        if self.state.lock().topology.has_unproven_address() {
+        if self.state.lock().topology.has_untested_address() {
             self.network.refresh_requested.notify_one();
         }
     }
 
-    /// Records that the node at `address` has no leader. If that lasts, a new connection may lead to one that has.
+    /// Records that the node at `address` has no leader. If that lasts, closes the connection: behind a load balancer,
+    /// a new connection may reach a node that has a leader.
     pub(super) fn note_leaderless(&self, address: &Address) {
         let has_lasted = {
             let state = &mut *self.state.lock();
-            state.topology.leaderless(address, Instant::now(), &mut state.rng)
+            state.topology.record_leaderless(address, Instant::now(), &mut state.rng)
         };
         if has_lasted {
             self.network.connections.close(address);
         }
     }
 
-    /// As [`note_failure`](Self::note_failure), for a request for the members. It requests another refresh only after
-    /// the first failure since the node's last answer, as that one may be due to its connection. Otherwise the client would
-    /// ask for the members all the time while a node is down.
+    /// Like [`note_failure`](Self::note_failure), for a request for the member list. It requests another refresh only
+    /// after the first failure since the node's last response, because that failure may be due to the connection.
+    /// Otherwise the client would refresh continuously while a node is down.
     pub(super) fn note_members_failure(&self, address: &Address, failure: &Failure) {
-        let was_missed = self.state.lock().topology.has_failed(address);
-        if self.note(address, failure) == News::OtherLeader {
+        let had_failed = self.state.lock().topology.has_failed(address);
+        if self.update_topology(address, failure) == ClusterHint::NewLeader {
             self.notice_leader();
         }
-        if self.state.lock().topology.has_failed(address) != was_missed {
+        if self.state.lock().topology.has_failed(address) != had_failed {
             self.network.refresh_requested.notify_one();
         }
     }
 
-    fn note(&self, address: &Address, failure: &Failure) -> News {
+    fn update_topology(&self, address: &Address, failure: &Failure) -> ClusterHint {
         if matches!(failure.code(), Some(ErrorCode::NotLeader | ErrorCode::Unavailable)) {
             self.note_leaderless(address);
         }
@@ -220,24 +222,24 @@ impl Shared {
         match failure {
             // A short attempt says more about the caller's deadline than about the node. But another node may lead by
             // now, and a client whose calls are all so short would never find out.
-            Failure::TimedOut { after, .. } if *after < SUSPECT_AFTER => News::AskForMembers,
+            Failure::TimedOut { after, .. } if *after < SUSPECT_AFTER => ClusterHint::RefreshMembers,
             Failure::NotSent(_) | Failure::Lost(_) | Failure::TimedOut { .. } | Failure::WrongCluster(_) => {
-                state.topology.failed(address, failure.message(), now, &mut state.rng);
+                state.topology.record_failure(address, failure.message(), now, &mut state.rng);
                 if matches!(failure, Failure::WrongCluster(_)) {
                     state.topology.forget_leader_at(address);
                 }
-                News::AskForMembers
+                ClusterHint::RefreshMembers
             }
-            Failure::LoginFailed(..) | Failure::Closed { .. } | Failure::Cancelled { .. } => News::Nothing,
-            Failure::ServerError(status) => self.note_refusal(address, status, state, now),
+            Failure::LoginFailed(..) | Failure::Closed { .. } | Failure::Cancelled { .. } => ClusterHint::Nothing,
+            Failure::ServerError(status) => self.note_rejection(address, status, state, now),
         }
     }
 
     /// The error of a call for which no node was found in time.
-    pub(crate) fn unserved(&self, operation: &'static str, served_by: ServedBy, timeout: Duration) -> Error {
+    pub(crate) fn no_node_error(&self, operation: &'static str, served_by: ServedBy, timeout: Duration) -> Error {
         let what = match served_by {
             ServedBy::Leader => "no leader was found",
-            ServedBy::PreferLeader | ServedBy::Any | ServedBy::Home => "no node was available",
+            ServedBy::PreferLeader | ServedBy::Any | ServedBy::Sticky => "no node was available",
         };
         let (mut problems, addresses) = {
             let topology = &self.state.lock().topology;
@@ -252,23 +254,29 @@ impl Shared {
         Error::new(operation, ErrorKind::Unavailable, Outcome::NotApplied, message)
     }
 
-    fn note_refusal(&self, address: &Address, status: &DetailedStatus, state: &mut State, now: Instant) -> News {
+    fn note_rejection(
+        &self,
+        address: &Address,
+        status: &DetailedStatus,
+        state: &mut State,
+        now: Instant,
+    ) -> ClusterHint {
         match status.code() {
             Some(ErrorCode::NotLeader) => {
                 self.counters.redirects.add();
-                state.topology.denied(address, now);
+                state.topology.record_not_leader(address, now);
             }
             Some(ErrorCode::Unavailable | ErrorCode::Internal | ErrorCode::LeadershipLost) => {
-                state.topology.denied(address, now);
-                state.topology.failed(address, &status.message, now, &mut state.rng);
+                state.topology.record_not_leader(address, now);
+                state.topology.record_failure(address, &status.message, now, &mut state.rng);
             }
-            _ => return News::Nothing,
+            _ => return ClusterHint::Nothing,
         }
-        if status.detail.leader.clone().is_some_and(|hint| state.topology.hint(Leader::from(hint), now)) {
+        if status.detail.leader.clone().is_some_and(|hint| state.topology.record_leader_hint(Leader::from(hint), now)) {
             self.changed.notify_waiters();
-            News::OtherLeader
+            ClusterHint::NewLeader
         } else {
-            News::AskForMembers
+            ClusterHint::RefreshMembers
         }
     }
 }

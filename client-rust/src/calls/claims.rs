@@ -30,22 +30,22 @@ use crate::types::{Error, ErrorKind, LossReason};
 
 /// How many leases are revoked at the same time.
 const REVOCATIONS_MAX: usize = 64;
-/// How many claimants of one client join one queue at the same time. A crowd of tasks would otherwise join in another
-/// order than that of their leases, and each would have to read the keys of most of the others.
+/// How many claimants of one client join one queue at the same time. A burst of tasks would otherwise join out of lease
+/// order, and each would have to read the keys of most of the others.
 const JOINING_MAX: usize = 16;
 /// How many scheduled times one client claims at the same time. With thousands of jobs that are due together, leases
 /// would otherwise expire behind the requests of the other claims.
 const JOB_CLAIMS_MAX: usize = 64;
-/// Names share this many entrances, so that nothing is kept for each name.
-const ENTRANCES: u8 = 64;
+/// The number of semaphores that limit joining. Lock names share them by hash, so that no state is kept per name.
+const JOIN_LIMITERS: u8 = 64;
 /// A claim that is released this soon after it began is brief. No server is rolled back and issues its lease ID again in
 /// that time, so the lease is revoked without reading the holder's key first.
-const BRIEF: Duration = Duration::from_millis(100);
+const BRIEF_CLAIM_MAX: Duration = Duration::from_millis(100);
 
 /// For how long a release, a deregistration or the result of a job is retried in the background.
 pub(crate) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// The claims of one client that were not given up yet, whether they are first or still wait.
+/// The claims of one client that have not been released yet, of both holders and waiters.
 #[derive(Debug)]
 pub(crate) struct Claims {
     entries: Mutex<HashMap<ClaimId, Arc<Entry>>>,
@@ -54,8 +54,8 @@ pub(crate) struct Claims {
     ended: CancellationToken,
     /// Cancelled when the client begins to close, and at the latest with `ended`.
     closing: CancellationToken,
-    entrances: Vec<Arc<Semaphore>>,
-    pub(crate) job_entrance: Arc<Semaphore>,
+    join_limiters: Vec<Arc<Semaphore>>,
+    pub(crate) job_limiter: Arc<Semaphore>,
     /// The names of the entries whose release has begun.
     releasing: Mutex<BTreeMap<ClaimId, Bytes>>,
     pub(crate) spare_leases: Mutex<SpareLeases>,
@@ -70,7 +70,8 @@ struct Entry {
     hold: Arc<Hold>,
     is_registration: bool,
     began: Moment,
-    /// Whether a revocation may have been sent. It is locked during a release, so that releases take turns.
+    /// Whether a revocation may have been sent. It is locked during a release, so that releases of one claim run one at
+    /// a time.
     revoking: Arc<tokio::sync::Mutex<bool>>,
     /// Whether a task retries the release.
     is_retried: AtomicBool,
@@ -78,26 +79,26 @@ struct Entry {
 
 impl Claims {
     pub(super) fn new(closed: &CancellationToken) -> Self {
-        let entrances = (0..ENTRANCES).map(|_| Arc::new(Semaphore::new(JOINING_MAX))).collect();
+        let join_limiters = (0..JOIN_LIMITERS).map(|_| Arc::new(Semaphore::new(JOINING_MAX))).collect();
         let ended = closed.child_token();
         Self {
             entries: Mutex::default(),
             last_id: AtomicU64::new(0),
             closing: ended.child_token(),
             ended,
-            entrances,
-            job_entrance: Arc::new(Semaphore::new(JOB_CLAIMS_MAX)),
+            join_limiters,
+            job_limiter: Arc::new(Semaphore::new(JOB_CLAIMS_MAX)),
             releasing: Mutex::default(),
             spare_leases: Mutex::default(),
         }
     }
 
     /// Limits how many claimants join the queue of `name` at the same time.
-    pub(crate) fn entrance(&self, name: &[u8]) -> Arc<Semaphore> {
+    pub(crate) fn join_limiter(&self, name: &[u8]) -> Arc<Semaphore> {
         let mut hasher = DefaultHasher::new();
         hasher.write(name);
         let [byte, ..] = hasher.finish().to_le_bytes();
-        Arc::clone(&self.entrances[usize::from(byte % ENTRANCES)])
+        Arc::clone(&self.join_limiters[usize::from(byte % JOIN_LIMITERS)])
     }
 
     pub(crate) fn add(&self, hold: Arc<Hold>) -> ClaimId {
@@ -127,14 +128,14 @@ impl Claims {
         self.releasing.lock().remove(&id);
     }
 
-    /// Records that the release of a claim of `name` begins. Returns false if it has been released already.
+    /// Records that the release of a claim of `name` begins. Returns false if the claim has already been released.
     pub(crate) fn record_release(&self, id: ClaimId, name: &[u8]) -> bool {
         let entries = self.entries.lock();
-        let is_left = entries.contains_key(&id);
-        if is_left {
+        let is_present = entries.contains_key(&id);
+        if is_present {
             self.releasing.lock().insert(id, Bytes::copy_from_slice(name));
         }
-        is_left
+        is_present
     }
 
     /// The claims of `name`, in any namespace, whose release has begun and not ended.
@@ -148,7 +149,7 @@ impl Claims {
         self.releasing.lock().keys().any(|id| entries.get(id).is_some_and(|entry| Arc::ptr_eq(&entry.hold, hold)))
     }
 
-    /// Makes releases of the claim wait until the guard is dropped. `None` if one has begun.
+    /// Makes releases of the claim wait until the guard is dropped. `None` if a release has begun.
     pub(crate) fn delay_release(&self, id: ClaimId) -> Option<OwnedMutexGuard<bool>> {
         Arc::clone(&self.entries.lock().get(&id)?.revoking).try_lock_owned().ok()
     }
@@ -193,7 +194,8 @@ impl Shared {
             .await;
     }
 
-    /// Claims whose revocation no node confirms by `deadline` end with their leases.
+    /// Revokes the leases of the chosen claims. A lease whose revocation is not confirmed by `deadline` is left to
+    /// expire.
     async fn revoke_claims(self: &Arc<Self>, is_chosen: impl Fn(&Entry) -> bool, deadline: Instant) {
         let mut ids = Vec::new();
         for (id, entry) in self.claims.entries.lock().iter().filter(|(_, entry)| is_chosen(entry)) {
@@ -224,7 +226,7 @@ impl Shared {
                     return;
                 }
                 // In a restored cluster, the ID may be that of another client's lease.
-                if !error.may_pass() || Instant::now() >= end || shared.generation() != generation {
+                if !error.may_be_temporary() || Instant::now() >= end || shared.generation() != generation {
                     return shared.claims.remove(id);
                 }
                 (result, retries) = (shared.revoke(id, &entry, timeout).await, retries + 1);
@@ -232,8 +234,8 @@ impl Shared {
         });
     }
 
-    /// Revokes the lease of a claim that is no longer held, even while the client refuses new calls. If the claim turns
-    /// out to have been lost, its hold says so afterwards.
+    /// Revokes the lease of a claim that is no longer held, even while the client rejects new calls. If the claim turns
+    /// out to have been lost, its hold is marked as lost.
     pub(crate) async fn revoke_claim(self: &Arc<Self>, id: ClaimId, timeout: Duration) -> Result<(), Error> {
         let Some(entry) = self.claims.entries.lock().get(&id).cloned() else { return Ok(()) };
         let (begun, result) = (Instant::now(), self.revoke(id, &entry, timeout).await);
@@ -259,14 +261,14 @@ impl Shared {
         let mut revoking = turn.map_err(|ended| ended.error(OPERATION, || Error::deadline_exceeded(OPERATION)))?;
         let mut is_gone =
             !self.claims.contains(id) || hold.actual_state().loss().is_some_and(LossReason::is_lease_gone);
-        // After an earlier revocation, a missing key or lease shows no loss.
+        // After an earlier revocation, a missing key or lease does not prove a loss.
         let is_first = !*revoking;
-        let found_lost = |reason| {
+        let record_loss = |reason| {
             if is_first {
                 hold.lost_before_release(reason);
             }
         };
-        let is_brief = is_first && Moment::now().since(entry.began) < BRIEF;
+        let is_brief = is_first && Moment::now().since(entry.began) < BRIEF_CLAIM_MAX;
         // The watch may not have reported a deletion yet, and the lease ID may have passed to another client.
         let key = hold.key.get().or(hold.waiter_key.get().filter(|_| !is_first || hold.has_lapsed()));
         is_gone |= key.is_none() && hold.has_lapsed();
@@ -275,7 +277,7 @@ impl Shared {
                 Ok(KeyState::Present(_)) => {}
                 Ok(KeyState::Lost(reason)) => {
                     is_gone = reason.is_lease_gone();
-                    found_lost(reason);
+                    record_loss(reason);
                 }
                 Err(error) if error.kind().is_transient() => {
                     return Err(error.for_operation(OPERATION, "could not read the holder's key"));
@@ -288,21 +290,21 @@ impl Shared {
             *revoking = true;
             let request = v1::LeaseRevokeRequest { lease: hold.lease.get(), ..Default::default() };
             let policy = CallPolicy { served_by: ServedBy::Leader, idempotency: Idempotency::NotIdempotent, timeout };
-            match self.own_call(request, policy, &deadline).await {
+            match self.internal_call(request, policy, &deadline).await {
                 Ok((reply, _)) => {
                     // A monotonic read must not show the key again.
                     self.record_revision(reply.header.as_ref().map_or(0, |header| header.revision));
                     if let Some(key) = hold.key.get().filter(|_| is_brief) {
                         self.claims.spare_leases.lock().record_brief_claim(hold.ttl(), Moment::now());
                         if key.was_gone_before(self, &reply, &deadline).await {
-                            found_lost(LossReason::KeyDeleted);
+                            record_loss(LossReason::KeyDeleted);
                         }
                     }
                 }
-                Err(error) if error.kind() == ErrorKind::LeaseNotFound => found_lost(LossReason::Revoked),
+                Err(error) if error.kind() == ErrorKind::LeaseNotFound => record_loss(LossReason::Revoked),
                 Err(error) => {
                     if let Some(reason) = LossReason::of(&error).filter(|_| is_brief) {
-                        found_lost(reason);
+                        record_loss(reason);
                     }
                     return Err(error);
                 }

@@ -1,8 +1,9 @@
-//! Closes a client, in every language: deregister, tell running work to stop, wait for it and for requests, release.
+//! Closes a client, for every language: deletes registrations, tells running work to stop, waits for that work and for
+//! requests, and releases locks.
 //!
-//! A lock whose work is still running is no longer renewed, and is released when that work ends. It is left to expire if
-//! an interrupted write may still be applied. Several callers may close one client at the same time. The one with the
-//! earliest deadline ends the waits of the others.
+//! A lock whose work is still running is no longer renewed, and is released when that work ends. It is left to expire
+//! if an interrupted write may still be applied. Several callers may close one client at the same time. The caller with
+//! the earliest deadline ends the waits of the others.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,27 +19,27 @@ use super::shared::{CloseOnDrop, Shared};
 use crate::observe::Observers;
 use crate::types::HoldState;
 
-/// The time for releases in the background, and for closing the session.
+/// The timeout for releases in the background, and for closing the session.
 pub(super) const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time for releases, even if the deadline has passed.
+/// The minimum timeout for releases, even if the deadline has passed.
 const RELEASE_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// How long a deregistration may delay telling work to stop. In an outage, it would use up the time of the work.
 const DEREGISTRATION_LEAD_MAX: Duration = Duration::from_secs(1);
 /// How long work has to end after the client was closed without a timeout.
 const WORK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Until when closing a client waits.
+/// The deadlines for closing a client.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct CloseBy {
-    /// For work and requests.
+pub(crate) struct CloseDeadlines {
+    /// The deadline for running work and requests.
     pub(crate) work: Instant,
-    /// For deregistrations and releases, if that is later.
+    /// The deadline for deregistrations and releases, if it is later than `work`.
     pub(crate) releases: Instant,
 }
 
-impl CloseBy {
-    /// Work may use some of the time for releases. A block that is cancelled by a close without a timeout needs a moment
-    /// to end, and its successor would otherwise wait for the TTL.
+impl CloseDeadlines {
+    /// The deadline for work, extended into the time for releases. Work under a lock that is cancelled by a close
+    /// without a timeout needs a moment to end, and its successor would otherwise wait for the TTL.
     fn work_with_grace(self, now: Instant) -> Instant {
         self.work.max(self.releases.min(now + WORK_TIMEOUT))
     }
@@ -46,11 +47,11 @@ impl CloseBy {
 
 impl Shared {
     /// Closes the client. Returns true if all work and all requests have finished.
-    pub(crate) async fn close_gracefully(self: &Arc<Self>, by: CloseBy) -> bool {
+    pub(crate) async fn close_gracefully(self: &Arc<Self>, by: CloseDeadlines) -> bool {
         let left = |until: Instant| until.saturating_duration_since(Instant::now());
         if self.closed().is_cancelled() {
             self.close();
-            return self.in_flight.end(left(by.work)).await;
+            return self.in_flight.drain(left(by.work)).await;
         }
         let release_by = || by.work.max(by.releases).max(Instant::now() + RELEASE_TIMEOUT_MIN);
         let work_by = if self.claims.closing().is_cancelled() { by.work } else { by.work_with_grace(Instant::now()) };
@@ -62,13 +63,14 @@ impl Shared {
             if !working.is_empty() {
                 let _ = timeout(DEREGISTRATION_LEAD_MAX.min(left(work_by) / 2), deregistered.clone()).await;
                 working.iter().for_each(|hold| hold.stop_work());
-                // A signal handler that a block has installed counts as inside it, although the block is free to end.
+                // A signal handler that was installed under a lock counts as part of that work, so the work is marked
+                // as not awaited, although it is free to end.
                 let all_ended = self.closed().run_until_cancelled(self.work.all_ended());
                 let _ = timeout(WORK_TIMEOUT.min(left(work_by)), all_ended).await;
                 self.wait_for_work(work_by).await;
             }
-            self.in_flight.released(left(by.releases)).await;
-            self.in_flight.end(left(by.work)).await
+            self.in_flight.wait_for_releases(left(by.releases)).await;
+            self.in_flight.drain(left(by.work)).await
         };
         let (is_drained, ()) = join(drained, deregistered.clone()).await;
         if !is_drained || !self.work.holds().is_empty() {
@@ -108,8 +110,8 @@ impl Shared {
         });
     }
 
-    /// A client of the same cluster, through which work that has outlived this one releases its `hold`. `None` if that is
-    /// not safe: after the TTL, the lease ID may be another client's.
+    /// Opens a new client of the same cluster, through which work that has outlived this client releases its `hold`.
+    /// Returns `None` if that is not safe: after the TTL, the lease ID may belong to another client.
     pub(super) fn reopen_for(&self, hold: &Hold) -> Option<CloseOnDrop> {
         let is_due = hold.is_stopped() && hold.actual_state() == HoldState::Released && !hold.has_lapsed();
         if !is_due || self.has_interrupted_write.load(Ordering::SeqCst) {
@@ -126,9 +128,10 @@ impl Shared {
         let _ = timeout_at(deadline, self.closed().run_until_cancelled(self.work.ended())).await;
     }
 
-    /// One record for all of it, because a host may read no further one from a closed client.
+    /// Logs a single warning for all running work, because a language binding may read no further record from a closed
+    /// client.
     fn warn_of_running_work(&self) {
-        // A block counts as running until its release returns.
+        // Work counts as running until its release returns.
         let mut holds = self.work.awaited_holds();
         holds.retain(|hold| !self.claims.is_releasing(hold));
         let Some((first, others)) = holds.split_first() else { return };
@@ -147,7 +150,7 @@ mod tests {
         let now = Instant::now();
         let after = |seconds: u64| now + Duration::from_secs(seconds);
         for (work, releases, expected) in [(0, 5, 1), (0, 0, 0), (30, 5, 30)] {
-            let by = CloseBy { work: after(work), releases: after(releases) };
+            let by = CloseDeadlines { work: after(work), releases: after(releases) };
             assert_eq!(by.work_with_grace(now), after(expected));
         }
     }

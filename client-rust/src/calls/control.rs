@@ -1,11 +1,11 @@
 //! The control stream: it renews all leases of the client, and its member announces the leader and the members.
 //!
-//! Any member serves it, so it stays where it is when the leader changes. It moves when it breaks, when a response is
-//! overdue, or when its member has known no leader for too long. The old stream is then read for a while, so that a late
-//! result still counts.
+//! Any member serves the stream, so it stays on its member when the leader changes. It moves to another member when it
+//! breaks, when a response is overdue, or when its member has known no leader for too long. The old stream is then read
+//! for a while, so that a late result still counts.
 //!
-//! It shares the connection of the client's watches. If it falls behind the client's own bulk data there, it gets a
-//! connection of its own: HTTP/2 cannot overtake what is already in the buffers of a socket.
+//! The stream shares the connection of the client's watches. If it falls behind the client's own bulk data there, it
+//! gets a connection of its own: HTTP/2 cannot overtake what is already in the buffers of a socket.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ use crate::topology::{LEADERLESS_MAX, ServedBy};
 use crate::types::LossReason;
 
 const METHOD: &str = "/d_engine.v1.Control/Exchange";
-/// A renewal is overdue after a sixth of its TTL, within these bounds. A ping has the longest time.
+/// A renewal is overdue after a sixth of its TTL, within these bounds. A ping gets the upper bound.
 const TIMEOUT_MIN: Duration = Duration::from_millis(25);
 const TIMEOUT_MAX: Duration = Duration::from_secs(3);
 /// A renewal that a follower forwards and the leader commits takes up to so many round trips.
@@ -41,34 +41,35 @@ const RENEWAL_ROUND_TRIPS: u32 = 4;
 const PROXY_RETRIES: u32 = 7;
 /// Renewals in one request. With the largest holders, that is about 1 MiB.
 const BATCH_MAX: usize = 256;
-/// Renewals without a result. A member reads no more at once.
+/// The limit for renewals that await their result. A member reads no more than this at once.
 const PENDING_MAX: usize = 1024;
 /// With this much other data under way, the client's own traffic may be why a response is overdue.
 const BULK_BYTES: u64 = 32 << 10;
-/// How long the client does without the stream after a member has rejected it.
+/// How long the client works without a control stream after a member has rejected the stream.
 const FALLBACK_PERIOD: Duration = Duration::from_secs(30);
 /// A stream that was served for this long counts as working: earlier failures no longer lengthen the backoff.
-const SETTLED_AFTER: Duration = Duration::from_secs(1);
+const STABLE_AFTER: Duration = Duration::from_secs(1);
 
-/// What the rest of the client knows of the control stream.
+/// The state of the control stream, as the rest of the client sees it.
 #[derive(Debug, Default)]
 pub(crate) struct ControlState {
-    /// Whether the cluster serves it, even if none is open at the moment.
+    /// Whether the cluster supports control streams, even if none is open at the moment.
     pub(super) is_supported: bool,
-    pub(super) open: Option<Announcer>,
+    pub(super) open: Option<ControlPeer>,
 }
 
 /// The member at the other end of the stream.
 #[derive(Debug)]
-pub(super) struct Announcer {
+pub(super) struct ControlPeer {
     pub(super) address: Address,
     pub(super) knows_leader: bool,
-    /// Whether the last leader that it named was itself. If that leader hangs or is partitioned, it names no successor.
+    /// Whether this member named itself as the last leader. A leader that hangs or is partitioned announces no
+    /// successor.
     pub(super) has_led: bool,
 }
 
-/// Why a stream was given up.
-enum End {
+/// The reason why a control stream ended.
+enum StreamEnd {
     Failed(Failure),
     /// The member is of an older version, or it or a proxy denies the stream to this client.
     Rejected,
@@ -78,7 +79,7 @@ enum End {
 }
 
 /// Keeps a control stream open, from the moment at which the cluster is found.
-pub(super) async fn keep_open(shared: Arc<Shared>) {
+pub(super) async fn run_control_stream(shared: Arc<Shared>) {
     loop {
         let changed = shared.changed.notified();
         if shared.state.lock().topology.is_discovered() {
@@ -86,28 +87,28 @@ pub(super) async fn keep_open(shared: Arc<Shared>) {
         }
         changed.await;
     }
-    let mut attempts = Attempts::default();
+    let mut reconnect = ReconnectState::default();
     loop {
         let deadline = shared.deadline(Instant::now() + FALLBACK_PERIOD);
-        if let Ok(address) = shared.choose(ServedBy::Home, &attempts.tried, &deadline).await {
-            attempts.run_stream(&shared, address).await;
+        if let Ok(address) = shared.choose(ServedBy::Sticky, &reconnect.tried, &deadline).await {
+            reconnect.run_stream(&shared, address).await;
         }
         let pause_max = shared.renewals.shortest_ttl().map_or(Duration::MAX, |ttl| ttl / 8);
-        sleep(shared.backoff(attempts.failures).min(pause_max)).await;
-        attempts.failures = attempts.failures.saturating_add(1);
+        sleep(shared.backoff(reconnect.failures).min(pause_max)).await;
+        reconnect.failures = reconnect.failures.saturating_add(1);
     }
 }
 
-/// What one stream passes on to the next.
+/// The retry state that is kept from one control stream to the next.
 #[derive(Default)]
-struct Attempts {
-    /// The addresses that were given up since a stream last worked, or since each had its turn.
+struct ReconnectState {
+    /// The addresses that have failed since a stream last worked, or since all addresses were last tried.
     tried: Vec<Address>,
     failures: u32,
     needs_own_connection: bool,
 }
 
-impl Attempts {
+impl ReconnectState {
     async fn run_stream(&mut self, shared: &Arc<Shared>, address: Address) {
         if self.tried.contains(&address) {
             self.tried.clear();
@@ -145,51 +146,51 @@ impl Attempts {
             let end = stream.run().await;
             shared.renewals.put_back(stream.pending.values().map(|pending| pending.renewal.clone()));
             match end {
-                End::Overdue(after) if stream.is_on_trial() => stream.read_late_results(after),
+                StreamEnd::Overdue(after) if stream.is_probing() => stream.read_late_results(after),
                 end => break (stream, end),
             }
             retries -= 1;
         };
         shared.state.lock().control.open = None;
-        if stream.last_served.is_some_and(|served| served >= opened + SETTLED_AFTER) {
+        if stream.last_served.is_some_and(|served| served >= opened + STABLE_AFTER) {
             (self.tried, self.failures) = (vec![address.clone()], 0);
         }
         match end {
-            End::Rejected => self.fall_back(shared).await,
-            End::Failed(failure) if failure.is_refused_as(ErrorCode::Unauthenticated) => {
+            StreamEnd::Rejected => self.fall_back(shared).await,
+            StreamEnd::Failed(failure) if failure.is_rejected_with(ErrorCode::Unauthenticated) => {
                 shared.network.log_in(&address, &connection);
                 self.tried.pop();
                 // Only a shared connection can log in.
                 self.needs_own_connection = false;
-                if !shared.logs_in_after(&failure) {
+                if !shared.should_reauthenticate(&failure) {
                     self.fall_back(shared).await;
                 }
             }
-            End::Failed(failure) => stream.fail(&failure),
-            End::Leaderless => stream.leave(TIMEOUT_MAX),
-            End::Overdue(after) if stream.leaderless_at.is_some() => stream.leave(after),
-            End::Overdue(after) if !self.needs_own_connection && stream.is_behind_bulk_data() => {
+            StreamEnd::Failed(failure) => stream.fail(&failure),
+            StreamEnd::Leaderless => stream.leave(TIMEOUT_MAX),
+            StreamEnd::Overdue(after) if stream.leaderless_at.is_some() => stream.leave(after),
+            StreamEnd::Overdue(after) if !self.needs_own_connection && stream.is_behind_bulk_data() => {
                 self.needs_own_connection = true;
                 stream.read_late_results(after);
             }
-            End::Overdue(after) => {
+            StreamEnd::Overdue(after) => {
                 let failure = Failure::TimedOut { sent: true, after };
-                shared.mend_connection(&address, &connection, stream.received_bytes, &failure).await;
+                shared.repair_connection(&address, &connection, stream.received_bytes, &failure).await;
                 stream.leave(after);
             }
         }
     }
 
-    /// Does without the stream for a while. Renewals wait during the next attempt, so that goes to the member that has
-    /// just responded, after the shortest backoff.
+    /// Works without a control stream for a while. Renewals wait during the next attempt to open a stream, so that
+    /// attempt goes to the member that has just responded, after the shortest backoff.
     async fn fall_back(&mut self, shared: &Shared) {
-        do_without(shared).await;
+        run_without_stream(shared).await;
         (self.tried, self.failures) = (Vec::new(), 0);
     }
 }
 
-/// For a while, has each lease renewed by a request of its own, and the members polled.
-async fn do_without(shared: &Shared) {
+/// The fallback for `FALLBACK_PERIOD`: each lease is renewed by a request of its own, and the member list is polled.
+async fn run_without_stream(shared: &Shared) {
     if std::mem::take(&mut shared.state.lock().control.is_supported) {
         shared.network.refresh_requested.notify_one();
     }
@@ -218,7 +219,7 @@ struct ControlStream {
     last_id: u64,
     /// When the ping was sent that has no response yet.
     pinged: Option<Instant>,
-    /// What the connection had received when the stream began to wait for a response.
+    /// The connection's count of received bytes when the stream began to wait for a response.
     received_bytes: ReceivedBytes,
     /// When to give up on a member that knows no leader.
     leaderless_at: Option<Instant>,
@@ -226,7 +227,7 @@ struct ControlStream {
     last_served: Option<Instant>,
     /// Whether one of the [`PROXY_RETRIES`] is left.
     has_retry: bool,
-    /// The time of the fastest response.
+    /// The latency of the fastest response.
     round_trip: Option<Duration>,
     /// A random factor for timeouts, so that the clients of one member do not all leave at once.
     jitter: f64,
@@ -234,7 +235,7 @@ struct ControlStream {
 
 impl ControlStream {
     fn open(shared: &Arc<Shared>, address: &Address, connection: &Arc<Connection>, has_retry: bool) -> Self {
-        // Room for each pending renewal in a request of its own, and for a ping.
+        // The channel fits each pending renewal in a request of its own, and a ping.
         let (requests, mut queue) = mpsc::channel(PENDING_MAX + 1);
         let mut grpc = Grpc::new(connection.channel.clone());
         let opening = async move {
@@ -261,13 +262,13 @@ impl ControlStream {
         }
     }
 
-    async fn run(&mut self) -> End {
+    async fn run(&mut self) -> StreamEnd {
         let mut next_ping = self.send(Vec::new());
         loop {
             let awaited = self.pending.values().map(|pending| (pending.begun, self.timeout_of(pending)));
             let awaited = awaited.chain(self.pinged.map(|begun| (begun, TIMEOUT_MAX.mul_f64(self.jitter))));
             let overdue = awaited.map(|(begun, timeout)| (begun + timeout, timeout)).min();
-            let room = BATCH_MAX.min(PENDING_MAX - self.pending.len());
+            let capacity = BATCH_MAX.min(PENDING_MAX - self.pending.len());
             tokio::select! {
                 biased;
                 response = self.responses.next() => match self.receive(response) {
@@ -275,28 +276,29 @@ impl ControlStream {
                     Ok(None) => {}
                     Err(end) => return end,
                 },
-                renewals = self.shared.renewals.take(room), if room > 0 => next_ping = self.send(renewals),
+                renewals = self.shared.renewals.take(capacity), if capacity > 0 => next_ping = self.send(renewals),
                 () = sleep_until(overdue.map_or(next_ping, |(at, _)| at)) => match overdue {
-                    Some((_, timeout)) => return End::Overdue(timeout),
+                    Some((_, timeout)) => return StreamEnd::Overdue(timeout),
                     None => next_ping = self.send(Vec::new()),
                 },
                 () = sleep_until(self.leaderless_at.unwrap_or(next_ping)), if self.leaderless_at.is_some() => {
-                    return End::Leaderless;
+                    return StreamEnd::Leaderless;
                 }
             }
         }
     }
 
-    /// Over a slow link, the client would otherwise leave a working member at every renewal, maybe for one that hangs.
+    /// The timeout of a renewal, scaled by the round-trip time. Over a slow link, the client would otherwise leave a
+    /// working member at every renewal, maybe for a member that hangs.
     fn timeout_of(&self, pending: &Pending) -> Duration {
-        if self.is_on_trial() {
+        if self.is_probing() {
             return self.connection.silence_allowed().clamp(pending.timeout / 8, pending.timeout);
         }
         let round_trip = self.round_trip.filter(|_| !without!("renewal-timeout")).unwrap_or_default();
         (RENEWAL_ROUND_TRIPS * round_trip).clamp(pending.timeout, 2 * pending.timeout)
     }
 
-    fn is_on_trial(&self) -> bool {
+    fn is_probing(&self) -> bool {
         self.has_retry && self.round_trip.is_none() && !self.pending.is_empty()
     }
 
@@ -325,8 +327,8 @@ impl ControlStream {
     fn receive(
         &mut self,
         response: Option<Result<v1::ControlResponse, Status>>,
-    ) -> Result<Option<v1::MembersResponse>, End> {
-        let closed = || End::Failed(Failure::Lost(Cause::text("the node closed the control stream")));
+    ) -> Result<Option<v1::MembersResponse>, StreamEnd> {
+        let closed = || StreamEnd::Failed(Failure::Lost(Cause::text("the node closed the control stream")));
         let v1::ControlResponse { header, results, members } = response.ok_or_else(closed)?.map_err(classify)?;
         let renewed = results.first().and_then(|result| self.pending.get(&result.id)).map(|pending| pending.begun);
         let checked = match self.pinged.take_if(|_| members.is_some()).or(renewed) {
@@ -336,11 +338,11 @@ impl ControlStream {
                 self.shared.record_answer(&self.address, header.as_ref(), took)
             }
             None => {
-                let identified = self.shared.state.lock().topology.identify(&header.unwrap_or_default());
+                let identified = self.shared.state.lock().topology.check_cluster(&header.unwrap_or_default());
                 identified.map_err(|wrong_cluster| Failure::WrongCluster(wrong_cluster.0))
             }
         };
-        checked.map_err(End::Failed)?;
+        checked.map_err(StreamEnd::Failed)?;
         if members.as_ref().is_none_or(|members| members.leader.is_some()) {
             (self.last_served, self.leaderless_at) = (Some(Instant::now()), None);
         }
@@ -361,10 +363,10 @@ impl ControlStream {
         {
             let control = &mut self.shared.state.lock().control;
             let has_led = leads.unwrap_or(control.open.as_ref().is_some_and(|known| known.has_led));
-            let announcer = Announcer { address: self.address.clone(), knows_leader: leads.is_some(), has_led };
-            *control = ControlState { is_supported: true, open: Some(announcer) };
+            let peer = ControlPeer { address: self.address.clone(), knows_leader: leads.is_some(), has_led };
+            *control = ControlState { is_supported: true, open: Some(peer) };
         }
-        self.shared.learn(members);
+        self.shared.update_members(members);
     }
 
     fn is_behind_bulk_data(&self) -> bool {
@@ -374,7 +376,7 @@ impl ControlStream {
     fn fail(self, failure: &Failure) {
         tracing::debug!(address = %self.address, cause = failure.message(), "the control stream ended");
         // Any other address may merely have passed to another cluster.
-        let is_at_leader = self.shared.state.lock().topology.leads_at(&self.address);
+        let is_at_leader = self.shared.state.lock().topology.is_leader_address(&self.address);
         match failure {
             Failure::WrongCluster(_) if is_at_leader && !without!("restore-lock") => {
                 self.pending.values().for_each(|pending| pending.renewal.hold.lose(LossReason::ClusterRestored));
@@ -385,7 +387,7 @@ impl ControlStream {
         self.shared.note_stream_failure(&self.address, failure);
     }
 
-    /// Gives up a stream that has not broken, but was of no use for this long.
+    /// Abandons a stream that has not broken, but has been useless for the duration `after`.
     fn leave(self, after: Duration) {
         tracing::debug!(address = %self.address, ?after, "leaving a node that is slow or knows no leader");
         reached!("client/member-left");
@@ -401,7 +403,8 @@ impl ControlStream {
         }
     }
 
-    /// Reads on in the background, for a few times as long as the client has `waited`. So only a few such streams exist.
+    /// Keeps reading the stream in the background, for a few times as long as the client has `waited`. That limit keeps
+    /// the number of abandoned streams small.
     fn read_late_results(mut self, waited: Duration) {
         let tasks = self.shared.network.tasks.clone();
         tasks.spawn_until_closed(timeout(4 * waited, async move {
@@ -415,10 +418,10 @@ impl ControlStream {
     }
 }
 
-fn classify(status: Status) -> End {
+fn classify(status: Status) -> StreamEnd {
     let is_denied = DetailedStatus::from_status(&status).is_some_and(|status| status.is_permission_denied());
     if is_denied || matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) {
-        return End::Rejected;
+        return StreamEnd::Rejected;
     }
-    End::Failed(stream_failure(status))
+    StreamEnd::Failed(stream_failure(status))
 }

@@ -1,4 +1,5 @@
-//! The deadline of a call, and everything else that may end it. Knows nothing of the work that is awaited.
+//! The deadline of a call, together with its cancellation and the closing of the client. It is independent of the work
+//! that is awaited.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use crate::types::Error;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Deadline<'a> {
     pub(crate) at: Instant,
-    /// The deadline of the whole call, if this is one of an attempt. Invariant: not before `at`.
+    /// The deadline of the whole call, if `at` is the deadline of an attempt. Invariant: not before `at`.
     pub(crate) call_ends: Instant,
     cancel: Option<&'a CancellationToken>,
     /// Cancelled when the client is closed.
@@ -33,12 +34,12 @@ impl<'a> Deadline<'a> {
         Self { at, call_ends: at, cancel, closed }
     }
 
-    /// The same, but not after `at`.
+    /// This deadline, but no later than `at`.
     pub(crate) fn sooner(self, at: Instant) -> Self {
         Self { at: self.at.min(at), ..self }
     }
 
-    /// The deadline of the whole call, if this is one of an attempt.
+    /// The deadline of the whole call, rather than that of one attempt.
     pub(crate) fn of_call(self) -> Self {
         Self { at: self.call_ends, ..self }
     }

@@ -1,8 +1,9 @@
-//! The fast path: a single attempt that can start at once, so that the call waits only for the reply.
+//! The fast path: a call's first attempt, if it can be sent without waiting for a permit, a route, a connection or a
+//! session. The call then waits only for the reply.
 //!
-//! A thousand waiting callers have a thousand futures. When one is woken, it is no longer in the processor's caches,
-//! and each cache line read of it costs a memory access. So the future holds only what the reply needs. Everything else
-//! is done in `call`, also if the attempt made here fails.
+//! A thousand waiting callers have a thousand futures. By the time a future is woken, it has left the CPU caches, and
+//! each cache line that is read from it costs a memory access. So the future holds only the state that is needed to
+//! process the reply. `call` handles everything else, including retries after a failure on the fast path.
 
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::attempt::Target;
-use super::call::{CallPolicy, Failed, LARGE_REQUEST_BYTES};
+use super::call::{CallPolicy, FailedAttempt, LARGE_REQUEST_BYTES};
 use super::deadline::Deadline;
 use super::in_flight::Permit;
 use super::late::late_reply;
@@ -26,14 +27,14 @@ use crate::protocol::{Failure, Unary, frame};
 pub(super) struct FastAttempt<'a> {
     pub(super) submitted: OperationHandle,
     target: Target<'a>,
-    /// The number under the session, and when the request was sent.
+    /// The sequence number in the session, and the time when the request was sent.
     number: Option<(SequenceNumber, Moment)>,
     permit: Permit<'a>,
     pub(super) begun: Instant,
 }
 
 impl Shared {
-    /// Sends a request on the fast path. Returns `None` if the call needs more; nothing was sent then.
+    /// Sends a request on the fast path. Returns `None`, and sends nothing, if the call needs the slow path.
     pub(super) fn begin_fast_attempt<R: Unary>(
         self: &Arc<Self>,
         request: &mut R,
@@ -53,11 +54,8 @@ impl Shared {
         let begun = Instant::now();
         let route = self.routes.get(policy.served_by)?;
         let connection = Arc::clone(route.connection.as_ref()?);
-        let number = if self.is_under_session(request, policy) {
-            self.try_sequence_number()
-        } else {
-            TrySequenceNumber::NotNeeded
-        };
+        let number =
+            if self.uses_session(request, policy) { self.try_sequence_number() } else { TrySequenceNumber::NotNeeded };
         let number = match number {
             TrySequenceNumber::Assigned(number) => Some(number),
             TrySequenceNumber::NotNeeded => None,
@@ -67,13 +65,13 @@ impl Shared {
             *session = number.as_ref().map(SequenceNumber::call);
         }
         // A cached route implies that another attempt could follow.
-        let deadline = begun + policy.patience(policy.idempotency(number.as_ref()), true);
+        let deadline = begun + policy.attempt_timeout(policy.idempotency(number.as_ref()), true);
         let number = number.map(|number| (number, Moment::now()));
         let forward = route.forwards(policy.served_by);
         let target = Target::begin(self, route);
         let operation = frame::operation(request, bytes, observed.trace().as_ref(), forward);
         let (address, call) = (&target.route.address, begun + policy.timeout);
-        let node = if policy.lets_node_finish(&target.route, 0) { call } else { deadline };
+        let node = if policy.may_outlive_attempt(&target.route, 0) { call } else { deadline };
         let expiry = Expiry { attempt: deadline, node, call };
         let submitted = Pipeline::submit(&self.network, address, connection, operation, begun, expiry).ok()?;
         observed.fast_attempt_begins(address);
@@ -83,12 +81,12 @@ impl Shared {
 
 impl<'a> FastAttempt<'a> {
     /// Waits for the reply of an attempt that the caller, or a timer of the caller's runtime, may end.
-    pub(super) async fn reply_or_end(&mut self, policy: CallPolicy, cancel: Option<&CancellationToken>) -> Reply {
+    pub(super) async fn reply_or_interrupt(&mut self, policy: CallPolicy, cancel: Option<&CancellationToken>) -> Reply {
         let shared = self.target.shared;
         let idempotency = policy.idempotency(self.number.as_ref().map(|(number, _)| number));
         let deadline = Deadline::new(self.begun + policy.timeout, cancel, shared.closed());
-        let deadline = deadline.sooner(self.begun + policy.patience(idempotency, true));
-        shared.reply_or_end(&mut self.submitted, &deadline).await
+        let deadline = deadline.sooner(self.begun + policy.attempt_timeout(idempotency, true));
+        shared.reply_or_interrupt(&mut self.submitted, &deadline).await
     }
 
     /// Decodes the reply into `answer`, which is empty. Fails with the reason, or with `None` if the node has executed
@@ -121,12 +119,12 @@ impl<'a> FastAttempt<'a> {
         }
     }
 
-    /// Ends the failed attempt, and returns what the call needs to continue.
-    pub(super) async fn fail<R: Unary>(self, failure: Failure) -> (Permit<'a>, Failed<R::Reply>) {
+    /// Ends the failed attempt, and returns the state with which the slow path continues the call.
+    pub(super) async fn fail<R: Unary>(self, failure: Failure) -> (Permit<'a>, FailedAttempt<R::Reply>) {
         let Self { submitted, target, number, permit, begun } = self;
         let (shared, route) = (target.shared, Arc::clone(&target.route));
         drop(target);
-        shared.mend_connection(&route.address, &submitted.connection, submitted.received_bytes, &failure).await;
-        (permit, Failed { route, number, begun, failure, late: late_reply::<R>(submitted) })
+        shared.repair_connection(&route.address, &submitted.connection, submitted.received_bytes, &failure).await;
+        (permit, FailedAttempt { route, number, begun, failure, late: late_reply::<R>(submitted) })
     }
 }

@@ -24,7 +24,7 @@ pub(crate) async fn while_held<T>(
         () = ended => None,
         result = exclusive::scope(is_held, work) => Some(result),
     };
-    // The work around this one must not resume either, if its own hold has ended.
+    // Enclosing exclusive work must not resume either, if its own hold has ended.
     exclusive::checkpoint().await;
     result.filter(|_| hold.actual_state() == HoldState::Held)
 }

@@ -1,7 +1,8 @@
-//! The one state of a lock, a permit, a leadership or a kept lease. Every way of asking, in every language, reads it.
+//! A hold: the client-side state of a lock, a permit, a leadership or a kept lease. Every status query, in every
+//! language, reads this one state.
 //!
-//! Expiry depends on one moment: when the last confirmed renewal was *sent*. The server starts to count later, so
-//! the lease lives at least for its time to live from that moment.
+//! Expiry depends on one moment: when the last confirmed renewal was *sent*. The server starts to count later, so the
+//! lease lives at least for its TTL from that moment.
 //!
 //! ```text
 //!   sent      1/3            2/3            1
@@ -10,7 +11,7 @@
 //! ```
 //!
 //! Only work that must be exclusive has to end by this clock. The lease of a registration, of a waiter or of most jobs
-//! merely *lapses*: it stays `Suspect`, and is renewed until the cluster says that it is gone.
+//! merely *lapses* when its TTL passes: it stays `Suspect`, and is renewed until the cluster says that it is gone.
 //!
 //! A closing client tells work to stop by reporting the hold as lost. Its lease lives on meanwhile, and the
 //! [actual state](Hold::actual_state) tells whether the work was exclusive to its end.
@@ -45,26 +46,27 @@ pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The largest key and value that travel with each renewal. The holder of larger ones reads its key instead.
 const HOLDER_BYTES_MAX: usize = 4 << 10;
 
-/// See [`Hold::begin_use`].
+/// A guard that marks a hold as in use; see [`Hold::begin_use`].
 pub(crate) type HoldUse = watch::Receiver<()>;
 
-/// See the module's description.
+/// The client-side state of one lease and of the lock or leadership that depends on it; see the module documentation.
 #[derive(Debug)]
 pub(crate) struct Hold {
     pub(crate) lease: LeaseId,
-    /// Set when a claimant's turn has come. A plain lease has none.
+    /// The holder's key, set when the claimant acquires the lock. A plain lease has none.
     pub(crate) key: OnceLock<HolderKey>,
-    /// Set when a claimant begins to wait.
+    /// The waiter's key, set when the claimant begins to wait.
     pub(crate) waiter_key: OnceLock<HolderKey>,
-    /// With `begun`, tells this holder from one to which a rolled-back server has given the same lease and key.
+    /// Together with `begun`, distinguishes this holder from another holder to which a rolled-back server has given the
+    /// same lease and key.
     nonce: u64,
     begun: Moment,
     validity: Mutex<Validity>,
     states: watch::Sender<LeaseState>,
     renewed: Notify,
-    /// Has a receiver for each piece of work that runs under it.
+    /// Has a receiver for each piece of work that runs under this hold.
     uses: watch::Sender<()>,
-    /// The key that stands for the lease in the log, unless it has a holder's key.
+    /// The key that names the lease in log messages, unless the lease has a holder's key.
     pub(crate) registered_key: Mutex<Option<Bytes>>,
     is_end_reported: AtomicBool,
     /// See [`Claims::ended`](super::Claims::ended).
@@ -117,12 +119,12 @@ impl Hold {
         self.read(|validity, _| validity.reported())
     }
 
-    /// The state without the loss that only tells work to stop.
+    /// The state, ignoring the loss that a closing client reports only to stop the work.
     pub(crate) fn actual_state(&self) -> HoldState {
         self.read(|validity, _| validity.state)
     }
 
-    /// Whether a closing client has told the work under it to stop.
+    /// Whether a closing client has told the work under this hold to stop.
     pub(super) fn is_stopped(&self) -> bool {
         self.validity.lock().is_stopped
     }
@@ -153,7 +155,7 @@ impl Hold {
         self.validity.lock().ttl
     }
 
-    /// For how long the lease is certain to live without a further renewal; zero unless it is held.
+    /// For how long the lease is certain to live without a further renewal; zero unless the state is `Held`.
     pub(crate) fn remaining(&self) -> Duration {
         self.read(|validity, now| match validity.reported() {
             HoldState::Held => validity.ttl.saturating_sub(now.since(validity.confirmed)),
@@ -161,7 +163,7 @@ impl Hold {
         })
     }
 
-    /// For how long it stays held without a further renewal.
+    /// For how long the state stays `Held` without a further renewal.
     pub(crate) fn until_expiry(&self) -> Duration {
         self.read(
             |validity, now| {
@@ -177,7 +179,8 @@ impl Hold {
         }
     }
 
-    /// Lets the clock end the hold from now on. Returns false, and changes nothing, if it has lapsed or ended.
+    /// Lets the clock end the hold from now on. Returns false, and changes nothing, if the lease has lapsed or the hold
+    /// has ended.
     pub(crate) fn make_exclusive(&self) -> bool {
         self.read(|validity, now| {
             let is_certain = validity.reported() == HoldState::Held && !validity.has_lapsed;
@@ -189,12 +192,14 @@ impl Hold {
     }
 
     /// Whether the lease has lapsed since it was last known to be this client's. The cluster may have been rolled back
-    /// meanwhile, and have given its ID to another client. So a renewal proves nothing, and only a key can.
+    /// meanwhile, and have given its ID to another client. So a renewal proves nothing, and only reading the holder's
+    /// key does.
     pub(crate) fn has_lapsed(&self) -> bool {
         self.read(|validity, _| validity.has_lapsed)
     }
 
-    /// Records that a key has shown the lease to be this client's. That counts only while its renewals are confirmed.
+    /// Records that a read of the key has shown that the lease is still this client's. That holds only while renewals
+    /// are confirmed.
     pub(crate) fn verified(&self) {
         self.read(|validity, _| validity.has_lapsed = false);
     }
@@ -230,7 +235,7 @@ impl Hold {
         })
     }
 
-    /// Its renewal on the control stream.
+    /// The message that renews this lease on the control stream.
     pub(super) fn renewal(&self, id: u64, now: Moment) -> v1::Renewal {
         let key = self.key.get().filter(|key| key.key.len() + key.value.len() <= HOLDER_BYTES_MAX);
         let holder = key.map(|key| v1::LockHolder {
@@ -258,7 +263,7 @@ impl Hold {
         self.end(HoldState::Lost(reason));
     }
 
-    /// Tells the work under it that the client is closing.
+    /// Tells the work under this hold that the client is closing.
     pub(super) fn stop_work(&self) {
         self.read(|validity, _| validity.is_stopped |= validity.state == HoldState::Held);
     }
@@ -281,7 +286,7 @@ impl Hold {
         state.loss().filter(|_| is_first)
     }
 
-    /// Names it in the log. The key of a claimant begins with the name of its lock, election or job.
+    /// Describes the hold for the log. The key of a claimant begins with the name of its lock, election or job.
     pub(crate) fn describe(&self) -> String {
         let holder = self.key.get().or(self.waiter_key.get()).map(|holder| holder.key.clone());
         match holder.or_else(|| self.registered_key.lock().clone()) {
@@ -290,8 +295,8 @@ impl Hold {
         }
     }
 
-    /// Records that a release found the key or the lease gone. Once the TTL has passed, that shows no loss: the release
-    /// began in time, and the lease has expired since.
+    /// Records that a release found the key or the lease gone. Once the TTL has passed, that does not prove a loss: the
+    /// release began in time, and the lease has expired since.
     pub(crate) fn lost_before_release(&self, reason: LossReason) {
         self.read(|validity, now| {
             if validity.state == HoldState::Released && now.since(validity.confirmed) < validity.ttl {
@@ -300,7 +305,8 @@ impl Hold {
         });
     }
 
-    /// Resolves when it is no longer held. It relies on no other task, as the client's runtime may not be running.
+    /// Resolves when the state is no longer `Held`. It relies on no other task, because the client's runtime may not be
+    /// running.
     pub(crate) async fn ended(&self) {
         let mut states = self.lease_states();
         while let Some(rest) = self.read(Validity::until_change) {
@@ -377,7 +383,7 @@ impl Validity {
     fn until_change(&mut self, now: Moment) -> Option<Duration> {
         let end = match self.at(now) {
             LeaseState::Alive => self.confirmed + self.ttl * 2 / 3,
-            // It may be made exclusive until then.
+            // `make_exclusive` may be called until the TTL has passed, so the state must be checked then.
             LeaseState::Suspect if now < self.confirmed + self.ttl => self.confirmed + self.ttl,
             LeaseState::Suspect => self.expiry(),
             LeaseState::Lost => return None,

@@ -1,7 +1,7 @@
-//! Finds out whether the key of a holder is still its own, and if not, why.
+//! Verifies that a lock holder's key still belongs to it, and finds the reason if it does not.
 //!
-//! A renewed lease does not prove that. An operator may have deleted the key. And a server that starts from older data
-//! issues the same lease IDs and revisions again, so that another client gets a key of the same name.
+//! A renewed lease does not prove ownership. An operator may have deleted the key. And a server that starts from older
+//! data issues the same lease IDs and revisions again, so that another client gets a key of the same name.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::protocol::{Idempotency, Unary};
 use crate::topology::ServedBy;
 use crate::types::{Error, ErrorKind, LossReason};
 
-/// How long the search for the reason of a loss may delay the news of it. It normally takes one round trip.
+/// How long diagnosing a loss may delay reporting it. The diagnosis normally takes one round trip.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The key of a holder, as the holder created it.
@@ -30,7 +30,7 @@ pub(crate) struct HolderKey {
     pub(crate) lease: LeaseId,
 }
 
-/// What a read of the holder's key shows.
+/// The result of reading the holder's key.
 pub(crate) enum KeyState {
     /// The key was the holder's at this revision.
     Present(Revision),
@@ -42,12 +42,12 @@ impl HolderKey {
     /// False proves nothing.
     pub(crate) async fn is_seen_by_leader(&self, shared: &Shared, deadline: &Deadline<'_>) -> bool {
         let Ok(address) = shared.choose(ServedBy::Leader, &[], deadline).await else { return false };
-        let leads = shared.state.lock().topology.leads_at(&address);
+        let leads = shared.state.lock().topology.is_leader_address(&address);
         let request = self.request(v1::Consistency::Eventual, Revision(0));
-        leads && shared.ask_node(&address, request, deadline, None).await.is_ok_and(|found| self.is_in(&found))
+        leads && shared.send_to_node(&address, request, deadline, None).await.is_ok_and(|found| self.is_in(&found))
     }
 
-    /// Reads the key. An error leaves the question open.
+    /// Reads the key. After an error, its state is unknown.
     pub(crate) async fn verify(&self, shared: &Arc<Shared>, deadline: &Deadline<'_>) -> Result<KeyState, Error> {
         let mut found = read(shared, self.request(v1::Consistency::Linearizable, Revision(0)), deadline).await;
         // The servers may enforce another consistency.
@@ -71,7 +71,7 @@ impl HolderKey {
         })
     }
 
-    /// Whether the key was already gone when its lease was revoked with this response. False if no node tells.
+    /// Whether the key was already gone when its lease was revoked with this response. False if the reads fail.
     pub(super) async fn was_gone_before(
         &self,
         shared: &Arc<Shared>,
@@ -86,7 +86,7 @@ impl HolderKey {
         if before == self.created {
             return false;
         }
-        // The past is the same on every node, so no quorum has to confirm the read.
+        // A past revision is the same on every node, so no quorum has to confirm the read.
         let mut found = read(shared, self.request(v1::Consistency::Eventual, before), deadline).await;
         if found.as_ref().is_err_and(|error| !error.kind().is_transient()) {
             // The node is behind, or the servers enforce another consistency.
@@ -113,7 +113,7 @@ impl HolderKey {
     }
 
     fn is_in(&self, found: &v1::GetResponse) -> bool {
-        // A leader may have proclaimed another value since.
+        // An election's leader may have proclaimed another value since it created the key.
         let is_ours = |kv: &v1::KeyValue| kv.version > 1 || kv.value == self.value;
         found.kv.as_ref().is_some_and(|kv| kv.create_revision == self.created.get() && is_ours(kv))
     }
@@ -122,5 +122,5 @@ impl HolderKey {
 async fn read<R: Unary>(shared: &Arc<Shared>, request: R, deadline: &Deadline<'_>) -> Result<R::Reply, Error> {
     let timeout = deadline.at.saturating_duration_since(Instant::now()).min(shared.settings.call_timeout);
     let policy = CallPolicy { served_by: ServedBy::Leader, idempotency: Idempotency::NoSideEffects, timeout };
-    Box::pin(shared.own_call(request, policy, deadline)).await.map(|(reply, _)| reply)
+    Box::pin(shared.internal_call(request, policy, deadline)).await.map(|(reply, _)| reply)
 }

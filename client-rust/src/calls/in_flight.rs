@@ -1,12 +1,12 @@
-//! Limits what a client has in flight: calls, and the bytes of their requests. Callers that are faster than the cluster
-//! wait instead of filling the memory.
+//! Admission control: limits the calls that a client has in flight, and the bytes of their requests. Callers that are
+//! faster than the cluster wait instead of filling the memory.
 //!
-//! Nearly every call gets its permit with one atomic operation. The others wait in a FIFO queue, whose head tries again
-//! whenever a call ends. A head whose future is not polled, for instance because its task awaits another call first,
-//! would block everybody behind it. So those behind it and newcomers then use a new queue. Once the old head is polled
-//! again, newcomers join its queue: otherwise a large call would starve.
+//! Nearly every call gets its permit with one atomic operation. The other calls wait in a FIFO queue, whose head tries
+//! again whenever a call ends. A head whose future is not polled, for instance because its task awaits another call
+//! first, would block all calls behind it. So those calls and new calls then move to a new queue. Once the old head is
+//! polled again, new calls join its queue: otherwise a large call would starve.
 //!
-//! Background work of the client needs no permit, as calls that hold one wait for it.
+//! The client's background work needs no permit, because calls that hold a permit wait for that work.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -23,17 +23,18 @@ use crate::connection::SUSPECT_AFTER;
 use crate::protocol::Idempotency;
 use crate::types::{Error, ErrorKind, Outcome};
 
-/// How often the head of a queue tries at least. One that has not done so for [`SUSPECT_AFTER`] counts as no longer
-/// polled.
+/// The longest time between two tries of the head of a queue. A head that has not tried for [`SUSPECT_AFTER`] counts as
+/// no longer polled.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const _: () = assert!(2 * CHECK_INTERVAL.as_millis() < SUSPECT_AFTER.as_millis());
-/// Set when the client is closing: new calls are refused, except those that are already queued.
-const SHUT: u64 = 1 << 63;
-/// One call. The bits below it hold the bytes of all requests.
+/// The bit of `InFlight::taken` that is set when the client is closing: new calls are rejected, except those that are
+/// already queued.
+const CLOSING: u64 = 1 << 63;
+/// The increment of `InFlight::taken` for one call. The bits below it hold the bytes of all requests.
 const CALL: u64 = 1 << 32;
 const BYTES: u64 = CALL - 1;
 
-/// The limits of one client, and what is in flight.
+/// The limits of one client, and the counts of its calls and bytes in flight.
 #[derive(Debug)]
 pub(crate) struct InFlight {
     calls_max: u32,
@@ -46,23 +47,23 @@ pub(crate) struct InFlight {
     writes: AtomicU32,
     /// Number of calls in the queues. As long as there are any, new calls have to queue, too.
     waiting: AtomicU32,
-    /// The queue that new calls join. An older one lasts as long as calls wait in it.
+    /// The queue that new calls join. An older queue lasts as long as calls wait in it.
     queue: Mutex<Arc<WaitQueue>>,
     /// Wakes the heads of the queues when a call has ended.
     freed: Notify,
 }
 
-/// A FIFO queue of calls that wait for room.
+/// A FIFO queue of calls that wait for a permit.
 #[derive(Debug)]
 struct WaitQueue {
     /// Held by the head of the queue.
     first: tokio::sync::Mutex<()>,
-    search: Mutex<Search>,
+    progress: Mutex<HeadProgress>,
 }
 
 /// When the head of a queue has tried to get a permit.
 #[derive(Debug)]
-struct Search {
+struct HeadProgress {
     /// When it became the head.
     since: Instant,
     /// When it last tried.
@@ -72,28 +73,32 @@ struct Search {
 impl WaitQueue {
     fn new() -> Arc<Self> {
         let now = Instant::now();
-        Arc::new(Self { first: tokio::sync::Mutex::new(()), search: Mutex::new(Search { since: now, tried_at: now }) })
+        Arc::new(Self {
+            first: tokio::sync::Mutex::new(()),
+            progress: Mutex::new(HeadProgress { since: now, tried_at: now }),
+        })
     }
 
     /// Whether the head is not polled, or there is none.
-    fn stands_still(&self) -> bool {
-        self.search.lock().tried_at.elapsed() >= SUSPECT_AFTER
+    fn is_stalled(&self) -> bool {
+        self.progress.lock().tried_at.elapsed() >= SUSPECT_AFTER
     }
 
     /// Waits to become the head; `None` if the queue makes no progress.
     async fn first(&self, deadline: &Deadline<'_>) -> Result<Option<MutexGuard<'_, ()>>, WaitError> {
         let mut first = pin!(self.first.lock());
-        let mut patience = SUSPECT_AFTER;
+        let mut recheck_after = SUSPECT_AFTER;
         loop {
-            // Checks the queue ever less often, as thousands may wait, but always once more before the deadline.
-            match deadline.sooner(Instant::now() + patience).wait(first.as_mut()).await {
+            // Checks the queue at growing intervals, because thousands of calls may wait, but always once more before
+            // the deadline.
+            match deadline.sooner(Instant::now() + recheck_after).wait(first.as_mut()).await {
                 Ok(first) => return Ok(Some(first)),
                 Err(WaitError::Deadline) if Instant::now() < deadline.at => {
-                    if self.stands_still() {
+                    if self.is_stalled() {
                         return Ok(None);
                     }
                     let left = deadline.at.saturating_duration_since(Instant::now());
-                    patience = (2 * patience).min(left / 2).max(SUSPECT_AFTER);
+                    recheck_after = (2 * recheck_after).min(left / 2).max(SUSPECT_AFTER);
                 }
                 Err(ended) => return Err(ended),
             }
@@ -121,7 +126,7 @@ pub(crate) struct Reservation(Arc<InFlight>);
 impl Drop for Reservation {
     fn drop(&mut self) {
         self.0.reserved.fetch_sub(1, Ordering::SeqCst);
-        if self.0.is_shut() {
+        if self.0.is_closing() {
             self.0.freed.notify_waiters();
         }
     }
@@ -142,7 +147,7 @@ struct Waiter<'a>(&'a InFlight);
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         self.0.waiting.fetch_sub(1, Ordering::SeqCst);
-        if self.0.is_shut() {
+        if self.0.is_closing() {
             self.0.freed.notify_waiters();
         }
     }
@@ -151,7 +156,7 @@ impl Drop for Waiter<'_> {
 impl InFlight {
     pub(crate) fn new(calls_max: u32, bytes_max: u32) -> Self {
         Self {
-            // One bit less than `u32` has: the highest bit of `taken` is [`SHUT`].
+            // One bit less than `u32` has: the highest bit of `taken` is [`CLOSING`].
             calls_max: calls_max.min(u32::MAX >> 1),
             bytes_max,
             taken: AtomicU64::new(0),
@@ -165,46 +170,46 @@ impl InFlight {
 
     fn free(&self, taken: u64) {
         let before = self.taken.fetch_sub(taken, Ordering::SeqCst);
-        // A waiter counted here is woken, and one that comes later sees the free room itself. `end` waits without being
-        // counted, but has set `SHUT` before.
-        if before & SHUT != 0 || self.waiting.load(Ordering::SeqCst) > 0 {
+        // A waiter that is counted here is woken, and a later waiter sees the free capacity itself. `drain` waits
+        // without being counted, but has set `CLOSING` before.
+        if before & CLOSING != 0 || self.waiting.load(Ordering::SeqCst) > 0 {
             self.freed.notify_waiters();
         }
     }
 
-    /// Refuses new calls.
-    pub(crate) fn shut(&self) {
-        self.taken.fetch_or(SHUT, Ordering::SeqCst);
+    /// Rejects new calls.
+    pub(crate) fn stop_admitting(&self) {
+        self.taken.fetch_or(CLOSING, Ordering::SeqCst);
     }
 
-    fn is_shut(&self) -> bool {
-        self.taken.load(Ordering::SeqCst) & SHUT != 0
+    fn is_closing(&self) -> bool {
+        self.taken.load(Ordering::SeqCst) & CLOSING != 0
     }
 
-    /// Refuses new calls, and waits up to `patience` for those in flight. Returns true if all have ended.
-    pub(crate) async fn end(&self, patience: Duration) -> bool {
+    /// Rejects new calls, and waits up to `timeout` for the calls in flight. Returns true if all have ended.
+    pub(crate) async fn drain(&self, timeout: Duration) -> bool {
         let is_over = || {
             // `waiting` is read first, as a waiter gets its permit before it leaves the queue.
-            let is_empty = self.waiting.load(Ordering::SeqCst) == 0 && self.taken.load(Ordering::SeqCst) == SHUT;
+            let is_empty = self.waiting.load(Ordering::SeqCst) == 0 && self.taken.load(Ordering::SeqCst) == CLOSING;
             is_empty && self.is_released()
         };
-        self.shut_until(is_over, patience).await
+        self.drain_until(is_over, timeout).await
     }
 
-    /// Refuses new calls, and waits up to `patience` for the leases that are being revoked.
-    pub(crate) async fn released(&self, patience: Duration) {
-        self.shut_until(|| self.is_released(), patience).await;
+    /// Rejects new calls, and waits up to `timeout` for the leases that are being revoked.
+    pub(crate) async fn wait_for_releases(&self, timeout: Duration) {
+        self.drain_until(|| self.is_released(), timeout).await;
     }
 
-    /// Counts a call before it asks for its permit, unless it is a read or is going to be refused.
+    /// Counts a call before it asks for its permit, unless it is a read or is going to be rejected.
     pub(super) fn count_write(&self, idempotency: Idempotency) -> Option<CountedWrite<'_>> {
-        (idempotency != Idempotency::NoSideEffects && !self.is_shut()).then(|| {
+        (idempotency != Idempotency::NoSideEffects && !self.is_closing()).then(|| {
             self.writes.fetch_add(1, Ordering::SeqCst);
             CountedWrite(&self.writes)
         })
     }
 
-    /// Whether a write is under way. If not, none is sent after [`shut`](Self::shut).
+    /// Whether a write is in flight or queued. If not, no write is sent after [`stop_admitting`](Self::stop_admitting).
     pub(crate) fn has_writes(&self) -> bool {
         self.writes.load(Ordering::SeqCst) > 0
     }
@@ -222,9 +227,9 @@ impl InFlight {
         self.reserved.load(Ordering::SeqCst) == 0
     }
 
-    /// Refuses new calls, and waits up to `patience` until `is_over`. Returns whether it is.
-    async fn shut_until(&self, is_over: impl Fn() -> bool, patience: Duration) -> bool {
-        self.shut();
+    /// Rejects new calls, and waits up to `timeout` until `is_over` returns true. Returns false after a timeout.
+    async fn drain_until(&self, is_over: impl Fn() -> bool, timeout: Duration) -> bool {
+        self.stop_admitting();
         let over = async {
             loop {
                 // Created before the check, so that no call that ends after it is missed.
@@ -235,7 +240,7 @@ impl InFlight {
                 freed.await;
             }
         };
-        tokio::time::timeout(patience, over).await.is_ok()
+        tokio::time::timeout(timeout, over).await.is_ok()
     }
 
     fn enqueue(&self) -> Waiter<'_> {
@@ -243,7 +248,7 @@ impl InFlight {
         Waiter(self)
     }
 
-    /// Takes a permit, if there is room. A request above the limit for bytes gets one while no other request is in
+    /// Takes a permit, if the limits allow. A request above the byte limit gets a permit while no other request is in
     /// flight.
     fn take(&self, bytes: usize) -> Option<Permit<'_>> {
         let bytes = u64::from(u32::try_from(bytes).unwrap_or(u32::MAX).min(self.bytes_max));
@@ -262,11 +267,12 @@ impl InFlight {
         Reservation(Arc::clone(self))
     }
 
-    /// Returns a permit for a call with a request of `bytes`, if there is room now.
+    /// Returns a permit for a call with a request of `bytes`, if one is available now.
     pub(super) fn try_permit(&self, operation: &'static str, bytes: usize) -> Result<Option<Permit<'_>>, Error> {
         let permit = if self.waiting.load(Ordering::SeqCst) == 0 { self.take(bytes) } else { None };
-        // Checked after taking the permit: if `SHUT` is set later, this call is already counted and will be waited for.
-        if self.is_shut() { Err(Error::closed(operation)) } else { Ok(permit) }
+        // Checked after taking the permit: if `CLOSING` is set later, this call is already counted and will be waited
+        // for.
+        if self.is_closing() { Err(Error::closed(operation)) } else { Ok(permit) }
     }
 
     /// Waits for a permit for a call with a request of `bytes`.
@@ -277,38 +283,39 @@ impl InFlight {
         deadline: &Deadline<'_>,
     ) -> Result<Permit<'_>, Error> {
         let _waiting = self.enqueue();
-        if self.is_shut() {
+        if self.is_closing() {
             return Err(Error::closed(operation));
         }
-        let late = |ended: WaitError| ended.error(operation, || self.full(operation));
+        let late = |ended: WaitError| ended.error(operation, || self.overload_error(operation));
         loop {
             let queue = self.queue();
             let Some(_first) = queue.first(deadline).await.map_err(late)? else { continue };
-            return self.room(&queue, bytes, deadline).await.map_err(late);
+            return self.wait_for_capacity(&queue, bytes, deadline).await.map_err(late);
         }
     }
 
     /// Returns the queue to join.
     fn queue(&self) -> Arc<WaitQueue> {
         let mut queue = self.queue.lock();
-        if queue.stands_still() {
+        if queue.is_stalled() {
             *queue = WaitQueue::new();
         }
         Arc::clone(&queue)
     }
 
-    /// Records a try of the head of a queue. New calls join the queue whose head has been trying for longest.
-    fn note(&self, queue: &Arc<WaitQueue>, search: Search) {
-        let since = search.since;
-        *queue.search.lock() = search;
+    /// Records that the head of a queue has tried to get a permit. New calls join the queue whose head has been trying
+    /// for longest.
+    fn record_progress(&self, queue: &Arc<WaitQueue>, progress: HeadProgress) {
+        let since = progress.since;
+        *queue.progress.lock() = progress;
         let mut next = self.queue.lock();
-        if since < next.search.lock().since {
+        if since < next.progress.lock().since {
             *next = Arc::clone(queue);
         }
     }
 
-    /// Waits until there is room, as the head of a queue.
-    async fn room(
+    /// Waits for a permit, as the head of a queue.
+    async fn wait_for_capacity(
         &self,
         queue: &Arc<WaitQueue>,
         bytes: usize,
@@ -317,7 +324,7 @@ impl InFlight {
         let since = Instant::now();
         loop {
             let now = Instant::now();
-            self.note(queue, Search { since, tried_at: now });
+            self.record_progress(queue, HeadProgress { since, tried_at: now });
             // Created before the check, so that no call that ends after it is missed.
             let freed = self.freed.notified();
             if let Some(permit) = self.take(bytes) {
@@ -331,7 +338,7 @@ impl InFlight {
     }
 
     /// The error of a call that got no permit in time.
-    fn full(&self, operation: &'static str) -> Error {
+    fn overload_error(&self, operation: &'static str) -> Error {
         let (calls_max, bytes_max) = (self.calls_max, self.bytes_max);
         let reason = if calls(self.taken.load(Ordering::SeqCst)) >= u64::from(calls_max) {
             format!("the limit of {calls_max} requests in flight is reached (calls_in_flight_max)")
@@ -346,7 +353,7 @@ impl InFlight {
 }
 
 fn calls(taken: u64) -> u64 {
-    (taken & !SHUT) / CALL
+    (taken & !CLOSING) / CALL
 }
 
 #[cfg(test)]

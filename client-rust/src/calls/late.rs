@@ -1,5 +1,5 @@
-//! The responses to attempts that have timed out. They still count: the next attempt may be just as slow, and has less
-//! time.
+//! Late responses to attempts that have timed out. A late response still ends the call, because the next attempt may be
+//! just as slow, and has less time.
 
 use std::sync::Arc;
 
@@ -18,10 +18,10 @@ use crate::topology::Route;
 /// The response to an attempt that has timed out, if one arrives. Dropping it cancels the request.
 pub(super) type LateReply<T> = BoxFuture<'static, Option<Result<T, Failure>>>;
 
-/// How an attempt has ended: with its response and, where that is needed, the time at which it was sent.
-pub(super) type Ended<T> = Result<(T, Option<Moment>), (Arc<Route>, Failure)>;
+/// The result of an attempt: its response and, where that is needed, the time at which it was sent.
+pub(super) type AttemptResult<T> = Result<(T, Option<Moment>), (Arc<Route>, Failure)>;
 
-/// Goes on waiting for a pipelined operation, unless it is over.
+/// Keeps waiting for a pipelined operation, unless no further reply can come.
 pub(super) fn late_reply<R: Unary>(mut submitted: OperationHandle) -> Option<LateReply<R::Reply>> {
     if submitted.is_over() {
         return None;
@@ -37,21 +37,23 @@ pub(super) fn late_reply<R: Unary>(mut submitted: OperationHandle) -> Option<Lat
     }))
 }
 
-/// Whether only the store itself gives this error. It gives it to every copy of a call, so no copy was applied.
-pub(super) fn is_from_store(failure: &Failure) -> bool {
+/// Whether only the state machine returns this error. It returns the same error for every retry of a call, so no
+/// attempt was applied.
+pub(super) fn is_state_machine_error(failure: &Failure) -> bool {
     use ErrorCode::{CounterOverflow, LeaseExists, LeaseNotFound, NotANumber, OutOfBounds};
     matches!(failure.code(), Some(LeaseNotFound | LeaseExists | NotANumber | CounterOverflow | OutOfBounds))
 }
 
 impl Shared {
-    /// Waits for a late response that ends the call. Any other is left to the later attempts.
+    /// Waits for a late response that ends the call. Any other late response is ignored, and the later attempts decide
+    /// the result.
     pub(super) fn await_late<R: Unary>(
         &self,
         reply: LateReply<R::Reply>,
         route: Arc<Route>,
         begun: Instant,
         sent: Option<Moment>,
-    ) -> BoxFuture<'_, Option<Ended<R::Reply>>> {
+    ) -> BoxFuture<'_, Option<AttemptResult<R::Reply>>> {
         async move {
             match reply.await? {
                 Ok(answer) => {
@@ -59,7 +61,7 @@ impl Shared {
                     reached!("client/late-response");
                     Some(Ok((answer, sent)))
                 }
-                Err(failure) => is_from_store(&failure).then_some(Err((route, failure))),
+                Err(failure) => is_state_machine_error(&failure).then_some(Err((route, failure))),
             }
         }
         .boxed()

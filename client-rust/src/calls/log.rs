@@ -1,5 +1,5 @@
-//! The client's log. Each record is worded and rate-limited here, and goes to `tracing` and to the observers, through
-//! which it reaches the loggers of the other languages.
+//! The client's log. Each record is formatted and rate-limited here, and goes to `tracing` and to the observers,
+//! through which it reaches the loggers of the other languages.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,7 +21,7 @@ const WARNINGS_MAX: usize = 32;
 pub(super) struct RecentWarnings(BTreeMap<String, Instant>);
 
 impl RecentWarnings {
-    /// Returns what to append to a warning, or `None` if it is suppressed.
+    /// Returns the suffix to append to a warning, or `None` if the warning is suppressed.
     fn admit(&mut self, subject: &str, now: Instant) -> Option<&'static str> {
         self.0.retain(|_, logged| now < *logged + REPEAT_AFTER);
         if self.0.len() == WARNINGS_MAX || self.0.contains_key(subject) {

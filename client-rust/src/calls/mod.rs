@@ -1,18 +1,19 @@
-//! Calls: a call makes as many attempts at one request as it takes, within one deadline.
+//! Calls: a call makes as many attempts to send one request as it takes, within one deadline.
 //!
 //! ```text
 //!   Client::call ──▶ fast path: one attempt that can begin at once ──▶ reply
 //!                      │ anything else, or a failed attempt
 //!                      ▼
-//!                    call: in-flight limit ─▶ number under the session ─▶ route ─▶ attempt ─▶ judge ─▶ pause ─┐
-//!                                               ▲                                                             │
-//!                                               └─────────────────────────────────────────────────────────────┘
+//!                    call: in-flight limit ─▶ sequence number ─▶ route ─▶ attempt ─▶ retry? ─▶ backoff ─┐
+//!                                               ▲                                                       │
+//!                                               └───────────────────────────────────────────────────────┘
 //! ```
 //!
-//! `retry` decides whether another attempt may follow; `session` numbers a write so that it is applied only once. Calls
-//! know nothing of what a request means. Nothing here outlives a call except the state that all calls of a client share
-//! (`shared`). That includes what the client holds (`hold`, `holder_key`, `claims`), because `closing` it releases that.
-//! `control` renews it and learns of changes in the cluster; `refresh` asks for them when that is not enough.
+//! `retry` decides whether another attempt may follow; `session` gives a write a sequence number so that it is applied
+//! only once. Calls are independent of the request's meaning. Nothing here outlives a call except the state that all
+//! calls of a client share (`shared`). That state includes the client's leases and locks (`hold`, `holder_key`,
+//! `claims`), because `closing` the client releases them. `control` renews those leases and receives changes of the
+//! leader and the members; `refresh` polls for such changes when the control stream is not enough.
 
 mod attempt;
 mod call;
@@ -44,7 +45,7 @@ mod spare_leases;
 pub(crate) use call::CallPolicy;
 pub(crate) use choose::NoRoute;
 pub(crate) use claims::{CLEANUP_TIMEOUT, ClaimId, Claims};
-pub(crate) use closing::CloseBy;
+pub(crate) use closing::CloseDeadlines;
 pub(crate) use deadline::{Deadline, WaitError};
 pub(crate) use held_work::{cooperative, while_held};
 pub(crate) use hold::{CHECK_INTERVAL, Hold, HoldUse};

@@ -67,8 +67,8 @@ impl ObservedCall<'_> {
         self.call.internal
     }
 
-    /// Records that the call was answered.
-    pub(crate) fn ends_well(&mut self) {
+    /// Records that the call succeeded.
+    pub(crate) fn succeeded(&mut self) {
         self.end = End::Ok;
     }
 
@@ -101,7 +101,8 @@ impl ObservedCall<'_> {
         self.fast_attempt = self.started.is_some().then(|| address.clone());
     }
 
-    /// Records its end. `None`: the node has no pipeline, so this was no real attempt and is not reported.
+    /// Records the end of an attempt on the fast path. `None` means that the node has no pipeline, so this was no real
+    /// attempt and is not reported.
     pub(crate) fn fast_attempt_ends(&mut self, end: Option<End>) {
         match (self.fast_attempt.take(), end) {
             (Some(address), Some(end)) => self.attempt_ended(&address, self.started, end),

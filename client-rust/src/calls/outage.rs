@@ -1,4 +1,5 @@
-//! What a client does differently while its cluster is unavailable: it warns, and it does not delay an exit.
+//! Outage handling: while the cluster is unavailable, the client logs warnings, and shortens releases so that they do
+//! not delay an exit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,12 +13,12 @@ use crate::types::Error;
 
 /// A cluster that is unavailable for this long has an outage. A failover is much shorter.
 const OUTAGE_AFTER: Duration = Duration::from_secs(10);
-/// A release that has failed after this long has met more than a failover.
+/// A release that fails after this long indicates an outage rather than a failover.
 const FAILOVER_MAX: Duration = Duration::from_secs(3);
-/// The timeout of further releases. It lets one through if the cluster has just returned.
+/// The timeout of further releases during an outage. It lets a release succeed if the cluster has just recovered.
 pub(super) const UNREACHABLE_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Since when the cluster has been unavailable, and after how many leader changes.
+/// The start of the current outage, and the number of leader changes that the client had seen by then.
 pub(super) type Outage = Option<(Instant, u64)>;
 
 /// Counts the watches and kept leases of a client.
@@ -42,15 +43,15 @@ impl State {
         self.topology.leader_is_usable() || self.control.open.as_ref().is_some_and(|member| member.knows_leader)
     }
 
-    /// Records a response. Knowing a leader proves nothing without one: a hung leader stays known for a while.
+    /// Records a response. Knowing a leader proves nothing without a response: a hung leader stays known for a while.
     pub(super) fn note_response(&mut self) {
         self.is_unreachable = self.is_unreachable && !self.knows_leader();
     }
 }
 
 impl Shared {
-    /// To be called every few seconds. Watches, caches and waiters outlast an outage without an error, so only this tells
-    /// the application of one. An idle client stays quiet.
+    /// Logs a warning during an outage. To be called every few seconds. Watches, caches and waiters outlast an outage
+    /// without an error, so only this warning tells the application. An idle client logs nothing.
     pub(super) fn warn_of_outage(&self, outage: &mut Outage) {
         let cause = {
             let state = self.state.lock();
@@ -69,7 +70,7 @@ impl Shared {
             if problems.is_empty() {
                 problems.extend(topology.addresses().iter().map(|address| format!("{address}: no leader was named")));
             }
-            topology.refusal().map_or_else(|| problems.join("; "), |refusal| refusal.message.clone())
+            topology.rejection().map_or_else(|| problems.join("; "), |rejection| rejection.message.clone())
         };
         self.warn("the client cannot reach a leader, and keeps trying", &cause);
     }
@@ -79,9 +80,9 @@ impl Shared {
         self.state.lock().is_unreachable && !without!("one-wait")
     }
 
-    /// Runs a `release` with its timeout: `budget`, or else the call timeout. An application that exits releases one
-    /// thing after the other, so only the first waits for an unreachable cluster. An application that asks for more time,
-    /// or tries again, does get it.
+    /// Runs a `release` with its timeout: `budget`, or else the call timeout. An application that exits releases its
+    /// locks one after the other, so only the first release waits for an unreachable cluster. An application that asks
+    /// for more time, or tries again, gets the full timeout.
     pub(crate) async fn time_release<T, F: Future<Output = Result<T, Error>>>(
         &self,
         budget: Option<Duration>,

@@ -1,8 +1,9 @@
-//! Asks nodes for the members and the leader, and closes the connections that are no longer needed.
+//! Refreshes the member list and the leader, and closes the connections that are no longer needed. A *round* queries
+//! the known nodes in parallel.
 //!
-//! The [control stream](super::control) announces changes, so a client without requests asks only until it has found the
-//! cluster. It asks again when a request fails, is overdue or waits for a leader. Only servers without that stream are
-//! polled.
+//! The [control stream](super::control) announces changes, so an idle client refreshes only until it has found the
+//! cluster. It refreshes again when a request fails, is overdue or waits for a leader. Only servers without a control
+//! stream are polled.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,41 +19,47 @@ use tokio::time::Instant;
 use super::shared::{CloseOnDrop, Shared, State};
 use crate::connection::{Address, backoff};
 use crate::protocol::Failure;
-use crate::topology::Refusal;
+use crate::topology::Rejection;
 use crate::types::ErrorKind;
 
 /// The longest time between two rounds without a control stream.
 const REFRESH_PERIOD: Duration = Duration::from_secs(30);
-/// The same while only one address is known: if its node is lost, no other can tell of members that joined it.
-const REFRESH_PERIOD_ALONE: Duration = Duration::from_secs(1);
-/// The same while a node has failed: the others do its work until it answers a refresh.
-const REFRESH_PERIOD_MISSING: Duration = Duration::from_secs(5);
-/// The same for the first round while another node forwards to the leader, which takes longer than asking the leader. It
-/// doubles with each round, up to `REFRESH_PERIOD_MISSING`.
+/// The period while only one address is known: if that node is lost, no other node can report the members that joined
+/// it.
+const REFRESH_PERIOD_SINGLE_ADDRESS: Duration = Duration::from_secs(1);
+/// The period while a node is marked as failed: the other nodes do its work until it responds to a refresh.
+const REFRESH_PERIOD_NODE_DOWN: Duration = Duration::from_secs(5);
+/// The first period while another node forwards to the leader, which is slower than reaching the leader directly. It
+/// doubles with each round, up to `REFRESH_PERIOD_NODE_DOWN`.
 const REFRESH_PERIOD_FORWARDED: Duration = Duration::from_millis(100);
-/// The shortest time between two rounds, however many calls ask for one: with a usable leader, and without.
-const REFRESH_GAP_CALM: Duration = Duration::from_millis(100);
+/// The shortest time between two rounds, however many calls request a refresh: with a usable leader, and without.
+const REFRESH_GAP_WITH_LEADER: Duration = Duration::from_millis(100);
 const REFRESH_GAP: Duration = Duration::from_millis(20);
 /// The longest gap while the control stream is expected to announce the next leader. Its member may be partitioned.
-const REFRESH_GAP_INFORMED: Duration = Duration::from_millis(500);
-/// How long the gap stays short without a leader. By default, the others campaign a second after a hung leader's last
-/// message, and the search begins later than that message. So the end of a usual failover is noticed at once.
-const FAIL_OVER: Duration = Duration::from_secs(1);
-/// Upper bound for the gap after that, which grows and is random: requests of thousands of clients may be what keeps the
-/// nodes from electing a leader.
+const REFRESH_GAP_WITH_STREAM: Duration = Duration::from_millis(500);
+/// How long the gap between rounds stays short without a leader. By default, the followers campaign a second after a
+/// hung leader's last message, and the client's search begins later than that message. So the client notices the end of
+/// a usual failover at once.
+const FAILOVER_TIME: Duration = Duration::from_secs(1);
+/// Upper bound for the gap after `FAILOVER_TIME`. The gap then grows and is random, because the requests of thousands
+/// of clients may be what keeps the nodes from electing a leader.
 const REFRESH_GAP_MAX: Duration = Duration::from_secs(1);
 /// How long a round waits for more answers after the first.
-const STRAGGLERS: Duration = Duration::from_millis(100);
-/// A request for the members gets twice as long as the last one to that node took, up to this.
+const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(100);
+/// A request for the member list gets twice as long as the last such request to that node took, up to this limit.
 const QUERY_TIMEOUT_MAX: Duration = Duration::from_secs(8);
 /// How often unused connections are closed.
 const SWEEP_PERIOD: Duration = Duration::from_secs(5);
 
-/// Makes a round whenever one is requested or due.
-pub(super) async fn keep_fresh(guard: CloseOnDrop) {
+/// Runs a round whenever one is requested or due.
+pub(super) async fn run_refresh_loop(guard: CloseOnDrop) {
     let CloseOnDrop(shared) = &guard;
-    let mut queries =
-        MemberQueries { shared, asked: BTreeSet::new(), took: BTreeMap::new(), answers: FuturesUnordered::new() };
+    let mut queries = MemberQueries {
+        shared,
+        in_flight: BTreeSet::new(),
+        latencies: BTreeMap::new(),
+        answers: FuturesUnordered::new(),
+    };
     let (mut leaderless_rounds, mut search_began) = (0, Instant::now());
     let mut forwarded_rounds = 0;
     loop {
@@ -70,13 +77,13 @@ pub(super) async fn keep_fresh(guard: CloseOnDrop) {
                 let period = match &state.topology {
                     _ if forwarded_rounds > 0 => period_while_forwarded(forwarded_rounds),
                     topology if topology.addresses().len() < 2 && !shared.settings.only_endpoints => {
-                        REFRESH_PERIOD_ALONE
+                        REFRESH_PERIOD_SINGLE_ADDRESS
                     }
-                    topology if topology.has_failed_node() => REFRESH_PERIOD_MISSING,
+                    topology if topology.has_failed_node() => REFRESH_PERIOD_NODE_DOWN,
                     _ => REFRESH_PERIOD,
                 };
                 // Random, so that clients that lost a node at the same moment do not all ask at once.
-                (REFRESH_GAP_CALM, period.mul_f64(0.5 + state.rng.f64() / 2.0))
+                (REFRESH_GAP_WITH_LEADER, period.mul_f64(0.5 + state.rng.f64() / 2.0))
             } else {
                 if leaderless_rounds == 0 {
                     search_began = Instant::now();
@@ -84,7 +91,7 @@ pub(super) async fn keep_fresh(guard: CloseOnDrop) {
                 leaderless_rounds += 1;
                 let mut gap = gap_without_leader(search_began.elapsed(), &mut state.rng);
                 if expects_announcement(&state) {
-                    gap = gap.max(REFRESH_GAP_INFORMED.mul_f64(0.5 + state.rng.f64() / 2.0));
+                    gap = gap.max(REFRESH_GAP_WITH_STREAM.mul_f64(0.5 + state.rng.f64() / 2.0));
                 }
                 (gap, backoff(leaderless_rounds, &mut state.rng))
             }
@@ -95,7 +102,7 @@ pub(super) async fn keep_fresh(guard: CloseOnDrop) {
             while tokio::time::timeout(delay, shared.network.refresh_requested.notified()).await.is_err()
                 && !needs_polling(shared, calls)
             {
-                delay = REFRESH_PERIOD_MISSING;
+                delay = REFRESH_PERIOD_NODE_DOWN;
             }
             idle_since.elapsed()
         });
@@ -105,22 +112,23 @@ pub(super) async fn keep_fresh(guard: CloseOnDrop) {
                 Some(_) = queries.next() => {}
             }
         };
-        // An announcement has ended the last search, and the next one begins quickly again.
-        if idle > FAIL_OVER && shared.state.lock().control.is_supported {
+        // An announcement has ended the last search for a leader, so the next search starts with short gaps again.
+        if idle > FAILOVER_TIME && shared.state.lock().control.is_supported {
             leaderless_rounds = 0;
         }
     }
 }
 
-/// Whether to make a round that no request has asked for. With a control stream, that only brings failed nodes back into
-/// use, for a client that has made more than this number of `calls`.
+/// Whether to run a round that no request has triggered. With a control stream, such a round only brings failed nodes
+/// back into use, and only for a client that has made more than this number of `calls`.
 fn needs_polling(shared: &Shared, calls: u64) -> bool {
     let State { control, topology, .. } = &*shared.state.lock();
     !control.is_supported
         || (shared.counters.calls() != calls && (topology.has_failed_node() || !topology.leader_is_usable()))
 }
 
-/// Whether the control stream will name the next leader. It does not repeat one that has denied leading for a moment.
+/// Whether the control stream will announce the next leader. The stream does not announce a leader again that has
+/// briefly responded with `NotLeader`.
 fn expects_announcement(State { control, topology, .. }: &State) -> bool {
     control.open.as_ref().is_some_and(|member| !member.has_led && (topology.leader().is_some() || !member.knows_leader))
 }
@@ -142,51 +150,51 @@ pub(super) async fn sweep(shared: Arc<Shared>) {
     }
 }
 
-/// The time between two rounds while another node forwards to the leader, for the `round`th, from 1.
+/// The time between two rounds while another node forwards to the leader, for a `round` that is counted from 1.
 fn period_while_forwarded(round: u32) -> Duration {
-    REFRESH_PERIOD_FORWARDED.saturating_mul(1 << (round - 1).min(16)).min(REFRESH_PERIOD_MISSING)
+    REFRESH_PERIOD_FORWARDED.saturating_mul(1 << (round - 1).min(16)).min(REFRESH_PERIOD_NODE_DOWN)
 }
 
 /// The gap between two rounds after searching for a leader for this long.
 fn gap_without_leader(searched_for: Duration, rng: &mut fastrand::Rng) -> Duration {
     let bound = REFRESH_GAP_MAX.min(searched_for / 5);
-    if searched_for < FAIL_OVER { REFRESH_GAP } else { bound.mul_f64(rng.f64()).max(REFRESH_GAP) }
+    if searched_for < FAILOVER_TIME { REFRESH_GAP } else { bound.mul_f64(rng.f64()).max(REFRESH_GAP) }
 }
 
 /// The requests for the member list that are in flight: at most one for each address, with its own deadline.
 struct MemberQueries<'a> {
     shared: &'a Shared,
-    asked: BTreeSet<Address>,
+    in_flight: BTreeSet<Address>,
     /// How long the last request to each address took, without connecting.
-    took: BTreeMap<Address, Duration>,
+    latencies: BTreeMap<Address, Duration>,
     answers: FuturesUnordered<BoxFuture<'a, Answer>>,
 }
 
 type Answer = (Address, Duration, Result<v1::MembersResponse, Failure>);
 
 impl MemberQueries<'_> {
-    /// Asks the nodes that have no request in flight, and returns which. Unary calls are used, as they do not
-    /// queue in a pipeline from which the node no longer reads.
-    fn ask(&mut self, until: Instant) -> BTreeSet<Address> {
+    /// Queries the nodes that have no request in flight, and returns their addresses. It uses unary calls, which cannot
+    /// get stuck in a pipeline that the node no longer reads.
+    fn query_nodes(&mut self, until: Instant) -> BTreeSet<Address> {
         let shared = self.shared;
         let mut addresses = {
             let state = &mut *shared.state.lock();
             let mut addresses = state.topology.addresses();
-            self.took.retain(|address, _| addresses.contains(address));
+            self.latencies.retain(|address, _| addresses.contains(address));
             // A leader that is merely slow must not make all its clients connect to all members.
             if expects_announcement(state) && state.topology.leader_is_usable() {
                 let is_connected = |address: &Address| shared.network.connections.ready(address).is_some();
                 addresses.retain(|address| is_connected(address) || !state.topology.has_answered(address));
-                // Its stream may have a connection of its own.
+                // The control stream may have a connection of its own.
                 addresses.extend(state.control.open.as_ref().map(|member| member.address.clone()));
             }
             // The first node that responds gets the client's streams.
             state.rng.shuffle(&mut addresses);
             addresses
         };
-        addresses.retain(|address| self.asked.insert(address.clone()));
+        addresses.retain(|address| self.in_flight.insert(address.clone()));
         for address in addresses.iter().cloned() {
-            let grown = self.took.get(&address).map_or(Duration::ZERO, |took| QUERY_TIMEOUT_MAX.min(2 * *took));
+            let grown = self.latencies.get(&address).map_or(Duration::ZERO, |took| QUERY_TIMEOUT_MAX.min(2 * *took));
             let query = async move {
                 let timeout = match shared.connection(&address, &shared.deadline(until), Instant::now()).await {
                     Ok(connection) => {
@@ -196,7 +204,7 @@ impl MemberQueries<'_> {
                 };
                 let begun = Instant::now();
                 let answer =
-                    shared.ask_node(&address, v1::MembersRequest {}, &shared.deadline(begun + timeout), None).await;
+                    shared.send_to_node(&address, v1::MembersRequest {}, &shared.deadline(begun + timeout), None).await;
                 (address, begun.elapsed(), answer)
             };
             self.answers.push(query.boxed());
@@ -208,12 +216,12 @@ impl MemberQueries<'_> {
     /// loses nothing.
     async fn next(&mut self) -> Option<(Address, Result<(), Failure>)> {
         let (address, took, answer) = self.answers.next().await?;
-        self.took.insert(address.clone(), took);
-        self.asked.remove(&address);
+        self.latencies.insert(address.clone(), took);
+        self.in_flight.remove(&address);
         if answer.as_ref().is_ok_and(|response| response.leader.is_none()) {
             self.shared.note_leaderless(&address);
         }
-        let answer = answer.map(|response| self.shared.learn(&response));
+        let answer = answer.map(|response| self.shared.update_members(&response));
         if let Err(failure) = &answer {
             tracing::debug!(%address, cause = failure.message(), "could not fetch the member list from a node");
             self.shared.note_members_failure(&address, failure);
@@ -222,14 +230,15 @@ impl MemberQueries<'_> {
     }
 }
 
-/// One round: asks all known nodes at once. It does not wait for nodes that answer much later than the first, nor for
-/// those that have not answered the last round, so that a silent node does not delay the news of a new leader. A late
-/// answer still counts: a node that failed is trusted again only once it has answered, however far away it is.
+/// Runs one round: queries all known nodes at once. The round does not wait for nodes that respond much later than the
+/// first, nor for nodes that have not responded to the last round, so that a hung node does not delay the discovery of
+/// a new leader. A late response still counts: a node that failed is used again only once it has responded, however far
+/// away it is.
 async fn refresh(shared: &Shared, queries: &mut MemberQueries<'_>) {
     shared.counters.refreshes.add();
     let mut deadline = Instant::now() + shared.settings.connect_timeouts.wait;
-    let mut awaited = queries.ask(deadline);
-    let (mut answered, mut refusal) = (false, None);
+    let mut awaited = queries.query_nodes(deadline);
+    let (mut answered, mut rejection) = (false, None);
     while !awaited.is_empty()
         && let Ok(Some((address, answer))) = tokio::time::timeout_at(deadline, queries.next()).await
     {
@@ -237,34 +246,35 @@ async fn refresh(shared: &Shared, queries: &mut MemberQueries<'_>) {
         match answer {
             Ok(()) => {
                 answered = true;
-                deadline = deadline.min(Instant::now() + STRAGGLERS);
+                deadline = deadline.min(Instant::now() + STRAGGLER_TIMEOUT);
             }
             Err(failure) => {
                 let kind = match &failure {
                     Failure::WrongCluster(_) => ErrorKind::WrongCluster,
-                    // Later it may be a proxy that cannot reach the cluster for a while.
+                    // Once the members are known, the responder may be a proxy that cannot reach the cluster for a
+                    // while.
                     Failure::NotSent(cause) if cause.is_wrong_port && !shared.state.lock().topology.has_members() => {
                         ErrorKind::WrongCluster
                     }
                     Failure::LoginFailed(kind, _) => *kind,
-                    failure if failure.is_refused_as(ErrorCode::Unauthenticated) => ErrorKind::Unauthenticated,
+                    failure if failure.is_rejected_with(ErrorCode::Unauthenticated) => ErrorKind::Unauthenticated,
                     Failure::ServerError(status) if status.is_permission_denied() => failure.kind(),
                     _ => continue,
                 };
                 let is_denial = matches!(&failure, Failure::ServerError(status) if status.is_permission_denied());
-                refusal = Some(Refusal { kind, is_denial, message: format!("{address}: {}", failure.message()) });
+                rejection = Some(Rejection { kind, is_denial, message: format!("{address}: {}", failure.message()) });
             }
         }
     }
     let mut state = shared.state.lock();
-    if let Some(refusal) = refusal
+    if let Some(rejection) = rejection
         && !answered
     {
-        if refusal.kind == ErrorKind::WrongCluster && !without!("restore-lock") {
+        if rejection.kind == ErrorKind::WrongCluster && !without!("restore-lock") {
             shared.cluster_replaced.notify_waiters();
         }
-        if refusal.kind != ErrorKind::WrongCluster || !shared.follow_restore(&mut state) {
-            state.topology.set_refusal(refusal);
+        if rejection.kind != ErrorKind::WrongCluster || !shared.follow_restore(&mut state) {
+            state.topology.set_rejection(rejection);
         }
     }
     shared.changed.notify_waiters();
@@ -276,10 +286,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leader_that_was_cut_off_for_a_moment_is_asked_again_soon_and_one_that_stays_so_seldom() {
+    fn a_partitioned_leader_is_queried_again_soon_and_then_seldom() {
         let seconds = |rounds: u32| (1..=rounds).map(period_while_forwarded).sum::<Duration>().as_secs_f64();
         assert!(seconds(3) < 1.0);
-        assert_eq!(period_while_forwarded(u32::MAX), REFRESH_PERIOD_MISSING);
+        assert_eq!(period_while_forwarded(u32::MAX), REFRESH_PERIOD_NODE_DOWN);
     }
 
     #[test]
@@ -294,8 +304,8 @@ mod tests {
             }
             rounds
         };
-        assert_eq!(rounds_until(FAIL_OVER, Duration::ZERO), 50);
-        let later = rounds_until(FAIL_OVER * 11, FAIL_OVER);
+        assert_eq!(rounds_until(FAILOVER_TIME, Duration::ZERO), 50);
+        let later = rounds_until(FAILOVER_TIME * 11, FAILOVER_TIME);
         assert!((20..50).contains(&later), "seed {seed}: {later} rounds in ten seconds");
     }
 }

@@ -1,4 +1,4 @@
-//! The renewals that are due, on their way from the keeper of each lease to the [control stream](super::control).
+//! The queue that passes due renewals from the keeper of each lease to the [control stream](super::control).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use tokio::sync::{Notify, mpsc};
 
 use super::hold::Hold;
 
-/// What became of a renewal.
+/// The result of a renewal.
 pub(crate) enum Renewed {
     /// The result of a request that was sent at this moment.
     Answered(Moment, v1::RenewalResult),
@@ -50,7 +50,7 @@ impl Renewals {
         Self { origin: Moment::now(), queue: Mutex::default(), added: Notify::new() }
     }
 
-    /// Renews a lease, through as many streams as it takes. Dropping the future withdraws the renewal.
+    /// Renews a lease, retrying on as many control streams as it takes. Dropping the future withdraws the renewal.
     pub(crate) async fn renew(&self, hold: &Arc<Hold>) -> Renewed {
         let (keeper, mut renewed) = mpsc::channel(1);
         self.queue.lock().push_back(Renewal { hold: Arc::clone(hold), keeper });
@@ -80,7 +80,7 @@ impl Renewals {
         *queue = renewals.chain(queue.drain(..)).filter(Renewal::is_awaited).collect();
     }
 
-    /// The shortest TTL of the leases that wait.
+    /// The shortest TTL of the leases whose renewals are queued.
     pub(super) fn shortest_ttl(&self) -> Option<Duration> {
         self.queue.lock().iter().filter(|renewal| renewal.is_awaited()).map(|renewal| renewal.hold.ttl()).min()
     }

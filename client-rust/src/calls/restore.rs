@@ -1,4 +1,4 @@
-//! Moves a client to the cluster that was restored in place of its own, if it has the option for that.
+//! Moves a client to the cluster that was restored in place of its own, if `follow_restore` is set.
 //!
 //! Nothing that began on the old cluster may continue unnoticed on the new one. Kept leases are lost when the client
 //! moves. Calls and watches remember the [`Generation`] in which they began, and fail once it is over.
@@ -26,7 +26,8 @@ impl Shared {
         Err(Error::new(operation, ErrorKind::WrongCluster, Outcome::NotApplied, message))
     }
 
-    /// Whether work that has `begun` earlier failed because of a restore that the client has followed, or expects to.
+    /// Whether work that started in the generation `begun` failed because of a restore that the client has followed, or
+    /// expects to.
     pub(crate) fn is_followed_restore(&self, error: &Error, begun: Generation) -> bool {
         error.kind() == ErrorKind::WrongCluster
             && self.settings.follow_restore

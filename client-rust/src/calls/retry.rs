@@ -1,6 +1,7 @@
-//! Decides whether a failed attempt may be repeated, where, and how soon. Pure: no clock, no randomness of its own.
+//! The retry policy: whether a failed attempt is retried, on which node, and how soon. Pure: no clock, no randomness of
+//! its own.
 //!
-//! The most important rule: a write is repeated only if it was certainly not applied, or if applying it again changes
+//! The most important rule: a write is retried only if it was certainly not applied, or if applying it again changes
 //! nothing, which a session ensures.
 
 use std::time::Duration;
@@ -10,14 +11,14 @@ use tokio::time::Instant;
 
 use crate::protocol::{Failure, Idempotency};
 
-/// What to do after a failed attempt.
+/// The next step after a failed attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Decision {
     /// Report the failure.
     GiveUp,
-    /// Send it again.
+    /// Resend the request.
     Retry {
-        /// Whether to prefer a node that was not asked yet.
+        /// Whether to prefer a node that was not tried yet.
         elsewhere: bool,
         /// Wait at least this long, as the server suggests.
         at_least: Duration,
@@ -38,11 +39,11 @@ pub(crate) fn decide(failure: &Failure, idempotency: Idempotency) -> Decision {
         | Failure::WrongCluster(_)
         | Failure::Closed { .. }
         | Failure::Cancelled { .. } => Decision::GiveUp,
-        Failure::ServerError(status) => decide_refusal(status, idempotency),
+        Failure::ServerError(status) => decide_rejection(status, idempotency),
     }
 }
 
-fn decide_refusal(status: &DetailedStatus, idempotency: Idempotency) -> Decision {
+fn decide_rejection(status: &DetailedStatus, idempotency: Idempotency) -> Decision {
     let Some(code) = status.code() else { return Decision::GiveUp };
     let at_least = Duration::from_millis(status.detail.backoff_ms);
     let elsewhere = Decision::Retry { elsewhere: true, at_least };
@@ -59,15 +60,15 @@ fn decide_refusal(status: &DetailedStatus, idempotency: Idempotency) -> Decision
         // The registration of a session goes through the log, but can be repeated like a read.
         _ if idempotency == Idempotency::NoSideEffects && code == ErrorCode::LeadershipLost => elsewhere,
         // The next leader knows the outcome, or applies the write now.
-        _ if idempotency == Idempotency::Idempotent && leaves_open(code, status.outcome()) => elsewhere,
+        _ if idempotency == Idempotency::Idempotent && is_outcome_open(code, status.outcome()) => elsewhere,
         _ => Decision::GiveUp,
     }
 }
 
-/// Whether the outcome of a write is still open after this error, so that another copy of the call could tell it.
-fn leaves_open(code: ErrorCode, outcome: v1::Outcome) -> bool {
+/// Whether the outcome of a write is still unknown after this error, and a retry could reveal it.
+fn is_outcome_open(code: ErrorCode, outcome: v1::Outcome) -> bool {
     match code {
-        // With these errors, no node can tell it.
+        // After these errors, no node can report the outcome.
         ErrorCode::AlreadyAcknowledged | ErrorCode::SessionExpired | ErrorCode::WrongCluster => false,
         _ => matches!(outcome, v1::Outcome::Unknown | v1::Outcome::Unspecified),
     }
@@ -79,7 +80,7 @@ fn leaves_open(code: ErrorCode, outcome: v1::Outcome) -> bool {
 /// retry takes one. Without a token, a call still continues, as only its deadline ends it, but with no more than one or
 /// two attempts a second.
 #[derive(Debug)]
-pub(crate) struct Budget {
+pub(crate) struct RetryBudget {
     /// Invariant: 0.0 <= tokens <= `CAPACITY`.
     tokens: f64,
     refilled: Instant,
@@ -87,7 +88,7 @@ pub(crate) struct Budget {
     calls: u64,
 }
 
-impl Budget {
+impl RetryBudget {
     /// Enough for one retry each of a thousand callers that were redirected by a former leader.
     const CAPACITY: f64 = 1000.0;
     const PER_CALL: f64 = 0.2;
@@ -97,9 +98,9 @@ impl Budget {
         Self { tokens: Self::CAPACITY, refilled: now, calls: 0 }
     }
 
-    /// Whether there is a token for a retry; `calls`: how many have begun until now.
+    /// Whether there is a token for a retry. `calls` is the number of calls that have begun so far.
     #[expect(clippy::cast_precision_loss, reason = "few calls come between two looks")]
-    pub(crate) fn affords_one(&mut self, now: Instant, calls: u64) -> bool {
+    pub(crate) fn has_token(&mut self, now: Instant, calls: u64) -> bool {
         let trickle = now.saturating_duration_since(self.refilled).as_secs_f64() * Self::PER_SECOND;
         let share = calls.saturating_sub(self.calls) as f64 * Self::PER_CALL;
         self.refilled = now;
@@ -110,7 +111,7 @@ impl Budget {
 
     /// Takes a token for one retry; returns false if there is none.
     pub(crate) fn withdraw(&mut self, now: Instant, calls: u64) -> bool {
-        let granted = self.affords_one(now, calls);
+        let granted = self.has_token(now, calls);
         if granted {
             self.tokens -= 1.0;
         }
@@ -124,7 +125,7 @@ mod tests {
     use crate::protocol::Cause;
     use crate::types::{ErrorKind, Outcome};
 
-    fn refused(code: ErrorCode, outcome: v1::Outcome, retry_safe: bool, backoff_ms: u64) -> Failure {
+    fn errored(code: ErrorCode, outcome: v1::Outcome, retry_safe: bool, backoff_ms: u64) -> Failure {
         let detail = v1::ErrorDetail {
             code: code.number(),
             outcome: outcome as i32,
@@ -158,30 +159,30 @@ mod tests {
             (Failure::Closed { sent: true },                            stop,              stop,              stop),
             (Failure::Cancelled { sent: false },                        stop,              stop,              stop),
             (Failure::Cancelled { sent: true },                         stop,              stop,              stop),
-            (refused(Code::NotLeader, NotApplied, true, 0),             ELSEWHERE,         ELSEWHERE,         ELSEWHERE),
-            (refused(Code::NotLeader, NotApplied, false, 0),            ELSEWHERE,         ELSEWHERE,         ELSEWHERE),
-            (refused(Code::Unavailable, NotApplied, true, 0),           ELSEWHERE,         ELSEWHERE,         ELSEWHERE),
-            (refused(Code::Unavailable, Unknown, false, 0),             stop,              ELSEWHERE,         ELSEWHERE),
-            (refused(Code::Unavailable, Unknown, true, 0),              ELSEWHERE,         ELSEWHERE,         ELSEWHERE),
-            (refused(Code::Unavailable, Applied, false, 0),             stop,              ELSEWHERE,         ELSEWHERE),
-            (refused(Code::DeadlineExceeded, Unknown, false, 0),        stop,              ELSEWHERE,         ELSEWHERE),
-            (refused(Code::DeadlineExceeded, NotApplied, true, 0),      stop,              ELSEWHERE,         ELSEWHERE),
-            (refused(Code::ResourceExhausted, NotApplied, true, 50),    here(50, false),  here(50, false),  here(50, true)),
-            (refused(Code::ResourceExhausted, NotApplied, true, 0),     stop,              stop,              stop),
-            (refused(Code::LeadershipLost, Unknown, false, 0),          stop,              ELSEWHERE,         ELSEWHERE),
-            (refused(Code::Behind, NotApplied, true, 0),                ELSEWHERE,         ELSEWHERE,         ELSEWHERE),
-            (refused(Code::InvalidArgument, NotApplied, true, 0),       stop,              stop,              stop),
-            (refused(Code::Compacted, NotApplied, true, 0),             stop,              stop,              stop),
-            (refused(Code::WrongCluster, NotApplied, true, 0),          stop,              stop,              stop),
-            (refused(Code::WrongCluster, Unknown, false, 0),            stop,              stop,              stop),
-            (refused(Code::Internal, Unknown, false, 0),                stop,              ELSEWHERE,         stop),
-            (refused(Code::Internal, Applied, false, 0),                stop,              stop,              stop),
-            (refused(Code::LeaseNotFound, NotApplied, false, 0),        stop,              stop,              stop),
-            (refused(Code::LeaseExists, NotApplied, false, 0),          stop,              stop,              stop),
-            (refused(Code::SessionExpired, NotApplied, false, 0),       stop,              stop,              stop),
-            (refused(Code::SessionExpired, Unknown, false, 0),          stop,              stop,              stop),
-            (refused(Code::AlreadyAcknowledged, Unknown, false, 0),     stop,              stop,              stop),
-            (refused(Code::AlreadyAcknowledged, Applied, false, 0),     stop,              stop,              stop),
+            (errored(Code::NotLeader, NotApplied, true, 0),             ELSEWHERE,         ELSEWHERE,         ELSEWHERE),
+            (errored(Code::NotLeader, NotApplied, false, 0),            ELSEWHERE,         ELSEWHERE,         ELSEWHERE),
+            (errored(Code::Unavailable, NotApplied, true, 0),           ELSEWHERE,         ELSEWHERE,         ELSEWHERE),
+            (errored(Code::Unavailable, Unknown, false, 0),             stop,              ELSEWHERE,         ELSEWHERE),
+            (errored(Code::Unavailable, Unknown, true, 0),              ELSEWHERE,         ELSEWHERE,         ELSEWHERE),
+            (errored(Code::Unavailable, Applied, false, 0),             stop,              ELSEWHERE,         ELSEWHERE),
+            (errored(Code::DeadlineExceeded, Unknown, false, 0),        stop,              ELSEWHERE,         ELSEWHERE),
+            (errored(Code::DeadlineExceeded, NotApplied, true, 0),      stop,              ELSEWHERE,         ELSEWHERE),
+            (errored(Code::ResourceExhausted, NotApplied, true, 50),    here(50, false),  here(50, false),  here(50, true)),
+            (errored(Code::ResourceExhausted, NotApplied, true, 0),     stop,              stop,              stop),
+            (errored(Code::LeadershipLost, Unknown, false, 0),          stop,              ELSEWHERE,         ELSEWHERE),
+            (errored(Code::Behind, NotApplied, true, 0),                ELSEWHERE,         ELSEWHERE,         ELSEWHERE),
+            (errored(Code::InvalidArgument, NotApplied, true, 0),       stop,              stop,              stop),
+            (errored(Code::Compacted, NotApplied, true, 0),             stop,              stop,              stop),
+            (errored(Code::WrongCluster, NotApplied, true, 0),          stop,              stop,              stop),
+            (errored(Code::WrongCluster, Unknown, false, 0),            stop,              stop,              stop),
+            (errored(Code::Internal, Unknown, false, 0),                stop,              ELSEWHERE,         stop),
+            (errored(Code::Internal, Applied, false, 0),                stop,              stop,              stop),
+            (errored(Code::LeaseNotFound, NotApplied, false, 0),        stop,              stop,              stop),
+            (errored(Code::LeaseExists, NotApplied, false, 0),          stop,              stop,              stop),
+            (errored(Code::SessionExpired, NotApplied, false, 0),       stop,              stop,              stop),
+            (errored(Code::SessionExpired, Unknown, false, 0),          stop,              stop,              stop),
+            (errored(Code::AlreadyAcknowledged, Unknown, false, 0),     stop,              stop,              stop),
+            (errored(Code::AlreadyAcknowledged, Applied, false, 0),     stop,              stop,              stop),
         ];
         for (failure, write, under_session, read) in table {
             assert_eq!(decide(&failure, Idempotency::NotIdempotent), write, "write after {failure:?}");
@@ -194,7 +195,7 @@ mod tests {
     fn a_write_is_resent_only_when_its_outcome_is_not_applied_or_the_server_vouches_for_it() {
         for code in ErrorCode::ALL {
             for outcome in [v1::Outcome::Unspecified, v1::Outcome::Unknown, v1::Outcome::Applied] {
-                let failure = refused(*code, outcome, false, 0);
+                let failure = errored(*code, outcome, false, 0);
                 assert_eq!(decide(&failure, Idempotency::NotIdempotent), Decision::GiveUp, "{failure:?}");
             }
         }
@@ -210,7 +211,7 @@ mod tests {
 
     #[test]
     fn the_backoff_of_the_server_is_a_lower_bound() {
-        let failure = refused(ErrorCode::ResourceExhausted, v1::Outcome::NotApplied, true, 70);
+        let failure = errored(ErrorCode::ResourceExhausted, v1::Outcome::NotApplied, true, 70);
         let at_least = Duration::from_millis(70);
         assert_eq!(decide(&failure, Idempotency::NotIdempotent), Decision::Retry { elsewhere: false, at_least });
     }
@@ -222,16 +223,16 @@ mod tests {
         assert_eq!(lost.outcome(Idempotency::Idempotent), Outcome::Unknown);
         assert_eq!(lost.outcome(Idempotency::NoSideEffects), Outcome::NotApplied);
         assert_eq!(Failure::NotSent(Cause::text("refused")).outcome(Idempotency::NotIdempotent), Outcome::NotApplied);
-        let unspecified = refused(ErrorCode::Internal, v1::Outcome::Unspecified, false, 0);
+        let unspecified = errored(ErrorCode::Internal, v1::Outcome::Unspecified, false, 0);
         assert_eq!(unspecified.outcome(Idempotency::NotIdempotent), Outcome::Unknown);
-        let applied = refused(ErrorCode::Internal, v1::Outcome::Applied, false, 0);
+        let applied = errored(ErrorCode::Internal, v1::Outcome::Applied, false, 0);
         assert_eq!(applied.outcome(Idempotency::NotIdempotent), Outcome::Applied);
     }
 
     #[test]
     fn the_budget_bounds_retries_to_a_share_of_calls() {
         let start = Instant::now();
-        let mut budget = Budget::new(start);
+        let mut budget = RetryBudget::new(start);
         let mut granted = 0;
         for calls in 1..=10_000 {
             for _ in 0..5 {

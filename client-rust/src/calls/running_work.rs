@@ -42,7 +42,7 @@ impl fmt::Debug for WorkGuard {
     }
 }
 
-/// See the module's description. Clones share it.
+/// The registry of running work; see the module documentation. Clones share it.
 #[derive(Clone, Default)]
 pub(crate) struct RunningWork(watch::Sender<State>);
 
@@ -63,7 +63,7 @@ impl RunningWork {
         self.0.borrow().running.values().map(|work| Arc::clone(&work.hold)).collect()
     }
 
-    /// The same without the work that closes the client itself.
+    /// Like [`holds`](Self::holds), but without the work that closes the client itself.
     pub(super) fn awaited_holds(&self) -> Vec<Arc<Hold>> {
         self.0.borrow().running.values().filter(|work| work.is_awaited).map(|work| Arc::clone(&work.hold)).collect()
     }
@@ -80,7 +80,7 @@ impl RunningWork {
 }
 
 impl Shared {
-    /// Records that work begins. It may run only if `hold` is held after this.
+    /// Records that work begins. The work may run only if `hold` is still held when this returns.
     pub(crate) fn begin_work(&self, hold: &Arc<Hold>) -> WorkGuard {
         let mut id = 0;
         self.work.0.send_modify(|state| {

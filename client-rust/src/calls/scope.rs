@@ -1,5 +1,4 @@
-//! What all calls of one client handle have in common: the namespace, the cancellation, a time limit, and a parent
-//! span.
+//! The scope of a client handle: the namespace, cancellation, deadline and parent span that apply to all its calls.
 
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use super::settings::bounded;
 use crate::observe::TraceContext;
 use crate::protocol::Namespace;
 
-/// See the module's description.
+/// The namespace, cancellation, deadline and parent span of a client handle.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Scope {
     /// The namespace of the keys.
@@ -24,8 +23,8 @@ pub(crate) struct Scope {
 }
 
 impl Scope {
-    /// The same with the nested namespace `prefix`.
-    pub(crate) fn inside(self, prefix: &Bytes) -> Self {
+    /// This scope with the nested namespace `prefix`.
+    pub(crate) fn in_namespace(self, prefix: &Bytes) -> Self {
         Self { namespace: self.namespace.nested(prefix), ..self }
     }
 
@@ -37,19 +36,19 @@ impl Scope {
         Self { trace: Some(parent), ..self }
     }
 
-    /// The same, with all calls ending `budget` from now at the latest.
+    /// This scope, with all calls ending `budget` from now at the latest.
     pub(crate) fn within(self, budget: Duration) -> Self {
         let ends_at = Instant::now() + bounded(budget);
         Self { ends_at: Some(self.ends_at.map_or(ends_at, |sooner| sooner.min(ends_at))), ..self }
     }
 
-    /// The same namespace, with the cancellation and time limit of `other`.
-    pub(crate) fn ending_with(self, other: &Self) -> Self {
+    /// This scope's namespace, with the cancellation and deadline of `other`.
+    pub(crate) fn with_limits_of(self, other: &Self) -> Self {
         Self { namespace: self.namespace, ..other.clone() }
     }
 
-    /// The same without cancellation, time limit and parent span.
-    pub(crate) fn endless(self) -> Self {
+    /// This scope without cancellation, deadline and parent span.
+    pub(crate) fn detached(self) -> Self {
         Self { cancel: None, ends_at: None, trace: None, ..self }
     }
 
@@ -59,7 +58,7 @@ impl Scope {
         self.ends_at.map_or(timeout, |ends_at| timeout.min(ends_at.saturating_duration_since(Instant::now())))
     }
 
-    /// The same for an optional timeout; `None` if there is no limit.
+    /// Like [`budget`](Self::budget) for an optional timeout; `None` if there is no limit.
     pub(crate) fn limit(&self, timeout: Option<Duration>) -> Option<Duration> {
         match (timeout, self.ends_at) {
             (None, None) => None,

@@ -1,17 +1,19 @@
-//! The client's session: it allows a write to be sent until it is answered, and to be applied only once.
+//! The client's session, which deduplicates retries: a write can be resent until it gets a response, and is applied
+//! only once.
 //!
-//! The servers keep their answer to each sequence number of a session. If the same request comes again under the same
-//! number, they repeat the answer instead of applying the request. The first write that needs a session registers it.
-//! It expires when it is not used for its time to live. The next write then registers another one, while calls under
-//! the old one end as they can.
+//! The servers cache their response to each sequence number of a session. If the same request comes again with the same
+//! number, they return the cached response instead of applying the request. The first write that needs a session
+//! registers it. A session expires when it is not used for its TTL. The next write then registers a new session, while
+//! calls in the old session run to their end.
 //!
 //! Invariants:
-//! - A number belongs to one call and its bytes, forever. It is in flight until that call has ended: answered, failed,
-//!   timed out, or dropped. A call whose future is not polled does not end, even if it was answered long ago.
-//! - A call acknowledges all numbers below the lowest one in flight. Once it has arrived, no late copy of an
+//! - A sequence number belongs to one call and its request, forever. It is in flight until that call has ended:
+//!   answered, failed, timed out, or dropped. A call whose future is not polled does not end, even if it was answered
+//!   long ago.
+//! - A call acknowledges all numbers below the lowest one in flight. Once that call has arrived, no late copy of an
 //!   acknowledged call is applied.
-//! - A session is considered valid for its time to live after the last answered call was *sent*: the servers start to
-//!   count later.
+//! - A session is considered valid for its TTL after the last answered call was *sent*: the servers start to count
+//!   later.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -41,11 +43,11 @@ use crate::types::{Error, ErrorKind, Outcome};
 const UNSUPPORTED_FOR: Duration = Duration::from_secs(60);
 /// How long after its deadline a call waits for the result of registering its session.
 const REGISTRATION_GRACE: Duration = Duration::from_millis(50);
-/// Half of the answers that a full session keeps at least. If this many calls have ended without being acknowledged,
-/// the session may be full: the other half may be answers to calls in flight that are not polled.
-const ANSWERS_MANY: u64 = limits::SESSION_ANSWERS_BYTES_MAX / limits::SESSION_ANSWER_BYTES_MAX / 2;
+/// Half of the number of responses that a full session caches at least. If this many calls have ended without being
+/// acknowledged, the session may be full: the other half may be responses to calls in flight that are not polled.
+const UNACKNOWLEDGED_THRESHOLD: u64 = limits::SESSION_ANSWERS_BYTES_MAX / limits::SESSION_ANSWER_BYTES_MAX / 2;
 
-/// The sessions of a client: the one that new calls use, and older ones that live on in the calls under them.
+/// The sessions of a client. New calls use the current session; older sessions live on in the calls that use them.
 #[derive(Default)]
 pub(crate) struct Sessions {
     current: Mutex<Current>,
@@ -59,7 +61,7 @@ enum Current {
     #[default]
     ToRegister,
     Session(Arc<Session>),
-    /// The servers do not support sessions. They are asked again from this moment on.
+    /// The servers do not support sessions. The client tries to register one again from this moment on.
     Unsupported(Instant),
 }
 
@@ -69,18 +71,18 @@ pub(crate) struct Session {
     id: SessionId,
     ttl: Duration,
     sequences: Mutex<SequenceWindow>,
-    /// Wakes calls that wait for a number.
-    room: Notify,
+    /// Wakes calls that wait for a sequence number.
+    window_advanced: Notify,
 }
 
-/// The state of a number that was assigned to a call.
+/// The state of a sequence number that was assigned to a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SequenceState {
     InFlight,
     /// The call has ended. The servers may keep its answer until it is acknowledged.
     Ended,
-    /// The servers had no room for the call, and keep no answer.
-    Refused,
+    /// The servers rejected the call with `ResourceExhausted`, and cache no response.
+    Rejected,
 }
 
 /// The sequence numbers of a session.
@@ -92,8 +94,8 @@ struct SequenceWindow {
     window: VecDeque<SequenceState>,
     /// Since when the window is full; `None` if the last call got a number.
     full_since: Option<Moment>,
-    /// Since when the servers refuse calls for lack of room; `None` once a call was answered.
-    refused_since: Option<Moment>,
+    /// Since when the servers have been rejecting calls with `ResourceExhausted`; `None` once a call has succeeded.
+    rejected_since: Option<Moment>,
     /// When the last answered call was sent.
     confirmed: Moment,
     /// Whether no more numbers are assigned.
@@ -102,8 +104,8 @@ struct SequenceWindow {
 
 impl SequenceWindow {
     fn new(confirmed: Moment) -> Self {
-        let (window, full_since, refused_since) = (VecDeque::new(), None, None);
-        Self { acknowledged_through: 0, window, full_since, refused_since, confirmed, retired: false }
+        let (window, full_since, rejected_since) = (VecDeque::new(), None, None);
+        Self { acknowledged_through: 0, window, full_since, rejected_since, confirmed, retired: false }
     }
 
     /// Returns the next number, and the one up to which all calls are acknowledged; `None` if the window is full.
@@ -116,19 +118,20 @@ impl SequenceWindow {
         Some((self.acknowledged_through + self.window.len() as u64, self.acknowledged_through))
     }
 
-    /// Whether a full window has made no progress for long although most of its calls have ended: it waits for a few,
-    /// maybe for one that is not polled.
+    /// Whether a full window has made no progress for long although most of its calls have ended: the window waits for
+    /// a few calls, maybe for a call that is not polled.
     fn is_stuck(&mut self, now: Moment) -> bool {
         let full_since = *self.full_since.get_or_insert(now);
         now.since(full_since) >= SUSPECT_AFTER && self.count(SequenceState::InFlight) <= self.window.len() / 2
     }
 
-    /// Records that the servers had no room for a call. Returns whether the answers that they keep for this session may
-    /// be the reason, rather than an overload: no call was answered for long, and many that have ended cannot be
-    /// acknowledged.
-    fn refuse(&mut self, now: Moment) -> bool {
-        let refused_since = *self.refused_since.get_or_insert(now);
-        now.since(refused_since) >= SUSPECT_AFTER && self.count(SequenceState::Ended) as u64 >= ANSWERS_MANY
+    /// Records that the servers rejected a call with `ResourceExhausted`. Returns whether the responses that they cache
+    /// for this session may be the reason, rather than an overload: no call has succeeded for long, and many calls that
+    /// have ended cannot be acknowledged.
+    fn reject(&mut self, now: Moment) -> bool {
+        let rejected_since = *self.rejected_since.get_or_insert(now);
+        now.since(rejected_since) >= SUSPECT_AFTER
+            && self.count(SequenceState::Ended) as u64 >= UNACKNOWLEDGED_THRESHOLD
     }
 
     fn count(&self, wanted: SequenceState) -> usize {
@@ -138,8 +141,8 @@ impl SequenceWindow {
     /// Records how the call with this number ended. Returns by how much the window advanced.
     fn end(&mut self, sequence: u64, end: SequenceState) -> u64 {
         let before = self.acknowledged_through;
-        let place = usize::try_from(sequence - before - 1).unwrap_or(usize::MAX);
-        if let Some(number) = self.window.get_mut(place) {
+        let index = usize::try_from(sequence - before - 1).unwrap_or(usize::MAX);
+        if let Some(number) = self.window.get_mut(index) {
             *number = end;
         }
         while self.window.front().is_some_and(|number| *number != SequenceState::InFlight) {
@@ -150,30 +153,35 @@ impl SequenceWindow {
     }
 }
 
-/// The result of asking a session for a number.
-enum Entry {
+/// The result of requesting a sequence number from a session.
+enum Assignment {
     Assigned(SequenceNumber),
     /// Too many calls are in flight.
     Full,
     /// The session has expired or may have, or a few calls block all others. New calls need another session.
-    Over,
+    Retired,
 }
 
 impl Session {
     fn new(id: SessionId, ttl: Duration, confirmed: Moment) -> Self {
-        Self { id, ttl, sequences: Mutex::new(SequenceWindow::new(confirmed)), room: Notify::new() }
+        Self { id, ttl, sequences: Mutex::new(SequenceWindow::new(confirmed)), window_advanced: Notify::new() }
     }
 
-    fn enter(self: &Arc<Self>, now: Moment) -> Entry {
+    fn assign(self: &Arc<Self>, now: Moment) -> Assignment {
         let mut sequences = self.sequences.lock();
         if sequences.retired || now.since(sequences.confirmed) >= self.ttl {
-            return Entry::Over;
+            return Assignment::Retired;
         }
         let Some((sequence, acknowledged_through)) = sequences.begin() else {
-            return if sequences.is_stuck(now) { Entry::Over } else { Entry::Full };
+            return if sequences.is_stuck(now) { Assignment::Retired } else { Assignment::Full };
         };
         let call = v1::SessionCall { session: self.id.get(), sequence, acknowledged_through };
-        Entry::Assigned(SequenceNumber { session: Arc::clone(self), call, answered: None, end: SequenceState::Ended })
+        Assignment::Assigned(SequenceNumber {
+            session: Arc::clone(self),
+            call,
+            answered: None,
+            end: SequenceState::Ended,
+        })
     }
 
     fn confirm(&self, sent: Moment) {
@@ -182,7 +190,7 @@ impl Session {
     }
 }
 
-/// A call's number under a session. In flight until dropped.
+/// A call's sequence number in a session. It is in flight until it is dropped.
 #[derive(Debug)]
 pub(crate) struct SequenceNumber {
     session: Arc<Session>,
@@ -211,12 +219,12 @@ impl Drop for SequenceNumber {
             let mut sequences = self.session.sequences.lock();
             if let Some(sent) = self.answered {
                 sequences.confirmed = sequences.confirmed.max(sent);
-                sequences.refused_since = None;
+                sequences.rejected_since = None;
             }
             sequences.end(self.call.sequence, self.end)
         };
         for _ in 0..freed {
-            self.session.room.notify_one();
+            self.session.window_advanced.notify_one();
         }
     }
 }
@@ -224,7 +232,7 @@ impl Drop for SequenceNumber {
 /// The result of [`Shared::try_sequence_number`].
 pub(super) enum TrySequenceNumber {
     Assigned(SequenceNumber),
-    /// The call goes under no session: it needs none, or the servers do not support sessions.
+    /// The call uses no session: it needs none, or the servers do not support sessions.
     NotNeeded,
     /// The call has to wait in [`Shared::sequence_number`].
     MustWait,
@@ -238,7 +246,7 @@ impl Sessions {
         }
     }
 
-    /// Assigns no more numbers of `session`.
+    /// Stops assigning sequence numbers from `session`.
     fn retire(&self, session: &Arc<Session>) {
         {
             let mut current = self.current.lock();
@@ -247,19 +255,19 @@ impl Sessions {
             }
         }
         session.sequences.lock().retired = true;
-        session.room.notify_waiters();
+        session.window_advanced.notify_waiters();
     }
 
-    /// The server reported that the session of this number has expired.
+    /// Records that the server reported the session of this sequence number as expired.
     pub(crate) fn expired(&self, number: &SequenceNumber) {
         self.retire(&number.session);
     }
 
-    /// The server had no room for the call of this number. If the reason may be the answers kept for its session, new
-    /// calls get another session.
-    pub(crate) fn refused(&self, mut number: SequenceNumber) {
-        number.end = SequenceState::Refused;
-        let is_over = number.session.sequences.lock().refuse(Moment::now());
+    /// Records that the server rejected the call with this sequence number as `ResourceExhausted`. If the responses
+    /// cached for its session may be the reason, new calls get a new session.
+    pub(crate) fn rejected(&self, mut number: SequenceNumber) {
+        number.end = SequenceState::Rejected;
+        let is_over = number.session.sequences.lock().reject(Moment::now());
         if is_over {
             self.retire(&number.session);
         }
@@ -267,34 +275,33 @@ impl Sessions {
 }
 
 impl Shared {
-    /// Returns a number under a session, if there is one without waiting.
+    /// Returns a sequence number, if one is available without waiting.
     pub(super) fn try_sequence_number(&self) -> TrySequenceNumber {
         match self.sessions.current() {
-            Current::Session(session) => match session.enter(Moment::now()) {
-                Entry::Assigned(number) => TrySequenceNumber::Assigned(number),
-                Entry::Full | Entry::Over => TrySequenceNumber::MustWait,
+            Current::Session(session) => match session.assign(Moment::now()) {
+                Assignment::Assigned(number) => TrySequenceNumber::Assigned(number),
+                Assignment::Full | Assignment::Retired => TrySequenceNumber::MustWait,
             },
             Current::Unsupported(_) => TrySequenceNumber::NotNeeded,
             Current::ToRegister => TrySequenceNumber::MustWait,
         }
     }
 
-    /// Waits for a number under a session, for a call that was not sent yet; `None` if the servers do not support
-    /// sessions.
+    /// Waits for a sequence number, for a call that was not sent yet; `None` if the servers do not support sessions.
     pub(crate) async fn sequence_number(
         self: &Arc<Self>,
         operation: &'static str,
         deadline: &Deadline<'_>,
     ) -> Result<Option<SequenceNumber>, Error> {
-        let mut patience = SUSPECT_AFTER;
+        let mut recheck_after = SUSPECT_AFTER;
         loop {
             let Some(session) = self.session(operation, deadline).await? else { return Ok(None) };
             // Created before the check, so that no number that becomes free after it is missed.
-            let room = session.room.notified();
-            match session.enter(Moment::now()) {
-                Entry::Assigned(number) => return Ok(Some(number)),
-                Entry::Over => self.sessions.retire(&session),
-                Entry::Full => {
+            let window_advanced = session.window_advanced.notified();
+            match session.assign(Moment::now()) {
+                Assignment::Assigned(number) => return Ok(Some(number)),
+                Assignment::Retired => self.sessions.retire(&session),
+                Assignment::Full => {
                     let late = || {
                         let window = limits::SESSION_WINDOW_CALLS;
                         let message = format!(
@@ -306,10 +313,10 @@ impl Shared {
                         Error::new(operation, ErrorKind::ResourceExhausted, Outcome::NotApplied, message)
                             .with_retry(true, pause)
                     };
-                    // Also checks again from time to time, as nothing signals a stuck window. Ever less often, as
-                    // thousands of calls may wait.
-                    match deadline.sooner(Instant::now() + patience).wait(room).await {
-                        Err(WaitError::Deadline) if Instant::now() < deadline.at => patience *= 2,
+                    // Also checks again from time to time, because nothing signals a stuck window. The interval
+                    // doubles, because thousands of calls may wait.
+                    match deadline.sooner(Instant::now() + recheck_after).wait(window_advanced).await {
+                        Err(WaitError::Deadline) if Instant::now() < deadline.at => recheck_after *= 2,
                         waited => waited.map_err(|ended| ended.error(operation, late))?,
                     }
                 }
@@ -317,8 +324,8 @@ impl Shared {
         }
     }
 
-    /// Returns the session for new calls, and registers one if there is none. A task does that, as other calls wait for
-    /// the result while the future of this call may no longer be polled.
+    /// Returns the session for new calls, and registers one if there is none. A separate task registers it, because
+    /// other calls wait for the result while the future of this call may no longer be polled.
     async fn session(
         self: &Arc<Self>,
         operation: &'static str,
@@ -333,32 +340,34 @@ impl Shared {
         let registering = async move { shared.registered(operation, &shared.deadline(at)).await };
         let task = self.network.tasks.spawn_until_closed(registering.in_current_span());
         // The task itself ends at the deadline and knows the reason, unless it began late or its runtime does not run.
-        let mut patience = *deadline;
-        patience.at += REGISTRATION_GRACE;
-        match patience.wait(AbortOnDropHandle::new(task)).await {
+        let mut extended = *deadline;
+        extended.at += REGISTRATION_GRACE;
+        match extended.wait(AbortOnDropHandle::new(task)).await {
             Ok(Ok(Some(registered))) => registered,
             // The client was closed, or its runtime has ended.
             Ok(_) => Err(Error::closed(operation)),
-            Err(ended) => Err(ended.error(operation, || self.unserved(operation, ServedBy::Leader, begun.elapsed()))),
+            Err(ended) => {
+                Err(ended.error(operation, || self.no_node_error(operation, ServedBy::Leader, begun.elapsed())))
+            }
         }
     }
 
     /// Returns the session for new calls, and registers one if there is none. Calls that come in the meantime wait for
-    /// the one that registers it.
+    /// that registration.
     async fn registered(
         self: &Arc<Self>,
         operation: &'static str,
         deadline: &Deadline<'_>,
     ) -> Result<Option<Arc<Session>>, Error> {
         let begun = Instant::now();
-        let late = || self.unserved(operation, ServedBy::Leader, begun.elapsed());
+        let late = || self.no_node_error(operation, ServedBy::Leader, begun.elapsed());
         let registering = deadline.wait(Arc::clone(&self.sessions.registering).lock_owned()).await;
         let registering = registering.map_err(|ended| ended.error(operation, late))?;
         match self.sessions.current() {
             Current::Session(session) => Ok(Some(session)),
             Current::Unsupported(_) => Ok(None),
             Current::ToRegister => {
-                // In a backlog, the first call in line is always about to time out. So the registration gets back the
+                // In a backlog, the first waiting call is always about to time out. So the registration gets back the
                 // time that the call has waited, and outlives the call.
                 let waited = if without!("session-backlog") { Duration::ZERO } else { begun.elapsed() };
                 let (shared, at) = (Arc::clone(self), deadline.at + waited);
@@ -380,7 +389,7 @@ impl Shared {
         let request = v1::SessionCloseRequest { session: session.id.get() };
         let timeout = deadline.saturating_duration_since(Instant::now());
         let policy = CallPolicy { served_by: ServedBy::Leader, idempotency: Idempotency::NoSideEffects, timeout };
-        if let Err(error) = self.own_call(request, policy, &self.deadline(deadline)).await {
+        if let Err(error) = self.internal_call(request, policy, &self.deadline(deadline)).await {
             tracing::debug!(session = %session.id, %error, "could not close a session; it will expire");
         }
     }
@@ -396,7 +405,7 @@ impl Shared {
             // sent yet.
             let timeout = deadline.at.saturating_duration_since(Instant::now());
             let policy = CallPolicy { served_by: ServedBy::Leader, idempotency: Idempotency::NoSideEffects, timeout };
-            match self.own_call(v1::SessionRegisterRequest::default(), policy, deadline).await {
+            match self.internal_call(v1::SessionRegisterRequest::default(), policy, deadline).await {
                 Ok((reply, sent)) => {
                     let ttl = Duration::from_millis(reply.ttl_ms);
                     let session = Arc::new(Session::new(SessionId(reply.session), ttl, sent));
@@ -417,7 +426,7 @@ impl Shared {
     }
 }
 
-/// Renews a session while calls under it are in flight and none is answered. Ends with the session.
+/// Renews a session while calls in it are in flight and none gets a response. Ends with the session.
 async fn renew(shared: Arc<Shared>, session: Arc<Session>) {
     let pause = session.ttl / 3;
     loop {
@@ -435,7 +444,7 @@ async fn renew(shared: Arc<Shared>, session: Arc<Session>) {
         let request = v1::SessionRenewRequest { session: session.id.get() };
         let policy =
             CallPolicy { served_by: ServedBy::Leader, idempotency: Idempotency::NoSideEffects, timeout: pause };
-        match shared.own_call(request, policy, &shared.deadline(Instant::now() + pause)).await {
+        match shared.internal_call(request, policy, &shared.deadline(Instant::now() + pause)).await {
             Ok((_, sent)) => session.confirm(sent),
             Err(error) if error.kind() == ErrorKind::SessionExpired => shared.sessions.retire(&session),
             Err(error) => tracing::debug!(session = %session.id, %error, "could not renew a session"),
@@ -453,10 +462,10 @@ mod tests {
 
     #[track_caller]
     fn number(session: &Arc<Session>) -> SequenceNumber {
-        match session.enter(Moment::default()) {
-            Entry::Assigned(number) => number,
-            Entry::Full => panic!("the window is full"),
-            Entry::Over => panic!("the session is over"),
+        match session.assign(Moment::default()) {
+            Assignment::Assigned(number) => number,
+            Assignment::Full => panic!("the window is full"),
+            Assignment::Retired => panic!("the session is over"),
         }
     }
 
@@ -484,8 +493,8 @@ mod tests {
         let (mut acknowledged, mut full) = (0, false);
         for _ in 0..60_000 {
             if rng.usize(0..9) < 5 {
-                match session.enter(Moment::default()) {
-                    Entry::Assigned(number) => {
+                match session.assign(Moment::default()) {
+                    Assignment::Assigned(number) => {
                         let call = number.call();
                         let lowest = numbers.iter().map(|number| number.call.sequence).min().unwrap_or(call.sequence);
                         assert_eq!(call.acknowledged_through, lowest - 1, "seed {seed}");
@@ -494,8 +503,8 @@ mod tests {
                         acknowledged = call.acknowledged_through;
                         numbers.push(number);
                     }
-                    Entry::Full => full = true,
-                    Entry::Over => panic!("seed {seed}: nothing ended it"),
+                    Assignment::Full => full = true,
+                    Assignment::Retired => panic!("seed {seed}: nothing ended it"),
                 }
             } else if !numbers.is_empty() {
                 // The oldest calls are the slowest, so that the window fills.
@@ -510,15 +519,15 @@ mod tests {
     fn a_full_window_of_calls_that_have_ended_is_left_after_a_while() {
         let at = |ms| Moment::default() + Duration::from_millis(ms);
         let half = usize::try_from(limits::SESSION_WINDOW_CALLS / 2).unwrap();
-        for (ended, is_left) in [(half - 1, false), (half, true)] {
+        for (ended, is_retired) in [(half - 1, false), (half, true)] {
             let session = session(60_000);
             let mut numbers: Vec<_> = (0..limits::SESSION_WINDOW_CALLS).map(|_| number(&session)).collect();
-            assert!(matches!(session.enter(at(1000)), Entry::Full));
+            assert!(matches!(session.assign(at(1000)), Assignment::Full));
             numbers.truncate(numbers.len() - ended);
-            assert!(matches!(session.enter(at(1299)), Entry::Full), "others may be about to end");
-            assert_eq!(matches!(session.enter(at(1300)), Entry::Over), is_left, "{ended} have ended");
+            assert!(matches!(session.assign(at(1299)), Assignment::Full), "others may be about to end");
+            assert_eq!(matches!(session.assign(at(1300)), Assignment::Retired), is_retired, "{ended} have ended");
             drop(numbers);
-            assert!(matches!(session.enter(at(2000)), Entry::Assigned(_)));
+            assert!(matches!(session.assign(at(2000)), Assignment::Assigned(_)));
         }
     }
 
@@ -526,23 +535,23 @@ mod tests {
     fn a_session_is_left_after_a_while_if_it_may_be_full_of_answers_but_not_for_an_overload() {
         let at = |ms| Moment::default() + Duration::from_millis(ms);
         let session = session(60_000);
-        let refuse = |ms| {
-            let mut refused = number(&session);
-            refused.end = SequenceState::Refused;
-            drop(refused);
-            session.sequences.lock().refuse(at(ms))
+        let reject = |ms| {
+            let mut rejected = number(&session);
+            rejected.end = SequenceState::Rejected;
+            drop(rejected);
+            session.sequences.lock().reject(at(ms))
         };
         let slow = number(&session);
         for ms in 1000..2000 {
-            assert!(!refuse(ms), "the servers keep no answers to those that they refused");
+            assert!(!reject(ms), "the servers keep no answers to those that they refused");
         }
-        for _ in 0..ANSWERS_MANY {
+        for _ in 0..UNACKNOWLEDGED_THRESHOLD {
             let mut answered = number(&session);
             answered.confirm(at(2000));
         }
-        assert!(!refuse(2100), "there was room meanwhile");
-        assert!(!refuse(2399));
-        assert!(refuse(2400));
+        assert!(!reject(2100), "there was room meanwhile");
+        assert!(!reject(2399));
+        assert!(reject(2400));
         drop(slow);
     }
 
@@ -551,12 +560,12 @@ mod tests {
         let session = session(100);
         let at = |ms| Moment::default() + Duration::from_millis(ms);
         let (mut first, mut second) = (number(&session), number(&session));
-        assert!(matches!(session.enter(at(99)), Entry::Assigned(_)));
-        assert!(matches!(session.enter(at(100)), Entry::Over));
+        assert!(matches!(session.assign(at(99)), Assignment::Assigned(_)));
+        assert!(matches!(session.assign(at(100)), Assignment::Retired));
         first.confirm(at(60));
         second.confirm(at(20));
         drop((first, second));
-        assert!(matches!(session.enter(at(159)), Entry::Assigned(_)));
-        assert!(matches!(session.enter(at(160)), Entry::Over));
+        assert!(matches!(session.assign(at(159)), Assignment::Assigned(_)));
+        assert!(matches!(session.assign(at(160)), Assignment::Retired));
     }
 }

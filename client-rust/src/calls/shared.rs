@@ -15,14 +15,14 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::claims::Claims;
-use super::control::{ControlState, keep_open};
+use super::control::{ControlState, run_control_stream};
 use super::deadline::Deadline;
 use super::in_flight::InFlight;
 use super::log::RecentWarnings;
 use super::outage::Dependents;
-use super::refresh::{keep_fresh, sweep};
+use super::refresh::{run_refresh_loop, sweep};
 use super::renewals::Renewals;
-use super::retry::Budget;
+use super::retry::RetryBudget;
 use super::running_work::RunningWork;
 use super::session::Sessions;
 use super::settings::Settings;
@@ -31,12 +31,12 @@ use crate::observe::Counters;
 use crate::topology::{RouteCache, Topology};
 use crate::types::{Error, ErrorKind, Leader, Member, Outcome};
 
-/// See the module's description.
+/// The state that all calls and all clones of one client share.
 pub(crate) struct Shared {
     pub(crate) settings: Settings,
     pub(crate) network: Arc<Network>,
     pub(crate) state: Mutex<State>,
-    /// Lets most calls do without the lock of `state`.
+    /// Lets most calls choose a node without locking `state`.
     pub(crate) routes: RouteCache,
     pub(crate) in_flight: Arc<InFlight>,
     pub(crate) claims: Claims,
@@ -53,7 +53,7 @@ pub(crate) struct Shared {
     pub(crate) changed: Notify,
     /// Notified after each refresh in which only nodes of another cluster or epoch responded.
     pub(crate) cluster_replaced: Notify,
-    /// See [`Generation`](super::Generation).
+    /// The number of restores that the client has followed; see [`Generation`](super::Generation).
     pub(super) restores: AtomicU32,
     /// The leases that registrations share, by TTL. Their type belongs to a higher layer.
     pub(crate) registration_leases: Mutex<BTreeMap<Duration, Weak<dyn Any + Send + Sync>>>,
@@ -64,18 +64,18 @@ pub(crate) struct Shared {
     runtime_ended: AtomicBool,
 }
 
-/// What the client learns of the cluster. Its lock is held for a few hundred nanoseconds and never across an await.
+/// The client's view of the cluster. Its lock is held for a few hundred nanoseconds and never across an await.
 pub(crate) struct State {
     pub(crate) topology: Topology,
     pub(crate) control: ControlState,
-    pub(crate) budget: Budget,
+    pub(crate) budget: RetryBudget,
     pub(crate) rng: fastrand::Rng,
     /// See [`Shared::is_unreachable`].
     pub(super) is_unreachable: bool,
 }
 
-/// Held by the background task, which normally ends only with the client. If it is dropped earlier, the runtime has
-/// ended and the client is closed, as it cannot work any more.
+/// Closes the client when it is dropped. Held by the background task, which normally ends only with the client. If it
+/// is dropped earlier, the runtime has ended and the client is closed, as it cannot work any more.
 pub(super) struct CloseOnDrop(pub(super) Arc<Shared>);
 
 impl Drop for CloseOnDrop {
@@ -125,7 +125,7 @@ impl Shared {
             state: Mutex::new(State {
                 topology,
                 control: ControlState::default(),
-                budget: Budget::new(Instant::now()),
+                budget: RetryBudget::new(Instant::now()),
                 rng: fastrand::Rng::new(),
                 is_unreachable: false,
             }),
@@ -139,14 +139,14 @@ impl Shared {
             runtime_ended: AtomicBool::new(false),
             settings,
         });
-        shared.network.tasks.spawn_until_closed(keep_fresh(CloseOnDrop(Arc::clone(&shared))));
-        shared.network.tasks.spawn_until_closed(keep_open(Arc::clone(&shared)));
+        shared.network.tasks.spawn_until_closed(run_refresh_loop(CloseOnDrop(Arc::clone(&shared))));
+        shared.network.tasks.spawn_until_closed(run_control_stream(Arc::clone(&shared)));
         shared.network.tasks.spawn_until_closed(sweep(Arc::clone(&shared)));
         shared
     }
 
     pub(crate) fn close(&self) {
-        self.in_flight.shut();
+        self.in_flight.stop_admitting();
         self.has_interrupted_write.fetch_or(self.in_flight.has_writes(), Ordering::SeqCst);
         self.closed().cancel();
         self.network.connections.retain(|_| false);
@@ -157,7 +157,7 @@ impl Shared {
         &self.network.tasks.closed
     }
 
-    /// A deadline for the client's own work.
+    /// A deadline for the client's internal requests.
     pub(crate) fn deadline(&self, at: Instant) -> Deadline<'_> {
         Deadline::new(at, None, self.closed())
     }
@@ -201,25 +201,25 @@ impl Shared {
 
     /// Records a revision that a caller has seen.
     pub(crate) fn record_revision(&self, revision: u64) {
-        // Most responses bring no news, and a load leaves the cache line shared.
+        // Most responses have no newer revision, and a load leaves the cache line shared.
         if revision > self.max_revision_seen.load(Ordering::Relaxed) {
             self.max_revision_seen.fetch_max(revision, Ordering::Relaxed);
         }
     }
 
     /// Updates the members and the leader from the answer of a node.
-    pub(crate) fn learn(&self, response: &v1::MembersResponse) {
-        let news = {
+    pub(crate) fn update_members(&self, response: &v1::MembersResponse) {
+        let is_new_leader = {
             let mut state = self.state.lock();
             let hint = response.leader.clone().map(Leader::from);
             state.is_unreachable &= hint.is_none();
             // A node that was removed while it was down knows no leader, and only an old member list.
             if hint.is_some() || !state.topology.has_members() {
-                state.topology.learn(response.members.iter().cloned().map(Member::from));
+                state.topology.set_members(response.members.iter().cloned().map(Member::from));
             }
-            hint.is_some_and(|leader| state.topology.hint(leader, Instant::now()))
+            hint.is_some_and(|leader| state.topology.record_leader_hint(leader, Instant::now()))
         };
-        if news {
+        if is_new_leader {
             self.changed.notify_waiters();
             self.notice_leader();
         }

@@ -10,7 +10,8 @@ use std::time::Duration;
 use d_engine_common::clock::Moment;
 use d_engine_proto::LeaseId;
 
-/// Leases that are granted together. Each batch takes as many releases, so fewer leases are wasted than were used.
+/// The number of leases that are granted together. A batch is granted only after as many releases, so fewer leases are
+/// wasted than were used.
 const BATCH: usize = 8;
 /// Unused leases with a longer TTL would take up the servers' memory for too long.
 const TTL_MAX: Duration = Duration::from_secs(60);
@@ -24,7 +25,7 @@ pub(crate) struct Granted {
     pub(crate) sent: Moment,
 }
 
-/// See the module's description.
+/// The pool of spare leases; see the module documentation.
 #[derive(Debug, Default)]
 pub(crate) struct SpareLeases {
     leases: VecDeque<Granted>,
@@ -43,8 +44,8 @@ impl SpareLeases {
         self.leases.remove(self.leases.iter().position(|spare| spare.ttl == ttl)?)
     }
 
-    /// How many spare leases a claimant that found none should grant together with its own.
-    pub(crate) fn order(&mut self, ttl: Duration, now: Moment) -> usize {
+    /// How many spare leases a claimant that found the pool empty should grant together with its own.
+    pub(crate) fn reserve_batch(&mut self, ttl: Duration, now: Moment) -> usize {
         let recent = self.released.iter().filter(|(other, at)| *other == ttl && is_recent(ttl, *at, now));
         if ttl > TTL_MAX || recent.count() < BATCH {
             return 0;
@@ -80,7 +81,7 @@ mod tests {
         {
             let mut spares = SpareLeases::default();
             (0..claims).for_each(|_| spares.record_brief_claim(ttl, at(0)));
-            let orders = [2 * ttl, ttl, ttl].map(|ttl| spares.order(ttl, at(later_ms)));
+            let orders = [2 * ttl, ttl, ttl].map(|ttl| spares.reserve_batch(ttl, at(later_ms)));
             assert_eq!(orders, [0, expected, 0], "{claims} claims of {ttl:?}, {later_ms} ms ago");
         }
     }

@@ -1,5 +1,5 @@
-//! The client: a cheap handle on what its calls share. Its operations are defined in `requests`, `watch`, `lease` and
-//! `recipes`.
+//! The client: a cheap handle on the state that its calls share. Its operations are defined in `requests`, `watch`,
+//! `lease` and `recipes`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,15 +11,15 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::options::ClientBuilder;
-use crate::calls::{CallPolicy, CloseBy, Deadline, Scope, Settings, Shared, bounded};
+use crate::calls::{CallPolicy, CloseDeadlines, Deadline, Scope, Settings, Shared, bounded};
 use crate::connection::{Address, Login};
 use crate::observe::{Stats, TraceContext};
 use crate::protocol::{Idempotency, Unary};
 use crate::topology::ServedBy;
 use crate::types::{Error, IntoBytes, Leader};
 
-/// How long [`Client::close_within`] gives the tasks of a closed client to end, even if its `patience` is shorter.
-const LAST_TASKS: Duration = Duration::from_secs(1);
+/// How long [`Client::close_within`] gives the tasks of a closed client to end, even if its `timeout` is shorter.
+const TASK_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A client for a d-engine cluster.
 ///
@@ -51,7 +51,7 @@ impl Drop for Owner {
 
 /// Continues a graceful close in the background if its future is dropped. Work that closes its own client is dropped by
 /// that very call.
-struct FinishClosing<'a>(&'a Client, CloseBy);
+struct FinishClosing<'a>(&'a Client, CloseDeadlines);
 
 impl Drop for FinishClosing<'_> {
     fn drop(&mut self) {
@@ -89,7 +89,7 @@ impl Client {
     /// ```
     #[must_use]
     pub fn namespace(&self, prefix: impl IntoBytes) -> Self {
-        self.scoped(|scope| scope.inside(&prefix.into_bytes()))
+        self.scoped(|scope| scope.in_namespace(&prefix.into_bytes()))
     }
 
     /// Returns a client whose requests are cancelled with `token`; it shares everything else with this client. Use it
@@ -171,7 +171,7 @@ impl Client {
     /// [`ErrorKind::Closed`]: crate::ErrorKind::Closed
     pub fn close(&self) {
         let shared = self.shared();
-        shared.in_flight.shut();
+        shared.in_flight.stop_admitting();
         if !self.owner.closing.swap(true, Ordering::Relaxed) {
             shared.close_in_background(self.clone());
         }
@@ -181,8 +181,8 @@ impl Client {
     ///
     /// 1. The keys of registrations are deleted.
     /// 2. Work under [`while_held`](crate::LockGuard::while_held) or a [`WorkGuard`](crate::WorkGuard) sees its lock as
-    ///    lost, and gets up to `patience` to end. Meanwhile the lock is renewed, and requests are accepted.
-    /// 3. New requests fail, and those in flight get the rest of `patience`.
+    ///    lost, and gets up to `timeout` to end. Meanwhile the lock is renewed, and requests are accepted.
+    /// 3. New requests fail, and those in flight get the rest of `timeout`.
     /// 4. Locks and leaderships are lost to their holders and released, within the remaining time or one second. A lock
     ///    whose work is still running is no longer renewed, and that work can still release it. A lock expires instead if a
     ///    write was interrupted and may still be applied.
@@ -201,27 +201,27 @@ impl Client {
     /// assert_eq!(client.get("greeting").await.unwrap_err().kind(), ErrorKind::Closed);
     /// # Ok(()) }) }
     /// ```
-    pub async fn close_within(&self, patience: Duration) -> bool {
-        self.close_and_release_within(patience, patience).await
+    pub async fn close_within(&self, timeout: Duration) -> bool {
+        self.close_and_release_within(timeout, timeout).await
     }
 
     /// Like [`close_within`](Self::close_within), but releases of locks and leaderships, pending or not, get up to
     /// `for_releases`, even if that is longer. Intended for language bindings.
     #[doc(hidden)]
-    pub async fn close_and_release_within(&self, patience: Duration, for_releases: Duration) -> bool {
-        let closed = Box::pin(self.close_in_time(bounded(patience), bounded(for_releases)));
+    pub async fn close_and_release_within(&self, timeout: Duration, for_releases: Duration) -> bool {
+        let closed = Box::pin(self.close_in_time(bounded(timeout), bounded(for_releases)));
         self.shared().network.tasks.with_runtime(closed).await
     }
 
-    async fn close_in_time(&self, patience: Duration, for_releases: Duration) -> bool {
+    async fn close_in_time(&self, timeout: Duration, for_releases: Duration) -> bool {
         let begun = Instant::now();
-        let deadline = begun + patience;
+        let deadline = begun + timeout;
         let shared = self.shared();
-        let by = CloseBy { work: deadline, releases: begun + for_releases };
+        let by = CloseDeadlines { work: deadline, releases: begun + for_releases };
         let _finishes = FinishClosing(self, by);
         let finished = shared.close_gracefully(by).await;
         // The tasks cannot end while their runtime does not run.
-        let ended_by = deadline.max(Instant::now() + LAST_TASKS);
+        let ended_by = deadline.max(Instant::now() + TASK_SHUTDOWN_TIMEOUT);
         let ended = Box::pin(tokio::time::timeout_at(ended_by, shared.network.tasks.ended())).await;
         finished && ended.is_ok()
     }
@@ -243,26 +243,26 @@ impl Client {
         &self.owner.shared
     }
 
-    /// The namespace, cancellation and time limit of calls by this handle.
+    /// The namespace, cancellation and deadline of this handle's calls.
     pub(crate) fn scope(&self) -> &Scope {
         &self.scope
     }
 
-    /// The same client, but without cancellation and time limit: for work that has to outlive the current call.
+    /// The same client, but without cancellation and deadline: for work that has to outlive the current call.
     pub(crate) fn uncancelled(&self) -> Self {
-        self.scoped(Scope::endless)
+        self.scoped(Scope::detached)
     }
 
-    /// The same client, with the cancellation and time limit of `other`.
-    pub(crate) fn ending_with(&self, other: &Self) -> Self {
-        self.scoped(|scope| scope.ending_with(&other.scope))
+    /// The same client, with the cancellation and deadline of `other`.
+    pub(crate) fn with_limits_of(&self, other: &Self) -> Self {
+        self.scoped(|scope| scope.with_limits_of(&other.scope))
     }
 
     fn scoped(&self, change: impl FnOnce(Scope) -> Scope) -> Self {
         Self { owner: Arc::clone(&self.owner), scope: change(self.scope.clone()) }
     }
 
-    /// Time limit of a call without a timeout of its own.
+    /// The timeout of a call that has no timeout of its own.
     pub(crate) fn call_timeout(&self) -> Duration {
         self.scope.limit(None).unwrap_or(self.settings().call_timeout)
     }
@@ -286,11 +286,11 @@ impl Client {
         self.shared().call(&self.scope, request, policy)
     }
 
-    /// Asks a node for the members, and updates what is known of the cluster.
+    /// Fetches the member list from a node, and updates the topology.
     pub(crate) async fn ask_members(&self, timeout: Duration) -> Result<v1::MembersResponse, Error> {
         let policy = CallPolicy { served_by: ServedBy::Any, idempotency: Idempotency::NoSideEffects, timeout };
         let response = self.call(&mut v1::MembersRequest {}, policy).await?;
-        self.shared().learn(&response);
+        self.shared().update_members(&response);
         Ok(response)
     }
 }

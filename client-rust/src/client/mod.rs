@@ -1,4 +1,4 @@
-//! The handle that programs hold, and its builder. The handle only forwards: `calls` decides how a call is made.
+//! The handle that applications hold, and its builder. The handle only delegates: `calls` decides how a call is made.
 
 mod handle;
 mod options;

@@ -19,9 +19,9 @@ use crate::connection::{Address, ConnectTimeouts, Credentials, InProcessNode, Pa
 use crate::observe::{OBSERVERS_MAX, Observer, Observers};
 use crate::types::{Consistency, Error, ErrorKind};
 
-/// Several times as many as saturate a cluster over one connection, at about a kilobyte each.
+/// Several times as many calls as saturate a cluster over one connection, at about a kilobyte each.
 const CALLS_IN_FLIGHT_MAX: u32 = number(defaults::CLIENT_CALLS_IN_FLIGHT_MAX);
-/// What a link of 1 Gbit/s transfers in half a second.
+/// The bytes that a link of 1 Gbit/s transfers in half a second.
 const BYTES_IN_FLIGHT_MAX: u32 = number(defaults::CLIENT_BYTES_IN_FLIGHT_MAX);
 
 #[expect(clippy::cast_possible_truncation, reason = "checked before")]
@@ -151,7 +151,7 @@ impl ClientBuilder {
     /// themselves.
     #[doc(hidden)]
     pub fn environment_user(mut self) -> Self {
-        self.settings.credentials.fill_in(env::var_os);
+        self.settings.credentials.apply_environment(env::var_os);
         self
     }
 
@@ -290,7 +290,7 @@ impl ClientBuilder {
     pub fn build(mut self) -> Result<Client, Error> {
         let invalid = |message: String| Error::invalid("build", message);
         if let Some(environment) = self.environment.take() {
-            self.fill_in(|name| environment.get(name)).map_err(invalid)?;
+            self.apply_environment(|name| environment.get(name)).map_err(invalid)?;
         }
         if self.endpoints.is_empty() {
             return Err(invalid("no endpoint was given: name at least one, as host:port".to_owned()));
@@ -300,7 +300,7 @@ impl ClientBuilder {
         let mut seeds = Vec::with_capacity(self.endpoints.len());
         for endpoint in &self.endpoints {
             let seed = Address::parse(endpoint).map_err(invalid)?;
-            scheme_agrees(endpoint, self.settings.security.is_on()).map_err(invalid)?;
+            scheme_agrees(endpoint, self.settings.security.is_enabled()).map_err(invalid)?;
             if !seeds.contains(&seed) {
                 seeds.push(seed);
             }
@@ -333,7 +333,7 @@ impl ClientBuilder {
         let network_options = [
             (!self.endpoints.is_empty(), "`endpoints`"),
             (self.environment.is_some(), "`environment`"),
-            (self.settings.security.is_on(), "`tls`"),
+            (self.settings.security.is_enabled(), "`tls`"),
             (credentials.user.is_some() || credentials.password.is_some(), "the user and the password"),
         ];
         if let Some((_, option)) = network_options.into_iter().find(|(is_set, _)| *is_set) {
@@ -356,7 +356,7 @@ impl ClientBuilder {
         let (shared, timeout) = (client.shared(), client.settings().call_timeout);
         let first = shared.call_node(Address::in_process(), v1::MembersRequest {}, &client.deadline(timeout)).await;
         match first {
-            Ok(members) => shared.learn(&members),
+            Ok(members) => shared.update_members(&members),
             // The node has not joined its cluster yet. Requests wait for that.
             Err(error) if error.kind() == ErrorKind::Unavailable && !stopped.is_cancelled() => {}
             Err(_) => drop(client.ask_members(timeout).await?),
@@ -371,8 +371,8 @@ impl ClientBuilder {
         Ok(())
     }
 
-    /// Takes what is not set from the variables that `variable` looks up.
-    fn fill_in(&mut self, variable: impl Fn(&'static str) -> Option<OsString>) -> Result<(), String> {
+    /// Fills the unset options from the environment variables that `variable` looks up.
+    fn apply_environment(&mut self, variable: impl Fn(&'static str) -> Option<OsString>) -> Result<(), String> {
         if self.endpoints.is_empty() {
             let named = variable(variables::ENDPOINTS).unwrap_or_default();
             self.endpoints = text::list(&named.to_string_lossy()).map(str::to_owned).collect();
@@ -380,12 +380,12 @@ impl ClientBuilder {
         if self.endpoints.is_empty() {
             self.endpoints.push(DEFAULT_ADDRESS.to_owned());
         }
-        self.settings.security.fill_in(|name| {
-            // A path need not be UTF-8, and must not be ignored for that: the client would go without TLS.
+        self.settings.security.apply_environment(|name| {
+            // A path need not be UTF-8, and must not be ignored if it is not: the client would connect without TLS.
             let trimmed = variable(name)?.into_string().map_or_else(|path| path, |set| text::trim(&set).into());
             Some(trimmed).filter(|value| !value.is_empty())
         });
-        self.settings.credentials.fill_in(&variable);
+        self.settings.credentials.apply_environment(&variable);
         if self.only_endpoints.is_none() {
             let set = variable(variables::ONLY_ENDPOINTS).unwrap_or_default();
             let only = variables::parse_switch(&set.to_string_lossy());
@@ -395,7 +395,7 @@ impl ClientBuilder {
     }
 }
 
-/// Refuses an endpoint whose scheme contradicts the TLS options, rather than connecting in another way than it says.
+/// Rejects an endpoint whose scheme contradicts the TLS options, rather than silently ignoring the scheme.
 fn scheme_agrees(endpoint: &str, tls: bool) -> Result<(), String> {
     let shown = || format!("{endpoint:?}{}", variables::origin(endpoint));
     match endpoint.trim().split_once("://") {
@@ -421,7 +421,7 @@ mod tests {
         let only = |given: Option<bool>, variable: &str| {
             let mut builder = ClientBuilder { only_endpoints: given, ..ClientBuilder::new() };
             let set = |name| (name == variables::ONLY_ENDPOINTS).then(|| OsString::from(variable));
-            builder.fill_in(set).map(|()| builder.only_endpoints.unwrap())
+            builder.apply_environment(set).map(|()| builder.only_endpoints.unwrap())
         };
         assert_eq!([only(None, " True\n"), only(None, "0"), only(None, "")], [Ok(true), Ok(false), Ok(false)]);
         assert_eq!([only(Some(false), "true"), only(Some(true), "false")], [Ok(false), Ok(true)]);
@@ -432,7 +432,7 @@ mod tests {
     fn the_environment_names_the_endpoints_unless_the_program_does() {
         let endpoints = |given: &[&str], variable: &str| {
             let mut builder = ClientBuilder::new().endpoints(given.iter().copied());
-            builder.fill_in(|name| (name == variables::ENDPOINTS).then(|| OsString::from(variable))).unwrap();
+            builder.apply_environment(|name| (name == variables::ENDPOINTS).then(|| OsString::from(variable))).unwrap();
             builder.endpoints
         };
         assert_eq!(endpoints(&[], "n1:9081, n2:9081\n"), ["n1:9081", "n2:9081"]);

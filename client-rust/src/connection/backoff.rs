@@ -1,4 +1,4 @@
-//! How long to wait before a node that failed is asked again.
+//! Exponential backoff with jitter, for retries at a node that failed.
 
 use std::time::Duration;
 

@@ -1,14 +1,15 @@
 //! Connections: one HTTP/2 channel per address, made when it is first needed.
 //!
 //! Connecting is a separate step, shared by all callers that wait for it. If it fails, all of them get the error, and
-//! certainly none of their requests was sent. They also get an error if it is slow, but the `handshake` continues.
+//! certainly none of their requests was sent. They also get an error if connecting is slow, but the `handshake`
+//! continues.
 //!
 //! The tasks of a connection belong to the client (`tasks`) and end with it.
 //!
 //! A connection on which attempts have received nothing at all for a while is dropped, and the next attempt makes a new
-//! one. While an answer is overdue, the client also asks for the members over the same connection. So only a connection
-//! stays silent that is dead, or whose node hangs. An address has one connection at a time, and one that was slow to
-//! establish gets more time.
+//! one. While a response is overdue, the client also requests the member list over the same connection. So a connection
+//! stays silent only if it is dead or its node hangs. An address has one connection at a time, and a connection that
+//! was slow to establish may stay silent for longer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +27,7 @@ use tonic::transport::{Channel, Endpoint};
 use super::address::Address;
 use super::handshake::{ConnectTimeouts, race, timed_out};
 use super::in_process::InProcessNode;
-use super::login::{Login, UserChannel};
+use super::login::{AuthChannel, Login};
 use super::pipeline::Pipeline;
 use super::tasks::Tasks;
 use super::transport::{Connector, ReceiveCounter};
@@ -40,24 +41,24 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A page of a range fits, so it needs no window update while it is sent.
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
 /// The maximum of HTTP/2, so that flow control applies only to streams. Otherwise a few answers that their callers do
-/// not read would block all others, such as the one to the renewal of a lease. Unread answers wait in memory, as those
-/// of the pipeline do.
+/// not read would block all others, such as the response to a lease renewal. Unread answers wait in memory, as those of
+/// the pipeline do.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 /// Lets the answers to hundreds of gets arrive in one frame and one read. The default of HTTP/2 is 16 KiB.
 const FRAME_BYTES_MAX: u32 = 64 << 10;
 
 /// How long several attempts, each shorter than [`SUSPECT_AFTER`], must receive nothing before the connection is
 /// dropped. An overloaded leader is silent for a while too, and new connections would only add to its load.
-pub(super) const SILENCE_OF_SEVERAL: Duration = Duration::from_secs(1);
+pub(super) const CUMULATIVE_SILENCE_MAX: Duration = Duration::from_secs(1);
 /// Upper bound for [`Connection::silence_allowed`]. A handshake may have been slow for a reason that has passed.
 const SILENCE_ALLOWED_MAX: Duration = Duration::from_secs(4);
 
 /// A channel, the bytes that it has received, and how long its handshake took.
-type Connected = (UserChannel, ReceiveCounter, Duration);
+type Connected = (AuthChannel, ReceiveCounter, Duration);
 type Connecting = Shared<BoxFuture<'static, Result<Connected, Failure>>>;
 
 enum Slot {
-    /// With its generation, and what tells the callers that they have waited long enough.
+    /// A connection attempt, with its generation and the notification that tells waiting callers that it is overdue.
     Connecting(u64, Connecting, Arc<Notify>),
     Ready(Arc<Connection>),
 }
@@ -74,12 +75,12 @@ impl Slot {
 /// A channel with its pipeline.
 #[derive(Debug)]
 pub(crate) struct Connection {
-    pub(crate) channel: UserChannel,
+    pub(crate) channel: AuthChannel,
     pub(crate) pipeline: Arc<Pipeline>,
     receive_counter: ReceiveCounter,
-    /// An upper bound: the time of the handshake, or of a faster request since.
+    /// An upper bound for the round-trip time: the duration of the handshake, or of a faster request since.
     round_trip: Mutex<Duration>,
-    /// The bytes received when the last unanswered attempt ended, and since when that number had not changed.
+    /// The count of received bytes when the last attempt timed out, and since when that count has not changed.
     silence: Mutex<Option<(ReceivedBytes, Instant)>>,
     /// Tells successive connections to one address apart.
     generation: u64,
@@ -100,7 +101,7 @@ impl Connection {
     /// A connection to nowhere.
     #[cfg(test)]
     pub(crate) fn dangling() -> Arc<Self> {
-        let channel = UserChannel::new(Endpoint::from_static("http://nowhere:1").connect_lazy());
+        let channel = AuthChannel::new(Endpoint::from_static("http://nowhere:1").connect_lazy());
         Self::new((channel, ReceiveCounter::default(), Duration::ZERO), 0)
     }
 
@@ -121,7 +122,8 @@ impl Connection {
     }
 
     /// Whether the connection should be dropped: an attempt that lasted `after` got no answer, and nothing was received
-    /// since it began with `received_bytes`. Attempts count together, as each may be shorter than an answer takes.
+    /// since it began with `received_bytes`. The silences of several attempts add up, because each attempt may be
+    /// shorter than a response takes.
     pub(crate) fn is_dead(&self, received_bytes: ReceivedBytes, after: Duration) -> bool {
         if self.channel.is_in_process() || self.received_bytes() != received_bytes {
             return false;
@@ -134,8 +136,8 @@ impl Connection {
             _ => begun,
         };
         *silence = Some((received_bytes, since));
-        let patience = if after < SUSPECT_AFTER { SILENCE_OF_SEVERAL } else { SUSPECT_AFTER };
-        now.saturating_duration_since(since) >= patience.max(self.silence_allowed())
+        let silence_max = if after < SUSPECT_AFTER { CUMULATIVE_SILENCE_MAX } else { SUSPECT_AFTER };
+        now.saturating_duration_since(since) >= silence_max.max(self.silence_allowed())
     }
 }
 
@@ -159,7 +161,7 @@ pub(crate) struct Connections {
     in_process: Option<Arc<InProcessNode>>,
     tasks: Tasks,
     slots: Mutex<Slots>,
-    /// They outlive connections, so that only the first connection to a name waits for DNS.
+    /// The dialers outlive connections, so that only the first connection to a host name waits for DNS.
     dialers: Mutex<BTreeMap<Address, Dialer>>,
     /// Called when a connection was dropped, before a new one can be made.
     on_discard: Box<dyn Fn() + Send + Sync>,
@@ -266,7 +268,7 @@ impl Connections {
 
     fn connect(&self, address: &Address, overdue: Arc<Notify>) -> Connecting {
         if let Some(node) = &self.in_process {
-            let connected = (UserChannel::in_process(Arc::clone(node)), ReceiveCounter::default(), Duration::ZERO);
+            let connected = (AuthChannel::in_process(Arc::clone(node)), ReceiveCounter::default(), Duration::ZERO);
             return std::future::ready(Ok(connected)).boxed().shared();
         }
         let new_dialer = || Dialer::new(address.as_str(), None);
@@ -285,7 +287,7 @@ impl Connections {
             });
 
             let ((channel, receive_counter), handshake) = opened.await.map_err(Failure::NotSent)?;
-            let mut channel = UserChannel::new(channel);
+            let mut channel = AuthChannel::new(channel);
             if let Some(login) = login {
                 channel = login.attach(channel).await?;
             }
@@ -300,13 +302,14 @@ impl Connections {
         async move { connecting.await.ok().flatten().unwrap_or_else(|| Err(gone())) }.boxed().shared()
     }
 
-    /// Whether the client can log in when a node asks for it.
+    /// Whether the client has credentials with which it can authenticate.
     pub(crate) fn can_log_in(&self) -> bool {
         self.login.is_some()
     }
 
-    /// Logs in by way of a connection on which the node refuses the client, as it has no login there or one that has
-    /// ended. Requests to that node wait for it, and get a new pipeline. Operations in flight are answered as before.
+    /// Authenticates over a connection on which the node has rejected the client, because its token is missing or has
+    /// expired. Requests to that node wait for the login, and get a new pipeline. Operations in flight are answered as
+    /// before.
     pub(crate) fn log_in(&self, address: &Address, connection: &Connection) {
         let Some(login) = self.login.clone() else { return };
         {
@@ -320,7 +323,7 @@ impl Connections {
                 *slot = Slot::Connecting(*next_generation, logging_in, Arc::default());
             }
         }
-        // Also if another call has begun the login: it may not have come here yet.
+        // This also runs if another call has begun the login, because that call may not have reached this line yet.
         (self.on_discard)();
         connection.pipeline.drain();
     }
@@ -379,7 +382,7 @@ pub(super) async fn open(
     is_accepted: Arc<AtomicBool>,
     adapt: impl FnOnce(Endpoint) -> Endpoint,
 ) -> Result<(Channel, ReceiveCounter), Cause> {
-    let scheme = if security.is_on() { "https" } else { "http" };
+    let scheme = if security.is_enabled() { "https" } else { "http" };
     let endpoint = Endpoint::from_shared(format!("{scheme}://{address}")).map_err(|error| Cause::of(&error))?;
     let endpoint = endpoint
         .connect_timeout(timeout)
@@ -394,10 +397,13 @@ pub(super) async fn open(
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     let endpoint = adapt(endpoint);
     let receive_counter = ReceiveCounter::default();
-    let (connector, server_spoke) = Connector::new(dialer, security, timeout, receive_counter.clone(), is_accepted);
+    let (connector, first_read_result) =
+        Connector::new(dialer, security, timeout, receive_counter.clone(), is_accepted);
     let connecting = async {
         let channel = endpoint.connect_with_connector(connector).await.map_err(|error| Cause::of(&error))?;
-        server_spoke.await.unwrap_or_else(|_| Err(Cause::text("the connection closed before the server responded")))?;
+        first_read_result
+            .await
+            .unwrap_or_else(|_| Err(Cause::text("the connection closed before the server responded")))?;
         Ok((channel, receive_counter))
     };
     match tokio::time::timeout(timeout, connecting).await {
@@ -438,7 +444,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_failure_that_nobody_waited_for_is_not_told_to_who_comes_later() {
+    async fn an_abandoned_connect_failure_does_not_reach_a_later_caller() {
         let (listener, address, connections) = server().await;
         assert!(connections.get(&address).now_or_never().is_none(), "given up before it was connected");
         drop(listener.accept().await.unwrap());
@@ -466,7 +472,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn attempts_that_are_too_short_for_an_answer_add_up_to_a_silence() {
         let connection = Connection::dangling();
-        let (received_bytes, short) = (connection.received_bytes(), SILENCE_OF_SEVERAL / 4);
+        let (received_bytes, short) = (connection.received_bytes(), CUMULATIVE_SILENCE_MAX / 4);
         for _ in 0..3 {
             tokio::time::advance(short).await;
             assert!(!connection.is_dead(received_bytes, short), "a leader with much to do may take as long");

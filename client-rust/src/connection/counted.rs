@@ -1,5 +1,6 @@
-//! Counts the bytes that one stream receives. The count of its connection would not do: behind an HTTP/2 proxy, each
-//! stream may lead to another member. Nor would a count of messages, as one can take a minute over a slow link.
+//! Counts the bytes that one stream receives, to detect a silent stream. The connection's count would not do: behind an
+//! HTTP/2 proxy, each stream may lead to another member. Nor would a count of messages, because one message can take a
+//! minute over a slow link.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -13,13 +14,13 @@ use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::codegen::http::{Request, Response};
 
-use super::login::UserChannel;
+use super::login::AuthChannel;
 use super::transport::ReceiveCounter;
 
 /// A channel, or the body of one of its responses, whose bytes are counted.
 pub(super) struct Counted<T>(pub(super) T, pub(super) ReceiveCounter);
 
-impl Service<Request<Body>> for Counted<UserChannel> {
+impl Service<Request<Body>> for Counted<AuthChannel> {
     type Response = Response<Counted<Body>>;
     type Error = tonic::transport::Error;
     type Future = BoxFuture<'static, Result<Self::Response, Self::Error>>;

@@ -15,7 +15,7 @@ use http_body::{Body, Frame, SizeHint};
 use tonic::Status;
 use tonic::codegen::{Service, http};
 
-use super::login::UserChannel;
+use super::login::AuthChannel;
 
 const WAITING: u8 = 0;
 const PASSED: u8 = 1;
@@ -74,14 +74,14 @@ impl Body for Gated {
 /// A channel for one request, whose body passes `gate`.
 #[derive(Debug)]
 pub(crate) struct GatedChannel {
-    pub(crate) channel: UserChannel,
+    pub(crate) channel: AuthChannel,
     pub(crate) gate: Arc<Gate>,
 }
 
 impl Service<http::Request<tonic::body::Body>> for GatedChannel {
-    type Response = <UserChannel as Service<http::Request<tonic::body::Body>>>::Response;
-    type Error = <UserChannel as Service<http::Request<tonic::body::Body>>>::Error;
-    type Future = <UserChannel as Service<http::Request<tonic::body::Body>>>::Future;
+    type Response = <AuthChannel as Service<http::Request<tonic::body::Body>>>::Response;
+    type Error = <AuthChannel as Service<http::Request<tonic::body::Body>>>::Error;
+    type Future = <AuthChannel as Service<http::Request<tonic::body::Body>>>::Future;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
         Service::poll_ready(&mut self.channel, cx)

@@ -1,9 +1,9 @@
-//! Keeps a slow handshake going, and starts further ones beside it.
+//! Hedged connection attempts: keeps a slow handshake going, and starts further handshakes beside it.
 //!
 //! A client that began again after each timeout would never get through a queue that is longer than the timeout. But
-//! waiting alone would delay a failover: the handshake may be lost in a partition, or a load balancer may have passed it
-//! to a hung member. So the first of several handshakes to succeed wins. Each one that the server has accepted adds to
-//! its load, and doubles the time until the next.
+//! waiting alone would delay a failover: the handshake may be lost in a partition, or a load balancer may have passed
+//! it to a hung member. So the first of several handshakes to succeed wins. Each handshake that the server has accepted
+//! adds to its load, and doubles the time until the next.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,20 +18,21 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
 use crate::protocol::Cause;
 
-/// After so many waits, a further handshake is dropped unless it was accepted. An unreachable host then takes few sockets.
+/// After this many `wait` periods, a further handshake is dropped unless the server has accepted its TCP connection. An
+/// unreachable host then takes few sockets.
 const UNACCEPTED_WAITS_MAX: u32 = 3;
 
 /// How long connecting may take.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ConnectTimeouts {
-    /// Until requests try another node.
+    /// The time until requests try another node.
     pub(crate) wait: Duration,
-    /// Until the handshake is aborted.
+    /// The time until the handshake is aborted.
     pub(crate) handshake: Duration,
 }
 
 impl ConnectTimeouts {
-    /// A handshake has as long as in gRPC's own clients.
+    /// The handshake timeout is the same as in gRPC's own clients.
     pub(crate) const DEFAULT: Self =
         Self { wait: Duration::from_millis(defaults::CLIENT_CONNECT_TIMEOUT_MS), handshake: Duration::from_secs(20) };
 

@@ -1,9 +1,9 @@
-//! The login of a client: its user and password, and the token that stands for them.
+//! Authentication: the client's user name and password, and the token that it gets for them.
 //!
-//! A client logs in only once a node asks for it, by refusing a request. So it need not know whether the cluster has
-//! users: the first login, users that are switched on and a password that is changed are the same to it. It logs in by way
-//! of the node that refused it, and the call is repeated. A token may be refused any number of times: only a login that
-//! fails ends a call.
+//! A client logs in only after a node has rejected a request as unauthenticated. So the client need not know whether
+//! authentication is enabled: it handles the first login, newly enabled authentication and a changed password in the
+//! same way. It logs in at the node that rejected it, and the call is retried. A token may be rejected any number of
+//! times: only a failed login ends a call.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -28,14 +28,14 @@ use super::in_process::{InProcessNode, NodeChannel};
 use crate::protocol::{Cause, Failure, Unary as _, stream_failure};
 use crate::types::ErrorKind;
 
-/// How long a node may take for a login. It hashes the password, which is slow on purpose, and holds up refusals.
+/// How long a node may take for a login. The node hashes the password, which is slow on purpose, and delays rejections.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// For how long a password that was refused is not sent again. All calls of that time share the refusal.
-const REFUSED_FOR: Duration = Duration::from_secs(3);
+/// For how long a rejected password is not sent again. All calls during that time fail with the same rejection.
+const REJECTED_FOR: Duration = Duration::from_secs(3);
 /// Added to the error of a user whose name has a colon.
 const COLON_HINT: &str = " (name:password is split only if no separate password or password file is set)";
 
-/// Who the client is, as the program or its environment says.
+/// The user name and password, from the application or its environment.
 #[derive(Clone, Default)]
 pub(crate) struct Credentials {
     pub(crate) user: Option<String>,
@@ -51,20 +51,21 @@ pub(crate) enum Password {
 }
 
 impl Credentials {
-    /// Takes what is not set from the environment. Its password is that of its user, and not used for another one.
-    pub(crate) fn fill_in(&mut self, variable: impl Fn(&'static str) -> Option<OsString>) {
+    /// Fills the unset credentials from the environment. The environment's password belongs to the environment's user,
+    /// and is not used for another user.
+    pub(crate) fn apply_environment(&mut self, variable: impl Fn(&'static str) -> Option<OsString>) {
         let set = |name| variable(name).filter(|value| !value.is_empty());
         let user = set(variables::USER).map(|user| text::trim(&user.to_string_lossy()).to_owned());
-        let is_anothers = self.user.is_some() && user.is_some() && self.user != user;
+        let is_other_user = self.user.is_some() && user.is_some() && self.user != user;
         self.user = self.user.take().or(user);
-        if self.password.is_none() && !is_anothers {
+        if self.password.is_none() && !is_other_user {
             let file = set(variables::PASSWORD_FILE).map(|path| Password::File(path.into()));
             let text = || set(variables::PASSWORD).map(|text| Password::Text(text.to_string_lossy().into_owned()));
             self.password = file.or_else(text);
         }
     }
 
-    /// The login that these make possible, if there are any. May block on the disk.
+    /// Returns the login state for these credentials, or `None` if there are none. May block on the disk.
     pub(crate) fn login(&self) -> Result<Option<Login>, String> {
         let (user, password) = match (&self.user, &self.password) {
             (None, None) => return Ok(None),
@@ -74,7 +75,7 @@ impl Credentials {
                 None => return Err(format!("user {user:?} has no password: set a password or a password file")),
             },
             (None, Some(_)) => return Err("a password is set but no user: set the user name too".to_owned()),
-            // User names may contain colons, so with a separate password all of it is the name.
+            // User names may contain colons, so with a separate password the whole text is the name.
             (Some(user), Some(password)) => (user.clone(), password.clone()),
         };
         password.read()?;
@@ -129,7 +130,7 @@ impl fmt::Debug for Password {
     }
 }
 
-/// What all connections of a client share to log in.
+/// The credentials and the token that all connections of a client share.
 pub(crate) struct Login {
     user: String,
     password: Password,
@@ -143,40 +144,41 @@ pub(crate) struct Login {
 struct State {
     /// How many logins have succeeded.
     logins: u64,
-    /// The last password that was refused, with the refusal. It is empty if it could not be read.
-    refused: Option<(String, Instant, Failure)>,
+    /// The last password that was rejected, with the rejection. The password is empty if it could not be read.
+    rejected: Option<(String, Instant, Failure)>,
 }
 
 impl Login {
-    /// Makes the requests of a new channel carry the token. Fails while it is known that the password is refused.
-    pub(super) async fn attach(self: Arc<Self>, channel: UserChannel) -> Result<UserChannel, Failure> {
+    /// Makes the requests of a new channel carry the token. Fails while it is known that the password is rejected.
+    pub(super) async fn attach(self: Arc<Self>, channel: AuthChannel) -> Result<AuthChannel, Failure> {
         let state = self.state.lock().await;
-        if state.refused.is_some() {
+        if state.rejected.is_some() {
             state.check(&self.read_password().await?)?;
         }
-        Ok(UserChannel { login: Some(Arc::clone(&self)), logins: state.logins, ..channel })
+        Ok(AuthChannel { login: Some(Arc::clone(&self)), logins: state.logins, ..channel })
     }
 
-    /// Logs in by way of a channel on which a token was refused, unless that may have been an earlier token.
-    pub(super) async fn renew(&self, refused: UserChannel) -> Result<UserChannel, Failure> {
+    /// Logs in over a channel on which a token was rejected, unless the client has logged in again since the channel
+    /// was opened.
+    pub(super) async fn renew(&self, rejected: AuthChannel) -> Result<AuthChannel, Failure> {
         let mut state = self.state.lock().await;
-        if refused.logins == state.logins {
-            *self.token.lock() = self.new_token(refused.channel.clone(), &mut state).await?;
-            *state = State { logins: state.logins + 1, refused: None };
+        if rejected.logins == state.logins {
+            *self.token.lock() = self.new_token(rejected.channel.clone(), &mut state).await?;
+            *state = State { logins: state.logins + 1, rejected: None };
         }
-        Ok(UserChannel { logins: state.logins, ..refused })
+        Ok(AuthChannel { logins: state.logins, ..rejected })
     }
 
     async fn new_token(&self, channel: NodeChannel, state: &mut State) -> Result<HeaderValue, Failure> {
-        let password = self.read_password().await.map_err(|unreadable| state.refuse(String::new(), unreadable))?;
+        let password = self.read_password().await.map_err(|unreadable| state.reject(String::new(), unreadable))?;
         state.check(&password)?;
-        let asked = tokio::time::timeout(LOGIN_TIMEOUT, ask(channel, self.user.clone(), password.clone()));
-        let Ok(answer) = asked.await else {
+        let response = tokio::time::timeout(LOGIN_TIMEOUT, request_token(channel, self.user.clone(), password.clone()));
+        let Ok(answer) = response.await else {
             return Err(Failure::NotSent(Cause::text(format!("authentication timed out after {LOGIN_TIMEOUT:?}"))));
         };
         match answer.map_err(|status| (code_of(&status), status)) {
             Ok(token) => Ok(token),
-            // Users were switched off in the meantime.
+            // Authentication was disabled in the meantime.
             Err((Some(ErrorCode::FailedPrecondition), _)) => Ok(no_token(&self.user)),
             Err((Some(ErrorCode::Unauthenticated), _)) => {
                 let origin = match &self.password {
@@ -185,16 +187,16 @@ impl Login {
                 };
                 let user = secret::user_name(&self.user);
                 let hint = if self.user.contains(':') { COLON_HINT } else { "" };
-                let refusal = unauthenticated(format!("user {user:?} is unknown, or {origin} is wrong{hint}"));
-                Err(state.refuse(password, refusal))
+                let rejection = unauthenticated(format!("user {user:?} is unknown, or {origin} is wrong{hint}"));
+                Err(state.reject(password, rejection))
             }
             Err((code, status)) => {
                 let problem = stream_failure(status).message().to_owned();
                 // Retrying at once would only keep the address throttled. A node that is merely busy sends the same code.
                 if code == Some(ErrorCode::ResourceExhausted) && problem.starts_with("too many failed") {
-                    return Err(state.refuse(password, Failure::LoginFailed(ErrorKind::ResourceExhausted, problem)));
+                    return Err(state.reject(password, Failure::LoginFailed(ErrorKind::ResourceExhausted, problem)));
                 }
-                // Whatever became of the login, the call that needs it was not sent.
+                // Whatever the outcome of the login, the call that needs it was not sent.
                 Err(Failure::NotSent(Cause::text(format!("could not authenticate: {problem}"))))
             }
         }
@@ -214,21 +216,23 @@ impl fmt::Debug for Login {
 }
 
 impl State {
-    fn refuse(&mut self, password: String, refusal: Failure) -> Failure {
-        self.refused = Some((password, Instant::now(), refusal.clone()));
-        refusal
+    fn reject(&mut self, password: String, rejection: Failure) -> Failure {
+        self.rejected = Some((password, Instant::now(), rejection.clone()));
+        rejection
     }
 
-    /// Fails if this password was refused a moment ago.
+    /// Fails if this password was rejected a moment ago.
     fn check(&self, password: &str) -> Result<(), Failure> {
-        match &self.refused {
-            Some((refused, at, refusal)) if refused == password && at.elapsed() < REFUSED_FOR => Err(refusal.clone()),
+        match &self.rejected {
+            Some((rejected, at, rejection)) if rejected == password && at.elapsed() < REJECTED_FOR => {
+                Err(rejection.clone())
+            }
             _ => Ok(()),
         }
     }
 }
 
-/// What a user sends in place of a token.
+/// The header value that a client with credentials sends while it has no token.
 fn no_token(user: &str) -> HeaderValue {
     HeaderValue::from_static(if user == "root" { WILL_LOG_IN } else { MUST_LOG_IN })
 }
@@ -237,7 +241,7 @@ fn code_of(status: &tonic::Status) -> Option<ErrorCode> {
     DetailedStatus::from_status(status)?.code()
 }
 
-async fn ask(channel: NodeChannel, user: String, password: String) -> Result<HeaderValue, tonic::Status> {
+async fn request_token(channel: NodeChannel, user: String, password: String) -> Result<HeaderValue, tonic::Status> {
     let mut grpc = Grpc::new(channel);
     grpc.ready().await.map_err(|error| tonic::Status::unavailable(Cause::of(&error).message))?;
     let mut request = tonic::Request::new(v1::LoginRequest { user, password });
@@ -245,7 +249,7 @@ async fn ask(channel: NodeChannel, user: String, password: String) -> Result<Hea
     let path = PathAndQuery::from_static(v1::LoginRequest::PATH);
     let answer = grpc.unary(request, path, ProstCodec::<_, v1::LoginResponse>::default()).await?.into_inner();
     let mut token = HeaderValue::try_from(answer.token).map_err(|error| tonic::Status::internal(error.to_string()))?;
-    // Keeps it out of `Debug`, and out of the tables with which HTTP/2 compresses headers.
+    // Keeps the token out of `Debug`, and out of the tables with which HTTP/2 compresses headers.
     token.set_sensitive(true);
     Ok(token)
 }
@@ -256,14 +260,14 @@ fn unauthenticated(message: String) -> Failure {
 
 /// A channel whose requests carry the client's current token, if it has a user. Every request goes through one.
 #[derive(Clone, Debug)]
-pub(crate) struct UserChannel {
+pub(crate) struct AuthChannel {
     channel: NodeChannel,
     login: Option<Arc<Login>>,
     /// How many logins had succeeded before the first request. A stream keeps the token with which it was opened.
     logins: u64,
 }
 
-impl UserChannel {
+impl AuthChannel {
     pub(super) fn new(channel: Channel) -> Self {
         Self { channel: NodeChannel::Network(channel), login: None, logins: 0 }
     }
@@ -277,7 +281,7 @@ impl UserChannel {
     }
 }
 
-impl Service<http::Request<tonic::body::Body>> for UserChannel {
+impl Service<http::Request<tonic::body::Body>> for AuthChannel {
     type Response = <NodeChannel as Service<http::Request<tonic::body::Body>>>::Response;
     type Error = <NodeChannel as Service<http::Request<tonic::body::Body>>>::Error;
     type Future = <NodeChannel as Service<http::Request<tonic::body::Body>>>::Future;
@@ -299,7 +303,9 @@ mod tests {
     use super::*;
 
     fn from_environment(mut given: Credentials, variables: &[(&str, &str)]) -> Credentials {
-        given.fill_in(|name| variables.iter().find(|(known, _)| *known == name).map(|(_, value)| value.into()));
+        given.apply_environment(|name| {
+            variables.iter().find(|(known, _)| *known == name).map(|(_, value)| value.into())
+        });
         given
     }
 

@@ -2,7 +2,7 @@
 //! of the traffic, for operations (`pipeline`) and for watches (`watches`). The client of an embedded engine has
 //! only one connection, to its own node (`in_process`).
 //!
-//! This module tells for certain whether a request was sent. It never decides which node to ask, or whether to retry.
+//! This module knows for certain whether a request was sent. It never decides which node to use, or whether to retry.
 
 mod address;
 mod backoff;
@@ -37,7 +37,7 @@ pub(crate) use channels::{Connection, Connections, ReceivedBytes};
 pub(crate) use gate::{Gate, GatedChannel};
 pub(crate) use handshake::{ConnectTimeouts, next_result};
 pub use in_process::InProcessNode;
-pub(crate) use login::{Credentials, Login, Password, UserChannel};
+pub(crate) use login::{AuthChannel, Credentials, Login, Password};
 #[cfg(not(feature = "tls"))]
 pub(crate) use no_tls::Security;
 #[cfg(feature = "tls")]
@@ -50,13 +50,13 @@ pub(crate) use tls::Security;
 pub use tls::TlsOptions;
 pub(crate) use watches::{Delivery, EndReason, MAILBOX_BYTES_MAX, Subscription, WatchLinks};
 
-/// Largest answer in bytes; larger ones are refused instead of filling the memory. This is what generated stubs of
-/// every language accept, with a margin for what an answer has besides keys and values.
+/// The largest response in bytes; larger responses are rejected instead of filling the memory. The generated stubs of
+/// every language accept this size. It leaves a margin for the fields of a response other than keys and values.
 pub(crate) const REPLY_BYTES_MAX: usize = 4 << 20;
 const _: () = assert!(limits::ANSWER_BYTES_MAX + (64 << 10) <= REPLY_BYTES_MAX as u64);
-/// When an answer counts as overdue: the client then asks whether another node leads by now. A node is not backed off
-/// for an attempt that was shorter than this. A connection on which an attempt received nothing for this long is
-/// dropped.
+/// The time after which a response counts as overdue: the client then checks whether the leader has changed. A node is
+/// not backed off for an attempt that was shorter than this. A connection on which an attempt received nothing for this
+/// long is dropped.
 pub(crate) const SUSPECT_AFTER: Duration = Duration::from_millis(300);
 /// How often the control stream and a stream of watches are pinged. An HTTP/2 proxy answers the pings of the connection
 /// itself, and ends streams that are idle for about a minute.
@@ -73,7 +73,8 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    /// Has the client log in, as the node behind this connection refuses it. What is opened from now on waits for that.
+    /// Authenticates again, because the node behind this connection has rejected the client. Streams that are opened
+    /// from now on wait for the login.
     pub(crate) fn log_in(&self, address: &Address, connection: &Connection) {
         if self.connections.can_log_in() {
             self.connections.log_in(address, connection);

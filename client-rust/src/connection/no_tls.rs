@@ -11,22 +11,22 @@ use super::transport::Io;
 /// No security: connections are not encrypted.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Security {
-    /// A variable that asks for TLS. The client is then not built, rather than going without.
-    refused: Option<&'static str>,
+    /// An environment variable that requests TLS. Building the client then fails, rather than connecting without TLS.
+    tls_variable: Option<&'static str>,
 }
 
 impl Security {
-    pub(crate) fn fill_in(&mut self, variable: impl Fn(&'static str) -> Option<OsString>) {
+    pub(crate) fn apply_environment(&mut self, variable: impl Fn(&'static str) -> Option<OsString>) {
         let names = [variables::TLS_CA, variables::TLS_CERT, variables::TLS_KEY, variables::TLS_SERVER_NAME];
-        self.refused = names.into_iter().find(|&name| variable(name).is_some());
+        self.tls_variable = names.into_iter().find(|&name| variable(name).is_some());
     }
 
-    pub(crate) fn is_on(&self) -> bool {
+    pub(crate) fn is_enabled(&self) -> bool {
         false
     }
 
     pub(crate) fn check(&self) -> Result<(), String> {
-        self.refused.map_or(Ok(()), |variable| {
+        self.tls_variable.map_or(Ok(()), |variable| {
             Err(format!("{variable} is set and asks for TLS, but this client was built without its feature `tls`"))
         })
     }

@@ -5,15 +5,14 @@
 //!   callers <-- slot of each, by its id <---------------- answers <--+
 //! ```
 //!
-//! An operation in the queue was certainly not sent, and removing it ends it. One that was put into a message counts as
-//! sent, whatever became of the message. Each operation has one slot, which gets exactly one reply: the answer, a
-//! timeout, or the end of the pipeline, whichever comes first. Anything later finds no slot and is ignored. However a
-//! pipeline ends, even with its runtime, every slot gets a reply. An operation that was sent and times out before its
-//! call ends gets a second slot, for a late answer.
+//! An operation in the queue was certainly not sent, and removing it ends it. An operation that was put into a message
+//! counts as sent, whatever became of the message. Each operation has one slot, which gets exactly one reply: the
+//! answer, a timeout, or the end of the pipeline, whichever comes first. Anything later finds no slot and is ignored.
+//! However a pipeline ends, even with its runtime, every slot gets a reply. An operation that was sent and times out
+//! before its call ends gets a second slot, for a late answer.
 //!
-//! The queue has no limit of its own: the client limits what all callers have in flight (`calls::in_flight`), and
-//! operations of callers that are gone are removed. The pipeline knows nothing of sessions, retries, or the choice of a
-//! node.
+//! The queue has no limit of its own: the client limits the calls in flight (`calls::in_flight`), and operations of
+//! callers that are gone are removed. The pipeline knows nothing of sessions, retries, or the choice of a node.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};
@@ -33,11 +32,11 @@ use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 
 use super::address::Address;
-use super::channels::{Connection, ReceivedBytes, SILENCE_OF_SEVERAL};
+use super::channels::{CUMULATIVE_SILENCE_MAX, Connection, ReceivedBytes};
 use super::throughput::Throughput;
 use super::{Network, REPLY_BYTES_MAX, SUSPECT_AFTER};
 use crate::protocol::frame::{self, ENVELOPE_BYTES, Received};
-use crate::protocol::{Cause, Failure, not_grpc, stream_failure};
+use crate::protocol::{Cause, Failure, non_grpc_failure, stream_failure};
 
 const METHOD: &str = "/d_engine.v1.Pipeline/Exchange";
 /// Minimum time between two searches for expired operations.
@@ -56,11 +55,11 @@ pub(crate) enum Reply {
 /// When an operation times out.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Expiry {
-    /// For its caller, unless an answer may be on the way.
+    /// The deadline of the attempt, which is extended while a response may be arriving.
     pub(crate) attempt: Instant,
-    /// On the node.
+    /// The deadline that is sent to the node.
     pub(crate) node: Instant,
-    /// In any case.
+    /// The deadline of the whole call, which is never extended.
     pub(crate) call: Instant,
 }
 
@@ -68,7 +67,7 @@ pub(crate) struct Expiry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SubmitError {
     /// The pipeline accepts no more operations. The next connection has a new one.
-    Over,
+    Closed,
     /// The node has no pipeline.
     Unary,
 }
@@ -78,7 +77,7 @@ pub(crate) enum SubmitError {
 pub(crate) struct Pipeline {
     state: Mutex<PipelineState>,
     /// Wakes [`enforce_deadlines`](Self::enforce_deadlines): there is an earlier deadline, or nothing is left to do.
-    time: Notify,
+    deadlines_changed: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -87,7 +86,7 @@ struct PipelineState {
     last_id: u64,
     /// Operations without a reply, by id.
     pending: HashMap<u64, Pending, BuildHasherDefault<IdHasher>>,
-    /// The second slots of those that have timed out, until their handles take them.
+    /// The second slots of operations that have timed out, until their handles take them.
     late: HashMap<u64, oneshot::Receiver<Reply>, BuildHasherDefault<IdHasher>>,
     /// Pending operations that were not sent yet, in the order of their ids.
     queue: VecDeque<Queued>,
@@ -142,8 +141,8 @@ struct Pending {
     deadline: Instant,
     /// When the operation times out in any case. Invariant: not before `deadline`.
     call_ends: Instant,
-    /// Whether the node goes on with it after `deadline`, so that no answer is due then.
-    may_finish: bool,
+    /// Whether the node keeps working on the operation after `deadline`, so that no response is due then.
+    outlives_attempt: bool,
     cancelled: bool,
 }
 
@@ -160,13 +159,14 @@ impl Pipeline {
         let pipeline = &connection.pipeline;
         let received_bytes = connection.received_bytes();
         let (slot, reply) = oneshot::channel();
-        let pending = Pending { slot, begun: now, deadline, call_ends, may_finish: node > deadline, cancelled: false };
+        let pending =
+            Pending { slot, begun: now, deadline, call_ends, outlives_attempt: node > deadline, cancelled: false };
         let (id, first, sender) = {
             let mut state = pipeline.state.lock();
             let first = match state.phase {
                 Phase::Idle => true,
                 Phase::Open => false,
-                Phase::Draining | Phase::Ended => return Err(SubmitError::Over),
+                Phase::Draining | Phase::Ended => return Err(SubmitError::Closed),
                 Phase::Unary => return Err(SubmitError::Unary),
             };
             state.phase = Phase::Open;
@@ -174,7 +174,7 @@ impl Pipeline {
             let check_at = deadline.min(now + SUSPECT_AFTER);
             if state.sweep_at.is_none_or(|at| check_at < at) {
                 state.sweep_at = Some(check_at);
-                pipeline.time.notify_one();
+                pipeline.deadlines_changed.notify_one();
             }
             (id, first, state.sender.take())
         };
@@ -203,7 +203,7 @@ impl Pipeline {
             }
             state.sender.take()
         };
-        self.time.notify_one();
+        self.deadlines_changed.notify_one();
         if let Some(sender) = sender {
             sender.wake();
         }
@@ -272,7 +272,7 @@ impl Pipeline {
         withdrawn.is_some()
     }
 
-    /// Asks the node to cancel an operation in flight; `forget`: its answer is not needed.
+    /// Asks the node to cancel an operation in flight. With `forget`, its answer is ignored.
     fn cancel(&self, id: u64, forget: bool) {
         let sender = {
             let mut state = self.state.lock();
@@ -296,7 +296,7 @@ impl Pipeline {
 
     fn notify_if_drained(&self, state: &PipelineState) {
         if state.is_drained() {
-            self.time.notify_one();
+            self.deadlines_changed.notify_one();
         }
     }
 
@@ -313,20 +313,21 @@ impl Pipeline {
                 state.sweep_at
             };
             match sweep_at {
-                None => self.time.notified().await,
+                None => self.deadlines_changed.notified().await,
                 Some(at) => tokio::select! {
                     () = tokio::time::sleep_until(at) => {
                         let busy_since = throughput.sample(connection.received_bytes(), Instant::now());
                         self.sweep(network, address, connection, busy_since);
                         tokio::time::sleep(SWEEP_GAP).await;
                     }
-                    () = self.time.notified() => {}
+                    () = self.deadlines_changed.notified() => {}
                 },
             }
         }
     }
 
-    /// `busy_since`: the result of [`Throughput::sample`].
+    /// Times out expired operations, and discards a silent connection. `busy_since` is the result of
+    /// [`Throughput::sample`].
     fn sweep(&self, network: &Network, address: &Address, connection: &Connection, busy_since: Option<Instant>) {
         let now = Instant::now();
         let Sweep { expired, is_overdue } = {
@@ -338,18 +339,19 @@ impl Pipeline {
         };
         // A node answers even an operation that times out. Behind an HTTP/2 proxy, the connection outlives the node.
         if expired.iter().any(|(_, sent)| *sent) && !connection.channel.is_in_process() {
-            let is_due = expired.iter().any(|(pending, sent)| *sent && !pending.may_finish);
+            let is_due = expired.iter().any(|(pending, sent)| *sent && !pending.outlives_attempt);
             let silent_since = {
                 let mut state = self.state.lock();
                 state.silent_since = state.silent_since.or(is_due.then_some(now));
                 state.silent_since
             };
-            if silent_since.is_some_and(|since| now >= since + SILENCE_OF_SEVERAL.max(connection.silence_allowed())) {
+            if silent_since.is_some_and(|since| now >= since + CUMULATIVE_SILENCE_MAX.max(connection.silence_allowed()))
+            {
                 network.connections.discard(address, connection);
             }
         }
         for (pending, sent) in expired {
-            // The time that the operation had. That this process checked late says nothing about the node.
+            // The time that the operation was allowed. A late check by this process says nothing about the node.
             let after = pending.deadline.saturating_duration_since(pending.begun);
             send_reply(pending.slot, Reply::Failed(Failure::TimedOut { sent, after }));
         }
@@ -387,14 +389,14 @@ impl PipelineState {
     }
 
     fn withdraw(&mut self, id: u64) -> Option<Pending> {
-        let place = self.queue.binary_search_by_key(&id, |queued| queued.id).ok()?;
-        self.queued_bytes -= self.queue.remove(place)?.bytes();
+        let index = self.queue.binary_search_by_key(&id, |queued| queued.id).ok()?;
+        self.queued_bytes -= self.queue.remove(index)?.bytes();
         self.pending.remove(&id)
     }
 
-    /// Gives operations more time that were sent, have reached their deadline, and had begun by `since`. The connection
-    /// has been busy receiving from then on, so their answers may be on the way, and the answer to a copy would only
-    /// arrive behind them.
+    /// Extends the deadlines of operations that were sent, have reached their deadline, and had begun by `since`. The
+    /// connection has been busy receiving from then on, so their answers may be on the way, and the answer to a retry
+    /// would only arrive behind them.
     fn extend_deadlines(&mut self, since: Instant, now: Instant) {
         let first_queued = self.queue.front().map(|first| first.id);
         for (id, pending) in &mut self.pending {
@@ -428,7 +430,7 @@ impl PipelineState {
                 if now < expired.call_ends {
                     let (slot, reply) = oneshot::channel();
                     self.pending
-                        .insert(id, Pending { slot, deadline: expired.call_ends, may_finish: false, ..expired });
+                        .insert(id, Pending { slot, deadline: expired.call_ends, outlives_attempt: false, ..expired });
                     self.late.insert(id, reply);
                 }
                 Some((expired, true))
@@ -618,11 +620,11 @@ struct PipelineTask {
 }
 
 /// Why a stream ended.
-enum End {
+enum StreamEnd {
     /// Operations that were put into messages may have been applied.
     Lost(Cause),
-    /// The node refused the stream.
-    Refused(Failure),
+    /// The node rejected the stream.
+    Rejected(Failure),
     NotSent(Cause),
     Unary,
 }
@@ -637,16 +639,18 @@ impl PipelineTask {
                 return pipeline.fail(&Failure::Closed { sent: false }, &Failure::Closed { sent: true });
             }
             end = self.run_stream() => end,
-            () = pipeline.enforce_deadlines(network, address, connection) => End::Lost(Cause::text("the stream was drained")),
+            () = pipeline.enforce_deadlines(network, address, connection) => {
+                StreamEnd::Lost(Cause::text("the stream was drained"))
+            }
         };
         match end {
-            End::Unary => {
+            StreamEnd::Unary => {
                 tracing::debug!(%address, "the node does not support pipelining: using unary requests");
                 pipeline.end(Phase::Unary, || Reply::Unary, || Reply::Unary);
             }
-            End::NotSent(cause) => self.fail(cause.clone(), &Failure::Lost(cause)),
-            End::Lost(cause) => self.fail(cause.clone(), &Failure::Lost(cause)),
-            End::Refused(failure) => self.fail(Cause::text(failure.message()), &failure),
+            StreamEnd::NotSent(cause) => self.fail(cause.clone(), &Failure::Lost(cause)),
+            StreamEnd::Lost(cause) => self.fail(cause.clone(), &Failure::Lost(cause)),
+            StreamEnd::Rejected(failure) => self.fail(Cause::text(failure.message()), &failure),
         }
     }
 
@@ -658,20 +662,20 @@ impl PipelineTask {
         self.connection.pipeline.fail(&Failure::NotSent(queued), sent);
     }
 
-    async fn run_stream(&self) -> End {
+    async fn run_stream(&self) -> StreamEnd {
         let pipeline = &self.connection.pipeline;
         let mut grpc = Grpc::new(self.connection.channel.clone()).max_decoding_message_size(REPLY_BYTES_MAX);
         if let Err(error) = grpc.ready().await {
-            return End::NotSent(Cause::of(&error));
+            return StreamEnd::NotSent(Cause::of(&error));
         }
         let operations = tonic::Request::new(Outgoing { pipeline: Arc::clone(pipeline), batch: Batch::default() });
         let mut answers = match grpc.streaming(operations, PathAndQuery::from_static(METHOD), EncodedCodec).await {
             Ok(answers) => answers.into_inner(),
             Err(status) => {
                 return match stream_failure(status) {
-                    Failure::Lost(cause) => End::Lost(cause),
-                    failure if failure.code() == Some(ErrorCode::Unsupported) => End::Unary,
-                    failure => End::Refused(failure),
+                    Failure::Lost(cause) => StreamEnd::Lost(cause),
+                    failure if failure.code() == Some(ErrorCode::Unsupported) => StreamEnd::Unary,
+                    failure => StreamEnd::Rejected(failure),
                 };
             }
         };
@@ -683,14 +687,14 @@ impl PipelineTask {
                         self.network.connections.discard(&self.address, &self.connection);
                         pipeline.drain();
                     }
-                    Err(malformed) => return End::Lost(Cause::of(&malformed)),
+                    Err(malformed) => return StreamEnd::Lost(Cause::of(&malformed)),
                 },
-                Ok(None) => return End::Lost(Cause::text("the node closed the stream of operations")),
+                Ok(None) => return StreamEnd::Lost(Cause::text("the node closed the stream of operations")),
                 Err(status) => {
-                    return match not_grpc(&status) {
-                        Some(failure) => End::Refused(failure),
+                    return match non_grpc_failure(&status) {
+                        Some(failure) => StreamEnd::Rejected(failure),
                         // Whatever the status says, operations may have been applied.
-                        None => End::Lost(Cause::of_status(status)),
+                        None => StreamEnd::Lost(Cause::of_status(status)),
                     };
                 }
             }

@@ -6,7 +6,7 @@ use super::*;
 fn pending(deadline: Instant) -> (Pending, oneshot::Receiver<Reply>) {
     let (slot, reply) = oneshot::channel();
     let begun = deadline - Duration::from_millis(10);
-    (Pending { slot, begun, deadline, call_ends: deadline, may_finish: false, cancelled: false }, reply)
+    (Pending { slot, begun, deadline, call_ends: deadline, outlives_attempt: false, cancelled: false }, reply)
 }
 
 impl PipelineState {

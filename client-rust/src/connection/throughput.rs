@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::SUSPECT_AFTER;
 use super::channels::ReceivedBytes;
 
-/// The receive rate from which a connection counts as busy. The member list, for which the client asks while an answer
+/// The receive rate from which a connection counts as busy. The member list, which the client requests while an answer
 /// is overdue, stays far below.
 const BYTES_PER_SECOND_MIN: u128 = 16 << 10;
 /// How long a busy period counts after its start. A slow link may pause for most of that time.
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_over_a_slow_link_is_much_and_news_of_the_cluster_are_not() {
+    fn an_answer_over_a_slow_link_counts_as_busy_and_a_member_list_does_not() {
         let start = Instant::now();
         let mut throughput = Throughput::new(ReceivedBytes(0), start);
         let at = |looks: u32| start + SUSPECT_AFTER * looks;

@@ -9,8 +9,8 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 
-/// Accepts what a trusted CA has issued. As in Go, it also accepts a certificate that is itself trusted, such as a
-/// self-signed one from `openssl req -x509`.
+/// Accepts a certificate that a trusted CA has issued. As in Go, it also accepts a certificate that is itself trusted,
+/// such as a self-signed one from `openssl req -x509`.
 #[derive(Debug)]
 pub(super) struct Verifier {
     pub(super) issued: Arc<WebPkiServerVerifier>,
@@ -27,7 +27,8 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         match self.issued.verify_server_cert(leaf, intermediates, name, ocsp_response, now) {
-            // webpki checks a certificate's dates before it finds either of these. A test would notice another order.
+            // webpki checks a certificate's dates before it reports either of these errors. A test would fail if that
+            // order changed.
             Err(Error::InvalidCertificate(error))
                 if (is_ca_certificate(&error) || error == CertificateError::UnknownIssuer)
                     && self.trusted.iter().any(|trusted| trusted == leaf) =>

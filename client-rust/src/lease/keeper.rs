@@ -1,4 +1,4 @@
-//! Keeps one lease alive. Its [`Hold`] tells for how long it is certain to live.
+//! Keeps one lease alive. Its [`Hold`] tracks for how long the lease is certain to live.
 
 use std::future::IntoFuture;
 use std::sync::{Arc, OnceLock};
@@ -41,14 +41,14 @@ pub struct LeaseKeeper {
 }
 
 impl LeaseKeeper {
-    /// Keeps a lease that was just granted or renewed by a request begun at `sent`: it lives for `ttl` at least from
-    /// then on. As the request may have waited for a leader, a short lease could seem to be over before it has begun.
-    /// If so much time has passed, the lease is renewed first, within what is left of `timeout`.
+    /// Keeps a lease that was just granted or renewed by a request begun at `sent`: the lease lives for at least `ttl`
+    /// from then on. As the request may have waited for a leader, a short lease could seem to be over before it has
+    /// begun. If a third of the TTL has passed, the lease is renewed first, within what is left of `timeout`.
     pub(crate) async fn adopt(client: Client, lease: LeaseId, ttl: Duration, sent: Moment, timeout: Duration) -> Self {
         let mut confirmed = sent;
         let again = Moment::now();
         let took = again.since(sent);
-        // An answer that takes longer than the time to live would be of no use.
+        // An answer that takes longer than the TTL would be of no use.
         let rest = timeout.saturating_sub(took).min(ttl);
         if took > ttl / 3 && client.renew_lease(lease).timeout(rest).await.is_ok() {
             confirmed = again;
@@ -62,7 +62,7 @@ impl LeaseKeeper {
         // The lease gets a root span: a span ends only after its children, and the caller's must not last as long as
         // the lease.
         let span = tracing::debug_span!(parent: None, "d_engine_lease", %lease);
-        let work = keep(Arc::clone(client.shared()), LoseOnDrop(Arc::clone(&hold))).instrument(span);
+        let work = run_keeper(Arc::clone(client.shared()), LoseOnDrop(Arc::clone(&hold))).instrument(span);
         let renewals = client.shared().network.tasks.spawn(work).abort_handle();
         Self { client, hold, renewals, revoked: OnceLock::new() }
     }
@@ -174,7 +174,7 @@ impl LeaseKeeper {
         let mut result = Ok(LeaseRevokeResponse { header: Header::default(), deleted: 0 });
         let loss = self.hold.actual_state().loss();
         if loss == Some(LossReason::Expired) && budget.is_none() {
-            // The cluster is probably unreachable, and the holder must hear of its loss now.
+            // The cluster is probably unreachable, and the holder must learn of its loss now.
             shared.network.tasks.spawn(self.client.revoke_lease(self.id()).into_future());
         } else if !loss.is_some_and(LossReason::is_lease_gone) {
             let revoke = |timeout| self.client.revoke_lease(self.id()).timeout(timeout).into_future();
@@ -318,7 +318,7 @@ impl Client {
     }
 }
 
-/// Loses the lease when dropped, so that it is lost however its renewals end.
+/// Marks the lease as lost when dropped, however the renewal task ends.
 struct LoseOnDrop(Arc<Hold>);
 
 impl Drop for LoseOnDrop {
@@ -328,11 +328,11 @@ impl Drop for LoseOnDrop {
 }
 
 /// Renews the lease as long as it is needed.
-async fn keep(shared: Arc<Shared>, guard: LoseOnDrop) {
+async fn run_keeper(shared: Arc<Shared>, guard: LoseOnDrop) {
     let (hold, _dependent) = (&guard.0, shared.dependents.add());
     tokio::select! {
         biased;
-        () = unneeded(&shared, hold) => {}
+        () = until_unneeded(&shared, hold) => {}
         // A restored cluster may give this lease's locks to other clients at once, long before a renewal is due.
         () = shared.cluster_replaced.notified() => hold.lose(LossReason::ClusterRestored),
         reason = renew(&shared, hold) => hold.lose(reason),
@@ -340,8 +340,8 @@ async fn keep(shared: Arc<Shared>, guard: LoseOnDrop) {
     shared.notice_loss(hold);
 }
 
-/// Returns when the hold has ended, unless its work still runs: no successor may start beside that.
-async fn unneeded(shared: &Shared, hold: &Hold) {
+/// Returns when the hold has ended and no work runs under it any more: no successor may start while that work runs.
+async fn until_unneeded(shared: &Shared, hold: &Hold) {
     tokio::select! {
         biased;
         () = hold.ended() => {}
@@ -358,7 +358,7 @@ async fn unneeded(shared: &Shared, hold: &Hold) {
     }
 }
 
-/// Returns when the hold has ended.
+/// Logs a warning whenever the lease lapses. Returns when the hold has ended.
 async fn warn_of_lapses(shared: &Shared, hold: &Hold) {
     while hold.confirmed().await {
         hold.lapsed().await;
@@ -393,7 +393,7 @@ async fn renew_by_call(shared: &Arc<Shared>, hold: &Hold) -> Option<LossReason> 
     let timeout = hold.ttl() * 2 / 3;
     let policy = CallPolicy { served_by: ServedBy::Leader, idempotency: Idempotency::NoSideEffects, timeout };
     let request = v1::LeaseRenewRequest { lease: hold.lease.get() };
-    match shared.own_call(request, policy, &shared.deadline(Instant::now() + timeout)).await {
+    match shared.internal_call(request, policy, &shared.deadline(Instant::now() + timeout)).await {
         Ok((answer, sent)) => {
             let mut result = v1::RenewalResult { ttl_ms: answer.ttl_ms, ..Default::default() };
             if let Some(key) = hold.key.get()
@@ -407,7 +407,7 @@ async fn renew_by_call(shared: &Arc<Shared>, hold: &Hold) -> Option<LossReason> 
     }
 }
 
-/// Counts a renewal that was sent at `sent`, or returns the loss that it shows. The lease of a lock may outlive the
+/// Confirms a renewal that was sent at `sent`, or returns the loss that it shows. The lease of a lock may outlive the
 /// holder's key, so its renewal counts only if the key is still there.
 async fn confirm(shared: &Arc<Shared>, hold: &Hold, sent: Moment, result: v1::RenewalResult) -> Option<LossReason> {
     let ttl = Duration::from_millis(result.ttl_ms);
@@ -465,7 +465,7 @@ mod tests {
         assert!(matches!(notices.0.lock()[..], [Notice::LeaseLost(LeaseId(7))]));
     }
 
-    /// A warning about lost leases must not appear whenever a program ends.
+    /// A warning about lost leases must not appear whenever an application ends.
     #[tokio::test]
     async fn a_lease_that_ends_with_its_client_is_no_loss_to_tell_of() {
         // It never answers.

@@ -1,7 +1,8 @@
-//! Leases: keys that are deleted when nobody keeps them alive. `requests` grants, renews and revokes leases; `keeper`
-//! keeps one alive and tracks its remaining time.
+//! Leases: their keys are deleted when no client keeps the lease alive. `requests` grants, renews and revokes leases;
+//! `keeper` keeps one alive and tracks its remaining time.
 //!
-//! A lost lease is never granted again automatically: its keys are gone, and programs that relied on them have to know.
+//! A lost lease is never granted again automatically: its keys are gone, and applications that relied on them have to
+//! know.
 
 mod keeper;
 mod requests;

@@ -1,4 +1,4 @@
-//! What a client reports about itself: events for observers, and counters.
+//! A client's self-monitoring: events for observers, and counters.
 //!
 //! Observers influence nothing: a client does the same with and without them.
 

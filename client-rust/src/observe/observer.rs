@@ -165,7 +165,7 @@ pub enum Notice {
 pub struct TraceContext {
     /// The trace ID. It must not be all zeros.
     pub trace_id: [u8; 16],
-    /// The trace ID. It must not be all zeros.
+    /// The span ID. It must not be all zeros.
     pub span_id: [u8; 8],
     /// The lowest bit says whether the trace is recorded.
     pub flags: u8,
@@ -182,7 +182,7 @@ impl TraceContext {
 #[derive(Clone, Default)]
 pub(crate) struct Observers {
     all: Vec<Arc<dyn Observer>>,
-    /// Those that want calls and attempts reported.
+    /// The observers that want calls and attempts reported.
     of_calls: Vec<Arc<dyn Observer>>,
 }
 

@@ -41,9 +41,9 @@ pub struct Stats {
 pub(crate) struct Counters {
     /// All calls that have begun, the client's own included.
     pub(crate) observed: Counter,
-    /// Those of them that the client made for itself.
+    /// The calls that the client has made on its own behalf.
     pub(crate) internal: Counter,
-    /// Those of `observed` that have ended.
+    /// The calls in `observed` that have ended.
     pub(crate) observed_ended: Counter,
     pub(crate) abandoned: Counter,
     pub(crate) attempts: Counter,

@@ -1,4 +1,4 @@
-//! How an exchange with a node fails, classified by what is certain about the request.
+//! The ways in which an attempt fails, classified by whether the request may have been sent.
 //!
 //! These facts decide whether a write may be sent again, and what its caller is told. The decisions are made elsewhere.
 
@@ -9,12 +9,12 @@ use d_engine_proto::{DetailedStatus, ErrorCode, v1};
 
 use crate::types::{Error, ErrorKind, Leader, Outcome};
 
-/// How one attempt failed, classified by what is certain about the request.
+/// The failure of one attempt, classified by whether the request may have been sent.
 #[derive(Clone, Debug)]
 pub(crate) enum Failure {
     /// No byte of the request's message was sent, nor will be.
     NotSent(Cause),
-    /// The request was sent, at least in part. Then the connection broke, or the answer was not one of a d-engine
+    /// The request was sent, at least in part. Then the connection broke, or the response did not come from a d-engine
     /// server.
     Lost(Cause),
     /// No answer within the time of the attempt.
@@ -42,11 +42,11 @@ pub(crate) enum Failure {
     },
 }
 
-/// Why a connection or an exchange failed, for people.
+/// The human-readable reason why a connection or a request failed.
 #[derive(Clone, Debug)]
 pub(crate) struct Cause {
     pub(crate) message: String,
-    /// Whether something else than a gRPC server has answered.
+    /// Whether something other than a gRPC server has answered.
     pub(crate) is_wrong_port: bool,
 }
 
@@ -55,7 +55,7 @@ impl Cause {
         Self { message: message.into(), is_wrong_port: false }
     }
 
-    /// Something else than a gRPC server answers; `what` describes it.
+    /// Something other than a gRPC server answers; `what` describes it.
     pub(crate) fn wrong_port(what: &str) -> Self {
         let message = format!(
             "{what} responds there, which does not speak gRPC: use the client port, not the monitoring port or the \
@@ -79,22 +79,22 @@ impl Cause {
     }
 }
 
-/// What a second copy of a request does, which decides whether it may be sent again.
+/// The effect of sending a request twice, which decides whether it may be retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Idempotency {
-    /// It changes nothing, or nothing that its caller has to know of, such as the client's session. So it may always be
-    /// sent again, and counts as not applied when it fails.
+    /// The request changes nothing, or nothing that its caller has to know of, such as the client's session. So it may
+    /// always be retried, and counts as not applied when it fails.
     NoSideEffects,
-    /// Applying it twice has the same effect as once: under a session, or by its nature. It may always be sent again,
-    /// but as for any write, its outcome may be unknown.
+    /// Applying the request twice has the same effect as applying it once, through a session or by its nature. It may
+    /// always be retried, but as for any write, its outcome may be unknown.
     Idempotent,
-    /// It may be sent again only if it was certainly not applied.
+    /// The request may be retried only if it was certainly not applied.
     NotIdempotent,
 }
 
 impl Failure {
     /// Whether a d-engine server has answered with this error.
-    pub(crate) fn is_refused_as(&self, code: ErrorCode) -> bool {
+    pub(crate) fn is_rejected_with(&self, code: ErrorCode) -> bool {
         matches!(self, Self::ServerError(status) if status.code() == Some(code))
     }
 
@@ -138,7 +138,7 @@ impl Failure {
         }
     }
 
-    /// The cause, for people to read.
+    /// The human-readable cause.
     pub(crate) fn message(&self) -> &str {
         match self {
             Self::NotSent(cause) | Self::Lost(cause) => &cause.message,
@@ -167,34 +167,34 @@ impl Failure {
     }
 }
 
-/// How a call failed that was answered without gRPC's headers. Only tonic's message tells such an answer from one that a
-/// server gave.
-pub(crate) fn not_grpc(status: &tonic::Status) -> Option<Failure> {
+/// Classifies a response that lacks gRPC's headers. Only tonic's message distinguishes such a response from a server's
+/// error.
+pub(crate) fn non_grpc_failure(status: &tonic::Status) -> Option<Failure> {
     let code = status.message().strip_prefix("grpc-status header missing, mapped from HTTP status code ")?;
     Some(match code {
-        // What a proxy says while it cannot reach the server, which may have executed the request before.
+        // A proxy returns these while it cannot reach the server, which may already have executed the request.
         "502" | "503" | "504" => Failure::Lost(Cause::text(format!("a proxy responded with HTTP status {code}"))),
         _ => Failure::NotSent(Cause::wrong_port(&format!("an HTTP server (status {code})"))),
     })
 }
 
-/// Says what answered instead of a gRPC server, if the status was made of such an answer.
+/// Describes the service that responded instead of a gRPC server, if the status comes from such a response.
 #[must_use]
 pub fn explain_no_grpc(status: &tonic::Status) -> Option<String> {
-    not_grpc(status).map(|failure| failure.message().to_owned())
+    non_grpc_failure(status).map(|failure| failure.message().to_owned())
 }
 
 /// Classifies the status with which a stream ended.
 pub(crate) fn stream_failure(status: tonic::Status) -> Failure {
     match DetailedStatus::from_status(&status) {
         Some(detailed) => Failure::ServerError(Box::new(detailed)),
-        None => broken(status),
+        None => transport_failure(status),
     }
 }
 
 /// Classifies a status that does not come from a d-engine server, for a request that was sent.
-pub(crate) fn broken(status: tonic::Status) -> Failure {
-    if let Some(cause) = not_grpc(&status) {
+pub(crate) fn transport_failure(status: tonic::Status) -> Failure {
+    if let Some(cause) = non_grpc_failure(&status) {
         return cause;
     }
     match status.code() {

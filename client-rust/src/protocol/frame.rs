@@ -15,8 +15,8 @@ use super::unary::Unary;
 /// Upper bound for the envelope of an operation: its id, its remaining time, a tag and a length.
 pub(crate) const ENVELOPE_BYTES: usize = 32;
 
-/// Upper bound for what an operation has besides its request: the session fields, and lengths that [`put_message`]
-/// writes.
+/// Upper bound for the bytes of an operation besides its request: the session fields, and the lengths that
+/// [`put_message`] writes.
 const OVERHEAD_BYTES: usize = 48;
 
 // Fields of `v1::OperationBatch` and `v1::AnswerBatch`, of `v1::Operation` and `v1::Answer`.
@@ -30,8 +30,8 @@ const CANCEL: u32 = 4;
 const FORWARD: u32 = 26;
 const ERROR: u32 = 4;
 
-/// Encodes an operation without its envelope, which [`send`] adds. `bytes`: size of the request without its session
-/// fields. `forward`: the node is to have the leader do what only the leader can do.
+/// Encodes an operation without its envelope, which [`send`] adds. `bytes` is the size of the request without its
+/// session fields. With `forward`, the node forwards leader-only requests to the leader.
 pub(crate) fn operation<R: Unary>(
     request: &R,
     bytes: usize,

@@ -14,7 +14,7 @@ use crate::types::KeyRange;
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Namespace(Bytes);
 
-/// An empty key was given. Without a namespace the server refuses it; in a namespace it would become the prefix itself.
+/// An empty key was given. Without a namespace the server rejects it; in a namespace it would become the prefix itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct EmptyKey;
 
@@ -50,7 +50,7 @@ impl Namespace {
     /// Adds the prefix to a key.
     pub(crate) fn prefix_key(&self, key: &mut Bytes) -> Result<(), EmptyKey> {
         if self.is_whole_store() {
-            // The server refuses an empty key itself.
+            // The server rejects an empty key itself.
             return Ok(());
         }
         if key.is_empty() {

@@ -8,18 +8,18 @@ use super::namespace::{AddPrefix, StripPrefix};
 
 /// The request of a unary call.
 pub(crate) trait Unary: prost::Message + AddPrefix + Clone + 'static {
-    /// Its reply.
+    /// The type of the reply.
     type Reply: prost::Message + StripPrefix + Default + 'static;
-    /// Its name in errors and traces.
+    /// The name of the operation in errors and traces.
     const OPERATION: &'static str;
-    /// Its gRPC method.
+    /// The path of the gRPC method.
     const PATH: &'static str;
     /// The method without the package, such as `Kv/Put`.
     const METHOD: &'static str = Self::PATH.split_at("/d_engine.v1.".len()).1;
     /// The number of the field that holds the request in a pipeline operation, and the reply in its answer.
     const TAG: u32;
-    /// Whether applying it a second time has no further effect that matters. Requests that go under a session do not
-    /// need this.
+    /// Whether applying the request a second time has no further effect that matters. Requests that use a session do
+    /// not need this.
     const IDEMPOTENT: bool = false;
     /// Appends the request to a pipeline operation, as the field [`TAG`](Self::TAG).
     fn put_into(&self, operation: &mut Vec<u8>) {
@@ -32,11 +32,11 @@ pub(crate) trait Unary: prost::Message + AddPrefix + Clone + 'static {
     }
     /// The header of a reply.
     fn header(reply: &Self::Reply) -> Option<&v1::ResponseHeader>;
-    /// Its session fields, if it can go under a session.
+    /// The request's session fields, if it can use a session.
     fn session(&mut self) -> Option<&mut Option<v1::SessionCall>> {
         None
     }
-    /// Its read options, if it is a read.
+    /// The request's read options, if it is a read.
     fn read_options(&mut self) -> Option<&mut Option<v1::ReadOptions>> {
         None
     }
@@ -108,7 +108,8 @@ unary! {
     "show access", "/d_engine.v1.Access/Show": 29 ShowAccessRequest => ShowAccessResponse | idempotent: true;
 }
 
-/// A server cannot decode a message that is nested too deeply, and so cannot tell which of its operations is at fault.
+/// Rejects a transaction that is nested too deeply. A server cannot decode such a message, and so cannot tell which of
+/// its operations is at fault.
 fn check_depth(txn: &v1::TxnRequest) -> Result<(), String> {
     fn is_deeper(txn: &v1::TxnRequest, depth: u64) -> bool {
         let mut operations = txn.then.iter().chain(&txn.otherwise);

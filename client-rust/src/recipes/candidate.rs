@@ -1,5 +1,5 @@
-//! Leader-only work: campaign, work, resign, and again. The [`Candidate`] decides for every language what is retried, and
-//! when.
+//! Leader-only work in a loop: campaign, work, resign. The [`Candidate`] decides for every language which errors are
+//! retried, and when.
 
 use std::fmt::Display;
 use std::pin::pin;
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use d_engine_common::clock::Moment;
 use d_engine_proto::limits;
 
-use super::claimant::shown;
+use super::claimant::printable;
 use super::election::{Election, Leadership};
 use super::queue::{is_recoverable, pause};
 use crate::connection::FAILED_PERIOD;
@@ -43,7 +43,7 @@ impl Candidate {
         let pause = self.backoff.mul_f64(0.5 + shared.state.lock().rng.f64() / 2.0).max(PAUSE_MIN);
         self.next_campaign = now + pause;
         if !error.is_empty() {
-            let subject = format!("the leader's work in {} has failed: {}", self.name(), shown(error.as_bytes()));
+            let subject = format!("the leader's work in {} has failed: {}", self.name(), printable(error.as_bytes()));
             shared.warn(&subject, &format!("it resigns, and campaigns again in {:.1} s", pause.as_secs_f64()));
         }
     }
@@ -51,7 +51,7 @@ impl Candidate {
     /// Campaigns until it is elected. Dropping the future withdraws the candidate.
     ///
     /// # Errors
-    /// `Closed`, `Cancelled`, or an error that cannot pass: see [`Election::lead`].
+    /// `Closed`, `Cancelled`, or a permanent error: see [`Election::lead`].
     pub async fn next_term(&mut self) -> Result<Leadership, Error> {
         let (client, mut retries) = (&self.election.client, 0);
         loop {
@@ -94,14 +94,14 @@ impl Candidate {
     }
 
     fn name(&self) -> String {
-        format!("the election \"{}\"", shown(self.election.queue.name()))
+        format!("the election \"{}\"", printable(self.election.queue.name()))
     }
 }
 
 /// Resigns when it is dropped, even if the work has passed its leadership on.
-struct Term(Arc<Leadership>);
+struct ResignOnDrop(Arc<Leadership>);
 
-impl Drop for Term {
+impl Drop for ResignOnDrop {
     fn drop(&mut self) {
         self.0.claim.leave_in_background();
     }
@@ -134,7 +134,7 @@ impl Election {
     /// ```
     ///
     /// # Errors
-    /// Only those that cannot pass, such as `InvalidArgument` for a name that is too long, or `WrongCluster`. A denied
+    /// Only permanent errors, such as `InvalidArgument` for a name that is too long, or `WrongCluster`. A denied
     /// permission, a wrong password and an exceeded quota are logged and retried.
     pub async fn lead<T, E: Display, F: Future<Output = Result<T, E>>>(
         &self,
@@ -150,7 +150,7 @@ impl Election {
                 _ = &mut stopped => return Ok(None),
                 elected = candidate.next_term() => match elected {
                     Err(error) if matches!(error.kind(), ErrorKind::Closed | ErrorKind::Cancelled) => return Ok(None),
-                    elected => Term(Arc::new(elected?)),
+                    elected => ResignOnDrop(Arc::new(elected?)),
                 },
             };
             let working = cancel.run_until_cancelled(term.0.while_leader(async { work(Arc::clone(&term.0)).await }));
@@ -160,7 +160,7 @@ impl Election {
                     .map_err(|error| (!cancel.is_cancelled()).then(|| candidate.note_failure(&error.to_string())))
                     .ok()
             });
-            // What cannot be released expires, so only a loss matters.
+            // A leadership that cannot be released expires, so only a loss matters.
             let resigned = term.0.claim.release("leadership", None).await;
             let was_lost = resigned.is_err_and(|error| error.kind() == ErrorKind::LeaseNotFound);
             if result.is_some() && !was_lost {

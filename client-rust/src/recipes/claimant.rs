@@ -1,4 +1,5 @@
-//! What the key of a claimant says about it: who it is, and how many permits it expects the name to have.
+//! The value of a claimant's key: its identity, and the number of permits that it expects. A *claimant* is a holder or
+//! a waiter of a lock, a semaphore or an election.
 //!
 //! The value of a lock's or an election's key is a description of the claimant and nothing else, because applications
 //! and other clients read it. A semaphore puts a marker with its number of permits before the description. Every value
@@ -41,9 +42,9 @@ impl LockClaimant {
     }
 
     /// The claimant as an error message names it.
-    pub(super) fn shown(&self) -> String {
+    pub(super) fn display_name(&self) -> String {
         match self.lease {
-            _ if !self.description.is_empty() => shown(&self.description),
+            _ if !self.description.is_empty() => printable(&self.description),
             Some(lease) => format!("the client with lease {lease}"),
             None => "another client".to_owned(),
         }
@@ -81,7 +82,7 @@ impl LockStatus {
 
 /// Describes this process: `alice@build-3, process 4711 (label)`. It is not cached, because a process may fork.
 pub(super) fn this_process(label: &str) -> String {
-    // A seed must store the same bytes in every process and on every machine.
+    // A simulation with a given seed must store the same bytes in every process and on every machine.
     if cfg!(simulation) {
         return format!("a simulated process ({label})");
     }
@@ -120,7 +121,7 @@ fn marker_in(value: &[u8]) -> Option<(u32, usize)> {
 }
 
 /// Text from any client, made safe for a message: one line of bounded length that cannot control a terminal.
-pub(super) fn shown(text: &[u8]) -> String {
+pub(super) fn printable(text: &[u8]) -> String {
     // A character has at most four bytes, so text that is cut here is also cut below.
     let beginning = String::from_utf8_lossy(&text[..text.len().min(4 * (SHOWN_CHARS_MAX + 1))]);
     match beginning.char_indices().nth(SHOWN_CHARS_MAX) {
@@ -177,8 +178,8 @@ mod tests {
 
     #[test]
     fn text_of_other_clients_is_escaped_and_cut() {
-        assert_eq!(shown(b"a\x1b[2J\nb\xff"), "a\\u{1b}[2J\\nb\u{fffd}");
-        assert_eq!(shown("𝄞".repeat(400).as_bytes()), "𝄞".repeat(400));
-        assert_eq!(shown("𝄞".repeat(100_000).as_bytes()), "𝄞".repeat(400) + "…");
+        assert_eq!(printable(b"a\x1b[2J\nb\xff"), "a\\u{1b}[2J\\nb\u{fffd}");
+        assert_eq!(printable("𝄞".repeat(400).as_bytes()), "𝄞".repeat(400));
+        assert_eq!(printable("𝄞".repeat(100_000).as_bytes()), "𝄞".repeat(400) + "…");
     }
 }

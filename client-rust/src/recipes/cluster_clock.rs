@@ -17,7 +17,8 @@ pub(super) struct ClusterClock {
 }
 
 impl ClusterClock {
-    /// Asks any member. One that has just started may not know the time yet, and is asked again until the call timeout.
+    /// Reads the clock from any member. A member that has just started may not know the time yet, so the request is
+    /// retried until the call timeout.
     pub(super) async fn read(client: &Client, operation: &'static str) -> Result<Self, Error> {
         let (begun, mut retries) = (Moment::now(), 0);
         let (kind, message) = loop {

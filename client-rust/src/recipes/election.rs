@@ -13,7 +13,7 @@ use futures_util::{Stream, StreamExt};
 use super::claimant::value_of;
 use super::fencing::FencingToken;
 use super::lock::CLAIM_TTL;
-use super::queue::{Claim, Queue, Wish};
+use super::queue::{Claim, ClaimRequest, Queue};
 use crate::calls::{WorkGuard, cooperative};
 use crate::client::Client;
 use crate::requests::{Compare, Op, Txn};
@@ -76,8 +76,8 @@ impl Election {
     pub async fn campaign(&self, value: impl IntoBytes) -> Result<Leadership, Error> {
         let (operation, queue) = ("campaign", self.queue.clone());
         let value = value_of(operation, 1, value.into_bytes())?;
-        let wish = Wish { operation, noun: "leadership of", queue, permits: 1, value, ttl: self.ttl };
-        let (claim, token) = Claim::win(&self.client, &wish, self.timeout).await?;
+        let request = ClaimRequest { operation, noun: "leadership of", queue, permits: 1, value, ttl: self.ttl };
+        let (claim, token) = Claim::win(&self.client, &request, self.timeout).await?;
         Ok(Leadership { claim, token })
     }
 
@@ -137,8 +137,9 @@ impl Leadership {
         self.hold_state() == HoldState::Held
     }
 
-    /// Whether the leadership is held, was released, or is lost and why. It never waits. Expiry shows at once, even after
-    /// the process was paused. What another client did shows as soon as the watch of the holder's key reports it.
+    /// Whether the leadership is held, was released, or is lost and why. It never waits. Expiry shows at once, even
+    /// after the process was paused. A change by another client shows as soon as the watch of the holder's key reports
+    /// it.
     #[must_use]
     pub fn hold_state(&self) -> HoldState {
         self.claim.hold().state()
@@ -219,7 +220,7 @@ impl Leadership {
     pub async fn proclaim_by(&self, client: &Client, value: impl IntoBytes) -> Result<(), Error> {
         let check = || self.hold_state().check("proclaim", "leadership");
         check()?;
-        let client = self.claim.client().ending_with(client);
+        let client = self.claim.client().with_limits_of(client);
         let value = value_of("proclaim", 1, value.into_bytes())?;
         let proclamation = Op::put(self.claim.key(), value).lease(self.lease());
         let answer = client.txn(Txn::new().when(self.still_leads()).then(proclamation)).await?;
@@ -307,7 +308,7 @@ struct Observation {
     queue: Queue,
     cache: Cache,
     status: CacheStatus,
-    /// What was reported last; `None` before the first report.
+    /// The leader that was reported last; `None` before the first report.
     reported: Option<Option<ElectionLeader>>,
 }
 
@@ -331,7 +332,7 @@ impl Observation {
     }
 
     fn leader(&self) -> Option<ElectionLeader> {
-        // The client has had answers, and accepts those of one epoch only.
+        // The client has received responses, so it knows the epoch, and it accepts responses of that epoch only.
         let epoch = self.client.shared().state.lock().topology.epoch();
         self.queue.first(self.cache.view().iter()).map(|kv| ElectionLeader::of(kv, epoch))
     }

@@ -1,4 +1,4 @@
-//! What the store holds of a scheduled job: the record of its last run, its history, and a key for each run in progress.
+//! The stored keys of a scheduled job: the record of its last run, its history, and a key for each run in progress.
 //!
 //! ```text
 //!   once/report@last                   scheduled_ms=1798761600000, holder=..., one field per line
@@ -6,8 +6,8 @@
 //!   once/report@run/00000000000000b4   attached to lease b4; created together with the record
 //! ```
 //!
-//! A winner that dies cannot say so. Its run counts as abandoned because its key is gone and the record has no end.
-//! Clients of all versions must agree on this format, and ignore fields that they do not know.
+//! A winner that crashes cannot record that. Its run counts as abandoned because its key is gone and the record has no
+//! end. Clients of all versions must agree on this format, and ignore fields that they do not know.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -15,7 +15,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use d_engine_proto::{Epoch, LeaseId, Revision};
 
-use super::claimant::shown;
+use super::claimant::printable;
 use super::fencing::FencingToken;
 use super::job_history::{History, MissReason};
 use super::queue::Queue;
@@ -111,7 +111,7 @@ impl RunRecord {
         let (ended, error) = (time("ended_ms"), field("error"));
         Some(Self {
             scheduled: time("scheduled_ms")?,
-            holder: shown(field("holder")?.as_bytes()),
+            holder: printable(field("holder")?.as_bytes()),
             token: FencingToken { epoch: Epoch(number("epoch")?), revision },
             attempt: field("attempt")?.parse().ok()?,
             started: time("started_ms")?,
@@ -122,7 +122,7 @@ impl RunRecord {
                 _ if holders.iter().any(|holder| holder.create_revision == revision) => RunStatus::Running,
                 _ => RunStatus::Abandoned,
             },
-            error: shown(error.unwrap_or_default().as_bytes()),
+            error: printable(error.unwrap_or_default().as_bytes()),
             last_success: None,
             missed: BTreeMap::new(),
             lease: number("lease").map(LeaseId),
@@ -152,22 +152,22 @@ impl JobKeys {
         Self { record: format!("{PREFIX}{name}{RECORD_SUFFIX}").into(), history, holders }
     }
 
-    /// A range that contains all of them.
+    /// A range that contains all keys of the job.
     pub(super) fn range(&self) -> KeyRange {
         KeyRange::between(&self.record, self.holders.range().end())
     }
 
-    /// The history and the revision that wrote it, out of keys in ascending order.
+    /// Finds the history, and the revision that wrote it, among keys in ascending order.
     pub(super) fn history_in(&self, kvs: &[KeyValue]) -> (History, Revision) {
         let found = kvs.binary_search_by(|kv| kv.key.cmp(&self.history)).map(|index| &kvs[index]);
         found.map_or_else(|_| (History::default(), Revision(0)), |kv| (History::decode(&kv.value), kv.mod_revision))
     }
 
-    /// The keys of the runs in progress, out of keys in ascending order.
+    /// Finds the keys of the runs in progress among keys in ascending order.
     pub(super) fn holders_in<'a>(&self, kvs: &'a [KeyValue]) -> Vec<&'a KeyValue> {
         let KeyRange { start, end } = self.holders.range();
         let below = kvs[kvs.partition_point(|kv| kv.key < start)..].iter().take_while(|kv| kv.key < end);
-        below.filter(|kv| self.holders.is_place(kv)).collect()
+        below.filter(|kv| self.holders.is_entry(kv)).collect()
     }
 }
 

@@ -1,7 +1,8 @@
-//! What a job remembers beyond its last run: its last success, and the times that it has missed.
+//! The history of a job beyond its last run: its last success, and the scheduled times that it has missed.
 //!
-//! A caller that dies or cannot reach the cluster cannot report its loss. So each winner stores what it expects: the next
-//! scheduled time, and the end of the runs that it overlaps. The next winner finds what did not happen.
+//! A caller that dies or cannot reach the cluster cannot report a missed run. So each winner stores what it expects:
+//! the next scheduled time, and the end of the runs that it overlaps. The next winner records which of these did not
+//! happen.
 //!
 //! Clients up to 0.5.0 replace the record of the last run without updating the history. Nothing here decides who wins.
 
@@ -51,7 +52,7 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Adds what the job's other keys show.
+    /// Updates the history from the last run's record and the keys of the runs in progress.
     pub(super) fn update(&mut self, last: &RunRecord, holders: &[&KeyValue]) {
         self.missed.remove(&last.scheduled);
         match last.status {
@@ -91,7 +92,7 @@ impl History {
         }
     }
 
-    /// The first reason for a time stays.
+    /// Records a missed time. The first reason that was recorded for a time is kept.
     pub(super) fn miss(&mut self, scheduled: SystemTime, reason: MissReason) {
         self.missed.entry(scheduled).or_insert(reason);
         if self.missed.len() > MISSED_MAX {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use d_engine_common::clock::Moment;
 
-use super::claimant::shown;
+use super::claimant::printable;
 use super::cluster_clock::ClusterClock;
 use super::job::{JobKeys, RunRecord, RunStatus, store};
 use super::job_history::History;
@@ -125,7 +125,7 @@ impl JobRun {
     fn recording(&self, result: Result<(), String>) -> Recording {
         let (status, error) = match result {
             Ok(()) => (RunStatus::Succeeded, String::new()),
-            Err(error) => (RunStatus::Failed, shown(error.as_bytes())),
+            Err(error) => (RunStatus::Failed, printable(error.as_bytes())),
         };
         Recording {
             client: self.guard.claim.client().clone(),
@@ -144,7 +144,7 @@ fn not_recorded(budget: Duration) -> Error {
     Error::new(OPERATION, ErrorKind::DeadlineExceeded, Outcome::Unknown, message)
 }
 
-/// A result on its way to the store. Writing it twice changes nothing.
+/// A run's result that is being written to the store. The write is idempotent.
 struct Recording {
     client: Client,
     keys: JobKeys,
@@ -161,11 +161,13 @@ impl Recording {
         loop {
             self.client.shared().check_generation(OPERATION, generation)?;
             match self.write().await {
-                // No retry gets past the quota, and the run would block the job meanwhile.
+                // No retry succeeds while the quota is exceeded, and the run would block the job meanwhile.
                 Err(error) if error.kind() == ErrorKind::ResourceExhausted && error.retry_after().is_none() => {
                     return Err(error);
                 }
-                Err(error) if error.may_pass() && Moment::now() < end => pause(&self.client, &mut retries).await,
+                Err(error) if error.may_be_temporary() && Moment::now() < end => {
+                    pause(&self.client, &mut retries).await
+                }
                 written => return written,
             }
         }

@@ -7,13 +7,13 @@ use d_engine_proto::{Epoch, LeaseId, defaults};
 
 use super::claimant::{LockStatus, this_process, value_of};
 use super::fencing::FencingToken;
-use super::queue::{Claim, Queue, Wish, within};
+use super::queue::{Claim, ClaimRequest, Queue, within};
 use crate::calls::WorkGuard;
 use crate::client::Client;
 use crate::requests::Compare;
 use crate::types::{Error, ErrorKind, HoldState, IntoBytes};
 
-/// Default time to live of the lease of a lock or a leadership.
+/// Default TTL of the lease of a lock or a leadership.
 pub(crate) const CLAIM_TTL: Duration = Duration::from_millis(defaults::CLIENT_LOCK_TTL_MS);
 
 /// Size of a semaphore's value. Every claimant reads the values of the holders.
@@ -95,8 +95,8 @@ impl Lock {
     /// [permits](Self::permits); `InvalidArgument` if an option is out of range; otherwise as [`Client::put`]. After an
     /// error, the lock is not held and the place in the queue is given up.
     pub async fn acquire(self) -> Result<LockGuard, Error> {
-        let wish = self.wish()?;
-        let (claim, token) = Claim::win(&self.client, &wish, self.timeout).await?;
+        let request = self.request()?;
+        let (claim, token) = Claim::win(&self.client, &request, self.timeout).await?;
         Ok(LockGuard { claim, token })
     }
 
@@ -109,9 +109,9 @@ impl Lock {
     /// `Locked` if another client holds it, or the semaphore has no free permit. The message names the lock and its
     /// holders. Otherwise as [`acquire`](Self::acquire).
     pub async fn acquire_now(self) -> Result<LockGuard, Error> {
-        let wish = self.wish()?;
+        let request = self.request()?;
         within(&self.client, OPERATION, self.timeout, async {
-            let (claim, token) = Claim::win_at_once(&self.client, &wish, ErrorKind::Locked).await?;
+            let (claim, token) = Claim::win_at_once(&self.client, &request, ErrorKind::Locked).await?;
             Ok(LockGuard { claim, token })
         })
         .await
@@ -125,9 +125,9 @@ impl Lock {
     /// # Errors
     /// The same as for [`acquire`](Self::acquire).
     pub async fn try_acquire(self) -> Result<Option<LockGuard>, Error> {
-        let wish = self.wish()?;
+        let request = self.request()?;
         within(&self.client, OPERATION, self.timeout, async {
-            let won = Claim::try_win(&self.client, &wish).await?;
+            let won = Claim::try_win(&self.client, &request).await?;
             Ok(won.map(|(claim, token)| LockGuard { claim, token }))
         })
         .await
@@ -150,16 +150,16 @@ impl Lock {
     /// The same as for [`Range::all`](crate::Range::all).
     pub async fn status(&self) -> Result<LockStatus, Error> {
         let mut pages = self.client.range(self.queue.range()).pages();
-        let (mut places, mut epoch) = (Vec::new(), Epoch(0));
+        let (mut entries, mut epoch) = (Vec::new(), Epoch(0));
         while let Some(page) = pages.next().await? {
             epoch = page.header.epoch;
-            places.extend(page.kvs.into_iter().filter(|kv| self.queue.is_place(kv)));
+            entries.extend(page.kvs.into_iter().filter(|kv| self.queue.is_entry(kv)));
         }
-        Ok(LockStatus::of_keys(places, epoch))
+        Ok(LockStatus::of_keys(entries, epoch))
     }
 
-    /// Checks the options.
-    fn wish(&self) -> Result<Wish, Error> {
+    /// Validates the options, and builds the request.
+    fn request(&self) -> Result<ClaimRequest, Error> {
         let invalid = |message: String| Err(Error::invalid(OPERATION, message));
         let permits = self.permits;
         if !(1..=Self::PERMITS_MAX).contains(&permits) {
@@ -175,7 +175,14 @@ impl Lock {
         }
         let description = self.value.clone().unwrap_or_else(|| this_process(&self.label).into());
         let value = value_of(OPERATION, permits, description)?;
-        Ok(Wish { operation: OPERATION, noun: "lock", queue: self.queue.clone(), permits, value, ttl: self.ttl })
+        Ok(ClaimRequest {
+            operation: OPERATION,
+            noun: "lock",
+            queue: self.queue.clone(),
+            permits,
+            value,
+            ttl: self.ttl,
+        })
     }
 }
 
@@ -217,14 +224,15 @@ impl LockGuard {
         self.hold_state() == HoldState::Held
     }
 
-    /// Whether the lock is held, was released, or is lost and why. It never waits. Expiry shows at once, even after
-    /// the process was paused. What another client did shows as soon as the watch of the holder's key reports it.
+    /// Whether the lock is held, was released, or is lost and why. It never waits. Expiry shows at once, even after the
+    /// process was paused. A change by another client shows as soon as the watch of the holder's key reports it.
     #[must_use]
     pub fn hold_state(&self) -> HoldState {
         self.claim.hold().state()
     }
 
-    /// The state without the loss by which a closing client tells work to stop. Intended for language bindings.
+    /// The state, ignoring the loss that a closing client reports only to stop the work. Intended for language
+    /// bindings.
     #[doc(hidden)]
     #[must_use]
     pub fn actual_state(&self) -> HoldState {

@@ -1,8 +1,9 @@
-//! Locks, semaphores and elections. A claimant has a `place` in a `queue`: a key under a lease that is kept alive. It
-//! watches the keys of the claimants just before it. The winner of a scheduled `job` holds such a key too; see `once`.
-//! A `registration` keeps a key present for service discovery.
+//! Locks, semaphores and elections. A claimant has a `queue_entry` in a `queue`: a key under a lease that is kept
+//! alive. It watches the keys of the claimants just before it. The winner of a scheduled `job` holds such a key too;
+//! see `once`. A `registration` keeps a key present for service discovery.
 //!
-//! They use requests, leases and watches only, as any program could. Only `cluster_clock` asks particular nodes.
+//! The recipes use only requests, leases and watches, as any application could. Only `cluster_clock` queries particular
+//! nodes.
 
 mod candidate;
 mod claimant;
@@ -14,8 +15,8 @@ mod job_history;
 mod job_run;
 mod lock;
 mod once;
-mod place;
 mod queue;
+mod queue_entry;
 mod registration;
 
 pub use candidate::Candidate;

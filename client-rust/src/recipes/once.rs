@@ -5,7 +5,7 @@
 //! condition also shows that no run has started since the read.
 //!
 //! The scheduled time in the record never decreases. A time that is far ahead would therefore block the job, and is
-//! rejected. Clocks decide nothing else: a wrong one can prevent a run, but never cause a second one.
+//! rejected. Clocks decide nothing else: a wrong clock can prevent a run, but never cause a second run.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -15,14 +15,14 @@ use d_engine_common::clock::Moment;
 use d_engine_proto::{Epoch, LeaseId, Revision};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::claimant::{shown, this_process};
+use super::claimant::{printable, this_process};
 use super::cluster_clock::ClusterClock;
 use super::fencing::FencingToken;
 use super::job::{JobKeys, RunRecord, RunStatus, UNIX_MS_MAX, from_unix_ms, read_all, store, unix_ms};
 use super::job_history::{History, MissReason};
 use super::job_run::JobRun;
 use super::lock::{CLAIM_TTL, LockGuard, check_label};
-use super::queue::{Claim, Wish, deletion, is_recoverable, is_zero, pause, with_outage, within};
+use super::queue::{Claim, ClaimRequest, is_recoverable, is_zero, pause, wait_for_deletion, with_outage, within};
 use crate::calls::CLEANUP_TIMEOUT;
 use crate::client::Client;
 use crate::requests::{Compare, Op, Relation, Txn};
@@ -32,7 +32,7 @@ const OPERATION: &str = "once";
 /// How often a claim may outlast its own lease before the caller gets an error.
 const EXPIRIES_MAX: u32 = 3;
 /// How long a claim that may wait queues behind the other claims of its client.
-const ENTRANCE_TIMEOUT: Duration = Duration::from_secs(60);
+const LIMITER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A claim of one scheduled time of a job; see [`Client::once`].
 #[derive(Clone, Debug)]
@@ -70,8 +70,9 @@ pub enum OnceResult {
 }
 
 impl OnceResult {
-    /// What the caller should log as a warning, after the name of the job and the scheduled time. A skip has no warning
-    /// only if its time is running or has succeeded elsewhere. A winner is warned of the missed times that it has found.
+    /// The warning that the caller should log, after the name of the job and the scheduled time. A skip has no warning
+    /// only if its time is running or has succeeded elsewhere. A winner is warned of the missed times that it has
+    /// found.
     #[must_use]
     pub fn warning(&self) -> Option<String> {
         let (reason, RunRecord { status, holder, error, .. }) = match self {
@@ -112,7 +113,7 @@ impl SkipReason {
     }
 }
 
-/// What a caller does after it has read the job's keys.
+/// The caller's next step after it has read the job's keys.
 enum Step {
     Skip(SkipReason, RunRecord),
     /// Record with this transaction that an earlier run blocks the time, and skip it.
@@ -133,11 +134,12 @@ struct Start {
     warning: Option<String>,
 }
 
-/// What a claim remembers from one read to the next.
+/// The state that a claim keeps from one read to the next.
 #[derive(Default)]
 struct Progress {
     seen: Revision,
-    /// The leases of its own transactions that may have won, without the caller being told. Their work never started.
+    /// The leases of this claim's transactions that may have won although their responses were lost. Their work never
+    /// started.
     unused_leases: Vec<LeaseId>,
     /// The error that is being retried.
     outage: Option<Error>,
@@ -248,13 +250,15 @@ impl Once {
         result.map_err(|error| if progress.unused_leases.is_empty() { error } else { error.in_doubt() })
     }
 
-    /// Apart from errors, each further round follows a run that another caller has started or ended.
+    /// Reads the job's keys and tries to win, in a loop. Apart from errors, each further round follows a run that
+    /// another caller has started or ended.
     async fn contend(&self, progress: &mut Progress) -> Result<OnceResult, Error> {
         let (mut has_waited, mut retries, mut expiries) = (false, 0, 0);
         let may_wait = (self.timeout.is_some() || self.takeover || self.manual) && !is_zero(self.timeout);
         let begun = Moment::now();
         loop {
-            let mut entry = self.enter(if may_wait { ENTRANCE_TIMEOUT } else { self.client.call_timeout() }).await;
+            let mut join_slot =
+                self.acquire_join_slot(if may_wait { LIMITER_TIMEOUT } else { self.client.call_timeout() }).await;
             let step = self.next_step(progress).await;
             progress.outage = None;
             let round = match step {
@@ -269,9 +273,9 @@ impl Once {
                 },
                 Ok(Step::Wait(key)) => {
                     has_waited = true;
-                    drop(entry.take());
+                    drop(join_slot.take());
                     let deadline = self.client.deadline(Duration::MAX);
-                    let deleted = Box::pin(deadline.wait(deletion(&self.client, &key, progress.seen)));
+                    let deleted = Box::pin(deadline.wait(wait_for_deletion(&self.client, &key, progress.seen)));
                     let waited = self.client.shared().network.tasks.with_runtime(deleted).await;
                     let late = || Error::deadline_exceeded(OPERATION);
                     waited.map_err(|ended| ended.error(OPERATION, late))?.map(|()| None)
@@ -279,7 +283,7 @@ impl Once {
                 Ok(Step::Start(start)) => self.start(start, progress).await,
                 Err(error) => Err(error),
             };
-            drop(entry);
+            drop(join_slot);
             let has_time = self.retry_for.map_or(may_wait, |limit| Moment::now().since(begun) < limit);
             match round {
                 Ok(Some(run)) => return Ok(OnceResult::Won(Box::new(run))),
@@ -294,12 +298,13 @@ impl Once {
         }
     }
 
-    /// The entrance only prevents an overload, so a claim that has waited too long goes on without it. If the client was
-    /// closed or the wait cancelled, the next request fails for that reason.
-    async fn enter(&self, timeout: Duration) -> Option<OwnedSemaphorePermit> {
+    /// Waits for the limiter of concurrent claims. The limiter only prevents an overload, so a claim that has waited
+    /// too long continues without a slot. If the client was closed or the wait cancelled, the next request fails for
+    /// that reason.
+    async fn acquire_join_slot(&self, timeout: Duration) -> Option<OwnedSemaphorePermit> {
         let (shared, deadline) = (self.client.shared(), self.client.deadline(timeout));
-        let entering = deadline.wait(Arc::clone(&shared.claims.job_entrance).acquire_owned());
-        shared.network.tasks.with_runtime(Box::pin(entering)).await.ok().and_then(Result::ok)
+        let acquiring = deadline.wait(Arc::clone(&shared.claims.job_limiter).acquire_owned());
+        shared.network.tasks.with_runtime(Box::pin(acquiring)).await.ok().and_then(Result::ok)
     }
 
     async fn next_step(&self, progress: &mut Progress) -> Result<Step, Error> {
@@ -313,7 +318,7 @@ impl Once {
             read => read,
         };
         let (kvs, epoch, revision) = read.map_err(|error| {
-            error.for_operation(OPERATION, &format!("could not read job \"{}\"", shown(self.name.as_bytes())))
+            error.for_operation(OPERATION, &format!("could not read job \"{}\"", printable(self.name.as_bytes())))
         })?;
         progress.seen = revision;
         self.decide(&kvs, epoch, &progress.unused_leases)
@@ -372,7 +377,7 @@ impl Once {
         })
     }
 
-    /// Returns `None` if the job's keys have changed.
+    /// Tries to win the run. Returns `None` if the job's keys have changed.
     async fn start(&self, start: Start, progress: &mut Progress) -> Result<Option<JobRun>, Error> {
         let Start { txn, epoch, scheduled, attempt, history, warning } = start;
         let (clock, ahead) = self.compare_with_clock(scheduled).await?;
@@ -380,15 +385,15 @@ impl Once {
             return Err(rejected(format!(
                 "the scheduled time of job \"{}\" is {} seconds ahead of the cluster's clock, and the limit is {}: \
                  check the clocks of this machine and of the members",
-                shown(self.name.as_bytes()),
+                printable(self.name.as_bytes()),
                 ahead.as_secs(),
                 Self::AHEAD_MAX.as_secs(),
             )));
         }
-        let holder = shown(this_process(&self.label).as_bytes());
+        let holder = printable(this_process(&self.label).as_bytes());
         let (queue, value) = (self.keys.holders.clone(), Bytes::from(holder.clone()));
-        let wish = Wish { operation: OPERATION, noun: "run", queue, permits: 1, value, ttl: self.ttl };
-        let claim = Claim::begin(&self.client, &wish).await?;
+        let request = ClaimRequest { operation: OPERATION, noun: "run", queue, permits: 1, value, ttl: self.ttl };
+        let claim = Claim::begin(&self.client, &request).await?;
         let mut record = RunRecord {
             scheduled,
             holder,
@@ -402,7 +407,7 @@ impl Once {
             missed: history.missed,
             lease: Some(claim.lease()),
         };
-        let txn = txn.then(Op::put(claim.key(), &wish.value).lease(claim.lease()));
+        let txn = txn.then(Op::put(claim.key(), &request.value).lease(claim.lease()));
         let txn = txn.then(store(&self.keys.record, record.encode(), self.retention));
         progress.unused_leases.push(claim.lease());
         let response = self.client.txn(txn).await;
@@ -416,16 +421,16 @@ impl Once {
         }
         record.token.revision = response.header.revision;
         claim.hold().state().check(OPERATION, "run")?;
-        let (claim, token) = claim.won(&wish, record.token);
+        let (claim, token) = claim.won(&request, record.token);
         let (keys, retention) = (self.keys.clone(), self.retention);
-        claim.hold().defer_expiry(self.until_rival(clock.now()));
+        claim.hold().defer_expiry(self.until_conflicting_run(clock.now()));
         let retry_for = self.retry_for.unwrap_or(if self.takeover { CLEANUP_TIMEOUT } else { Duration::ZERO });
         let (_use, guard) = (claim.hold().begin_use(), LockGuard { claim, token });
         Ok(Some(JobRun { guard, keys, retention, retry_for, record, clock, warning, _use }))
     }
 
     /// The time until another replica could start a run that this one must not overlap, if the lease had expired.
-    fn until_rival(&self, now: SystemTime) -> Duration {
+    fn until_conflicting_run(&self, now: SystemTime) -> Duration {
         match self.next_time.or_else(|| self.scheduled.checked_add(self.period?)) {
             _ if self.takeover => Duration::ZERO,
             Some(next) if !self.overlap => next.duration_since(now).unwrap_or_default(),
@@ -453,7 +458,7 @@ impl Once {
     }
 
     fn bad_record(&self, problem: &str) -> Error {
-        rejected(format!("the key \"{}\" {problem}: delete it to reset the job", shown(&self.keys.record)))
+        rejected(format!("the key \"{}\" {problem}: delete it to reset the job", printable(&self.keys.record)))
     }
 }
 
@@ -498,7 +503,7 @@ impl Client {
     }
 }
 
-/// Whether a caller that may wait tries again. Expired leases have a limit of their own.
+/// Whether a caller that may wait retries after this error. Expired leases have a retry limit of their own.
 fn is_outage(error: &Error) -> bool {
     error.kind() != ErrorKind::LeaseNotFound && is_recoverable(error)
 }

@@ -1,7 +1,7 @@
 //! The queue behind locks, semaphores and elections: the first claimants in it hold the name.
 //!
 //! Each claimant has one key under the name, attached to a lease of its own. The revision that created the key is the
-//! claimant's place in the queue and, once it holds the name, its fencing token:
+//! claimant's position in the queue and, once it holds the name, its fencing token:
 //!
 //! ```text
 //!   name/00000000000000b4   created at  7   holds the name, with token 1.7
@@ -11,8 +11,8 @@
 //!
 //! Clients of etcd wait in the same queue. Their keys contain the lease without leading zeros. All exclude each other.
 //!
-//! Revisions only grow, so no claimant can get ahead of an existing one. A claimant whose turn has come holds the
-//! name until its key is deleted, at the latest when its lease ends. `place` decides whose turn it is.
+//! Revisions only grow, so no claimant can get ahead of an existing one. A claimant whose turn has come holds the name
+//! until its key is deleted, at the latest when its lease ends. `queue_entry` decides whose turn it is.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use futures_util::future::{join, join_all};
 use tokio_util::sync::CancellationToken;
 
 use super::fencing::FencingToken;
-use super::place::{Blockers, Place};
+use super::queue_entry::{Blockers, QueueEntry};
 use crate::calls::{ClaimId, Claims, Granted, Hold, HolderKey, KeyState, WorkGuard, while_held};
 use crate::client::Client;
 use crate::lease::LeaseKeeper;
@@ -33,7 +33,7 @@ use crate::types::{Error, ErrorKind, HoldState, KeyRange, KeyValue, LossReason, 
 
 /// Hexadecimal digits of the lease in a key.
 const LEASE_DIGITS: usize = 16;
-/// A holder watches its key only after this time, which spares a brief hold the watch. It misses no deletion.
+/// A holder watches its key only after this time, so that a brief hold needs no watch. The watch misses no deletion.
 const WATCH_DELAY: Duration = Duration::from_millis(10);
 /// How long an attempt waits for its own client's releases of the same name.
 const OWN_RELEASES_TIMEOUT: Duration = Duration::from_secs(1);
@@ -68,7 +68,7 @@ impl Queue {
     }
 
     /// Whether the key belongs to a claimant. There may be other keys below the name, such as those of a longer name.
-    pub(super) fn is_place(&self, kv: &KeyValue) -> bool {
+    pub(super) fn is_entry(&self, kv: &KeyValue) -> bool {
         let lease = kv.key.strip_prefix(&self.prefix[..]).unwrap_or_default();
         let is_padded =
             lease.len() == LEASE_DIGITS && lease.iter().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
@@ -77,20 +77,20 @@ impl Queue {
 
     /// The claimant that holds the name.
     pub(crate) fn first<'a>(&self, kvs: impl IntoIterator<Item = &'a KeyValue>) -> Option<&'a KeyValue> {
-        kvs.into_iter().filter(|kv| self.is_place(kv)).min_by_key(|kv| kv.create_revision)
+        kvs.into_iter().filter(|kv| self.is_entry(kv)).min_by_key(|kv| kv.create_revision)
     }
 }
 
-/// What a claimant asks for.
+/// The parameters of a claim: the queue to join, the number of permits, and the value and TTL of the claimant's key.
 #[derive(Clone, Debug)]
-pub(super) struct Wish {
+pub(super) struct ClaimRequest {
     /// The operation and the object, as errors name them.
     pub(super) operation: &'static str,
     pub(super) noun: &'static str,
     pub(super) queue: Queue,
     /// At least 1.
     pub(super) permits: u32,
-    /// The value of its key, which agrees with `permits`.
+    /// The value of the claimant's key, which agrees with `permits`.
     pub(super) value: Bytes,
     pub(super) ttl: Duration,
 }
@@ -106,77 +106,80 @@ pub(crate) struct Claim {
     pub(super) id: ClaimId,
 }
 
-/// The claim that has won the name, or what stood in its way.
-type Attempt = Result<(Claim, FencingToken), (Place, Blockers)>;
+/// The claim that has won the name, or the claimants that blocked it.
+type Attempt = Result<(Claim, FencingToken), (QueueEntry, Blockers)>;
 
 impl Claim {
     /// Returns a claim if the name is free.
-    pub(super) async fn try_win(client: &Client, wish: &Wish) -> Result<Option<(Self, FencingToken)>, Error> {
-        Ok(Self::attempt(client, wish).await?.ok())
+    pub(super) async fn try_win(
+        client: &Client,
+        request: &ClaimRequest,
+    ) -> Result<Option<(Self, FencingToken)>, Error> {
+        Ok(Self::attempt(client, request).await?.ok())
     }
 
     /// As [`try_win`](Self::try_win), but fails with an error of this `kind` that names the holders: `Locked`, or
     /// `DeadlineExceeded` for a timeout of zero.
     pub(super) async fn win_at_once(
         client: &Client,
-        wish: &Wish,
+        request: &ClaimRequest,
         kind: ErrorKind,
     ) -> Result<(Self, FencingToken), Error> {
-        let (place, blockers) = match Self::attempt(client, wish).await? {
+        let (entry, blockers) = match Self::attempt(client, request).await? {
             Ok(won) => return Ok(won),
-            Err(refused) => refused,
+            Err(rejected) => rejected,
         };
         let cause = if kind == ErrorKind::DeadlineExceeded { ", and the timeout is zero" } else { "" };
-        Err(Error::new(wish.operation, kind, Outcome::NotApplied, place.refusal(&blockers).await + cause))
+        Err(Error::new(request.operation, kind, Outcome::NotApplied, entry.describe_holders(&blockers).await + cause))
     }
 
     /// Joins a queue unless a read shows that the name is held, and leaves it again unless it is this claimant's turn.
-    async fn attempt(client: &Client, wish: &Wish) -> Result<Attempt, Error> {
+    async fn attempt(client: &Client, request: &ClaimRequest) -> Result<Attempt, Error> {
         let shared = client.shared();
         // The read would overtake the release of a guard that the application has just dropped.
         let deadline = client.deadline(OWN_RELEASES_TIMEOUT);
-        let releasing = shared.claims.releasing(wish.queue.name()).into_iter();
+        let releasing = shared.claims.releasing(request.queue.name()).into_iter();
         let releases = join_all(releasing.map(|id| shared.revoke_claim(id, OWN_RELEASES_TIMEOUT)));
         // The caller that began a release learns of its failure.
         let _ = shared.network.tasks.with_runtime(Box::pin(deadline.wait(releases))).await;
 
-        if let Some(refused) = Place::preview(client, wish).await? {
-            return Ok(Err(refused));
+        if let Some(rejected) = QueueEntry::preview(client, request).await? {
+            return Ok(Err(rejected));
         }
-        let (claim, mut place) = Self::join_again(client, wish, &mut None).await?;
-        match claim.while_alive(place.blockers()).await? {
-            None => Ok(Ok(claim.won(wish, place.token))),
+        let (claim, mut entry) = Self::join_again(client, request, &mut None).await?;
+        match claim.while_alive(entry.blockers()).await? {
+            None => Ok(Ok(claim.won(request, entry.token))),
             Some(blockers) => {
                 claim.leave(None).await?;
-                Ok(Err((place, blockers)))
+                Ok(Err((entry, blockers)))
             }
         }
     }
 
     /// Joins a queue, and waits for this claimant's turn. Dropping the future leaves the queue.
     ///
-    /// It waits through outages, and joins again if it has lost its place. But without a `timeout`, a client that has never
-    /// reached its cluster gets the error of its first request, as there may be no node at the addresses.
+    /// It waits through outages, and joins again if it has lost its entry. But without a `timeout`, a client that has
+    /// never reached its cluster gets the error of its first request, as there may be no node at the addresses.
     pub(super) async fn win(
         client: &Client,
-        wish: &Wish,
+        request: &ClaimRequest,
         timeout: Option<Duration>,
     ) -> Result<(Self, FencingToken), Error> {
-        // Why the claimant has no place.
+        // The error that keeps the claimant out of the queue.
         let mut outage = None;
         let wait = async {
             if is_zero(timeout) {
-                return Self::win_at_once(client, wish, ErrorKind::DeadlineExceeded).await;
+                return Self::win_at_once(client, request, ErrorKind::DeadlineExceeded).await;
             }
             let (mut lease, mut retries) = (None, 0);
             let has_reached_cluster = || client.shared().state.lock().topology.is_discovered();
             loop {
                 let generation = client.shared().generation();
-                let joined = Self::join_again(client, wish, &mut lease).await;
+                let joined = Self::join_again(client, request, &mut lease).await;
                 outage = None;
                 let error = match joined {
-                    Ok((claim, mut place)) => match claim.while_alive(claim.turn(wish, &mut place)).await {
-                        Ok(()) => return Ok(claim.won(wish, place.token)),
+                    Ok((claim, mut entry)) => match claim.while_alive(claim.wait_for_turn(request, &mut entry)).await {
+                        Ok(()) => return Ok(claim.won(request, entry.token)),
                         Err(error) => {
                             lease.take_if(|_| claim.hold().state().loss().is_some_and(LossReason::is_lease_gone));
                             error
@@ -192,14 +195,18 @@ impl Claim {
                 pause(client, &mut retries).await;
             }
         };
-        let result = within(client, wish.operation, timeout, Box::pin(wait)).await;
+        let result = within(client, request.operation, timeout, Box::pin(wait)).await;
         result.map_err(|late| with_outage(late, outage))
     }
 
     /// Joins a queue, maybe after an earlier try under `lease`. That lease has to end first: servers that were
-    /// unavailable give it its full time to live again, and the claimant would wait for itself. Afterwards `lease` is
-    /// the one of this try, also if the try fails.
-    async fn join_again(client: &Client, wish: &Wish, lease: &mut Option<LeaseId>) -> Result<(Self, Place), Error> {
+    /// unavailable give it its full TTL again, and the claimant would wait for itself. Afterwards `lease` is the one of
+    /// this try, also if the try fails.
+    async fn join_again(
+        client: &Client,
+        request: &ClaimRequest,
+        lease: &mut Option<LeaseId>,
+    ) -> Result<(Self, QueueEntry), Error> {
         if let Some(former) = *lease {
             match client.revoke_lease(former).await {
                 Err(error) if error.kind() != ErrorKind::LeaseNotFound => return Err(error),
@@ -207,58 +214,59 @@ impl Claim {
             }
         }
         let claims = &client.shared().claims;
-        let mut spare = claims.spare_leases.lock().take(wish.ttl, Moment::now());
+        let mut spare = claims.spare_leases.lock().take(request.ttl, Moment::now());
         loop {
             let deadline = client.deadline(client.call_timeout());
-            let entering = deadline.wait(claims.entrance(wish.queue.name()).acquire_owned());
-            // The entrance only saves work, so a claimant that has waited too long goes on without it. If the client
-            // was closed or the wait cancelled, the next call fails for that reason.
-            let entry = client.shared().network.tasks.with_runtime(Box::pin(entering)).await.ok().and_then(Result::ok);
+            let acquiring = deadline.wait(claims.join_limiter(request.queue.name()).acquire_owned());
+            // The limiter only saves work, so a claimant that has waited too long continues without a slot. If the
+            // client was closed or the wait cancelled, the next call fails for that reason.
+            let join_slot =
+                client.shared().network.tasks.with_runtime(Box::pin(acquiring)).await.ok().and_then(Result::ok);
             let claim = match spare {
                 Some(Granted { lease, ttl, sent }) => {
                     let keeper = LeaseKeeper::adopt(client.clone(), lease, ttl, sent, client.call_timeout()).await;
-                    Self::new(client, wish, keeper)
+                    Self::new(client, request, keeper)
                 }
-                None => join(Self::begin(client, wish), grant_spare_leases(client, wish.ttl)).await.0?,
+                None => join(Self::begin(client, request), grant_spare_leases(client, request.ttl)).await.0?,
             };
             *lease = Some(claim.lease());
-            match Place::take(client, wish, claim.lease(), entry).await {
-                // An operator has revoked it.
+            match QueueEntry::create(client, request, claim.lease(), join_slot).await {
+                // An operator has revoked the spare lease.
                 Err(error) if error.kind() == ErrorKind::LeaseNotFound && spare.is_some() => spare = None,
-                place => return Ok((claim, place?)),
+                entry => return Ok((claim, entry?)),
             }
         }
     }
 
     /// Grants the lease of a claimant, which then writes its key. Dropping the claim revokes the lease and thereby
     /// deletes the key.
-    pub(super) async fn begin(client: &Client, wish: &Wish) -> Result<Self, Error> {
-        Ok(Self::new(client, wish, client.keep_lease(wish.ttl).await?))
+    pub(super) async fn begin(client: &Client, request: &ClaimRequest) -> Result<Self, Error> {
+        Ok(Self::new(client, request, client.keep_lease(request.ttl).await?))
     }
 
-    fn new(client: &Client, wish: &Wish, keeper: LeaseKeeper) -> Self {
+    fn new(client: &Client, request: &ClaimRequest, keeper: LeaseKeeper) -> Self {
         Self {
             client: client.uncancelled(),
-            queue: wish.queue.clone(),
+            queue: request.queue.clone(),
             id: client.shared().claims.add(Arc::clone(keeper.hold())),
             keeper,
             cancel: client.scope().cancel.clone(),
         }
     }
 
-    /// Waits for this claimant's turn. It keeps its place for as long as the cluster keeps its lease.
-    async fn turn(&self, wish: &Wish, place: &mut Place) -> Result<(), Error> {
+    /// Waits for this claimant's turn. The claimant keeps its position for as long as the cluster keeps its lease.
+    async fn wait_for_turn(&self, request: &ClaimRequest, entry: &mut QueueEntry) -> Result<(), Error> {
         let (hold, mut retries) = (self.hold(), 0);
-        let key = hold.waiter_key.get_or_init(|| self.holder_key(wish, place.token));
+        let key = hold.waiter_key.get_or_init(|| self.holder_key(request, entry.token));
         hold.defer_expiry(Duration::MAX);
         loop {
             let round = async {
                 if hold.has_lapsed() {
-                    return self.verify(key, place).await.map(|()| false);
+                    return self.verify(key, entry).await.map(|()| false);
                 }
                 let waiting = async {
-                    let Some(blockers) = place.blockers().await? else { return Ok(hold.make_exclusive()) };
-                    place.outwait(blockers).await.map(|()| false)
+                    let Some(blockers) = entry.blockers().await? else { return Ok(hold.make_exclusive()) };
+                    entry.wait_for_blockers(blockers).await.map(|()| false)
                 };
                 tokio::select! {
                     biased;
@@ -268,7 +276,7 @@ impl Claim {
             };
             match self.client.shared().network.tasks.with_runtime(Box::pin(round)).await {
                 Ok(true) => return Ok(()),
-                Ok(false) if !self.keeper.is_alive() => return Err(self.place_lost()),
+                Ok(false) if !self.keeper.is_alive() => return Err(self.entry_lost_error()),
                 Ok(false) => retries = 0,
                 Err(error) if error.kind().is_transient() => pause(&self.client, &mut retries).await,
                 Err(error) => return Err(error),
@@ -277,12 +285,12 @@ impl Claim {
     }
 
     /// Checks after a lapse that the key is still this claimant's. The read also shows why no renewal is confirmed.
-    async fn verify(&self, key: &HolderKey, place: &mut Place) -> Result<(), Error> {
+    async fn verify(&self, key: &HolderKey, entry: &mut QueueEntry) -> Result<(), Error> {
         let (hold, timeout) = (self.hold(), self.client.call_timeout());
         let _ = tokio::time::timeout(timeout, hold.confirmed()).await;
         match key.verify(self.client.shared(), &self.client.deadline(timeout)).await? {
             KeyState::Present(revision) => {
-                place.seen = revision;
+                entry.seen = revision;
                 hold.verified();
             }
             KeyState::Lost(reason) => hold.lose(reason),
@@ -290,9 +298,9 @@ impl Claim {
         Ok(())
     }
 
-    fn holder_key(&self, wish: &Wish, token: FencingToken) -> HolderKey {
+    fn holder_key(&self, request: &ClaimRequest, token: FencingToken) -> HolderKey {
         let key = self.client.scope().namespace.join(&self.key());
-        HolderKey { key, value: wish.value.clone(), created: token.revision, lease: self.lease() }
+        HolderKey { key, value: request.value.clone(), created: token.revision, lease: self.lease() }
     }
 
     /// Runs `work`, and fails if the lease ends. The lease's time counts from the sending of its last renewal, so if
@@ -306,14 +314,14 @@ impl Claim {
         };
         let result = tokio::select! {
             result = work => result,
-            () = self.keeper.lost() => return Err(self.place_lost()),
+            () = self.keeper.lost() => return Err(self.entry_lost_error()),
             () = cancelled => return Err(Error::cancelled("claim")),
         };
         match result {
-            Ok(_) if !self.keeper.is_alive() => Err(self.place_lost()),
+            Ok(_) if !self.keeper.is_alive() => Err(self.entry_lost_error()),
             Err(error) if error.kind() == ErrorKind::FailedPrecondition => {
-                // Otherwise the caller's next attempt, with the right number of permits, could find this one in its
-                // way.
+                // Otherwise the caller's next attempt, with the right number of permits, could be blocked by this
+                // claim.
                 let _ = self.leave(None).await;
                 Err(error)
             }
@@ -322,7 +330,7 @@ impl Claim {
     }
 
     /// The error of a claimant whose lease ended while it waited.
-    fn place_lost(&self) -> Error {
+    fn entry_lost_error(&self) -> Error {
         match self.hold().state().loss() {
             Some(LossReason::ClientClosed) => self.client.shared().explain(Error::closed("claim")),
             Some(reason) => reason.error("claim", "place in the queue"),
@@ -331,9 +339,9 @@ impl Claim {
     }
 
     /// Makes the claimant a holder: from now on, its hold depends on its key as well as on its lease.
-    pub(super) fn won(self, wish: &Wish, token: FencingToken) -> (Self, FencingToken) {
+    pub(super) fn won(self, request: &ClaimRequest, token: FencingToken) -> (Self, FencingToken) {
         let (client, hold, key) = (self.client.clone(), Arc::clone(self.hold()), self.key());
-        hold.key.get_or_init(|| self.holder_key(wish, token));
+        hold.key.get_or_init(|| self.holder_key(request, token));
         self.client.shared().network.tasks.spawn(async move {
             let Some(holder) = hold.key.get() else { return };
             tokio::select! {
@@ -381,8 +389,9 @@ impl Claim {
         })
     }
 
-    /// The same for a holder, to which a loss matters more than whether its lease could be revoked. After an expiry, the
-    /// cluster is probably unreachable, and a successor may be at work already: the holder waits only if it asks to.
+    /// Leaves the queue as a holder, and reports a loss in preference to a failed revocation. After an expiry, the
+    /// cluster is probably unreachable, and a successor may be at work already, so the holder waits only if it passes a
+    /// `budget`.
     pub(super) async fn release(&self, noun: &str, budget: Option<Duration>) -> Result<(), Error> {
         let left = match self.hold().actual_state() {
             HoldState::Lost(LossReason::Expired) if budget.is_none() => {
@@ -433,10 +442,11 @@ impl Drop for Claim {
     }
 }
 
-/// Grants leases for the next claims, if they are likely to follow soon. A failure only leaves those without one.
+/// Grants leases for the next claims, if they are likely to follow soon. A failure only leaves those claims without a
+/// spare lease.
 async fn grant_spare_leases(client: &Client, ttl: Duration) {
     let (spares, sent) = (&client.shared().claims.spare_leases, Moment::now());
-    let count = spares.lock().order(ttl, sent);
+    let count = spares.lock().reserve_batch(ttl, sent);
     let grants = join_all((0..count).map(|_| client.grant_lease(ttl).into_future())).await;
     spares.lock().add(grants.into_iter().flatten().map(|grant| Granted { lease: grant.lease, ttl: grant.ttl, sent }));
 }
@@ -445,7 +455,7 @@ async fn grant_spare_leases(client: &Client, ttl: Duration) {
 async fn watch_key(client: &Client, key: &Bytes, holder: &HolderKey) -> LossReason {
     tokio::time::sleep(WATCH_DELAY).await;
     let (mut seen, mut retries) = (holder.created, 0);
-    while let Err(error) = deletion(client, key, seen).await {
+    while let Err(error) = wait_for_deletion(client, key, seen).await {
         tracing::debug!(%error, "the watch of a holder's key has ended");
         match holder.verify(client.shared(), &client.deadline(client.call_timeout())).await {
             Ok(KeyState::Present(revision)) => seen = revision,
@@ -459,7 +469,7 @@ async fn watch_key(client: &Client, key: &Bytes, holder: &HolderKey) -> LossReas
 }
 
 /// Waits until the key is deleted at a revision after `seen`.
-pub(super) async fn deletion(client: &Client, key: &Bytes, seen: Revision) -> Result<(), Error> {
+pub(super) async fn wait_for_deletion(client: &Client, key: &Bytes, seen: Revision) -> Result<(), Error> {
     let mut watch = client.watch(key).from(seen.next()).deletes_only().keys_only().await?;
     while let Some(update) = watch.next().await {
         if update?.events.iter().any(|event| matches!(event, WatchEvent::Delete { .. })) {
@@ -476,11 +486,12 @@ pub(super) async fn pause(client: &Client, retries: &mut u32) {
     *retries = retries.saturating_add(1);
     let paused = Box::pin(deadline.wait(std::future::pending::<()>()));
     let _ = client.shared().network.tasks.with_runtime(paused).await;
-    // Once the client is closed, neither this nor the next call waits. Whatever ends the caller's loop needs a turn.
+    // Once the client is closed, neither this pause nor the next call waits. Yielding lets the task run that ends the
+    // caller's loop.
     tokio::task::yield_now().await;
 }
 
-/// Whether a claimant can recover by joining again: it lost its place, or no node could serve it.
+/// Whether a claimant can recover by joining again: it lost its entry, or no node could serve it.
 pub(super) fn is_recoverable(error: &Error) -> bool {
     match error.kind() {
         ErrorKind::LeaseNotFound | ErrorKind::SessionExpired => true,
@@ -529,7 +540,7 @@ pub(super) fn with_outage(late: Error, outage: Option<Error>) -> Error {
 /// The error of a claimant whose lease ended.
 pub(crate) fn lease_ended() -> Error {
     let message = "the lease of this lock or leadership has expired or was revoked";
-    Error::new("claim", ErrorKind::LeaseNotFound, Outcome::NotApplied, message).of_loss()
+    Error::new("claim", ErrorKind::LeaseNotFound, Outcome::NotApplied, message).mark_as_loss()
 }
 
 #[cfg(test)]
@@ -568,7 +579,7 @@ mod tests {
         let of_etcd = KeyValue { lease: Some(LeaseId(0xb4)), ..kv(&key, 5) };
         let ours = kv(&queue.key(LeaseId(3)), 7);
         assert_eq!(queue.first([&ours, &of_etcd]), Some(&of_etcd));
-        let somebody_elses = [kv(&key, 5), KeyValue { lease: Some(LeaseId(9)), ..kv(&key, 5) }];
-        assert_eq!(queue.first(somebody_elses.iter().chain([&ours])), Some(&ours));
+        let foreign = [kv(&key, 5), KeyValue { lease: Some(LeaseId(9)), ..kv(&key, 5) }];
+        assert_eq!(queue.first(foreign.iter().chain([&ours])), Some(&ours));
     }
 }

@@ -120,7 +120,7 @@ impl Client {
     /// # Errors
     /// The same as for [`put`](Self::put), and these, which change nothing:
     ///
-    /// - `NotANumber` if the key holds something else than a signed 64-bit decimal integer;
+    /// - `NotANumber` if the key holds something other than a signed 64-bit decimal integer;
     /// - `OutOfBounds` if the result would violate [`min`](Increment::min) or [`max`](Increment::max);
     /// - `CounterOverflow` if the result does not fit in an `i64`;
     /// - `InvalidArgument` if `min` is greater than `max`;

@@ -1,7 +1,7 @@
 //! Requests: each is built here, awaited, and becomes a call.
 //!
-//! A request says what it needs, such as the leader. Which node that is, and what to do when it fails, is decided in
-//! `calls`.
+//! A request states which node it needs, such as the leader. Which node that is, and what to do when it fails, is
+//! decided in `calls`.
 
 mod access;
 mod cluster;

@@ -14,7 +14,7 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic_prost::ProstCodec;
 
 use crate::client::Client;
-use crate::connection::{Address, UserChannel};
+use crate::connection::{Address, AuthChannel};
 use crate::protocol::{Cause, Failure, Idempotency, stream_failure};
 use crate::types::{Error, ErrorKind, Header, Outcome};
 
@@ -132,7 +132,7 @@ impl Client {
         })?;
         let timeout = self.call_timeout();
         let address = self.shared().address_of(CHECK, &leader.client_address)?;
-        self.ask_node(CHECK, &address, timeout, async |mut grpc: Grpc<UserChannel>| {
+        self.send_to_node(CHECK, &address, timeout, async |mut grpc: Grpc<AuthChannel>| {
             let mut request = tonic::Request::new(v1::CheckRequest {});
             request.set_timeout(timeout);
             let path = PathAndQuery::from_static("/d_engine.v1.Maintenance/Check");
@@ -152,7 +152,7 @@ impl Client {
         let address = self.shared().address_of(SNAPSHOT, address)?;
         // The node may need some time for the first piece.
         let (pieces, first) = self
-            .ask_node(SNAPSHOT, &address, Duration::MAX, async |mut grpc: Grpc<UserChannel>| {
+            .send_to_node(SNAPSHOT, &address, Duration::MAX, async |mut grpc: Grpc<AuthChannel>| {
                 let path = PathAndQuery::from_static("/d_engine.v1.Maintenance/Snapshot");
                 let codec = ProstCodec::<v1::SnapshotSaveRequest, v1::SnapshotPiece>::default();
                 let request = tonic::Request::new(v1::SnapshotSaveRequest {});
@@ -164,13 +164,13 @@ impl Client {
         Ok(Snapshot { pieces, first: Some(first.data), total_bytes: first.total_bytes, address })
     }
 
-    /// Has the node at `address` measure its clients' traffic for `duration`. Used by `d-engine top`.
+    /// Makes the node at `address` measure its clients' traffic for `duration`. Used by `d-engine top`.
     #[doc(hidden)]
     pub async fn ask_top(&self, address: &str, duration: Duration) -> Result<v1::TopResponse, Error> {
         let address = self.shared().address_of(TOP, address)?;
         let duration_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let timeout = self.call_timeout().saturating_add(duration);
-        self.ask_node(TOP, &address, timeout, async |mut grpc: Grpc<UserChannel>| {
+        self.send_to_node(TOP, &address, timeout, async |mut grpc: Grpc<AuthChannel>| {
             let path = PathAndQuery::from_static("/d_engine.v1.Clients/Top");
             let codec = ProstCodec::<v1::TopRequest, v1::TopResponse>::default();
             let request = tonic::Request::new(v1::TopRequest { duration_ms });
@@ -183,31 +183,31 @@ impl Client {
     ///
     /// A client that authenticated while the node was slow to reach a quorum has a provisional token. The node rejects
     /// that as `Unavailable` until it has caught up, so such a rejection is retried within the call timeout.
-    async fn ask_node<T>(
+    async fn send_to_node<T>(
         &self,
         operation: &'static str,
         address: &Address,
         timeout: Duration,
-        ask: impl AsyncFn(Grpc<UserChannel>) -> Result<T, tonic::Status>,
+        send: impl AsyncFn(Grpc<AuthChannel>) -> Result<T, tonic::Status>,
     ) -> Result<T, Error> {
         let (shared, deadline, begun) = (self.shared(), self.deadline(timeout), Instant::now());
-        let asked = async {
+        let sending = async {
             let mut retries = 0;
             loop {
-                let connection = shared.sole_connection(address, &deadline).await?;
+                let connection = shared.wait_for_connection(address, &deadline).await?;
                 let mut grpc = Grpc::new(connection.channel.clone()).max_decoding_message_size(PIECE_BYTES_MAX);
                 grpc.ready().await.map_err(|error| Failure::NotSent(Cause::of(&error)))?;
-                match ask(grpc).await.map_err(stream_failure) {
-                    Err(refusal)
-                        if matches!(refusal.code(), Some(ErrorCode::Unauthenticated | ErrorCode::Unavailable))
+                match send(grpc).await.map_err(stream_failure) {
+                    Err(rejection)
+                        if matches!(rejection.code(), Some(ErrorCode::Unauthenticated | ErrorCode::Unavailable))
                             && shared.network.connections.can_log_in() =>
                     {
-                        if shared.logs_in_after(&refusal) {
+                        if shared.should_reauthenticate(&rejection) {
                             shared.network.log_in(address, &connection);
                         }
                         let pause = shared.backoff(retries);
                         if begun.elapsed() + pause >= self.call_timeout() {
-                            return Err(refusal);
+                            return Err(rejection);
                         }
                         tokio::time::sleep(pause).await;
                         retries = retries.saturating_add(1);
@@ -216,7 +216,7 @@ impl Client {
                 }
             }
         };
-        let answer = shared.network.tasks.with_runtime(Box::pin(deadline.wait(asked))).await;
+        let answer = shared.network.tasks.with_runtime(Box::pin(deadline.wait(sending))).await;
         let answer = answer.unwrap_or_else(|ended| Err(ended.failure(true, begun.elapsed())));
         answer.map_err(|failure| shared.explain(failed(operation, address, failure)))
     }

@@ -1,4 +1,4 @@
-//! Operations given as protocol messages: for language bindings, and for programs that forward operations.
+//! Operations given as protocol messages: for language bindings, and for applications that forward operations.
 
 use std::future::IntoFuture;
 use std::time::Duration;
@@ -92,11 +92,11 @@ fn reads<R: Unary>(client: Client, mut request: R, timeout: Duration, reply: fn(
     let mut consistency = client.settings().consistency;
     if let Some(options) = request.read_options() {
         let options = options.get_or_insert_default();
-        let Ok(asked) = v1::Consistency::try_from(options.consistency) else {
+        let Ok(requested) = v1::Consistency::try_from(options.consistency) else {
             let message = format!("{} is not a consistency: use linearizable, lease or eventual", options.consistency);
             return std::future::ready(Err(Error::invalid(R::OPERATION, message))).boxed();
         };
-        consistency = Consistency::from_wire(asked).or(consistency);
+        consistency = Consistency::from_wire(requested).or(consistency);
         options.set_consistency(Consistency::to_wire(consistency));
     }
     let policy = CallPolicy { served_by: served_by(consistency), idempotency: Idempotency::NoSideEffects, timeout };

@@ -356,16 +356,16 @@ fn answer(request: &v1::TxnRequest, response: v1::TxnResponse, header: Header) -
         let mut result = match (operation.operation.as_ref()?, result.result?) {
             (Operation::Put(_), Answer::Put(put)) => TxnResult::Put(put.into()),
             (Operation::Get(_), Answer::Get(get)) => TxnResult::Get(get.into()),
-            (Operation::Range(asked), Answer::Range(range)) => {
-                let interval = asked.range.clone().unwrap_or_default();
+            (Operation::Range(requested), Answer::Range(range)) => {
+                let interval = requested.range.clone().unwrap_or_default();
                 let interval = KeyRange { start: interval.start, end: interval.end };
-                let descending = asked.order() == v1::RangeOrder::Descending;
+                let descending = requested.order() == v1::RangeOrder::Descending;
                 TxnResult::Range(RangeResponse::of(range, &interval, descending))
             }
             (Operation::Delete(_), Answer::Delete(delete)) => TxnResult::Delete(delete.into()),
             (Operation::DeleteRange(_), Answer::DeleteRange(delete)) => TxnResult::DeleteRange(delete.into()),
             (Operation::Increment(_), Answer::Increment(increment)) => TxnResult::Increment(increment.into()),
-            (Operation::Txn(asked), Answer::Txn(txn)) => TxnResult::Txn(answer(asked, txn, header)?),
+            (Operation::Txn(requested), Answer::Txn(txn)) => TxnResult::Txn(answer(requested, txn, header)?),
             (
                 _,
                 Answer::Put(_)

@@ -70,8 +70,8 @@ pub(crate) fn write<'a, R: Unary>(
     client.call(request, CallPolicy { served_by: ServedBy::Leader, idempotency, timeout })
 }
 
-/// A time to live in the protocol. Less than a millisecond counts as one, as 0 would mean no time to live; the server
-/// then answers with its minimum.
+/// A TTL in the protocol. Less than a millisecond counts as one, as 0 would mean no TTL; the server then answers with
+/// its minimum.
 pub(crate) fn ttl_ms(ttl: Duration) -> u64 {
     u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1)
 }
@@ -191,7 +191,7 @@ impl From<v1::DeleteRangeResponse> for DeleteRangeResponse {
 pub struct CompareAndSwap {
     client: Client,
     request: v1::CompareAndSwapRequest,
-    /// 0: no time to live.
+    /// 0: no TTL.
     ttl_ms: u64,
     timeout: Duration,
 }
@@ -233,7 +233,7 @@ impl IntoFuture for CompareAndSwap {
     }
 }
 
-/// A transaction that does the same as the request. The request has no field for a time to live.
+/// A transaction that does the same as the request. The request has no field for a TTL.
 fn swap_with_ttl(request: v1::CompareAndSwapRequest, ttl_ms: u64) -> v1::TxnRequest {
     use v1::compare::{Relation, Target};
     use v1::txn_operation::Operation;

@@ -1,5 +1,5 @@
-//! Which node to ask: what is known of the members, the leader and each address (`view`), and a cache of routes for as
-//! long as all is well (`routes`).
+//! Node selection: the client's view of the members, the leader and the health of each address (`view`), and a cache of
+//! routes that is valid until that view changes (`routes`).
 //!
 //! Pure: time and randomness are passed in. It never sends a request itself.
 
@@ -7,4 +7,4 @@ mod routes;
 mod view;
 
 pub(crate) use routes::{Route, RouteCache, ServedBy};
-pub(crate) use view::{LEADERLESS_MAX, Pick, Refusal, Topology};
+pub(crate) use view::{LEADERLESS_MAX, Pick, Rejection, Topology};

@@ -1,4 +1,4 @@
-//! Routes to nodes: what an attempt needs to know of its node.
+//! Routes to nodes: the address, connection and statistics that an attempt needs.
 //!
 //! The topology chooses a node under a lock. As long as nothing changes it would choose the same way again, so its
 //! choice is cached where calls find it without the lock. Every change clears the cache. A call that read the cache
@@ -13,8 +13,8 @@ use d_engine_proto::v1;
 
 use crate::connection::{Address, Connection};
 
-/// How long a penalty lasts. Afterwards the node gets reads again, as otherwise nobody would find out that it has
-/// recovered: reads go to the nearest node.
+/// How long a penalty lasts. Afterwards the node gets reads again, because the client would otherwise never find out
+/// that it has recovered: reads go to the nearest node.
 const PENALTY_DURATION: Duration = Duration::from_secs(30);
 
 /// Which nodes may serve a call.
@@ -27,10 +27,10 @@ pub(crate) enum ServedBy {
     /// The nearest, least loaded node: eventual reads.
     Any,
     /// One node for as long as it works, so that one connection is enough: the control stream and watches.
-    Home,
+    Sticky,
 }
 
-/// What all attempts at one node share, for as long as the topology knows its address.
+/// The load and latency statistics that all attempts at one node share, for as long as the topology knows its address.
 #[derive(Debug, Default)]
 pub(crate) struct EndpointStats {
     in_flight: AtomicU32,
@@ -71,7 +71,7 @@ impl EndpointStats {
         (self.in_flight.load(Ordering::Relaxed), latency)
     }
 
-    /// Records the latency of an answer. Of two at the same time, one may be lost.
+    /// Records the latency of an answer. Of two concurrent updates, one may be lost.
     pub(crate) fn record_latency(&self, latency: Duration) {
         let latency = nanoseconds(latency);
         let smoothed = match self.latency_ns.load(Ordering::Relaxed) {
@@ -81,7 +81,7 @@ impl EndpointStats {
         self.latency_ns.store(smoothed, Ordering::Relaxed);
     }
 
-    /// Records how long an attempt waited for nothing. Returns whether the caller has to run
+    /// Records how long a failed attempt waited. Returns whether the caller has to run
     /// [`clear_penalty`](Self::clear_penalty).
     pub(crate) fn penalize(&self, wait: Duration) -> bool {
         self.penalty_ns.fetch_max(nanoseconds(wait), Ordering::Relaxed) == 0
@@ -115,18 +115,19 @@ pub(crate) struct Route {
     pub(crate) stats: Arc<EndpointStats>,
     /// The identity that has answered at the address.
     pub(crate) identity: Option<Identity>,
-    /// Whether it is the address of the leader, and always leads there.
-    pub(crate) leads: bool,
+    /// Whether this is the leader's address, and always reaches the leader.
+    pub(crate) is_leader: bool,
 }
 
 impl Route {
-    /// Whether the node has to have the leader do what only the leader can do.
+    /// Whether the node must forward leader-only requests to the leader.
     pub(crate) fn forwards(&self, served_by: ServedBy) -> bool {
-        !self.leads && served_by != ServedBy::Any
+        !self.is_leader && served_by != ServedBy::Any
     }
 
-    /// Returns whether an answer tells the topology nothing new, and records its latency then.
-    pub(crate) fn expected(&self, header: &v1::ResponseHeader, latency: Duration) -> bool {
+    /// If the response comes from the expected, healthy node, records its latency and returns true: the topology needs
+    /// no update then.
+    pub(crate) fn record_if_expected(&self, header: &v1::ResponseHeader, latency: Duration) -> bool {
         let expected = self.stats.healthy.load(Ordering::Relaxed)
             && self.identity == Some((header.cluster_id, header.epoch, header.node_id));
         if expected {
@@ -168,7 +169,7 @@ impl RouteCache {
             ServedBy::Leader => routes.leader.clone().or_else(|| routes.forwarder.clone()),
             ServedBy::PreferLeader => routes.leader.clone(),
             ServedBy::Any => routes.any.iter().min_by_key(|route| route.stats.load()).cloned(),
-            ServedBy::Home => None,
+            ServedBy::Sticky => None,
         }
     }
 }

@@ -1,17 +1,19 @@
-//! What the client knows of the cluster, and which node it asks next. Pure: time and randomness are passed in.
+//! The client's view of the cluster, and the choice of the node for each attempt. Pure: time and randomness are passed
+//! in.
 //!
-//! It learns from three sources: the seeds, which are never forgotten, the member lists that nodes report, and the
-//! result of each attempt at an address. A hint about the leader counts only if its term is newer than the one known,
-//! so that a node with an old view cannot send the client back to a deposed leader.
+//! The topology learns from three sources: the seeds, which are never forgotten, the member lists that nodes report,
+//! and the result of each attempt at an address. A hint about the leader counts only if its term is newer than the one
+//! known, so that a node with an old view cannot send the client back to a deposed leader.
 //!
-//! If the leader cannot be reached from here, it may still lead: then another node forwards to it what only the leader
-//! can do. While a new leader is elected, no node can. So until one has done it, only a few calls try it.
+//! A leader that this client cannot reach may still lead: another node then forwards leader-only requests to it. During
+//! an election, no node can forward. So until some node has forwarded a request successfully, only a few calls probe
+//! for a forwarder.
 //!
-//! An address stands for one member only if that member alone advertises it. Any other may be a balancer, which leads
-//! to another member with each connection or stream.
+//! An address stands for one member only if that member alone advertises it. Any other address may be a load balancer,
+//! which leads to another member with each connection or stream.
 //!
-//! The client of an embedded engine asks only its own node, which forwards to the leader. It never backs off from that
-//! node, which may still serve eventual reads and watches. Only its writes wait, until a leader is known.
+//! The client of an embedded engine uses only its local node, which forwards to the leader. It never backs off from
+//! that node, which may still serve eventual reads and watches. Only its writes wait, until a leader is known.
 //!
 //! Every change that may lead to another choice clears the route cache.
 
@@ -36,7 +38,7 @@ pub(crate) enum Pick {
     Wait(Option<Instant>),
 }
 
-/// What is known about one address.
+/// The identity and health of the node at one address.
 #[derive(Debug, Default)]
 struct Node {
     /// The node that answered there.
@@ -44,11 +46,11 @@ struct Node {
     stats: Arc<EndpointStats>,
     /// Failures in a row.
     failures: u32,
-    /// Not asked before this moment. Invariant: only set after a failure.
+    /// The end of the backoff: the node is not chosen before this moment. Invariant: only set after a failure.
     avoid_until: Option<Instant>,
     /// Why the last attempt failed; empty after an answer.
     problem: String,
-    /// When the node last said that it has no leader, and from when on that has lasted too long.
+    /// When the node last reported that it has no leader, and the deadline after which the client reconnects.
     leaderless: Option<(Instant, Instant)>,
 }
 
@@ -58,55 +60,56 @@ impl Node {
     }
 
     /// Whether the last attempt failed. An attempt at such a node may wait for the whole connect timeout, so other
-    /// nodes come first until it has answered anything, be it only a request for the members.
+    /// nodes come first until it has responded to any request, even one for the member list.
     fn has_failed(&self) -> bool {
         self.failures > 0
     }
 }
 
-/// See the module's description.
+/// The known members, leader and addresses; see the module documentation.
 #[derive(Debug)]
 pub(crate) struct Topology {
     seeds: Vec<Address>,
-    /// Whether no other address than the seeds is used. Each may lead to any member, and to another one each time.
+    /// Whether the client uses only the seeds. Each seed may lead to any member, and to a different member each time.
     only_seeds: bool,
-    /// The node in this process, if that is the only one to ask.
-    own: Option<Address>,
+    /// The node in this process, if the client uses only that node.
+    local: Option<Address>,
     members: BTreeMap<NodeId, Option<Address>>,
     nodes: BTreeMap<Address, Node>,
     leader: Option<(Leader, Option<Address>)>,
     /// The newest term in which a leader was known. Invariant: at least the term of `leader`.
     term: Term,
-    /// Until when hints to a leader of `term` are ignored, after that leader itself denied leading.
-    denied_until: Option<Instant>,
-    /// The first cluster id that was answered; answers with another one are refused.
+    /// Until when hints to the leader of `term` are ignored, after that leader itself has responded with `NotLeader`.
+    ignore_hints_until: Option<Instant>,
+    /// The cluster ID of the first response; responses with another ID are rejected.
     cluster_id: Option<u64>,
-    /// The same for the restore epoch, which only a node with data knows.
+    /// The restore epoch of the first response from a node with data, because only such a node knows it. Responses with
+    /// another epoch are rejected.
     epoch: Option<u64>,
     /// The highest later epoch that has answered since this cluster last did, and its cluster id.
     restored: Option<(u64, u64)>,
-    /// Set while every node that answers refuses this client.
-    refusal: Option<Refusal>,
+    /// Set while every node that answers rejects this client.
+    rejection: Option<Rejection>,
     leader_changes: u64,
-    /// The node that has forwarded a call to the leader, and did not fail to since.
+    /// The node that has forwarded a call to the leader, and has not failed to forward since.
     forwarder: Option<Address>,
-    /// No other call tries before this moment whether a node forwards it.
-    next_trial: Option<Instant>,
-    /// The last choice for [`ServedBy::Home`].
-    home: Option<Address>,
+    /// The earliest moment at which another call may probe whether a node forwards to the leader.
+    next_forward_probe: Option<Instant>,
+    /// The last choice for [`ServedBy::Sticky`].
+    sticky_node: Option<Address>,
     routes: RouteCache,
 }
 
-/// Why nodes refuse this client, whatever it asks for: they belong to another cluster, or do not know its user.
+/// The reason why nodes reject every request of this client: they belong to another cluster, or do not know its user.
 #[derive(Clone, Debug)]
-pub(crate) struct Refusal {
+pub(crate) struct Rejection {
     pub(crate) kind: ErrorKind,
     /// Whether the client lacks a permission.
     pub(crate) is_denial: bool,
     pub(crate) message: String,
 }
 
-impl Refusal {
+impl Rejection {
     pub(crate) fn error(self, operation: &'static str) -> Error {
         Error::new(operation, self.kind, Outcome::NotApplied, self.message).with_permission_denied(self.is_denial)
     }
@@ -116,18 +119,18 @@ impl Refusal {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct WrongCluster(pub(crate) String);
 
-/// How long hints to a leader that denied its leadership are ignored. It may lead the same term again once it reaches a
-/// quorum.
-const DENIAL: Duration = Duration::from_millis(100);
+/// How long hints to a leader that has responded with `NotLeader` are ignored. It may lead the same term again once it
+/// reaches a quorum.
+const NOT_LEADER_HOLDOFF: Duration = Duration::from_millis(100);
 
-/// Time between two calls that try whether a node forwards them to the leader.
-const TRIAL_GAP: Duration = Duration::from_millis(100);
+/// The time between two calls that probe whether a node forwards to the leader.
+const FORWARD_PROBE_GAP: Duration = Duration::from_millis(100);
 
 /// How long a node may be without a leader before the client tries another, at least. An election takes less.
 pub(crate) const LEADERLESS_MAX: Duration = Duration::from_secs(2);
 
 /// Nodes whose latencies differ by less are about equally near, and share the streams of a fleet.
-const EQUALLY_NEAR_NS: u64 = 20_000_000;
+const LATENCY_TOLERANCE_NS: u64 = 20_000_000;
 
 /// For how many sweeps an unused connection to the leader is kept, for a client that writes now and then.
 const LEADER_IDLE_SWEEPS: u32 = 4;
@@ -138,27 +141,27 @@ impl Topology {
         Self {
             seeds,
             only_seeds,
-            own: None,
+            local: None,
             members: BTreeMap::new(),
             nodes,
             leader: None,
             term: Term(0),
-            denied_until: None,
+            ignore_hints_until: None,
             cluster_id: None,
             epoch: None,
             restored: None,
-            refusal: None,
+            rejection: None,
             leader_changes: 0,
             forwarder: None,
-            next_trial: None,
-            home: None,
+            next_forward_probe: None,
+            sticky_node: None,
             routes,
         }
     }
 
-    /// The topology of a client that asks only the node in its process.
+    /// The topology of a client that uses only the node in its process.
     pub(crate) fn in_process(routes: RouteCache) -> Self {
-        Self { own: Some(Address::in_process()), ..Self::new(vec![Address::in_process()], true, routes) }
+        Self { local: Some(Address::in_process()), ..Self::new(vec![Address::in_process()], true, routes) }
     }
 
     /// The leader, if one is known.
@@ -176,7 +179,7 @@ impl Topology {
         self.leader_changes
     }
 
-    /// All addresses worth asking: members, seeds, and a leader that the member list lacks.
+    /// All addresses worth querying: members, seeds, and a leader that the member list lacks.
     pub(crate) fn addresses(&self) -> Vec<Address> {
         let listed = self.members.values().flatten();
         let mut addresses: Vec<_> = listed.chain(&self.seeds).chain(self.unlisted_leader()).cloned().collect();
@@ -202,12 +205,12 @@ impl Topology {
 
     /// Whether a leader is known that has not failed, or has answered since, or that another node forwards to.
     pub(crate) fn leader_is_usable(&self) -> bool {
-        self.own_with_leader().is_some() || self.leader_answers() || self.usable_forwarder().is_some()
+        self.local_with_leader().is_some() || self.leader_answers() || self.usable_forwarder().is_some()
     }
 
     /// The node in this process, while a leader is known: the node is the leader, or forwards to it.
-    fn own_with_leader(&self) -> Option<&Address> {
-        self.own.as_ref().filter(|_| self.leader.is_some())
+    fn local_with_leader(&self) -> Option<&Address> {
+        self.local.as_ref().filter(|_| self.leader.is_some())
     }
 
     /// Whether the leader has failed, and another node forwards to it meanwhile.
@@ -220,8 +223,8 @@ impl Topology {
     }
 
     /// Whether a call to `address` reaches the leader itself.
-    pub(crate) fn leads_at(&self, address: &Address) -> bool {
-        let is_direct = (!self.only_seeds || self.own.is_some()) && !self.may_be_balancer(address);
+    pub(crate) fn is_leader_address(&self, address: &Address) -> bool {
+        let is_direct = (!self.only_seeds || self.local.is_some()) && !self.may_be_balancer(address);
         // After an old DNS answer, the leader's name may lead to the member that has taken over its previous IP address.
         let responder = self.nodes.get(address).and_then(|node| node.id);
         let is_other_member = responder.zip(self.leader()).is_some_and(|(id, leader)| id != leader.id);
@@ -232,7 +235,7 @@ impl Topology {
     pub(crate) fn may_be_balancer(&self, address: &Address) -> bool {
         let is_hinted = self.leader.as_ref().is_some_and(|(_, hinted)| hinted.as_ref() == Some(address));
         let advertisers = self.members.values().flatten().filter(|listed| *listed == address).count();
-        self.own.is_none() && advertisers.max(usize::from(is_hinted)) != 1
+        self.local.is_none() && advertisers.max(usize::from(is_hinted)) != 1
     }
 
     /// Whether a node at another address than `address` is known to lead.
@@ -240,7 +243,7 @@ impl Topology {
         self.leader.is_some() && !self.leader_addresses().any(|known| known == address)
     }
 
-    /// Chooses the node for the next attempt of a call; `tried` were asked before in the same call.
+    /// Chooses the node for the next attempt of a call. `tried` lists the nodes that this call has already tried.
     pub(crate) fn pick(
         &mut self,
         served_by: ServedBy,
@@ -248,9 +251,9 @@ impl Topology {
         now: Instant,
         rng: &mut fastrand::Rng,
     ) -> Pick {
-        if let Some(own) = &self.own {
+        if let Some(local) = &self.local {
             let needs_leader = served_by == ServedBy::Leader && self.leader.is_none();
-            return if needs_leader { Pick::Wait(None) } else { Pick::Node(own.clone()) };
+            return if needs_leader { Pick::Wait(None) } else { Pick::Node(local.clone()) };
         }
         match served_by {
             ServedBy::Leader => match self.pick_leader(now) {
@@ -262,35 +265,40 @@ impl Topology {
                 _ => self.pick_any(tried, now, rng),
             },
             ServedBy::Any => self.pick_any(tried, now, rng),
-            ServedBy::Home => self.pick_home(tried, now, rng),
+            ServedBy::Sticky => self.pick_sticky(tried, now, rng),
         }
     }
 
     /// The same node as before, unless it was tried. Otherwise a random one of the nearest members. Earlier failures do
     /// not count: an idle client never learns that a member is back, so a rolling restart would herd all onto one.
-    fn pick_home(&mut self, tried: &[Address], now: Instant, rng: &mut fastrand::Rng) -> Pick {
-        let proven = || self.nodes.iter().filter(|(address, node)| self.is_proven(address, node));
+    fn pick_sticky(&mut self, tried: &[Address], now: Instant, rng: &mut fastrand::Rng) -> Pick {
+        let proven = || self.nodes.iter().filter(|(address, node)| self.is_seed_or_reached(address, node));
         let best = proven().filter(|(_, node)| node.available(now)).min_by_key(|(address, node)| {
             let is_member = node.id.is_some_and(|id| self.members.contains_key(&id));
-            let distance = node.stats.load().1 + rng.u64(..EQUALLY_NEAR_NS);
+            let distance = node.stats.load().1 + rng.u64(..LATENCY_TOLERANCE_NS);
             // Once all were tried, the first of them is next: the last one has only just failed.
-            (tried.iter().position(|it| it == *address), !is_member, self.home.as_ref() != Some(*address), distance)
+            (
+                tried.iter().position(|it| it == *address),
+                !is_member,
+                self.sticky_node.as_ref() != Some(*address),
+                distance,
+            )
         });
         match best.map(|(address, _)| address.clone()) {
-            Some(address) => Pick::Node(self.home.insert(address).clone()),
+            Some(address) => Pick::Node(self.sticky_node.insert(address).clone()),
             None => Pick::Wait(proven().filter_map(|(_, node)| node.avoid_until).min()),
         }
     }
 
     /// Whether an address is a seed, or a member's that has answered. Members may advertise addresses that this client
     /// cannot reach, and a lease has no time to wait for each of them.
-    fn is_proven(&self, address: &Address, node: &Node) -> bool {
+    fn is_seed_or_reached(&self, address: &Address, node: &Node) -> bool {
         self.seeds.contains(address) || (node.id.is_some() && self.is_listed(address))
     }
 
-    /// Whether a member advertises an address that streams do not use yet.
-    pub(crate) fn has_unproven_address(&self) -> bool {
-        self.nodes.iter().any(|(address, node)| self.is_listed(address) && !self.is_proven(address, node))
+    /// Whether a member advertises an address that has never responded, and that streams therefore do not use yet.
+    pub(crate) fn has_untested_address(&self) -> bool {
+        self.nodes.iter().any(|(address, node)| self.is_listed(address) && !self.is_seed_or_reached(address, node))
     }
 
     fn pick_leader(&self, now: Instant) -> Pick {
@@ -302,8 +310,8 @@ impl Topology {
         }
     }
 
-    /// The node that forwards to the leader, or one that might; without any, `direct`: the choice among the addresses of
-    /// the leader.
+    /// Chooses the node that forwards to the leader, or a node to probe. Without either, returns `direct`, the choice
+    /// among the leader's own addresses.
     fn pick_forwarder(&mut self, direct: Pick, tried: &[Address], now: Instant) -> Pick {
         if let Some(forwarder) = self.usable_forwarder() {
             return Pick::Node(forwarder.clone());
@@ -311,14 +319,14 @@ impl Topology {
         if self.leader.is_none() {
             return direct;
         }
-        let wait = self.next_trial.filter(|at| *at > now);
+        let wait = self.next_forward_probe.filter(|at| *at > now);
         // Addresses that have never answered may be as unreachable as the leader's.
         let is_member = |node: &Node| node.id.is_some_and(|id| self.members.contains_key(&id));
         let answering = self.nodes.iter().filter(|(_, node)| is_member(node) && !node.has_failed());
         let best = answering.min_by_key(|(address, node)| (tried.contains(address), node.stats.load()));
         match (best, direct) {
             (Some((address, _)), _) if wait.is_none() => {
-                self.next_trial = Some(now + TRIAL_GAP);
+                self.next_forward_probe = Some(now + FORWARD_PROBE_GAP);
                 Pick::Node(address.clone())
             }
             (Some(_), Pick::Wait(retry_at)) => Pick::Wait(retry_at.into_iter().chain(wait).min()),
@@ -332,7 +340,7 @@ impl Topology {
     }
 
     /// Records that the node at `address` has forwarded a call to the leader. Returns whether that is new.
-    pub(crate) fn forwarded(&mut self, address: &Address) -> bool {
+    pub(crate) fn record_forwarded(&mut self, address: &Address) -> bool {
         let is_new = self.forwarder.as_ref() != Some(address);
         if is_new {
             self.forwarder = Some(address.clone());
@@ -378,19 +386,19 @@ impl Topology {
         best.map(|(address, _)| address.clone())
     }
 
-    /// Members and seeds, except two kinds: a seed that is another address of a member which can be asked directly;
-    /// and, as long as any member can be asked, a node that is not a member. It may have left the cluster, and show the
-    /// state of that time.
+    /// The nodes that may serve a read: members and seeds, with two exceptions. A seed is skipped if it is another
+    /// address of a member that is reachable directly. A node that is not a member is skipped as long as any member is
+    /// healthy: it may have left the cluster, and serve stale data.
     fn candidates(&self) -> impl Iterator<Item = (&Address, &Node)> {
-        let can_be_asked = move |member: &Address| !self.has_failed(member);
-        let any_can_be_asked = self.members.values().flatten().any(can_be_asked);
-        let is_spare = move |address: &Address, node: &Node| match node.id.and_then(|id| self.members.get(&id)) {
-            Some(Some(advertised)) => advertised != address && can_be_asked(advertised),
+        let is_healthy = move |member: &Address| !self.has_failed(member);
+        let any_is_healthy = self.members.values().flatten().any(is_healthy);
+        let is_redundant = move |address: &Address, node: &Node| match node.id.and_then(|id| self.members.get(&id)) {
+            Some(Some(advertised)) => advertised != address && is_healthy(advertised),
             Some(None) => false,
-            None => any_can_be_asked && !self.is_listed(address),
+            None => any_is_healthy && !self.is_listed(address),
         };
         let is_known = move |address: &Address| self.seeds.contains(address) || self.is_listed(address);
-        self.nodes.iter().filter(move |(address, node)| is_known(address) && !is_spare(address, node))
+        self.nodes.iter().filter(move |(address, node)| is_known(address) && !is_redundant(address, node))
     }
 
     /// Whether `address` is that of a member.
@@ -438,7 +446,7 @@ impl Topology {
         let identity = self.cluster_id.zip(self.epoch).zip(node.id);
         let identity = identity.map(|((cluster_id, epoch), id)| (cluster_id, epoch, id.get()));
         let stats = Arc::clone(&node.stats);
-        Route { address: address.clone(), connection, stats, identity, leads: self.leads_at(address) }
+        Route { address: address.clone(), connection, stats, identity, is_leader: self.is_leader_address(address) }
     }
 
     /// Fills the cache with the routes for first attempts. Only nodes that have not failed are cached: they are
@@ -446,7 +454,7 @@ impl Topology {
     pub(crate) fn cache_routes(&mut self, now: Instant, connection: impl Fn(&Address) -> Option<Arc<Connection>>) {
         let leader = match self.pick_leader(now) {
             Pick::Node(address) if !self.has_failed(&address) => Some(address),
-            Pick::Node(_) | Pick::Wait(_) => self.own_with_leader().cloned(),
+            Pick::Node(_) | Pick::Wait(_) => self.local_with_leader().cloned(),
         };
         let forwarder = self.usable_forwarder().cloned();
         let any = self.candidates().filter(|(_, node)| !node.has_failed());
@@ -459,20 +467,20 @@ impl Topology {
     }
 
     /// Records an answer: the identity behind it and its latency.
-    pub(crate) fn answered(
+    pub(crate) fn record_answer(
         &mut self,
         address: &Address,
         header: &v1::ResponseHeader,
         latency: Duration,
     ) -> Result<(), WrongCluster> {
-        self.identify(header)?;
+        self.check_cluster(header)?;
         let node = self.nodes.entry(address.clone()).or_default();
         let id = if header.node_id == 0 { node.id } else { Some(NodeId(header.node_id)) };
-        if node.id != id || node.avoid_until.is_some() || self.refusal.is_some() {
+        if node.id != id || node.avoid_until.is_some() || self.rejection.is_some() {
             self.routes.clear();
         }
         node.id = id;
-        self.refusal = None;
+        self.rejection = None;
         node.failures = 0;
         node.avoid_until = None;
         node.problem.clear();
@@ -481,9 +489,9 @@ impl Topology {
         Ok(())
     }
 
-    /// Compares the cluster that a header names with the one that is known, as far as the node itself knows it: not at
-    /// all before it has joined, and without the epoch until its data has arrived.
-    pub(crate) fn identify(&mut self, header: &v1::ResponseHeader) -> Result<(), WrongCluster> {
+    /// Checks that a header names the known cluster, as far as the responding node knows its cluster: it knows no
+    /// cluster ID before it has joined, and no epoch until its data has arrived.
+    pub(crate) fn check_cluster(&mut self, header: &v1::ResponseHeader) -> Result<(), WrongCluster> {
         if header.cluster_id == 0 {
             return Ok(());
         }
@@ -514,13 +522,14 @@ impl Topology {
         self.restored.is_some()
     }
 
-    /// Starts over with that cluster, if there is one. The members' addresses stay, as it may be at none of the seeds.
+    /// Starts over with the restored cluster, if one has responded. The members' addresses are kept, because that
+    /// cluster may be at none of the seeds.
     pub(crate) fn adopt_restored(&mut self) -> bool {
         let Some((epoch, cluster_id)) = self.restored else { return false };
         *self = Self {
             cluster_id: Some(cluster_id),
             epoch: Some(epoch),
-            own: self.own.take(),
+            local: self.local.take(),
             members: std::mem::take(&mut self.members),
             nodes: self.nodes.keys().map(|address| (address.clone(), Node::default())).collect(),
             leader_changes: self.leader_changes,
@@ -531,12 +540,12 @@ impl Topology {
     }
 
     /// Backs off from an address. Failures of attempts that were already in flight do not prolong the backoff.
-    pub(crate) fn failed(&mut self, address: &Address, problem: &str, now: Instant, rng: &mut fastrand::Rng) {
+    pub(crate) fn record_failure(&mut self, address: &Address, problem: &str, now: Instant, rng: &mut fastrand::Rng) {
         let node = self.nodes.entry(address.clone()).or_default();
         problem.clone_into(&mut node.problem);
         node.stats.set_healthy(false);
         self.routes.clear();
-        if self.own.is_none() && node.available(now) {
+        if self.local.is_none() && node.available(now) {
             // With jitter alone the delay may be nearly zero, and a dead node would be asked again at once.
             node.avoid_until = Some(now + Self::AVOID_MIN + backoff(node.failures, rng));
             node.failures = node.failures.saturating_add(1);
@@ -546,7 +555,7 @@ impl Topology {
     const AVOID_MIN: Duration = Duration::from_millis(20);
 
     /// Records that the node at `address` has no leader. Returns whether it is time for a new connection.
-    pub(crate) fn leaderless(&mut self, address: &Address, now: Instant, rng: &mut fastrand::Rng) -> bool {
+    pub(crate) fn record_leaderless(&mut self, address: &Address, now: Instant, rng: &mut fastrand::Rng) -> bool {
         let may_be_balancer = self.may_be_balancer(address);
         let Some(node) = self.nodes.get_mut(address).filter(|_| may_be_balancer) else { return false };
         let ongoing = node.leaderless.filter(|(last, _)| now < *last + LEADERLESS_MAX);
@@ -563,27 +572,27 @@ impl Topology {
         })
     }
 
-    /// Records that only nodes answered that refuse this client.
-    pub(crate) fn set_refusal(&mut self, refusal: Refusal) {
-        self.refusal = Some(refusal);
-        // So that the next answer is recorded, which clears this.
+    /// Records that every node that responded has rejected this client.
+    pub(crate) fn set_rejection(&mut self, rejection: Rejection) {
+        self.rejection = Some(rejection);
+        // Makes the next response update the topology, which clears the rejection.
         self.nodes.values().for_each(|node| node.stats.set_healthy(false));
     }
 
-    /// Why the nodes refuse this client, if none that answers serves it.
-    pub(crate) fn refusal(&self) -> Option<&Refusal> {
-        self.refusal.as_ref()
+    /// Why the nodes reject this client, if none that answers serves it.
+    pub(crate) fn rejection(&self) -> Option<&Rejection> {
+        self.rejection.as_ref()
     }
 
-    /// For each address whose last attempt failed: the reason, for people to read.
+    /// The human-readable reason for each address whose last attempt failed.
     pub(crate) fn problems(&self) -> Vec<String> {
         let failed = self.nodes.iter().filter(|(_, node)| !node.problem.is_empty());
         failed.map(|(address, node)| format!("{address}: {}", node.problem)).collect()
     }
 
     /// Records the leader that a node named. Returns whether that is new.
-    pub(crate) fn hint(&mut self, leader: Leader, now: Instant) -> bool {
-        let denied = self.denied_until.is_some_and(|until| now < until);
+    pub(crate) fn record_leader_hint(&mut self, leader: Leader, now: Instant) -> bool {
+        let denied = self.ignore_hints_until.is_some_and(|until| now < until);
         let newer = leader.term > self.term || (leader.term == self.term && self.leader.is_none() && !denied);
         if !newer || leader.id.get() == 0 {
             return false;
@@ -592,7 +601,7 @@ impl Topology {
             self.leader_changes += 1;
         }
         self.term = leader.term;
-        self.denied_until = None;
+        self.ignore_hints_until = None;
         let address = self.usable(&leader.client_address);
         self.leader = Some((leader, address));
         self.routes.clear();
@@ -604,16 +613,16 @@ impl Topology {
         Address::parse(address).ok().filter(|address| !self.only_seeds || self.seeds.contains(address))
     }
 
-    /// Records that the node at `address` denied being the leader. If it was taken for the leader, none is known now.
-    pub(crate) fn denied(&mut self, address: &Address, now: Instant) {
+    /// Records that the node at `address` is not the leader. If it was the known leader, no leader is known now.
+    pub(crate) fn record_not_leader(&mut self, address: &Address, now: Instant) {
         if self.forwarder.as_ref() == Some(address) {
             self.forwarder = None;
             self.routes.clear();
         }
-        // The node in this process also denies when it cannot reach the leader.
-        if self.own_with_leader().is_some() || self.leader_addresses().any(|known| known == address) {
+        // The node in this process also responds with `NotLeader` when it cannot reach the leader.
+        if self.local_with_leader().is_some() || self.leader_addresses().any(|known| known == address) {
             self.leader = None;
-            self.denied_until = Some(now + DENIAL);
+            self.ignore_hints_until = Some(now + NOT_LEADER_HOLDOFF);
             self.routes.clear();
         }
     }
@@ -624,13 +633,13 @@ impl Topology {
         if self.leader_addresses().any(|known| known == address) {
             self.leader = None;
             self.term = Term(0);
-            self.denied_until = None;
+            self.ignore_hints_until = None;
             self.routes.clear();
         }
     }
 
     /// Replaces the member list. Seeds are kept, and so is what is known about addresses still in use.
-    pub(crate) fn learn(&mut self, members: impl IntoIterator<Item = Member>) {
+    pub(crate) fn set_members(&mut self, members: impl IntoIterator<Item = Member>) {
         let members: BTreeMap<_, _> =
             members.into_iter().map(|member| (member.id, self.usable(&member.client_address))).collect();
         if members.is_empty() {

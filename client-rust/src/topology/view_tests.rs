@@ -38,7 +38,7 @@ struct Fixture {
 impl Fixture {
     fn three_members() -> Self {
         let mut topology = Topology::new(vec![address("n1:9081")], false, RouteCache::default());
-        topology.learn([member(1), member(2), member(3)]);
+        topology.set_members([member(1), member(2), member(3)]);
         Self { topology, rng: fastrand::Rng::with_seed(11), now: Instant::now() }
     }
 
@@ -75,12 +75,12 @@ fn endpoints_are_host_and_port_and_nothing_else() {
 #[test]
 fn a_hint_counts_only_when_its_term_is_newer() {
     let mut f = Fixture::three_members();
-    assert!(f.topology.hint(leader(2, 5), f.now));
+    assert!(f.topology.record_leader_hint(leader(2, 5), f.now));
     for stale in [leader(1, 4), leader(1, 5), leader(2, 5), leader(3, 0)] {
-        assert!(!f.topology.hint(stale.clone(), f.now), "{stale:?}");
+        assert!(!f.topology.record_leader_hint(stale.clone(), f.now), "{stale:?}");
     }
     assert_eq!(f.pick(ServedBy::Leader, &[]), Pick::Node(address("n2:9081")));
-    assert!(f.topology.hint(leader(3, 6), f.now));
+    assert!(f.topology.record_leader_hint(leader(3, 6), f.now));
     assert_eq!(f.pick(ServedBy::Leader, &[]), Pick::Node(address("n3:9081")));
     assert_eq!(f.topology.leader_changes(), 1);
 }
@@ -89,32 +89,35 @@ fn a_hint_counts_only_when_its_term_is_newer() {
 fn the_leader_is_elsewhere_once_another_one_is_known() {
     let mut f = Fixture::three_members();
     let second = address("n2:9081");
-    f.topology.hint(leader(2, 5), f.now);
+    f.topology.record_leader_hint(leader(2, 5), f.now);
     assert!(!f.topology.leads_elsewhere(&second));
-    f.topology.denied(&second, f.now);
+    f.topology.record_not_leader(&second, f.now);
     assert!(!f.topology.leads_elsewhere(&second), "nobody is known to lead");
-    f.topology.hint(leader(3, 6), f.now);
+    f.topology.record_leader_hint(leader(3, 6), f.now);
     assert!(f.topology.leads_elsewhere(&second));
 }
 
 #[test]
 fn a_leader_that_denies_leading_is_not_asked_again_on_old_hearsay() {
     let mut f = Fixture::three_members();
-    f.topology.hint(leader(2, 5), f.now);
-    f.topology.denied(&address("n3:9081"), f.now);
+    f.topology.record_leader_hint(leader(2, 5), f.now);
+    f.topology.record_not_leader(&address("n3:9081"), f.now);
     assert!(f.topology.leader().is_some(), "a follower that denies leading changes nothing");
-    f.topology.denied(&address("n2:9081"), f.now);
+    f.topology.record_not_leader(&address("n2:9081"), f.now);
     assert_eq!(f.pick(ServedBy::Leader, &[]), Pick::Wait(None));
-    assert!(!f.topology.hint(leader(2, 5), f.now), "a follower still believes in it");
-    assert!(!f.topology.hint(leader(1, 4), f.now + DENIAL), "an older term never counts");
-    assert!(f.topology.hint(leader(2, 5), f.now + DENIAL), "it may have found its quorum again");
+    assert!(!f.topology.record_leader_hint(leader(2, 5), f.now), "a follower still believes in it");
+    assert!(!f.topology.record_leader_hint(leader(1, 4), f.now + NOT_LEADER_HOLDOFF), "an older term never counts");
+    assert!(
+        f.topology.record_leader_hint(leader(2, 5), f.now + NOT_LEADER_HOLDOFF),
+        "it may have found its quorum again"
+    );
 }
 
 #[test]
 fn a_failed_address_is_backed_off_and_then_asked_again() {
     let mut f = Fixture::three_members();
-    f.topology.hint(leader(2, 5), f.now);
-    f.topology.failed(&address("n2:9081"), "refused", f.now, &mut f.rng);
+    f.topology.record_leader_hint(leader(2, 5), f.now);
+    f.topology.record_failure(&address("n2:9081"), "refused", f.now, &mut f.rng);
     let Pick::Wait(Some(until)) = f.pick(ServedBy::Leader, &[]) else { panic!("a leader that failed was picked") };
     assert!(until > f.now);
     for _ in 0..20 {
@@ -130,46 +133,46 @@ fn a_failed_address_is_backed_off_and_then_asked_again() {
 fn one_call_after_the_other_tries_nodes_that_may_forward_to_an_unreachable_leader() {
     let mut f = Fixture::three_members();
     let (n1, n2, n3) = (address("n1:9081"), address("n2:9081"), address("n3:9081"));
-    f.topology.hint(leader(2, 5), f.now);
-    f.topology.failed(&n2, "refused", f.now, &mut f.rng);
+    f.topology.record_leader_hint(leader(2, 5), f.now);
+    f.topology.record_failure(&n2, "refused", f.now, &mut f.rng);
     let waits = |pick: Pick| matches!(pick, Pick::Wait(Some(_)));
     assert!(waits(f.pick(ServedBy::Leader, &[])), "the others may be as unreachable: none has answered");
     for (node, id) in [(&n1, 1), (&n3, 3)] {
-        f.topology.answered(node, &header(7, 0, id), Duration::from_millis(id.into())).unwrap();
+        f.topology.record_answer(node, &header(7, 0, id), Duration::from_millis(id.into())).unwrap();
     }
     assert_eq!(f.pick(ServedBy::Leader, &[]), Pick::Node(n1.clone()));
     assert!(waits(f.pick(ServedBy::Leader, &[])), "a second call tries it, too");
-    f.topology.denied(&n1, f.now);
-    f.now += TRIAL_GAP;
+    f.topology.record_not_leader(&n1, f.now);
+    f.now += FORWARD_PROBE_GAP;
     assert_eq!(f.pick(ServedBy::Leader, &[n1]), Pick::Node(n3.clone()));
     assert!(!f.topology.leader_is_usable() && !f.topology.leader_is_forwarded_to());
-    assert!(f.topology.forwarded(&n3) && !f.topology.forwarded(&n3));
+    assert!(f.topology.record_forwarded(&n3) && !f.topology.record_forwarded(&n3));
     assert!(f.topology.leader_is_usable() && f.topology.leader_is_forwarded_to());
     for _ in 0..3 {
         assert_eq!(f.pick(ServedBy::Leader, &[]), Pick::Node(n3.clone()), "all may follow");
     }
     assert!(f.topology.route_to(&n3, None).forwards(ServedBy::Leader));
-    f.topology.answered(&n2, &header(7, 0, 2), Duration::from_millis(9)).unwrap();
+    f.topology.record_answer(&n2, &header(7, 0, 2), Duration::from_millis(9)).unwrap();
     assert_eq!(f.pick(ServedBy::Leader, &[]), Pick::Node(n2.clone()), "the direct way is open again");
     assert!(!f.topology.leader_is_forwarded_to());
     assert!(!f.topology.route_to(&n2, None).forwards(ServedBy::Leader));
 }
 
 #[test]
-fn a_client_with_fixed_endpoints_asks_nobody_else_and_has_everything_forwarded() {
+fn a_client_with_fixed_endpoints_uses_no_others_and_has_everything_forwarded() {
     let mut f = Fixture::three_members();
     let gateway = address("gateway:1");
     f.topology = Topology::new(vec![gateway.clone()], true, RouteCache::default());
-    f.topology.answered(&gateway, &header(7, 0, 1), Duration::from_millis(1)).unwrap();
-    f.topology.learn([member(1), member(2), member(3)]);
+    f.topology.record_answer(&gateway, &header(7, 0, 1), Duration::from_millis(1)).unwrap();
+    f.topology.set_members([member(1), member(2), member(3)]);
     assert_eq!(f.pick(ServedBy::Leader, &[]), Pick::Wait(None), "no leader is known");
     for leads in [2, 1] {
-        f.topology.hint(leader(leads, 7 - u64::from(leads)), f.now);
+        f.topology.record_leader_hint(leader(leads, 7 - u64::from(leads)), f.now);
         for served_by in [ServedBy::Leader, ServedBy::PreferLeader, ServedBy::Any] {
             assert_eq!(f.pick(served_by, &[]), Pick::Node(gateway.clone()));
         }
         assert!(f.topology.route_to(&gateway, None).forwards(ServedBy::Leader), "it may lead elsewhere next time");
-        f.topology.forwarded(&gateway);
+        f.topology.record_forwarded(&gateway);
     }
     assert_eq!(f.topology.addresses(), [gateway]);
 }
@@ -179,15 +182,15 @@ fn backoff_grows_with_failures_in_a_row_and_ends_with_an_answer() {
     let mut f = Fixture::three_members();
     let n2 = address("n2:9081");
     for _ in 0..20 {
-        f.topology.failed(&n2, "refused", f.now, &mut f.rng);
+        f.topology.record_failure(&n2, "refused", f.now, &mut f.rng);
         let until = f.topology.avoided_until(&n2).unwrap();
         assert!(until - f.now <= Duration::from_millis(1020));
-        f.topology.failed(&n2, "refused", f.now, &mut f.rng);
+        f.topology.record_failure(&n2, "refused", f.now, &mut f.rng);
         assert_eq!(f.topology.avoided_until(&n2), Some(until), "a failure while avoided must not prolong it");
         f.now = until;
     }
     assert_eq!(f.topology.nodes[&n2].failures, 20);
-    f.topology.answered(&n2, &header(1, 0, 2), Duration::from_millis(1)).unwrap();
+    f.topology.record_answer(&n2, &header(1, 0, 2), Duration::from_millis(1)).unwrap();
     assert_eq!(f.topology.nodes[&n2].failures, 0);
 }
 
@@ -195,7 +198,7 @@ fn backoff_grows_with_failures_in_a_row_and_ends_with_an_answer() {
 fn when_everything_failed_the_first_to_recover_is_waited_for() {
     let mut f = Fixture::three_members();
     for id in 1..=3 {
-        f.topology.failed(&address(&format!("n{id}:9081")), "refused", f.now, &mut f.rng);
+        f.topology.record_failure(&address(&format!("n{id}:9081")), "refused", f.now, &mut f.rng);
     }
     let Pick::Wait(Some(until)) = f.pick(ServedBy::Any, &[]) else { panic!("nothing was available") };
     f.now = until;
@@ -207,7 +210,7 @@ fn eventual_reads_go_to_the_least_loaded_then_nearest_node() {
     let mut f = Fixture::three_members();
     for (id, latency) in [(1, 9), (2, 3), (3, 5)] {
         let from = address(&format!("n{id}:9081"));
-        f.topology.answered(&from, &header(1, 0, id), Duration::from_millis(latency)).unwrap();
+        f.topology.record_answer(&from, &header(1, 0, id), Duration::from_millis(latency)).unwrap();
     }
     assert_eq!(f.pick(ServedBy::Any, &[]), Pick::Node(address("n2:9081")));
     let n2 = f.topology.route_to(&address("n2:9081"), None);
@@ -223,7 +226,7 @@ async fn a_node_that_let_a_read_wait_in_vain_is_the_nearest_again_after_a_while(
     let mut f = Fixture::three_members();
     for id in 1..=3 {
         let from = address(&format!("n{id}:9081"));
-        f.topology.answered(&from, &header(1, 0, id), Duration::from_millis(id.into())).unwrap();
+        f.topology.record_answer(&from, &header(1, 0, id), Duration::from_millis(id.into())).unwrap();
     }
     let nearest = f.topology.route_to(&address("n1:9081"), None).stats;
     assert!(nearest.penalize(Duration::from_secs(1)));
@@ -237,11 +240,11 @@ fn a_node_that_failed_comes_after_all_others_until_it_answers() {
     let mut f = Fixture::three_members();
     let [n1, n2, n3] = [1, 2, 3].map(|id| address(&format!("n{id}:9081")));
     for (id, from) in [(1, &n1), (2, &n2), (3, &n3)] {
-        f.topology.answered(from, &header(1, 0, id), Duration::from_millis(id.into())).unwrap();
+        f.topology.record_answer(from, &header(1, 0, id), Duration::from_millis(id.into())).unwrap();
     }
-    f.topology.hint(leader(1, 2), f.now);
+    f.topology.record_leader_hint(leader(1, 2), f.now);
     assert!(f.topology.leader_is_usable());
-    f.topology.failed(&n1, "no connection", f.now, &mut f.rng);
+    f.topology.record_failure(&n1, "no connection", f.now, &mut f.rng);
     f.now = f.topology.avoided_until(&n1).unwrap();
     assert!(f.topology.has_failed_node() && !f.topology.leader_is_usable());
     for served_by in [ServedBy::Any, ServedBy::PreferLeader] {
@@ -250,7 +253,7 @@ fn a_node_that_failed_comes_after_all_others_until_it_answers() {
     }
     assert_eq!(f.pick(ServedBy::Leader, &[]), Pick::Node(n2.clone()), "it may forward");
     assert_eq!(f.pick(ServedBy::Leader, &[]), Pick::Node(n1.clone()), "nobody else leads");
-    f.topology.answered(&n1, &header(1, 0, 1), Duration::from_millis(1)).unwrap();
+    f.topology.record_answer(&n1, &header(1, 0, 1), Duration::from_millis(1)).unwrap();
     assert_eq!(f.pick(ServedBy::Any, &[]), Pick::Node(n1));
     assert!(!f.topology.has_failed_node() && f.topology.leader_is_usable());
 }
@@ -258,7 +261,7 @@ fn a_node_that_failed_comes_after_all_others_until_it_answers() {
 #[test]
 fn a_repeated_read_prefers_a_node_not_asked_yet() {
     let mut f = Fixture::three_members();
-    f.topology.hint(leader(1, 2), f.now);
+    f.topology.record_leader_hint(leader(1, 2), f.now);
     let mut tried = Vec::new();
     for _ in 0..3 {
         let Pick::Node(next) = f.pick(ServedBy::PreferLeader, &tried) else { panic!("a node is available") };
@@ -272,11 +275,11 @@ fn a_repeated_read_prefers_a_node_not_asked_yet() {
 fn a_change_of_cluster_or_epoch_is_refused() {
     let mut f = Fixture::three_members();
     let n1 = address("n1:9081");
-    assert_eq!(f.topology.answered(&n1, &header(0, 0, 1), Duration::ZERO), Ok(()), "no identity yet");
-    assert_eq!(f.topology.answered(&n1, &header(7, 1, 1), Duration::ZERO), Ok(()));
-    assert!(f.topology.answered(&n1, &header(8, 1, 1), Duration::ZERO).is_err());
-    assert!(f.topology.answered(&n1, &header(7, 2, 1), Duration::ZERO).is_err());
-    assert_eq!(f.topology.answered(&n1, &header(7, 1, 2), Duration::ZERO), Ok(()));
+    assert_eq!(f.topology.record_answer(&n1, &header(0, 0, 1), Duration::ZERO), Ok(()), "no identity yet");
+    assert_eq!(f.topology.record_answer(&n1, &header(7, 1, 1), Duration::ZERO), Ok(()));
+    assert!(f.topology.record_answer(&n1, &header(8, 1, 1), Duration::ZERO).is_err());
+    assert!(f.topology.record_answer(&n1, &header(7, 2, 1), Duration::ZERO).is_err());
+    assert_eq!(f.topology.record_answer(&n1, &header(7, 1, 2), Duration::ZERO), Ok(()));
 }
 
 #[test]
@@ -284,32 +287,35 @@ fn a_new_member_of_a_restored_cluster_is_not_taken_for_another_cluster() {
     let mut f = Fixture::three_members();
     let (n1, n2) = (address("n1:9081"), address("n2:9081"));
     let without_data = |cluster_id| v1::ResponseHeader { revision: 0, ..header(cluster_id, 0, 2) };
-    assert_eq!(f.topology.answered(&n2, &without_data(7), Duration::ZERO), Ok(()));
-    assert_eq!(f.topology.answered(&n1, &header(7, 5, 1), Duration::ZERO), Ok(()), "the new one answered first");
-    assert_eq!(f.topology.answered(&n2, &without_data(7), Duration::ZERO), Ok(()));
+    assert_eq!(f.topology.record_answer(&n2, &without_data(7), Duration::ZERO), Ok(()));
+    assert_eq!(f.topology.record_answer(&n1, &header(7, 5, 1), Duration::ZERO), Ok(()), "the new one answered first");
+    assert_eq!(f.topology.record_answer(&n2, &without_data(7), Duration::ZERO), Ok(()));
     assert_eq!(f.topology.epoch(), Epoch(5));
-    assert!(f.topology.answered(&n2, &without_data(8), Duration::ZERO).is_err());
-    assert!(f.topology.answered(&n2, &header(7, 0, 2), Duration::ZERO).is_err(), "it has data of before the restore");
+    assert!(f.topology.record_answer(&n2, &without_data(8), Duration::ZERO).is_err());
+    assert!(
+        f.topology.record_answer(&n2, &header(7, 0, 2), Duration::ZERO).is_err(),
+        "it has data of before the restore"
+    );
 }
 
 #[test]
 fn a_foreign_leader_takes_its_term_with_it() {
     let mut f = Fixture::three_members();
-    assert!(f.topology.hint(leader(2, 1000), f.now));
+    assert!(f.topology.record_leader_hint(leader(2, 1000), f.now));
     f.topology.forget_leader_at(&address("n3:9081"));
     assert!(f.topology.leader().is_some(), "it was another node");
     f.topology.forget_leader_at(&address("n2:9081"));
     assert_eq!(f.topology.leader(), None);
-    assert!(f.topology.hint(leader(1, 5), f.now), "the term of this cluster counts again");
+    assert!(f.topology.record_leader_hint(leader(1, 5), f.now), "the term of this cluster counts again");
 }
 
 #[test]
 fn seeds_survive_any_member_list_and_other_addresses_do_not() {
     let mut f = Fixture::three_members();
-    f.topology.learn([member(4)]);
+    f.topology.set_members([member(4)]);
     assert_eq!(f.topology.addresses(), [address("n1:9081"), address("n4:9081")]);
     assert!(!f.topology.knows(&address("n2:9081")));
-    f.topology.learn([]);
+    f.topology.set_members([]);
     assert_eq!(f.topology.addresses(), [address("n1:9081"), address("n4:9081")], "an empty list is no news");
 }
 
@@ -317,17 +323,17 @@ fn seeds_survive_any_member_list_and_other_addresses_do_not() {
 fn a_seed_that_is_no_member_is_read_from_only_if_no_member_can_be_asked() {
     let mut f = Fixture::three_members();
     let left = address("n1:9081");
-    f.topology.answered(&left, &header(7, 0, 1), Duration::from_millis(1)).unwrap();
-    f.topology.learn([member(4), member(5)]);
+    f.topology.record_answer(&left, &header(7, 0, 1), Duration::from_millis(1)).unwrap();
+    f.topology.set_members([member(4), member(5)]);
     for id in [4, 5] {
         let next = address(&format!("n{id}:9081"));
-        f.topology.answered(&next, &header(7, 0, id), Duration::from_millis(9)).unwrap();
+        f.topology.record_answer(&next, &header(7, 0, id), Duration::from_millis(9)).unwrap();
     }
     for id in [4, 5] {
         for tried in [&[][..], &[address("n4:9081"), address("n5:9081")]] {
             assert_ne!(f.pick(ServedBy::Any, tried), Pick::Node(left.clone()), "it may show what was long ago");
         }
-        f.topology.failed(&address(&format!("n{id}:9081")), "refused", f.now, &mut f.rng);
+        f.topology.record_failure(&address(&format!("n{id}:9081")), "refused", f.now, &mut f.rng);
     }
     assert_eq!(f.pick(ServedBy::Any, &[]), Pick::Node(left));
 }
@@ -336,11 +342,11 @@ fn a_seed_that_is_no_member_is_read_from_only_if_no_member_can_be_asked() {
 fn a_leader_that_the_member_list_lacks_is_asked_for_a_newer_one() {
     let mut f = Fixture::three_members();
     let before = f.topology.addresses();
-    f.topology.hint(leader(3, 5), f.now);
+    f.topology.record_leader_hint(leader(3, 5), f.now);
     assert_eq!(f.topology.addresses(), before);
-    f.topology.hint(leader(4, 6), f.now);
+    f.topology.record_leader_hint(leader(4, 6), f.now);
     assert_eq!(f.topology.addresses(), [before, vec![address("n4:9081")]].concat());
-    f.topology.learn([member(4), member(5)]);
+    f.topology.set_members([member(4), member(5)]);
     assert_eq!(f.topology.addresses(), [1, 4, 5].map(|id| address(&format!("n{id}:9081"))));
 }
 
@@ -348,13 +354,13 @@ fn a_leader_that_the_member_list_lacks_is_asked_for_a_newer_one() {
 fn a_seed_that_is_the_leader_by_another_name_stands_in_for_an_unreachable_address() {
     let mut f = Fixture::three_members();
     let mut topology = Topology::new(vec![address("gateway:1")], false, RouteCache::default());
-    topology.learn([member(1)]);
+    topology.set_members([member(1)]);
     f.topology = topology;
-    f.topology.answered(&address("gateway:1"), &header(7, 0, 1), Duration::from_millis(1)).unwrap();
-    f.topology.hint(leader(1, 3), f.now);
+    f.topology.record_answer(&address("gateway:1"), &header(7, 0, 1), Duration::from_millis(1)).unwrap();
+    f.topology.record_leader_hint(leader(1, 3), f.now);
     assert_eq!(f.pick(ServedBy::Leader, &[]), Pick::Node(address("n1:9081")));
     assert_eq!(f.pick(ServedBy::Any, &[]), Pick::Node(address("n1:9081")), "one node, one address");
-    f.topology.failed(&address("n1:9081"), "refused", f.now, &mut f.rng);
+    f.topology.record_failure(&address("n1:9081"), "refused", f.now, &mut f.rng);
     for _ in 0..2 {
         assert_eq!(f.pick(ServedBy::Leader, &[]), Pick::Node(address("gateway:1")));
         assert_eq!(f.pick(ServedBy::Any, &[]), Pick::Node(address("gateway:1")));
@@ -377,22 +383,22 @@ async fn cached_routes_never_contradict_the_topology() {
         let id = rng.u32(1..=3);
         let node = address(&if rng.u8(0..4) == 0 { "gateway:1".to_owned() } else { format!("n{id}:9081") });
         match rng.u8(0..13) {
-            0 => f.topology.learn((1..=id).map(member)),
-            1 => f.topology.failed(&node, "refused", f.now, &mut f.rng),
-            2 => f.topology.denied(&node, f.now),
+            0 => f.topology.set_members((1..=id).map(member)),
+            1 => f.topology.record_failure(&node, "refused", f.now, &mut f.rng),
+            2 => f.topology.record_not_leader(&node, f.now),
             3 => f.topology.forget_leader_at(&node),
             4 => {
                 term += u64::from(rng.bool());
-                f.topology.hint(leader(id, term), f.now);
+                f.topology.record_leader_hint(leader(id, term), f.now);
             }
             5 => f.now += Duration::from_millis(rng.u64(0..50)),
             6 | 7 => {
                 // The latencies differ, so that there is a single nearest node.
                 let latency = Duration::from_micros(rng.u64(1..1_000_000));
-                f.topology.answered(&node, &header(7, 0, id), latency).unwrap();
+                f.topology.record_answer(&node, &header(7, 0, id), latency).unwrap();
             }
             8 => {
-                f.topology.forwarded(&node);
+                f.topology.record_forwarded(&node);
             }
             _ => f.topology.cache_routes(f.now, |_| Some(Arc::clone(&connection))),
         }
@@ -423,10 +429,13 @@ fn random_hints_never_move_the_leader_to_an_older_term() {
     for step in 0..10_000 {
         let before = f.topology.leader().map_or(0, |leader| leader.term.get());
         match rng.u8(0..10) {
-            0 => f.topology.denied(&address(&format!("n{}:9081", rng.u32(1..=3))), f.now),
+            0 => f.topology.record_not_leader(&address(&format!("n{}:9081", rng.u32(1..=3))), f.now),
             1 => f.now += Duration::from_millis(rng.u64(0..200)),
-            2 => f.topology.learn((1..=rng.u32(1..=3)).map(member)),
-            _ => drop(f.topology.hint(leader(rng.u32(1..=3), (newest + rng.u64(0..4)).saturating_sub(2)), f.now)),
+            2 => f.topology.set_members((1..=rng.u32(1..=3)).map(member)),
+            _ => drop(
+                f.topology
+                    .record_leader_hint(leader(rng.u32(1..=3), (newest + rng.u64(0..4)).saturating_sub(2)), f.now),
+            ),
         }
         if let Some(known) = f.topology.leader() {
             assert!(known.term.get() >= newest.max(before), "seed {seed}, step {step}: {known:?}, newest {newest}");
@@ -440,9 +449,9 @@ fn random_hints_never_move_the_leader_to_an_older_term() {
 fn another_member_that_responds_at_the_leaders_address_is_asked_to_forward() {
     let Fixture { mut topology, now, .. } = Fixture::three_members();
     let n2 = address("n2:9081");
-    topology.hint(leader(2, 1), now);
+    topology.record_leader_hint(leader(2, 1), now);
     for (responder, forwards) in [(1, true), (2, false)] {
-        topology.answered(&n2, &header(7, 0, responder), Duration::ZERO).unwrap();
+        topology.record_answer(&n2, &header(7, 0, responder), Duration::ZERO).unwrap();
         assert_eq!(topology.route_to(&n2, None).forwards(ServedBy::Leader), forwards, "node {responder} responds");
     }
 }
@@ -450,22 +459,22 @@ fn another_member_that_responds_at_the_leaders_address_is_asked_to_forward() {
 #[test]
 fn an_address_that_the_leader_does_not_have_to_itself_is_asked_to_forward() {
     let Fixture { mut topology, now, .. } = Fixture::three_members();
-    topology.hint(leader(1, 1), now);
-    topology.answered(&address("proxy:9081"), &header(7, 1, 1), Duration::ZERO).unwrap();
-    assert!(topology.leads_at(&address("n1:9081")) && !topology.leads_at(&address("proxy:9081")));
-    topology.learn([1, 2, 3].map(|id| Member { id: NodeId(id), ..member(1) }));
-    assert!(!topology.leads_at(&address("n1:9081")), "all members advertise it");
+    topology.record_leader_hint(leader(1, 1), now);
+    topology.record_answer(&address("proxy:9081"), &header(7, 1, 1), Duration::ZERO).unwrap();
+    assert!(topology.is_leader_address(&address("n1:9081")) && !topology.is_leader_address(&address("proxy:9081")));
+    topology.set_members([1, 2, 3].map(|id| Member { id: NodeId(id), ..member(1) }));
+    assert!(!topology.is_leader_address(&address("n1:9081")), "all members advertise it");
 }
 
 #[test]
 fn streams_stay_on_one_node_and_move_only_to_an_address_that_has_answered() {
     let mut fixture = Fixture::three_members();
     let (seed, other) = ([address("n1:9081")], address("n2:9081"));
-    assert_eq!(fixture.pick(ServedBy::Home, &seed), Pick::Node(seed[0].clone()));
-    fixture.topology.answered(&seed[0], &header(7, 1, 1), Duration::ZERO).unwrap();
-    fixture.topology.answered(&other, &header(7, 1, 2), Duration::ZERO).unwrap();
-    assert_eq!(fixture.pick(ServedBy::Home, &seed), Pick::Node(other.clone()));
-    assert!((0..20).all(|_| fixture.pick(ServedBy::Home, &[]) == Pick::Node(other.clone())));
+    assert_eq!(fixture.pick(ServedBy::Sticky, &seed), Pick::Node(seed[0].clone()));
+    fixture.topology.record_answer(&seed[0], &header(7, 1, 1), Duration::ZERO).unwrap();
+    fixture.topology.record_answer(&other, &header(7, 1, 2), Duration::ZERO).unwrap();
+    assert_eq!(fixture.pick(ServedBy::Sticky, &seed), Pick::Node(other.clone()));
+    assert!((0..20).all(|_| fixture.pick(ServedBy::Sticky, &[]) == Pick::Node(other.clone())));
 }
 
 #[test]
@@ -474,11 +483,11 @@ fn streams_return_to_a_member_that_has_restarted() {
     let returned = (0..60).filter(|seed| {
         let mut fixture = Fixture { rng: fastrand::Rng::with_seed(*seed), ..Fixture::three_members() };
         for (id, node) in (1..).zip(&nodes) {
-            fixture.topology.answered(node, &header(7, 1, id), Duration::ZERO).unwrap();
+            fixture.topology.record_answer(node, &header(7, 1, id), Duration::ZERO).unwrap();
         }
-        fixture.topology.failed(&nodes[0], "restarting", fixture.now, &mut fixture.rng);
+        fixture.topology.record_failure(&nodes[0], "restarting", fixture.now, &mut fixture.rng);
         fixture.now += Duration::from_secs(10);
-        fixture.pick(ServedBy::Home, &nodes[1..2]) == Pick::Node(nodes[0].clone())
+        fixture.pick(ServedBy::Sticky, &nodes[1..2]) == Pick::Node(nodes[0].clone())
     });
     assert!((15..=45).contains(&returned.count()));
 }

@@ -144,7 +144,7 @@ impl Error {
     pub const LOSS_REMEDY: &'static str =
         "Stop the work that depends on it, and check what other clients have changed in the meantime.";
 
-    pub(crate) fn of_loss(mut self) -> Self {
+    pub(crate) fn mark_as_loss(mut self) -> Self {
         self.0.is_loss = true;
         self
     }
@@ -155,8 +155,9 @@ impl Error {
         endpoint.as_ref().map_or_else(|| message.clone(), |endpoint| format!("{message} (at {endpoint})"))
     }
 
-    /// Whether work in the background should be retried. A password file may get the right password.
-    pub(crate) fn may_pass(&self) -> bool {
+    /// Whether background work should retry after this error. `Unauthenticated` counts, because a password file may be
+    /// corrected.
+    pub(crate) fn may_be_temporary(&self) -> bool {
         let is_recoverable = matches!(self.kind(), ErrorKind::SessionExpired | ErrorKind::Unauthenticated);
         (is_recoverable || self.kind().is_transient()) && !without!("late-cleanup")
     }
@@ -198,7 +199,7 @@ impl Error {
         )
     }
 
-    /// Reports the error as one of `operation`, which needed the failed call for `need`.
+    /// Reports the error as one of `operation`, with `need` as the context before its message.
     pub(crate) fn for_operation(mut self, operation: &'static str, need: &str) -> Self {
         self.0.message = format!("{need}: {}", self.0.message);
         self.0.operation = operation;
@@ -219,7 +220,7 @@ impl Error {
     }
 
     /// Adds how long and how often the call was tried.
-    pub(crate) fn with_effort(mut self, effort: String) -> Self {
+    pub(crate) fn with_retry_summary(mut self, effort: String) -> Self {
         self.0.message = format!("{} (after {effort})", self.0.message);
         self
     }

@@ -1,6 +1,6 @@
 // Generated from proto/vocabulary.toml by `make generate`; change it there.
 
-/// What a caller acts on. The kinds are those of every language; some occur only in others than Rust.
+/// The kind of an error, which a caller acts on. All languages share the kinds; some never occur in Rust.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ErrorKind {
@@ -165,7 +165,7 @@ impl ErrorKind {
         }
     }
 
-    /// What the caller can do about it, in one sentence.
+    /// The suggested remedy, in one sentence.
     #[must_use]
     pub fn remedy(self) -> &'static str {
         match self {

@@ -1,4 +1,4 @@
-//! What watches deliver: changes of keys, in whole revisions.
+//! Watch events: changes of keys, grouped into whole revisions.
 
 use std::ops::Deref;
 use std::sync::Arc;

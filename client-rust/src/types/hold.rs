@@ -84,12 +84,12 @@ impl HoldState {
 }
 
 impl LossReason {
-    /// The loss that is shown by the error of a request for the holder's lease or key.
+    /// The loss that this error proves, if it is from a request for the holder's lease or key.
     pub(crate) fn of(error: &Error) -> Option<Self> {
         match error.kind() {
             ErrorKind::LeaseNotFound => Some(Self::Revoked),
             ErrorKind::WrongCluster if !without!("restore-lock") => Some(Self::ClusterRestored),
-            // `Unauthenticated` shows no loss: the password file may get the new password within the TTL.
+            // `Unauthenticated` proves no loss: the password file may get the new password within the TTL.
             _ => error.is_permission_denied().then_some(Self::PermissionLost),
         }
     }
@@ -118,7 +118,7 @@ impl fmt::Display for LossReason {
 }
 
 fn not_held(operation: &'static str, message: String) -> Error {
-    Error::new(operation, ErrorKind::LeaseNotFound, Outcome::NotApplied, message).of_loss()
+    Error::new(operation, ErrorKind::LeaseNotFound, Outcome::NotApplied, message).mark_as_loss()
 }
 
 /// Whether a lease is alive.

@@ -1,4 +1,4 @@
-//! What callers pass in and get back: keys, values, events, cluster information, and the one error type.
+//! The types that callers pass in and get back: keys, values, events, cluster information, and the one error type.
 //!
 //! Plain data: nothing here sends a request, or knows how a reply arrived.
 

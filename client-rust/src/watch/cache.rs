@@ -82,11 +82,11 @@ impl CacheCall {
         let (is_loaded, view) = (view.is_some(), view.unwrap_or_default());
         let status = Status { revision: view.revision, is_loaded, live: is_loaded, error: None, last_error: None };
         let content = Content { view, changes: Some(OnceLock::new()) };
-        let local = Arc::new(Local { content: RwLock::new(content), status: watch::Sender::new(status) });
+        let inner = Arc::new(CacheInner { content: RwLock::new(content), status: watch::Sender::new(status) });
         let (client, list) = (self.client.uncancelled(), self.list.uncancelled());
         let tasks = client.shared().network.tasks.clone();
-        let task = tasks.spawn(keep_fresh(EndOnDrop(Arc::clone(&local)), client, list, watch)).abort_handle();
-        Cache { owner: Arc::new(Owner { local, task }) }
+        let task = tasks.spawn(run_cache(EndOnDrop(Arc::clone(&inner)), client, list, watch)).abort_handle();
+        Cache { owner: Arc::new(Owner { inner, task }) }
     }
 }
 
@@ -123,19 +123,19 @@ pub struct Cache {
 
 /// Stops the task when the last clone is dropped.
 struct Owner {
-    local: Arc<Local>,
+    inner: Arc<CacheInner>,
     task: AbortHandle,
 }
 
 impl Drop for Owner {
     fn drop(&mut self) {
         self.task.abort();
-        self.local.content.write().changes = None;
+        self.inner.content.write().changes = None;
     }
 }
 
 /// The state that readers and the task share.
-struct Local {
+struct CacheInner {
     content: RwLock<Content>,
     /// Its revision is updated after `content`, never before it.
     status: watch::Sender<Status>,
@@ -166,13 +166,13 @@ impl Cache {
     /// All keys at one revision. Several reads of one view are consistent with each other.
     #[must_use]
     pub fn view(&self) -> CacheView {
-        self.owner.local.content.read().view.clone()
+        self.owner.inner.content.read().view.clone()
     }
 
     /// Returns the key-value pair, or `None` if the key does not exist.
     #[must_use]
     pub fn get(&self, key: impl AsRef<[u8]>) -> Option<KeyValue> {
-        self.owner.local.content.read().view.get(key).cloned()
+        self.owner.inner.content.read().view.get(key).cloned()
     }
 
     /// Like [`view`](Self::view), but never returns the stale keys of a cache that has ended.
@@ -192,7 +192,7 @@ impl Cache {
     }
 
     fn read_error(&self) -> Option<Error> {
-        let Status { error, is_loaded, .. } = &*self.owner.local.status.borrow();
+        let Status { error, is_loaded, .. } = &*self.owner.inner.status.borrow();
         error.clone().or_else(|| (!is_loaded).then(not_loaded))
     }
 
@@ -200,7 +200,7 @@ impl Cache {
     #[doc(hidden)]
     #[must_use]
     pub fn is_loaded(&self) -> bool {
-        self.owner.local.status.borrow().is_loaded
+        self.owner.inner.status.borrow().is_loaded
     }
 
     /// All keys at one revision, in byte order.
@@ -217,7 +217,7 @@ impl Cache {
     /// Number of keys.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.owner.local.content.read().view.len()
+        self.owner.inner.content.read().view.len()
     }
 
     /// Whether there are no keys.
@@ -229,13 +229,13 @@ impl Cache {
     /// The revision up to which every change is included.
     #[must_use]
     pub fn revision(&self) -> Revision {
-        self.owner.local.content.read().view.revision
+        self.owner.inner.content.read().view.revision
     }
 
     /// Whether the cache is up to date.
     #[must_use]
     pub fn state(&self) -> CacheState {
-        let status = self.owner.local.status.borrow();
+        let status = self.owner.inner.status.borrow();
         match (&status.error, status.live) {
             (Some(_), _) => CacheState::Ended,
             (None, true) => CacheState::Fresh,
@@ -246,13 +246,13 @@ impl Cache {
     /// The cause, while the state is `Ended`.
     #[must_use]
     pub fn error(&self) -> Option<Error> {
-        self.owner.local.status.borrow().error.clone()
+        self.owner.inner.status.borrow().error.clone()
     }
 
     /// The latest error, even if the cache has recovered. It tells why a stream of [changes](Self::changes) has ended.
     #[must_use]
     pub fn last_error(&self) -> Option<Error> {
-        self.owner.local.status.borrow().last_error.clone()
+        self.owner.inner.status.borrow().last_error.clone()
     }
 
     /// Waits until the cache includes every change up to `revision`. There is no timeout: this waits forever if there
@@ -262,7 +262,7 @@ impl Cache {
     /// The error that ended the cache.
     pub async fn wait_for(&self, revision: Revision) -> Result<(), Error> {
         checkpoint().await;
-        let mut status = self.owner.local.status.subscribe();
+        let mut status = self.owner.inner.status.subscribe();
         let is_reached = |status: &Status| status.is_loaded && status.revision >= revision;
         // The sender lives as long as this cache.
         match status.wait_for(|status| is_reached(status) || status.error.is_some()).await {
@@ -280,7 +280,7 @@ impl Cache {
     /// Returns the current keys and a stream of all later changes.
     pub fn view_and_changes(&self) -> (CacheView, CacheChanges) {
         // Under one lock, so that no change is missed between the view and the first change.
-        let content = self.owner.local.content.read();
+        let content = self.owner.inner.content.read();
         let view = content.view.clone();
         let changes = match &content.changes {
             Some(changes) => {
@@ -294,7 +294,7 @@ impl Cache {
 
     /// Returns a receiver for changes of `revision` and `state`.
     pub(crate) fn watch_status(&self) -> CacheStatus {
-        CacheStatus(self.owner.local.status.subscribe())
+        CacheStatus(self.owner.inner.status.subscribe())
     }
 }
 
@@ -327,7 +327,7 @@ impl CacheStatus {
 pub struct CacheChanges {
     /// Each with whether it is the last of its update.
     changes: BoxStream<'static, (CacheChange, bool)>,
-    /// What a dropped [`next_batch`](Self::next_batch) has taken.
+    /// The changes that a dropped [`next_batch`](Self::next_batch) had already taken.
     begun: VecDeque<CacheChange>,
 }
 
@@ -412,7 +412,7 @@ impl ChangeReader {
     }
 }
 
-impl Local {
+impl CacheInner {
     /// Applies an update in one step.
     fn apply(&self, update: &WatchUpdate) {
         {
@@ -466,7 +466,7 @@ impl Content {
 }
 
 /// Ends the cache when dropped, so that it ends however its task does.
-struct EndOnDrop(Arc<Local>);
+struct EndOnDrop(Arc<CacheInner>);
 
 impl Drop for EndOnDrop {
     fn drop(&mut self) {
@@ -477,21 +477,21 @@ impl Drop for EndOnDrop {
 }
 
 /// The task of a cache. Without a `watch`, the cache has yet to load.
-async fn keep_fresh(guard: EndOnDrop, client: Client, list: SnapshotWatchCall, mut watch: Option<WatchStream>) {
-    let local = &guard.0;
+async fn run_cache(guard: EndOnDrop, client: Client, list: SnapshotWatchCall, mut watch: Option<WatchStream>) {
+    let inner = &guard.0;
     loop {
         let generation = client.shared().generation();
         let first_attempt = match watch {
-            Some(watch) => Err(follow(local, watch).await),
+            Some(watch) => Err(follow(inner, watch).await),
             None => unless_closing(&client, list.clone()).await,
         };
-        local.set_live(false);
+        inner.set_live(false);
         let snapshot = match first_attempt {
             Ok(snapshot) => Some(snapshot),
-            Err(error) => list_again(local, &client, &list, error, generation).await,
+            Err(error) => relist(inner, &client, &list, error, generation).await,
         };
         let Some(SnapshotWatch { revision, kvs, watch: next }) = snapshot else { return };
-        let (keys, shared) = (kvs.len() + local.content.read().view.len(), Arc::clone(local));
+        let (keys, shared) = (kvs.len() + inner.content.read().view.len(), Arc::clone(inner));
         if without_blocking(&client, keys, move || shared.replace(CacheView::of(revision, kvs))).await.is_err() {
             return;
         }
@@ -515,17 +515,17 @@ async fn without_blocking<T: Send + 'static>(
 }
 
 /// Applies updates until the watch ends.
-async fn follow(local: &Local, mut watch: WatchStream) -> Error {
+async fn follow(inner: &CacheInner, mut watch: WatchStream) -> Error {
     let mut live = watch.live();
     loop {
         let now = *live.borrow_and_update();
-        local.set_live(now);
+        inner.set_live(now);
         tokio::select! {
             update = watch.next() => match update {
                 Some(Ok(update)) => {
                     // First, so that a caller who waits for this update after a resume finds the cache fresh.
-                    local.set_live(*live.borrow());
-                    local.apply(&update);
+                    inner.set_live(*live.borrow());
+                    inner.apply(&update);
                 }
                 Some(Err(error)) => return error,
                 None => return closed(),
@@ -535,10 +535,10 @@ async fn follow(local: &Local, mut watch: WatchStream) -> Error {
     }
 }
 
-/// Lists again after `error`, until that succeeds or the client is closed. Within one `generation`, the cache never goes
-/// back in time.
-async fn list_again(
-    local: &Local,
+/// Reads the range again after `error`, until that succeeds or the client is closed. Within one `generation`, the cache
+/// never goes back in time.
+async fn relist(
+    inner: &CacheInner,
     client: &Client,
     list: &SnapshotWatchCall,
     mut error: Error,
@@ -549,7 +549,7 @@ async fn list_again(
         let mut pause = shared.backoff(retries);
         retries = retries.saturating_add(1);
         if error.kind() == ErrorKind::Closed {
-            local.end(error);
+            inner.end(error);
             return None;
         } else if error.kind().is_transient() || awaits_restore(client, &error) {
             tracing::debug!(%error, "a cache reloads its keys");
@@ -557,11 +557,11 @@ async fn list_again(
             let start = String::from_utf8_lossy(list.range.start());
             let subject = format!("the cache of the keys from {start:?} is no longer updated, and keeps retrying");
             shared.warn(&subject, &error.cause());
-            local.end(error);
+            inner.end(error);
             pause += FAILED_PERIOD;
         }
         shared.closed().run_until_cancelled(tokio::time::sleep(pause)).await;
-        let seen = if shared.generation() == generation { local.status.borrow().revision } else { Revision(0) };
+        let seen = if shared.generation() == generation { inner.status.borrow().revision } else { Revision(0) };
         match unless_closing(client, list.clone().min_revision(seen)).await {
             Ok(snapshot) => return Some(snapshot),
             Err(next) => error = next,
@@ -569,12 +569,14 @@ async fn list_again(
     }
 }
 
-/// Closing a client waits for the application's requests, and this is none. In an outage, it would delay the exit.
+/// Reads the range, unless the client is closing. A close waits for the application's requests, and this read is not
+/// one of them. In an outage, it would delay the exit.
 async fn unless_closing(client: &Client, list: SnapshotWatchCall) -> Result<SnapshotWatch, Error> {
     client.shared().claims.closing().run_until_cancelled(list.into_future()).await.unwrap_or_else(|| Err(closed()))
 }
 
-/// Whether to outlast another cluster. An empty one may run at the same addresses until the backup is restored.
+/// Whether to keep retrying while another cluster responds. An empty cluster may run at the same addresses until the
+/// backup is restored.
 fn awaits_restore(client: &Client, error: &Error) -> bool {
     error.kind() == ErrorKind::WrongCluster && client.settings().follow_restore
 }
@@ -640,24 +642,24 @@ mod tests {
     fn cache(changes: OnceLock<broadcast::Sender<Arc<Batch>>>) -> Cache {
         let content = Content { view: view(1, &[("k", 1)]), changes: Some(changes) };
         let status = Status { revision: Revision(1), is_loaded: true, live: true, error: None, last_error: None };
-        let local = Arc::new(Local { content: RwLock::new(content), status: watch::Sender::new(status) });
-        Cache { owner: Arc::new(Owner { local, task: tokio::spawn(async {}).abort_handle() }) }
+        let inner = Arc::new(CacheInner { content: RwLock::new(content), status: watch::Sender::new(status) });
+        Cache { owner: Arc::new(Owner { inner, task: tokio::spawn(async {}).abort_handle() }) }
     }
 
     fn put(cache: &Cache, revision: u64) {
         let events = vec![WatchEvent::Put { kv: kv("k", revision), previous: None }].into();
-        cache.owner.local.apply(&WatchUpdate { revision: Revision(revision), events });
+        cache.owner.inner.apply(&WatchUpdate { revision: Revision(revision), events });
     }
 
     /// The channel for changes takes 32 KiB, and the changes of most caches are never read.
     #[tokio::test]
-    async fn there_is_room_for_changes_once_somebody_reads_them_and_then_none_is_missed() {
+    async fn the_channel_of_changes_is_created_for_the_first_reader_and_misses_none() {
         let cache = cache(OnceLock::new());
-        let has_room = || cache.owner.local.content.read().changes.as_ref().unwrap().get().is_some();
+        let has_channel = || cache.owner.inner.content.read().changes.as_ref().unwrap().get().is_some();
         put(&cache, 2);
-        assert!(!has_room());
+        assert!(!has_channel());
         let mut changes = cache.changes();
-        assert!(has_room());
+        assert!(has_channel());
         put(&cache, 3);
         let change = changes.next().await.unwrap();
         assert_eq!((change.before, change.after), (Some(kv("k", 2)), Some(kv("k", 3))));

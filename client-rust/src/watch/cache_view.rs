@@ -18,7 +18,7 @@ pub struct CacheView {
 
 impl CacheView {
     pub(super) fn of(revision: Revision, kvs: Vec<KeyValue>) -> Self {
-        Self { revision, kvs: kvs.into_iter().map(own).map(|kv| (kv.key.clone(), kv)).collect() }
+        Self { revision, kvs: kvs.into_iter().map(copy_out).map(|kv| (kv.key.clone(), kv)).collect() }
     }
 
     /// The revision up to which every change is included.
@@ -78,7 +78,7 @@ impl CacheView {
     pub(super) fn apply(&mut self, event: &WatchEvent) -> CacheChange {
         let (key, before, after) = match event {
             WatchEvent::Put { kv, .. } => {
-                let kv = own(kv.clone());
+                let kv = copy_out(kv.clone());
                 (kv.key.clone(), self.kvs.insert(kv.key.clone(), kv.clone()), Some(kv))
             }
             WatchEvent::Delete { key, .. } => (Bytes::copy_from_slice(key), self.kvs.remove(key), None),
@@ -89,7 +89,7 @@ impl CacheView {
 
 /// Copies key and value out of the received message. A key that seldom changes would otherwise keep the whole message
 /// in memory.
-fn own(kv: KeyValue) -> KeyValue {
+fn copy_out(kv: KeyValue) -> KeyValue {
     KeyValue { key: Bytes::copy_from_slice(&kv.key), value: Bytes::copy_from_slice(&kv.value), ..kv }
 }
 

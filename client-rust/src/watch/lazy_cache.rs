@@ -1,5 +1,5 @@
-//! A cache that may not have loaded yet. It has a type of its own, because most reads of a [`Cache`] cannot fail, and would
-//! pass every key off as absent.
+//! A cache that may not have loaded yet. It has a type of its own, because most reads of a [`Cache`] cannot fail, and
+//! would report every key as absent.
 
 use d_engine_proto::Revision;
 

@@ -96,7 +96,7 @@ impl SnapshotWatchCall {
 }
 
 impl SnapshotWatchCall {
-    /// The same with a client without cancellation and time limit.
+    /// This request, with a client that has no cancellation and no deadline.
     pub(crate) fn uncancelled(self) -> Self {
         Self { client: self.client.uncancelled(), ..self }
     }
@@ -113,7 +113,8 @@ impl IntoFuture for SnapshotWatchCall {
             loop {
                 match self.attempt(consistency).await {
                     Err(error) if error.kind() == ErrorKind::Compacted && attempts < ATTEMPTS => attempts += 1,
-                    // The servers may allow no linearizable reads. Then their own policy will do, as nobody chose one.
+                    // The servers may allow no linearizable reads. Their own policy then applies, because the caller
+                    // chose none.
                     Err(error) if error.kind() == ErrorKind::FailedPrecondition && consistency != self.consistency => {
                         consistency = self.consistency;
                     }

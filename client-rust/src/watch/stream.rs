@@ -37,8 +37,8 @@ const CREATION_DOUBLINGS_MAX: u32 = 4;
 /// Opening a watch leaves time to ask this many nodes, if need be, within its timeout.
 const OPENING_ATTEMPTS: u32 = 4;
 /// A watch that was served for this long counts as working: failures before it no longer lengthen the backoff.
-const SETTLED_AFTER: Duration = Duration::from_secs(1);
-/// How long to wait for a node before looking again. News of the cluster end the wait early.
+const STABLE_AFTER: Duration = Duration::from_secs(1);
+/// How long to wait for a node before looking again. A change of the topology ends the wait early.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
 /// A watch request; await it to open the watch.
@@ -49,7 +49,7 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 #[must_use = "a watch is opened when awaited"]
 pub struct Watch {
     client: Client,
-    /// `None` in `range` if the key to watch was empty, which is refused when awaited.
+    /// `None` in `range` if the key to watch was empty, which is rejected when awaited.
     create: v1::WatchCreate,
     progress: bool,
     mailbox_bytes_max: u32,
@@ -124,19 +124,20 @@ impl IntoFuture for Watch {
             create
                 .add_prefix(&self.client.scope().namespace)
                 .map_err(|error| Error::invalid(OPERATION, error.to_string()))?;
-            let mut resumable = Resumable::new(self.client, create, self.mailbox_bytes_max);
-            resumable.creation_timeout = CREATION_TIMEOUT.min(timeout / OPENING_ATTEMPTS);
-            let client = resumable.client.clone();
+            let mut resume_state = ResumeState::new(self.client, create, self.mailbox_bytes_max);
+            resume_state.creation_timeout = CREATION_TIMEOUT.min(timeout / OPENING_ATTEMPTS);
+            let client = resume_state.client.clone();
             let deadline = client.deadline(timeout);
             let explain = |error| client.shared().explain(error);
-            let opening = client.shared().network.tasks.with_runtime(Box::pin(deadline.wait(resumable.open()))).await;
+            let opening =
+                client.shared().network.tasks.with_runtime(Box::pin(deadline.wait(resume_state.open()))).await;
             let (cursor, subscription) = match opening {
                 Ok(opened) => opened.map_err(explain)?,
-                Err(ended) => return Err(explain(ended.error(OPERATION, || resumable.not_opened(timeout)))),
+                Err(ended) => return Err(explain(ended.error(OPERATION, || resume_state.not_opened(timeout)))),
             };
-            resumable.creation_timeout = CREATION_TIMEOUT;
-            let (live, shared) = (resumable.live.subscribe(), Arc::clone(client.shared()));
-            let state = StreamState::Served(subscription, Box::new(resumable));
+            resume_state.creation_timeout = CREATION_TIMEOUT;
+            let (live, shared) = (resume_state.live.subscribe(), Arc::clone(client.shared()));
+            let state = StreamState::Served(subscription, Box::new(resume_state));
             let _dependent = shared.dependents.add();
             Ok(WatchStream { cursor, progress: self.progress, live, shared, state, has_yielded: false, _dependent })
         }
@@ -171,9 +172,9 @@ pub struct WatchStream {
 enum StreamState {
     /// A node serves it. The subscription is outside the box because reading it there would be most of an update's
     /// cost.
-    Served(Subscription, Box<Resumable>),
+    Served(Subscription, Box<ResumeState>),
     /// Another node is being asked to continue it.
-    Resuming(BoxFuture<'static, Result<(Subscription, Box<Resumable>), Error>>),
+    Resuming(BoxFuture<'static, Result<(Subscription, Box<ResumeState>), Error>>),
     Over,
 }
 
@@ -194,8 +195,8 @@ impl WatchStream {
             let delivery = match &mut self.state {
                 StreamState::Served(subscription, _) => ready!(subscription.poll_next(context)),
                 StreamState::Resuming(resuming) => match ready!(resuming.as_mut().poll(context)) {
-                    Ok((subscription, resumable)) => {
-                        self.state = StreamState::Served(subscription, resumable);
+                    Ok((subscription, resume_state)) => {
+                        self.state = StreamState::Served(subscription, resume_state);
                         continue;
                     }
                     Err(error) => {
@@ -214,11 +215,11 @@ impl WatchStream {
                 return Poll::Ready(Some(Ok(update)));
             }
             // The watch is over unless it can be resumed.
-            if let StreamState::Served(_, mut resumable) = std::mem::replace(&mut self.state, StreamState::Over) {
-                if let Err(error) = resumable.interrupted(self.cursor, delivery) {
+            if let StreamState::Served(_, mut resume_state) = std::mem::replace(&mut self.state, StreamState::Over) {
+                if let Err(error) = resume_state.interrupted(self.cursor, delivery) {
                     return Poll::Ready(Some(Err(error)));
                 }
-                let resuming = self.shared.network.tasks.with_runtime(resumable.resume().boxed());
+                let resuming = self.shared.network.tasks.with_runtime(resume_state.resume().boxed());
                 self.state = StreamState::Resuming(resuming.boxed());
             }
         }
@@ -263,8 +264,8 @@ impl fmt::Debug for WatchStream {
     }
 }
 
-/// What is needed to request a watch again from the point where it broke.
-struct Resumable {
+/// The state that is needed to request a watch again from the point where it broke.
+struct ResumeState {
     client: Client,
     generation: Generation,
     create: v1::WatchCreate,
@@ -273,7 +274,7 @@ struct Resumable {
     /// without a start revision begins.
     cursor: Option<Revision>,
     active: Option<Active>,
-    /// Whether any node has created it yet.
+    /// Whether any node has created the watch yet.
     opened: bool,
     creation_timeout: Duration,
     /// Nodes that failed since the cursor last advanced, or since every node had its turn. Being served for a while is
@@ -292,7 +293,7 @@ struct Active {
     begun: Instant,
 }
 
-impl Resumable {
+impl ResumeState {
     fn new(client: Client, create: v1::WatchCreate, mailbox_bytes_max: u32) -> Self {
         Self {
             generation: client.shared().generation(),
@@ -316,10 +317,10 @@ impl Resumable {
         let seen = self.client.shared().max_revision_seen.load(Ordering::Relaxed);
         loop {
             let Some(mut subscription) = self.subscribe().await? else { continue };
-            let patience = self.creation_timeout * (1 << self.failures.min(CREATION_DOUBLINGS_MAX));
-            let delivery = match tokio::time::timeout(patience, subscription.next()).await {
+            let timeout = self.creation_timeout * (1 << self.failures.min(CREATION_DOUBLINGS_MAX));
+            let delivery = match tokio::time::timeout(timeout, subscription.next()).await {
                 Ok(delivery) => delivery,
-                Err(_) => Delivery::Ended(EndReason::Failed(Failure::TimedOut { sent: true, after: patience })),
+                Err(_) => Delivery::Ended(EndReason::Failed(Failure::TimedOut { sent: true, after: timeout })),
             };
             self.client.shared().check_generation(OPERATION, self.generation)?;
             match delivery {
@@ -374,13 +375,13 @@ impl Resumable {
             Some(address) => address,
             None => {
                 match shared
-                    .choose(ServedBy::Home, &self.tried, &shared.deadline(Instant::now() + SEARCH_TIMEOUT))
+                    .choose(ServedBy::Sticky, &self.tried, &shared.deadline(Instant::now() + SEARCH_TIMEOUT))
                     .await
                 {
                     Ok(address) => address,
                     Err(NoRoute::Ended(WaitError::Deadline)) => return Ok(None),
                     Err(NoRoute::Ended(_)) => return Err(Error::closed(OPERATION)),
-                    Err(NoRoute::Refused(refusal)) => return Err(refusal.error(OPERATION)),
+                    Err(NoRoute::Rejected(rejection)) => return Err(rejection.error(OPERATION)),
                 }
             }
         };
@@ -397,7 +398,8 @@ impl Resumable {
 
     /// Records where the watch begins, and that the node answered.
     fn created(&mut self, created: &v1::WatchCreated) -> Result<Revision, Failure> {
-        // A watch can be opened during an outage. But to resume there would report stale data as current again and again.
+        // A watch can be opened during an outage. But resuming on a stale node would report stale data as current again
+        // and again.
         if created.is_stale && self.opened {
             let detail = v1::ErrorDetail::of(ErrorCode::Unavailable, v1::Outcome::NotApplied);
             let message = "the node has no leader, or is behind it".to_owned();
@@ -407,9 +409,9 @@ impl Resumable {
             let shared = self.client.shared();
             shared.record_answer(&active.address, created.header.as_ref(), active.begun.elapsed())?;
         }
-        let asked = self.create.from_revision;
-        if created.from_revision == 0 || (asked != 0 && created.from_revision != asked) {
-            let message = format!("asked for revision {asked}, but the node began with {}", created.from_revision);
+        let requested = self.create.from_revision;
+        if created.from_revision == 0 || (requested != 0 && created.from_revision != requested) {
+            let message = format!("asked for revision {requested}, but the node began with {}", created.from_revision);
             return Err(Failure::Lost(Cause::text(message)));
         }
         let cursor = Revision(created.from_revision - 1);
@@ -428,11 +430,11 @@ impl Resumable {
         let Some(active) = self.detach() else { return Ok(()) };
         let shared = self.client.shared();
         shared.note_stream_failure(&active.address, &failure);
-        let logs_in = shared.logs_in_after(&failure);
+        let logs_in = shared.should_reauthenticate(&failure);
         let Some(at_least) = resume_after(&failure).or(logs_in.then_some(Duration::ZERO)) else {
             return Err(failure.into_error(OPERATION, Idempotency::NoSideEffects, active.address.as_str()));
         };
-        if served && active.begun.elapsed() >= SETTLED_AFTER {
+        if served && active.begun.elapsed() >= STABLE_AFTER {
             self.failures = 0;
             if without!("watch-rotation") {
                 self.tried.clear();
@@ -459,7 +461,7 @@ impl Resumable {
         match self.last_failure {
             Some((address, failure)) => failure
                 .into_error(OPERATION, Idempotency::NoSideEffects, address.as_str())
-                .with_effort(format!("{timeout:?} and {} retries", self.failures)),
+                .with_retry_summary(format!("{timeout:?} and {} retries", self.failures)),
             None => {
                 let message = format!("no node was available within {timeout:?}");
                 Error::new(OPERATION, ErrorKind::Unavailable, Outcome::NotApplied, message)
@@ -579,13 +581,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_watch_goes_on_after_what_time_or_another_node_can_mend_and_ends_after_the_rest() {
-        let refused = |code: i32| {
+    fn a_watch_resumes_after_transient_errors_and_ends_after_permanent_ones() {
+        let rejected = |code: i32| {
             let detail = v1::ErrorDetail { code, backoff_ms: 7, ..v1::ErrorDetail::default() };
             resume_after(&Failure::ServerError(Box::new(DetailedStatus { message: String::new(), detail })))
         };
         let goes_on: Vec<_> =
-            ErrorCode::ALL.iter().filter(|code| refused(code.number()).is_some()).map(|code| code.name()).collect();
+            ErrorCode::ALL.iter().filter(|code| rejected(code.number()).is_some()).map(|code| code.name()).collect();
         let expected = [
             "NotLeader",
             "Unavailable",
@@ -597,8 +599,8 @@ mod tests {
             "Cancelled",
         ];
         assert_eq!(goes_on, expected);
-        assert_eq!(refused(ErrorCode::ResourceExhausted.number()), Some(Duration::from_millis(7)));
-        assert_eq!(refused(999), None, "a code of a newer server");
+        assert_eq!(rejected(ErrorCode::ResourceExhausted.number()), Some(Duration::from_millis(7)));
+        assert_eq!(rejected(999), None, "a code of a newer server");
         assert_eq!(resume_after(&Failure::Lost(Cause::text("reset"))), Some(Duration::ZERO));
         assert_eq!(resume_after(&Failure::WrongCluster(String::new())), None);
     }

@@ -189,9 +189,9 @@ async fn a_cache_behind_compaction_lists_again_and_tells_the_differences() {
     soon("the second list", cache.wait_for(Revision(end))).await.unwrap();
     check(&cache.view(), &store, "listed again");
     // Otherwise a node that is further behind could take the cache back in time.
-    let mut asked = nodes[0].seen(|script| script.min_revisions.clone());
-    asked.dedup();
-    assert_eq!(asked, [0, 5]);
+    let mut requested = nodes[0].seen(|script| script.min_revisions.clone());
+    requested.dedup();
+    assert_eq!(requested, [0, 5]);
     let mut told = Vec::new();
     for _ in 0..3 {
         let change = soon("a difference", changes.next()).await.unwrap();

@@ -182,7 +182,7 @@ async fn a_full_window_makes_calls_wait_and_says_so_at_their_deadline() {
 /// This happens with `select!` on `&mut write`, or with `buffer_unordered` while the body of the loop awaits something
 /// else.
 #[tokio::test]
-async fn a_write_that_nobody_polls_any_more_does_not_hold_up_those_after_it() {
+async fn an_unpolled_write_does_not_hold_up_those_after_it() {
     let nodes = cluster(1);
     let client = client(&[&nodes[0]], PATIENCE);
     client.put("k", "v").await.unwrap();
@@ -198,9 +198,9 @@ async fn a_write_that_nobody_polls_any_more_does_not_hold_up_those_after_it() {
     assert_eq!((store.version("k"), store.version("left"), store.registered), (window + 1, 1, 2));
 }
 
-/// The servers also keep the answers to all later calls, until there is no room for another one.
+/// The servers also keep the answers to all later calls, until the session is full.
 #[tokio::test]
-async fn a_write_that_nobody_polls_any_more_does_not_hold_up_those_with_large_answers() {
+async fn an_unpolled_write_does_not_hold_up_those_with_large_answers() {
     let nodes = cluster(1);
     let client = client(&[&nodes[0]], PATIENCE);
     client.put("k", vec![0; 60_000]).await.unwrap();
@@ -216,7 +216,7 @@ async fn a_write_that_nobody_polls_any_more_does_not_hold_up_those_with_large_an
 }
 
 #[tokio::test]
-async fn a_write_that_nobody_polls_while_it_registers_the_session_does_not_keep_it_from_others() {
+async fn an_unpolled_write_that_registers_the_session_does_not_keep_it_from_others() {
     virtual_time::start();
     let nodes = cluster(1);
     let client = client(&[&nodes[0]], PATIENCE);

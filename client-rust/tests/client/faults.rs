@@ -114,7 +114,7 @@ async fn a_leader_that_comes_back_at_its_address_is_found_again() {
     assert_eq!(pending.await.unwrap().unwrap().header.node_id, NodeId(1));
 }
 
-/// Only the member list shows the new address, as in the same term a hint to the leader is no news.
+/// Only the member list shows the new address, as in the same term a hint to the leader is ignored.
 #[tokio::test]
 async fn a_leader_that_moves_to_another_address_is_found_there() {
     for term in [1, 2] {
@@ -366,7 +366,7 @@ async fn a_large_write_leaves_a_silent_leader_as_soon_as_another_one_is_known() 
 }
 
 #[tokio::test]
-async fn nobody_listening_is_not_applied_and_says_why() {
+async fn a_write_to_a_closed_port_is_not_applied_and_says_why() {
     virtual_time::start();
     let address = nobody();
     let client = Client::builder().endpoints([&address]).call_timeout(Duration::from_secs(4)).build().unwrap();
@@ -493,7 +493,7 @@ async fn eventual_reads_go_around_a_node_that_is_down() {
     assert_eq!(client.stats().failures, 0);
 }
 
-/// Such as a node that is cut off from the others. It still answers requests for the members at once.
+/// Such as a node that is partitioned from the others. It still answers requests for the members at once.
 #[tokio::test]
 async fn a_node_that_lets_reads_wait_in_vain_is_not_asked_first_any_more() {
     virtual_time::start();
@@ -571,12 +571,12 @@ async fn a_client_that_finds_no_leader_soon_asks_for_the_members_less_often() {
 /// Whether the client refreshes the members at least `times` more within a few seconds.
 async fn asks_again(client: &Client, times: u64) -> bool {
     let until = client.stats().refreshes + times;
-    let asked = async {
+    let requested = async {
         while client.stats().refreshes < until {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(4), asked).await.is_ok()
+    tokio::time::timeout(Duration::from_secs(4), requested).await.is_ok()
 }
 
 /// The node answers requests for the members too late for a round to wait for it.

@@ -20,7 +20,7 @@ async fn lost(keeper: &LeaseKeeper) {
 }
 
 #[tokio::test]
-async fn a_lease_lives_its_life() {
+async fn a_lease_goes_through_its_lifecycle() {
     let nodes = cluster(1);
     let client = client(&[&nodes[0]], PATIENCE);
     let granted = client.grant_lease(Duration::from_secs(9)).id(LeaseId(77)).await.unwrap();
@@ -72,7 +72,7 @@ async fn a_lease_lives_although_there_was_no_leader_for_longer_than_that() {
 }
 
 #[tokio::test]
-async fn without_a_control_stream_a_keeper_renews_through_whoever_leads() {
+async fn without_a_control_stream_a_keeper_renews_through_the_current_leader() {
     let nodes = cluster(3);
     nodes[0].store().lock().lacks_control_stream = true;
     let client = client(&[&nodes[0]], PATIENCE);

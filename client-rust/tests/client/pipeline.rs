@@ -83,7 +83,7 @@ async fn a_client_told_to_uses_unary_calls() {
 }
 
 #[tokio::test]
-async fn unary_answers_that_nobody_reads_hold_up_no_other_call() {
+async fn unread_unary_answers_hold_up_no_other_call() {
     let nodes = cluster(1);
     let client = builder(&[&nodes[0]], PATIENCE).pipelined(false).build().unwrap();
     client.put("large", vec![0; 1 << 20]).await.unwrap();
@@ -92,7 +92,7 @@ async fn unary_answers_that_nobody_reads_hold_up_no_other_call() {
         assert!(get.now_or_never().is_none(), "it is sent, and not waited for");
     }
     eventually("all have arrived", || nodes[0].gets() >= 16).await;
-    // In this time the answers arrive as well, as far as there is room.
+    // In this time the answers arrive as well, as far as the buffers allow.
     let begun = std::time::Instant::now();
     while begun.elapsed() < Duration::from_millis(500) {
         client.get("small").await.unwrap();
@@ -127,7 +127,7 @@ async fn a_draining_node_answers_what_it_has_and_later_calls_go_on_without_a_fai
 }
 
 #[tokio::test]
-async fn answers_given_twice_or_to_nobody_are_ignored() {
+async fn duplicate_and_unsolicited_answers_are_ignored() {
     let nodes = cluster(1);
     nodes[0].script.lock().manner = Manner::Stutter;
     let client = client(&[&nodes[0]], PATIENCE);
@@ -247,8 +247,8 @@ async fn cancelling_ends_the_wait_for_a_leader_a_lock_and_a_retry() {
     let token = CancellationToken::new();
     let retrying = tokio::spawn(client.cancelled_by(token.clone()).get("k").into_future());
     eventually("it was refused", || client.stats().retries > 0).await;
-    let nobody = Client::builder().endpoints([crate::support::nobody()]).build().unwrap();
-    let searching = tokio::spawn(nobody.cancelled_by(token.clone()).put("k", "v").into_future());
+    let unreachable = Client::builder().endpoints([crate::support::nobody()]).build().unwrap();
+    let searching = tokio::spawn(unreachable.cancelled_by(token.clone()).put("k", "v").into_future());
     let store = fake_store::FakeStore::new();
     let locked = fake_store::nodes(1, &store);
     let locks = fake_store::client(&locked);
@@ -316,13 +316,13 @@ async fn calls_within_a_budget_end_together() {
 #[tokio::test]
 async fn a_call_without_a_timeout_has_all_of_a_budget_that_is_longer_than_the_clients() {
     let nodes = cluster(1);
-    let patient = client(&[&nodes[0]], Duration::from_millis(50)).within(PATIENCE);
+    let long_deadline = client(&[&nodes[0]], Duration::from_millis(50)).within(PATIENCE);
     for key in ["a", "b", "c"] {
-        patient.put(key, "v").await.unwrap();
+        long_deadline.put(key, "v").await.unwrap();
     }
     nodes[0].behave(Behaviour::Slow(Duration::from_millis(200)));
-    patient.put("d", "v").await.unwrap();
-    assert_eq!(patient.range(KeyRange::all()).all().await.unwrap().len(), 4, "of two pages");
+    long_deadline.put("d", "v").await.unwrap();
+    assert_eq!(long_deadline.range(KeyRange::all()).all().await.unwrap().len(), 4, "of two pages");
 }
 
 #[tokio::test]
@@ -345,11 +345,11 @@ async fn requests_beyond_the_limits_of_a_server_are_refused_before_they_are_sent
 async fn calls_and_bytes_in_flight_are_bounded_and_others_wait_within_their_deadline() {
     virtual_time::start();
     let nodes = cluster(1);
-    let room = |calls, bytes| {
+    let limited = |calls, bytes| {
         let builder = builder(&[&nodes[0]], PATIENCE).sessions(false);
         builder.calls_in_flight_max(calls).bytes_in_flight_max(bytes).build().unwrap()
     };
-    for (client, limit) in [(room(2, 1 << 20), "calls_in_flight_max"), (room(10, 2000), "bytes_in_flight_max")] {
+    for (client, limit) in [(limited(2, 1 << 20), "calls_in_flight_max"), (limited(10, 2000), "bytes_in_flight_max")] {
         nodes[0].behave(Behaviour::Silent);
         let before = nodes[0].puts();
         let pending: Vec<_> = (0..2).map(|_| tokio::spawn(client.put("k", vec![0; 900]).into_future())).collect();
@@ -367,7 +367,7 @@ async fn calls_and_bytes_in_flight_are_bounded_and_others_wait_within_their_dead
 
 /// This happens with `buffer_unordered` while the body of the loop awaits something else.
 #[tokio::test]
-async fn a_call_that_waits_for_room_unpolled_does_not_hold_up_those_that_find_some() {
+async fn an_unpolled_call_that_waits_for_a_permit_does_not_hold_up_others() {
     let nodes = cluster(1);
     let client = builder(&[&nodes[0]], PATIENCE).sessions(false).bytes_in_flight_max(2000).build().unwrap();
     client.get("k").await.unwrap();
@@ -387,7 +387,7 @@ async fn a_call_that_waits_for_room_unpolled_does_not_hold_up_those_that_find_so
 }
 
 #[tokio::test]
-async fn closing_with_patience_lets_calls_end_and_closes_the_session() {
+async fn closing_with_a_timeout_lets_calls_end_and_closes_the_session() {
     let nodes = cluster(1);
     let client = client(&[&nodes[0]], PATIENCE);
     client.put("k", "1").await.unwrap();
@@ -418,7 +418,7 @@ async fn closing_with_patience_lets_calls_end_and_closes_the_session() {
 }
 
 #[tokio::test]
-async fn closing_without_patience_cuts_calls_off_and_says_so() {
+async fn closing_without_waiting_interrupts_calls_and_says_so() {
     let nodes = cluster(1);
     let client = client(&[&nodes[0]], PATIENCE);
     client.put("k", "1").await.unwrap();
@@ -539,9 +539,9 @@ async fn eventual_reads_avoid_a_node_that_has_not_answered_yet() {
     let (silent, favourite) = (&nodes[0], NodeId(1));
     assert_eq!(read().await.unwrap().header.node_id, favourite);
     silent.behave(Behaviour::Silent);
-    let asked = silent.gets();
+    let gets_before = silent.gets();
     let _held = tokio::spawn(read());
-    eventually("the silent node was asked", || silent.gets() > asked).await;
+    eventually("the silent node was asked", || silent.gets() > gets_before).await;
     let hanging = silent.gets();
     for _ in 0..100 {
         assert_ne!(read().await.unwrap().header.node_id, favourite);
@@ -642,8 +642,8 @@ async fn outcomes_are_true_wherever_a_connection_breaks() {
                     let write = client.put(key.as_str(), vec![0; rng.usize(0..600)]);
                     // Some calls are dropped.
                     if rng.usize(0..8) == 0 {
-                        let patience = Duration::from_micros(rng.u64(0..3000));
-                        if let Ok(result) = tokio::time::timeout(patience, write.into_future()).await {
+                        let timeout = Duration::from_micros(rng.u64(0..3000));
+                        if let Ok(result) = tokio::time::timeout(timeout, write.into_future()).await {
                             results.insert(key, result.map_err(|error| error.outcome()).map(drop));
                         }
                     } else {

@@ -10,10 +10,10 @@ use super::fake_store;
 use super::fake_store::{FakeStore, client, delete, eventually, nodes, put, soon};
 use super::support::FakeNode;
 
-fn places(store: &FakeStore) -> Vec<v1::KeyValue> {
-    let mut places = store.list(&v1::KeyRange::default(), store.revision());
-    places.sort_by_key(|kv| kv.create_revision);
-    places
+fn entries(store: &FakeStore) -> Vec<v1::KeyValue> {
+    let mut entries = store.list(&v1::KeyRange::default(), store.revision());
+    entries.sort_by_key(|kv| kv.create_revision);
+    entries
 }
 
 async fn acquire(nodes: &[FakeNode]) -> LockGuard {
@@ -29,7 +29,7 @@ async fn a_lock_passes_on_in_the_order_of_asking_and_wakes_one_at_a_time() {
     for count in 2..=6 {
         let client = client(&nodes);
         waiting.push(tokio::spawn(async move { client.lock("l").acquire().await }));
-        eventually("it is in the queue", || places(&store).len() == count).await;
+        eventually("it is in the queue", || entries(&store).len() == count).await;
         // The holder watches its own key.
         eventually("it waits", || nodes[0].seen(|script| script.creates.len()) == count).await;
     }
@@ -41,11 +41,11 @@ async fn a_lock_passes_on_in_the_order_of_asking_and_wakes_one_at_a_time() {
         held = soon("the next holder", next).await.unwrap().unwrap();
         assert!(held.token() > token, "{} after {token}", held.token());
         token = held.token();
-        assert_eq!(places(&store)[0].create_revision, token.revision.get());
+        assert_eq!(entries(&store)[0].create_revision, token.revision.get());
         assert_eq!(nodes[0].seen(|script| script.lists), lists + 1, "more than one claimant was woken");
     }
     drop(held);
-    eventually("a dropped lock is released", || places(&store).is_empty() && store.leases().is_empty()).await;
+    eventually("a dropped lock is released", || entries(&store).is_empty() && store.leases().is_empty()).await;
 }
 
 #[tokio::test]
@@ -57,13 +57,13 @@ async fn a_waiter_whose_predecessor_gives_up_does_not_overtake_the_holder() {
     for count in [2, 3] {
         let client = client(&nodes);
         tasks.push(tokio::spawn(async move { client.lock("l").acquire().await }));
-        eventually("it is in the queue", || places(&store).len() == count).await;
+        eventually("it is in the queue", || entries(&store).len() == count).await;
     }
     eventually("both wait", || nodes[0].seen(|script| script.creates.len()) == 3).await;
     let lists = nodes[0].seen(|script| script.lists);
     let last = tasks.pop().unwrap();
     tasks.pop().unwrap().abort();
-    eventually("a cancelled claim is withdrawn", || places(&store).len() == 2 && store.leases().len() == 2).await;
+    eventually("a cancelled claim is withdrawn", || entries(&store).len() == 2 && store.leases().len() == 2).await;
     eventually("the last one looks again", || nodes[0].seen(|script| script.lists) > lists).await;
     eventually("the last one waits again", || nodes[0].seen(|script| script.creates.len()) == 4).await;
     assert!(held.is_held() && !last.is_finished());
@@ -79,11 +79,11 @@ async fn an_attempt_takes_a_free_lock_and_leaves_no_trace_at_a_taken_one() {
     let nodes = nodes(1, &store);
     let lock = client(&nodes).lock("l").value("me");
     let held = lock.clone().acquire_now().await.unwrap();
-    assert_eq!(places(&store)[0].value, "me");
+    assert_eq!(entries(&store)[0].value, "me");
     assert!(lock.clone().try_acquire().await.unwrap().is_none());
     let locked = lock.clone().acquire_now().await.unwrap_err();
     assert_eq!((locked.kind(), locked.outcome()), (ErrorKind::Locked, Outcome::NotApplied), "{locked}");
-    assert_eq!((places(&store).len(), store.leases().len()), (1, 1));
+    assert_eq!((entries(&store).len(), store.leases().len()), (1, 1));
     let error = lock.timeout(Duration::from_millis(200)).acquire().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::DeadlineExceeded, "{error}");
     eventually("the claim that ran out of time is withdrawn", || store.leases().len() == 1).await;
@@ -91,7 +91,7 @@ async fn an_attempt_takes_a_free_lock_and_leaves_no_trace_at_a_taken_one() {
 }
 
 #[tokio::test]
-async fn a_lock_is_released_by_reference_while_somebody_waits_for_its_loss() {
+async fn a_lock_is_released_by_reference_while_a_task_waits_for_its_loss() {
     let store = FakeStore::new();
     let nodes = nodes(1, &store);
     let held = std::sync::Arc::new(acquire(&nodes).await);
@@ -185,8 +185,8 @@ async fn a_client_that_is_closed_releases_what_it_holds_but_not_what_a_late_writ
     let client = fake_store::client(&nodes);
     let held = client.lock("l").acquire().await.unwrap();
     nodes[0].set(|script| script.deaf = true);
-    let mut cut_off = Box::pin(client.renew_lease(kept.id()).into_future());
-    assert!(cut_off.as_mut().now_or_never().is_none());
+    let mut interrupted = Box::pin(client.renew_lease(kept.id()).into_future());
+    assert!(interrupted.as_mut().now_or_never().is_none());
     assert!(!client.close_and_release_within(Duration::from_millis(50), fake_store::PATIENCE).await);
     assert_eq!(store.leases(), [kept.id().get(), held.lease().get()]);
 }
@@ -208,15 +208,15 @@ async fn a_waiter_whose_lease_has_ended_joins_again() {
         let client = client(&nodes);
         async move { client.lock("l").ttl(Duration::from_secs(5)).acquire().await }
     });
-    let place = || {
-        let places = places(&store);
-        assert!(places.len() <= 2, "{places:?}");
-        places.get(1).map(|place| place.lease)
+    let entry = || {
+        let entries = entries(&store);
+        assert!(entries.len() <= 2, "{entries:?}");
+        entries.get(1).map(|entry| entry.lease)
     };
-    eventually("it is in the queue", || place().is_some()).await;
-    let lost = place();
+    eventually("it is in the queue", || entry().is_some()).await;
+    let lost = entry();
     store.end_lease(lost.unwrap());
-    eventually("it has another place", || place().is_some_and(|lease| Some(lease) != lost)).await;
+    eventually("it has another place", || entry().is_some_and(|lease| Some(lease) != lost)).await;
     held.release().await.unwrap();
     assert!(soon("its turn", waiting).await.unwrap().unwrap().is_held());
 }
@@ -238,7 +238,7 @@ async fn a_holder_out_of_contact_stops_believing_and_its_token_is_smaller_than_t
         let client = client(&nodes);
         async move { client.lock("l").ttl(Duration::from_secs(3600)).acquire().await }
     });
-    eventually("the next one waits", || places(&store).len() == 2).await;
+    eventually("the next one waits", || entries(&store).len() == 2).await;
     nodes[0].set(|script| script.deaf = true);
     soon("the loss", held.lost()).await;
     assert!(!held.is_held());
@@ -253,7 +253,7 @@ async fn a_lock_whose_key_is_deleted_by_hand_is_lost() {
     let store = FakeStore::new();
     let nodes = nodes(1, &store);
     let held = acquire(&nodes).await;
-    let key = String::from_utf8(places(&store)[0].key.to_vec()).unwrap();
+    let key = String::from_utf8(entries(&store)[0].key.to_vec()).unwrap();
     store.apply(&[delete(&key)]);
     // The loss must be noticed even if the deletion has been compacted by then.
     store.apply(&[put("x", "1")]);
@@ -280,7 +280,7 @@ async fn leaders_follow_each_other_and_observers_hear_the_last_word_of_each() {
         let election = client(&nodes).election("e");
         async move { election.campaign("b").await }
     });
-    eventually("the second candidate waits", || places(&store).len() == 2).await;
+    eventually("the second candidate waits", || entries(&store).len() == 2).await;
     first.proclaim("a again").await.unwrap();
     first.proclaim("a at last").await.unwrap();
     loop {
@@ -301,7 +301,7 @@ async fn leaders_follow_each_other_and_observers_hear_the_last_word_of_each() {
     assert_eq!(heard().await, None);
     let error = second.proclaim("still me").await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::LeaseNotFound, "{error}");
-    assert!(places(&store).is_empty(), "a deposed leader was heard");
+    assert!(entries(&store).is_empty(), "a deposed leader was heard");
     soon("the loss", second.lost()).await;
     assert_eq!(second.resign().await.unwrap_err().kind(), ErrorKind::LeaseNotFound);
 }
@@ -312,7 +312,7 @@ async fn a_lock_in_a_namespace_is_another_lock() {
     let nodes = nodes(1, &store);
     let _held = acquire(&nodes).await;
     let other = client(&nodes).namespace("tenant/").lock("l").try_acquire().await.unwrap().unwrap();
-    assert!(places(&store).iter().any(|kv| kv.key.starts_with(b"tenant/l/")));
+    assert!(entries(&store).iter().any(|kv| kv.key.starts_with(b"tenant/l/")));
     assert!(other.token().revision > Revision(1));
 }
 

@@ -1,4 +1,4 @@
-//! Registrations that lack news of their key: a response is lost, or no watch reports a successor.
+//! Registrations that miss a change of their key: a response is lost, or no watch reports a successor.
 
 use std::time::Duration;
 

@@ -150,12 +150,12 @@ async fn a_watch_from_now_loses_nothing_if_it_breaks_before_its_first_event() {
     store.apply(&[put("k/a", "while nobody listens")]);
     store.apply(&[put("k/a", "nor now")]);
     Validator::new(&store, &below_k(), 8, "from now").read_to(&mut watch, 10).await;
-    let asked: Vec<_> = nodes
+    let requested: Vec<_> = nodes
         .iter()
         .flat_map(|node| node.seen(|script| script.creates.clone()))
         .map(|create| create.from_revision)
         .collect();
-    assert!(asked.len() > 1 && asked.iter().filter(|from| **from == 0).count() == 1, "{asked:?}");
+    assert!(requested.len() > 1 && requested.iter().filter(|from| **from == 0).count() == 1, "{requested:?}");
 }
 
 #[tokio::test]
@@ -196,8 +196,8 @@ async fn random_faults_change_nothing_about_what_is_delivered() {
             }
             // Readers that sometimes stop waiting for the next update.
             for (watch, validator) in &mut watches {
-                let patience = Duration::from_micros(rng.u64(0..2000));
-                if let Ok(update) = tokio::time::timeout(patience, watch.next()).await {
+                let timeout = Duration::from_micros(rng.u64(0..2000));
+                if let Ok(update) = tokio::time::timeout(timeout, watch.next()).await {
                     validator.take(&update.unwrap().unwrap());
                 }
             }
@@ -301,9 +301,9 @@ async fn a_resume_on_a_node_that_is_behind_waits_for_it() {
     validator.read_to(&mut watch, end).await;
 }
 
-/// A program that waits for a change of its settings must not load them whenever somebody writes something else.
+/// An application that waits for a change of its settings must not reload them whenever a client writes another key.
 #[tokio::test]
-async fn changes_of_other_keys_move_the_cursor_and_wake_nobody_who_did_not_ask() {
+async fn changes_of_other_keys_move_the_cursor_and_wake_only_readers_of_progress() {
     let store = eventful();
     let nodes = nodes(1, &store);
     nodes[0].set(|script| script.bookmarks = true);
@@ -427,7 +427,7 @@ async fn all_watches_of_a_client_share_one_stream_that_ends_with_the_last() {
 }
 
 #[tokio::test]
-async fn a_reader_that_does_not_read_delays_nobody_and_loses_nothing() {
+async fn a_reader_that_does_not_read_delays_no_other_and_loses_nothing() {
     let store = FakeStore::new();
     let nodes = nodes(1, &store);
     let client = client(&nodes);
@@ -469,8 +469,8 @@ async fn opening_ends_at_its_timeout_and_says_why() {
     assert_eq!(error.kind(), ErrorKind::DeadlineExceeded, "{error}");
     assert_eq!(error.endpoint(), Some(&nodes[0].address[..]));
 
-    let nobody = Client::builder().endpoints([crate::support::nobody()]).build().unwrap();
-    let error = nobody.watch("k").timeout(Duration::from_secs(4)).await.unwrap_err();
+    let unreachable = Client::builder().endpoints([crate::support::nobody()]).build().unwrap();
+    let error = unreachable.watch("k").timeout(Duration::from_secs(4)).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
 }
 

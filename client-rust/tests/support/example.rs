@@ -10,9 +10,10 @@ fn run(example: impl AsyncFnOnce(d_engine_client::Client) -> Result<(), d_engine
         .expect("the examples need a server: `scripts/test rustdoc` starts one and names it in D_ENGINE_ENDPOINTS");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
-        let client = d_engine_client::Client::builder().endpoints(endpoints.split(',')).connect().await.expect("a server");
-        let place = format!("examples/{}/", fastrand::u64(..));
-        let example = example(client.namespace(place));
+        let client =
+            d_engine_client::Client::builder().endpoints(endpoints.split(',')).connect().await.expect("a server");
+        let prefix = format!("examples/{}/", fastrand::u64(..));
+        let example = example(client.namespace(prefix));
         tokio::time::timeout(std::time::Duration::from_secs(60), example).await.expect("it ends").expect("it succeeds");
         client.close();
     });

@@ -155,7 +155,7 @@ impl Dialer {
             (!state.addresses.is_empty(), state.pending_since.map(|since| since.elapsed()).unwrap_or_default())
         };
         if is_known {
-            // In time or not, the state says what to use.
+            // Whether or not the lookup ends in time, the state has the addresses to use.
             let _ = tokio::time::timeout(LOOKUP_HEAD_START.saturating_sub(pending_for), lookup_ended(lookup)).await;
         } else {
             lookup_ended(lookup).await;

@@ -130,33 +130,33 @@ mod tests {
 
     /// Whether `address` resolves if only `existing` exists, and what was looked up.
     fn find(address: &str, existing: &str) -> (bool, Vec<String>) {
-        let asked = RefCell::new(Vec::new());
+        let lookups = RefCell::new(Vec::new());
         let resolve = |address: &str| {
-            asked.borrow_mut().push(address.to_owned());
+            lookups.borrow_mut().push(address.to_owned());
             if address == existing { Ok(vec![([10, 0, 0, 1], 1).into()]) } else { Err(io::ErrorKind::NotFound.into()) }
         };
         let found = search(address, resolve, || vec!["a.test".to_owned(), "b.test".to_owned(), "c.test".to_owned()]);
-        (found.is_ok(), asked.into_inner())
+        (found.is_ok(), lookups.into_inner())
     }
 
     #[test]
     fn dotted_name_is_tried_as_it_is_and_then_in_each_search_domain() {
-        let (found, asked) = find("node1.dc1:1", "node1.dc1.b.test.:1");
+        let (found, lookups) = find("node1.dc1:1", "node1.dc1.b.test.:1");
         assert!(found);
-        assert_eq!(asked, ["node1.dc1:1", "node1.dc1.a.test.:1", "node1.dc1.b.test.:1"]);
+        assert_eq!(lookups, ["node1.dc1:1", "node1.dc1.a.test.:1", "node1.dc1.b.test.:1"]);
         assert_eq!(find("node1.dc1:1", "node1.dc1:1"), (true, vec!["node1.dc1:1".to_owned()]));
         assert!(!find("node1.dc1:1", "node2.dc1:1").0);
     }
 
     #[test]
     fn timeout_in_a_search_domain_ends_the_search() {
-        let asked = RefCell::new(Vec::new());
+        let lookups = RefCell::new(Vec::new());
         let silent = |address: &str| {
-            asked.borrow_mut().push(address.to_owned());
+            lookups.borrow_mut().push(address.to_owned());
             Err(io::ErrorKind::TimedOut.into())
         };
         search("node1.dc1:1", silent, || vec!["a.test".to_owned(), "b.test".to_owned()]).unwrap_err();
-        assert_eq!(asked.into_inner(), ["node1.dc1:1", "node1.dc1.a.test.:1"]);
+        assert_eq!(lookups.into_inner(), ["node1.dc1:1", "node1.dc1.a.test.:1"]);
     }
 
     #[test]

@@ -42,7 +42,7 @@ impl Hook {
     /// Runs the `replica` hook. Only a run after the end of the promotion counts as a success.
     pub(super) async fn demote(&mut self) -> Result<(), String> {
         if !self.stop_promotion().await {
-            // What is left may be the application itself, started by `sudo`, which only this hook can demote.
+            // The remaining process may be the application itself, started by `sudo`, which only this hook can demote.
             self.run("replica", || Duration::MAX).await?;
             if !self.stop_promotion().await {
                 let problem = "a process of the stopped `primary` hook cannot be killed: if it belongs to another \

@@ -4,7 +4,7 @@
 //!   the application can work ──▶ campaigns ──▶ elected ──▶ hook `primary` ──▶ /primary is 200, the election
 //!            ▲                                                                names the replica's address
 //!            │                                                                             │
-//!            └── resigns ◀── hook `replica` ◀── proxies notice ◀── /primary is 503, the election names nobody
+//!            └── resigns ◀── hook `replica` ◀── proxies notice ◀── /primary is 503, the election has no address
 //! ```
 //!
 //! The replica steps down when the application fails its checks, when an operator requests it, when the agent is asked
@@ -36,12 +36,12 @@ use routes::{AppState, ReplicaState};
 
 /// Pause after a failed attempt to lead, so that a hook that fails at once does not cause a busy loop.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Time limit of steps that only spare others a wait for the lease to expire.
-const COURTESY: Duration = Duration::from_secs(1);
-/// Time limit of withdrawing the address, and of each later attempt to resign. The client asks the servers all that
-/// time, and finds them once they are back.
-const RESIGNATION: Duration = Duration::from_secs(5);
-/// With less, the third that is left of it would not be enough to end one hook and start another.
+/// The timeout of steps that only spare other replicas a wait for the lease to expire.
+const BEST_EFFORT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout for withdrawing the address, and for each later attempt to resign. The client retries all that time, and
+/// finds the servers once they are back.
+const RESIGN_TIMEOUT: Duration = Duration::from_secs(5);
+/// With a shorter TTL, its last third would not be enough to end one hook and start another.
 const TTL_MIN: Duration = Duration::from_secs(1);
 const _: () = assert!(shell_command::GRACE.as_millis() < TTL_MIN.as_millis() / 4);
 
@@ -121,7 +121,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), Failure> {
     let result = agent.work().await;
     // The client still tries to resign a leadership that could not be resigned before, until it is closed.
     drop(agent);
-    client.close_within(COURTESY).await;
+    client.close_within(BEST_EFFORT_TIMEOUT).await;
     result
 }
 
@@ -147,7 +147,7 @@ impl Agent {
     /// Leads whenever that is possible, until it is asked to end.
     ///
     /// # Errors
-    /// When the application may still believe that it leads, or only a new start can help.
+    /// If the application may still believe that it leads, or only a restart can help.
     async fn work(&mut self) -> Result<(), Failure> {
         let stop = self.stop.clone();
         // An earlier agent may have been killed as the leader. Its lease is running out, which limits the wait.
@@ -181,7 +181,7 @@ impl Agent {
         }
     }
 
-    /// Has the hook demote the application, unless it has done so since the replica last led.
+    /// Runs the hook to demote the application, unless it has done so since the replica last led.
     async fn demote(&mut self) -> Result<(), String> {
         if !self.is_demoted {
             let demoted = self.hook.demote().await;
@@ -193,10 +193,10 @@ impl Agent {
     }
 
     /// Resigns the last leadership if that is still to be done, then waits until the application can work and the
-    /// replica is elected. A candidate whose application fails withdraws. The outer error is one that only a new start
-    /// can mend.
+    /// replica is elected. A candidate whose application fails withdraws. The outer error is one that only a restart
+    /// can fix.
     async fn win(&mut self) -> Result<Result<Leadership, String>, Failure> {
-        match self.resign(RESIGNATION).await {
+        match self.resign(RESIGN_TIMEOUT).await {
             Ok(()) => {}
             Err(error) if error.kind() == ErrorKind::WrongCluster => return Err(error.into()),
             Err(error) => {
@@ -271,7 +271,7 @@ impl Agent {
             tracing::error!("{problem}");
         }
         self.former = owns_key.then_some(leadership);
-        if let Err(error) = self.resign(COURTESY).await {
+        if let Err(error) = self.resign(BEST_EFFORT_TIMEOUT).await {
             tracing::debug!(%error, "resigning the leadership failed and will be retried");
         }
     }
@@ -291,7 +291,7 @@ impl Agent {
 
 /// Waits until the address is withdrawn from the election, and proxies have had `delay` to notice.
 async fn drain(withdrawal: impl Future, delay: Duration) {
-    let _ = timeout(RESIGNATION, withdrawal).await;
+    let _ = timeout(RESIGN_TIMEOUT, withdrawal).await;
     sleep(delay).await;
 }
 

@@ -34,7 +34,7 @@ pub(super) enum ReplicaState {
     Leading { leadership: Arc<Leadership>, margin: Duration },
 }
 
-/// What the answers depend on: the state of the replica, and the health of its application.
+/// The state that the responses depend on: the state of the replica, and the health of its application.
 #[derive(Clone, Debug)]
 pub(super) struct AppState {
     pub(super) replica_state: watch::Receiver<ReplicaState>,

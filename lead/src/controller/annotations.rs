@@ -1,9 +1,9 @@
-//! Which annotations a companion inherits from its source: those that say who reaches the load balancer, of which kind
-//! it is, and how it passes connections on. An internal Service must not get a public companion.
+//! The annotations that a companion inherits from its source: those that control who can reach the load balancer, which
+//! kind it is, and how it forwards connections. An internal Service must not get a public companion.
 //!
-//! No others. By some, a cloud finds the load balancer of a Service again, or an existing one: it would give that of the
-//! source to the companion, and delete it with the companion. By others, tools know what they have made, and would
-//! remove the companion.
+//! No other annotations are inherited. A cloud uses some of them to find the load balancer of a Service, or to adopt an
+//! existing one: it would give the source's load balancer to the companion, and delete it with the companion. Tools use
+//! other annotations to recognize their own objects, and would remove the companion.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use kube::ResourceExt;
 
 use super::settings;
 
-/// What they begin with, and how they may go on.
+/// The prefixes of the inherited annotations, each with its possible continuations.
 const INHERITED: [(&str, &[&str]); 25] = [
     ("service.beta.kubernetes.io/load-balancer-", &["source-ranges"]),
     // Alibaba
@@ -160,7 +160,8 @@ pub(crate) fn inherited(source: &Service) -> BTreeMap<String, String> {
     inherited.map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
-/// The names of the others, if the Service is a load balancer: somebody has to look whether its companion needs them.
+/// The names of the annotations that are not inherited, if the Service is a load balancer: an operator has to check
+/// whether its companion needs them.
 pub(crate) fn left_out(source: &Service) -> Vec<&str> {
     let is_load_balancer = source.spec.as_ref().and_then(|spec| spec.type_.as_deref()) == Some("LoadBalancer");
     let names = source.annotations().keys().map(String::as_str).filter(|_| is_load_balancer);

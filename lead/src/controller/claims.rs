@@ -1,8 +1,8 @@
 //! Which replica claims to be active, according to an election of d-engine, a Lease of Kubernetes, or the replicas
 //! themselves.
 //!
-//! Each reconciliation [asks](ask) anew, so that controllers which reconcile at the same time get the same answer. In
-//! between, a task watches the source and wakes the controller when the answer changes.
+//! Each reconciliation [reads the claims](read_claims) anew, so that controllers which reconcile at the same time get
+//! the same result. In between, a task watches the source and wakes the controller when the result changes.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -31,8 +31,8 @@ use crate::election::{self, Elected};
 use crate::port;
 
 /// How often replicas are probed between two reconciliations, and how long each may take.
-const PROBE_EVERY: Duration = Duration::from_secs(1);
-const PROBE_PATIENCE: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The clients by which the sources are reached.
 #[derive(Clone)]
@@ -45,7 +45,7 @@ pub(crate) struct Sources {
 }
 
 /// Which replicas claim to be active now.
-pub(crate) async fn ask(
+pub(crate) async fn read_claims(
     kube_api: &KubeApi,
     sources: &Sources,
     service: &Service,
@@ -60,7 +60,7 @@ pub(crate) async fn ask(
             match engine.election(name.as_bytes().to_vec()).leader().await {
                 Ok(leader) => match Elected::by(leader) {
                     Elected::Active { value, .. } => Claims::by(pods::called(replicas, &value)),
-                    Elected::Nobody | Elected::Unknown => Claims::by([]),
+                    Elected::NoLeader | Elected::Unknown => Claims::by([]),
                 },
                 Err(error) => {
                     tracing::warn!(election = name, %error, "cannot read the election; routing is unchanged");
@@ -75,18 +75,19 @@ pub(crate) async fn ask(
                 Claims::Unknown
             }
         },
-        LeaderSource::Probe(probe) => ask_all(&targets(replicas, probe), probe.path.as_deref()).await,
+        LeaderSource::Probe(probe) => probe_all(&targets(replicas, probe), probe.path.as_deref()).await,
     }
 }
 
-/// What the holder of a Lease calls itself. An expired Lease counts until another pod takes it: its holder must be ready, too.
+/// The name of the holder of a Lease. An expired Lease counts until another pod takes it: its holder must be ready,
+/// too.
 fn holder(lease: Option<Lease>) -> Option<String> {
     let holder = lease?.spec?.holder_identity?;
     // Clients append an underscore and something random to their hostname, which contains no underscore.
     holder.split('_').next().filter(|name| !name.is_empty()).map(str::to_owned)
 }
 
-/// A pod that is asked, and where.
+/// A pod to probe, and its address.
 #[derive(Clone, Debug, PartialEq)]
 struct Target {
     pod: String,
@@ -102,7 +103,7 @@ fn targets(replicas: &[Pod], probe: &Probe) -> Vec<Target> {
     replicas.iter().filter(|pod| pods::is_ready(pod)).filter_map(target).collect()
 }
 
-async fn ask_all(targets: &[Target], path: Option<&str>) -> Claims {
+async fn probe_all(targets: &[Target], path: Option<&str>) -> Claims {
     let answers = join_all(targets.iter().map(|target| is_active(target, path))).await;
     let names = |answer| {
         let those = targets.iter().zip(&answers).filter(|(_, given)| **given == answer);
@@ -114,7 +115,7 @@ async fn ask_all(targets: &[Target], path: Option<&str>) -> Claims {
 /// Returns `None` if it does not answer.
 async fn is_active(target: &Target, path: Option<&str>) -> Option<bool> {
     let Some(path) = path else {
-        return match timeout(PROBE_PATIENCE, TcpStream::connect(&target.address)).await {
+        return match timeout(PROBE_TIMEOUT, TcpStream::connect(&target.address)).await {
             Ok(Ok(_)) => Some(true),
             Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Some(false),
             // Any other error may be one of the network, and says nothing about the replica.
@@ -122,7 +123,7 @@ async fn is_active(target: &Target, path: Option<&str>) -> Option<bool> {
         };
     };
     let url = format!("http://{}{path}", target.address).parse().ok()?;
-    HttpProbe::new(url).is_active(PROBE_PATIENCE).await
+    HttpProbe::new(url).is_active(PROBE_TIMEOUT).await
 }
 
 /// Watches one source, until this is dropped.
@@ -175,7 +176,7 @@ impl LeaderWatch {
     }
 }
 
-/// Has the controller reconcile a Service.
+/// Triggers the reconciliation of a Service.
 struct Waker {
     service: ObjectRef<Service>,
     wake: mpsc::Sender<ObjectRef<Service>>,
@@ -218,7 +219,7 @@ async fn follow_lease(leases: Api<Lease>, name: String, waker: Waker) {
 }
 
 async fn follow_replicas(path: Option<String>, mut last_probe: watch::Receiver<Option<LastProbe>>, waker: Waker) {
-    let mut rounds = interval(PROBE_EVERY);
+    let mut rounds = interval(PROBE_INTERVAL);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // The answers that have woken the controller since the last reconciliation. A failed one is repeated anyway.
     let mut woken = None;
@@ -234,7 +235,7 @@ async fn follow_replicas(path: Option<String>, mut last_probe: watch::Receiver<O
         let Some((replicas, known)) = last else { continue };
         // Compared with the last reconciliation, not with the last round: all rounds may get an answer that it has
         // missed.
-        let now = ask_all(&replicas, path.as_deref()).await;
+        let now = probe_all(&replicas, path.as_deref()).await;
         if now != known && woken.as_ref() != Some(&now) {
             woken = Some(now);
             waker.wake().await;

@@ -15,39 +15,39 @@ pub(crate) enum Error {
         source: Box<kube::Error>,
     },
     #[error("the Kubernetes API rejected the request to {operation}: {message}")]
-    Refused { operation: &'static str, message: String },
+    Rejected { operation: &'static str, message: String },
     /// The next reconciliation sees whether it took effect.
     #[error("a request to the Kubernetes API timed out ({operation})")]
-    Silence { operation: &'static str },
+    TimedOut { operation: &'static str },
     #[error("cannot reach the routing decisions stored in d-engine; routing is unchanged")]
     Store(#[source] Box<d_engine_client::Error>),
-    #[error("the routing decision stored at {place} is invalid: correct or remove it")]
+    #[error("the routing decision stored at {location} is invalid: correct or remove it")]
     Record {
-        place: String,
+        location: String,
         #[source]
         source: serde_json::Error,
     },
 }
 
 impl Error {
-    /// What [`word`](Self::word) returns.
-    pub(crate) const WORDS: [&str; 4] = ["conflict", "api", "store", "record"];
+    /// All values of [`label`](Self::label).
+    pub(crate) const LABELS: [&str; 4] = ["conflict", "api", "store", "record"];
 
     /// Whether the current state has to be read again.
     pub(crate) fn is_conflict(&self) -> bool {
         matches!(self, Self::Conflict { .. })
     }
 
-    /// Whether another d-engine has taken the place of the one that was known, which needs a new client.
+    /// Whether another d-engine cluster has replaced the known one, which needs a new client.
     pub(crate) fn is_another_cluster(&self) -> bool {
         matches!(self, Self::Store(error) if error.kind() == ErrorKind::WrongCluster)
     }
 
-    /// The word for it in the metrics.
-    pub(crate) fn word(&self) -> &'static str {
+    /// The label of this error in the metrics.
+    pub(crate) fn label(&self) -> &'static str {
         match self {
             Self::Conflict { .. } => "conflict",
-            Self::Api { .. } | Self::Refused { .. } | Self::Silence { .. } => "api",
+            Self::Api { .. } | Self::Rejected { .. } | Self::TimedOut { .. } => "api",
             Self::Store(_) => "store",
             Self::Record { .. } => "record",
         }

@@ -15,7 +15,7 @@ use super::error::Error;
 use super::metrics::Metrics;
 
 /// How long a request may take. A dead connection reports no error.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Server-side timeout of a watch; the next one resumes where it ended. A watch that has not ended 5 s later is
 /// dropped, which detects a dead API server. Resuming is cheap: a bookmark just before the end says where to begin.
 const WATCH_SECONDS: u32 = 15;
@@ -91,17 +91,17 @@ impl KubeApi {
         request: impl Future<Output = kube::Result<T>>,
     ) -> Result<T, Error> {
         let started = Instant::now();
-        let answer = tokio::time::timeout(PATIENCE, request).await;
+        let answer = tokio::time::timeout(REQUEST_TIMEOUT, request).await;
         let is_ok = matches!(answer, Ok(Ok(_)));
         self.metrics.api_call(source, operation, is_ok, started.elapsed());
-        let answer = answer.map_err(|_| Error::Silence { operation })?;
+        let answer = answer.map_err(|_| Error::TimedOut { operation })?;
         answer.map_err(|error| match error {
             // An object that is to be replaced and is gone was changed, too.
             kube::Error::Api(status) if matches!((status.code, operation), (409, _) | (404, "update")) => {
                 Error::Conflict { what: status.message }
             }
             // `kube::Error` would show the status as debug output.
-            kube::Error::Api(status) => Error::Refused { operation, message: status.message },
+            kube::Error::Api(status) => Error::Rejected { operation, message: status.message },
             error => Error::Api { operation, source: Box::new(error) },
         })
     }

@@ -30,7 +30,7 @@ pub(crate) struct ServiceStats {
     pub(crate) pods_ready: usize,
     pub(crate) slices: usize,
     /// Whether there is an active replica, and it is ready.
-    pub(crate) is_led: bool,
+    pub(crate) has_leader: bool,
     /// Since when the active replica has been active, and when its pod was created.
     pub(crate) leads_since: Option<Timestamp>,
     pub(crate) leader_created: Option<Timestamp>,
@@ -180,11 +180,11 @@ impl Metrics {
         for is_ok in [true, false] {
             drop(self.0.reconciliations.get_or_create(&self.labels(service, [("result", result(is_ok))])));
         }
-        for word in Error::WORDS {
-            drop(self.0.reconciliation_errors.get_or_create(&self.labels(service, [("error_type", word)])));
+        for label in Error::LABELS {
+            drop(self.0.reconciliation_errors.get_or_create(&self.labels(service, [("error_type", label)])));
         }
         for reason in Reason::LOSSES {
-            drop(self.0.failovers.get_or_create(&self.labels(service, [("reason", reason.word())])));
+            drop(self.0.failovers.get_or_create(&self.labels(service, [("reason", reason.label())])));
         }
     }
 
@@ -259,8 +259,8 @@ impl Metrics {
             families.slices.get_or_create(&namespace).inc_by(number(of.slices));
             let service = vec![("namespace", of.namespace.clone()), ("service", of.service.clone())];
             families.pods_available.get_or_create(&service).set(number(of.pods_ready));
-            families.leader_stable.get_or_create(&service).set(i64::from(of.is_led));
-            families.without_endpoints.get_or_create(&service).set(i64::from(!of.is_led));
+            families.leader_stable.get_or_create(&service).set(i64::from(of.has_leader));
+            families.without_endpoints.get_or_create(&service).set(i64::from(!of.has_leader));
             families.leader_duration.get_or_create(&service).set(age(of.leads_since));
             families.leader_age.get_or_create(&service).set(age(of.leader_created));
         }

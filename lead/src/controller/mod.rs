@@ -23,7 +23,7 @@ mod store;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use claims::ask;
+pub(crate) use claims::read_claims;
 pub(crate) use companion::desired;
 pub(crate) use kube_api::watcher_config;
 pub(crate) use reconcile::{Reconciler, Resources, companions};
@@ -152,7 +152,7 @@ struct Watched {
 /// Reconciles every Service that is affected by a change, until `end`.
 ///
 /// # Errors
-/// When another d-engine has taken the place of the one that has the decisions: the controller has to be restarted.
+/// If another d-engine cluster has replaced the one that has the decisions: the controller has to be restarted.
 async fn lead(
     reconciler: Arc<Reconciler>,
     watched: Watched,

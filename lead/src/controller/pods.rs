@@ -1,4 +1,4 @@
-//! What the controller reads from a pod.
+//! The properties of a pod that the controller reads: health, addresses, host name and ports.
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodCondition};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -47,8 +47,9 @@ pub(crate) fn addresses(pod: &Pod) -> impl Iterator<Item = &str> {
     all.chain(only).filter(|address| !address.is_empty())
 }
 
-/// The names of the pods that a process means which calls itself `name`: by the name of its pod, or by the hostname that
-/// it finds. On the network of a node, pods cannot be told apart by that. If there is none, `name` stays as it is.
+/// The names of the pods that match the identity `name` of a process: by pod name, or by the hostname that the process
+/// sees. Pods on the host network cannot be told apart by their hostname. If no pod matches, `name` is returned as it
+/// is.
 pub(crate) fn called(pods: &[Pod], name: &str) -> Vec<String> {
     if pods.iter().any(|pod| pod.name_any() == name) {
         return vec![name.to_owned()];

@@ -1,4 +1,4 @@
-//! Reconciles one Service: reads the present state, has it decided, and carries the decision out.
+//! Reconciles one Service: reads the current state, gets a decision from `decision`, and carries it out.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,14 +32,15 @@ const STEPS_MAX: usize = 8;
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// Conflicts in a row that are nothing special. If there are more, something is in the way that does not go by itself.
+/// The number of consecutive conflicts that is normal. More conflicts indicate an obstacle that will not go away by
+/// itself.
 const CONFLICTS_MAX: u32 = 5;
-/// The reason of warnings about a companion that the API refuses.
-const REFUSED: &str = "LeaderServiceRefused";
+/// The reason of warnings about a companion that the API rejects.
+const REJECTED_REASON: &str = "LeaderServiceRefused";
 /// The longest text that the API accepts for an event.
 const NOTE_BYTES_MAX: usize = 1024;
 /// How long it may take to publish an event, on which nothing depends.
-const EVENT_PATIENCE: Duration = Duration::from_secs(2);
+const EVENT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Everything that is needed to reconcile a Service.
 pub(crate) struct Reconciler {
@@ -81,7 +82,7 @@ impl Resources {
         Ok(Self { companions, slices, pods })
     }
 
-    /// What a decision needs to know.
+    /// The input of a decision.
     pub(crate) fn observed(&self, settings: &Settings, claims: Claims) -> Observed {
         Observed {
             replicas: self.pods.iter().map(pods::replica).collect(),
@@ -107,24 +108,24 @@ pub(crate) fn selector(source: &Service) -> BTreeMap<String, String> {
 
 /// The result of writing the slices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Written {
+enum SliceWrite {
     /// They are as they should be.
     Nothing,
     Changed,
-    /// Missing ones were created, empty. They must not be filled by what was read before.
-    Made,
+    /// Missing slices were created, empty. They must not be filled from state that was read before.
+    Created,
 }
 
 /// Warnings of one reconciliation, each with its reason.
 type Warnings = BTreeSet<(&'static str, String)>;
 
-/// What a reconciliation has read, and the warnings so far.
+/// The state that a reconciliation has read, and the warnings so far.
 struct Reconciliation {
     companion: Service,
     stored: Stored,
     resources: Resources,
     observed: Observed,
-    /// False if it could not be found out who claims to be active.
+    /// False if the claims could not be read.
     is_answered: bool,
     warnings: Warnings,
 }
@@ -141,7 +142,7 @@ pub(crate) async fn reconcile(known: Arc<Service>, this: Arc<Reconciler>) -> Res
         let failed = if done.is_err() { state.failed + 1 } else { 0 };
         std::mem::replace(&mut state.failed, failed)
     });
-    let error = done.as_ref().err().map(Error::word);
+    let error = done.as_ref().err().map(Error::label);
     this.kube_api.metrics.record_reconciliation(&known, error, failed_before, started.elapsed());
     if let Err(error) = &done {
         match error {
@@ -164,7 +165,7 @@ fn pause(attempts: u32) -> Duration {
     PAUSE_MIN.saturating_mul(1 << attempts.min(16)).min(PAUSE_MAX)
 }
 
-/// Returns the companion after a change or, if the API refuses that, as it was: it stays in use.
+/// Returns the companion after a change or, if the API rejects that, as it was: it stays in use.
 fn or_unchanged(
     changed: Result<Service, Error>,
     companion: &Service,
@@ -180,7 +181,7 @@ fn or_unchanged(
 }
 
 fn refused(error: &Error) -> (&'static str, String) {
-    (REFUSED, format!("the companion Service is unchanged: {}", crate::with_causes(error)))
+    (REJECTED_REASON, format!("the companion Service is unchanged: {}", crate::with_causes(error)))
 }
 
 /// The end of an event's text, which names the annotations that the companion's load balancer does not inherit.
@@ -217,11 +218,11 @@ impl Reconciler {
                     let pod = resources.pods.iter().find(|pod| Some(&pods::id(pod)) == holder.as_ref());
                     let published = self.publish(source, companion, &mut resources.slices, pod, token).await;
                     match published.inspect_err(|_| self.kube_api.metrics.slice_not_written(source))? {
-                        Written::Made => return Ok(Duration::ZERO),
-                        Written::Changed => {
+                        SliceWrite::Created => return Ok(Duration::ZERO),
+                        SliceWrite::Changed => {
                             current.observed.published = slices::published(&resources.slices, &companion.name_any());
                         }
-                        Written::Nothing => {
+                        SliceWrite::Nothing => {
                             return self.finish(source, current, token, holder.as_ref(), plan.again_in).await;
                         }
                     }
@@ -267,11 +268,12 @@ impl Reconciler {
         // The companion may still have its former name.
         let settings = &Settings { companion: companion.name_any(), ..settings.clone() };
         // Read first, so that all observations are newer than the record. If it changes meanwhile, the decision is
-        // refused.
+        // rejected.
         let stored = self.store.read(source, &companion).await?;
         let resources = Resources::load(&self.kube_api, source, companions).await?;
         self.listen(source, settings, &mut warnings);
-        let claims = claims::ask(&self.kube_api, &self.sources, source, &settings.leader_source, &resources.pods).await;
+        let claims =
+            claims::read_claims(&self.kube_api, &self.sources, source, &settings.leader_source, &resources.pods).await;
         let is_answered = self.service_states.with(source, |state| {
             let Some(leader_watch) = &state.leader_watch else { return true };
             leader_watch.update(&resources.pods, &claims);
@@ -286,7 +288,7 @@ impl Reconciler {
         Ok(Some(Reconciliation { companion, stored, resources, observed, is_answered, warnings }))
     }
 
-    /// Tells everybody who is active, once the slices are as decided, and removes companions with former names. Returns
+    /// Announces the active replica, once the slices are as decided, and removes companions with former names. Returns
     /// when to reconcile again.
     async fn finish(
         &self,
@@ -306,7 +308,7 @@ impl Reconciler {
         for former in resources.companions.iter().filter(|former| former.name_any() != name) {
             self.kube_api.delete(source, former).await?;
         }
-        let is_finished = is_answered && warnings.iter().all(|(reason, _)| *reason != REFUSED);
+        let is_finished = is_answered && warnings.iter().all(|(reason, _)| *reason != REJECTED_REASON);
         let unfinished = self.service_states.with(source, |state| {
             state.unfinished = if is_finished { 0 } else { state.unfinished + 1 };
             state.unfinished
@@ -325,8 +327,8 @@ impl Reconciler {
         companions: &mut Vec<Service>,
         warnings: &mut Warnings,
     ) -> Result<Option<Service>, Error> {
-        let place = companions.iter().position(|companion| companion.name_any() == settings.companion);
-        if place.is_none() {
+        let index = companions.iter().position(|companion| companion.name_any() == settings.companion);
+        if index.is_none() {
             match self.create_companion(source, settings).await {
                 Ok(Some(made)) => {
                     companions.push(made.clone());
@@ -347,8 +349,8 @@ impl Reconciler {
             }
         }
         // Until there is one of this name, the one with the former name stays in use.
-        let existing = match place {
-            Some(place) => companions.get_mut(place),
+        let existing = match index {
+            Some(index) => companions.get_mut(index),
             None => companions.first_mut(),
         };
         let Some(existing) = existing else { return Ok(None) };
@@ -393,7 +395,7 @@ impl Reconciler {
         Ok(Some(made))
     }
 
-    /// Has this Service reconciled when other replicas claim to be active.
+    /// Triggers a reconciliation of this Service whenever other replicas claim to be active.
     fn listen(&self, source: &Service, settings: &Settings, warnings: &mut Warnings) {
         self.service_states.with(source, |state| {
             if state.leader_watch.as_ref().is_none_or(|leader_watch| !leader_watch.watches(&settings.leader_source)) {
@@ -416,17 +418,17 @@ impl Reconciler {
         slices: &mut Vec<EndpointSlice>,
         pod: Option<&Pod>,
         token: u64,
-    ) -> Result<Written, Error> {
+    ) -> Result<SliceWrite, Error> {
         let names = ADDRESS_FAMILIES.map(|family| family.slice_name(&companion.name_any()));
         let is_there = |slices: &[EndpointSlice], name: &str| slices.iter().any(|slice| slice.name_any() == name);
-        let mut written = Written::Nothing;
+        let mut written = SliceWrite::Nothing;
         for (family, name) in ADDRESS_FAMILIES.into_iter().zip(&names).filter(|(_, name)| !is_there(slices, name)) {
             let empty = slices::empty(family, companion, &source.name_any(), token);
             self.kube_api.create(source, &empty).await?;
             tracing::debug!(slice = name, "made");
-            written = Written::Made;
+            written = SliceWrite::Created;
         }
-        if written == Written::Made {
+        if written == SliceWrite::Created {
             return Ok(written);
         }
         for (family, name) in ADDRESS_FAMILIES.into_iter().zip(&names) {
@@ -437,15 +439,15 @@ impl Reconciler {
                 let desired = slices::with_endpoint(slice, family, companion, pod, token);
                 if desired != *slice {
                     *slice = self.kube_api.replace(source, &desired).await?;
-                    written = Written::Changed;
+                    written = SliceWrite::Changed;
                 }
             }
         }
         // Slices that zen-lead made, or of a companion with another name. The new ones exist already.
-        while let Some(place) = slices.iter().position(|slice| !names.contains(&slice.name_any())) {
-            self.kube_api.delete(source, &slices[place]).await?;
-            slices.remove(place);
-            written = Written::Changed;
+        while let Some(index) = slices.iter().position(|slice| !names.contains(&slice.name_any())) {
+            self.kube_api.delete(source, &slices[index]).await?;
+            slices.remove(index);
+            written = SliceWrite::Changed;
         }
         Ok(written)
     }
@@ -479,7 +481,7 @@ impl Reconciler {
         let (token, phase, reason) = (record.token, record.phase, record.reason);
         tracing::info!(service = source.name_any(), namespace = source.namespace(), token, ?phase, pod = name, %reason, "decided");
         if phase == Phase::Withdrawn && reason != Reason::Begun {
-            self.kube_api.metrics.lost(source, reason.word());
+            self.kube_api.metrics.lost(source, reason.label());
             self.service_states.with(source, |state| state.lost = Some((Instant::now(), reason)));
         }
     }
@@ -498,7 +500,7 @@ impl Reconciler {
             service: source.name_any(),
             pods_ready: resources.pods_ready(),
             slices: resources.slices.len(),
-            is_led: pod.is_some_and(pods::is_ready),
+            has_leader: pod.is_some_and(pods::is_ready),
             leads_since: pod.and_then(|_| companion::switched(companion)),
             leader_created: pod.and_then(ResourceExt::creation_timestamp).map(|time| time.0),
         };
@@ -511,7 +513,7 @@ impl Reconciler {
             (if holder.is_some() { state.lost.take() } else { None }, former)
         });
         if let Some((at, reason)) = lost {
-            self.kube_api.metrics.replaced(source, reason.word(), at.elapsed());
+            self.kube_api.metrics.replaced(source, reason.label(), at.elapsed());
         }
         self.kube_api.metrics.decided(source, former.is_some() && former.as_ref() == holder);
         former
@@ -525,14 +527,14 @@ impl Reconciler {
         holder: Option<&PodRef>,
         former: Option<PodRef>,
     ) {
-        let place = companion.name_any();
+        let companion_name = companion.name_any();
         match (holder, former) {
             (Some(holder), None) => {
-                let text = format!("{place} routes to {}", holder.name);
+                let text = format!("{companion_name} routes to {}", holder.name);
                 self.publish_event(source, EventType::Normal, "LeaderRoutingAvailable", text).await;
             }
             (Some(holder), Some(former)) if former != *holder => {
-                let text = format!("{place} routes to {} now, instead of {}", holder.name, former.name);
+                let text = format!("{companion_name} routes to {} now, instead of {}", holder.name, former.name);
                 self.publish_event(source, EventType::Normal, "LeaderChanged", text).await;
             }
             _ => {}
@@ -549,7 +551,7 @@ impl Reconciler {
         holder: Option<&PodRef>,
         warnings: &mut Warnings,
     ) {
-        let place = companion.name_any();
+        let companion_name = companion.name_any();
         let is_pod = |name: &String| resources.pods.iter().any(|pod| pod.name_any() == *name);
         let stranger = match claims {
             Claims::By { active, .. } => active.iter().find(|name| !is_pod(name)),
@@ -566,11 +568,11 @@ impl Reconciler {
                     ("NoActivePod", "no ready pod is known to be active, or has been ready for long enough".to_owned())
                 }
             };
-            warnings.insert((reason, format!("{place} routes to no pod: {why}")));
+            warnings.insert((reason, format!("{companion_name} routes to no pod: {why}")));
         }
         for name in resources.pod(holder).map(|pod| slices::ports(companion, pod).1).unwrap_or_default() {
             self.kube_api.metrics.port_not_found(source, &name);
-            let text = format!("the active pod has no port named {name}, so {place} omits that port");
+            let text = format!("the active pod has no port named {name}, so {companion_name} omits that port");
             warnings.insert(("NamedPortResolutionFailed", text));
         }
     }
@@ -611,7 +613,7 @@ impl Reconciler {
         let action = "LeadTraffic".to_owned();
         let event = Event { type_, reason: reason.to_owned(), note: Some(text), action, secondary: None };
         let reference = source.object_ref(&());
-        match timeout(EVENT_PATIENCE, self.recorder.publish(&event, &reference)).await {
+        match timeout(EVENT_TIMEOUT, self.recorder.publish(&event, &reference)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::debug!(%error, reason, "cannot publish an event"),
             Err(_) => tracing::debug!(reason, "cannot publish an event: the request to the Kubernetes API timed out"),

@@ -1,4 +1,4 @@
-//! The Services that are known, and what is remembered of each between two reconciliations.
+//! The known Services, and the state that is kept for each between two reconciliations.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -68,10 +68,10 @@ impl ServiceStates {
     }
 }
 
-/// What is remembered of a Service between two reconciliations. No decision depends on it.
+/// The state that is kept for a Service between two reconciliations. No decision depends on it.
 #[derive(Debug, Default)]
 pub(crate) struct ServiceState {
-    /// By which its pods are found.
+    /// The label selector of its pods.
     pub(crate) selector: BTreeMap<String, String>,
     /// The pods that it had at the last reconciliation. A pod that has lost its labels is found by its name.
     pub(crate) pods: BTreeSet<String>,
@@ -84,7 +84,7 @@ pub(crate) struct ServiceState {
     pub(crate) lost: Option<(Instant, Reason)>,
     /// How many reconciliations in a row have failed.
     pub(crate) failed: u32,
-    /// How many in a row have succeeded, but could not ask who is active, or not change the companion.
+    /// How many reconciliations in a row have succeeded, but could not read the claims or change the companion.
     pub(crate) unfinished: u32,
     pub(crate) stats: ServiceStats,
 }

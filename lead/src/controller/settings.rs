@@ -1,4 +1,4 @@
-//! What the owner of a Service asks for, in its annotations.
+//! The settings of a Service, parsed from its annotations.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -53,7 +53,7 @@ pub(crate) struct Settings {
     pub(crate) problems: Vec<String>,
 }
 
-/// What says which replica is active.
+/// The source that determines which replica is active.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum LeaderSource {
     /// The controller picks one that is ready.
@@ -68,7 +68,7 @@ pub(crate) enum LeaderSource {
     Unclear,
 }
 
-/// How a replica is asked.
+/// The probe that asks a replica whether it is active.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Probe {
     /// Its number, or its name in the pod.
@@ -95,7 +95,7 @@ impl Settings {
             sticky: reader.read(STICKY, "true or false", boolean).unwrap_or(default.sticky),
             strategy: reader.read(STRATEGY, "oldest or newest", strategy).unwrap_or(default.strategy),
             min_ready: reader.read(MIN_READY_DURATION, duration, parse_duration).unwrap_or(default.min_ready),
-            patience: reader.read(FAILOVER_MIN_DELAY, duration, parse_duration).unwrap_or(default.patience),
+            failover_delay: reader.read(FAILOVER_MIN_DELAY, duration, parse_duration).unwrap_or(default.failover_delay),
         };
         let (leader_source, ports) = (reader.leader_source(), reader.ports());
         let companion =
@@ -240,7 +240,7 @@ mod tests {
         assert!(!with(STICKY, "False").policy.sticky);
         assert_eq!(with(STRATEGY, "newest").policy.strategy, Strategy::Newest);
         assert_eq!(with(MIN_READY_DURATION, "1m30s").policy.min_ready, Duration::from_secs(90));
-        assert_eq!(with(FAILOVER_MIN_DELAY, "500ms").policy.patience, Duration::from_millis(500));
+        assert_eq!(with(FAILOVER_MIN_DELAY, "500ms").policy.failover_delay, Duration::from_millis(500));
         assert_eq!(with(PORTS_MODE, "admin").ports, Some(vec!["admin".to_owned()]));
         assert_eq!(with(PORTS_MODE, "all").ports, None);
     }

@@ -137,7 +137,7 @@ pub(crate) fn is_ours(slice: &EndpointSlice, companions: &[Service]) -> bool {
     companions.iter().any(|companion| is_owned(&slice.metadata, companion))
 }
 
-/// What the slices of a Service contain; `companion` is the name of the current one.
+/// The pods and tokens in the slices of a Service. `companion` is the name of the current companion.
 pub(crate) fn published(slices: &[EndpointSlice], companion: &str) -> Published {
     let holders = slices.iter().flat_map(|slice| &slice.endpoints).map(|endpoint| {
         let target = endpoint.target_ref.clone().unwrap_or_default();

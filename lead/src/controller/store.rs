@@ -26,7 +26,7 @@ pub(crate) enum Store {
     Memory(memory::Memory),
 }
 
-/// A decision, and what it takes to replace it.
+/// A stored decision, and the version that is needed to replace it.
 #[derive(Clone, Debug)]
 pub(crate) struct Stored {
     pub(crate) record: Option<Record>,
@@ -54,7 +54,7 @@ impl Store {
                     return Ok(Stored { record: None, version: Version::Engine(Revision(0)) });
                 };
                 let record =
-                    serde_json::from_slice(&kv.value).map_err(|source| Error::Record { place: key, source })?;
+                    serde_json::from_slice(&kv.value).map_err(|source| Error::Record { location: key, source })?;
                 Ok(Stored { record: Some(record), version: Version::Engine(kv.mod_revision) })
             }
             Self::Kubernetes(kube_api) => {
@@ -63,8 +63,8 @@ impl Store {
                     return Err(Error::Conflict { what: format!("the Service {name}") });
                 };
                 let record = companion.annotations().get(RECORD).map(|record| serde_json::from_str(record));
-                let place = || format!("the annotation {RECORD} of the Service {name}");
-                let record = record.transpose().map_err(|source| Error::Record { place: place(), source })?;
+                let location = || format!("the annotation {RECORD} of the Service {name}");
+                let record = record.transpose().map_err(|source| Error::Record { location: location(), source })?;
                 Ok(Stored { record, version: Version::Kubernetes(Box::new(companion)) })
             }
             #[cfg(test)]

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!   record     Active(a) 7 ──► Withdrawn(a) 8 ───────────────► Active(b) 9
-//!   published  a, 7            a, 7 ──► nobody, 8 ────────────► nobody, 8 ──► b, 9
+//!   published  a, 7            a, 7 ──► none, 8 ──────────────► none, 8 ────► b, 9
 //! ```
 //!
 //! Any number of controllers may do so at once, and any may be paused at any time. Each change is conditional on the
@@ -13,8 +13,8 @@
 //!
 //! 1. Controller P reads that `a` is active by the decision 7, and is paused before it has written the second slice.
 //! 2. Another one withdraws `a`: all slices bear the token 8 now. It publishes `b`.
-//! 3. P wakes up and writes `a`. That is refused, as the slice was changed. If P reads the slices anew, they bear a
-//!    greater token than the record that it knows, which is therefore not the last one.
+//! 3. P wakes up and writes `a`. That write is rejected, as the slice was changed. If P reads the slices anew, they
+//!    bear a greater token than the record that it knows, which is therefore not the last one.
 //!
 //! So the slices, not the record, say which token is the latest. A record may be behind them because its store was lost
 //! or restored, or because another controller uses another store. If the slices are gone too, only the clock is left.
@@ -83,7 +83,7 @@ impl Claims {
     }
 }
 
-/// What the endpoint slices contain at present.
+/// The current contents of the endpoint slices.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Published {
     /// All pods that have an endpoint in any of them.
@@ -112,7 +112,7 @@ pub(crate) struct Observed {
     pub(crate) policy: Policy,
 }
 
-/// What the owner of the Service asks for.
+/// The failover policy that the owner of the Service has configured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Policy {
     /// The replica that has the traffic keeps it while it is ready, even if another one comes first.
@@ -120,13 +120,13 @@ pub(crate) struct Policy {
     pub(crate) strategy: Strategy,
     /// How long a replica must have been ready before it is chosen.
     pub(crate) min_ready: Duration,
-    /// How long the active one may be unready before it is replaced.
-    pub(crate) patience: Duration,
+    /// How long the active replica may be unready before it is replaced.
+    pub(crate) failover_delay: Duration,
 }
 
 impl Default for Policy {
     fn default() -> Self {
-        Self { sticky: true, strategy: Strategy::Oldest, min_ready: Duration::ZERO, patience: Duration::ZERO }
+        Self { sticky: true, strategy: Strategy::Oldest, min_ready: Duration::ZERO, failover_delay: Duration::ZERO }
     }
 }
 
@@ -196,8 +196,8 @@ impl Reason {
         Self::Contradicted,
     ];
 
-    /// The word for it in the record and in the metrics.
-    pub(crate) fn word(self) -> &'static str {
+    /// The label of this reason in the record and in the metrics.
+    pub(crate) fn label(self) -> &'static str {
         match self {
             Self::Begun => "begun",
             Self::Adopted => "adopted",
@@ -232,7 +232,7 @@ impl fmt::Display for Reason {
     }
 }
 
-/// What is to be done next, and when to decide again if nothing changes.
+/// The next step, and when to decide again if nothing changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Plan {
     pub(crate) step: Step,
@@ -260,7 +260,7 @@ pub(crate) fn decide(observed: &Observed, record: Option<&Record>, now: Timestam
         return Plan { step: Step::Publish { token, holder: kept_holder(observed, now).cloned() }, again_in: None };
     }
     match (record.phase, &record.holder) {
-        (Phase::Active, Some(holder)) => match judge(observed, holder, now) {
+        (Phase::Active, Some(holder)) => match check_holder(observed, holder, now) {
             Verdict::Keep { again_in } => {
                 let step = Step::Publish { token: record.token, holder: Some(holder.clone()) };
                 Plan { step, again_in }
@@ -271,10 +271,10 @@ pub(crate) fn decide(observed: &Observed, record: Option<&Record>, now: Timestam
             }
         },
         (Phase::Withdrawn, _) | (Phase::Active, None) => {
-            let nobody = Plan { step: Step::Publish { token: record.token, holder: None }, again_in: None };
+            let publish_none = Plan { step: Step::Publish { token: record.token, holder: None }, again_in: None };
             // No other replica gets an endpoint before all slices are empty and have this token.
             if !published.holders.is_empty() || published.min_token < record.token {
-                return nobody;
+                return publish_none;
             }
             // A recreated companion is no reason for a failover.
             let former = record.holder.as_ref().filter(|_| record.reason == Reason::Begun);
@@ -283,7 +283,7 @@ pub(crate) fn decide(observed: &Observed, record: Option<&Record>, now: Timestam
                     let holder = Some(holder.clone());
                     record_plan(Record { token: record.token.saturating_add(1), holder, phase: Phase::Active, reason })
                 }
-                Choice::Nobody { again_in } => Plan { again_in, ..nobody },
+                Choice::NoReplica { again_in } => Plan { again_in, ..publish_none },
             }
         }
     }
@@ -340,13 +340,17 @@ fn clock_token(now: Timestamp) -> u64 {
 
 /// The only pod that has an endpoint, if it may keep it.
 fn kept_holder(observed: &Observed, now: Timestamp) -> Option<&PodRef> {
-    observed.published.holders.first().filter(|holder| matches!(judge(observed, holder, now), Verdict::Keep { .. }))
+    observed
+        .published
+        .holders
+        .first()
+        .filter(|holder| matches!(check_holder(observed, holder, now), Verdict::Keep { .. }))
 }
 
 /// Decides from the slices, because the record is missing or outdated.
 ///
-/// Slices that need no change keep their token. A new one would outdate the record of a controller with another store,
-/// which would answer in kind, without end.
+/// Slices that need no change keep their token. A new token would outdate the record of a controller with another
+/// store, which would respond with a new token too, without end.
 fn begin(observed: &Observed, outdated: Option<&Record>, now: Timestamp) -> Plan {
     let published = &observed.published;
     let next = clock_token(now).max(published.max_token.max(observed.announced_token).saturating_add(1));
@@ -362,7 +366,7 @@ fn begin(observed: &Observed, outdated: Option<&Record>, now: Timestamp) -> Plan
     let former = outdated.filter(|record| record.phase == Phase::Active).and_then(|record| record.holder.as_ref());
     if published.is_complete()
         && published.holders.is_empty()
-        && let Choice::Nobody { again_in } = choose_after(observed, former, now)
+        && let Choice::NoReplica { again_in } = choose_after(observed, former, now)
     {
         return Plan { step: Step::Publish { token: published.max_token, holder: None }, again_in };
     }
@@ -374,7 +378,8 @@ fn begin(observed: &Observed, outdated: Option<&Record>, now: Timestamp) -> Plan
 fn choose_after<'a>(observed: &'a Observed, former: Option<&'a PodRef>, now: Timestamp) -> Choice<'a> {
     match former {
         Some(former)
-            if observed.claims == Claims::Free && matches!(judge(observed, former, now), Verdict::Keep { .. }) =>
+            if observed.claims == Claims::Free
+                && matches!(check_holder(observed, former, now), Verdict::Keep { .. }) =>
         {
             Choice::One(former, Reason::Adopted)
         }
@@ -388,7 +393,7 @@ enum Verdict {
 }
 
 /// Whether the holder of the traffic keeps it.
-fn judge(observed: &Observed, holder: &PodRef, now: Timestamp) -> Verdict {
+fn check_holder(observed: &Observed, holder: &PodRef, now: Timestamp) -> Verdict {
     let policy = &observed.policy;
     let keep = Verdict::Keep { again_in: None };
     if observed.published.holders.iter().any(|published| published != holder) {
@@ -407,7 +412,7 @@ fn judge(observed: &Observed, holder: &PodRef, now: Timestamp) -> Verdict {
                 return Verdict::Withdraw(Reason::NotActive);
             }
             // Its endpoint says that it is not ready, so it gets no traffic meanwhile.
-            return match remaining(since, policy.patience, now) {
+            return match remaining(since, policy.failover_delay, now) {
                 None if observed.claims == Claims::Unknown => keep,
                 None => Verdict::Withdraw(Reason::NotReady),
                 again_in => Verdict::Keep { again_in },
@@ -430,25 +435,25 @@ fn judge(observed: &Observed, holder: &PodRef, now: Timestamp) -> Verdict {
 
 enum Choice<'a> {
     One(&'a PodRef, Reason),
-    Nobody { again_in: Option<Duration> },
+    NoReplica { again_in: Option<Duration> },
 }
 
 /// Chooses a replica. The one that has the traffic, `present`, counts as ready for long enough: it may have become
-/// ready again within the patience of the policy, which would be useless otherwise.
+/// ready again within the policy's failover delay, which would be useless otherwise.
 fn choose<'a>(observed: &'a Observed, present: Option<&PodRef>, now: Timestamp) -> Choice<'a> {
     let ready = observed.replicas.iter().filter_map(|replica| match replica.health {
         Health::Ready { since } => Some((replica, since)),
         _ => None,
     });
     match &observed.claims {
-        Claims::Unknown => Choice::Nobody { again_in: None },
+        Claims::Unknown => Choice::NoReplica { again_in: None },
         Claims::By { active: names, .. } => {
             // `min_ready` does not count: what made the replica active has waited for its readiness. Of two replicas
             // that claim to be active, one is wrong, and nothing says which.
             let mut claimants = ready.filter(|(replica, _)| names.contains(&replica.id.name));
             match claimants.next() {
                 Some((replica, _)) if names.len() == 1 => Choice::One(&replica.id, Reason::Claimed),
-                _ => Choice::Nobody { again_in: None },
+                _ => Choice::NoReplica { again_in: None },
             }
         }
         Claims::Free => {
@@ -462,7 +467,7 @@ fn choose<'a>(observed: &'a Observed, present: Option<&PodRef>, now: Timestamp) 
             };
             match first {
                 Some((replica, _)) => Choice::One(&replica.id, Reason::Chosen),
-                None => Choice::Nobody { again_in: soonest(observed, now) },
+                None => Choice::NoReplica { again_in: soonest(observed, now) },
             }
         }
     }

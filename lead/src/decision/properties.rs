@@ -70,7 +70,7 @@ struct World {
     last: (u64, Option<PodRef>),
 }
 
-/// What a controller knows, which may be outdated.
+/// A controller's view of the state, which may be outdated.
 #[derive(Clone, Debug, Default)]
 enum Controller {
     #[default]
@@ -114,7 +114,7 @@ impl World {
             Change::Gone => return self.replicas.retain(|replica| replica.id.name != name),
         };
         match self.replicas.iter_mut().find(|replica| replica.id.name == name) {
-            // What terminates never comes back.
+            // A terminating pod never comes back.
             Some(replica) if replica.health == Health::Terminating => {}
             Some(replica) => replica.health = health,
             None => {

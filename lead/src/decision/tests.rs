@@ -20,14 +20,14 @@ fn ready(name: &str, since: i64) -> Replica {
     replica(name, since, Health::Ready { since: at(since) })
 }
 
-/// What is observed while `active` has the traffic by the decision 7.
+/// The observed state while `active` has the traffic by the decision 7.
 fn observed(active: &str, replicas: Vec<Replica>) -> (Observed, Record) {
     let published = Published { holders: [holder(active)].into(), min_token: 7, max_token: 7 };
     let record = Record { token: 7, holder: Some(holder(active)), phase: Phase::Active, reason: Reason::Chosen };
     (Observed { replicas, claims: Claims::Free, published, announced_token: 0, policy: Policy::default() }, record)
 }
 
-fn nobody(token: u64) -> Published {
+fn empty_slices(token: u64) -> Published {
     Published { holders: BTreeSet::new(), min_token: token, max_token: token }
 }
 
@@ -49,7 +49,7 @@ fn the_old_one_loses_its_endpoint_before_the_next_gets_one() {
     observed.published = Published { holders: BTreeSet::new(), min_token: 7, max_token: 8 };
     assert_eq!(decide(&observed, Some(&withdrawn), at(9)).step, withdraw, "one slice is still as it was");
 
-    observed.published = nobody(8);
+    observed.published = empty_slices(8);
     let Step::Record(active) = decide(&observed, Some(&withdrawn), at(9)).step else { panic!("nobody is chosen") };
     assert_eq!((active.token, active.holder, active.phase), (9, Some(holder("b")), Phase::Active));
 }
@@ -84,8 +84,8 @@ fn the_fencing_token_grows_with_every_decision() {
     }
     // Neither a store that was restored to an older state nor one that was lost makes it smaller.
     let newest = last.token;
-    let set_back = Record { token: 3, ..last.clone() };
-    for known in [Some(set_back), None] {
+    let rolled_back = Record { token: 3, ..last.clone() };
+    for known in [Some(rolled_back), None] {
         assert_eq!(settle(&mut observed, known, at(20)).0.token, newest);
     }
     observed.published = Published::default();
@@ -139,7 +139,7 @@ fn a_sticky_service_stays_and_another_follows_its_order() {
 fn an_unready_one_has_its_time_to_come_back() {
     let unready = replica("a", 0, Health::NotReady { since: at(10) });
     let (mut observed, record) = observed("a", vec![unready, ready("b", 1)]);
-    observed.policy.patience = Duration::from_secs(5);
+    observed.policy.failover_delay = Duration::from_secs(5);
     assert_eq!(settle(&mut observed, Some(record.clone()), at(12)), (record.clone(), Some(Duration::from_secs(3))));
     assert_eq!(settle(&mut observed, Some(record), at(15)).0.holder, Some(holder("b")));
 }
@@ -159,20 +159,20 @@ fn a_node_whose_clock_is_ahead_does_not_hold_up_a_change() {
     let unready = replica("a", 0, Health::NotReady { since: at(hour) });
     let new = replica("b", 1, Health::Ready { since: at(hour) });
     let (mut observed, record) = observed("a", vec![unready, new]);
-    observed.policy.patience = Duration::from_secs(5);
+    observed.policy.failover_delay = Duration::from_secs(5);
     observed.policy.min_ready = Duration::from_secs(30);
     assert_eq!(settle(&mut observed, Some(record), at(10)).0.holder, Some(holder("b")));
     // A clock that is a little ahead does not cut a wait short.
     let (mut observed, record) = self::observed("a", vec![replica("a", 0, Health::NotReady { since: at(12) })]);
-    observed.policy.patience = Duration::from_secs(5);
+    observed.policy.failover_delay = Duration::from_secs(5);
     assert_eq!(settle(&mut observed, Some(record.clone()), at(10)), (record, Some(Duration::from_secs(5))));
 }
 
 #[test]
-fn an_unready_one_has_no_time_if_somebody_else_is_active() {
+fn an_unready_replica_gets_no_failover_delay_if_another_is_active() {
     let unready = replica("a", 0, Health::NotReady { since: at(10) });
     let (mut observed, record) = observed("a", vec![unready, ready("b", 1)]);
-    observed.policy.patience = Duration::from_secs(60);
+    observed.policy.failover_delay = Duration::from_secs(60);
     observed.claims = Claims::by(["b".to_owned()]);
     assert_eq!(settle(&mut observed, Some(record), at(12)).0.holder, Some(holder("b")));
 }
@@ -206,7 +206,7 @@ fn a_record_is_stored_in_the_words_that_the_documentation_names() {
     assert_eq!(serde_json::to_string(&record).unwrap(), stored);
     assert_eq!(serde_json::from_str::<Record>(stored).unwrap(), record);
     for reason in [Reason::Begun, Reason::NotReady, Reason::Contradicted] {
-        assert_eq!(serde_json::to_value(reason).unwrap(), reason.word());
+        assert_eq!(serde_json::to_value(reason).unwrap(), reason.label());
     }
 }
 
@@ -225,7 +225,7 @@ fn a_stale_record_does_not_lower_the_token_of_new_slices() {
 #[test]
 fn slices_that_need_no_change_stay_whatever_another_store_has_recorded() {
     let (active, record) = observed("a", vec![ready("a", 0)]);
-    let empty = Observed { replicas: Vec::new(), published: nobody(7), ..active.clone() };
+    let empty = Observed { replicas: Vec::new(), published: empty_slices(7), ..active.clone() };
     let records =
         [None, Some(Record { token: 3, ..record.clone() }), Some(Record { phase: Phase::Withdrawn, ..record })];
     for before in [active, empty] {
@@ -240,7 +240,7 @@ fn slices_that_need_no_change_stay_whatever_another_store_has_recorded() {
 #[test]
 fn without_a_record_empty_slices_get_a_new_token_first_unless_another_controller_is_faster() {
     let (active, _) = observed("a", vec![ready("a", 0)]);
-    let empty = Observed { published: nobody(6), ..active.clone() };
+    let empty = Observed { published: empty_slices(6), ..active.clone() };
     let Step::Record(begun) = decide(&empty, None, at(9)).step else { panic!("nothing is decided") };
     assert_eq!(decide(&empty, Some(&begun), at(9)).step, Step::Publish { token: clock_token(at(9)), holder: None });
     assert_eq!(settle(&mut active.clone(), Some(begun), at(9)).0.token, active.published.max_token);

@@ -65,7 +65,7 @@ pub(super) fn by_service(client: &Client, service: Service) -> watch::Receiver<R
             let address = now.as_ref().filter(|(_, is_ready)| *is_ready).map(|(now, _)| now.address.clone());
             let now = now.map(|(now, _)| now);
             if now != active {
-                Route::lead_to(&routes, address);
+                Route::switch_to(&routes, address);
                 active = now;
             } else if address != routes.borrow().address {
                 tracing::info!(is_ready = address.is_some(), "the readiness of the active pod has changed");

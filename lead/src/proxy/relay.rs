@@ -17,16 +17,16 @@ use super::route::Route;
 /// The buffer of one direction of a connection: a side that sends faster than the other one reads has to wait.
 const BUFFER_BYTES: usize = 16 * 1024;
 /// Limit of one attempt to connect to a replica.
-const CONNECT_MAX: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause between attempts: the replica may have died, and not be replaced yet.
 const PAUSE: Duration = Duration::from_millis(50);
 /// How long the data that a side sent before its reset may take to be forwarded.
 const RESET_DELAY_MAX: Duration = Duration::from_secs(1);
 /// After this time without a byte, the system sends keep-alive probes.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 
 /// Forwards a client's connection until both sides have closed it. Any other end, such as another route or the end of
-/// this program, resets it, so that neither side takes it for the end of the data.
+/// this process, resets it, so that neither side takes it for the end of the data.
 pub(super) async fn relay(mut client: TcpStream, mut routes: watch::Receiver<Route>, wait_timeout: Duration) {
     if let Err(error) = prepare(&client) {
         return tracing::debug!(%error, "a connection failed during setup");
@@ -49,7 +49,7 @@ pub(super) async fn relay(mut client: TcpStream, mut routes: watch::Receiver<Rou
 fn prepare(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = SockRef::from(stream);
-    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(SILENCE_MAX))?;
+    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_IDLE))?;
     // Resets the connection when the stream is dropped.
     socket.set_linger(Some(Duration::ZERO))
 }
@@ -63,7 +63,7 @@ async fn reach(routes: &mut watch::Receiver<Route>) -> (TcpStream, Route) {
             continue;
         };
         tokio::select! {
-            connected = timeout(CONNECT_MAX, net::connect(address)) => match connected {
+            connected = timeout(CONNECT_TIMEOUT, net::connect(address)) => match connected {
                 Ok(Ok(stream)) => match prepare(&stream) {
                     Ok(()) => return (stream, route),
                     Err(error) => tracing::debug!(address, %error, "the active replica closed a connection"),
@@ -92,7 +92,7 @@ async fn pass_both(client: &mut TcpStream, replica: &mut TcpStream) -> io::Resul
 }
 
 /// Forwards one direction. The system reports a reset only once: if a write gets the error, a read of the same socket
-/// sees a regular end. `is_reset` tells the other direction the truth.
+/// sees a regular end. `is_reset` reports the reset to the other direction.
 async fn pass(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, is_reset: &AtomicBool) -> io::Result<()> {
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {

@@ -12,9 +12,9 @@ use tokio::task::JoinSet;
 use crate::election::{self, Elected};
 
 /// Pause between two probes of a replica.
-const PACE: Duration = Duration::from_millis(100);
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 /// A replica that takes longer to answer counts as silent.
-const PATIENCE: Duration = Duration::from_millis(500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Where connections lead.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub(super) struct Route {
 }
 
 impl Route {
-    pub(super) fn lead_to(routes: &watch::Sender<Self>, address: Option<String>) {
+    pub(super) fn switch_to(routes: &watch::Sender<Self>, address: Option<String>) {
         match &address {
             Some(address) => tracing::info!(address, "the active replica has changed"),
             None => tracing::info!("no replica is active: new connections wait"),
@@ -45,12 +45,12 @@ pub(super) fn by_election(client: &Client, name: &str) -> watch::Receiver<Route>
             let elected = rx.borrow_and_update().clone();
             match elected {
                 Elected::Unknown => {}
-                Elected::Nobody => Route::lead_to(&routes, None),
+                Elected::NoLeader => Route::switch_to(&routes, None),
                 Elected::Active { value, .. } => {
                     if let Err(problem) = arguments::address(&value) {
                         tracing::warn!(problem, "the election's value is not an address that the proxy can connect to");
                     }
-                    Route::lead_to(&routes, Some(value));
+                    Route::switch_to(&routes, Some(value));
                 }
             }
         }
@@ -89,8 +89,8 @@ pub(super) fn by_probes(replicas: Vec<Replica>) -> watch::Receiver<Route> {
     for (index, replica) in replicas.iter().enumerate() {
         let (tx, probe) = (tx.clone(), HttpProbe::new(replica.probe.clone()));
         asking.spawn(async move {
-            while tx.send((index, ask(&probe).await)).await.is_ok() {
-                tokio::time::sleep(PACE).await;
+            while tx.send((index, probe_replica(&probe).await)).await.is_ok() {
+                tokio::time::sleep(PROBE_INTERVAL).await;
             }
         });
     }
@@ -104,15 +104,15 @@ pub(super) fn by_probes(replicas: Vec<Replica>) -> watch::Receiver<Route> {
             let chosen = choose(active, &answers);
             if chosen != active {
                 active = chosen;
-                Route::lead_to(&routes, active.map(|index| replicas[index].address.clone()));
+                Route::switch_to(&routes, active.map(|index| replicas[index].address.clone()));
             }
         }
     });
     followed
 }
 
-async fn ask(probe: &HttpProbe) -> Answer {
-    match probe.is_active(PATIENCE).await {
+async fn probe_replica(probe: &HttpProbe) -> Answer {
+    match probe.is_active(PROBE_TIMEOUT).await {
         Some(true) => Answer::Yes,
         Some(false) => Answer::No,
         None => Answer::Silent,

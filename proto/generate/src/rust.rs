@@ -26,7 +26,7 @@ fn columns(function: &str) -> Vec<Column> {
             value: |row| format!("{:?}", row.name),
         },
         Column {
-            doc: "What the caller can do about it, in one sentence.",
+            doc: "The suggested remedy, in one sentence.",
             signature: format!("{function} remedy(self) -> &'static str"),
             value: |row| format!("{:?}", row.remedy),
         },
@@ -81,7 +81,7 @@ pub(crate) fn shared(vocabulary: &Vocabulary) -> String {
 /// `client-rust/src/types/error_kind.rs`
 pub(crate) fn client(vocabulary: &Vocabulary) -> String {
     let rows: Vec<_> = vocabulary.errors.iter().collect();
-    let doc = "What a caller acts on. The kinds are those of every language; some occur only in others than Rust.";
+    let doc = "The kind of an error, which a caller acts on. All languages share the kinds; some never occur in Rust.";
     let outages = vocabulary.outages(|row| format!("Self::{}", row.name), " | ");
     rustfmt(&format!(
         "{NOTICE}\n{}\nimpl ErrorKind {{\n/// {OUTAGE_DOC}\n#[must_use]\n\

@@ -9,7 +9,7 @@ use d_engine_common::net;
 use d_engine_common::text::parse_duration;
 use http::Uri;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 
 use crate::arguments::{address, not_blank, url};
 use crate::shell_command::{GRACE, ShellCommand};
@@ -71,19 +71,19 @@ enum Check {
 }
 
 impl Check {
-    async fn ask(&mut self, patience: Duration) -> Health {
+    async fn run_once(&mut self, timeout: Duration) -> Health {
         match self {
-            Self::Http(probe) => match probe.ask(patience).await.map_err(|error| error.to_string())? {
+            Self::Http(probe) => match probe.get_status(timeout).await.map_err(|error| error.to_string())? {
                 status if status.is_success() => Ok(()),
                 status => Err(format!("the response has status {status}")),
             },
-            Self::Tcp(address) => match timeout(patience, net::connect(address)).await {
+            Self::Tcp(address) => match tokio::time::timeout(timeout, net::connect(address)).await {
                 Ok(Ok(_)) => Ok(()),
                 Ok(Err(error)) => Err(error.to_string()),
-                Err(_) => Err(format!("the connection timed out after {patience:?}")),
+                Err(_) => Err(format!("the connection timed out after {timeout:?}")),
             },
             Self::Command(command) => {
-                command.run(&[], patience, || Duration::MAX).await.map_err(|error| format!("the health check {error}"))
+                command.run(&[], timeout, || Duration::MAX).await.map_err(|error| format!("the health check {error}"))
             }
         }
     }
@@ -116,7 +116,7 @@ async fn keep_checking(check: &mut Check, pace: &PaceArguments, tx: &watch::Send
     let mut failures = 0;
     loop {
         let next = Instant::now() + pace.check_interval;
-        let health = check.ask(pace.timeout()).await;
+        let health = check.run_once(pace.timeout()).await;
         failures = if health.is_ok() { 0 } else { failures + 1 };
         if let Err(problem) = &health
             && failures == pace.check_failures

@@ -1,4 +1,4 @@
-//! An HTTP client that asks for the status of a URL.
+//! An HTTP client for health probes: it gets the status code of a URL.
 
 use std::error::Error;
 use std::io;
@@ -35,19 +35,19 @@ impl HttpProbe {
         Self { client: Client::builder(TokioExecutor::new()).pool_max_idle_per_host(0).build(connector), url }
     }
 
-    /// The status of the answer, or why there is none.
-    pub(super) async fn ask(&self, patience: Duration) -> Result<StatusCode, ProbeError> {
-        match tokio::time::timeout(patience, self.client.get(self.url.clone())).await {
+    /// The status code of the response, or the reason why there is none.
+    pub(super) async fn get_status(&self, timeout: Duration) -> Result<StatusCode, ProbeError> {
+        match tokio::time::timeout(timeout, self.client.get(self.url.clone())).await {
             Ok(Ok(answer)) => Ok(answer.status()),
             Ok(Err(error)) => Err(ProbeError::Failed(error)),
-            Err(_) => Err(ProbeError::TimedOut(patience)),
+            Err(_) => Err(ProbeError::TimedOut(timeout)),
         }
     }
 
-    /// Whether the replica claims to be active, or `None` if it is unreachable. A refused connection is a denial: the
-    /// machine is reachable, and its agent may have demoted the application and exited between two probes.
-    pub async fn is_active(&self, patience: Duration) -> Option<bool> {
-        match self.ask(patience).await {
+    /// Whether the replica claims to be active, or `None` if it is unreachable. A refused connection counts as not
+    /// active: the machine is reachable, and its agent may have demoted the application and exited between two probes.
+    pub async fn is_active(&self, timeout: Duration) -> Option<bool> {
+        match self.get_status(timeout).await {
             Ok(status) => Some(status.is_success()),
             Err(ProbeError::Failed(error)) => std::iter::successors(error.source(), |&cause| cause.source())
                 .filter_map(|cause| cause.downcast_ref::<io::Error>())

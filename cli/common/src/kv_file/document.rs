@@ -9,16 +9,16 @@ use super::format;
 use crate::request_size::{OPERATION_OVERHEAD_BYTES, check_put};
 use crate::units;
 
-/// Where a key is in its file, counted from 1.
+/// The location of a key in its file, counted from 1.
 #[derive(Clone, Copy, Debug)]
-pub enum Place {
-    /// In an export.
+pub enum FileLocation {
+    /// The line number in an export.
     Line(usize),
-    /// JSON is often a single line.
+    /// The number of the entry, because JSON is often a single line.
     Entry(usize),
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for FileLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Line(number) => write!(f, "line {number}"),
@@ -27,11 +27,11 @@ impl fmt::Display for Place {
     }
 }
 
-/// What a file says about one key.
+/// The value of one key in a file, and its location.
 #[derive(Debug)]
 pub struct Entry {
-    /// Where it says that.
-    pub place: Place,
+    /// The location in the file.
+    pub location: FileLocation,
     /// The key's value.
     pub value: Bytes,
 }
@@ -45,20 +45,20 @@ pub struct Document {
     pub prefixes: Vec<Vec<u8>>,
     /// Why keys may be missing from the file; `None` if it is known to be complete.
     pub incomplete: Option<String>,
-    /// What the import leaves out or may have misread, for the user.
+    /// Warnings for the user about data that the import leaves out or may have misread.
     pub warnings: Vec<String>,
 }
 
 impl Document {
-    pub(super) fn add(&mut self, place: Place, key: Vec<u8>, value: Vec<u8>) -> Result<(), String> {
+    pub(super) fn add(&mut self, location: FileLocation, key: Vec<u8>, value: Vec<u8>) -> Result<(), String> {
         let (key, value) = (Bytes::from(key), Bytes::from(value));
         let bytes = (key.len() + value.len()) as u64 + OPERATION_OVERHEAD_BYTES;
-        check_put(&key, &value, bytes).map_err(|problem| format!("{place}: {problem}"))?;
-        match self.entries.insert(key.clone(), Entry { place, value: value.clone() }) {
+        check_put(&key, &value, bytes).map_err(|problem| format!("{location}: {problem}"))?;
+        match self.entries.insert(key.clone(), Entry { location, value: value.clone() }) {
             Some(first) if first.value != value => Err(format!(
-                "{place}: key {} already has a different value in {}. Remove one of them",
+                "{location}: key {} already has a different value in {}. Remove one of them",
                 format::escape_key(&key),
-                first.place
+                first.location
             )),
             _ => Ok(()),
         }
@@ -69,12 +69,12 @@ impl Document {
     /// # Errors
     /// If a key lacks the prefix, or is invalid afterwards.
     pub fn replace_prefix(&mut self, from: &[u8], to: &[u8]) -> Result<(), String> {
-        for (key, Entry { place, value }) in std::mem::take(&mut self.entries) {
+        for (key, Entry { location, value }) in std::mem::take(&mut self.entries) {
             let Some(rest) = key.strip_prefix(from) else {
                 let (key, from) = (format::escape_key(&key), format::escape_key(from));
-                return Err(format!("{place}: key {key} does not begin with the prefix to strip, {from}"));
+                return Err(format!("{location}: key {key} does not begin with the prefix to strip, {from}"));
             };
-            self.add(place, [to, rest].concat(), value.into())?;
+            self.add(location, [to, rest].concat(), value.into())?;
         }
         for prefix in &mut self.prefixes {
             *prefix = [to, prefix.strip_prefix(from).unwrap_or_default()].concat();

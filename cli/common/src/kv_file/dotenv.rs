@@ -32,12 +32,12 @@ impl DotenvLines {
     pub(super) fn into_warnings(self) -> impl Iterator<Item = String> {
         self.by_problem.into_iter().map(|(problem, lines)| {
             let named = lines.iter().take(NAMED_LINES_MAX).map(usize::to_string).collect::<Vec<_>>().join(", ");
-            let place = match lines.len() {
+            let location = match lines.len() {
                 1 => format!("line {named}"),
                 count if count > NAMED_LINES_MAX => format!("lines {named} and {} more", count - NAMED_LINES_MAX),
                 _ => format!("lines {named}"),
             };
-            format!("{place}: unlike in a .env file, {problem}")
+            format!("{location}: unlike in a .env file, {problem}")
         })
     }
 }

@@ -6,7 +6,7 @@
 
 use d_engine_common::text::{look_alike, trim};
 
-use super::document::{Document, Place};
+use super::document::{Document, FileLocation};
 use super::dotenv::DotenvLines;
 use super::json::bracket;
 use crate::encoding::Encoding;
@@ -111,7 +111,7 @@ pub(super) fn parse(text: &str) -> Result<Document, String> {
             let (key, value) = (unescape(trim(key)), unescape(trim(value)));
             let next = Pending { line: number, key, continued: value.is_empty().then_some(0), value };
             if let Some(done) = pending.replace(next) {
-                document.add(Place::Line(done.line), done.key, done.value)?;
+                document.add(FileLocation::Line(done.line), done.key, done.value)?;
             }
         } else {
             bad_line = Some(without_separator(number, line));
@@ -121,7 +121,7 @@ pub(super) fn parse(text: &str) -> Result<Document, String> {
         return Err(problem);
     }
     if let Some(done) = pending {
-        document.add(Place::Line(done.line), done.key, done.value)?;
+        document.add(FileLocation::Line(done.line), done.key, done.value)?;
     }
     if !has_end {
         if document.entries.is_empty() {

@@ -11,7 +11,7 @@ use d_engine_common::text::{trim, visible};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use super::document::{Document, Place, skipped_leased};
+use super::document::{Document, FileLocation, skipped_leased};
 use super::format::escape_key;
 use crate::encoding::from_base64;
 use crate::units;
@@ -99,14 +99,14 @@ pub(super) fn parse(text: &str, stated: Option<JsonFormat>, include_leased: bool
 
     let entries: Vec<JsonEntry> = response.kvs.into_iter().flatten().chain(response.kv).collect();
     let (mut leased, mut flagged, mut unknown) = (0, 0, BTreeSet::new());
-    for (place, entry) in (1..).map(Place::Entry).zip(&entries) {
-        let (key, value) = entry.decode(format(entry)).map_err(|problem| format!("{place}: {problem}"))?;
+    for (location, entry) in (1..).map(FileLocation::Entry).zip(&entries) {
+        let (key, value) = entry.decode(format(entry)).map_err(|problem| format!("{location}: {problem}"))?;
         flagged += u64::from(entry.flags.is_some_and(|flags| flags != 0));
         unknown.extend(entry.unknown_fields());
         if !include_leased && entry.lease.as_ref().is_some_and(|lease| lease.as_u64() != Some(0)) {
             leased += 1;
         } else {
-            document.add(place, key, value)?;
+            document.add(location, key, value)?;
         }
     }
     // etcdctl prints no difference between an empty value and one that it has not read.

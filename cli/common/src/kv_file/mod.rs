@@ -5,13 +5,13 @@ mod dotenv;
 pub mod format;
 mod json;
 
-pub use document::{Document, Entry, Place, skipped_leased};
+pub use document::{Document, Entry, FileLocation, skipped_leased};
 pub use json::JsonFormat;
 
 /// Parses an export or JSON, whichever the text is. With a `json_format`, it must be JSON.
 ///
 /// # Errors
-/// What is wrong with the file and where, for the user.
+/// A message for the user that names the problem and its location in the file.
 pub fn parse(text: &str, json_format: Option<JsonFormat>, include_leased: bool) -> Result<Document, String> {
     if json_format.is_some() || json::bracket(text).is_some() {
         return json::parse(text, json_format, include_leased);

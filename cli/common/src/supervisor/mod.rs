@@ -36,7 +36,7 @@ use descendants::descendants;
 /// The exit code if the command had to end before it started: that of a command which SIGTERM ended.
 const TERMINATED: u8 = 128 + 15;
 /// How often to look again at what no signal reports, such as a process that was started while others were killed.
-const PACE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The arguments that [`command`] passes.
 #[derive(Debug, Args)]
@@ -58,17 +58,17 @@ pub enum SuperviseError {
     /// The command did not start.
     #[error("cannot run {program}: {source}")]
     Command {
-        /// The program.
+        /// The name of the executable.
         program: String,
-        /// What the operating system says.
+        /// The error of the operating system.
         source: io::Error,
     },
     /// Another operation of the operating system failed.
     #[error("{what}: {source}")]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
-        /// What the operating system says.
+        /// The error of the operating system.
         source: io::Error,
     },
 }
@@ -101,7 +101,7 @@ pub fn command(name: &str, grace: Duration, words: &[impl AsRef<OsStr>]) -> io::
 /// # Errors
 /// If the path of this binary is unknown.
 pub fn own_binary(name: &str) -> io::Result<Command> {
-    // On Linux this path stays valid if the program's file is replaced while it runs.
+    // On Linux this path stays valid if the binary is replaced while it runs.
     let program = if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { std::env::current_exe()? };
     let mut command = Command::new(program);
     command.arg0(name);
@@ -149,7 +149,8 @@ pub async fn run(args: SuperviseArgs) -> Result<ExitCode, SuperviseError> {
             return Err(SuperviseError::io("cannot listen for signals")(error));
         }
     }
-    // Nobody renews the lock of an orphan, whose command must be gone before another client can have it.
+    // No process renews the lock once the holder is gone, so the command must end before another client can acquire the
+    // lock.
     let grace = |remaining: Duration| if is_orphan() { args.grace.min(remaining * 3 / 4) } else { args.grace };
     let (mut ended, mut kill_at, mut has_expired) = (None, None, false);
     let mut stop_request = StopRequest::default();
@@ -186,17 +187,17 @@ pub async fn run(args: SuperviseArgs) -> Result<ExitCode, SuperviseError> {
             () = sleep(pause) => {}
             _ = terminate.recv() => {
                 let now = Instant::now();
-                let patience = if stop_request.is_repeated(now) { Duration::ZERO } else { grace(deadline.remaining()) };
+                let delay = if stop_request.is_repeated(now) { Duration::ZERO } else { grace(deadline.remaining()) };
                 // The holder reports the same loss, and many programs take a second SIGTERM for "exit at once".
                 if !has_expired {
                     signal_descendants(Signal::TERM, running);
                 }
                 // The holder may be gone since then, which shortens the grace period.
-                kill_at = Some(kill_at.map_or(now + patience, |at: Instant| at.min(now + patience)));
+                kill_at = Some(kill_at.map_or(now + delay, |at: Instant| at.min(now + delay)));
             }
             () = sleep_until(kill_at.unwrap_or_else(Instant::now)), if kill_at.is_some() => {
                 signal_descendants(Signal::KILL, running);
-                kill_at = Some(Instant::now() + PACE);
+                kill_at = Some(Instant::now() + POLL_INTERVAL);
             }
         }
     }
@@ -227,7 +228,7 @@ pub async fn kill_descendants() -> Result<(), SuperviseError> {
     while !reap(|_, _| {}) {
         signal_descendants(Signal::KILL, None);
         // A process that was started meanwhile may be missing from the list.
-        let _ = tokio::time::timeout(PACE, changes.recv()).await;
+        let _ = tokio::time::timeout(POLL_INTERVAL, changes.recv()).await;
     }
     Ok(())
 }
@@ -277,7 +278,7 @@ fn end_with_parent() -> Result<(), SuperviseError> {
     let parent = getppid();
     tokio::spawn(async move {
         while getppid() == parent {
-            tokio::time::sleep(PACE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         kill_process(rustix::process::getpid(), Signal::TERM)
     });

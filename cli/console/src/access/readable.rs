@@ -10,19 +10,20 @@ use crate::app::App;
 
 /// Ranges of keys, sorted and disjoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Readable {
+pub(crate) struct ReadableRanges {
     ranges: Vec<KeyRange>,
     /// Whether the user's permissions hide a part of the range that was requested.
     pub(crate) is_limited: bool,
 }
 
-impl Readable {
+impl ReadableRanges {
     /// The parts of `wanted` that the user may read.
     ///
     /// # Errors
     /// The server's denial, if the user's roles grant no part of it.
     pub(crate) async fn find(app: &App, wanted: KeyRange) -> Result<Self, Error> {
-        // Only the server knows everything that grants access, such as `tls.access_file`, so it is asked first.
+        // Only the server knows everything that grants access, such as `tls.access_file`, so the console tries the
+        // whole range first.
         let denial = match app.client.range(wanted.clone()).limit(1).keys_only().await {
             Ok(_) => return Ok(Self { ranges: vec![wanted], is_limited: false }),
             Err(error) if error.is_permission_denied() => error,
@@ -106,12 +107,12 @@ mod tests {
 
     use super::*;
 
-    fn granted(grants: &[(&'static str, &'static str, bool)]) -> Readable {
+    fn granted(grants: &[(&'static str, &'static str, bool)]) -> ReadableRanges {
         let grants = grants.iter().map(|&(start, end, read)| {
             let range = Some(v1::KeyRange { start: start.into(), end: end.into() });
             Grant { range, read, write: true }
         });
-        Readable::granted(&[RoleAccess { name: String::new(), grants: grants.collect() }])
+        ReadableRanges::granted(&[RoleAccess { name: String::new(), grants: grants.collect() }])
     }
 
     #[test]

@@ -8,8 +8,8 @@ use maud::{Markup, html};
 
 use super::readable::range_of;
 use crate::app::App;
-use crate::failure::{Failure, shown};
-use crate::page::{Place, key_link, key_text, layout, link, name};
+use crate::failure::{Failure, page_or_error};
+use crate::page::{Section, key_link, key_text, layout, link, name};
 
 /// The built-in role that has every permission.
 const ROOT: &str = "root";
@@ -17,8 +17,8 @@ const ROOT: &str = "root";
 /// `GET /users`
 pub(super) async fn page(State(app): State<App>) -> Response {
     let access = super::read(&app).await.map_err(Failure::from);
-    let page = access.map(|access| layout(&app, "Users", Place::Users, None, &body(&app, &access)));
-    shown(&app, Place::Users, page)
+    let page = access.map(|access| layout(&app, "Users", Section::Users, None, &body(&app, &access)));
+    page_or_error(&app, Section::Users, page)
 }
 
 fn body(app: &App, access: &ShowAccessResponse) -> Markup {

@@ -1,6 +1,6 @@
 //! Leases, with their keys and their holders.
 //!
-//! The store does not record which client renews a lease. What a client says of itself is the value of its key in a lock
+//! The store does not record which client renews a lease. A client describes itself in the value of its key in a lock
 //! or an election, so that value is shown as the holder.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,13 +13,13 @@ use futures_util::future::join_all;
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::name_in;
-use super::survey::{Leased, Survey, queue};
+use super::lock_name_in;
+use super::scanner::{LeaseKeys, LeaseScanner, queue};
 use crate::app::App;
-use crate::clock::words;
-use crate::failure::{Failure, shown};
+use crate::clock::duration_words;
+use crate::failure::{Failure, page_or_error};
 use crate::keys::preview;
-use crate::page::{Place, count, counted, key_link, key_text, layout, link, name};
+use crate::page::{Section, count, counted, key_link, key_text, layout, link, name};
 
 const ROWS_MAX: usize = 100;
 /// Keys that are shown in a row of the list, and on the page of one lease.
@@ -29,7 +29,7 @@ const KEYS_MAX: usize = 1000;
 const LOCKS_MAX: usize = 200;
 
 #[derive(Debug, Deserialize)]
-pub(super) struct Asked {
+pub(super) struct Params {
     /// The last lease of the page before.
     #[serde(default)]
     after: u64,
@@ -38,23 +38,23 @@ pub(super) struct Asked {
 }
 
 /// `GET /leases`
-pub(super) async fn page(State(app): State<App>, Query(asked): Query<Asked>) -> Response {
-    shown(&app, Place::Leases, list(&app, LeaseId(asked.after)).await)
+pub(super) async fn page(State(app): State<App>, Query(params): Query<Params>) -> Response {
+    page_or_error(&app, Section::Leases, list(&app, LeaseId(params.after)).await)
 }
 
 async fn list(app: &App, after: LeaseId) -> Result<Markup, Failure> {
-    let mut survey = Survey::default();
-    let page = survey.leases(app, after, ROWS_MAX).await?;
+    let mut scanner = LeaseScanner::default();
+    let page = scanner.leases(app, after, ROWS_MAX).await?;
     let times: Vec<_> =
         page.found.iter().map(|leased| app.client.lease_time_to_live(leased.lease).into_future()).collect();
     let (times, queues) = tokio::join!(join_all(times), queues_of(&app.client, &page.found));
     let body = html! {
         h1 { "Leases" }
         p.facts { "A lease expires unless it is renewed within its TTL. Its keys are then deleted." }
-        @if survey.is_limited() {
+        @if scanner.is_limited() {
             p.notice {
                 "Only the leases of keys that you have permission to read are listed."
-                @if page.is_cut { " There are too many such keys to search them all." }
+                @if page.is_truncated { " There are too many such keys to search them all." }
             }
         }
         @if page.found.is_empty() {
@@ -73,7 +73,7 @@ async fn list(app: &App, after: LeaseId) -> Result<Markup, Failure> {
                     td.wraps data-name="Holder" { (holder(leased, &queues)) }
                     td.wraps data-name="Keys" { (keys(leased)) }
                     td data-name="TTL" { @if let Ok(time) = time { (format_duration(time.ttl)) } }
-                    td data-name="Expires in" { @if let Ok(time) = time { (words(time.remaining)) } }
+                    td data-name="Expires in" { @if let Ok(time) = time { (duration_words(time.remaining)) } }
                 } } }
             }
         }
@@ -81,12 +81,12 @@ async fn list(app: &App, after: LeaseId) -> Result<Markup, Failure> {
             p { a.button href=(link("leases", &[("after", &last.lease.to_string())])) rel="next" { "Next" } }
         }
     };
-    Ok(layout(app, "Leases", Place::Leases, None, &body))
+    Ok(layout(app, "Leases", Section::Leases, None, &body))
 }
 
 /// `GET /lease`
-pub(super) async fn lease(State(app): State<App>, Query(asked): Query<Asked>) -> Response {
-    shown(&app, Place::Leases, show(&app, LeaseId(asked.id)).await)
+pub(super) async fn lease(State(app): State<App>, Query(params): Query<Params>) -> Response {
+    page_or_error(&app, Section::Leases, show(&app, LeaseId(params.id)).await)
 }
 
 async fn show(app: &App, id: LeaseId) -> Result<Markup, Failure> {
@@ -94,11 +94,14 @@ async fn show(app: &App, id: LeaseId) -> Result<Markup, Failure> {
     lease.keys.truncate(KEYS_MAX);
     // Values that are too large to be read together are left out.
     let values = app.client.get_many(&lease.keys[..]).await.map(|response| response.kvs).unwrap_or_default();
-    let leased = Leased { lease: id, key_count: lease.key_count, keys: lease.keys };
+    let leased = LeaseKeys { lease: id, key_count: lease.key_count, keys: lease.keys };
     let queues = queues_of(&app.client, std::slice::from_ref(&leased)).await;
     let body = html! {
         h1 { "Lease " (id) }
-        p.facts { "Expires in " (words(lease.remaining)) " unless it is renewed. Its TTL is " (format_duration(lease.ttl)) "." }
+        p.facts {
+            "Expires in " (duration_words(lease.remaining))
+            " unless it is renewed. Its TTL is " (format_duration(lease.ttl)) "."
+        }
         h2 { "Holder" }
         (holder(&leased, &queues))
         h2 { (counted(leased.key_count, "attached key")) }
@@ -114,14 +117,15 @@ async fn show(app: &App, id: LeaseId) -> Result<Markup, Failure> {
         }
         @if leased.key_count > KEYS_MAX as u64 { p.hint { "These are the first " (count(KEYS_MAX as u64)) "." } }
     };
-    Ok(layout(app, &format!("Lease {id}"), Place::Leases, None, &body))
+    Ok(layout(app, &format!("Lease {id}"), Section::Leases, None, &body))
 }
 
-/// The whole queue of each lock that these leases take part in: only that tells a holder from a waiter.
-async fn queues_of(client: &Client, leases: &[Leased]) -> BTreeMap<Bytes, LockStatus> {
+/// The whole queue of each lock that these leases take part in: only the whole queue distinguishes a holder from a
+/// waiter.
+async fn queues_of(client: &Client, leases: &[LeaseKeys]) -> BTreeMap<Bytes, LockStatus> {
     let mut locks = BTreeSet::new();
     for leased in leases {
-        for lock in leased.keys.iter().filter_map(|key| name_in(key, leased.lease)) {
+        for lock in leased.keys.iter().filter_map(|key| lock_name_in(key, leased.lease)) {
             if locks.len() < LOCKS_MAX {
                 locks.insert(Bytes::copy_from_slice(lock));
             }
@@ -132,12 +136,12 @@ async fn queues_of(client: &Client, leases: &[Leased]) -> BTreeMap<Bytes, LockSt
     locks.into_iter().zip(read.into_iter().map(Result::unwrap_or_default)).collect()
 }
 
-fn holder(leased: &Leased, queues: &BTreeMap<Bytes, LockStatus>) -> Markup {
+fn holder(leased: &LeaseKeys, queues: &BTreeMap<Bytes, LockStatus>) -> Markup {
     let claims = leased.keys.iter().filter_map(|key| {
-        let (lock, queue) = queues.get_key_value(name_in(key, leased.lease)?)?;
+        let (lock, queue) = queues.get_key_value(lock_name_in(key, leased.lease)?)?;
         let claimants = queue.holders.iter().chain(&queue.waiters);
-        let (place, claimant) = claimants.enumerate().find(|(_, claimant)| claimant.key == key)?;
-        Some((lock, place < queue.holders.len(), claimant))
+        let (position, claimant) = claimants.enumerate().find(|(_, claimant)| claimant.key == key)?;
+        Some((lock, position < queue.holders.len(), claimant))
     });
     let claims: Vec<_> = claims.collect();
     html! {
@@ -151,7 +155,7 @@ fn holder(leased: &Leased, queues: &BTreeMap<Bytes, LockStatus>) -> Markup {
     }
 }
 
-fn keys(leased: &Leased) -> Markup {
+fn keys(leased: &LeaseKeys) -> Markup {
     let listed = &leased.keys[..leased.keys.len().min(ROW_KEYS_MAX)];
     let others = leased.key_count.saturating_sub(listed.len() as u64);
     html! {

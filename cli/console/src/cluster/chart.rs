@@ -1,4 +1,4 @@
-//! Charts of the last minutes, drawn here: the browser only scales them.
+//! Charts of the last minutes, rendered here as SVG: the browser only scales them.
 
 use std::collections::VecDeque;
 use std::fmt::Write;
@@ -6,61 +6,61 @@ use std::time::{Duration, Instant};
 
 use maud::{Markup, html};
 
-use super::observer::{MOMENTS_MAX, Moment, Picture};
+use super::observer::{ClusterSnapshot, SAMPLES_MAX, Sample};
 use crate::page::count;
 
-/// A moment is one unit wide.
-const WIDTH: usize = MOMENTS_MAX;
+/// A sample is one unit wide.
+const WIDTH: usize = SAMPLES_MAX;
 const HEIGHT: f64 = 80.0;
 
 struct Line {
-    /// Names it where it is not alone.
+    /// The label of the line in a chart with several lines.
     name: &'static str,
-    value: fn(&Moment) -> Option<f64>,
+    value: fn(&Sample) -> Option<f64>,
 }
 
 struct Chart {
     title: &'static str,
     lines: &'static [Line],
-    /// A value in words.
-    say: fn(f64) -> String,
-    /// What to say where nothing is known.
+    /// Formats a value.
+    format: fn(f64) -> String,
+    /// The text to show if there is no data.
     unknown: &'static str,
 }
 
 const CHARTS: [Chart; 3] = [
     Chart {
         title: "Writes/s",
-        lines: &[Line { name: "", value: |moment| moment.rates.writes }],
-        say: say_count,
+        lines: &[Line { name: "", value: |sample| sample.rates.writes }],
+        format: format_rate,
         unknown: "no data",
     },
     Chart {
         title: "Reads/s",
-        lines: &[Line { name: "", value: |moment| moment.rates.reads }],
-        say: say_count,
+        lines: &[Line { name: "", value: |sample| sample.rates.reads }],
+        format: format_rate,
         unknown: "no data",
     },
     Chart {
         title: "Mean latency",
         lines: &[
-            Line { name: "write", value: |moment| moment.rates.write_time.map(|time| time.as_secs_f64()) },
-            Line { name: "read", value: |moment| moment.rates.read_time.map(|time| time.as_secs_f64()) },
+            Line { name: "write", value: |sample| sample.rates.write_time.map(|time| time.as_secs_f64()) },
+            Line { name: "read", value: |sample| sample.rates.read_time.map(|time| time.as_secs_f64()) },
         ],
-        say: say_time,
+        format: format_latency,
         unknown: "no requests",
     },
 ];
 
-pub(super) fn charts(picture: &Picture) -> Markup {
-    let moments = &picture.moments;
-    let begun = moments.front().map_or(Duration::ZERO, |first| first.at.elapsed());
+pub(super) fn charts(snapshot: &ClusterSnapshot) -> Markup {
+    let samples = &snapshot.samples;
+    let begun = samples.front().map_or(Duration::ZERO, |first| first.at.elapsed());
     html! {
         section #charts aria-label="Charts" {
-            div.charts { @for chart in &CHARTS { (chart.draw(moments)) } }
+            div.charts { @for chart in &CHARTS { (chart.draw(samples)) } }
             p.hint {
-                "The last " (crate::clock::words(begun.max(Duration::from_secs(1)))) ". "
-                @if moments.iter().any(|moment| moment.has_new_leader) {
+                "The last " (crate::clock::duration_words(begun.max(Duration::from_secs(1)))) ". "
+                @if samples.iter().any(|sample| sample.has_new_leader) {
                     "A vertical dashed line marks a leader change."
                 }
             }
@@ -69,20 +69,21 @@ pub(super) fn charts(picture: &Picture) -> Markup {
 }
 
 impl Chart {
-    fn draw(&self, moments: &VecDeque<Moment>) -> Markup {
-        let values = |line: &Line| moments.iter().map(line.value).collect::<Vec<_>>();
+    fn draw(&self, samples: &VecDeque<Sample>) -> Markup {
+        let values = |line: &Line| samples.iter().map(line.value).collect::<Vec<_>>();
         let lines: Vec<_> = self.lines.iter().map(|line| (line, values(line))).collect();
         let highest = lines.iter().flat_map(|(_, values)| values).flatten().copied().fold(0.0, f64::max);
         let top = ceiling(highest);
         let now: Vec<_> = lines
             .iter()
-            // A second without a single call says nothing about how long one takes.
+            // A second without any request has no latency, so this takes the latest of the last ten samples that has a
+            // value.
             .filter_map(|(line, values)| {
-                Some((line.name, (self.say)(values.iter().rev().take(10).flatten().next().copied()?)))
+                Some((line.name, (self.format)(values.iter().rev().take(10).flatten().next().copied()?)))
             })
             .collect();
-        let said: Vec<_> = now.iter().map(|(name, value)| format!("{value} {name}").trim_end().to_owned()).collect();
-        let said = if said.is_empty() { self.unknown.to_owned() } else { said.join(", ") };
+        let labels: Vec<_> = now.iter().map(|(name, value)| format!("{value} {name}").trim_end().to_owned()).collect();
+        let labels = if labels.is_empty() { self.unknown.to_owned() } else { labels.join(", ") };
         html! {
             figure.chart {
                 figcaption {
@@ -92,10 +93,10 @@ impl Chart {
                         span.value.second[self.lines.iter().skip(1).any(|line| line.name == *name)] { (value) @if !name.is_empty() { " " small { (name) } } }
                     }
                 }
-                span.top { @if highest > 0.0 { ((self.say)(top)) } }
+                span.top { @if highest > 0.0 { ((self.format)(top)) } }
                 svg viewBox=(format!("0 0 {WIDTH} {HEIGHT}")) preserveAspectRatio="none" role="img"
-                    aria-label=(format!("{}: {said} now, {} at most", self.title, (self.say)(highest))) {
-                    @for (x, _) in places(moments).filter(|(_, moment)| moment.has_new_leader) {
+                    aria-label=(format!("{}: {labels} now, {} at most", self.title, (self.format)(highest))) {
+                    @for (x, _) in x_positions(samples).filter(|(_, sample)| sample.has_new_leader) {
                         line.change x1=(x) x2=(x) y1="0" y2=(HEIGHT) {}
                     }
                     @for (number, (_, values)) in lines.iter().enumerate() {
@@ -107,10 +108,10 @@ impl Chart {
     }
 }
 
-/// The moments with their places from left to right; the newest is at the right edge.
-fn places(moments: &VecDeque<Moment>) -> impl Iterator<Item = (usize, &Moment)> {
-    let first = WIDTH.saturating_sub(moments.len());
-    moments.iter().enumerate().map(move |(number, moment)| (first + number + 1, moment))
+/// The samples with their x positions; the newest is at the right edge.
+fn x_positions(samples: &VecDeque<Sample>) -> impl Iterator<Item = (usize, &Sample)> {
+    let first = WIDTH.saturating_sub(samples.len());
+    samples.iter().enumerate().map(move |(number, sample)| (first + number + 1, sample))
 }
 
 /// A line through the values, with gaps where there are none.
@@ -122,7 +123,7 @@ fn path(values: &[Option<f64>], top: f64) -> String {
         if let Some(value) = value {
             let step = if is_drawing { 'L' } else { 'M' };
             let height = (HEIGHT - 2.0) * (1.0 - value / top) + 1.0;
-            // Writing to a string cannot fail. A lonely point gets a length, or nobody would see it.
+            // Writing to a string cannot fail. An isolated point gets a length, or it would be invisible.
             let _ = write!(path, "{step}{} {height:.1}", first + number + 1);
             if !is_drawing {
                 path.push_str("h0.1");
@@ -143,11 +144,11 @@ fn ceiling(value: f64) -> f64 {
 }
 
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a rate is no negative number")]
-fn say_count(value: f64) -> String {
+fn format_rate(value: f64) -> String {
     if value > 0.0 && value < 1.0 { "under 1".to_owned() } else { count(value.round() as u64) }
 }
 
-fn say_time(seconds: f64) -> String {
+fn format_latency(seconds: f64) -> String {
     match seconds * 1000.0 {
         time if time < 0.1 => format!("{:.0} µs", time * 1000.0),
         time if time < 10.0 => format!("{time:.1} ms"),
@@ -156,9 +157,9 @@ fn say_time(seconds: f64) -> String {
     }
 }
 
-/// For the list of leaders: how long ago.
-pub(super) fn since(moment: Instant) -> String {
-    crate::clock::time_of_day(moment.elapsed())
+/// The time of day of a leader change.
+pub(super) fn since(instant: Instant) -> String {
+    crate::clock::time_of_day(instant.elapsed())
 }
 
 #[cfg(test)]
@@ -180,7 +181,7 @@ mod tests {
 
     #[test]
     fn times_have_two_digits_that_matter() {
-        let said = [0.000_04, 0.0004, 0.0123, 0.9, 2.5].map(say_time);
-        assert_eq!(said, ["40 µs", "0.4 ms", "12 ms", "900 ms", "2.5 s"]);
+        let labels = [0.000_04, 0.0004, 0.0123, 0.9, 2.5].map(format_latency);
+        assert_eq!(labels, ["40 µs", "0.4 ms", "12 ms", "900 ms", "2.5 s"]);
     }
 }

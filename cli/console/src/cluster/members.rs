@@ -1,4 +1,4 @@
-//! The members: who serves, who lags, and what is wrong with each.
+//! The member table and the cluster summary: health, lag and problems.
 
 use std::time::Duration;
 
@@ -9,19 +9,19 @@ use d_engine_common::quorum::Quorum;
 use maud::{Markup, html};
 
 use super::chart::since;
-use super::observer::{Picture, Seen};
+use super::observer::{ClusterSnapshot, MemberState};
 use crate::clock;
 use crate::page::{count, counted, sentence};
 
 /// A disk is short of space if less than this share is free, and also less than the member may soon need: this many
-/// bytes, and this many times its store, for a snapshot and the history. The share alone would warn of a large disk with
-/// ample room. The alert `DEngineDiskSpaceLow` has the same rule.
+/// bytes, and this many times its store, for a snapshot and the history. The share alone would warn of a large disk
+/// with ample free space. The alert `DEngineDiskSpaceLow` has the same rule.
 const DISK_FREE_PERCENT_MIN: u64 = 30;
 const DISK_FREE_BYTES_MIN: u64 = 5 << 30;
 const DISK_FREE_STORES_MIN: u64 = 4;
 const STORE_FULL_PERCENT: u64 = 80;
 
-/// How bad something is. It has a colour, a sign and words.
+/// The severity of a state. It has a colour, a sign and a text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Health {
     Good,
@@ -49,17 +49,17 @@ impl Health {
 }
 
 /// The cluster as a whole, in two sentences.
-pub(super) fn state(picture: &Picture) -> Markup {
-    let nodes: Vec<Node> = picture.nodes.iter().map(|seen| seen.node.clone()).collect();
-    let (all, serving) = (nodes.len(), picture.nodes.iter().filter(|seen| seen.serves()).count());
+pub(super) fn summary(snapshot: &ClusterSnapshot) -> Markup {
+    let nodes: Vec<Node> = snapshot.nodes.iter().map(|state| state.node.clone()).collect();
+    let (all, ready) = (nodes.len(), snapshot.nodes.iter().filter(|state| state.is_ready()).count());
     let is_rejected = nodes.iter().any(|node| node.status.as_ref().is_err_and(is_rejection));
     let alarms: Vec<&str> = nodes.iter().flat_map(Node::alarms).collect();
     let (health, title, text) = match outage(&nodes) {
         Some(text) if is_rejected => (Health::Bad, "The status request was rejected".to_owned(), sentence(text)),
         Some(text) => (Health::Bad, "The cluster is unavailable".to_owned(), sentence(text)),
         None if !alarms.is_empty() => (Health::Bad, "An alarm is raised".to_owned(), sentence(alarms[0])),
-        None if serving == all => (Health::Good, all_healthy(all), margin(picture)),
-        None => (Health::Attention, format!("{serving} of {all} members are healthy"), margin(picture)),
+        None if ready == all => (Health::Good, all_healthy(all), fault_tolerance(snapshot)),
+        None => (Health::Attention, format!("{ready} of {all} members are healthy"), fault_tolerance(snapshot)),
     };
     html! {
         section #state class=(health.class()) role="status" {
@@ -83,11 +83,11 @@ fn all_healthy(all: usize) -> String {
 }
 
 /// Which member is the leader, and how many more voters may fail.
-fn margin(picture: &Picture) -> String {
-    let leader = picture.reigns.back().and_then(|reign| reign.leader);
+fn fault_tolerance(snapshot: &ClusterSnapshot) -> String {
+    let leader = snapshot.leader_terms.back().and_then(|leader_term| leader_term.leader);
     let leads = leader.map(|(id, _)| format!("Member {id} is the leader. ")).unwrap_or_default();
-    let (voters, serving) = picture.voters();
-    let text = match serving.checked_sub(Quorum::of(voters).size()) {
+    let (voters, ready) = snapshot.voters();
+    let text = match ready.checked_sub(Quorum::of(voters).size()) {
         _ if voters == 0 => String::new(),
         Some(0) if voters == 1 => "A single voter has no fault tolerance.".to_owned(),
         Some(0) => "If another voter fails, the cluster loses its quorum.".to_owned(),
@@ -97,7 +97,7 @@ fn margin(picture: &Picture) -> String {
     format!("{leads}{text}")
 }
 
-pub(super) fn table(picture: &Picture) -> Markup {
+pub(super) fn table(snapshot: &ClusterSnapshot) -> Markup {
     html! {
         table #members .members {
             thead {
@@ -111,23 +111,23 @@ pub(super) fn table(picture: &Picture) -> Markup {
                     th scope="col" { "Uptime" }
                 }
             }
-            tbody { @for seen in &picture.nodes { (row(seen)) } }
+            tbody { @for state in &snapshot.nodes { (row(state)) } }
         }
     }
 }
 
-fn row(seen: &Seen) -> Markup {
-    let problems = problems(seen);
+fn row(state: &MemberState) -> Markup {
+    let problems = problems(state);
     let health = problems.iter().map(|(health, _)| *health).max().unwrap_or(Health::Good);
-    let status = seen.node.status.as_ref().ok();
-    let load = seen.node.load.as_ref();
+    let status = state.node.status.as_ref().ok();
+    let load = state.node.load.as_ref();
     let is_healthy = health < Health::Bad;
     html! {
         tr class=(health.class()) {
             th scope="row" {
-                @if let Some(id) = seen.node.id { span.id { (id) } " " }
-                (role(seen))
-                small { (seen.node.address) }
+                @if let Some(id) = state.node.id { span.id { (id) } " " }
+                (role(state))
+                small { (state.node.address) }
             }
             td.state data-name="Health" {
                 (health.sign()) " "
@@ -137,8 +137,8 @@ fn row(seen: &Seen) -> Markup {
             td data-name="Lag" {
                 @match status {
                     None => "?",
-                    Some(_) if seen.lag == 0 => "none",
-                    Some(_) => { strong { (count(seen.lag)) " entries" } }
+                    Some(_) if state.lag == 0 => "none",
+                    Some(_) => { strong { (count(state.lag)) " entries" } }
                 }
             }
             td data-name="Disk" {
@@ -158,7 +158,7 @@ fn row(seen: &Seen) -> Markup {
             td data-name="Version" { @if let Some(status) = status { (status.version) } }
             td data-name="Uptime" {
                 @if let Some(status) = status { (format_age(status.uptime)) }
-                @if let Some(expiry) = seen.node.certificate_expiry() {
+                @if let Some(expiry) = state.node.certificate_expiry() {
                     small title=(expiry.time()) { "certificate expiry " (expiry.relative()) }
                 }
             }
@@ -166,8 +166,8 @@ fn row(seen: &Seen) -> Markup {
     }
 }
 
-fn role(seen: &Seen) -> String {
-    match (&seen.node.status, &seen.member) {
+fn role(state: &MemberState) -> String {
+    match (&state.node.status, &state.member) {
         (_, Some(member)) if member.promotable && member.role == MemberRole::Learner => {
             "learner, catching up".to_owned()
         }
@@ -177,35 +177,36 @@ fn role(seen: &Seen) -> String {
     }
 }
 
-/// What is wrong with a member, in the words of the command line and the manual.
-fn problems(seen: &Seen) -> Vec<(Health, String)> {
+/// The problems of a member, in the same words as the CLI and the documentation.
+fn problems(state: &MemberState) -> Vec<(Health, String)> {
     let mut problems = Vec::new();
-    match &seen.node.status {
+    match &state.node.status {
         Err(error) if is_rejection(error) => {
             problems.push((Health::Bad, format!("{}: {}", NoStatus::of(error).name(), error.message())));
         }
         Err(error) => {
-            let silent = seen.silent_since.map(|since| since.elapsed()).filter(|time| *time >= Duration::from_secs(2));
-            let silent = silent.map(|time| format!(" for {}", clock::words(time))).unwrap_or_default();
+            let silent =
+                state.unreachable_since.map(|since| since.elapsed()).filter(|time| *time >= Duration::from_secs(2));
+            let silent = silent.map(|time| format!(" for {}", clock::duration_words(time))).unwrap_or_default();
             problems.push((Health::Bad, format!("unreachable{silent}: {}", error.message())));
         }
         Ok(status) if !status.ready => problems.push((Health::Bad, format!("not ready: {}", status.problem))),
-        Ok(_) if seen.lag > 0 => {
-            let entries = if seen.lag == 1 { "entry" } else { "entries" };
-            problems.push((Health::Attention, format!("lagging: {} log {entries} not applied", count(seen.lag))));
+        Ok(_) if state.lag > 0 => {
+            let entries = if state.lag == 1 { "entry" } else { "entries" };
+            problems.push((Health::Attention, format!("lagging: {} log {entries} not applied", count(state.lag))));
         }
         Ok(_) => {}
     }
-    problems.extend(seen.node.alarms().iter().map(|alarm| (Health::Bad, format!("alarm: {alarm}"))));
-    problems.extend(seen.node.warnings().iter().map(|warning| (Health::Attention, format!("warning: {warning}"))));
-    if let Some(expiry) = seen.node.certificate_expiry().filter(|expiry| expiry.is_near()) {
+    problems.extend(state.node.alarms().iter().map(|alarm| (Health::Bad, format!("alarm: {alarm}"))));
+    problems.extend(state.node.warnings().iter().map(|warning| (Health::Attention, format!("warning: {warning}"))));
+    if let Some(expiry) = state.node.certificate_expiry().filter(|expiry| expiry.is_near()) {
         problems.push((Health::Attention, format!("renew its certificate or CA: the expiry is {expiry}")));
     }
-    if let Some(load) = &seen.node.load {
+    if let Some(load) = &state.node.load {
         if is_disk_low(load.disk_free_bytes, load.disk_size_bytes, load.store_bytes) {
             problems.push((Health::Attention, format!("low disk space: {} free", format_size(load.disk_free_bytes))));
         }
-        if let Some(full) = seen.node.quota_percent().filter(|full| *full >= STORE_FULL_PERCENT) {
+        if let Some(full) = state.node.quota_percent().filter(|full| *full >= STORE_FULL_PERCENT) {
             problems.push((Health::Attention, format!("{full} % of the storage quota (store.max_bytes) is used")));
         }
     }
@@ -218,16 +219,16 @@ fn is_disk_low(free_bytes: u64, size_bytes: u64, store_bytes: u64) -> bool {
         && free_bytes < DISK_FREE_BYTES_MIN.saturating_add(store_bytes.saturating_mul(DISK_FREE_STORES_MIN))
 }
 
-/// Who has led since the console began to look.
-pub(super) fn leaders(picture: &Picture) -> Markup {
+/// The leader changes since the console started.
+pub(super) fn leaders(snapshot: &ClusterSnapshot) -> Markup {
     html! {
         section #leaders {
             h2 { "Leader changes" }
             ol.log {
-                @for reign in picture.reigns.iter().rev() {
+                @for leader_term in snapshot.leader_terms.iter().rev() {
                     li {
-                        time { (since(reign.since)) }
-                        @match reign.leader {
+                        time { (since(leader_term.since)) }
+                        @match leader_term.leader {
                             Some((id, term)) => { "Member " (id) " is the leader in term " (term) }
                             None => "No known leader",
                         }
@@ -248,9 +249,9 @@ mod tests {
         let (role, alarm) = (v1::NodeRole::Leader.into(), "storage quota exceeded".to_owned());
         let status = v1::StatusResponse { role, alarm, ready: true, ..Default::default() };
         let node = Node { id: None, address: String::new(), status: Ok(status.into()), load: None };
-        let nodes = vec![Seen { node, member: None, lag: 0, silent_since: None }];
-        let picture = Picture { nodes, ..Picture::default() };
-        for shown in [state(&picture), table(&picture)].map(Markup::into_string) {
+        let nodes = vec![MemberState { node, member: None, lag: 0, unreachable_since: None }];
+        let snapshot = ClusterSnapshot { nodes, ..ClusterSnapshot::default() };
+        for shown in [summary(&snapshot), table(&snapshot)].map(Markup::into_string) {
             assert!(shown.contains("quota exceeded") && !shown.contains("healthy"), "{shown}");
         }
     }
@@ -263,7 +264,7 @@ mod tests {
             let load = Some(Box::new(v1::NodeLoad { certificate_expiry_unix_s, ..Default::default() }));
             let status = Ok(v1::StatusResponse { ready: true, ..Default::default() }.into());
             let node = Node { id: None, address: String::new(), status, load };
-            row(&Seen { node, member: None, lag: 0, silent_since: None }).into_string()
+            row(&MemberState { node, member: None, lag: 0, unreachable_since: None }).into_string()
         };
         assert!(shown(90).contains("in 90 days") && !shown(90).contains("renew"), "{}", shown(90));
         assert!(shown(3).contains("renew its certificate"), "{}", shown(3));

@@ -1,4 +1,4 @@
-//! The first page: the members with what is wrong with each, and what the cluster does.
+//! The cluster page: the members with their problems, and charts of the load.
 
 mod chart;
 mod members;
@@ -14,40 +14,40 @@ use tokio::sync::watch;
 
 use crate::app::App;
 use crate::live::Live;
-use crate::page::{Place, layout};
+use crate::page::{Section, layout};
+use observer::ClusterSnapshot;
 pub(crate) use observer::Observer;
-use observer::Picture;
 
 pub(crate) fn routes() -> Router<App> {
     Router::new().route("/", get(page)).route("/live", get(live))
 }
 
 async fn page(State(app): State<App>) -> Markup {
-    let mut pictures = app.observer.pictures();
-    // The first one is on its way.
-    let _ = pictures.wait_for(|picture| !picture.nodes.is_empty()).await;
-    let parts = parts(&pictures.borrow());
-    layout(&app, "Cluster", Place::Cluster, Some("live"), &parts)
+    let mut snapshots = app.observer.snapshots();
+    // The first snapshot is being fetched.
+    let _ = snapshots.wait_for(|snapshot| !snapshot.nodes.is_empty()).await;
+    let parts = parts(&snapshots.borrow());
+    layout(&app, "Cluster", Section::Cluster, Some("live"), &parts)
 }
 
 async fn live(State(app): State<App>) -> Response {
-    app.streams.serve(Pictures(app.observer.pictures()))
+    app.streams.serve(Snapshots(app.observer.snapshots()))
 }
 
-struct Pictures(watch::Receiver<Picture>);
+struct Snapshots(watch::Receiver<ClusterSnapshot>);
 
-impl Live for Pictures {
+impl Live for Snapshots {
     async fn next(&mut self) -> Option<Markup> {
         self.0.changed().await.ok()?;
         Some(parts(&self.0.borrow_and_update()))
     }
 }
 
-fn parts(picture: &Picture) -> Markup {
+fn parts(snapshot: &ClusterSnapshot) -> Markup {
     html! {
-        (members::state(picture))
-        (members::table(picture))
-        (chart::charts(picture))
-        (members::leaders(picture))
+        (members::summary(snapshot))
+        (members::table(snapshot))
+        (chart::charts(snapshot))
+        (members::leaders(snapshot))
     }
 }

@@ -1,148 +1,151 @@
-//! Asks the members again and again how they are, and remembers the last minutes.
+//! Polls the status of the members, and keeps the samples of the last minutes.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use d_engine_cli_common::members::{Node, ask_members};
+use d_engine_cli_common::members::{Node, query_members};
 use d_engine_client::{Client, LogIndex, Member, MemberRole, NodeId, NodeRole, Term};
 use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 
 use super::rates::{Rates, rates};
 
-/// A member that dies is noticed within a round and the patience for its answer: in less than two seconds.
-const ROUND: Duration = Duration::from_secs(1);
-const PATIENCE: Duration = Duration::from_millis(900);
-/// How many rounds the charts show: five minutes.
-pub(super) const MOMENTS_MAX: usize = 300;
-const REIGNS_MAX: usize = 20;
+/// A member that fails is noticed within one poll interval plus the status timeout: in less than two seconds.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(900);
+/// How many samples the charts show: five minutes.
+pub(super) const SAMPLES_MAX: usize = 300;
+const LEADER_TERMS_MAX: usize = 20;
 
-/// The cluster as it was seen last. Clones are cheap enough for one a second.
+/// The state of the cluster at the last poll. Clones are cheap enough for one per second.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Picture {
+pub(crate) struct ClusterSnapshot {
     /// All members, in the order of their ids; without a member list, the endpoints.
-    pub(super) nodes: Vec<Seen>,
-    /// What the cluster did in each of the last rounds, the newest at the end.
-    pub(super) moments: VecDeque<Moment>,
-    /// Who has led since the console began to look, the newest at the end.
-    pub(super) reigns: VecDeque<Reign>,
+    pub(super) nodes: Vec<MemberState>,
+    /// The load at each of the last polls, the newest at the end.
+    pub(super) samples: VecDeque<Sample>,
+    /// The leaders since the console started, the newest at the end.
+    pub(super) leader_terms: VecDeque<LeaderTerm>,
 }
 
-/// A member and its last answer.
+/// A member and its last status.
 #[derive(Clone, Debug)]
-pub(super) struct Seen {
+pub(super) struct MemberState {
     pub(super) node: Node,
-    /// `None` if it is not known as a member.
+    /// `None` if the node is not in the member list.
     pub(super) member: Option<Member>,
-    /// Log entries that were committed a round ago, and that it has not applied.
+    /// The log entries that were committed at the previous poll, and that the member has not applied.
     pub(super) lag: u64,
-    /// Since when it does not answer.
-    pub(super) silent_since: Option<Instant>,
+    /// Since when the member has not responded.
+    pub(super) unreachable_since: Option<Instant>,
 }
 
-/// One round.
+/// The load at one poll.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Moment {
+pub(super) struct Sample {
     pub(super) at: Instant,
     pub(super) rates: Rates,
-    /// Whether another leader, or none, was seen than in the round before.
+    /// Whether the leader differs from that of the previous poll. Losing the leader counts too.
     pub(super) has_new_leader: bool,
 }
 
-/// A leader, or that there was none.
+/// A term of leadership, or a period without a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Reign {
+pub(super) struct LeaderTerm {
     pub(super) leader: Option<(NodeId, Term)>,
     pub(super) since: Instant,
 }
 
 /// Watches the cluster for as long as the console runs.
 #[derive(Debug)]
-pub(crate) struct Observer(watch::Receiver<Picture>);
+pub(crate) struct Observer(watch::Receiver<ClusterSnapshot>);
 
 impl Observer {
     pub(crate) fn start(client: Client, endpoints: Vec<String>, only_endpoints: bool) -> Self {
-        let (publish, pictures) = watch::channel(Picture::default());
+        let (publish, snapshots) = watch::channel(ClusterSnapshot::default());
         tokio::spawn(async move {
-            let mut rounds = tokio::time::interval(ROUND);
+            let mut rounds = tokio::time::interval(POLL_INTERVAL);
             rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
             let mut members = Vec::new();
             while !publish.is_closed() {
                 rounds.tick().await;
-                let client = client.within(PATIENCE);
+                let client = client.within(STATUS_TIMEOUT);
                 let endpoints: Vec<_> = endpoints.iter().map(String::as_str).collect();
-                // The list is asked for at the same time, for the next round: one after the other would take too long.
-                let asked = ask_members(&client, &endpoints, only_endpoints, &members);
-                let (nodes, list) = tokio::join!(asked, client.members());
+                // The member list is fetched at the same time, for the next poll: two requests in sequence would take
+                // too long.
+                let statuses = query_members(&client, &endpoints, only_endpoints, &members);
+                let (nodes, list) = tokio::join!(statuses, client.members());
                 let was_unknown = members.is_empty();
-                // A node that waits to be added knows none.
+                // A node that waits to be added knows no members.
                 members = list.map(|list| list.members).ok().filter(|list| !list.is_empty()).unwrap_or(members);
                 if was_unknown && !members.is_empty() {
                     rounds.reset_immediately();
                     continue;
                 }
-                publish.send_modify(|picture| picture.add(nodes, &members));
+                publish.send_modify(|snapshot| snapshot.add(nodes, &members));
             }
         });
-        Self(pictures)
+        Self(snapshots)
     }
 
-    /// How long the cluster keeps past revisions; zero: until somebody compacts them. `None` if no member says.
+    /// How long the cluster keeps past revisions; zero means until a client compacts them. `None` if no member reports
+    /// it.
     pub(crate) fn history_retention(&self) -> Option<Duration> {
-        let picture = self.0.borrow();
-        let load = picture.nodes.iter().find_map(|seen| seen.node.load.as_ref())?;
+        let snapshot = self.0.borrow();
+        let load = snapshot.nodes.iter().find_map(|state| state.node.load.as_ref())?;
         Some(Duration::from_millis(load.history_retention_ms))
     }
 
-    pub(crate) fn pictures(&self) -> watch::Receiver<Picture> {
+    pub(crate) fn snapshots(&self) -> watch::Receiver<ClusterSnapshot> {
         self.0.clone()
     }
 }
 
-impl Picture {
+impl ClusterSnapshot {
     fn add(&mut self, nodes: Vec<Node>, members: &[Member]) {
         let now = Instant::now();
         let before = std::mem::take(&mut self.nodes);
         let committed =
-            before.iter().filter_map(|seen| seen.node.status.as_ref().ok()).map(|status| status.committed_index);
+            before.iter().filter_map(|state| state.node.status.as_ref().ok()).map(|status| status.committed_index);
         let committed = committed.max().unwrap_or_default();
-        let silent_since = |node: &Node| {
-            let earlier = before.iter().find(|seen| seen.node.address == node.address);
-            node.status.is_err().then(|| earlier.and_then(|seen| seen.silent_since).unwrap_or(now))
+        let unreachable_since = |node: &Node| {
+            let earlier = before.iter().find(|state| state.node.address == node.address);
+            node.status.is_err().then(|| earlier.and_then(|state| state.unreachable_since).unwrap_or(now))
         };
         let nodes: Vec<_> = nodes
             .into_iter()
-            .map(|node| Seen {
+            .map(|node| MemberState {
                 member: members.iter().find(|member| Some(member.id) == node.id).cloned(),
                 lag: node.status.as_ref().map_or(0, |status| lag(committed, status.applied_index)),
-                silent_since: silent_since(&node),
+                unreachable_since: unreachable_since(&node),
                 node,
             })
             .collect();
         let leader = leader(&nodes);
-        let has_new_leader = self.reigns.back().is_none_or(|last| last.leader != leader);
+        let has_new_leader = self.leader_terms.back().is_none_or(|last| last.leader != leader);
         if has_new_leader {
-            push(&mut self.reigns, Reign { leader, since: now }, REIGNS_MAX);
+            push(&mut self.leader_terms, LeaderTerm { leader, since: now }, LEADER_TERMS_MAX);
         }
-        if let Some(last) = self.moments.back() {
+        if let Some(last) = self.samples.back() {
             let rates = rates(&before, &nodes, now - last.at);
-            push(&mut self.moments, Moment { at: now, rates, has_new_leader }, MOMENTS_MAX);
+            push(&mut self.samples, Sample { at: now, rates, has_new_leader }, SAMPLES_MAX);
         } else {
-            self.moments.push_back(Moment { at: now, rates: Rates::default(), has_new_leader: false });
+            self.samples.push_back(Sample { at: now, rates: Rates::default(), has_new_leader: false });
         }
         self.nodes = nodes;
     }
 
-    /// Members with a vote, and how many of them serve.
+    /// The number of voters, and how many of them are ready.
     pub(super) fn voters(&self) -> (usize, usize) {
-        let is_voter = |seen: &&Seen| seen.member.as_ref().is_some_and(|member| member.role == MemberRole::Voter);
+        let is_voter =
+            |state: &&MemberState| state.member.as_ref().is_some_and(|member| member.role == MemberRole::Voter);
         let voters = self.nodes.iter().filter(is_voter);
-        (voters.clone().count(), voters.filter(|seen| seen.serves()).count())
+        (voters.clone().count(), voters.filter(|state| state.is_ready()).count())
     }
 }
 
-impl Seen {
-    pub(super) fn serves(&self) -> bool {
+impl MemberState {
+    pub(super) fn is_ready(&self) -> bool {
         self.node.status.as_ref().is_ok_and(|status| status.ready)
     }
 }
@@ -151,9 +154,10 @@ fn lag(LogIndex(committed): LogIndex, LogIndex(applied): LogIndex) -> u64 {
     committed.saturating_sub(applied)
 }
 
-/// Who leads, in the greatest term: a node says so itself or, if it cannot be asked, one that follows it does.
-fn leader(nodes: &[Seen]) -> Option<(NodeId, Term)> {
-    let answers = || nodes.iter().filter_map(|seen| seen.node.status.as_ref().ok());
+/// The leader with the highest term. A leader reports that itself; if it is unreachable, a ready follower's report
+/// counts.
+fn leader(nodes: &[MemberState]) -> Option<(NodeId, Term)> {
+    let answers = || nodes.iter().filter_map(|state| state.node.status.as_ref().ok());
     let own = answers().filter(|status| status.role == NodeRole::Leader);
     let own = own.map(|status| (status.header.node_id, status.header.term));
     let named = answers().filter(|status| status.ready).filter_map(|status| status.leader.as_ref());

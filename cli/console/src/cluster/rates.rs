@@ -1,26 +1,26 @@
-//! What the cluster does, from what its members have counted between two answers.
+//! The throughput and latency of the cluster, from the members' counters at two polls.
 
 use std::time::Duration;
 
 use d_engine_client::Revision;
 use d_engine_proto::v1::NodeLoad;
 
-use super::observer::Seen;
+use super::observer::MemberState;
 
-/// `None`: unknown, or nothing of the kind happened.
+/// The load between two polls. A field is `None` if it is unknown, or if there was no such request.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Rates {
-    /// Commands that changed keys, a second.
+    /// Commands per second that changed keys.
     pub(super) writes: Option<f64>,
-    /// Reads a second, of all members together. Older versions do not count them.
+    /// Reads per second, of all members together. Older versions do not count them.
     pub(super) reads: Option<f64>,
-    /// Mean time that a call that writes took on its member.
+    /// The mean latency of writes on their member.
     pub(super) write_time: Option<Duration>,
-    /// The same for reads.
+    /// The mean latency of reads on their member.
     pub(super) read_time: Option<Duration>,
 }
 
-pub(super) fn rates(before: &[Seen], now: &[Seen], elapsed: Duration) -> Rates {
+pub(super) fn rates(before: &[MemberState], now: &[MemberState], elapsed: Duration) -> Rates {
     let seconds = elapsed.as_secs_f64().max(f64::MIN_POSITIVE);
     let loads: Vec<_> = before.iter().flat_map(|before| loads(before, now)).collect();
     // A member that was restarted counts from zero.
@@ -37,14 +37,14 @@ pub(super) fn rates(before: &[Seen], now: &[Seen], elapsed: Duration) -> Rates {
     }
 }
 
-/// What a member reported then and now.
-fn loads<'a>(before: &'a Seen, now: &'a [Seen]) -> Option<(&'a NodeLoad, &'a NodeLoad)> {
+/// The counters that a member reported at the previous poll and at this one.
+fn loads<'a>(before: &'a MemberState, now: &'a [MemberState]) -> Option<(&'a NodeLoad, &'a NodeLoad)> {
     let now = now.iter().find(|now| now.node.id == before.node.id)?;
     Some((before.node.load.as_deref()?, now.node.load.as_deref()?))
 }
 
-fn revision(nodes: &[Seen]) -> Option<u64> {
-    let answers = nodes.iter().filter_map(|seen| seen.node.status.as_ref().ok());
+fn revision(nodes: &[MemberState]) -> Option<u64> {
+    let answers = nodes.iter().filter_map(|state| state.node.status.as_ref().ok());
     answers.map(|status| status.header.revision).max().map(Revision::get)
 }
 
@@ -61,11 +61,11 @@ mod tests {
 
     use super::*;
 
-    fn seen(id: u32, revision: u64, load: Option<Box<NodeLoad>>) -> Seen {
+    fn state(id: u32, revision: u64, load: Option<Box<NodeLoad>>) -> MemberState {
         let header = Some(v1::ResponseHeader { node_id: id, revision, ..v1::ResponseHeader::default() });
         let status = NodeStatus::from(v1::StatusResponse { header, ..v1::StatusResponse::default() });
         let node = Node { id: Some(NodeId(id)), address: String::new(), status: Ok(status), load };
-        Seen { node, member: None, lag: 0, silent_since: None }
+        MemberState { node, member: None, lag: 0, unreachable_since: None }
     }
 
     fn load(reads: u64, writes: u64) -> Option<Box<NodeLoad>> {
@@ -75,8 +75,8 @@ mod tests {
 
     #[test]
     fn what_all_members_did_is_added_up_and_a_restart_takes_nothing_away() {
-        let before = [seen(1, 100, load(1000, 50)), seen(2, 90, load(500, 0)), seen(3, 100, None)];
-        let now = [seen(1, 120, load(1010, 70)), seen(2, 120, load(30, 0)), seen(3, 120, None)];
+        let before = [state(1, 100, load(1000, 50)), state(2, 90, load(500, 0)), state(3, 100, None)];
+        let now = [state(1, 120, load(1010, 70)), state(2, 120, load(30, 0)), state(3, 120, None)];
         let expected = Rates {
             writes: Some(10.0),
             reads: Some(20.0),
@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn what_older_members_do_not_count_is_unknown() {
-        let found = rates(&[seen(1, 7, None)], &[seen(1, 9, None)], Duration::from_secs(1));
+        let found = rates(&[state(1, 7, None)], &[state(1, 9, None)], Duration::from_secs(1));
         assert_eq!(found, Rates { writes: Some(2.0), ..Rates::default() });
     }
 }

@@ -10,7 +10,7 @@ use maud::{Markup, html};
 use tokio::time::timeout;
 
 use super::value::preview;
-use crate::access::Readable;
+use crate::access::ReadableRanges;
 use crate::clock::time_of_day;
 use crate::page::{count, key_link};
 
@@ -36,7 +36,7 @@ struct Change {
 }
 
 impl Changes {
-    pub(super) async fn watch(client: &Client, keys: &Readable) -> Result<Self, Error> {
+    pub(super) async fn watch(client: &Client, keys: &ReadableRanges) -> Result<Self, Error> {
         let mut watches = SelectAll::new();
         for range in keys.ranges().iter().take(WATCHES_MAX) {
             watches.push(client.watch_range(range.clone()).await?);
@@ -74,7 +74,7 @@ impl Changes {
     }
 }
 
-/// What the page shows before the first change.
+/// The placeholder that the page shows before the first change.
 pub(super) fn none_yet() -> Markup {
     show(&VecDeque::new(), 0)
 }

@@ -6,13 +6,13 @@ use d_engine_common::text::trim;
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::write::{admit, done};
+use super::write::{redirect_to_key, writable_key};
 use crate::app::App;
-use crate::failure::{Failure, shown};
-use crate::page::Place;
+use crate::failure::{Failure, page_or_error};
+use crate::page::Section;
 
 #[derive(Debug, Deserialize)]
-pub(super) struct Asked {
+pub(super) struct Params {
     key: String,
     delta: String,
 }
@@ -36,14 +36,14 @@ pub(super) fn form(key: &str, value: &[u8]) -> Markup {
 }
 
 /// `POST /key-increment`
-pub(super) async fn increment(State(app): State<App>, Form(asked): Form<Asked>) -> Response {
-    shown(&app, Place::Keys, try_increment(&app, &asked).await)
+pub(super) async fn increment(State(app): State<App>, Form(params): Form<Params>) -> Response {
+    page_or_error(&app, Section::Keys, try_increment(&app, &params).await)
 }
 
-async fn try_increment(app: &App, asked: &Asked) -> Result<Response, Failure> {
-    let key = admit(app, &asked.key)?;
-    let delta = integer(&asked.delta).ok_or_else(|| {
+async fn try_increment(app: &App, params: &Params) -> Result<Response, Failure> {
+    let key = writable_key(app, &params.key)?;
+    let delta = integer(&params.delta).ok_or_else(|| {
         Failure::Request("the amount to add must be a signed 64-bit integer, such as 1 or -5".to_owned())
     })?;
-    Ok(done(&asked.key, app.client.increment(key, delta).await?.header.revision))
+    Ok(redirect_to_key(&params.key, app.client.increment(key, delta).await?.header.revision))
 }

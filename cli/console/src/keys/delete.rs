@@ -8,14 +8,14 @@ use maud::html;
 use serde::Deserialize;
 
 use super::listing::path;
-use super::notation::Wish;
+use super::notation::ViewOptions;
 use super::scan::folder_of;
 use super::value::block;
-use super::write::{admit, done, undo_hint};
+use super::write::{redirect_to_key, undo_hint, writable_key};
 use crate::app::App;
-use crate::claims::name_of;
-use crate::failure::{Failure, notice, shown};
-use crate::page::{Place, count, counted, key_link, key_text, layout, link, name};
+use crate::claims::lock_name_of;
+use crate::failure::{Failure, notice, page_or_error};
+use crate::page::{Section, count, counted, key_link, key_text, layout, link, name};
 
 /// Keys of a folder that are listed, and that are checked for locks.
 const LISTED_MAX: usize = 10;
@@ -47,22 +47,22 @@ pub(super) struct Folder {
 }
 
 /// `GET /key-delete`
-pub(super) async fn confirm_key(State(app): State<App>, Query(asked): Query<Key>) -> Response {
-    shown(&app, Place::Keys, key_page(&app, &asked.key, None).await)
+pub(super) async fn confirm_key(State(app): State<App>, Query(params): Query<Key>) -> Response {
+    page_or_error(&app, Section::Keys, key_page(&app, &params.key, None).await)
 }
 
 async fn key_page(app: &App, text: &str, problem: Option<&str>) -> Result<Response, Failure> {
-    let key = admit(app, text)?;
+    let key = writable_key(app, text)?;
     let kv = app.client.get(key).await?.kv.ok_or(Failure::NoKey)?;
     let body = html! {
         h1 { "Delete this key?" }
         p.path { (path(&kv.key, true)) }
         @if let Some(problem) = problem { (notice(problem)) }
-        @if let Some(lock) = name_of(&kv) {
+        @if let Some(lock) = lock_name_of(&kv) {
             p.notice.attention { "This key belongs to the lock or election " strong { (name(lock)) } ". " (LOCK_WARNING) }
         }
         p { "This value will be deleted (" (counted(kv.value.len() as u64, "byte")) "):" }
-        (block(&Wish::of_key(&kv.key, &app.message_types).write(&kv.value, &app.message_types)))
+        (block(&ViewOptions::of_key(&kv.key, &app.message_types).render(&kv.value, &app.message_types)))
         (undo_hint(app))
         form.actions action="key-delete" method="post" {
             input type="hidden" name="key" value=(text);
@@ -72,33 +72,33 @@ async fn key_page(app: &App, text: &str, problem: Option<&str>) -> Result<Respon
         }
     };
     let status = if problem.is_some() { StatusCode::CONFLICT } else { StatusCode::OK };
-    Ok((status, layout(app, &format!("Delete {text}"), Place::Keys, None, &body)).into_response())
+    Ok((status, layout(app, &format!("Delete {text}"), Section::Keys, None, &body)).into_response())
 }
 
 /// `POST /key-delete`
 pub(super) async fn key(State(app): State<App>, Form(sent): Form<Key>) -> Response {
-    shown(&app, Place::Keys, delete_key(&app, &sent).await)
+    page_or_error(&app, Section::Keys, delete_key(&app, &sent).await)
 }
 
 async fn delete_key(app: &App, sent: &Key) -> Result<Response, Failure> {
-    let key = admit(app, &sent.key)?;
+    let key = writable_key(app, &sent.key)?;
     let unchanged = Compare::mod_revision(&key, Relation::Equal, Revision(sent.revision));
     let response = app.client.txn(Txn::new().when(unchanged).then(Op::delete(&key))).await?;
     if response.succeeded {
-        return Ok(done(&sent.key, response.header.revision));
+        return Ok(redirect_to_key(&sent.key, response.header.revision));
     }
     let problem = "Another client has just changed this key. Nothing was deleted: the current value is shown below.";
     key_page(app, &sent.key, Some(problem)).await
 }
 
 /// `GET /keys-delete`
-pub(super) async fn confirm_folder(State(app): State<App>, Query(asked): Query<Folder>) -> Response {
-    shown(&app, Place::Keys, folder_page(&app, &asked.prefix, None).await)
+pub(super) async fn confirm_folder(State(app): State<App>, Query(params): Query<Folder>) -> Response {
+    page_or_error(&app, Section::Keys, folder_page(&app, &params.prefix, None).await)
 }
 
 /// `confirmed` is the number of keys that the user confirmed before the folder grew.
 async fn folder_page(app: &App, text: &str, confirmed: Option<u64>) -> Result<Response, Failure> {
-    let prefix = admit(app, text)?;
+    let prefix = writable_key(app, text)?;
     let range = KeyRange::prefix(&prefix);
     let first = app.client.range(range.clone()).keys_only().limit(CHECKED_MAX).await?;
     let keys = app.client.range(range).count_only().revision(first.header.revision).await?.count.unwrap_or_default();
@@ -108,7 +108,7 @@ async fn folder_page(app: &App, text: &str, confirmed: Option<u64>) -> Result<Re
         @if let Some(confirmed) = confirmed {
             (notice(&format!("Keys were added after you saw {}. Nothing was deleted.", counted(confirmed, "key"))))
         }
-        @if let Some(lock) = first.kvs.iter().find_map(name_of) {
+        @if let Some(lock) = first.kvs.iter().find_map(lock_name_of) {
             p.notice.attention { "This folder has keys of the lock or election " strong { (name(lock)) } ". " (LOCK_WARNING) }
         }
         @if keys > 0 {
@@ -130,16 +130,16 @@ async fn folder_page(app: &App, text: &str, confirmed: Option<u64>) -> Result<Re
         }
     };
     let status = if confirmed.is_some() { StatusCode::CONFLICT } else { StatusCode::OK };
-    Ok((status, layout(app, &format!("Delete {text}"), Place::Keys, None, &body)).into_response())
+    Ok((status, layout(app, &format!("Delete {text}"), Section::Keys, None, &body)).into_response())
 }
 
 /// `POST /keys-delete`
 pub(super) async fn folder(State(app): State<App>, Form(sent): Form<Folder>) -> Response {
-    shown(&app, Place::Keys, delete_folder(&app, &sent).await)
+    page_or_error(&app, Section::Keys, delete_folder(&app, &sent).await)
 }
 
 async fn delete_folder(app: &App, sent: &Folder) -> Result<Response, Failure> {
-    let prefix = admit(app, &sent.prefix)?;
+    let prefix = writable_key(app, &sent.prefix)?;
     let range = KeyRange::prefix(&prefix);
     // A transaction cannot compare a range, so a key that is added between the check and the deletion is deleted too.
     if !sent.anyway && has_keys_created_after(app, range.clone(), Revision(sent.revision)).await? {

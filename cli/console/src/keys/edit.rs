@@ -1,4 +1,4 @@
-//! The editor for new and existing keys. Whatever prevents a save, the user gets the form back with what was typed.
+//! The editor for new and existing keys. Whatever prevents a save, the user gets the form back with their input.
 
 use axum::extract::{Form, Query, State};
 use axum::http::StatusCode;
@@ -7,20 +7,20 @@ use d_engine_client::{KeyValue, Revision, WatchStream};
 use maud::{Markup, html};
 use serde::Deserialize;
 
+use super::edit_format::EditFormat;
 use super::json;
 use super::listing::path;
-use super::notation::Wish;
+use super::notation::ViewOptions;
 use super::value::difference;
-use super::write::{admit, done, replace, revision_of, undo_hint};
-use super::writing::Writing;
+use super::write::{redirect_to_key, replace, revision_of, undo_hint, writable_key};
 use crate::app::App;
-use crate::failure::{Failure, notice, shown};
+use crate::failure::{Failure, notice, page_or_error};
 use crate::live::Live;
-use crate::page::{Place, key_bytes, layout, link};
+use crate::page::{Section, key_bytes, layout, link};
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Asked {
+pub(super) struct Params {
     key: String,
     prefix: String,
     revision: u64,
@@ -35,8 +35,8 @@ pub(super) struct Draft {
     #[serde(default)]
     value: String,
     #[serde(default)]
-    writing: Writing,
-    /// Whether a value that was JSON may become something else.
+    writing: EditFormat,
+    /// Whether the user accepts that a JSON value is replaced by a value that is not JSON.
     #[serde(default)]
     anyway: bool,
 }
@@ -47,7 +47,7 @@ impl Draft {
         let is_new = self.revision == 0;
         let back = if is_new { "keys".to_owned() } else { link("key", &[("key", &self.key)]) };
         let is_json = stored.is_some_and(|kv| json::document(&kv.value).is_some());
-        let syntax = (self.writing != Writing::Hex).then_some(if is_json { "json" } else { "any" });
+        let syntax = (self.writing != EditFormat::Hex).then_some(if is_json { "json" } else { "any" });
         html! {
             form.edit action="key-save" method="post" {
                 input type="hidden" name="revision" value=(self.revision);
@@ -60,9 +60,9 @@ impl Draft {
                 }
                 label for="value" {
                     @match self.writing {
-                        Writing::Hex => "Value (hexadecimal, two digits per byte)",
-                        Writing::Json => "Value (JSON, formatted for editing and saved on one line)",
-                        Writing::Text | Writing::Crlf => "Value",
+                        EditFormat::Hex => "Value (hexadecimal, two digits per byte)",
+                        EditFormat::Json => "Value (JSON, formatted for editing and saved on one line)",
+                        EditFormat::Text | EditFormat::Crlf => "Value",
                     }
                 }
                 // A browser drops the first line break.
@@ -85,27 +85,27 @@ impl Draft {
             p.path { (path(&key_bytes(&self.key), true)) }
             (content)
         };
-        (status, layout(app, title, Place::Keys, None, &body)).into_response()
+        (status, layout(app, title, Section::Keys, None, &body)).into_response()
     }
 }
 
 /// `GET /key-new`
-pub(super) async fn new(State(app): State<App>, Query(asked): Query<Asked>) -> Response {
-    let draft = Draft { key: asked.prefix, ..Draft::default() };
+pub(super) async fn new(State(app): State<App>, Query(params): Query<Params>) -> Response {
+    let draft = Draft { key: params.prefix, ..Draft::default() };
     let body = html! { h1 { "New key" } (draft.form("Create", None)) };
-    let page = app.writable.then(|| layout(&app, "New key", Place::Keys, None, &body));
-    shown(&app, Place::Keys, page.ok_or(Failure::ReadOnly))
+    let page = app.writable.then(|| layout(&app, "New key", Section::Keys, None, &body));
+    page_or_error(&app, Section::Keys, page.ok_or(Failure::ReadOnly))
 }
 
 /// `GET /key-edit`
-pub(super) async fn edit(State(app): State<App>, Query(asked): Query<Asked>) -> Response {
-    shown(&app, Place::Keys, edit_page(&app, &asked.key).await)
+pub(super) async fn edit(State(app): State<App>, Query(params): Query<Params>) -> Response {
+    page_or_error(&app, Section::Keys, edit_page(&app, &params.key).await)
 }
 
 async fn edit_page(app: &App, text: &str) -> Result<Markup, Failure> {
-    let key = admit(app, text)?;
+    let key = writable_key(app, text)?;
     let kv = app.client.get(key).await?.kv.ok_or(Failure::NoKey)?;
-    let (writing, value) = Writing::of(&kv.value);
+    let (writing, value) = EditFormat::of(&kv.value);
     let draft = Draft { key: text.to_owned(), revision: kv.mod_revision.get(), value, writing, anyway: false };
     let body = html! {
         h1.path { (path(&kv.key, true)) }
@@ -114,33 +114,33 @@ async fn edit_page(app: &App, text: &str) -> Result<Markup, Failure> {
         (undo_hint(app))
     };
     let live = link("key-meanwhile", &[("key", text), ("revision", &kv.mod_revision.to_string())]);
-    Ok(layout(app, &format!("Edit {text}"), Place::Keys, Some(&live), &body))
+    Ok(layout(app, &format!("Edit {text}"), Section::Keys, Some(&live), &body))
 }
 
-/// `GET /key-meanwhile`: tells the user who edits a key that another client has changed it.
-pub(super) async fn meanwhile(State(app): State<App>, Query(asked): Query<Asked>) -> Response {
-    let stream = Meanwhile::open(&app, asked).await;
-    shown(&app, Place::Keys, stream.map(|stream| app.streams.serve(stream)))
+/// `GET /key-watch_conflicts`: tells the user who edits a key that another client has changed it.
+pub(super) async fn watch_conflicts(State(app): State<App>, Query(params): Query<Params>) -> Response {
+    let stream = ConflictWatch::open(&app, params).await;
+    page_or_error(&app, Section::Keys, stream.map(|stream| app.streams.serve(stream)))
 }
 
-struct Meanwhile {
+struct ConflictWatch {
     key: String,
     changes: WatchStream,
     /// Whether the key changed before the watch began.
     has_changed: bool,
 }
 
-impl Meanwhile {
-    async fn open(app: &App, asked: Asked) -> Result<Self, Failure> {
+impl ConflictWatch {
+    async fn open(app: &App, params: Params) -> Result<Self, Failure> {
         // The revision that is being edited may have been compacted long ago, so the watch cannot begin there.
-        let key = key_bytes(&asked.key);
+        let key = key_bytes(&params.key);
         let now = app.client.get(&key).await?;
         let changes = app.client.watch(key).from(now.header.revision.next()).await?;
-        Ok(Self { key: asked.key, changes, has_changed: revision_of(now.kv.as_ref()) != Revision(asked.revision) })
+        Ok(Self { key: params.key, changes, has_changed: revision_of(now.kv.as_ref()) != Revision(params.revision) })
     }
 }
 
-impl Live for Meanwhile {
+impl Live for ConflictWatch {
     async fn next(&mut self) -> Option<Markup> {
         if !std::mem::take(&mut self.has_changed) {
             self.changes.next().await?.ok()?;
@@ -159,7 +159,7 @@ impl Live for Meanwhile {
 pub(super) async fn save(State(app): State<App>, Form(mut draft): Form<Draft>) -> Response {
     match try_save(&app, &mut draft).await {
         Ok(response) => response,
-        Err(Failure::ReadOnly) => shown(&app, Place::Keys, Err::<Response, _>(Failure::ReadOnly)),
+        Err(Failure::ReadOnly) => page_or_error(&app, Section::Keys, Err::<Response, _>(Failure::ReadOnly)),
         Err(failure) => {
             let content = html! { (failure.notice()) (draft.form("Save", None)) };
             draft.again(&app, failure.status(), "Saving failed", &content)
@@ -168,7 +168,7 @@ pub(super) async fn save(State(app): State<App>, Form(mut draft): Form<Draft>) -
 }
 
 async fn try_save(app: &App, draft: &mut Draft) -> Result<Response, Failure> {
-    let key = admit(app, &draft.key)?;
+    let key = writable_key(app, &draft.key)?;
     let before = app.client.get(&key).await?.kv;
     let stored = before.as_ref().map(|kv| kv.value.clone()).unwrap_or_default();
     let value = draft.writing.read(&draft.value, &stored)?;
@@ -183,7 +183,7 @@ async fn try_save(app: &App, draft: &mut Draft) -> Result<Response, Failure> {
             return Ok(draft.again(app, StatusCode::UNPROCESSABLE_ENTITY, "Invalid JSON", &content));
         }
         if let Some(revision) = replace(&app.client, &key, before.as_ref(), &value).await? {
-            return Ok(done(&draft.key, revision));
+            return Ok(redirect_to_key(&draft.key, revision));
         }
     }
     // Read again: the key may have changed only after it was read above.
@@ -199,7 +199,7 @@ async fn try_save(app: &App, draft: &mut Draft) -> Result<Response, Failure> {
             None => p { "The key was deleted. Saving creates it again." },
             Some(current) => {
                 p { "Saving would make these changes to the current value (revision " (current.mod_revision) "):" }
-                (difference(&current.value, &value, &Wish::default(), &app.message_types))
+                (difference(&current.value, &value, &ViewOptions::default(), &app.message_types))
             }
         }
         (draft.form(if current.is_some() { "Overwrite" } else { "Create" }, current.as_ref()))

@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn highlighted_json_stays_text_even_if_it_is_cut_off() {
+    fn highlighted_json_stays_text_even_if_it_is_truncated() {
         assert_eq!(
             highlighted("{\"<a>\": [-1, \"ü<").into_string(),
             "{<span class=\"json-name\">&quot;&lt;a&gt;&quot;</span>: [<span class=\"json-number\">-1</span>, \

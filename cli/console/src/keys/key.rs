@@ -1,4 +1,4 @@
-//! One key: its value, its history, and what may be done with it.
+//! The page of one key: its value, its history, and the actions on it.
 
 use std::time::Duration;
 
@@ -13,22 +13,22 @@ use tokio::time::timeout;
 
 use super::counter;
 use super::listing::path;
-use super::moment::{Moment, chooser};
-use super::notation::{Notation, Wish};
+use super::notation::{Notation, ViewOptions};
+use super::point_in_time::{PointInTime, time_form};
 use super::value::value;
 use super::versions::Versions;
 use crate::app::App;
-use crate::failure::{Failure, shown};
-use crate::live::{AGES_FRESH_FOR, Live};
-use crate::page::{Place, key_bytes, key_text, layout, link};
+use crate::failure::{Failure, page_or_error};
+use crate::live::{AGE_REFRESH_INTERVAL, Live};
+use crate::page::{Section, key_bytes, key_text, layout, link};
 use crate::revisions::Times;
 
 /// A history of hundreds of thousands of changes takes long to read.
-const HISTORY_PATIENCE: Duration = Duration::from_secs(5);
+const HISTORY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What the address asks for.
+/// The query parameters of the page.
 #[derive(Clone, Debug, Default, Deserialize)]
-pub(super) struct Asked {
+pub(super) struct Params {
     #[serde(default)]
     key: String,
     #[serde(default, rename = "as")]
@@ -44,48 +44,48 @@ pub(super) struct Asked {
     written: Option<u64>,
 }
 
-impl Asked {
+impl Params {
     fn key(&self) -> Result<Vec<u8>, Failure> {
         let key = key_bytes(&self.key);
         if key.is_empty() { Err(Failure::Request("the URL names no key".to_owned())) } else { Ok(key) }
     }
 
-    fn wish(&self, app: &App, key: &[u8]) -> Wish {
+    fn view_options(&self, app: &App, key: &[u8]) -> ViewOptions {
         let message = self.message.clone().or_else(|| app.message_types.of_key(key).map(str::to_owned));
-        Wish { notation: self.notation, message }
+        ViewOptions { notation: self.notation, message }
     }
 }
 
-/// A key whose history is followed.
-struct Followed {
+/// The live page of a key: its value and history, kept up to date by a watch.
+struct LiveKey {
     app: App,
-    asked: Asked,
+    params: Params,
     key: Vec<u8>,
     current: Option<KeyValue>,
     versions: Versions,
     changes: WatchStream,
-    /// Whether the page may lack something that came while it was opened.
+    /// Whether the page may lack a change that happened while it was loading.
     is_new: bool,
 }
 
-impl Followed {
-    async fn open(app: App, asked: Asked) -> Result<Self, Failure> {
-        let key = asked.key()?;
+impl LiveKey {
+    async fn open(app: App, params: Params) -> Result<Self, Failure> {
+        let key = params.key()?;
         let current = app.client.get(&key).await?.kv;
         let mut versions = Versions::default();
         let (last, mut newest) = (current.as_ref().map(|kv| kv.mod_revision), None);
-        let client = app.client.within(HISTORY_PATIENCE);
+        let client = app.client.within(HISTORY_TIMEOUT);
         let reading = history::read(&client, &key, last, |event| {
             versions.add(&event);
             newest = Some(event);
         });
-        let read = timeout(HISTORY_PATIENCE, reading).await;
+        let read = timeout(HISTORY_TIMEOUT, reading).await;
         let read =
             read.map_err(|_| Failure::Request("reading the history of this key timed out. Reload the page, or compact the history if the key changes very often".to_owned()))??;
         versions.oldest = read.oldest;
-        // It may have changed since it was read.
+        // The key may have changed since it was read.
         let current = newest.map_or(current, after);
-        Ok(Self { app, asked, key, current, versions, changes: read.changes, is_new: true })
+        Ok(Self { app, params, key, current, versions, changes: read.changes, is_new: true })
     }
 
     fn add(&mut self, event: &WatchEvent) {
@@ -97,13 +97,13 @@ impl Followed {
         let times = self.app.revision_times.get(&self.app.client).await;
         let key = key_text(&self.key);
         html! {
-            (current(&self.app, &self.asked, &Moment::Now, self.current.as_ref(), &times))
-            (self.versions.show(&self.app, &key, &self.asked.wish(&self.app, &self.key), &times))
+            (current(&self.app, &self.params, &PointInTime::Now, self.current.as_ref(), &times))
+            (self.versions.show(&self.app, &key, &self.params.view_options(&self.app, &self.key), &times))
         }
     }
 }
 
-/// What the key holds after a change.
+/// The key's value after an event.
 fn after(event: WatchEvent) -> Option<KeyValue> {
     match event {
         WatchEvent::Put { kv, .. } => Some(kv),
@@ -111,32 +111,34 @@ fn after(event: WatchEvent) -> Option<KeyValue> {
     }
 }
 
-impl Live for Followed {
+impl Live for LiveKey {
     async fn next(&mut self) -> Option<Markup> {
         if std::mem::take(&mut self.is_new) {
             return Some(self.parts().await);
         }
-        // Without a change, the page still has to say how long ago things were.
-        if let Ok(update) = timeout(AGES_FRESH_FOR, self.changes.next()).await {
+        // Without a change, the page must still refresh the ages that it shows.
+        if let Ok(update) = timeout(AGE_REFRESH_INTERVAL, self.changes.next()).await {
             update?.ok()?.events.iter().for_each(|event| self.add(event));
         }
         Some(self.parts().await)
     }
 }
 
-/// The value that the key has at this moment, and what can be done with it.
-fn current(app: &App, asked: &Asked, moment: &Moment, kv: Option<&KeyValue>, times: &Times) -> Markup {
-    let revision = moment.parameter();
-    let here = [("key", &asked.key[..])];
+/// The value of the key at this point in time, and the actions on it.
+fn current(app: &App, params: &Params, point: &PointInTime, kv: Option<&KeyValue>, times: &Times) -> Markup {
+    let revision = point.parameter();
+    let here = [("key", &params.key[..])];
     let same_page = [here[0], ("revision", &revision[..])];
     let same_page = if revision.is_empty() { &here[..] } else { &same_page[..] };
-    let is_now = *moment == Moment::Now;
+    let is_now = *point == PointInTime::Now;
     html! {
         section #current {
             @match kv {
                 None => {
                     p.notice { @if is_now { "This key does not exist." } @else { "This key did not exist at that revision." } }
-                    @if app.writable && is_now { p { a.button href=(link("key-new", &[("prefix", &asked.key)])) { "Create" } } }
+                    @if app.writable && is_now {
+                        p { a.button href=(link("key-new", &[("prefix", &params.key)])) { "Create" } }
+                    }
                 }
                 Some(kv) => {
                     div.summary {
@@ -156,8 +158,8 @@ fn current(app: &App, asked: &Asked, moment: &Moment, kv: Option<&KeyValue>, tim
                             @if app.writable && is_now { a.button.danger href=(link("key-delete", &here)) { "Delete" } }
                         }
                     }
-                    (value(&kv.value, &asked.wish(app, &kv.key), &app.message_types, same_page))
-                    @if app.writable && is_now { (counter::form(&asked.key, &kv.value)) }
+                    (value(&kv.value, &params.view_options(app, &kv.key), &app.message_types, same_page))
+                    @if app.writable && is_now { (counter::form(&params.key, &kv.value)) }
                 }
             }
         }
@@ -165,63 +167,65 @@ fn current(app: &App, asked: &Asked, moment: &Moment, kv: Option<&KeyValue>, tim
 }
 
 /// `GET /key`
-pub(super) async fn page(State(app): State<App>, Query(asked): Query<Asked>) -> Response {
-    shown(&app, Place::Keys, show(&app, &asked).await)
+pub(super) async fn page(State(app): State<App>, Query(params): Query<Params>) -> Response {
+    page_or_error(&app, Section::Keys, show(&app, &params).await)
 }
 
-async fn show(app: &App, asked: &Asked) -> Result<Markup, Failure> {
-    let key = asked.key()?;
+async fn show(app: &App, params: &Params) -> Result<Markup, Failure> {
+    let key = params.key()?;
     let text = key_text(&key);
     let times = app.revision_times.get(&app.client).await;
-    // Also while the past is out of reach, the present can be shown.
-    let (moment, problem) = match Moment::find(&asked.ago, asked.revision, &times) {
-        Ok(moment) => (moment, None),
-        Err(failure) => (Moment::Now, Some(failure.notice())),
+    // If the requested time is outside the history, the page still shows the current state.
+    let (point, problem) = match PointInTime::find(&params.ago, params.revision, &times) {
+        Ok(point) => (point, None),
+        Err(failure) => (PointInTime::Now, Some(failure.notice())),
     };
     let here = [("key", &text[..])];
-    let content = match &moment {
-        Moment::Now => Followed::open(app.clone(), asked.clone()).await?.parts().await,
-        Moment::Past { revision, .. } => {
+    let content = match &point {
+        PointInTime::Now => LiveKey::open(app.clone(), params.clone()).await?.parts().await,
+        PointInTime::Past { revision, .. } => {
             let kv = app.client.get(&key).revision(*revision).await?.kv;
-            current(app, asked, &moment, kv.as_ref(), &times)
+            current(app, params, &point, kv.as_ref(), &times)
         }
     };
-    let live = link("key-live", &[&here[..], &notation(asked)].concat());
-    let live = (moment == Moment::Now).then_some(&live[..]);
+    let live = link("key-live", &[&here[..], &notation(params)].concat());
+    let live = (point == PointInTime::Now).then_some(&live[..]);
     let body = html! {
-        div.summary { h1.path { (path(&key, true)) } div.actions { (chooser("key", &here)) } }
+        div.summary { h1.path { (path(&key, true)) } div.actions { (time_form("key", &here)) } }
         @if let Some(problem) = problem { (problem) }
-        @if let Some(revision) = asked.written { p.notice.good role="status" { "Change applied at revision " (revision) "." } }
-        (moment.banner(&link("key", &here)))
+        @if let Some(revision) = params.written {
+            p.notice.good role="status" { "Change applied at revision " (revision) "." }
+        }
+        (point.banner(&link("key", &here)))
         (content)
     };
-    Ok(layout(app, &text, Place::Keys, live, &body))
+    Ok(layout(app, &text, Section::Keys, live, &body))
 }
 
 /// The parameters for the notation that was chosen.
-fn notation(asked: &Asked) -> Vec<(&'static str, &str)> {
-    let notation = asked.notation.map(|notation| ("as", notation.name()));
-    let message = asked.message.as_deref().map(|message| ("message", message));
+fn notation(params: &Params) -> Vec<(&'static str, &str)> {
+    let notation = params.notation.map(|notation| ("as", notation.name()));
+    let message = params.message.as_deref().map(|message| ("message", message));
     notation.into_iter().chain(message).collect()
 }
 
 /// `GET /key-live`: the value and the history, whenever the key changes.
-pub(super) async fn live(State(app): State<App>, Query(asked): Query<Asked>) -> Response {
-    let followed = Followed::open(app.clone(), asked).await;
-    shown(&app, Place::Keys, followed.map(|followed| app.streams.serve(followed)))
+pub(super) async fn live(State(app): State<App>, Query(params): Query<Params>) -> Response {
+    let live_key = LiveKey::open(app.clone(), params).await;
+    page_or_error(&app, Section::Keys, live_key.map(|live_key| app.streams.serve(live_key)))
 }
 
 /// `GET /key-value`: the value, byte for byte.
-pub(super) async fn download(State(app): State<App>, Query(asked): Query<Asked>) -> Response {
+pub(super) async fn download(State(app): State<App>, Query(params): Query<Params>) -> Response {
     let headers = [
         (header::CONTENT_TYPE, "application/octet-stream"),
         (header::CONTENT_DISPOSITION, "attachment; filename=\"value\""),
     ];
-    shown(&app, Place::Keys, read(&app.client, &asked).await.map(|value| (headers, value)))
+    page_or_error(&app, Section::Keys, read(&app.client, &params).await.map(|value| (headers, value)))
 }
 
-async fn read(client: &Client, asked: &Asked) -> Result<Bytes, Failure> {
-    let revision = d_engine_client::Revision(asked.revision.unwrap_or_default());
-    let answer: Result<_, Error> = client.get(asked.key()?).revision(revision).await;
+async fn read(client: &Client, params: &Params) -> Result<Bytes, Failure> {
+    let revision = d_engine_client::Revision(params.revision.unwrap_or_default());
+    let answer: Result<_, Error> = client.get(params.key()?).revision(revision).await;
     answer?.into_value().ok_or(Failure::NoKey)
 }

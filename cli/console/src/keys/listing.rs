@@ -10,18 +10,18 @@ use maud::{Markup, html};
 use serde::Deserialize;
 
 use super::changes::{self, Changes};
-use super::moment::{Moment, chooser};
+use super::point_in_time::{PointInTime, time_form};
 use super::scan::{Row, SEPARATOR, Scan, folder_of};
 use super::value::preview;
-use crate::access::{Readable, describe};
+use crate::access::{ReadableRanges, describe};
 use crate::app::App;
-use crate::failure::{Failure, shown};
-use crate::live::{AGES_FRESH_FOR, Live};
-use crate::page::{Place, counted, key_bytes, key_link, key_text, layout, link, name};
+use crate::failure::{Failure, page_or_error};
+use crate::live::{AGE_REFRESH_INTERVAL, Live};
+use crate::page::{Section, counted, key_bytes, key_link, key_text, layout, link, name};
 use crate::search::Search;
 
-/// How long the numbers of keys may take: they are not worth a wait.
-const COUNTING: Duration = Duration::from_secs(1);
+/// The timeout for counting keys: the counts are not worth a long wait.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A live table waits this many times as long as it took to read, so that it never keeps a member busy.
 const REST_FACTOR: u32 = 4;
 
@@ -35,8 +35,8 @@ enum View {
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Asked {
-    /// What the keys begin with.
+pub(super) struct Params {
+    /// The prefix of the keys.
     prefix: String,
     /// The first key of the page.
     from: String,
@@ -52,48 +52,52 @@ pub(super) struct Asked {
 /// The keys that a page lists.
 struct Table {
     app: App,
-    asked: Asked,
+    params: Params,
     scan: Scan,
 }
 
 /// `GET /keys`
-pub(super) async fn page(State(app): State<App>, Query(asked): Query<Asked>) -> Response {
+pub(super) async fn page(State(app): State<App>, Query(params): Query<Params>) -> Response {
     let times = app.revision_times.get(&app.client).await;
-    // If the past is out of reach, the present can still be shown.
-    let (moment, problem) = match Moment::find(&asked.ago, asked.revision, &times) {
-        Ok(moment) => (moment, None),
-        Err(failure) => (Moment::Now, Some(failure.notice())),
+    // If the requested time is outside the history, the page still shows the current state.
+    let (point, problem) = match PointInTime::find(&params.ago, params.revision, &times) {
+        Ok(point) => (point, None),
+        Err(failure) => (PointInTime::Now, Some(failure.notice())),
     };
-    let (prefix, search) = (key_bytes(&asked.prefix), Search::new(&asked.find));
-    let table = Table::open(app.clone(), asked.clone(), moment.revision()).await;
-    let is_live = table.is_ok() && moment == Moment::Now;
+    let (prefix, search) = (key_bytes(&params.prefix), Search::new(&params.find));
+    let table = Table::open(app.clone(), params.clone(), point.revision()).await;
+    let is_live = table.is_ok() && point == PointInTime::Now;
     let is_whole = table.as_ref().is_ok_and(|table| !table.scan.readable.is_limited);
     let can_delete = is_live && is_whole && search.is_empty() && prefix.last() == Some(&SEPARATOR);
     let rows = match table {
         Ok(table) => table.show().await,
         Err(failure) => failure.notice(),
     };
-    let shortcuts = shortcuts(&app.client, &search, &moment).await;
-    let (here, revision) = (asked.parameters(), moment.parameter());
+    let shortcuts = shortcuts(&app.client, &search, &point).await;
+    let (here, revision) = (params.parameters(), point.parameter());
     let body = html! {
         h1.path { (path(&prefix, false)) }
-        @if let Some(deleted) = asked.deleted { p.notice.good role="status" { "Deleted " (counted(deleted, "key")) "." } }
+        @if let Some(deleted) = params.deleted {
+            p.notice.good role="status" { "Deleted " (counted(deleted, "key")) "." }
+        }
         @if let Some(problem) = problem { (problem) }
-        (moment.banner(&link("keys", &here)))
+        (point.banner(&link("keys", &here)))
         div.actions {
             form.find action="keys" role="search" {
-                input type="hidden" name="prefix" value=(asked.prefix);
+                input type="hidden" name="prefix" value=(params.prefix);
                 @if !revision.is_empty() { input type="hidden" name="revision" value=(revision); }
-                input #find type="search" name="find" value=(asked.find) aria-label="Part of a key name"
+                input #find type="search" name="find" value=(params.find) aria-label="Part of a key name"
                     placeholder=(if prefix.is_empty() { "Search key names" } else { "Search in this folder" })
                     autocomplete="off" accesskey="f";
                 button { "Search" }
             }
-            (chooser("keys", &here))
-            @if app.writable && moment == Moment::Now {
+            (time_form("keys", &here))
+            @if app.writable && point == PointInTime::Now {
                 span.buttons {
-                    a.button href=(link("key-new", &[("prefix", &asked.prefix)])) { "New key" }
-                    @if can_delete { a.button.danger href=(link("keys-delete", &[("prefix", &asked.prefix)])) { "Delete folder" } }
+                    a.button href=(link("key-new", &[("prefix", &params.prefix)])) { "New key" }
+                    @if can_delete {
+                        a.button.danger href=(link("keys-delete", &[("prefix", &params.prefix)])) { "Delete folder" }
+                    }
                 }
             }
         }
@@ -101,25 +105,25 @@ pub(super) async fn page(State(app): State<App>, Query(asked): Query<Asked>) -> 
         (rows)
         @if is_live { (changes::none_yet()) }
     };
-    let live = link("keys-live", &[&here[..], &[("from", &asked.from)]].concat());
-    let title = if asked.prefix.is_empty() { "Keys" } else { &asked.prefix };
-    layout(&app, title, Place::Keys, is_live.then_some(&live), &body).into_response()
+    let live = link("keys-live", &[&here[..], &[("from", &params.from)]].concat());
+    let title = if params.prefix.is_empty() { "Keys" } else { &params.prefix };
+    layout(&app, title, Section::Keys, is_live.then_some(&live), &body).into_response()
 }
 
 /// `GET /keys-live`: the table and the latest changes, whenever a key changes.
-pub(super) async fn live(State(app): State<App>, Query(asked): Query<Asked>) -> Response {
-    let followed = Followed::open(app.clone(), asked).await;
-    shown(&app, Place::Keys, followed.map(|followed| app.streams.serve(followed)))
+pub(super) async fn live(State(app): State<App>, Query(params): Query<Params>) -> Response {
+    let live_table = LiveTable::open(app.clone(), params).await;
+    page_or_error(&app, Section::Keys, live_table.map(|live_table| app.streams.serve(live_table)))
 }
 
 /// Links for a search text that is a whole key or a prefix. They also lead to keys that a search would reach late, or
-/// may not read its way to.
-async fn shortcuts(client: &Client, search: &Search, moment: &Moment) -> Markup {
-    if search.is_empty() || *moment != Moment::Now {
+/// cannot reach with the user's permissions.
+async fn shortcuts(client: &Client, search: &Search, point: &PointInTime) -> Markup {
+    if search.is_empty() || *point != PointInTime::Now {
         return html! {};
     }
     let typed = key_bytes(search.text());
-    let client = client.within(COUNTING);
+    let client = client.within(COUNT_TIMEOUT);
     let (key, prefixed) = tokio::join!(
         client.range(KeyRange::key(&typed)).keys_only().into_future(),
         client.range(KeyRange::prefix(&typed)).keys_only().limit(2).into_future(),
@@ -134,8 +138,8 @@ async fn shortcuts(client: &Client, search: &Search, moment: &Moment) -> Markup 
     }
 }
 
-impl Asked {
-    /// What selects the keys, apart from the moment and the page.
+impl Params {
+    /// The parameters that select the keys, apart from the point in time and the page.
     fn parameters(&self) -> [(&'static str, &str); 3] {
         let view = if self.view == View::List { "list" } else { "" };
         [("prefix", &self.prefix), ("view", view), ("find", &self.find)]
@@ -143,11 +147,11 @@ impl Asked {
 }
 
 impl Table {
-    async fn open(app: App, asked: Asked, revision: Revision) -> Result<Self, Failure> {
-        let (prefix, from, search) = (key_bytes(&asked.prefix), key_bytes(&asked.from), Search::new(&asked.find));
-        let readable = Readable::find(&app, KeyRange::prefix(&prefix)).await?;
-        let by_folder = asked.view == View::Folders && search.is_empty();
-        Ok(Self { app, asked, scan: Scan { prefix, readable, from, search, by_folder, revision } })
+    async fn open(app: App, params: Params, revision: Revision) -> Result<Self, Failure> {
+        let (prefix, from, search) = (key_bytes(&params.prefix), key_bytes(&params.from), Search::new(&params.find));
+        let readable = ReadableRanges::find(&app, KeyRange::prefix(&prefix)).await?;
+        let by_folder = params.view == View::Folders && search.is_empty();
+        Ok(Self { app, params, scan: Scan { prefix, readable, from, search, by_folder, revision } })
     }
 
     async fn show(&self) -> Markup {
@@ -163,15 +167,15 @@ impl Table {
 
     async fn count(&self, prefix: &[u8]) -> Option<u64> {
         let keys = self.scan.readable.within(&KeyRange::prefix(prefix));
-        keys.count(&self.app.client.within(COUNTING), self.scan.revision).await.ok()
+        keys.count(&self.app.client.within(COUNT_TIMEOUT), self.scan.revision).await.ok()
     }
 
     async fn content(&self) -> Result<Markup, Failure> {
-        let Self { app, asked, scan } = self;
+        let Self { app, params, scan } = self;
         let (listing, total) = tokio::join!(scan.read(&app.client), self.count(&scan.prefix));
         let listing = listing?;
         let rows = self.rows(&listing.rows).await;
-        let (is_search, prefix) = (!scan.search.is_empty(), ("prefix", &asked.prefix[..]));
+        let (is_search, prefix) = (!scan.search.is_empty(), ("prefix", &params.prefix[..]));
         Ok(html! {
             p.facts {
                 @match total { Some(total) => (counted(total, "key")), None => "Many keys" }
@@ -205,7 +209,8 @@ impl Table {
             }
             @if let Some(next) = &listing.next {
                 @let next = key_text(next);
-                p { a.button href=(self.link("keys", &[&asked.parameters()[..], &[("from", &next)]].concat())) rel="next" {
+                p { a.button href=(self.link("keys", &[&params.parameters()[..], &[("from", &next)]].concat()))
+                    rel="next" {
                     @if is_search { "Continue search" } @else { "Next" }
                 } }
             }
@@ -258,27 +263,27 @@ impl Table {
 }
 
 /// A table that is read again after its keys change.
-struct Followed {
+struct LiveTable {
     table: Table,
     changes: Changes,
-    /// How long the last reading took; `None` before the first, which shows what changed while the page was loading or
-    /// hidden.
+    /// How long the last read took; `None` before the first read, which shows the changes made while the page was
+    /// loading or hidden.
     took: Option<Duration>,
 }
 
-impl Followed {
-    async fn open(app: App, asked: Asked) -> Result<Self, Failure> {
-        let table = Table::open(app, asked, Revision(0)).await?;
+impl LiveTable {
+    async fn open(app: App, params: Params) -> Result<Self, Failure> {
+        let table = Table::open(app, params, Revision(0)).await?;
         let changes = Changes::watch(&table.app.client, &table.scan.readable).await?;
         Ok(Self { table, changes, took: None })
     }
 }
 
-impl Live for Followed {
+impl Live for LiveTable {
     async fn next(&mut self) -> Option<Markup> {
         if let Some(took) = self.took {
-            tokio::time::sleep(took.saturating_mul(REST_FACTOR).min(AGES_FRESH_FOR)).await;
-            self.changes.receive(AGES_FRESH_FOR).await?;
+            tokio::time::sleep(took.saturating_mul(REST_FACTOR).min(AGE_REFRESH_INTERVAL)).await;
+            self.changes.receive(AGE_REFRESH_INTERVAL).await?;
         }
         let begun = Instant::now();
         let table = self.table.show().await;

@@ -1,21 +1,21 @@
-//! Descriptions of Protobuf messages, for values that are such messages.
+//! Protobuf descriptors, for decoding values that are Protobuf messages.
 
 use d_engine_cli_common::encoding::Encoding;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, SerializeOptions};
 
-/// The messages that values can be read as.
+/// The message types as which values can be decoded.
 #[derive(Clone, Debug, Default)]
 pub struct MessageTypes {
     pool: DescriptorPool,
-    /// What the keys with a prefix hold; the longest prefix first.
+    /// The message type of the keys with each prefix; the longest prefix first.
     by_prefix: Vec<(Vec<u8>, MessageDescriptor)>,
 }
 
-/// Why messages cannot be read.
+/// The reason why the message types cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum MessageTypesError {
-    /// The file is something else.
+    /// The file is not a descriptor set.
     #[error(
         "it is not a Protobuf descriptor set ({0}). To create one: protoc --include_imports --descriptor_set_out=FILE, or \
          buf build -o FILE"
@@ -24,16 +24,16 @@ pub enum MessageTypesError {
     /// A type was chosen that the file does not have.
     #[error("the descriptor set has no message type {name}; it has {known}")]
     Unknown {
-        /// What was asked for.
+        /// The requested type.
         name: String,
-        /// Some of those that there are.
+        /// Some of the types in the descriptor set.
         known: String,
     },
 }
 
 impl MessageTypes {
-    /// Reads a `FileDescriptorSet`. Each choice says what keys hold: `package.Message`, or `prefix=package.Message` for
-    /// the keys that begin with a prefix, written as on the command line.
+    /// Reads a `FileDescriptorSet`. Each choice assigns a message type to keys: `package.Message`, or
+    /// `prefix=package.Message` for the keys that begin with a prefix, written as on the command line.
     ///
     /// # Errors
     /// If this is no such set, or does not describe a message that was chosen.
@@ -45,7 +45,7 @@ impl MessageTypes {
                 let known: Vec<_> = types.names().take(10).collect();
                 return Err(MessageTypesError::Unknown { name: name.to_owned(), known: known.join(", ") });
             };
-            // Any text is valid as text.
+            // Decoding as `Text` cannot fail.
             types.by_prefix.push((Encoding::Text.decode(prefix).unwrap_or_default(), message));
         }
         types.by_prefix.sort_by_key(|(prefix, _)| std::cmp::Reverse(prefix.len()));
@@ -61,13 +61,13 @@ impl MessageTypes {
         self.pool.all_messages().filter(|message| !message.is_map_entry()).map(|message| message.full_name().to_owned())
     }
 
-    /// The message that a key was said to hold.
+    /// The message type that is configured for a key.
     pub(super) fn of_key(&self, key: &[u8]) -> Option<&str> {
         let found = self.by_prefix.iter().find(|(prefix, _)| key.starts_with(prefix));
         found.map(|(_, message)| message.full_name())
     }
 
-    /// The value as JSON, on several lines; and whether it has fields that the description lacks.
+    /// The value as JSON, on several lines, and whether it has fields that the descriptor lacks.
     pub(super) fn read(&self, value: &[u8], name: &str) -> Result<(String, bool), String> {
         let message = self
             .pool
@@ -76,7 +76,7 @@ impl MessageTypes {
         let message = DynamicMessage::decode(message, value)
             .map_err(|error| format!("the value is not a valid {name}: {error}"))?;
         let mut json = serde_json::Serializer::pretty(Vec::new());
-        // Numbers as they are: nobody parses this.
+        // 64-bit integers stay numbers, because this JSON is only displayed and never parsed.
         let options = SerializeOptions::new().stringify_64_bit_integers(false);
         message.serialize_with_options(&mut json, &options).map_err(|error| error.to_string())?;
         let has_more = message.unknown_fields().next().is_some();

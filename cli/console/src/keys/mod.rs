@@ -1,21 +1,21 @@
-//! Keys: by folder and as a list, one by one with their history, and how they are changed.
+//! The pages for keys: listings by folder or flat, single keys with their history, and the forms that change keys.
 
 mod changes;
 mod counter;
 mod delete;
 mod edit;
+mod edit_format;
 mod json;
 mod key;
 mod listing;
 mod message_types;
-mod moment;
 mod notation;
+mod point_in_time;
 mod restore;
 mod scan;
 mod value;
 mod versions;
 mod write;
-mod writing;
 
 use axum::Router;
 use axum::extract::DefaultBodyLimit;
@@ -38,7 +38,7 @@ pub(crate) fn routes() -> Router<App> {
         .route("/key-value", get(key::download))
         .route("/key-new", get(edit::new))
         .route("/key-edit", get(edit::edit))
-        .route("/key-meanwhile", get(edit::meanwhile))
+        .route("/key-meanwhile", get(edit::watch_conflicts))
         .route("/key-save", post(edit::save).layer(DefaultBodyLimit::max(FORM_BYTES_MAX)))
         .route("/key-increment", post(counter::increment))
         .route("/key-restore", get(restore::confirm).post(restore::restore))

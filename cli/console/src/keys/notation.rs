@@ -1,4 +1,4 @@
-//! Values in notations that people read: text, JSON, hexadecimal, Protobuf.
+//! Renders values for display: as text, JSON, a hex dump, or decoded Protobuf.
 
 use std::fmt::Write;
 
@@ -7,7 +7,7 @@ use serde::Deserialize;
 use super::json;
 use super::message_types::MessageTypes;
 
-/// How a value is written.
+/// The display format of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Notation {
@@ -20,7 +20,7 @@ pub(super) enum Notation {
 impl Notation {
     pub(super) const ALL: [Self; 4] = [Self::Text, Self::Json, Self::Hex, Self::Protobuf];
 
-    /// As in an address.
+    /// The name in URLs.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Text => "text",
@@ -40,53 +40,55 @@ impl Notation {
     }
 }
 
-/// What the user wants to see a value as.
+/// The user's choice of how to display a value.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Wish {
-    /// Without one, the value decides.
+pub(super) struct ViewOptions {
+    /// `None` detects the notation from the value.
     pub(super) notation: Option<Notation>,
     /// The name of a Protobuf message.
     pub(super) message: Option<String>,
 }
 
-/// A value that was written down.
+/// A value as text, in the notation that was used.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Written {
+pub(super) struct Rendered {
     pub(super) notation: Notation,
     pub(super) text: String,
-    /// What else one should know, such as why it is not what was wished for.
+    /// A remark for the user, such as why the requested notation could not be used.
     pub(super) note: Option<String>,
 }
 
-impl Wish {
-    /// No choice by the user: the message type of the key's prefix decides, or else the value.
+impl ViewOptions {
+    /// The options if the user has chosen none: the message type of the key's prefix applies, or else the notation is
+    /// detected.
     pub(super) fn of_key(key: &[u8], types: &MessageTypes) -> Self {
         Self { notation: None, message: types.of_key(key).map(str::to_owned) }
     }
 
-    /// Writes a value down as it was wished or, if that does not fit, as it can be.
-    pub(super) fn write(&self, value: &[u8], types: &MessageTypes) -> Written {
+    /// Renders a value in the requested notation. Falls back to text or a hex dump if the value is not valid in that
+    /// notation.
+    pub(super) fn render(&self, value: &[u8], types: &MessageTypes) -> Rendered {
         let text = std::str::from_utf8(value).ok();
         let plain = |note| match text {
-            Some(text) => Written { notation: Notation::Text, text: text.to_owned(), note },
-            None => Written { notation: Notation::Hex, text: dump(value), note },
+            Some(text) => Rendered { notation: Notation::Text, text: text.to_owned(), note },
+            None => Rendered { notation: Notation::Hex, text: dump(value), note },
         };
         match self.notation {
             Some(Notation::Text | Notation::Json) if text.is_none() => {
                 plain(Some("The value is not valid UTF-8.".to_owned()))
             }
             Some(Notation::Text) => plain(None),
-            Some(Notation::Hex) => Written { notation: Notation::Hex, text: dump(value), note: None },
+            Some(Notation::Hex) => Rendered { notation: Notation::Hex, text: dump(value), note: None },
             Some(Notation::Json) => match json::check(text.unwrap_or_default()) {
                 Ok(()) => {
-                    Written { notation: Notation::Json, text: json::formatted(text.unwrap_or_default()), note: None }
+                    Rendered { notation: Notation::Json, text: json::formatted(text.unwrap_or_default()), note: None }
                 }
                 Err(error) => plain(Some(format!("The value is not valid JSON: {error}."))),
             },
             Some(Notation::Protobuf) => match self.message.as_deref().map(|name| types.read(value, name)) {
                 Some(Ok((text, has_more))) => {
                     let note = has_more.then(|| "The value has fields that the descriptor does not define.".to_owned());
-                    Written { notation: Notation::Protobuf, text, note }
+                    Rendered { notation: Notation::Protobuf, text, note }
                 }
                 Some(Err(error)) => plain(Some(crate::page::sentence(&error))),
                 None => plain(Some("Choose a message type.".to_owned())),
@@ -94,10 +96,10 @@ impl Wish {
             None => {
                 let message = self.message.as_deref().and_then(|name| types.read(value, name).ok());
                 if let Some((text, _)) = message {
-                    return Written { notation: Notation::Protobuf, text, note: None };
+                    return Rendered { notation: Notation::Protobuf, text, note: None };
                 }
                 match json::document(value) {
-                    Some(text) => Written { notation: Notation::Json, text: json::formatted(text), note: None },
+                    Some(text) => Rendered { notation: Notation::Json, text: json::formatted(text), note: None },
                     None => plain(None),
                 }
             }
@@ -105,14 +107,14 @@ impl Wish {
     }
 }
 
-/// Sixteen bytes a line, with their place before and their text behind them.
+/// A hex dump with sixteen bytes per line, each line with its offset and its ASCII text.
 fn dump(value: &[u8]) -> String {
     let mut out = String::with_capacity(value.len() * 5);
     for (number, line) in value.chunks(16).enumerate() {
         // Writing to a string cannot fail.
         let _ = write!(out, "{:08x}  ", number * 16);
-        for place in 0..16 {
-            let _ = match line.get(place) {
+        for column in 0..16 {
+            let _ = match line.get(column) {
                 Some(byte) => write!(out, "{byte:02x} "),
                 None => write!(out, "   "),
             };
@@ -130,9 +132,9 @@ fn dump(value: &[u8]) -> String {
 mod tests {
     use super::*;
 
-    fn written(notation: Option<Notation>, value: &[u8]) -> (Notation, String, bool) {
-        let wish = Wish { notation, message: None };
-        let Written { notation, text, note } = wish.write(value, &MessageTypes::default());
+    fn rendered(notation: Option<Notation>, value: &[u8]) -> (Notation, String, bool) {
+        let options = ViewOptions { notation, message: None };
+        let Rendered { notation, text, note } = options.render(value, &MessageTypes::default());
         (notation, text, note.is_some())
     }
 
@@ -146,19 +148,19 @@ mod tests {
             (b"\xff\0", Notation::Hex),
             (b"", Notation::Text),
         ] {
-            assert_eq!(written(None, value).0, expected, "{value:?}");
+            assert_eq!(rendered(None, value).0, expected, "{value:?}");
         }
     }
 
     #[test]
     fn what_does_not_fit_is_shown_as_it_can_be_and_said() {
-        assert_eq!(written(Some(Notation::Json), b"{a"), (Notation::Text, "{a".to_owned(), true));
-        assert_eq!(written(Some(Notation::Text), b"\xff").0, Notation::Hex);
-        assert_eq!(written(Some(Notation::Protobuf), b"a"), (Notation::Text, "a".to_owned(), true));
+        assert_eq!(rendered(Some(Notation::Json), b"{a"), (Notation::Text, "{a".to_owned(), true));
+        assert_eq!(rendered(Some(Notation::Text), b"\xff").0, Notation::Hex);
+        assert_eq!(rendered(Some(Notation::Protobuf), b"a"), (Notation::Text, "a".to_owned(), true));
     }
 
     #[test]
-    fn bytes_have_their_place_and_their_text() {
+    fn a_hex_dump_has_offsets_and_text() {
         assert_eq!(
             dump(b"0123456789abcdef\xff"),
             concat!(

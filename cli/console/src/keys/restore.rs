@@ -8,15 +8,15 @@ use maud::html;
 use serde::Deserialize;
 
 use super::listing::path;
-use super::notation::Wish;
+use super::notation::ViewOptions;
 use super::value::{block, difference};
-use super::write::{admit, done, replace, revision_of, undo_hint};
+use super::write::{redirect_to_key, replace, revision_of, undo_hint, writable_key};
 use crate::app::App;
-use crate::failure::{Failure, notice, shown};
-use crate::page::{Place, layout, link};
+use crate::failure::{Failure, notice, page_or_error};
+use crate::page::{Section, layout, link};
 
 #[derive(Debug, Deserialize)]
-pub(super) struct Asked {
+pub(super) struct Params {
     key: String,
     /// A revision at which the key had the value to restore.
     from: u64,
@@ -25,28 +25,28 @@ pub(super) struct Asked {
     revision: u64,
 }
 
-/// `GET /key-restore`: what would change.
-pub(super) async fn confirm(State(app): State<App>, Query(asked): Query<Asked>) -> Response {
-    shown(&app, Place::Keys, confirm_page(&app, &asked, None).await)
+/// `GET /key-restore`: a preview of the change.
+pub(super) async fn confirm(State(app): State<App>, Query(params): Query<Params>) -> Response {
+    page_or_error(&app, Section::Keys, confirm_page(&app, &params, None).await)
 }
 
 /// `POST /key-restore`
-pub(super) async fn restore(State(app): State<App>, Form(asked): Form<Asked>) -> Response {
-    shown(&app, Place::Keys, try_restore(&app, &asked).await)
+pub(super) async fn restore(State(app): State<App>, Form(params): Form<Params>) -> Response {
+    page_or_error(&app, Section::Keys, try_restore(&app, &params).await)
 }
 
 /// The version to restore, and the current one.
-async fn versions(app: &App, asked: &Asked) -> Result<(KeyValue, Option<KeyValue>), Failure> {
-    let key = admit(app, &asked.key)?;
-    let earlier = app.client.get(&key).revision(Revision(asked.from)).await?.kv;
+async fn versions(app: &App, params: &Params) -> Result<(KeyValue, Option<KeyValue>), Failure> {
+    let key = writable_key(app, &params.key)?;
+    let earlier = app.client.get(&key).revision(Revision(params.from)).await?.kv;
     let earlier =
-        earlier.ok_or_else(|| Failure::Request(format!("the key did not exist at revision {}", asked.from)))?;
+        earlier.ok_or_else(|| Failure::Request(format!("the key did not exist at revision {}", params.from)))?;
     Ok((earlier, app.client.get(&key).await?.kv))
 }
 
-async fn confirm_page(app: &App, asked: &Asked, problem: Option<&str>) -> Result<Response, Failure> {
-    let (earlier, current) = versions(app, asked).await?;
-    let wish = Wish::of_key(&earlier.key, &app.message_types);
+async fn confirm_page(app: &App, params: &Params, problem: Option<&str>) -> Result<Response, Failure> {
+    let (earlier, current) = versions(app, params).await?;
+    let options = ViewOptions::of_key(&earlier.key, &app.message_types);
     let body = html! {
         h1 { "Restore the value of revision " (earlier.mod_revision) "?" }
         p.path { (path(&earlier.key, true)) }
@@ -54,7 +54,7 @@ async fn confirm_page(app: &App, asked: &Asked, problem: Option<&str>) -> Result
         @match &current {
             Some(current) => {
                 p { "Restoring writes a new version, with these changes to the current value:" }
-                (difference(&current.value, &earlier.value, &wish, &app.message_types))
+                (difference(&current.value, &earlier.value, &options, &app.message_types))
                 (undo_hint(app))
             }
             None => {
@@ -62,28 +62,28 @@ async fn confirm_page(app: &App, asked: &Asked, problem: Option<&str>) -> Result
                     "The key does not exist now. Restoring creates it with this value"
                     @if earlier.lease.is_some() { ", but without the lease or TTL that it had, so it will not expire" } ":"
                 }
-                (block(&wish.write(&earlier.value, &app.message_types)))
+                (block(&options.render(&earlier.value, &app.message_types)))
             }
         }
         form.actions action="key-restore" method="post" {
-            input type="hidden" name="key" value=(asked.key);
-            input type="hidden" name="from" value=(asked.from);
+            input type="hidden" name="key" value=(params.key);
+            input type="hidden" name="from" value=(params.from);
             input type="hidden" name="revision" value=(revision_of(current.as_ref()));
             button.main { "Restore" }
-            a.button href=(link("key", &[("key", &asked.key)])) { "Cancel" }
+            a.button href=(link("key", &[("key", &params.key)])) { "Cancel" }
         }
     };
     let status = if problem.is_some() { StatusCode::CONFLICT } else { StatusCode::OK };
-    Ok((status, layout(app, &format!("Restore {}", asked.key), Place::Keys, None, &body)).into_response())
+    Ok((status, layout(app, &format!("Restore {}", params.key), Section::Keys, None, &body)).into_response())
 }
 
-async fn try_restore(app: &App, asked: &Asked) -> Result<Response, Failure> {
-    let (earlier, current) = versions(app, asked).await?;
-    if revision_of(current.as_ref()) == Revision(asked.revision)
+async fn try_restore(app: &App, params: &Params) -> Result<Response, Failure> {
+    let (earlier, current) = versions(app, params).await?;
+    if revision_of(current.as_ref()) == Revision(params.revision)
         && let Some(revision) = replace(&app.client, &earlier.key, current.as_ref(), &earlier.value).await?
     {
-        return Ok(done(&asked.key, revision));
+        return Ok(redirect_to_key(&params.key, revision));
     }
     let problem = "Another client has just changed this key. Nothing was written: check the changes again.";
-    confirm_page(app, asked, Some(problem)).await
+    confirm_page(app, params, Some(problem)).await
 }

@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 
 use d_engine_client::{Bytes, Client, Error, KeyRange, Revision};
 
-use crate::access::Readable;
+use crate::access::ReadableRanges;
 use crate::search::Search;
 
 pub(super) const SEPARATOR: u8 = b'/';
 const ROWS_MAX: usize = 100;
 /// Keys per request of a search.
-const SEARCHED_AT_ONCE: usize = 5000;
+const SEARCH_KEYS_PER_REQUEST: usize = 5000;
 /// After this time a page ends early, and the next page continues from there.
 const READING_TIME_MAX: Duration = Duration::from_secs(2);
 
@@ -37,13 +37,13 @@ pub(super) struct Listing {
 pub(super) struct Scan {
     pub(super) prefix: Vec<u8>,
     /// The keys with the prefix that the user may read.
-    pub(super) readable: Readable,
+    pub(super) readable: ReadableRanges,
     /// The first key of the page.
     pub(super) from: Vec<u8>,
-    /// Filters the keys by what follows the folder in their name. Folders are not filtered.
+    /// Filters the keys by the part of their name after the folder. Folders are not filtered.
     pub(super) search: Search,
     pub(super) by_folder: bool,
-    /// 0: the current one.
+    /// The revision to read; 0 means the current one.
     pub(super) revision: Revision,
 }
 
@@ -56,8 +56,8 @@ impl Scan {
             && rows.len() < ROWS_MAX
             && begun.elapsed() < READING_TIME_MAX
         {
-            let room = ROWS_MAX - rows.len();
-            let limit = if self.search.is_empty() { room } else { SEARCHED_AT_ONCE };
+            let remaining = ROWS_MAX - rows.len();
+            let limit = if self.search.is_empty() { remaining } else { SEARCH_KEYS_PER_REQUEST };
             let (kvs, rest) = self.readable.page(client, from, limit, self.revision).await?;
             let keys = kvs.into_iter().map(|kv| kv.key);
             next = if self.by_folder {
@@ -65,7 +65,7 @@ impl Scan {
             } else {
                 // Copied: a key is a slice of a response, which would stay in memory as a whole.
                 let mut found = keys.filter(|key| self.search.matches(&key[folder..]));
-                rows.extend(found.by_ref().take(room).map(|key| Row::Key(Bytes::copy_from_slice(&key))));
+                rows.extend(found.by_ref().take(remaining).map(|key| Row::Key(Bytes::copy_from_slice(&key))));
                 found.next().map(|key| key.to_vec()).or(rest)
             };
         }

@@ -7,7 +7,7 @@ use similar::{ChangeTag, TextDiff};
 
 use super::json;
 use super::message_types::MessageTypes;
-use super::notation::{Notation, Wish, Written};
+use super::notation::{Notation, Rendered, ViewOptions};
 use crate::page::{count, counted, link, plain};
 
 /// How much of a value a page shows. Browsers hang on texts of megabytes.
@@ -18,38 +18,40 @@ const COMPARED_FOR: Duration = Duration::from_millis(50);
 /// Lines that are shown around a difference.
 const CONTEXT: usize = 2;
 
-/// A value in the notation that was asked for, with the way to the others.
-pub(super) fn value(value: &[u8], wish: &Wish, types: &MessageTypes, page: &[(&str, &str)]) -> Markup {
-    let written = wish.write(value, types);
+/// A value in the requested notation, with links to the other notations.
+pub(super) fn value(value: &[u8], options: &ViewOptions, types: &MessageTypes, page: &[(&str, &str)]) -> Markup {
+    let rendered = options.render(value, types);
     let others = Notation::ALL.into_iter().filter(|other| *other != Notation::Protobuf || !types.is_empty());
     let address = |other: Notation| link("key", &[page, &[("as", other.name())]].concat());
     html! {
         div.notations {
             nav aria-label="Formats" {
                 @for other in others {
-                    a href=(address(other)) aria-current=[(other == written.notation).then_some("true")] { (other.title()) }
+                    a href=(address(other)) aria-current=[(other == rendered.notation).then_some("true")] {
+                        (other.title())
+                    }
                 }
             }
             span.hint { (counted(value.len() as u64, "byte")) }
         }
-        @if wish.notation == Some(Notation::Protobuf) {
+        @if options.notation == Some(Notation::Protobuf) {
             form.message action="key" {
                 @for (name, value) in page { input type="hidden" name=(name) value=(value); }
                 input type="hidden" name="as" value="protobuf";
                 label for="message" { "Message type" }
                 select #message name="message" {
-                    @for name in types.names() { option selected[wish.message.as_ref() == Some(&name)] { (name) } }
+                    @for name in types.names() { option selected[options.message.as_ref() == Some(&name)] { (name) } }
                 }
                 button { "Show" }
             }
         }
-        @if let Some(note) = &written.note { p.hint { (note) } }
-        (block(&written))
+        @if let Some(note) = &rendered.note { p.hint { (note) } }
+        (block(&rendered))
     }
 }
 
 /// A value, or its beginning. JSON is highlighted.
-pub(super) fn block(Written { notation, text, .. }: &Written) -> Markup {
+pub(super) fn block(Rendered { notation, text, .. }: &Rendered) -> Markup {
     let shown = beginning(text, SHOWN_BYTES_MAX);
     html! {
         pre.value tabindex="0" {
@@ -72,12 +74,12 @@ pub(crate) fn preview(value: &[u8]) -> Markup {
     let beginning = &value[..value.len().min(LENGTH * 4)];
     let text = d_engine_cli_common::encoding::Encoding::Text.encode(beginning).replace("\\x0a", " ");
     let shown: String = text.chars().take(LENGTH).collect();
-    let is_cut = shown.len() < text.len() || beginning.len() < value.len();
-    html! { (shown) @if is_cut { "…" } }
+    let is_truncated = shown.len() < text.len() || beginning.len() < value.len();
+    html! { (shown) @if is_truncated { "…" } }
 }
 
-/// What became of a value: the lines that went and those that came.
-pub(super) fn difference(before: &[u8], after: &[u8], wish: &Wish, types: &MessageTypes) -> Markup {
+/// A line diff between two versions of a value.
+pub(super) fn difference(before: &[u8], after: &[u8], options: &ViewOptions, types: &MessageTypes) -> Markup {
     if before.len().max(after.len()) > COMPARED_BYTES_MAX {
         let sizes = [before, after].map(|value| count(value.len() as u64));
         return html! { p.hint { "Too large to compare: " (sizes[0]) " bytes before, " (sizes[1]) " after." } };
@@ -85,7 +87,7 @@ pub(super) fn difference(before: &[u8], after: &[u8], wish: &Wish, types: &Messa
     if before == after {
         return html! { p.hint { "The value is the same." } };
     }
-    let [before, after] = [before, after].map(|value| wish.write(value, types).text);
+    let [before, after] = [before, after].map(|value| options.render(value, types).text);
     if before == after {
         return html! { p.hint { "Only the formatting differs." } };
     }
@@ -120,8 +122,8 @@ mod tests {
     fn a_difference_shows_what_went_and_what_came_as_text() {
         let lines = |changed: &str| format!("1\n2\n3\n4\n{changed}\n6\n7\n8\n9\n");
         let (before, after) = (lines("<b>old"), lines("<b>new"));
-        let shown =
-            difference(before.as_bytes(), after.as_bytes(), &Wish::default(), &MessageTypes::default()).into_string();
+        let shown = difference(before.as_bytes(), after.as_bytes(), &ViewOptions::default(), &MessageTypes::default())
+            .into_string();
         assert!(shown.contains("<del><span class=\"sign\">− </span>&lt;b&gt;old</del>"), "{shown}");
         assert!(shown.contains("<ins><span class=\"sign\">+ </span>&lt;b&gt;new</ins>"), "{shown}");
         assert!(shown.contains('3') && !shown.contains('1') && !shown.contains('9'), "{shown}");

@@ -1,11 +1,11 @@
-//! The last versions of one key, with what each has changed.
+//! The latest versions of one key, each with its diff from the previous version.
 
 use std::collections::VecDeque;
 
 use d_engine_client::{Bytes, Revision, WatchEvent};
 use maud::{Markup, html};
 
-use super::notation::Wish;
+use super::notation::ViewOptions;
 use super::value::{block, difference};
 use crate::app::App;
 use crate::page::{counted, link};
@@ -20,7 +20,7 @@ const BYTES_MAX: usize = 8 << 20;
 pub(super) struct Versions {
     versions: VecDeque<Version>,
     bytes: usize,
-    /// Earlier ones that there was no room for.
+    /// The number of earlier versions that were dropped to stay within the limits.
     left_out: u64,
     /// The oldest revision that can be read. A version that was written before it is read there.
     pub(super) oldest: Revision,
@@ -57,7 +57,7 @@ impl Versions {
     }
 
     /// The newest first, each compared with the one before it.
-    pub(super) fn show(&self, app: &App, key: &str, wish: &Wish, times: &Times) -> Markup {
+    pub(super) fn show(&self, app: &App, key: &str, options: &ViewOptions, times: &Times) -> Markup {
         let types = &app.message_types;
         let before = std::iter::once(None).chain(self.versions.iter().map(Some));
         let pairs: Vec<_> = before.zip(&self.versions).collect();
@@ -78,10 +78,10 @@ impl Versions {
                             }
                             @match (before.and_then(|before| before.value.as_ref()), &version.value) {
                                 (_, None) => p.deleted { "Deleted" },
-                                (Some(before), Some(value)) => (difference(before, value, wish, types)),
+                                (Some(before), Some(value)) => (difference(before, value, options, types)),
                                 (None, Some(value)) => {
                                     @if version.is_new { p.hint { "Created with this value:" } }
-                                    (block(&wish.write(value, types)))
+                                    (block(&options.render(value, types)))
                                 }
                             }
                         }

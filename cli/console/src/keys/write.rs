@@ -1,4 +1,5 @@
-//! What all changes of a key share. Each applies only if no other client has changed the key since it was shown.
+//! Helpers for all forms that change a key. A change applies only if no other client has changed the key since it was
+//! shown.
 
 use std::time::Duration;
 
@@ -7,12 +8,12 @@ use d_engine_client::{Client, Compare, Error, ErrorKind, KeyValue, Op, Relation,
 use maud::{Markup, html};
 
 use crate::app::App;
-use crate::clock::words;
+use crate::clock::duration_words;
 use crate::failure::Failure;
 use crate::page::{key_bytes, link};
 
 /// The key or prefix that a form names, if the console may change keys.
-pub(super) fn admit(app: &App, text: &str) -> Result<Vec<u8>, Failure> {
+pub(super) fn writable_key(app: &App, text: &str) -> Result<Vec<u8>, Failure> {
     if !app.writable {
         return Err(Failure::ReadOnly);
     }
@@ -38,7 +39,7 @@ pub(super) async fn replace(
     let response = match current.and_then(|kv| kv.lease) {
         None => client.txn(txn(put)).await,
         Some(lease) => match client.txn(txn(put.clone().lease(lease))).await {
-            // A TTL has a lease of its own, which takes no other key, and not even this one again.
+            // A key with a TTL has a private lease, to which no put can attach a key, not even the same key again.
             Err(error) if error.kind() == ErrorKind::LeaseNotFound => {
                 let ttl = client.lease_time_to_live(lease).await?.ttl;
                 client.txn(txn(put.ttl(ttl))).await
@@ -49,8 +50,8 @@ pub(super) async fn replace(
     Ok(response.succeeded.then_some(response.header.revision))
 }
 
-/// Leads to the page of a key that was just changed.
-pub(super) fn done(key: &str, revision: Revision) -> Response {
+/// Redirects to the page of a key that was just changed.
+pub(super) fn redirect_to_key(key: &str, revision: Revision) -> Response {
     Redirect::to(&link("key", &[("key", key), ("written", &revision.to_string())])).into_response()
 }
 
@@ -60,7 +61,7 @@ pub(super) fn undo_hint(app: &App) -> Markup {
         p.hint {
             "An earlier value can be restored from its key's history "
             @match app.observer.history_retention() {
-                Some(retention) if retention > Duration::ZERO => { "for about " (words(retention)) "." },
+                Some(retention) if retention > Duration::ZERO => { "for about " (duration_words(retention)) "." },
                 _ => "until the history is compacted.",
             }
         }

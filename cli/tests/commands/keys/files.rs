@@ -16,7 +16,7 @@ fn assert_rejected(server: &Server, options: &[&str], file: &str, cause: &str) {
     assert_eq!(server.content(), before);
 }
 
-/// What a successful import prints to standard error.
+/// The warnings that a successful import prints to standard error.
 fn warnings(server: &Server, options: &[&str], file: &str) -> String {
     let (code, message) = code_and_message(server.import(options, file));
     assert_eq!(code, 0, "{message}");

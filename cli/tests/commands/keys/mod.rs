@@ -23,7 +23,7 @@ impl Server {
         self.run_with_input(&[&["kv", "import"], options].concat(), file.as_ref())
     }
 
-    /// What a successful import prints.
+    /// The output of a successful import.
     fn imported(&self, options: &[&str], file: impl AsRef<[u8]>) -> String {
         let output = self.import(options, file);
         assert!(output.status.success(), "{output:?}");

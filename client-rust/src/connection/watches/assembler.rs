@@ -5,10 +5,10 @@ use d_engine_proto::Revision;
 use super::mailbox::EventBatch;
 use crate::types::{WatchEvent, WatchEvents, WatchUpdate};
 
-/// See the module's description.
+/// Buffers the events of an incomplete revision, and drops duplicates.
 #[derive(Debug)]
 pub(super) struct Assembler {
-    /// The last revision that was handed out. Events up to it are ignored.
+    /// The last revision that was delivered. Events up to it are ignored.
     delivered: Revision,
     /// Events of the next revision, as long as it is incomplete.
     partial: Vec<WatchEvent>,
@@ -33,7 +33,7 @@ impl Assembler {
         Ok(Some(WatchUpdate { revision, events }))
     }
 
-    /// Returns the complete revisions that were not handed out yet, starting with the events kept in `partial`.
+    /// Returns the complete revisions that were not delivered yet, starting with the events kept in `partial`.
     fn rest(&mut self, batch: &EventBatch) -> Result<Vec<WatchEvent>, &'static str> {
         let mut events = std::mem::take(&mut self.partial);
         let rest = &batch.events[batch.events.partition_point(|event| event.revision() <= self.delivered)..];

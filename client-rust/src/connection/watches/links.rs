@@ -1,4 +1,5 @@
-//! The streams that carry watches: at most one per node, shared by all watches of a client there.
+//! Links: the gRPC streams that carry watches. A client has at most one link per node, which all its watches on that
+//! node share.
 //!
 //! A link is opened by its first watch and ends with its last. Its task reads messages as they arrive. A message for
 //! several watches is decoded once and shared by them. If several messages for the same watches have arrived, they are
@@ -24,15 +25,15 @@ use super::assembler::Assembler;
 use super::mailbox::{EndReason, Mailbox, WakeBatch, WatchMessage};
 use crate::connection::counted::Counted;
 use crate::connection::transport::ReceiveCounter;
-use crate::connection::{Address, Network, PING_PERIOD, REPLY_BYTES_MAX, UserChannel};
+use crate::connection::{Address, AuthChannel, Network, PING_PERIOD, REPLY_BYTES_MAX};
 use crate::protocol::{Cause, Failure, Namespace, stream_failure};
 use crate::types::WatchUpdate;
 
 const METHOD: &str = "/d_engine.v1.Watch/Watch";
-/// Servers of all versions reject this request, and so show that they are there. No watch has its id.
+/// Servers of all versions reject this request, which shows that they are alive. No watch has its ID.
 const PING: v1::WatchRequest = v1::WatchRequest { watch_id: 0, action: None };
-/// How many watches share one decoded message. Each changes its reference count, and if all did so for one count, the
-/// cores of the processor would contend for its cache line.
+/// How many watches share one decoded message. Each watch changes the message's reference count, and if all watches
+/// shared one count, the CPU cores would contend for its cache line.
 const SHARERS_MAX: usize = 256;
 /// How many messages are read at once, if they have arrived.
 const ANSWERS_AT_ONCE: usize = 16;
@@ -78,7 +79,7 @@ impl WatchLinks {
         subscription
     }
 
-    /// Lets further watches open new links. Those that exist go on.
+    /// Makes further watches open new links. Existing links keep running.
     pub(crate) fn retire(&self) {
         self.0.lock().clear();
     }
@@ -106,8 +107,8 @@ struct LinkState {
     phase: Phase,
     next_id: u64,
     watches: HashMap<u64, (Namespace, Arc<Mailbox>)>,
-    /// The recipients of the last message for several watches, since the next one is mostly for the same. Empty once
-    /// one of them is gone.
+    /// The cached recipients of the last message for several watches, because the next message usually has the same
+    /// recipients. Cleared when any watch ends.
     recipients: Recipients,
     /// How many watches have ended. Recipients are cached only if none ended while the message was delivered.
     ended_watches: u64,
@@ -136,7 +137,7 @@ enum Phase {
     #[default]
     Opening,
     Established,
-    /// It accepts no more watches.
+    /// The link accepts no more watches.
     Ended,
 }
 
@@ -208,11 +209,11 @@ impl Link {
             Ok(connection) => connection,
             Err(failure) => return failure,
         };
-        let on_refusal = || network.log_in(address, &connection);
+        let on_reject = || network.log_in(address, &connection);
         let received = ReceiveCounter::default();
         let failure = tokio::select! {
             biased;
-            ended = self.run_stream(Counted(connection.channel.clone(), received.clone()), on_refusal) => match ended {
+            ended = self.run_stream(Counted(connection.channel.clone(), received.clone()), on_reject) => match ended {
                 Ok(()) => return Failure::Lost(Cause::text("the node closed the stream of watches")),
                 Err(status) => stream_failure(status),
             },
@@ -246,11 +247,11 @@ impl Link {
         }
     }
 
-    /// `on_refusal` is called before a watch learns that the client needs a new login.
+    /// `on_reject` is called before a watch learns that the client needs a new login.
     async fn run_stream(
         self: &Arc<Self>,
-        channel: Counted<UserChannel>,
-        on_refusal: impl Fn(),
+        channel: Counted<AuthChannel>,
+        on_reject: impl Fn(),
     ) -> Result<(), tonic::Status> {
         let mut grpc = Grpc::new(channel).max_decoding_message_size(REPLY_BYTES_MAX);
         grpc.ready().await.map_err(|error| tonic::Status::unavailable(Cause::of(&error).message))?;
@@ -272,8 +273,8 @@ impl Link {
                 while answers.peek_mut().is_some_and(|next| next.as_mut().is_ok_and(|next| join(&mut answer, next))) {
                     answers.next();
                 }
-                if is_refusal(&answer) {
-                    on_refusal();
+                if is_unauthenticated(&answer) {
+                    on_reject();
                 }
                 self.deliver(answer).await;
             }
@@ -349,8 +350,8 @@ impl Link {
     }
 }
 
-/// Whether a watch ends because the client is not logged in, or not any more.
-fn is_refusal(answer: &v1::WatchResponse) -> bool {
+/// Whether a watch ends because the client has no valid token.
+fn is_unauthenticated(answer: &v1::WatchResponse) -> bool {
     let Some(Kind::Ended(v1::WatchEnded { error: Some(error), .. })) = &answer.kind else { return false };
     error.code == ErrorCode::Unauthenticated.number()
 }
@@ -415,7 +416,7 @@ pub(crate) struct Subscription {
     assembler: Option<Assembler>,
 }
 
-/// What a watch delivers, in order.
+/// An item that a watch delivers. Items arrive in the order of these variants.
 #[derive(Debug)]
 pub(crate) enum Delivery {
     Created(v1::WatchCreated),

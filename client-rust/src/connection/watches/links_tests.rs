@@ -187,7 +187,7 @@ fn the_next_answer_is_for_those_who_are_left() {
 
 /// Delivering to many recipients yields to other tasks. A watch that ends then must not stay in the cache.
 #[tokio::test]
-async fn all_of_many_are_told_whoever_leaves_meanwhile() {
+async fn many_recipients_all_get_a_message_although_one_ends_meanwhile() {
     let link = Arc::new(Link::default());
     let mut watches: Vec<_> = (0..3 * SHARERS_MAX).map(|_| subscribe(&link, &Namespace::default())).collect();
     let ids: Vec<_> = watches.iter().map(|watch| watch.id).collect();
@@ -221,13 +221,13 @@ impl Wake for Reader {
 fn a_reader_of_several_watches_is_woken_once_until_it_reads_again() {
     let link = Arc::new(Link::default());
     let mut watches: Vec<_> = (0..6).map(|_| subscribe(&link, &Namespace::default())).collect();
-    let ids: Vec<_> = [2, 5, 0, 3, 1, 4].iter().map(|place: &usize| watches[*place].id).collect();
+    let ids: Vec<_> = [2, 5, 0, 3, 1, 4].iter().map(|index: &usize| watches[*index].id).collect();
     let answer = |kind| deliver(&link, ids[0], ids[1..].to_vec(), kind);
     answer(created(1));
     let readers = [Arc::new(Reader::default()), Arc::new(Reader::default())];
     for round in 1..=3 {
-        for (place, watch) in watches.iter_mut().enumerate() {
-            let waker = Waker::from(Arc::clone(&readers[place / 3]));
+        for (index, watch) in watches.iter_mut().enumerate() {
+            let waker = Waker::from(Arc::clone(&readers[index / 3]));
             while watch.poll_next(&mut Context::from_waker(&waker)).is_ready() {}
         }
         answer(Kind::Events(events(&[2 * round], false)));

@@ -15,7 +15,7 @@ use crate::types::{KeyValue, WatchEvent, WatchEvents};
 
 /// Default limit for the bytes that wait for a reader.
 pub(crate) const MAILBOX_BYTES_MAX: u32 = 4 << 20;
-/// What an event counts in addition to its keys and values.
+/// The bytes that an event counts in a mailbox in addition to its keys and values.
 const EVENT_BYTES: usize = 128;
 
 /// A message of the node, with the keys as the watches of one namespace see them.
@@ -47,7 +47,7 @@ impl EndReason {
 pub(super) struct EventBatch {
     /// In the order of revisions.
     pub(super) events: WatchEvents,
-    /// Their size in a mailbox.
+    /// The size of the events in a mailbox.
     bytes: u32,
     /// Whether the last revision continues in the next message.
     pub(super) incomplete: bool,
@@ -71,7 +71,7 @@ impl WatchMessage {
         Self::Ended(Box::new(reason))
     }
 
-    /// Its size in a mailbox. Only events count, as there are few other messages.
+    /// The size of the message in a mailbox. Only events count, as there are few other messages.
     fn bytes(&self) -> usize {
         if let Self::Events(batch) = self { batch.bytes as usize } else { 0 }
     }
@@ -161,7 +161,7 @@ impl Mailbox {
         Self(Mutex::new(MailboxState { reader, sleeps: false, bytes_max, message: None, backlog: None }))
     }
 
-    /// Adds a message, or the end of the watch if there is no room. Returns false if it is the last one.
+    /// Adds a message, or ends the watch if the mailbox is full. Returns false if the watch has ended.
     pub(super) fn put(&self, message: WatchMessage, wakes: &mut WakeBatch) -> bool {
         let mut state = self.0.lock();
         if std::mem::take(&mut state.sleeps) {
@@ -223,7 +223,7 @@ impl MailboxState {
 }
 
 impl WatchEvent {
-    /// Its size in a mailbox.
+    /// The size of the event in a mailbox.
     fn bytes(&self) -> usize {
         let size = |kv: &KeyValue| kv.key.len() + kv.value.len();
         let now = match self {
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn one_revision_is_taken_whatever_its_size_and_bookmarks_take_no_room() {
+    fn one_revision_is_taken_whatever_its_size_and_bookmarks_take_no_space() {
         let mailbox = Mailbox::new(MAILBOX_BYTES_MAX);
         assert!(put(&mailbox, &created(1)));
         for part in 0..5 {

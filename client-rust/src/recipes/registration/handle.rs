@@ -43,7 +43,7 @@ impl Register {
 
     /// Sets how long to wait for the first write. By default, there is no timeout.
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        // `within` takes a shorter one for no limit.
+        // `within` would treat a shorter timeout as no limit.
         self.timeout = Some(timeout.max(Duration::from_millis(1)));
         self
     }
@@ -103,7 +103,7 @@ impl IntoFuture for Register {
 ///
 /// The key comes back after an outage of any length, a pause of the process, a revoked lease and a deletion. If another
 /// client writes the key, this registration is [superseded](RegistrationState::Superseded) until the key is deleted. A
-/// registration is not a lock: two processes can both be `Registered` until the news reaches the older one.
+/// registration is not a lock: two processes can both be `Registered` until the older one learns of the newer one.
 ///
 /// Dropping it deletes the key in the background. Closing the client deletes the key whenever that
 /// [releases locks](Client::close_within). A registration keeps its client alive.

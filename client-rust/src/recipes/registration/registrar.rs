@@ -30,14 +30,14 @@ use crate::types::{Error, ErrorKind, HoldState, LossReason, Outcome};
 /// The key is read again after one to two of these periods without a change. No watch reports that a server was rolled back.
 const RESYNC_PERIOD: Duration = Duration::from_secs(60);
 /// A key that was left alone for this long counts as settled: earlier rounds no longer lengthen the backoff.
-const SETTLED_AFTER: Duration = Duration::from_secs(1);
+const STABLE_AFTER: Duration = Duration::from_secs(1);
 /// A registration that has failed to reach the cluster for this long logs a warning. A failover is shorter.
 const WARN_AFTER: Duration = Duration::from_secs(4);
 /// How many different writes with an unknown outcome are remembered. A read precedes each, and shows whether the earlier
 /// ones were applied by then.
 const UNCONFIRMED_MAX: usize = 8;
 
-/// See the module's description.
+/// The background task of one registration; see the module documentation.
 pub(super) struct Registrar {
     client: Client,
     key: Bytes,
@@ -57,12 +57,12 @@ pub(super) struct Registrar {
 }
 
 /// The key as of a revision.
-struct Found {
+struct KeyRead {
     kv: Option<v1::KeyValue>,
     revision: Revision,
 }
 
-impl Found {
+impl KeyRead {
     /// 0 if the key does not exist.
     fn mod_revision(&self) -> Revision {
         Revision(self.kv.as_ref().map_or(0, |kv| kv.mod_revision))
@@ -72,7 +72,7 @@ impl Found {
 /// The result of a conditional write.
 enum Swap {
     Applied(Revision),
-    Conflict(Found),
+    Conflict(KeyRead),
 }
 
 impl Registrar {
@@ -94,7 +94,7 @@ impl Registrar {
     pub(super) async fn run(mut self, closed: CancellationToken) {
         let client_closed = self.client.shared().claims.closing().clone();
         closed.run_until_cancelled(self.maintain()).await;
-        let result = client_closed.run_until_cancelled(self.withdraw()).await;
+        let result = client_closed.run_until_cancelled(self.deregister()).await;
         self.status.send_replace(Status::Closed(result.unwrap_or(Ok(()))));
     }
 
@@ -112,8 +112,8 @@ impl Registrar {
                 match reconciled {
                     Ok(revision) => {
                         let since = Instant::now();
-                        self.disturbance(revision).await;
-                        if since.elapsed() >= SETTLED_AFTER {
+                        self.wait_for_change(revision).await;
+                        if since.elapsed() >= STABLE_AFTER {
                             retries = 0;
                         }
                     }
@@ -147,11 +147,11 @@ impl Registrar {
         // A stale read does no harm: the condition of the write or the watch shows what came after it.
         let request = v1::GetRequest { key: self.full_key.clone(), read: None };
         let read = background_call(&self.client, request, Idempotency::NoSideEffects).await?;
-        let mut found = Found { kv: read.kv, revision: Revision(read.header.unwrap_or_default().revision) };
+        let mut found = KeyRead { kv: read.kv, revision: Revision(read.header.unwrap_or_default().revision) };
         loop {
-            self.recognize(&found);
+            self.confirm_if_own_write(&found);
             self.verify_lease(&found);
-            // An older version is no rival's: a restore has brought it back.
+            // An older version does not come from another owner: a restore has brought it back.
             if (self.if_absent || self.written != Revision(0)) && found.mod_revision() > self.written {
                 self.report(Status::Superseded(self.superseded()));
                 return Ok(found.revision);
@@ -185,7 +185,7 @@ impl Registrar {
     }
 
     /// Keeps a lease that has lapsed only if the key shows that it is still this client's.
-    fn verify_lease(&self, found: &Found) {
+    fn verify_lease(&self, found: &KeyRead) {
         let Some(hold) = self.hold.as_ref().filter(|hold| hold.has_lapsed()) else { return };
         if found.mod_revision() == self.written && found.kv.as_ref().is_some_and(|kv| kv.lease == hold.lease.get()) {
             hold.verified();
@@ -194,8 +194,8 @@ impl Registrar {
         }
     }
 
-    /// Confirms a write whose response was lost, if it has made this version.
-    fn recognize(&mut self, found: &Found) {
+    /// Confirms a write whose response was lost, if that write has produced the version that was read.
+    fn confirm_if_own_write(&mut self, found: &KeyRead) {
         if found.mod_revision() > self.written
             && found.kv.as_ref().is_some_and(|kv| self.unconfirmed.contains(&(LeaseId(kv.lease), kv.value.clone())))
         {
@@ -244,13 +244,13 @@ impl Registrar {
         let mut response = background_call(&self.client, request, Idempotency::NotIdempotent).await?;
         let revision = Revision(response.header.unwrap_or_default().revision);
         Ok(match response.results.pop().and_then(|result| result.result) {
-            Some(v1::txn_result::Result::Get(read)) => Swap::Conflict(Found { kv: read.kv, revision }),
+            Some(v1::txn_result::Result::Get(read)) => Swap::Conflict(KeyRead { kv: read.kv, revision }),
             _ => Swap::Applied(revision),
         })
     }
 
-    /// Waits until the status, which was true at `revision`, may no longer be.
-    async fn disturbance(&self, revision: Revision) {
+    /// Waits until the status, which was true at `revision`, may have become stale.
+    async fn wait_for_change(&self, revision: Revision) {
         let changed = async {
             // An error of the watch only ends the wait. If it matters, the next read fails too.
             if let Ok(mut watch) = self.client.watch(&self.key).from(revision.next()).keys_only().await {
@@ -271,7 +271,7 @@ impl Registrar {
     }
 
     /// Deletes the key if it is this registration's. Retries through an outage, unless the lease ends and takes the key.
-    async fn withdraw(&mut self) -> Result<(), Error> {
+    async fn deregister(&mut self) -> Result<(), Error> {
         let owns_nothing = self.written == Revision(0) || matches!(*self.status.borrow(), Status::Superseded(_));
         let Some(hold) = self.hold.clone().filter(|_| !owns_nothing || !self.unconfirmed.is_empty()) else {
             return Ok(());
@@ -286,7 +286,7 @@ impl Registrar {
                     break Ok(());
                 }
                 Ok(Swap::Conflict(found)) => {
-                    self.recognize(&found);
+                    self.confirm_if_own_write(&found);
                     expected = found.mod_revision();
                     if found.kv.is_none() || expected > self.written {
                         break Ok(());

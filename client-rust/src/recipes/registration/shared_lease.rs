@@ -18,7 +18,7 @@ use crate::types::{Error, HoldState, LossReason};
 /// A fleet that has lost its leases spreads the grants over a quarter of the TTL, but over no more than this.
 const JITTER_MAX: Duration = Duration::from_secs(3);
 
-/// See the module's description. The lease is revoked when the last registration drops this.
+/// The lease of a client's registrations with one TTL. It is revoked when the last registration drops this.
 pub(super) struct SharedLease {
     client: Client,
     pub(super) ttl: Duration,
@@ -91,7 +91,9 @@ pub(super) async fn background_call<R: Unary>(
     idempotency: Idempotency,
 ) -> Result<R::Reply, Error> {
     let policy = CallPolicy { served_by: ServedBy::Leader, idempotency, timeout: client.call_timeout() };
-    Box::pin(client.shared().own_call(request, policy, &client.deadline(policy.timeout))).await.map(|(reply, _)| reply)
+    Box::pin(client.shared().internal_call(request, policy, &client.deadline(policy.timeout)))
+        .await
+        .map(|(reply, _)| reply)
 }
 
 /// A random time below `max`.

@@ -1,4 +1,4 @@
-//! What the task of a registration reports to its handle.
+//! The status that the task of a registration reports to its handle.
 
 use std::fmt;
 use std::sync::Arc;

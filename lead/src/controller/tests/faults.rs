@@ -1,4 +1,4 @@
-//! Stores that are away, watches that are lost, requests that are refused, and several controllers at once.
+//! Unavailable stores, lost watches, rejected requests, and several controllers at once.
 
 use http::StatusCode;
 
@@ -59,7 +59,7 @@ async fn an_api_server_that_dies_silently_is_noticed_within_half_a_minute() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_service_that_was_made_while_nobody_watched_is_led() {
+async fn a_service_that_was_made_while_no_watch_ran_is_led() {
     let stage = Stage::new();
     let controller = stage.controller("c");
     stage.fake.until("it follows the Services", |_| controller.state.ready().status() == 200).await;
@@ -80,7 +80,7 @@ async fn a_service_that_was_made_while_nobody_watched_is_led() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_service_that_was_removed_while_nobody_watched_is_counted_no_more() {
+async fn a_service_that_was_removed_while_no_watch_ran_is_counted_no_more() {
     let stage = Stage::new();
     stage.service(enabled());
     stage.pods([pod("a", 9)]);
@@ -177,7 +177,7 @@ async fn while_a_companion_cannot_have_its_new_name_the_former_one_goes_on() {
 }
 
 #[tokio::test]
-async fn a_service_that_loses_its_selector_leads_to_nobody() {
+async fn a_service_that_loses_its_selector_routes_to_no_pod() {
     let stage = Stage::new();
     stage.service(enabled());
     stage.pods([pod("a", 9)]);
@@ -186,7 +186,7 @@ async fn a_service_that_loses_its_selector_leads_to_nobody() {
     let mut source = service(enabled());
     source["spec"]["selector"] = Value::Null;
     stage.fake.put("services", source);
-    stage.until_nobody().await;
+    stage.until_none_active().await;
     stage.event("InvalidService").await;
 }
 

@@ -1,4 +1,4 @@
-//! What the controller guarantees where zen-lead, which it can replace, fails.
+//! The controller's guarantees in the cases where zen-lead, which it can replace, fails.
 
 use super::*;
 
@@ -35,7 +35,7 @@ async fn without_an_active_replica_there_is_no_endpoint() {
     let _controller = stage.controller("c");
     stage.until_active("a").await;
     stage.pods([unready(pod("a", 9))]);
-    stage.until_nobody().await;
+    stage.until_none_active().await;
     assert!(stage.event("NoReadyPods").await.contains("x-leader routes to no pod"));
 }
 
@@ -59,7 +59,7 @@ async fn a_pod_is_chosen_once_it_was_ready_for_long_enough() {
     stage.service(json!({"zen-lead.io/enabled": "true", "zen-lead.io/min-ready-duration": "5500ms"}));
     stage.pods([pod("a", 0)]);
     let _controller = stage.controller("c");
-    stage.until_nobody().await;
+    stage.until_none_active().await;
     stage.until_active("a").await;
 }
 
@@ -84,7 +84,7 @@ async fn node_ports_are_not_copied_and_an_unknown_port_does_not_affect_others() 
     assert!(stage.event("NamedPortResolutionFailed").await.contains("nowhere"));
 }
 
-/// What zen-lead has left is repaired, too.
+/// Objects that zen-lead has left are repaired, too.
 #[tokio::test]
 async fn a_companion_gets_no_companion() {
     let stage = Stage::new();
@@ -167,7 +167,7 @@ async fn a_controller_that_was_paused_cannot_overwrite_a_newer_decision() {
     let stage = Stage::new();
     stage.service(enabled());
     let _paused = stage.controller("paused");
-    stage.until_nobody().await;
+    stage.until_none_active().await;
     let hold = stage.fake.hold("paused", "update", "endpointslices");
     stage.pods([pod("a", 9)]);
     hold.arrived().await;
@@ -225,7 +225,7 @@ async fn readiness_needs_no_right_that_the_role_does_not_give() {
     let stage = Stage::new();
     let controller = stage.controller("c");
     stage.service(enabled());
-    stage.until_nobody().await;
+    stage.until_none_active().await;
     assert_eq!(controller.state.ready().status(), 200);
     let rights = stage.fake.rights();
     assert!(!rights.iter().any(|(_, _, resource)| resource == "namespaces"), "{rights:?}");
@@ -239,7 +239,7 @@ async fn a_companion_follows_the_access_rules_of_its_source() {
     let stage = Stage::new();
     stage.service(enabled());
     let _controller = stage.controller("c");
-    stage.until_nobody().await;
+    stage.until_none_active().await;
     stage.settle().await;
     let mut edited = stage.fake.get("services", "x-leader");
     edited["metadata"]["annotations"][RANGES] = json!("10.0.0.0/8");

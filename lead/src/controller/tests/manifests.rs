@@ -25,8 +25,8 @@ fn the_deployment_is_probed_by_either_family_and_plan_finds_the_decisions_of_its
     let variables: Vec<&str> = variables.collect();
     assert_eq!(variables, ["D_ENGINE_ENDPOINTS", "D_ENGINE_LEAD_SCOPE"]);
     let kustomization = include_str!("../../../../deploy/lead/kustomization.yaml");
-    for (place, name) in variables.into_iter().enumerate() {
+    for (index, name) in variables.into_iter().enumerate() {
         assert!(read.contains(&OsStr::new(name)), "`plan` does not read {name}");
-        assert!(kustomization.contains(&format!("/env/{place}/value")), "{name} is as Helm would fill it in");
+        assert!(kustomization.contains(&format!("/env/{index}/value")), "{name} is as Helm would fill it in");
     }
 }

@@ -97,7 +97,7 @@ impl Stage {
         let _ = tokio::time::timeout(Duration::from_secs(1), std::future::pending::<()>()).await;
     }
 
-    async fn until_nobody(&self) {
+    async fn until_none_active(&self) {
         self.fake
             .until("nobody is active", |fake| !fake.all("endpointslices").is_empty() && active(fake).is_empty())
             .await;

@@ -30,7 +30,7 @@ async fn the_role_gives_every_right_that_is_needed_and_no_other() {
         stage.until_active(active).await;
         stage.fake.remove("pods", active);
     }
-    stage.until_nobody().await;
+    stage.until_none_active().await;
     // An event that is repeated changes the one that is there.
     stage.event("LeaderChanged").await;
     let repeated =

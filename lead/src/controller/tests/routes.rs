@@ -1,4 +1,4 @@
-//! What users get: a companion, its annotations, and a migration from zen-lead.
+//! The user-visible behaviour: a companion, its annotations, and a migration from zen-lead.
 
 use super::*;
 
@@ -83,7 +83,7 @@ async fn a_lease_tells_who_is_active() {
     lease("a_77aa");
     stage.until_active("a").await;
     lease("");
-    stage.until_nobody().await;
+    stage.until_none_active().await;
     lease("elsewhere_5d1c");
     assert!(stage.event("ActivePodUnknown").await.contains("elsewhere is active"));
     stage.assert_never_two();
@@ -175,7 +175,7 @@ async fn a_companion_has_a_load_balancer_of_its_own() {
     }
     stage.fake.put("services", source);
     let _controller = stage.controller("c");
-    stage.until_nobody().await;
+    stage.until_none_active().await;
     let told = stage.event("LeaderServiceCreated").await;
     let annotations = &stage.fake.get("services", "x-leader")["metadata"]["annotations"];
     for name in of_the_source {

@@ -1,4 +1,5 @@
-//! How a value is written in a form, so that it comes back with the same bytes unless the user changes it.
+//! The format of a value in the edit form, chosen so that the value comes back with the same bytes unless the user
+//! changes it.
 
 use d_engine_cli_common::encoding::Encoding;
 use serde::Deserialize;
@@ -11,7 +12,7 @@ const FORMATTED_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Writing {
+pub(super) enum EditFormat {
     /// Text whose lines end with a line feed.
     #[default]
     Text,
@@ -19,11 +20,11 @@ pub(super) enum Writing {
     Crlf,
     /// JSON that is stored on one line, and formatted for editing.
     Json,
-    /// Hexadecimal, for what a browser would change.
+    /// Hexadecimal, for values that a browser would alter.
     Hex,
 }
 
-impl Writing {
+impl EditFormat {
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Text => "text",
@@ -33,7 +34,8 @@ impl Writing {
         }
     }
 
-    /// The writing that suits a value, and the value in it. A browser sends each line end as `\r\n`, whatever it was.
+    /// The format that suits a value, and the value in that format. A browser sends each line end as `\r\n`, whatever
+    /// it was.
     pub(super) fn of(value: &[u8]) -> (Self, String) {
         let is_kept = |character: char| !character.is_control() || matches!(character, '\t' | '\n');
         let document = json::document(value).map(json::trimmed).filter(|text| text.len() <= FORMATTED_BYTES_MAX);
@@ -64,7 +66,7 @@ impl Writing {
     }
 }
 
-/// Edited JSON on one line, within what surrounded the stored document, such as a final line feed.
+/// Edited JSON on one line, with the white space that surrounded the stored document, such as a final line feed.
 fn on_one_line(edited: &str, stored: &[u8]) -> String {
     let edited = json::compact(edited);
     match json::document(stored) {
@@ -78,7 +80,7 @@ fn on_one_line(edited: &str, stored: &[u8]) -> String {
 mod tests {
     use super::*;
 
-    /// What the browser sends for the text in a form.
+    /// The text as a browser submits it from a form.
     fn sent(text: &str) -> String {
         text.replace('\n', "\r\n")
     }
@@ -86,20 +88,20 @@ mod tests {
     #[test]
     fn value_saved_unchanged_has_the_same_bytes() {
         for (value, expected) in [
-            (&b""[..], Writing::Text),
-            (b"plain", Writing::Text),
-            (b"\n\ntwo\tlines\n", Writing::Text),
-            ("ü \u{feff}\u{200b}".as_bytes(), Writing::Text),
-            (b"{\"a\": 1.0, \"b\": []}\n", Writing::Json),
-            (b"\xef\xbb\xbf[1,2]\r\n", Writing::Json),
-            (b"{\n\t\"a\": 1\n}", Writing::Text),
-            (b"dos\r\nlines\r\n", Writing::Crlf),
-            (b"dos\r\nand\nunix", Writing::Hex),
-            (b"mac\rlines", Writing::Hex),
-            (b"nul\0", Writing::Hex),
-            (b"\xff\xfe", Writing::Hex),
+            (&b""[..], EditFormat::Text),
+            (b"plain", EditFormat::Text),
+            (b"\n\ntwo\tlines\n", EditFormat::Text),
+            ("ü \u{feff}\u{200b}".as_bytes(), EditFormat::Text),
+            (b"{\"a\": 1.0, \"b\": []}\n", EditFormat::Json),
+            (b"\xef\xbb\xbf[1,2]\r\n", EditFormat::Json),
+            (b"{\n\t\"a\": 1\n}", EditFormat::Text),
+            (b"dos\r\nlines\r\n", EditFormat::Crlf),
+            (b"dos\r\nand\nunix", EditFormat::Hex),
+            (b"mac\rlines", EditFormat::Hex),
+            (b"nul\0", EditFormat::Hex),
+            (b"\xff\xfe", EditFormat::Hex),
         ] {
-            let (writing, text) = Writing::of(value);
+            let (writing, text) = EditFormat::of(value);
             assert_eq!(writing, expected, "{value:?}");
             assert_eq!(writing.read(&sent(&text), value).unwrap(), value, "{value:?}");
         }
@@ -107,7 +109,7 @@ mod tests {
 
     #[test]
     fn edited_json_returns_to_one_line() {
-        let saved = Writing::Json.read("{\r\n  \"a b\": 2\r\n}", b"{\"a\":1}\n").unwrap();
+        let saved = EditFormat::Json.read("{\r\n  \"a b\": 2\r\n}", b"{\"a\":1}\n").unwrap();
         assert_eq!(saved, b"{\"a b\":2}\n");
     }
 }

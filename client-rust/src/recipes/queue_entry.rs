@@ -1,4 +1,4 @@
-//! A claimant's place in a queue: whether its turn has come, and waiting until it has.
+//! A claimant's entry in a lock queue: checks whether the claimant's turn has come, and waits until it has.
 //!
 //! With N permits, it is a claimant's turn once fewer than N earlier claimants are left, and all of them asked for N
 //! permits too. A lock is the case N = 1. So the latest of any set of holders has counted all the others, and a
@@ -13,7 +13,7 @@
 //! - It watches the 2N - 1 earlier claimants whose keys are nearest, and reads again only when fewer than N of them are left. So a
 //!   release notifies about 2N - 1 waiters, and normally only the next holder sends a request.
 //!
-//! No waiter relies on another to pass the news on, so a waiter that has crashed takes up one permit at most.
+//! No waiter relies on another to pass a notification on, so a waiter that has crashed takes up one permit at most.
 
 use std::cmp::Ordering;
 use std::collections::HashSet;
@@ -23,9 +23,9 @@ use d_engine_proto::v1::{self, txn_operation::Operation, txn_result};
 use d_engine_proto::{Epoch, LeaseId, Revision, limits};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::claimant::{LockClaimant, LockStatus, shown};
+use super::claimant::{LockClaimant, LockStatus, printable};
 use super::fencing::FencingToken;
-use super::queue::{Queue, Wish, lease_ended};
+use super::queue::{ClaimRequest, Queue, lease_ended};
 use crate::client::Client;
 use crate::requests::write;
 use crate::types::{Consistency, Error, ErrorKind, Header, KeyRange, KeyValue, Outcome};
@@ -36,26 +36,26 @@ const JOIN_KEYS_MAX: u64 = 100;
 const JOIN_BYTES_MAX: usize = 4096;
 /// Upper bound of the encoded size of a listed key's revisions, version and lease.
 const KEY_METADATA_BYTES_MAX: u64 = 64;
-/// Keys that a claimant reads beyond those that it needs, because its own key and later claimants are among them.
+/// The extra keys that a claimant reads, because its own key and those of later claimants are among the results.
 const SPARE_KEYS: u64 = 8;
 /// Holders that an error message names.
 const NAMED_MAX: usize = 3;
 
-/// A place in a queue. The [`Claim`](super::queue::Claim) keeps its key alive.
+/// One claimant's entry in a queue. The [`Claim`](super::queue::Claim) keeps its key alive.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct QueueEntry {
     client: Client,
-    wish: Wish,
+    request: ClaimRequest,
     key: Bytes,
     pub(super) token: FencingToken,
     /// The earlier claimants with greater keys that may still be there; `None` until they were listed.
-    above: Option<Vec<Bytes>>,
+    greater_keys: Option<Vec<Bytes>>,
     /// Whether the queue was seen to be empty when the claimant joined.
     is_alone: bool,
     /// The latest revision at which the queue was read.
     pub(super) seen: Revision,
-    /// Held until the queue was first read; see [`Claims::entrance`](crate::calls::Claims::entrance).
-    entry: Option<OwnedSemaphorePermit>,
+    /// Held until the queue was first read; see [`Claims::join_limiter`](crate::calls::Claims::join_limiter).
+    join_slot: Option<OwnedSemaphorePermit>,
 }
 
 /// Earlier claimants that keep a claimant waiting.
@@ -67,63 +67,65 @@ pub(super) struct Blockers {
     is_complete: bool,
 }
 
-impl Place {
+impl QueueEntry {
     /// Writes the key of `lease`, with the cancellation of `client`. Later requests are not cancelled.
-    pub(super) async fn take(
+    pub(super) async fn create(
         client: &Client,
-        wish: &Wish,
+        request: &ClaimRequest,
         lease: LeaseId,
-        entry: Option<OwnedSemaphorePermit>,
+        join_slot: Option<OwnedSemaphorePermit>,
     ) -> Result<Self, Error> {
-        let key = wish.queue.key(lease);
-        let mut place = Self { key, entry, ..Self::outside(client.uncancelled(), wish) };
-        if place.key.len() + wish.value.len() > JOIN_BYTES_MAX {
-            place.enter(client.put(&place.key, &wish.value).lease(lease).await?.header);
+        let key = request.queue.key(lease);
+        let mut entry = Self { key, join_slot, ..Self::unjoined(client.uncancelled(), request) };
+        if entry.key.len() + request.value.len() > JOIN_BYTES_MAX {
+            entry.set_position(client.put(&entry.key, &request.value).lease(lease).await?.header);
         } else {
-            place.put_and_list(client, lease).await?;
+            entry.put_and_list(client, lease).await?;
         }
-        Ok(place)
+        Ok(entry)
     }
 
-    /// Reads a queue without joining it, and returns what would keep a new claimant waiting. After `None`, only joining
-    /// tells. The place has no key, and serves only for its [`refusal`](Self::refusal).
+    /// Reads a queue without joining it, and returns the claimants that would block a new claimant. After `None`, only
+    /// joining shows whether the name is free. The returned entry has no key, and serves only for
+    /// [`describe_holders`](Self::describe_holders).
     ///
     /// # Errors
     /// `FailedPrecondition` if the holders use another number of permits.
-    pub(super) async fn preview(client: &Client, wish: &Wish) -> Result<Option<(Self, Blockers)>, Error> {
-        let mut place = Self::outside(client.clone(), wish);
-        let last = client.range(wish.queue.range()).descending().keys_only().limit(place.window() as u64 + SPARE_KEYS);
+    pub(super) async fn preview(client: &Client, request: &ClaimRequest) -> Result<Option<(Self, Blockers)>, Error> {
+        let mut entry = Self::unjoined(client.clone(), request);
+        let last =
+            client.range(request.queue.range()).descending().keys_only().limit(entry.window() as u64 + SPARE_KEYS);
         // A stale read could show a holder that has released the name.
         let page = match last.consistency(Consistency::Linearizable).await {
             // The servers may enforce another consistency.
             Err(error) if error.kind() == ErrorKind::FailedPrecondition => return Ok(None),
             page => page?,
         };
-        place.enter(page.header);
-        place.token.revision = place.seen.next();
-        let mut keys: Vec<_> = place.earlier(page.kvs).map(|kv| kv.key).collect();
-        if keys.len() < place.permits() {
+        entry.set_position(page.header);
+        entry.token.revision = entry.seen.next();
+        let mut keys: Vec<_> = entry.earlier(page.kvs).map(|kv| kv.key).collect();
+        if keys.len() < entry.permits() {
             return Ok(None);
         }
-        let is_complete = page.rest.is_none() && keys.len() <= place.window();
-        keys.truncate(place.window());
-        let blockers = Blockers { claimants: place.read(&keys).await?, is_complete };
-        Ok(place.must_wait_for(&blockers).await?.then_some((place, blockers)))
+        let is_complete = page.rest.is_none() && keys.len() <= entry.window();
+        keys.truncate(entry.window());
+        let blockers = Blockers { claimants: entry.read(&keys).await?, is_complete };
+        Ok(entry.must_wait_for(&blockers).await?.then_some((entry, blockers)))
     }
 
-    fn outside(client: Client, wish: &Wish) -> Self {
-        let (wish, seen) = (wish.clone(), Revision(0));
+    fn unjoined(client: Client, request: &ClaimRequest) -> Self {
+        let (request, seen) = (request.clone(), Revision(0));
         let token = FencingToken { epoch: Epoch(0), revision: seen };
-        Self { client, wish, key: Bytes::new(), token, above: None, is_alone: false, seen, entry: None }
+        Self { client, request, key: Bytes::new(), token, greater_keys: None, is_alone: false, seen, join_slot: None }
     }
 
-    fn enter(&mut self, Header { epoch, revision, .. }: Header) {
+    fn set_position(&mut self, Header { epoch, revision, .. }: Header) {
         (self.token, self.seen) = (FencingToken { epoch, revision }, revision);
     }
 
     /// Writes the key, and in the same transaction looks for a smaller key and lists the claimants with greater keys,
-    /// unless there are too many. A separate read would also return all claimants that join meanwhile, which is most of a
-    /// crowd that arrives at once.
+    /// unless there are too many. A separate read would also return all claimants that join meanwhile, which in a burst
+    /// is most of them.
     async fn put_and_list(&mut self, client: &Client, lease: LeaseId) -> Result<(), Error> {
         let (whole, own) = (self.queue().range(), KeyRange::key(&self.key));
         let list = |range: KeyRange, limit| {
@@ -136,7 +138,7 @@ impl Place {
         };
         // The session must be able to keep the response for a retry, also if the name is long.
         let fitting = limits::SESSION_ANSWER_BYTES_MAX / 2 / (self.key.len() as u64 + KEY_METADATA_BYTES_MAX);
-        let (key, value) = (self.key.clone(), self.wish.value.clone());
+        let (key, value) = (self.key.clone(), self.request.value.clone());
         let then = [
             Operation::Put(v1::PutRequest { key, value, lease: lease.get(), ..Default::default() }),
             list(KeyRange::between(whole.start(), own.end()), 1),
@@ -145,25 +147,26 @@ impl Place {
         let then = then.map(|step| v1::TxnOperation { operation: Some(step) });
         let mut request = v1::TxnRequest { then: then.into(), ..Default::default() };
         let mut response = write(client, &mut request, client.call_timeout()).await?;
-        self.enter(response.header.unwrap_or_default().into());
+        self.set_position(response.header.unwrap_or_default().into());
         let mut last_list = || match response.results.pop()?.result? {
             txn_result::Result::Range(listed) if !listed.more => Some(listed.kvs.into_iter().map(KeyValue::from)),
             _ => None,
         };
-        self.above = last_list().map(|kvs| kvs.filter(|kv| self.queue().is_place(kv)).map(|kv| kv.key).collect());
+        self.greater_keys =
+            last_list().map(|kvs| kvs.filter(|kv| self.queue().is_entry(kv)).map(|kv| kv.key).collect());
         if let Some(smallest) = last_list().and_then(|mut kvs| kvs.next()).filter(|kv| kv.key == self.key) {
             self.token.revision = smallest.create_revision;
-            self.is_alone = self.above.as_ref().is_some_and(Vec::is_empty);
+            self.is_alone = self.greater_keys.as_ref().is_some_and(Vec::is_empty);
         }
         Ok(())
     }
 
     fn queue(&self) -> &Queue {
-        &self.wish.queue
+        &self.request.queue
     }
 
     fn permits(&self) -> usize {
-        self.wish.permits as usize
+        self.request.permits as usize
     }
 
     /// The number of earlier claimants that are watched.
@@ -172,7 +175,7 @@ impl Place {
     }
 
     fn earlier(&self, kvs: Vec<KeyValue>) -> impl Iterator<Item = KeyValue> {
-        kvs.into_iter().filter(|kv| kv.create_revision < self.token.revision && self.queue().is_place(kv))
+        kvs.into_iter().filter(|kv| kv.create_revision < self.token.revision && self.queue().is_entry(kv))
     }
 
     /// Reads the queue. Returns `None` if it is this claimant's turn.
@@ -184,23 +187,23 @@ impl Place {
     /// `LeaseNotFound` if the claimant's key is gone; `FailedPrecondition` if the holders use another number of
     /// permits.
     pub(super) async fn blockers(&mut self) -> Result<Option<Blockers>, Error> {
-        let _entry = self.entry.take();
+        let _join_slot = self.join_slot.take();
         if self.is_alone {
             return Ok(None);
         }
         loop {
             let (mut keys, mut is_complete) = self.nearest_below().await?;
-            let above = self.above.as_deref().unwrap_or_default();
-            let reads_above = keys.len() < self.window();
-            if reads_above {
-                keys.extend_from_slice(above);
+            let greater_keys = self.greater_keys.as_deref().unwrap_or_default();
+            let reads_greater = keys.len() < self.window();
+            if reads_greater {
+                keys.extend_from_slice(greater_keys);
             } else {
-                is_complete &= above.is_empty();
+                is_complete &= greater_keys.is_empty();
             }
             let blockers = Blockers { claimants: self.read(&keys).await?, is_complete };
-            if reads_above {
+            if reads_greater {
                 let keys = blockers.claimants.iter().map(|claimant| &claimant.key);
-                self.above = Some(keys.filter(|key| **key > self.key).cloned().collect());
+                self.greater_keys = Some(keys.filter(|key| **key > self.key).cloned().collect());
             }
 
             if self.must_wait_for(&blockers).await? {
@@ -214,32 +217,32 @@ impl Place {
 
     /// Whether these earlier claimants are enough to keep this one waiting.
     async fn must_wait_for(&self, blockers: &Blockers) -> Result<bool, Error> {
-        if blockers.claimants.iter().all(|claimant| claimant.permits == self.wish.permits) {
+        if blockers.claimants.iter().all(|claimant| claimant.permits == self.request.permits) {
             return Ok(blockers.claimants.len() >= self.permits());
         }
-        // It may be a claimant that is about to get this error itself. Only the holders count.
-        match self.holders(blockers).await?.first().filter(|holder| holder.permits != self.wish.permits) {
-            Some(holder) => Err(self.disagreement(holder)),
+        // The blocker with another number of permits may be about to get this error itself. Only the holders count.
+        match self.holders(blockers).await?.first().filter(|holder| holder.permits != self.request.permits) {
+            Some(holder) => Err(self.permit_mismatch(holder)),
             None => Ok(true),
         }
     }
 
-    /// The keys of the earlier claimants just below this one, and whether there are no more. On its way down, it lists
-    /// those above unless they are known.
+    /// The keys of the earlier claimants just below this one, and whether there are no more. The descending read also
+    /// fills `greater_keys`, unless they are known.
     async fn nearest_below(&mut self) -> Result<(Vec<Bytes>, bool), Error> {
         let whole = self.queue().range();
-        let mut rest = Some(match self.above {
+        let mut rest = Some(match self.greater_keys {
             Some(_) => KeyRange::between(whole.start(), KeyRange::key(&self.key).end()),
             None => whole,
         });
         let mut limit = self.window() as u64 + SPARE_KEYS;
-        let (mut greater, mut is_there, mut keys) = (Vec::new(), false, Vec::new());
+        let (mut greater, mut is_present, mut keys) = (Vec::new(), false, Vec::new());
         while let Some(range) = rest.take_if(|_| keys.len() < self.window()) {
             let page = self.client.range(range).descending().keys_only().limit(limit).min_revision(self.seen).await?;
-            for kv in page.kvs.into_iter().filter(|kv| self.wish.queue.is_place(kv)) {
+            for kv in page.kvs.into_iter().filter(|kv| self.request.queue.is_entry(kv)) {
                 match kv.key.cmp(&self.key) {
                     Ordering::Greater => greater.push(kv),
-                    Ordering::Equal => (is_there, self.token.revision) = (true, kv.create_revision),
+                    Ordering::Equal => (is_present, self.token.revision) = (true, kv.create_revision),
                     Ordering::Less if kv.create_revision < self.token.revision => keys.push(kv.key),
                     Ordering::Less => {}
                 }
@@ -248,11 +251,11 @@ impl Place {
             // Many other keys may lie below the name.
             limit = limits::RANGE_PAGE_KEYS_MAX.min(8 * limit);
         }
-        if !is_there {
+        if !is_present {
             return Err(lease_ended());
         }
-        if self.above.is_none() {
-            self.above = Some(self.earlier(greater).map(|kv| kv.key).collect());
+        if self.greater_keys.is_none() {
+            self.greater_keys = Some(self.earlier(greater).map(|kv| kv.key).collect());
         }
         let is_complete = rest.is_none() && keys.len() <= self.window();
         keys.truncate(self.window());
@@ -280,14 +283,14 @@ impl Place {
     }
 
     /// Waits until the nearest blockers no longer keep this claimant waiting. Others still may.
-    pub(super) async fn outwait(&self, blockers: Blockers) -> Result<(), Error> {
+    pub(super) async fn wait_for_blockers(&self, blockers: Blockers) -> Result<(), Error> {
         let (mut agreeing, mut disagreeing) = (HashSet::new(), HashSet::new());
         // The lowest keys are those just below this one, and then those just above it: no other earlier claimant is in
         // the watched range.
         let mut nearest = blockers.claimants;
         nearest.sort_by(|one, other| one.key.cmp(&other.key));
         for claimant in nearest.into_iter().take(self.window()) {
-            let keys = if claimant.permits == self.wish.permits { &mut agreeing } else { &mut disagreeing };
+            let keys = if claimant.permits == self.request.permits { &mut agreeing } else { &mut disagreeing };
             keys.insert(claimant.key);
         }
         let keys = || agreeing.iter().chain(&disagreeing);
@@ -304,8 +307,8 @@ impl Place {
         Ok(())
     }
 
-    /// The first holders: one more than a message names. Unless the blockers are complete, this lists the whole queue,
-    /// so it is only for errors.
+    /// Returns the first holders, one more than an error message names. Unless the blockers are complete, this lists
+    /// the whole queue, so it is only for errors.
     async fn holders(&self, blockers: &Blockers) -> Result<Vec<LockClaimant>, Error> {
         let first = if blockers.is_complete {
             blockers.claimants.iter().take(NAMED_MAX + 1).cloned().collect()
@@ -319,18 +322,18 @@ impl Place {
         Ok(LockStatus::of(first).holders)
     }
 
-    /// Says that the name is held, and by whom.
-    pub(super) async fn refusal(&self, blockers: &Blockers) -> String {
+    /// The error message that says that the name is held, and by whom.
+    pub(super) async fn describe_holders(&self, blockers: &Blockers) -> String {
         // That the name was held is certain, even if its holders cannot be read or have left since.
         let holders = self.holders(blockers).await.unwrap_or_default();
-        let mut named: Vec<_> = holders.iter().take(NAMED_MAX).map(LockClaimant::shown).collect();
+        let mut named: Vec<_> = holders.iter().take(NAMED_MAX).map(LockClaimant::display_name).collect();
         if holders.len() > NAMED_MAX {
             named.push("and others".to_owned());
         }
         let holders = if named.is_empty() { "another client".to_owned() } else { named.join("; ") };
-        let name = shown(self.queue().name());
-        match self.wish.permits {
-            1 => format!("{} \"{name}\" is already held by {holders}", self.wish.noun),
+        let name = printable(self.queue().name());
+        match self.request.permits {
+            1 => format!("{} \"{name}\" is already held by {holders}", self.request.noun),
             permits if blockers.claimants.iter().any(|claimant| claimant.permits != permits) => format!(
                 "semaphore \"{name}\" is held by {holders}, and an earlier request waits for it as a lock or with \
                  another number of permits"
@@ -339,18 +342,18 @@ impl Place {
         }
     }
 
-    fn disagreement(&self, holder: &LockClaimant) -> Error {
-        let [theirs, ours] = [holder.permits, self.wish.permits].map(|permits| match permits {
+    fn permit_mismatch(&self, holder: &LockClaimant) -> Error {
+        let [theirs, ours] = [holder.permits, self.request.permits].map(|permits| match permits {
             1 => "a lock or election".to_owned(),
             permits => format!("a semaphore with {permits} permits"),
         });
         let message = format!(
             "\"{}\" is held as {theirs} by {}, but this request is for {ours}: use the same number of permits in every \
              client, or wait until all holders have released it",
-            shown(self.queue().name()),
-            holder.shown(),
+            printable(self.queue().name()),
+            holder.display_name(),
         );
-        Error::new(self.wish.operation, ErrorKind::FailedPrecondition, Outcome::NotApplied, message)
+        Error::new(self.request.operation, ErrorKind::FailedPrecondition, Outcome::NotApplied, message)
     }
 }
 
