@@ -275,7 +275,7 @@ mod tests {
             let high = [&[0x82, 1, 2][..], b"in", &[0x88, 1, 5]].concat();
             let mut high = Fields::of(&high);
             assert_eq!((high.next_part(15), high.next_part(16), high.next_number(17)), (None, Some(&b"in"[..]), 5));
-            // One that is missing, and one that is cut off.
+            // One that is missing, and one that is truncated.
             assert_eq!((fields.next_number(3), fields.rest()), (0, 7));
             let mut cut = Fields::of(&message[message.len() - 7..message.len() - 1]);
             assert_eq!((cut.next_bytes(4), cut.next()), (&[][..], Some(Err(Malformed))));

@@ -34,7 +34,7 @@ number! {
     Revision(u64)
 }
 number! {
-    /// A reign of Raft: at most one leader has it.
+    /// A Raft term. Each term has at most one leader.
     Term(u64)
 }
 number! {

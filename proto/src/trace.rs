@@ -29,7 +29,7 @@ impl TraceContext {
         (trace_id != [0; TRACE_ID_BYTES] && span_id != [0; SPAN_ID_BYTES]).then_some((trace_id, span_id))
     }
 
-    /// Whether somebody records the trace.
+    /// Whether the trace is sampled, that is, recorded.
     #[must_use]
     pub fn is_sampled(&self) -> bool {
         self.flags & SAMPLED != 0

@@ -1,4 +1,4 @@
-//! Test support on real processes: clusters of `d-engine` servers, faults, and judges of the outcome.
+//! Test support on real processes: clusters of `d-engine` servers, faults, and checkers of the outcome.
 //!
 //! Everything here serves tests, and panics with a message that says what was expected. No product crate may depend on
 //! it.
@@ -9,9 +9,9 @@
     reason = "test support: a failed step ends the test with a message"
 )]
 
+pub mod checkers;
 pub mod cluster;
 pub mod faults;
-pub mod judge;
 pub mod load;
 pub mod source;
 pub mod wait;

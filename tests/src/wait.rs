@@ -2,8 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-/// How long tests wait for what should happen soon. Far longer than any machine needs.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+/// How long tests wait for an event that should happen soon. Far longer than any machine needs.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The old name of [`TIMEOUT`], which the last release's CLI tests import.
+#[doc(hidden)]
+pub const PATIENCE: Duration = TIMEOUT;
 
 /// The longest pause between two checks of a condition.
 const PAUSE_MAX: Duration = Duration::from_millis(200);
@@ -12,10 +16,10 @@ const PAUSE_MAX: Duration = Duration::from_millis(200);
 /// take time from what is awaited.
 ///
 /// # Panics
-/// When `patience` is over; the message names `what` was awaited.
+/// When `timeout` is over; the message names `what` was awaited.
 pub async fn until<T, F: Future<Output = Option<T>>>(
     what: &str,
-    patience: Duration,
+    timeout: Duration,
     mut condition: impl FnMut() -> F,
 ) -> T {
     let start = Instant::now();
@@ -24,7 +28,7 @@ pub async fn until<T, F: Future<Output = Option<T>>>(
             return value;
         }
         let waited = start.elapsed();
-        assert!(waited < patience, "gave up after {patience:?} waiting for {what}");
+        assert!(waited < timeout, "gave up after {timeout:?} waiting for {what}");
         pass(pause_after(waited)).await;
     }
 }
@@ -32,11 +36,11 @@ pub async fn until<T, F: Future<Output = Option<T>>>(
 /// Waits until `count` has reached `goal`, for as long as it grows: a slow disk stretches many writes beyond any deadline.
 ///
 /// # Panics
-/// When it has not grown for [`PATIENCE`]; the message names `what` was awaited.
+/// When it has not grown for [`TIMEOUT`]; the message names `what` was awaited.
 pub async fn until_count<T: Copy + Ord>(what: &str, goal: T, count: impl Fn() -> T) {
     let mut reached = count();
     while reached < goal {
-        reached = until(what, PATIENCE, || std::future::ready(Some(count()).filter(|now| *now > reached))).await;
+        reached = until(what, TIMEOUT, || std::future::ready(Some(count()).filter(|now| *now > reached))).await;
     }
 }
 

@@ -10,7 +10,7 @@ use d_engine::server::config::PersistenceStrategy::DiskFirst;
 use d_engine_bench::callers::{self, Caller, Load, key};
 use d_engine_bench::tables::{add_row, table};
 use d_engine_client::{Bytes, Consistency};
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 
 use super::group::Group;
 use super::{KEYS, VALUE_BYTES, bar, writes};
@@ -93,7 +93,7 @@ pub(super) async fn measure(processes: &[u32], callers: &[usize], duration: Dura
             let client = engine.connect().await.expect("the engine runs");
             client.transfer_leadership().await.expect("another member takes over");
             let follows = || engine.leader_info().filter(|leader| leader.leader_id != engine.node_id());
-            wait::until("another leader", PATIENCE, || async { follows() }).await;
+            wait::until("another leader", TIMEOUT, || async { follows() }).await;
             rows.extend(measure_role(&group, "follower", callers, duration).await);
         }
         group.stop().await;

@@ -7,7 +7,7 @@ use d_engine::prelude::EmbeddedEngine;
 use d_engine::server::config::PersistenceStrategy;
 use d_engine_embedded_tests::Fleet;
 use d_engine_tests::cluster::process::{Process, bound_to_this_thread};
-use d_engine_tests::wait::PATIENCE;
+use d_engine_tests::wait::TIMEOUT;
 
 /// How many groups may be started until this process leads one; nearly always the first is enough.
 const ATTEMPTS: u32 = 10;
@@ -58,7 +58,7 @@ impl Group {
         let program = std::env::current_exe().expect("a running program has a path");
         let peers = (2..=processes).map(|id| start_peer(&program, &fleet, id)).collect();
         let engine = fleet.start(1).await;
-        engine.wait_ready(PATIENCE).await.expect("a leader");
+        engine.wait_ready(TIMEOUT).await.expect("a leader");
         Self { engine, fleet, peers, time_to_ready: began.elapsed() }
     }
 

@@ -9,16 +9,16 @@ use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 #[derive(Clone, Debug, Default)]
 pub struct Backlog(Arc<RwLock<()>>);
 
-/// Stands for some operations, until it is dropped.
+/// Marks some operations as not yet begun, until it is dropped.
 pub(crate) type Entry = OwnedRwLockReadGuard<()>;
 
 impl Backlog {
-    /// `None` while somebody waits in [`begun`](Self::begun), whom later operations thus cannot hold up.
+    /// `None` while a closing client waits in [`begun`](Self::begun), so that later operations cannot delay the close.
     pub(crate) fn enter(&self) -> Option<Entry> {
         Arc::clone(&self.0).try_read_owned().ok()
     }
 
-    /// Waits for the entries that there are now.
+    /// Waits until all current entries are dropped.
     pub(crate) async fn begun(&self) {
         drop(self.0.write().await);
     }

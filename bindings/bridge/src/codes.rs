@@ -48,7 +48,7 @@ pub(crate) fn leader(leader: &Leader) -> v1::LeaderHint {
     }
 }
 
-/// What a caller can do about an encoded error.
+/// The suggested remedy for an encoded error.
 #[must_use]
 pub fn remedy(error: &v1::OperationError) -> &'static str {
     // The protocol has one code for a missing lease and for a loss.
@@ -85,7 +85,7 @@ fn local_error(kind: ErrorKind, outcome: v1::Outcome, message: String) -> v1::Op
 }
 
 impl BridgeError {
-    /// The error code that stands for it in an answer.
+    /// The code of this error in an answer.
     #[must_use]
     pub fn code(&self) -> i32 {
         let kind = match self {

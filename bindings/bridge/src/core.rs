@@ -14,7 +14,7 @@ use crate::notices::Notices;
 use crate::resources::{Handles, RELEASE};
 use crate::runtime::IoThread;
 
-/// What an operation asks for.
+/// The request of an operation.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Request {
     /// A request of the protocol.
@@ -44,7 +44,7 @@ pub trait Core: Send + Sync + 'static {
     /// The thread on which its queues run.
     fn io_thread(&self) -> &IoThread;
 
-    /// Where its queues note the operations that they have not passed on yet.
+    /// The backlog in which its queues record the operations that they have not passed on yet.
     fn backlog(&self) -> Backlog {
         Backlog::default()
     }
@@ -95,21 +95,22 @@ impl ClientCore {
     /// Closes the client as [`Client::close_within`] does, and ends the wait for notices. Returns true if all blocks and
     /// calls have finished.
     ///
-    /// First, pending claims of locks and elections are withdrawn, as nobody would hold what they win. Releases get 5
-    /// seconds, even if `patience` is shorter. The host's queues must stay open meanwhile, so that blocks can end.
-    pub async fn close_within(&self, patience: Duration) -> bool {
-        self.close_inside(patience, &[]).await
+    /// First, pending claims of locks and elections are withdrawn, as no caller would be left to hold what they win.
+    /// Releases get 5 seconds, even if `timeout` is shorter. The host's queues must stay open meanwhile, so that blocks
+    /// can end.
+    pub async fn close_within(&self, timeout: Duration) -> bool {
+        self.close_inside(timeout, &[]).await
     }
 
     /// The same for a caller that is inside the `blocks` of these handles. They are not waited for, and release
     /// what they hold when they end.
-    pub async fn close_inside(&self, patience: Duration, blocks: &[u64]) -> bool {
+    pub async fn close_inside(&self, timeout: Duration, blocks: &[u64]) -> bool {
         self.skip_wait(blocks);
         let begun = Instant::now();
         self.backlog.begun().await;
         self.handles.leave_queues().await;
         let left = |limit: Duration| limit.saturating_sub(begun.elapsed());
-        let finished = self.client.close_and_release_within(left(patience), left(RELEASE)).await;
+        let finished = self.client.close_and_release_within(left(timeout), left(RELEASE)).await;
         self.notices().end();
         finished
     }
@@ -139,7 +140,8 @@ impl ClientCore {
 
     /// The revision up to which nothing is left to deliver of a watch, apart from the last update, which may still be on
     /// its way: the greater one of this and the revision of the last update that the host has read is its position.
-    /// `None`: no such watch is open. It moves while somebody waits for the next update, also if only other keys change.
+    /// `None`: no such watch is open. The revision advances while the host waits for the next update, also if only
+    /// other keys change.
     #[must_use]
     pub fn cursor(&self, handle: u64) -> Option<Revision> {
         self.handles.cursor(handle)

@@ -1,6 +1,6 @@
 //! Errors of the bridge itself. Errors of calls are those of the client.
 
-/// Why the bridge refused its input. Nothing was executed.
+/// Why the bridge rejected its input. Nothing was executed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum BridgeError {
@@ -21,7 +21,7 @@ pub enum BridgeError {
     /// Too many operations are in flight or wait to be drained.
     #[error("{operations} operations are in flight or wait to be drained: drain the queue, then submit again")]
     Full {
-        /// How many.
+        /// The number of those operations.
         operations: usize,
     },
     /// The bytes are not an encoded batch of operations.

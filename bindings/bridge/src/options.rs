@@ -67,7 +67,7 @@ impl Options {
         self.open_with(|builder| builder)
     }
 
-    /// The same, with what only one binding sets, such as a further observer.
+    /// Like [`open`](Self::open), with options that only one binding sets, such as a further observer.
     ///
     /// # Errors
     /// As [`open`](Self::open).

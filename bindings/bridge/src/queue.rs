@@ -32,7 +32,7 @@ use crate::runtime::IoThread;
 use crate::trace;
 
 /// Limit of the operations of one queue that are in flight or whose answers wait to be drained. Further ones are
-/// refused.
+/// rejected.
 pub const OPERATIONS_MAX: usize = 1 << 17;
 
 // Fields of `v1::AnswerBatch` and `v1::Answer`.
@@ -64,7 +64,7 @@ pub struct Submitter {
     core: Weak<dyn DynCore>,
 }
 
-/// What [`Queue::drain`] returns.
+/// The result of [`Queue::drain`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Drained {
     /// An encoded `AnswerBatch`, with at least one answer.
@@ -163,7 +163,7 @@ impl Queue {
     /// Opens a queue whose operations `core` answers.
     ///
     /// # Errors
-    /// [`BridgeError::NoRuntime`] if the system has no room for what it needs.
+    /// [`BridgeError::NoRuntime`] if the system cannot create the queue's pipe.
     pub fn open(core: impl Core) -> Result<Self, BridgeError> {
         let (ready, writer) = ready::pipe().map_err(|error| BridgeError::NoRuntime(error.to_string()))?;
         // There are never more than two bytes in the pipe: that answers wait, and that the queue has ended.
@@ -186,7 +186,7 @@ impl Queue {
             if left.is_zero() {
                 return Drained::Nothing;
             }
-            // Some systems refuse more than 24 days. The result does not matter: the loop looks for answers itself.
+            // Some systems reject more than 24 days. The result does not matter: the loop looks for answers itself.
             let left = Timespec::try_from(left.min(Duration::from_hours(1))).ok();
             let _ = poll(&mut [PollFd::new(&self.ready, PollFlags::IN)], left.as_ref());
         }
@@ -257,7 +257,7 @@ impl Submitter {
         self.begin(decode(operations)?)
     }
 
-    /// The same for messages that are not encoded.
+    /// Like [`submit`](Self::submit), for messages that are not encoded.
     ///
     /// # Errors
     /// As [`submit`](Self::submit).
@@ -346,7 +346,7 @@ impl Submitter {
         taken
     }
 
-    /// Refuses further operations. Those in flight are still answered; then [`Queue::drain`] returns
+    /// Rejects further operations. Those in flight are still answered; then [`Queue::drain`] returns
     /// [`Drained::Ended`].
     pub fn close(&self) {
         let driver = {
@@ -387,7 +387,7 @@ impl State {
     }
 }
 
-/// Runs all calls of a queue in one task, so that answers that arrive together are handed over together, with one lock
+/// Runs all calls of a queue in one task, so that answers that arrive together are delivered together, with one lock
 /// and one signal.
 async fn drive<C: Core>(core: Arc<C>, shared: Arc<Shared>) {
     let core = &*core;

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicI32, Ordering};
 
-use d_engine_fake_nodes::{nobody, refusal, serve};
+use d_engine_fake_nodes::{refusal, serve, unused_address};
 use d_engine_proto::v1::maintenance_server::{Maintenance, MaintenanceServer};
 use d_engine_proto::{ErrorCode, v1};
 use futures_util::StreamExt;
@@ -73,7 +73,7 @@ fn an_interrupted_save_removes_only_its_own_unfinished_file() {
     let names = || -> Vec<_> { root.path().read_dir().unwrap().map(|entry| entry.unwrap().file_name()).collect() };
     let mut first = Command::new(PROGRAM).args(save).env("D_ENGINE_ENDPOINTS", &address).spawn().unwrap();
     let begun = until("the unfinished file", || Some(names()).filter(|names| !names.is_empty()));
-    let dead_address = nobody();
+    let dead_address = unused_address();
     let (code, message) = code_and_message(run(&dead_address, &save, b""));
     assert_eq!(code, 5, "{message}");
     assert_eq!(names(), begun, "another run that fails takes nothing away");
@@ -96,7 +96,7 @@ fn a_node_that_is_down_is_passed_over_and_one_with_damaged_data_is_not() {
     let (code, message) = save(&damaged);
     assert_eq!(code, 5, "{message}");
     assert!(message.contains(&damaged), "{message}");
-    let dead_address = nobody();
+    let dead_address = unused_address();
     let (code, message) = save(&dead_address);
     assert_eq!(code, 0, "{message}");
 }
@@ -169,7 +169,7 @@ fn a_backup_goes_through_pipes() {
 /// The node would count a backup that was never stored.
 #[test]
 fn no_node_is_asked_for_what_cannot_be_written() {
-    let dead_address = nobody();
+    let dead_address = unused_address();
     let (code, message) = code_and_message(run(&dead_address, &["snapshot", "save", "/nowhere/backup"], b""));
     assert_eq!(code, 5, "{message}");
     assert!(message.contains("cannot write /nowhere/backup"), "{message}");

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::process::{Command, Stdio};
 
-use d_engine_fake_nodes::{Behaviour, cluster, nobody};
+use d_engine_fake_nodes::{Behaviour, cluster, unused_address};
 use serde_json::{Value, json};
 
 use crate::shell::{LONG_TIMEOUT, PROGRAM, Server, code_and_message, run};
@@ -200,7 +200,7 @@ fn a_member_that_advertises_a_foreign_address_is_queried_at_the_endpoint() {
 
 #[test]
 fn failures_say_what_became_of_the_call() {
-    let dead_address = nobody();
+    let dead_address = unused_address();
     let (code, message) = code_and_message(run(&dead_address, &["kv", "put", "k", "v", "--timeout", "4s"], b""));
     assert_eq!(code, 5);
     for part in [&dead_address, "refused", "Outcome: not applied", "quorum"] {

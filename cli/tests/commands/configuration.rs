@@ -8,7 +8,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use d_engine_fake_nodes::nobody;
+use d_engine_fake_nodes::unused_address;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -93,7 +93,7 @@ fn a_check_fails_as_the_start_would() {
     ] {
         std::fs::write(root.path().join("n1.toml"), text).unwrap();
         let mut start = server(root.path());
-        start.env("D_ENGINE_LOG", "off").args(["--config", "n1.toml", "--listen-address", &nobody()]);
+        start.env("D_ENGINE_LOG", "off").args(["--config", "n1.toml", "--listen-address", &unused_address()]);
         let started = failure(&mut start);
         assert_eq!(started.0, code, "{}", started.1);
         assert_eq!(failure(start.arg("--check-config")), started);
@@ -333,7 +333,7 @@ fn a_directory_of_another_user_is_reported_with_its_owner() {
     std::fs::set_permissions(&theirs, Permissions::from_mode(0o500)).unwrap();
     for arguments in [["--data-dir", "theirs"], ["--data-dir", "theirs/below"]] {
         let mut command = server_of_a_user(root.path());
-        let (code, message) = failure(command.args(arguments).args(["--listen-address", &nobody()]));
+        let (code, message) = failure(command.args(arguments).args(["--listen-address", &unused_address()]));
         assert_eq!(code, 6, "{message}");
         for part in [theirs.to_str().unwrap(), "belongs to", "permissions 500", "chmod"] {
             assert!(message.contains(part), "{part}: {message}");

@@ -5,7 +5,7 @@ use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixDatagram;
 
-use d_engine_tests::wait::PATIENCE;
+use d_engine_tests::wait::TIMEOUT;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 
 use crate::shell::{self, LONG_TIMEOUT, Server, until};
@@ -217,7 +217,7 @@ fn a_holder_that_is_told_to_end_ends_its_command_first() {
     let begun = std::time::Instant::now();
     while server.failure(&["lock", "l", "--try", "--", "true"]).0 != 0 {
         holder.signal("TERM");
-        assert!(begun.elapsed() < PATIENCE, "the command goes on");
+        assert!(begun.elapsed() < TIMEOUT, "the command goes on");
     }
     assert_eq!(holder.code(), 128 + 9);
 }
@@ -240,7 +240,7 @@ fn signals_that_come_together_leave_a_command_its_grace() {
             break;
         }
         // On a busy machine, the signals may have arrived too far apart.
-        assert!(begun.elapsed() < PATIENCE, "it is killed each time");
+        assert!(begun.elapsed() < TIMEOUT, "it is killed each time");
     }
 }
 
@@ -323,7 +323,7 @@ fn a_supervisor_accepts_renewals_throughout_a_long_grace_period() {
     send("-TERM", &supervisor.id().to_string());
     let command = lines.next().unwrap();
 
-    socket.set_write_timeout(Some(PATIENCE)).unwrap();
+    socket.set_write_timeout(Some(TIMEOUT)).unwrap();
     // The first time, it may still be handling the signal.
     for _ in 0..2 {
         socket.set_nonblocking(true).unwrap();

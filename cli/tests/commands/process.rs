@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Child, ChildStderr, Command, Stdio};
 
 use d_engine_tests::cluster::process::{Process, bound_to_this_thread};
-use d_engine_tests::wait::PATIENCE;
+use d_engine_tests::wait::TIMEOUT;
 use rustix::fs::OFlags;
 use tempfile::TempDir;
 
@@ -59,7 +59,7 @@ pub(crate) fn start_with_flags(directory: &Path, flags: &[&str]) -> (Process, Se
 fn a_server_that_is_told_to_stop_stops_well() {
     let root = TempDir::new().unwrap();
     let (mut process, ..) = start_with_flags(root.path(), &["--dev"]);
-    let status = block_on(process.stop(PATIENCE));
+    let status = block_on(process.stop(TIMEOUT));
     assert!(status.success(), "{status}");
 }
 

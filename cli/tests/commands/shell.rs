@@ -6,7 +6,7 @@ use std::process::{Child, ChildStdin, Command, ExitStatus, Output, Stdio};
 use std::sync::mpsc;
 
 use d_engine_tests::cluster::{Cluster, Shape};
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 use serde_json::Value;
 
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_d-engine");
@@ -133,7 +133,7 @@ impl Server {
 impl Running {
     /// The next line.
     pub(crate) fn line(&self) -> String {
-        self.lines.recv_timeout(PATIENCE).unwrap()
+        self.lines.recv_timeout(TIMEOUT).unwrap()
     }
 
     /// Writes to its standard input.
@@ -177,7 +177,7 @@ pub(crate) fn ended(child: &mut Child) -> ExitStatus {
 
 /// Blocks until `condition` returns a value.
 pub(crate) fn until<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
-    block_on(wait::until(what, PATIENCE, || std::future::ready(condition())))
+    block_on(wait::until(what, TIMEOUT, || std::future::ready(condition())))
 }
 
 /// Runs on the test's own thread, with which the servers that it starts end.

@@ -12,7 +12,7 @@ use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, timeout};
 
-use crate::support::{Behaviour, FakeNode, PATIENCE, client, cluster, elect, eventually, introduce, not_leader};
+use crate::support::{Behaviour, FakeNode, TIMEOUT, client, cluster, elect, eventually, introduce, not_leader};
 use crate::virtual_time;
 
 /// Long enough for renewals on a busy machine.
@@ -47,7 +47,7 @@ impl Balancer {
 
     fn client(&self) -> Client {
         let builder = Client::builder().endpoints([&self.address]).only_endpoints(true);
-        builder.call_timeout(PATIENCE).connect_timeout(PATIENCE).build().unwrap()
+        builder.call_timeout(TIMEOUT).connect_timeout(TIMEOUT).build().unwrap()
     }
 
     fn open(&self) -> usize {
@@ -70,7 +70,7 @@ async fn renewed(keepers: &[LeaseKeeper]) {
 #[tokio::test]
 async fn all_leases_share_one_stream_and_a_few_requests() {
     let nodes = cluster(1);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     renewed(&try_join_all((0..1500).map(|_| client.keep_lease(TTL).into_future())).await.unwrap()).await;
     assert!(streams(&nodes) < 5 && nodes[0].renewals() < 150, "{} requests", nodes[0].renewals());
 }
@@ -79,7 +79,7 @@ async fn all_leases_share_one_stream_and_a_few_requests() {
 #[tokio::test]
 async fn a_renewal_counts_from_its_request_and_not_from_its_response() {
     let nodes = cluster(1);
-    let keepers = [client(&[&nodes[0]], PATIENCE).keep_lease(TTL).await.unwrap()];
+    let keepers = [client(&[&nodes[0]], TIMEOUT).keep_lease(TTL).await.unwrap()];
     nodes[0].behave(Behaviour::Slow(TTL / 12));
     let last_arrival = async {
         eventually("a renewal has arrived", || nodes[0].renewals() > 0).await;
@@ -93,7 +93,7 @@ async fn a_renewal_counts_from_its_request_and_not_from_its_response() {
 #[tokio::test]
 async fn each_lease_gets_its_own_result_in_any_order() {
     let nodes = cluster(1);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     let keepers = try_join_all((0..30).map(|_| client.keep_lease(TTL).into_future())).await.unwrap();
     let (revoked, kept) = keepers.split_at(10);
     nodes[0].store().lock().leases.retain(|lease, _| kept.iter().any(|keeper| keeper.id().get() == *lease));
@@ -104,7 +104,7 @@ async fn each_lease_gets_its_own_result_in_any_order() {
 #[tokio::test]
 async fn a_late_result_counts() {
     let nodes = cluster(1);
-    let keeper = client(&[&nodes[0]], PATIENCE).keep_lease(TTL).await.unwrap();
+    let keeper = client(&[&nodes[0]], TIMEOUT).keep_lease(TTL).await.unwrap();
     nodes[0].behave(Behaviour::Slow(TTL / 3));
     eventually("a renewal has arrived", || nodes[0].renewals() > 0).await;
     nodes[0].behave(Behaviour::Silent);
@@ -139,7 +139,7 @@ async fn an_idle_client_keeps_one_connection_and_learns_of_a_new_leader_without_
     }
     introduce(&nodes);
     elect(&nodes, 0, 1);
-    let client = client(&[&nodes[0], &nodes[1], &nodes[2]], PATIENCE);
+    let client = client(&[&nodes[0], &nodes[1], &nodes[2]], TIMEOUT);
     client.put("k", "v").await.unwrap();
     let _watch = client.watch("k").await.unwrap();
     eventually("one connection is left", || fronts.iter().map(Balancer::open).sum::<usize>() == 1).await;
@@ -176,10 +176,10 @@ async fn a_watch_leaves_a_silent_stream() {
     virtual_time::start();
     let nodes = cluster(1);
     nodes[0].set(|script| script.breaks.push_back(Break { after: 1, how: How::Hang }));
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     let mut watch = client.watch("k").await.unwrap();
     client.put("k", "v").await.unwrap();
-    assert_eq!(timeout(PATIENCE, watch.next()).await.unwrap().unwrap().unwrap().events.len(), 1);
+    assert_eq!(timeout(TIMEOUT, watch.next()).await.unwrap().unwrap().unwrap().events.len(), 1);
     assert!(timeout(Duration::from_secs(25), watch.next()).await.is_err());
     assert_eq!(client.stats().watch_resumes, 1, "an idle stream was taken for a silent one");
 }

@@ -8,7 +8,7 @@ use d_engine_proto::{ErrorCode, v1};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 
-use super::support::{Behaviour, PATIENCE, builder, client, cluster, elect, eventually, refusal};
+use super::support::{Behaviour, TIMEOUT, builder, client, cluster, elect, eventually, refusal};
 use crate::virtual_time;
 
 #[tokio::test]
@@ -16,7 +16,7 @@ async fn a_write_whose_answers_are_lost_is_applied_once() {
     virtual_time::start();
     let nodes = cluster(1);
     let store = nodes[0].store();
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     nodes[0].behave(Behaviour::Garble);
     let pending = tokio::spawn(client.put("k", "v").return_previous().into_future());
     eventually("it was sent again and again", || nodes[0].puts() > 2).await;
@@ -61,7 +61,7 @@ async fn every_unknown_outcome_is_settled_by_the_next_leader() {
 async fn calls_at_once_share_one_registration_and_have_their_own_numbers() {
     virtual_time::start();
     let nodes = cluster(1);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     let answers = join_all((0..100).map(|_| client.put("k", "v").into_future())).await;
     assert!(answers.iter().all(Result::is_ok));
     let store = nodes[0].store();
@@ -74,7 +74,7 @@ async fn calls_at_once_share_one_registration_and_have_their_own_numbers() {
 #[tokio::test]
 async fn a_session_that_expired_before_sending_is_replaced_unnoticed() {
     let nodes = cluster(1);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     client.put("k", "1").await.unwrap();
     nodes[0].store().lock().sessions.clear();
     client.put("k", "2").await.unwrap();
@@ -86,7 +86,7 @@ async fn a_session_that_expired_before_sending_is_replaced_unnoticed() {
 #[tokio::test]
 async fn a_session_that_expired_after_sending_leaves_the_write_unknown_and_the_next_one_well() {
     let nodes = cluster(1);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     client.put("k", "1").await.unwrap();
     nodes[0].behave(Behaviour::Garble);
     let pending = tokio::spawn(client.put("k", "2").into_future());
@@ -109,7 +109,7 @@ async fn a_session_that_may_have_expired_while_idle_is_replaced_before_use() {
     let nodes = cluster(1);
     // Long enough for the write that follows the registration, even on a busy machine.
     nodes[0].store().lock().session_ttl_ms = 1000;
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     client.put("k", "1").await.unwrap();
     let writing = async {
         while client.stats().sessions < 2 {
@@ -117,7 +117,7 @@ async fn a_session_that_may_have_expired_while_idle_is_replaced_before_use() {
             client.put("k", "2").await.unwrap();
         }
     };
-    tokio::time::timeout(PATIENCE, writing).await.unwrap();
+    tokio::time::timeout(TIMEOUT, writing).await.unwrap();
     assert_eq!(client.stats().retries, 0, "no call under a session that is over was tried");
 }
 
@@ -125,7 +125,7 @@ async fn a_session_that_may_have_expired_while_idle_is_replaced_before_use() {
 async fn a_session_is_renewed_while_a_call_under_it_is_not_answered() {
     let nodes = cluster(1);
     nodes[0].store().lock().session_ttl_ms = 300;
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     client.put("k", "1").await.unwrap();
     nodes[0].behave(Behaviour::ApplyAndHang);
     // The write is sent again after a quarter of its timeout.
@@ -140,7 +140,7 @@ async fn a_session_is_renewed_while_a_call_under_it_is_not_answered() {
 async fn a_dropped_call_gives_its_number_back() {
     virtual_time::start();
     let nodes = cluster(1);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     client.put("k", "1").await.unwrap();
     nodes[0].behave(Behaviour::Silent);
     let abandoned = tokio::spawn(client.put("k", "2").into_future());
@@ -157,11 +157,11 @@ async fn a_dropped_call_gives_its_number_back() {
 async fn a_full_window_makes_calls_wait_and_says_so_at_their_deadline() {
     virtual_time::start();
     let nodes = cluster(1);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     client.put("k", "1").await.unwrap();
     // A single call that does not end blocks the window, however many others end.
     nodes[0].behave(Behaviour::Silent);
-    let slow = tokio::spawn(client.put("slow", "v").timeout(PATIENCE).into_future());
+    let slow = tokio::spawn(client.put("slow", "v").timeout(TIMEOUT).into_future());
     eventually("the slow write has arrived", || nodes[0].puts() == 2).await;
     let window = d_engine_proto::limits::SESSION_WINDOW_CALLS;
     let mut waiting = tokio::task::JoinSet::new();
@@ -184,7 +184,7 @@ async fn a_full_window_makes_calls_wait_and_says_so_at_their_deadline() {
 #[tokio::test]
 async fn an_unpolled_write_does_not_hold_up_those_after_it() {
     let nodes = cluster(1);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     client.put("k", "v").await.unwrap();
     let mut left = client.put("left", "v").into_future();
     assert!(left.as_mut().now_or_never().is_none(), "it is sent, and not waited for");
@@ -202,7 +202,7 @@ async fn an_unpolled_write_does_not_hold_up_those_after_it() {
 #[tokio::test]
 async fn an_unpolled_write_does_not_hold_up_those_with_large_answers() {
     let nodes = cluster(1);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     client.put("k", vec![0; 60_000]).await.unwrap();
     let mut left = client.put("left", "v").into_future();
     assert!(left.as_mut().now_or_never().is_none(), "it is sent, and not waited for");
@@ -219,7 +219,7 @@ async fn an_unpolled_write_does_not_hold_up_those_with_large_answers() {
 async fn an_unpolled_write_that_registers_the_session_does_not_keep_it_from_others() {
     virtual_time::start();
     let nodes = cluster(1);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     let mut left = client.put("left", "v").into_future();
     assert!(left.as_mut().now_or_never().is_none(), "there is no session yet");
     client.put("k", "v").await.unwrap();
@@ -231,7 +231,7 @@ async fn an_unpolled_write_that_registers_the_session_does_not_keep_it_from_othe
 async fn servers_without_sessions_are_written_to_as_before() {
     let nodes = cluster(1);
     nodes[0].script.lock().no_sessions = Some(refusal(ErrorCode::Unsupported, v1::Outcome::NotApplied, false));
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     client.put("k", "1").await.unwrap();
     assert!(nodes[0].store().lock().calls.is_empty());
     nodes[0].behave(Behaviour::Garble);
@@ -244,7 +244,7 @@ async fn servers_without_sessions_are_written_to_as_before() {
 async fn a_refused_registration_is_a_write_that_was_not_applied() {
     let nodes = cluster(1);
     nodes[0].script.lock().no_sessions = Some(refusal(ErrorCode::ResourceExhausted, v1::Outcome::Unknown, false));
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     let error = client.put("k", "v").await.unwrap_err();
     assert_eq!((error.kind(), error.outcome()), (ErrorKind::ResourceExhausted, Outcome::NotApplied), "{error}");
     assert_eq!(error.operation(), "put");
@@ -255,7 +255,7 @@ async fn a_refused_registration_is_a_write_that_was_not_applied() {
 async fn a_first_write_survives_a_leader_change_during_the_registration_of_its_session() {
     let nodes = cluster(1);
     nodes[0].script.lock().no_sessions = Some(refusal(ErrorCode::LeadershipLost, v1::Outcome::Unknown, false));
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     let write = tokio::spawn(client.put("k", "v").into_future());
     eventually("the registration has failed", || client.stats().retries > 0 || write.is_finished()).await;
     nodes[0].script.lock().no_sessions = None;
@@ -265,7 +265,7 @@ async fn a_first_write_survives_a_leader_change_during_the_registration_of_its_s
 #[tokio::test]
 async fn a_client_told_to_uses_no_session() {
     let nodes = cluster(1);
-    let client = builder(&[&nodes[0]], PATIENCE).sessions(false).build().unwrap();
+    let client = builder(&[&nodes[0]], TIMEOUT).sessions(false).build().unwrap();
     client.put("k", "v").await.unwrap();
     let store = nodes[0].store();
     let store = store.lock();
@@ -275,7 +275,7 @@ async fn a_client_told_to_uses_no_session() {
 #[tokio::test]
 async fn a_later_refusal_does_not_hide_that_the_write_may_have_been_applied() {
     let nodes = cluster(1);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     client.put("k", "1").await.unwrap();
     for (code, outcome) in [
         (ErrorCode::FailedPrecondition, Outcome::Unknown),
@@ -297,7 +297,7 @@ async fn a_later_refusal_does_not_hide_that_the_write_may_have_been_applied() {
 #[tokio::test]
 async fn an_answer_that_was_not_kept_keeps_its_outcome() {
     let nodes = cluster(1);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     client.put("k", "1").await.unwrap();
     for (told, outcome) in [(v1::Outcome::Unknown, Outcome::Unknown), (v1::Outcome::Applied, Outcome::Applied)] {
         nodes[0].behave(Behaviour::Refuse(refusal(ErrorCode::AlreadyAcknowledged, told, false)));
@@ -310,7 +310,7 @@ async fn an_answer_that_was_not_kept_keeps_its_outcome() {
 async fn grants_and_revocations_of_leases_are_made_once_too() {
     let nodes = cluster(1);
     let store = nodes[0].store();
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     nodes[0].behave(Behaviour::Garble);
     let pending = tokio::spawn(client.grant_lease(Duration::from_secs(5)).into_future());
     eventually("the answer was lost", || store.lock().repeats > 0).await;

@@ -6,5 +6,5 @@ pub(crate) use d_engine_fake_nodes::fake_store::*;
 use super::support::{self, FakeNode};
 
 pub(crate) fn client(nodes: &[FakeNode]) -> Client {
-    support::client(&nodes.iter().collect::<Vec<_>>(), PATIENCE)
+    support::client(&nodes.iter().collect::<Vec<_>>(), TIMEOUT)
 }

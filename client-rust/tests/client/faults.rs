@@ -12,8 +12,8 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
 
 use super::support::{
-    Behaviour, FakeNode, PATIENCE, builder, client, cluster, elect, eventually, introduce, nobody, not_leader, proxy,
-    refusal, tasks,
+    Behaviour, FakeNode, TIMEOUT, builder, client, cluster, elect, eventually, introduce, not_leader, proxy, refusal,
+    tasks, unused_address,
 };
 use crate::virtual_time;
 
@@ -22,7 +22,7 @@ async fn one_seed_is_enough_to_find_leader_and_members() {
     virtual_time::start();
     let nodes = cluster(3);
     elect(&nodes, 1, 4);
-    let client = client(&[&nodes[2]], PATIENCE);
+    let client = client(&[&nodes[2]], TIMEOUT);
     let answer = client.put("k", "v").await.unwrap();
     assert_eq!(answer.header.node_id, NodeId(2));
     assert_eq!(client.leader().unwrap().id, NodeId(2));
@@ -36,7 +36,7 @@ async fn one_seed_is_enough_to_find_leader_and_members() {
 async fn a_write_follows_a_redirect_to_a_newer_leader() {
     virtual_time::start();
     let nodes = cluster(3);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     client.put("k", "1").await.unwrap();
     elect(&nodes, 2, 2);
     let answer = client.put("k", "2").await.unwrap();
@@ -52,7 +52,7 @@ async fn a_stale_hint_does_not_lead_back_to_a_deposed_leader() {
     virtual_time::start();
     let nodes = cluster(3);
     elect(&nodes, 1, 7);
-    let client = client(&[&nodes[1]], PATIENCE);
+    let client = client(&[&nodes[1]], TIMEOUT);
     client.put("k", "1").await.unwrap();
     // The leader steps down, and all nodes still name the leader of an older term.
     let stale = nodes[0].hint(3);
@@ -71,7 +71,7 @@ async fn a_stale_hint_does_not_lead_back_to_a_deposed_leader() {
 #[tokio::test]
 async fn a_write_survives_the_death_of_the_leader_it_was_not_sent_to() {
     let mut nodes = cluster(3);
-    let client = client(&[&nodes[1], &nodes[0]], PATIENCE);
+    let client = client(&[&nodes[1], &nodes[0]], TIMEOUT);
     client.put("k", "1").await.unwrap();
     kill(nodes.remove(0), &client).await;
     let pending = tokio::spawn(client.put("k", "2").into_future());
@@ -84,7 +84,7 @@ async fn a_write_survives_the_death_of_the_leader_it_was_not_sent_to() {
 #[tokio::test]
 async fn a_client_that_knows_one_node_soon_learns_of_those_that_join_it() {
     let mut nodes = cluster(1);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     client.put("k", "1").await.unwrap();
     nodes.push(FakeNode::start(2));
     introduce(&nodes);
@@ -93,7 +93,7 @@ async fn a_client_that_knows_one_node_soon_learns_of_those_that_join_it() {
             client.get("k").consistency(Consistency::Eventual).await.unwrap();
         }
     };
-    tokio::time::timeout(PATIENCE, read_from_the_other).await.expect("the other one is known by now");
+    tokio::time::timeout(TIMEOUT, read_from_the_other).await.expect("the other one is known by now");
     kill(nodes.remove(0), &client).await;
     elect(&nodes, 0, 2);
     assert_eq!(client.put("k", "2").await.unwrap().header.node_id, NodeId(2));
@@ -102,7 +102,7 @@ async fn a_client_that_knows_one_node_soon_learns_of_those_that_join_it() {
 #[tokio::test]
 async fn a_leader_that_comes_back_at_its_address_is_found_again() {
     let mut nodes = cluster(1);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     client.put("k", "1").await.unwrap();
     let address = nodes[0].address.clone();
     kill(nodes.remove(0), &client).await;
@@ -119,7 +119,7 @@ async fn a_leader_that_comes_back_at_its_address_is_found_again() {
 async fn a_leader_that_moves_to_another_address_is_found_there() {
     for term in [1, 2] {
         let mut nodes = cluster(3);
-        let client = client(&[&nodes[1]], PATIENCE);
+        let client = client(&[&nodes[1]], TIMEOUT);
         client.put("k", "1").await.unwrap();
         let (store, before) = (nodes[0].store(), nodes[0].address.clone());
         kill(nodes.remove(0), &client).await;
@@ -142,7 +142,7 @@ async fn a_node_that_has_left_the_cluster_does_not_take_its_clients_along() {
     introduce(std::slice::from_ref(&left));
     // So that its answer arrives last.
     left.script.lock().members_after = Duration::from_millis(20);
-    let client = client(&[&left, &nodes[0]], PATIENCE);
+    let client = client(&[&left, &nodes[0]], TIMEOUT);
     client.put("k", "1").await.unwrap();
     kill(nodes.remove(0), &client).await;
     let pending = tokio::spawn(client.put("k", "2").into_future());
@@ -157,10 +157,10 @@ async fn without_a_session_a_silent_leader_leaves_a_write_unknown_at_its_deadlin
     virtual_time::start();
     let nodes = cluster(3);
     nodes[0].behave(Behaviour::Silent);
-    let client = builder(&[&nodes[0]], PATIENCE).sessions(false).build().unwrap();
+    let client = builder(&[&nodes[0]], TIMEOUT).sessions(false).build().unwrap();
     leader_known(&client).await;
     let write = client.put("k", "v").timeout(Duration::from_secs(4));
-    let error = tokio::time::timeout(PATIENCE, write.into_future()).await.unwrap().unwrap_err();
+    let error = tokio::time::timeout(TIMEOUT, write.into_future()).await.unwrap().unwrap_err();
     assert_eq!((error.kind(), error.outcome()), (ErrorKind::DeadlineExceeded, Outcome::Unknown), "{error}");
     assert_eq!(nodes.iter().map(FakeNode::puts).sum::<u32>(), 1);
     assert_eq!(client.stats().unknown_outcomes, 1);
@@ -192,7 +192,7 @@ async fn a_port_that_accepts_and_never_answers_costs_no_more_than_the_deadline()
         .build()
         .unwrap();
     let both = async { (client.put("k", "v").await.unwrap_err(), client.get("k").await.unwrap_err()) };
-    let (write, read) = tokio::time::timeout(PATIENCE, both).await.unwrap();
+    let (write, read) = tokio::time::timeout(TIMEOUT, both).await.unwrap();
     assert_eq!(write.kind(), ErrorKind::Unavailable, "no leader became known: {write}");
     assert_eq!(write.outcome(), Outcome::NotApplied, "so nothing was sent: {write}");
     assert_eq!((read.kind(), read.outcome()), (ErrorKind::DeadlineExceeded, Outcome::NotApplied), "{read}");
@@ -200,7 +200,7 @@ async fn a_port_that_accepts_and_never_answers_costs_no_more_than_the_deadline()
 
 #[tokio::test]
 async fn an_error_says_its_cause_once_however_it_is_shown() {
-    let address = nobody();
+    let address = unused_address();
     let client = Client::builder().endpoints([&address]).build().unwrap();
     let error = client.status(&address).await.unwrap_err();
     let text = error.to_string();
@@ -215,7 +215,7 @@ async fn an_error_says_its_cause_once_however_it_is_shown() {
 #[tokio::test]
 async fn a_connection_survives_thousands_of_calls_that_are_given_up() {
     virtual_time::start();
-    let (nodes, muffler, client) = muffled_node(PATIENCE).await;
+    let (nodes, muffler, client) = muffled_node(TIMEOUT).await;
     let connections = muffler.connections();
     for round in 0..60 {
         let before = nodes[0].gets();
@@ -298,9 +298,9 @@ async fn a_connection_on_which_nothing_is_heard_is_replaced_by_one_for_all_calls
 
 #[tokio::test]
 async fn a_lease_outlives_a_connection_on_which_nothing_is_heard() {
-    let (nodes, muffler, _) = muffled_node(PATIENCE).await;
+    let (nodes, muffler, _) = muffled_node(TIMEOUT).await;
     // Nothing else notices before the lease ends: neither a refresh of the members, nor the keep-alive.
-    let client = builder(&[&nodes[0]], PATIENCE).connect_timeout(PATIENCE).build().unwrap();
+    let client = builder(&[&nodes[0]], TIMEOUT).connect_timeout(TIMEOUT).build().unwrap();
     let keeper = client.keep_lease(Duration::from_secs(4)).await.unwrap();
     let renewals = nodes[0].renewals();
     muffler.muffle();
@@ -325,7 +325,7 @@ async fn a_node_that_is_slow_to_answer_keeps_its_connection() {
 async fn calls_of_a_short_timeout_find_the_next_leader_when_theirs_falls_silent() {
     virtual_time::start();
     let nodes = cluster(3);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     client.put("k", "1").await.unwrap();
     elect(&nodes, 1, 2);
     nodes[0].behave(Behaviour::Silent);
@@ -355,7 +355,7 @@ async fn a_leader_that_takes_its_time_is_left_as_soon_as_another_one_is_known() 
 async fn a_large_write_leaves_a_silent_leader_as_soon_as_another_one_is_known() {
     virtual_time::start();
     let nodes = cluster(3);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     client.put("k", "1").await.unwrap();
     nodes[0].behave(Behaviour::Silent);
     let pending = tokio::spawn(client.put("k", vec![0; 100_000]).into_future());
@@ -368,7 +368,7 @@ async fn a_large_write_leaves_a_silent_leader_as_soon_as_another_one_is_known() 
 #[tokio::test]
 async fn a_write_to_a_closed_port_is_not_applied_and_says_why() {
     virtual_time::start();
-    let address = nobody();
+    let address = unused_address();
     let client = Client::builder().endpoints([&address]).call_timeout(Duration::from_secs(4)).build().unwrap();
     let error = client.put("k", "v").await.unwrap_err();
     assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unavailable, Outcome::NotApplied));
@@ -380,12 +380,12 @@ async fn a_write_to_a_closed_port_is_not_applied_and_says_why() {
 async fn a_connection_lost_after_sending_leaves_a_write_unknown() {
     let mut nodes = cluster(1);
     let client = client(&[&nodes[0]], Duration::from_secs(8));
-    client.put("k", "1").timeout(PATIENCE).await.unwrap();
+    client.put("k", "1").timeout(TIMEOUT).await.unwrap();
     nodes[0].behave(Behaviour::Silent);
     let pending = tokio::spawn(client.put("k", "2").into_future());
     eventually("the write has arrived", || nodes[0].puts() == 2).await;
     drop(nodes.remove(0));
-    let error = tokio::time::timeout(PATIENCE, pending).await.unwrap().unwrap().unwrap_err();
+    let error = tokio::time::timeout(TIMEOUT, pending).await.unwrap().unwrap().unwrap_err();
     assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unavailable, Outcome::Unknown), "{error}");
 }
 
@@ -394,7 +394,7 @@ async fn without_a_session_a_status_without_details_is_unknown_to_a_write_and_re
     let nodes = cluster(2);
     nodes[0].behave(Behaviour::Garble);
     nodes[1].behave(Behaviour::Serve);
-    let client = builder(&[&nodes[0]], PATIENCE).sessions(false).build().unwrap();
+    let client = builder(&[&nodes[0]], TIMEOUT).sessions(false).build().unwrap();
     let error = client.put("k", "v").await.unwrap_err();
     assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unavailable, Outcome::Unknown), "{error}");
     assert_eq!((nodes[0].puts(), nodes[1].puts()), (1, 0));
@@ -405,7 +405,7 @@ async fn without_a_session_a_status_without_details_is_unknown_to_a_write_and_re
 #[tokio::test]
 async fn an_error_of_the_server_keeps_its_code_and_outcome() {
     let nodes = cluster(1);
-    let client = builder(&[&nodes[0]], PATIENCE).sessions(false).build().unwrap();
+    let client = builder(&[&nodes[0]], TIMEOUT).sessions(false).build().unwrap();
     for (code, outcome, kind, expected) in [
         (ErrorCode::LeadershipLost, v1::Outcome::Unknown, ErrorKind::LeadershipLost, Outcome::Unknown),
         (ErrorCode::InvalidArgument, v1::Outcome::NotApplied, ErrorKind::InvalidArgument, Outcome::NotApplied),
@@ -443,7 +443,7 @@ async fn a_refusal_that_lasts_until_the_deadline_keeps_its_reason() {
 #[tokio::test]
 async fn calls_outlast_the_retry_budget() {
     let nodes = cluster(1);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     leader_known(&client).await;
     nodes[0].behave(Behaviour::Refuse(refusal(ErrorCode::Unavailable, v1::Outcome::NotApplied, true)));
     let pending = (0..300).map(|number| tokio::spawn(client.put(format!("k{number}"), "v").into_future()));
@@ -458,7 +458,7 @@ async fn calls_outlast_the_retry_budget() {
 #[tokio::test]
 async fn a_change_of_cluster_or_epoch_is_refused() {
     let nodes = cluster(1);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     client.put("k", "v").await.unwrap();
     nodes[0].script.lock().header.cluster_id += 1;
     let error = client.put("k", "v").await.unwrap_err();
@@ -474,7 +474,7 @@ async fn a_change_of_cluster_or_epoch_is_refused() {
     nodes[0].script.lock().header.epoch -= 1;
     // A refresh that got an answer of the other cluster may still be in progress.
     let found_again = async { while client.get("k").await.is_err() {} };
-    tokio::time::timeout(PATIENCE, found_again).await.unwrap();
+    tokio::time::timeout(TIMEOUT, found_again).await.unwrap();
 }
 
 #[tokio::test]
@@ -483,7 +483,7 @@ async fn eventual_reads_go_around_a_node_that_is_down() {
     for node in &nodes {
         node.behave(Behaviour::Serve);
     }
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     leader_known(&client).await;
     drop(nodes.remove(2));
     for _ in 0..50 {
@@ -499,7 +499,7 @@ async fn a_node_that_lets_reads_wait_in_vain_is_not_asked_first_any_more() {
     virtual_time::start();
     for behaviour in [Behaviour::Slow(Duration::from_millis(100)), Behaviour::Silent] {
         let nodes = cluster(2);
-        let client = client(&[&nodes[0]], PATIENCE);
+        let client = client(&[&nodes[0]], TIMEOUT);
         let written = client.put("k", "v").await.unwrap().header.revision;
         nodes[0].behave(Behaviour::Slow(Duration::from_millis(10)));
         nodes[1].script.lock().applied_max = 0;
@@ -518,7 +518,7 @@ async fn a_node_that_lets_reads_wait_in_vain_is_not_asked_first_any_more() {
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, left_alone).await.expect("reads go to the other node at once");
+        tokio::time::timeout(TIMEOUT, left_alone).await.expect("reads go to the other node at once");
     }
 }
 
@@ -526,7 +526,7 @@ async fn a_node_that_lets_reads_wait_in_vain_is_not_asked_first_any_more() {
 #[tokio::test]
 async fn an_eventual_read_of_a_revision_that_its_node_lacks_is_served_by_the_leader() {
     let nodes = cluster(2);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     let written = client.put("k", "v").await.unwrap().header.revision;
     nodes[1].script.lock().applied_max = 0;
     nodes[1].behave(Behaviour::Serve);
@@ -540,7 +540,7 @@ async fn an_eventual_read_of_a_revision_that_its_node_lacks_is_served_by_the_lea
             }
         }
     };
-    tokio::time::timeout(PATIENCE, read_from_it).await.expect("the node that is behind is asked");
+    tokio::time::timeout(TIMEOUT, read_from_it).await.expect("the node that is behind is asked");
     let error = read(Revision(written.get() + 1)).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::FutureRevision, "nobody has issued it: {error}");
 }
@@ -548,7 +548,7 @@ async fn an_eventual_read_of_a_revision_that_its_node_lacks_is_served_by_the_lea
 #[tokio::test]
 async fn a_node_that_is_down_does_not_make_the_client_ask_for_the_members_all_the_time() {
     let mut nodes = cluster(3);
-    let builder = builder(&[&nodes[0], &nodes[1], &nodes[2]], PATIENCE);
+    let builder = builder(&[&nodes[0], &nodes[1], &nodes[2]], TIMEOUT);
     let down = nodes.remove(2).address.clone();
     while TcpStream::connect(&down).await.is_ok() {}
     let client = builder.build().unwrap();
@@ -584,7 +584,7 @@ async fn asks_again(client: &Client, times: u64) -> bool {
 async fn a_node_that_failed_is_read_from_again_however_far_away_it_is() {
     let nodes = cluster(2);
     nodes[1].script.lock().members_after = Duration::from_millis(200);
-    let client = client(&[&nodes[0], &nodes[1]], PATIENCE);
+    let client = client(&[&nodes[0], &nodes[1]], TIMEOUT);
     for behaviour in [Behaviour::Garble, Behaviour::Serve] {
         nodes[1].behave(behaviour);
         let before = nodes[1].gets();
@@ -596,7 +596,7 @@ async fn a_node_that_failed_is_read_from_again_however_far_away_it_is() {
                 assert!(join_all(reads).await.iter().all(Result::is_ok));
             }
         };
-        tokio::time::timeout(PATIENCE, read_from_it).await.expect("it is read from");
+        tokio::time::timeout(TIMEOUT, read_from_it).await.expect("it is read from");
     }
 }
 
@@ -618,7 +618,7 @@ async fn the_remaining_time_travels_with_each_attempt() {
 #[tokio::test]
 async fn all_pages_of_a_range_come_at_one_revision() {
     let nodes = cluster(1);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     for key in ["a", "k1", "k2", "k3", "k4", "k5", "z"] {
         client.put(key, key).await.unwrap();
     }
@@ -638,7 +638,7 @@ async fn all_pages_of_a_range_come_at_one_revision() {
 #[tokio::test]
 async fn close_ends_calls_in_flight_and_later_ones() {
     let nodes = cluster(1);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     client.put("k", "v").await.unwrap();
     nodes[0].behave(Behaviour::Silent);
     let pending = tokio::spawn(client.put("k", "v").into_future());
@@ -654,7 +654,7 @@ async fn close_ends_calls_in_flight_and_later_ones() {
 #[tokio::test]
 async fn background_work_ends_with_the_last_clone() {
     let nodes = cluster(1);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     client.put("k", "v").await.unwrap();
     let clone = client.clone();
     drop(client);
@@ -667,10 +667,10 @@ async fn background_work_ends_with_the_last_clone() {
 #[tokio::test]
 async fn status_asks_the_named_node_once() {
     let nodes = cluster(2);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     assert_eq!(client.status(&nodes[1].address).await.unwrap().header.node_id, NodeId(2));
     assert_eq!(client.status("nowhere").await.unwrap_err().kind(), ErrorKind::InvalidArgument);
-    assert_eq!(client.status(&nobody()).await.unwrap_err().kind(), ErrorKind::Unavailable);
+    assert_eq!(client.status(&unused_address()).await.unwrap_err().kind(), ErrorKind::Unavailable);
 }
 
 #[test]
@@ -693,7 +693,7 @@ async fn kill(node: FakeNode, client: &Client) {
         while TcpStream::connect(&address).await.is_ok() {}
         while client.status(&address).await.is_ok() {}
     };
-    tokio::time::timeout(PATIENCE, noticed).await.unwrap();
+    tokio::time::timeout(TIMEOUT, noticed).await.unwrap();
 }
 
 async fn leader_known(client: &Client) {

@@ -4,17 +4,17 @@ use std::time::{Duration, Instant};
 
 use d_engine_client::{Client, ErrorKind, KeyRange, LeaseId, LeaseKeeper, LeaseState, LossReason, NodeId};
 
-use super::support::{Behaviour, PATIENCE, client, cluster, elect, eventually, not_leader, tasks};
+use super::support::{Behaviour, TIMEOUT, client, cluster, elect, eventually, not_leader, tasks};
 
 /// Long enough for renewals on a busy machine, short enough to expire within a test.
 const TTL: Duration = Duration::from_secs(12);
 
 async fn keeper(client: &Client) -> LeaseKeeper {
-    tokio::time::timeout(PATIENCE, client.keep_lease(TTL).into_future()).await.unwrap().unwrap()
+    tokio::time::timeout(TIMEOUT, client.keep_lease(TTL).into_future()).await.unwrap().unwrap()
 }
 
 async fn lost(keeper: &LeaseKeeper) {
-    tokio::time::timeout(PATIENCE, keeper.lost()).await.unwrap();
+    tokio::time::timeout(TIMEOUT, keeper.lost()).await.unwrap();
     assert_eq!((keeper.state(), keeper.is_alive()), (LeaseState::Lost, false));
     assert_eq!(keeper.remaining(), Duration::ZERO);
 }
@@ -22,7 +22,7 @@ async fn lost(keeper: &LeaseKeeper) {
 #[tokio::test]
 async fn a_lease_goes_through_its_lifecycle() {
     let nodes = cluster(1);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     let granted = client.grant_lease(Duration::from_secs(9)).id(LeaseId(77)).await.unwrap();
     assert_eq!((granted.lease, granted.ttl), (LeaseId(77), Duration::from_secs(9)));
     let taken = client.grant_lease(TTL).id(LeaseId(77)).await.unwrap_err();
@@ -48,7 +48,7 @@ async fn a_lease_goes_through_its_lifecycle() {
 #[tokio::test]
 async fn a_lease_that_exists_is_kept_alive_by_who_adopts_it() {
     let nodes = cluster(1);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     let lease = client.grant_lease(TTL).await.unwrap().lease;
     let keeper = client.keep_alive(lease).await.unwrap();
     assert_eq!((keeper.id(), keeper.ttl(), keeper.state()), (lease, TTL, LeaseState::Alive));
@@ -64,7 +64,7 @@ async fn a_lease_lives_although_there_was_no_leader_for_longer_than_that() {
     let nodes = cluster(1);
     nodes[0].behave(Behaviour::Refuse(not_leader(None)));
     nodes[0].script.lock().leader = None;
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     let (begun, pending) = (Instant::now(), tokio::spawn(client.keep_lease(ttl).into_future()));
     eventually("the lease would be over", || begun.elapsed() > ttl).await;
     elect(&nodes, 0, 1);
@@ -75,7 +75,7 @@ async fn a_lease_lives_although_there_was_no_leader_for_longer_than_that() {
 async fn without_a_control_stream_a_keeper_renews_through_the_current_leader() {
     let nodes = cluster(3);
     nodes[0].store().lock().lacks_control_stream = true;
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     let keeper = keeper(&client).await;
     assert_eq!(keeper.ttl(), TTL);
     eventually("the first leader was asked", || nodes[0].renewals() > 1).await;
@@ -93,7 +93,7 @@ async fn without_a_control_stream_a_keeper_renews_through_the_current_leader() {
 #[tokio::test]
 async fn a_lease_is_lost_when_a_restored_cluster_responds_although_no_renewal_is_due() {
     let nodes = cluster(3);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     let keeper = client.keep_lease(Duration::from_secs(3600)).await.unwrap();
     nodes.iter().for_each(|node| node.set(|script| script.header.epoch += 1));
     assert_eq!(client.get("k").await.unwrap_err().kind(), ErrorKind::WrongCluster);
@@ -103,7 +103,7 @@ async fn a_lease_is_lost_when_a_restored_cluster_responds_although_no_renewal_is
 #[tokio::test]
 async fn a_lease_is_lost_when_another_cluster_responds_to_its_renewal_and_not_for_another_address() {
     let nodes = cluster(3);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     let keeper = keeper(&client).await;
     nodes[2].set(|script| script.header.cluster_id += 1);
     elect(&nodes, 1, 2);
@@ -121,12 +121,12 @@ async fn a_lease_is_lost_when_another_cluster_responds_to_its_renewal_and_not_fo
 #[tokio::test]
 async fn a_keeper_without_answers_is_suspect_and_then_lost() {
     let nodes = cluster(1);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     let keeper = keeper(&client).await;
     let mut states = keeper.states();
     assert_eq!(*states.borrow_and_update(), LeaseState::Alive);
     nodes[0].behave(Behaviour::Silent);
-    tokio::time::timeout(PATIENCE, states.changed()).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, states.changed()).await.unwrap().unwrap();
     assert_eq!(*states.borrow_and_update(), LeaseState::Suspect);
     lost(&keeper).await;
     // Later answers of the servers do not matter any more.
@@ -139,22 +139,22 @@ async fn a_keeper_without_answers_is_suspect_and_then_lost() {
 #[tokio::test]
 async fn a_keeper_recovers_from_a_pause_of_the_servers() {
     let nodes = cluster(1);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     let keeper = client.keep_lease(TTL).await.unwrap();
     let mut states = keeper.states();
     nodes[0].behave(Behaviour::Silent);
     let suspect = states.wait_for(|state| *state == LeaseState::Suspect);
-    tokio::time::timeout(PATIENCE, suspect).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, suspect).await.unwrap().unwrap();
     assert!(keeper.is_alive());
     nodes[0].behave(Behaviour::Serve);
     let alive = states.wait_for(|state| *state == LeaseState::Alive);
-    tokio::time::timeout(PATIENCE, alive).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, alive).await.unwrap().unwrap();
 }
 
 #[tokio::test]
 async fn a_lease_that_does_not_exist_is_lost_at_once() {
     let nodes = cluster(1);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     let keeper = keeper(&client).await;
     nodes[0].store().lock().leases.clear();
     let states = keeper.states();
@@ -167,7 +167,7 @@ async fn a_lease_that_does_not_exist_is_lost_at_once() {
 #[expect(unused_must_use, reason = "the compiler warns whoever does not hold a keeper")]
 async fn a_keeper_stops_when_it_is_dropped_and_is_lost_when_its_client_closes_or_it_revokes() {
     let nodes = cluster(1);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     keeper(&client).await;
     let revoked = keeper(&client).await;
     revoked.revoke().await.unwrap();
@@ -182,7 +182,7 @@ async fn a_keeper_stops_when_it_is_dropped_and_is_lost_when_its_client_closes_or
 #[tokio::test]
 async fn a_namespace_shows_its_own_keys_only_and_without_the_prefix() {
     let nodes = cluster(1);
-    let root = client(&[&nodes[0]], PATIENCE);
+    let root = client(&[&nodes[0]], TIMEOUT);
     // 0xff is the greatest byte, so the end of the range is not simply the prefix with its last byte incremented.
     let prefix = &b"a\xff"[..];
     let inner = root.namespace(&b"a"[..]).namespace(&b"\xff"[..]);

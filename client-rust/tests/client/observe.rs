@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
-use crate::support::{Behaviour, FakeNode, PATIENCE, builder, cluster, elect, eventually, refusal};
+use crate::support::{Behaviour, FakeNode, TIMEOUT, builder, cluster, elect, eventually, refusal};
 use crate::virtual_time;
 
 /// The events of one call.
@@ -95,7 +95,7 @@ fn observed(nodes: &[FakeNode], timeout: Duration) -> (Client, Recorder) {
 #[tokio::test]
 async fn a_redirect_is_two_attempts_of_one_call() {
     let nodes = cluster(3);
-    let (client, recorder) = observed(&nodes, PATIENCE);
+    let (client, recorder) = observed(&nodes, TIMEOUT);
     client.put("k", "1").await.unwrap();
     elect(&nodes, 2, 2);
     client.put("k", "2").await.unwrap();
@@ -125,7 +125,7 @@ async fn a_redirect_is_two_attempts_of_one_call() {
 async fn calls_that_fail_or_are_dropped_end_once_too() {
     virtual_time::start();
     let nodes = cluster(1);
-    let (client, recorder) = observed(&nodes, PATIENCE);
+    let (client, recorder) = observed(&nodes, TIMEOUT);
     client.put("k", "1").await.unwrap();
     nodes[0].behave(Behaviour::Refuse(refusal(ErrorCode::InvalidArgument, v1::Outcome::NotApplied, false)));
     client.put("k", "2").await.unwrap_err();
@@ -153,7 +153,7 @@ async fn calls_that_fail_or_are_dropped_end_once_too() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_dropped_at_any_moment_end_once() {
     let nodes = cluster(3);
-    let (client, recorder) = observed(&nodes, PATIENCE);
+    let (client, recorder) = observed(&nodes, TIMEOUT);
     let seed = 17;
     let mut rng = fastrand::Rng::with_seed(seed);
     for round in 0..20 {
@@ -203,7 +203,7 @@ impl Observer for Clumsy {
 async fn an_observer_that_panics_harms_neither_calls_nor_other_observers() {
     let nodes = cluster(3);
     let recorder = Recorder::default();
-    let client = builder(&[&nodes[0]], PATIENCE).observer(Clumsy).observer(recorder.clone()).build().unwrap();
+    let client = builder(&[&nodes[0]], TIMEOUT).observer(Clumsy).observer(recorder.clone()).build().unwrap();
     client.put("k", "1").await.unwrap();
     elect(&nodes, 2, 2);
     client.put("k", "2").await.unwrap();
@@ -224,7 +224,7 @@ impl Observer for Traced {
 async fn the_span_that_an_observer_names_goes_with_every_attempt() {
     let nodes = cluster(3);
     let span = TraceContext { trace_id: [0xab; 16], span_id: [0xcd; 8], flags: 1 };
-    let client = builder(&[&nodes[0]], PATIENCE).observer(Traced(span)).build().unwrap();
+    let client = builder(&[&nodes[0]], TIMEOUT).observer(Traced(span)).build().unwrap();
     client.put("k", "1").await.unwrap();
     elect(&nodes, 2, 2);
     client.put("k", "2").await.unwrap();
@@ -233,7 +233,7 @@ async fn the_span_that_an_observer_names_goes_with_every_attempt() {
         let traceparent = node.script.lock().traceparent.clone();
         assert_eq!(traceparent.as_deref(), Some(header.as_str()), "node {}", node.id());
     }
-    let untraced = builder(&[&nodes[2]], PATIENCE).build().unwrap();
+    let untraced = builder(&[&nodes[2]], TIMEOUT).build().unwrap();
     untraced.put("k", "3").await.unwrap();
     assert_eq!(nodes[2].script.lock().traceparent, None);
 }
@@ -268,12 +268,12 @@ impl Subscriber for Spans {
 #[tokio::test]
 async fn a_lease_does_not_hold_back_the_trace_of_who_opened_it() {
     let nodes = cluster(1);
-    let client = builder(&[&nodes[0]], PATIENCE).build().unwrap();
+    let client = builder(&[&nodes[0]], TIMEOUT).build().unwrap();
     let spans = Spans::default();
     // While tracing knows only one subscriber, a test on another thread can disable a callsite for all threads.
     let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
     let _told = tracing::subscriber::set_default(spans.clone());
-    let _keeper = client.keep_lease(PATIENCE).await.unwrap();
+    let _keeper = client.keep_lease(TIMEOUT).await.unwrap();
     let spans = spans.0.lock();
     assert!(spans.contains(&("d_engine_lease", true)), "{spans:?}");
 }
@@ -299,7 +299,7 @@ impl Observer for Noticing {
 async fn an_observer_that_wants_only_notices_is_told_of_no_call() {
     let nodes = cluster(1);
     let recorder = Recorder::default();
-    let client = builder(&[&nodes[0]], PATIENCE).observer(Noticing(recorder.clone())).build().unwrap();
+    let client = builder(&[&nodes[0]], TIMEOUT).observer(Noticing(recorder.clone())).build().unwrap();
     client.put("k", "1").await.unwrap();
     let recorded = recorder.0.lock();
     assert!(recorded.calls.is_empty());
@@ -311,7 +311,7 @@ async fn an_observer_that_wants_only_notices_is_told_of_no_call() {
 async fn a_client_has_a_bounded_number_of_observers() {
     let nodes = cluster(1);
     let with =
-        |count| (0..count).fold(builder(&[&nodes[0]], PATIENCE), |builder, _| builder.observer(Recorder::default()));
+        |count| (0..count).fold(builder(&[&nodes[0]], TIMEOUT), |builder, _| builder.observer(Recorder::default()));
     assert!(with(8).build().is_ok());
     assert_eq!(with(9).build().unwrap_err().kind(), ErrorKind::InvalidArgument);
 }
@@ -328,7 +328,7 @@ async fn the_metrics_are_those_of_the_document_and_count_what_happened() {
     let nodes = cluster(3);
     let mut registry = Registry::default();
     let metrics = ClientMetrics::new(&mut registry);
-    let client = builder(&[&nodes[0]], PATIENCE).observer(metrics).build().unwrap();
+    let client = builder(&[&nodes[0]], TIMEOUT).observer(metrics).build().unwrap();
     client.put("k", "1").await.unwrap();
     elect(&nodes, 2, 2);
     client.put("k", "2").await.unwrap();
@@ -386,7 +386,7 @@ async fn an_unreachable_cluster_is_a_warning_once_a_minute_unless_the_client_is_
 
 #[tokio::test(start_paused = true)]
 async fn closing_does_not_wait_for_a_cache_that_cannot_load() {
-    let client = Client::builder().endpoints([d_engine_fake_nodes::nobody()]).build().unwrap();
+    let client = Client::builder().endpoints([d_engine_fake_nodes::unused_address()]).build().unwrap();
     let _cache = client.cache_prefix("settings/").lazy();
     let _ = tokio::time::timeout(Duration::from_millis(200), std::future::pending::<()>()).await;
     assert!(client.close_within(Duration::from_secs(3)).await, "a request is left");

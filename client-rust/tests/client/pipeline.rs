@@ -18,7 +18,7 @@ use crate::fake_store;
 use crate::seed::seed;
 use crate::support::pipeline::Manner;
 use crate::support::{
-    Behaviour, FakeNode, PATIENCE, builder, client, cluster, elect, eventually, introduce, proxy, refusal, tasks,
+    Behaviour, FakeNode, TIMEOUT, builder, client, cluster, elect, eventually, introduce, proxy, refusal, tasks,
 };
 use crate::virtual_time;
 
@@ -30,7 +30,7 @@ pub(crate) fn kinds(error: &Error) -> (ErrorKind, Outcome) {
 async fn calls_at_once_travel_in_few_messages() {
     virtual_time::start();
     let nodes = cluster(1);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     client.get("k").await.unwrap();
     let before = nodes[0].script.lock().messages;
     let answers = join_all((0..1000).map(|_| client.get("k").into_future())).await;
@@ -43,7 +43,7 @@ async fn calls_at_once_travel_in_few_messages() {
 #[tokio::test]
 async fn every_operation_can_go_by_the_pipeline() {
     let nodes = cluster(1);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     client.put("k", "v").await.unwrap();
     client.range(KeyRange::all()).all().await.unwrap();
     assert_eq!(client.get_many(["k", "l"]).await.unwrap().kvs.len(), 1);
@@ -65,7 +65,7 @@ async fn every_operation_can_go_by_the_pipeline() {
 async fn a_node_without_a_pipeline_gets_unary_calls() {
     let nodes = cluster(1);
     nodes[0].script.lock().manner = Manner::Missing;
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     let answers = join_all((0..20).map(|_| client.put("k", "v").into_future())).await;
     assert!(answers.iter().all(Result::is_ok), "{answers:?}");
     assert_eq!((nodes[0].store().lock().version("k"), nodes[0].puts()), (20, 20));
@@ -76,7 +76,7 @@ async fn a_node_without_a_pipeline_gets_unary_calls() {
 #[tokio::test]
 async fn a_client_told_to_uses_unary_calls() {
     let nodes = cluster(1);
-    let client = builder(&[&nodes[0]], PATIENCE).pipelined(false).build().unwrap();
+    let client = builder(&[&nodes[0]], TIMEOUT).pipelined(false).build().unwrap();
     client.put("k", "v").await.unwrap();
     let script = nodes[0].script.lock();
     assert_eq!((script.operations, script.puts), (0, 1));
@@ -85,7 +85,7 @@ async fn a_client_told_to_uses_unary_calls() {
 #[tokio::test]
 async fn unread_unary_answers_hold_up_no_other_call() {
     let nodes = cluster(1);
-    let client = builder(&[&nodes[0]], PATIENCE).pipelined(false).build().unwrap();
+    let client = builder(&[&nodes[0]], TIMEOUT).pipelined(false).build().unwrap();
     client.put("large", vec![0; 1 << 20]).await.unwrap();
     let mut unread: Vec<_> = (0..16).map(|_| client.get("large").into_future()).collect();
     for get in &mut unread {
@@ -104,7 +104,7 @@ async fn unread_unary_answers_hold_up_no_other_call() {
 async fn a_refused_stream_is_a_refusal_of_its_operations() {
     let nodes = cluster(1);
     nodes[0].script.lock().manner = Manner::Refuse;
-    let client = builder(&[&nodes[0]], PATIENCE).sessions(false).build().unwrap();
+    let client = builder(&[&nodes[0]], TIMEOUT).sessions(false).build().unwrap();
     let put = tokio::spawn(client.put("k", "v").into_future());
     // Without a session, a put is repeated only if it was certainly not applied.
     eventually("the put to be repeated", || client.stats().retries > 0).await;
@@ -116,7 +116,7 @@ async fn a_refused_stream_is_a_refusal_of_its_operations() {
 #[tokio::test]
 async fn a_draining_node_answers_what_it_has_and_later_calls_go_on_without_a_failure() {
     let nodes = cluster(1);
-    let client = builder(&[&nodes[0]], PATIENCE).sessions(false).build().unwrap();
+    let client = builder(&[&nodes[0]], TIMEOUT).sessions(false).build().unwrap();
     nodes[0].script.lock().manner = Manner::Drain;
     for round in 0..5 {
         let answers = join_all((0..50).map(|_| client.put("k", "v").into_future())).await;
@@ -130,7 +130,7 @@ async fn a_draining_node_answers_what_it_has_and_later_calls_go_on_without_a_fai
 async fn duplicate_and_unsolicited_answers_are_ignored() {
     let nodes = cluster(1);
     nodes[0].script.lock().manner = Manner::Stutter;
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     for _ in 0..20 {
         let answers = join_all((0..20).map(|_| client.put("k", "v").into_future())).await;
         assert!(answers.iter().all(Result::is_ok), "{answers:?}");
@@ -142,7 +142,7 @@ async fn duplicate_and_unsolicited_answers_are_ignored() {
 #[tokio::test]
 async fn a_stream_that_breaks_leaves_writes_without_a_session_unknown_and_the_client_well() {
     let nodes = cluster(1);
-    let client = builder(&[&nodes[0]], PATIENCE).sessions(false).build().unwrap();
+    let client = builder(&[&nodes[0]], TIMEOUT).sessions(false).build().unwrap();
     client.get("k").await.unwrap();
     nodes[0].script.lock().manner = Manner::Cut(0);
     let error = client.put("k", "v").await.unwrap_err();
@@ -161,7 +161,7 @@ async fn stuff(nodes: &[FakeNode], client: &Client) -> JoinSet<Result<d_engine_c
     // The node may still read one more message, and it is up to chance which one.
     while stuck < 2 {
         assert!(stuffing.len() < 20, "it goes on to read");
-        stuffing.spawn(client.put("stuffing", vec![0; 1 << 20]).timeout(PATIENCE).into_future());
+        stuffing.spawn(client.put("stuffing", vec![0; 1 << 20]).timeout(TIMEOUT).into_future());
         let probe = client.put("probe", "").timeout(Duration::from_millis(50)).await;
         let stayed = probe.is_err_and(|error| error.outcome() == Outcome::NotApplied);
         stuck = if stayed { stuck + 1 } else { 0 };
@@ -173,7 +173,7 @@ async fn stuff(nodes: &[FakeNode], client: &Client) -> JoinSet<Result<d_engine_c
 async fn calls_that_end_in_the_queue_are_not_applied_and_never_sent() {
     virtual_time::start();
     let nodes = cluster(1);
-    let client = builder(&[&nodes[0]], PATIENCE).sessions(false).build().unwrap();
+    let client = builder(&[&nodes[0]], TIMEOUT).sessions(false).build().unwrap();
     let mut stuffing = stuff(&nodes, &client).await;
     let error = client.put("late", "v").timeout(Duration::from_millis(100)).await.unwrap_err();
     assert_eq!(error.outcome(), Outcome::NotApplied, "{error}");
@@ -201,7 +201,7 @@ async fn calls_that_end_in_the_queue_are_not_applied_and_never_sent() {
 #[tokio::test]
 async fn a_call_that_is_dropped_after_it_was_sent_is_cancelled_on_the_node() {
     let nodes = cluster(1);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     client.get("k").await.unwrap();
     nodes[0].behave(Behaviour::Silent);
     let abandoned = tokio::spawn(client.get("k").into_future());
@@ -217,7 +217,7 @@ async fn a_cancelled_call_ends_with_what_the_node_says_became_of_it() {
     virtual_time::start();
     for pipelined in [true, false] {
         let nodes = cluster(1);
-        let client = builder(&[&nodes[0]], PATIENCE).pipelined(pipelined).build().unwrap();
+        let client = builder(&[&nodes[0]], TIMEOUT).pipelined(pipelined).build().unwrap();
         client.put("k", "1").await.unwrap();
         nodes[0].behave(Behaviour::ApplyAndHang);
         let token = CancellationToken::new();
@@ -237,7 +237,7 @@ async fn a_cancelled_call_ends_with_what_the_node_says_became_of_it() {
 #[tokio::test]
 async fn cancelling_ends_the_wait_for_a_leader_a_lock_and_a_retry() {
     let nodes = cluster(1);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     let busy = {
         let mut busy = refusal(ErrorCode::ResourceExhausted, v1::Outcome::NotApplied, true);
         busy.detail.backoff_ms = 20_000;
@@ -247,7 +247,7 @@ async fn cancelling_ends_the_wait_for_a_leader_a_lock_and_a_retry() {
     let token = CancellationToken::new();
     let retrying = tokio::spawn(client.cancelled_by(token.clone()).get("k").into_future());
     eventually("it was refused", || client.stats().retries > 0).await;
-    let unreachable = Client::builder().endpoints([crate::support::nobody()]).build().unwrap();
+    let unreachable = Client::builder().endpoints([crate::support::unused_address()]).build().unwrap();
     let searching = tokio::spawn(unreachable.cancelled_by(token.clone()).put("k", "v").into_future());
     let store = fake_store::FakeStore::new();
     let locked = fake_store::nodes(1, &store);
@@ -271,7 +271,7 @@ async fn cancelling_ends_the_wait_for_a_leader_a_lock_and_a_retry() {
 #[tokio::test]
 async fn an_operation_as_the_protocol_has_it_is_a_call_like_any_other() {
     let nodes = cluster(3);
-    let client = client(&[&nodes[1]], PATIENCE).namespace("space/");
+    let client = client(&[&nodes[1]], TIMEOUT).namespace("space/");
     let put = v1::PutRequest { key: "k".into(), value: "v".into(), ..v1::PutRequest::default() };
     let Reply::Put(_) = client.request(Request::Put(put)).await.unwrap() else { panic!("another answer") };
     assert_eq!(nodes[0].store().lock().version("space/k"), 1);
@@ -291,11 +291,11 @@ async fn an_operation_as_the_protocol_has_it_is_a_call_like_any_other() {
 #[tokio::test]
 async fn calls_within_a_budget_end_together() {
     let nodes = cluster(1);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     for key in ["a", "b", "c", "d", "e"] {
         client.put(key, "v").await.unwrap();
     }
-    let ample = client.within(PATIENCE);
+    let ample = client.within(TIMEOUT);
     assert_eq!(ample.range(KeyRange::all()).all().await.unwrap().len(), 5, "of three pages");
     nodes[0].behave(Behaviour::Silent);
     let (begun, budget) = (std::time::Instant::now(), Duration::from_millis(100));
@@ -305,7 +305,7 @@ async fn calls_within_a_budget_end_together() {
     // The call ends slightly before the budget, so that its caller gets the error in time.
     eventually("the budget to be over", || begun.elapsed() > 2 * budget).await;
     let puts = nodes[0].puts();
-    let error = brief.put("k", "v").timeout(PATIENCE).await.unwrap_err();
+    let error = brief.put("k", "v").timeout(TIMEOUT).await.unwrap_err();
     assert_eq!(kinds(&error), (ErrorKind::DeadlineExceeded, Outcome::NotApplied), "{error}");
     assert_eq!(nodes[0].puts(), puts, "the time was over before");
     assert_eq!(brief.lock("l").acquire().await.unwrap_err().kind(), ErrorKind::DeadlineExceeded);
@@ -316,7 +316,7 @@ async fn calls_within_a_budget_end_together() {
 #[tokio::test]
 async fn a_call_without_a_timeout_has_all_of_a_budget_that_is_longer_than_the_clients() {
     let nodes = cluster(1);
-    let long_deadline = client(&[&nodes[0]], Duration::from_millis(50)).within(PATIENCE);
+    let long_deadline = client(&[&nodes[0]], Duration::from_millis(50)).within(TIMEOUT);
     for key in ["a", "b", "c"] {
         long_deadline.put(key, "v").await.unwrap();
     }
@@ -328,7 +328,7 @@ async fn a_call_without_a_timeout_has_all_of_a_budget_that_is_longer_than_the_cl
 #[tokio::test]
 async fn requests_beyond_the_limits_of_a_server_are_refused_before_they_are_sent() {
     let nodes = cluster(1);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     client.get("k").await.unwrap();
     let operations = nodes[0].script.lock().operations;
     let nested = (0..limits::TXN_DEPTH_MAX).fold(Txn::new(), |inner, _| Txn::new().then(Op::txn(inner)));
@@ -346,7 +346,7 @@ async fn calls_and_bytes_in_flight_are_bounded_and_others_wait_within_their_dead
     virtual_time::start();
     let nodes = cluster(1);
     let limited = |calls, bytes| {
-        let builder = builder(&[&nodes[0]], PATIENCE).sessions(false);
+        let builder = builder(&[&nodes[0]], TIMEOUT).sessions(false);
         builder.calls_in_flight_max(calls).bytes_in_flight_max(bytes).build().unwrap()
     };
     for (client, limit) in [(limited(2, 1 << 20), "calls_in_flight_max"), (limited(10, 2000), "bytes_in_flight_max")] {
@@ -369,7 +369,7 @@ async fn calls_and_bytes_in_flight_are_bounded_and_others_wait_within_their_dead
 #[tokio::test]
 async fn an_unpolled_call_that_waits_for_a_permit_does_not_hold_up_others() {
     let nodes = cluster(1);
-    let client = builder(&[&nodes[0]], PATIENCE).sessions(false).bytes_in_flight_max(2000).build().unwrap();
+    let client = builder(&[&nodes[0]], TIMEOUT).sessions(false).bytes_in_flight_max(2000).build().unwrap();
     client.get("k").await.unwrap();
     let mut left: Vec<_> = (0..4).map(|_| client.put("large", vec![0; 900]).into_future()).collect();
     for write in &mut left {
@@ -389,7 +389,7 @@ async fn an_unpolled_call_that_waits_for_a_permit_does_not_hold_up_others() {
 #[tokio::test]
 async fn closing_with_a_timeout_lets_calls_end_and_closes_the_session() {
     let nodes = cluster(1);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     client.put("k", "1").await.unwrap();
     nodes[0].behave(Behaviour::Silent);
     // The write is sent again after a quarter of its timeout.
@@ -397,7 +397,7 @@ async fn closing_with_a_timeout_lets_calls_end_and_closes_the_session() {
     eventually("the write has arrived", || nodes[0].puts() == 2).await;
     let closing = tokio::spawn({
         let client = client.clone();
-        async move { client.close_within(PATIENCE).await }
+        async move { client.close_within(TIMEOUT).await }
     });
     eventually("no call gets in", || !closing.is_finished() && nodes[0].store().lock().sessions.len() == 1).await;
     let refused = async {
@@ -408,7 +408,7 @@ async fn closing_with_a_timeout_lets_calls_end_and_closes_the_session() {
             }
         }
     };
-    assert_eq!(tokio::time::timeout(PATIENCE, refused).await.unwrap().outcome(), Outcome::NotApplied);
+    assert_eq!(tokio::time::timeout(TIMEOUT, refused).await.unwrap().outcome(), Outcome::NotApplied);
     nodes[0].behave(Behaviour::Serve);
     // The attempt without an answer is repeated.
     pending.await.unwrap().unwrap();
@@ -420,7 +420,7 @@ async fn closing_with_a_timeout_lets_calls_end_and_closes_the_session() {
 #[tokio::test]
 async fn closing_without_waiting_interrupts_calls_and_says_so() {
     let nodes = cluster(1);
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     client.put("k", "1").await.unwrap();
     nodes[0].behave(Behaviour::Silent);
     let pending = tokio::spawn(client.put("k", "2").into_future());
@@ -430,7 +430,7 @@ async fn closing_without_waiting_interrupts_calls_and_says_so() {
     let error = pending.await.unwrap().unwrap_err();
     assert_eq!(kinds(&error), (ErrorKind::Closed, Outcome::Unknown), "{error}");
     assert_eq!(tasks(), 0);
-    assert!(client.close_within(PATIENCE).await, "nothing is in flight any more");
+    assert!(client.close_within(TIMEOUT).await, "nothing is in flight any more");
 }
 
 /// Two clients with everything open and in flight: one is closed, the other dropped.
@@ -477,14 +477,14 @@ async fn calls_end_when_the_runtime_of_their_client_does() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let client = {
         let _inside = runtime.enter();
-        client(&[&nodes[0]], PATIENCE)
+        client(&[&nodes[0]], TIMEOUT)
     };
     client.put("k", "1").await.unwrap();
     nodes[0].behave(Behaviour::Silent);
     let pending = tokio::spawn(client.put("k", "2").timeout(Duration::from_secs(5)).into_future());
     eventually("the write has arrived", || nodes[0].puts() == 2).await;
     runtime.shutdown_background();
-    let error = tokio::time::timeout(PATIENCE, pending).await.unwrap().unwrap().unwrap_err();
+    let error = tokio::time::timeout(TIMEOUT, pending).await.unwrap().unwrap().unwrap_err();
     assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
 }
 
@@ -495,7 +495,7 @@ async fn monotonic_reads_never_go_back_whichever_node_answers() {
         let nodes = cluster(2);
         nodes[1].behave(Behaviour::Serve);
         nodes[1].script.lock().applied_max = 0;
-        let client = builder(&[&nodes[0]], PATIENCE).monotonic_reads(monotonic).build().unwrap();
+        let client = builder(&[&nodes[0]], TIMEOUT).monotonic_reads(monotonic).build().unwrap();
         client.members().await.unwrap();
         eventually("both are known", || format!("{client:?}").contains(&nodes[1].address)).await;
         let space = client.namespace("space/");
@@ -516,7 +516,7 @@ async fn monotonic_reads_never_go_back_whichever_node_answers() {
 #[tokio::test]
 async fn a_low_minimum_revision_does_not_weaken_monotonic_reads() {
     let nodes = cluster(1);
-    let client = builder(&[&nodes[0]], PATIENCE).monotonic_reads(true).build().unwrap();
+    let client = builder(&[&nodes[0]], TIMEOUT).monotonic_reads(true).build().unwrap();
     let first = client.put("k", "1").await.unwrap().header.revision;
     let last = client.put("k", "2").await.unwrap().header.revision;
     client.range(d_engine_client::KeyRange::all()).min_revision(first).await.unwrap();
@@ -528,7 +528,7 @@ async fn eventual_reads_avoid_a_node_that_has_not_answered_yet() {
     virtual_time::start();
     let nodes = cluster(2);
     nodes[1].behave(Behaviour::Slow(Duration::from_millis(100)));
-    let client = client(&[&nodes[0]], PATIENCE);
+    let client = client(&[&nodes[0]], TIMEOUT);
     eventually("both are known", || format!("{client:?}").contains(&nodes[1].address)).await;
     let read = || client.get("k").consistency(Consistency::Eventual).into_future();
     for _ in 0..20 {

@@ -100,20 +100,20 @@ async fn a_lock_is_released_by_reference_while_a_task_waits_for_its_loss() {
         async move { held.lost().await }
     });
     for _ in 0..2 {
-        held.release_within(fake_store::PATIENCE).await.unwrap();
+        held.release_within(fake_store::TIMEOUT).await.unwrap();
         assert!(!held.is_held() && store.leases().is_empty());
     }
     soon("the watcher", watcher).await.unwrap();
 
     let lead = client(&nodes).election("e").campaign("me").await.unwrap();
-    lead.proclaim_within("me again", fake_store::PATIENCE).await.unwrap();
+    lead.proclaim_within("me again", fake_store::TIMEOUT).await.unwrap();
     let cancelled = CancellationToken::new();
     cancelled.cancel();
     let error = lead.proclaim_by(&client(&nodes).cancelled_by(cancelled), "not any more").await.unwrap_err();
     assert_eq!((error.kind(), error.outcome()), (ErrorKind::Cancelled, Outcome::NotApplied), "{error}");
     assert_eq!(client(&nodes).election("e").leader().await.unwrap().unwrap().value, "me again");
-    lead.resign_within(fake_store::PATIENCE).await.unwrap();
-    lead.resign_within(fake_store::PATIENCE).await.unwrap();
+    lead.resign_within(fake_store::TIMEOUT).await.unwrap();
+    lead.resign_within(fake_store::TIMEOUT).await.unwrap();
     assert!(!lead.is_leader() && store.leases().is_empty());
 }
 
@@ -145,7 +145,7 @@ async fn a_lock_that_is_dropped_right_before_the_client_closes_is_released() {
         let client = client(&nodes);
         let held = client.lock("l").acquire().await.unwrap();
         drop(held);
-        assert!(client.close_within(fake_store::PATIENCE).await);
+        assert!(client.close_within(fake_store::TIMEOUT).await);
         assert_eq!(store.leases(), [0; 0], "the next holder would have to wait for its time to live");
     }
 }
@@ -160,7 +160,7 @@ async fn a_client_that_is_to_close_waits_for_what_is_given_up_and_takes_no_call_
     drop(client.lock("l").acquire().await.unwrap());
     let mut revocation = Box::pin(keeper.revoke());
     assert!(revocation.as_mut().now_or_never().is_none());
-    let mut closed = Box::pin(client.close_and_release_within(Duration::ZERO, fake_store::PATIENCE));
+    let mut closed = Box::pin(client.close_and_release_within(Duration::ZERO, fake_store::TIMEOUT));
     assert!(closed.as_mut().now_or_never().is_none(), "it does not wait");
     assert_eq!(client.get("k").await.unwrap_err().kind(), ErrorKind::Closed);
     revocation.await.unwrap();
@@ -176,7 +176,7 @@ async fn a_client_that_is_closed_releases_what_it_holds_but_not_what_a_late_writ
     let (lock, lead) = (client.lock("l"), client.election("e"));
     let held = (lock.acquire().await.unwrap(), lead.campaign("me").await.unwrap());
     let kept = client.keep_lease(Duration::from_secs(60)).await.unwrap();
-    assert!(client.close_within(fake_store::PATIENCE).await);
+    assert!(client.close_within(fake_store::TIMEOUT).await);
     assert_eq!(store.leases(), [kept.id().get()], "the next holder would have to wait for its time to live");
     assert_eq!((held.0.is_held(), held.1.is_leader()), (false, false));
     soon("the loss", held.0.lost()).await;
@@ -187,7 +187,7 @@ async fn a_client_that_is_closed_releases_what_it_holds_but_not_what_a_late_writ
     nodes[0].set(|script| script.deaf = true);
     let mut interrupted = Box::pin(client.renew_lease(kept.id()).into_future());
     assert!(interrupted.as_mut().now_or_never().is_none());
-    assert!(!client.close_and_release_within(Duration::from_millis(50), fake_store::PATIENCE).await);
+    assert!(!client.close_and_release_within(Duration::from_millis(50), fake_store::TIMEOUT).await);
     assert_eq!(store.leases(), [kept.id().get(), held.lease().get()]);
 }
 

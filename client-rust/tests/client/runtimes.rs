@@ -7,7 +7,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use super::pipeline::{kinds, slow_link};
 use crate::fake_store;
-use crate::support::{Behaviour, PATIENCE, builder, client, cluster, elect, introduce};
+use crate::support::{Behaviour, TIMEOUT, builder, client, cluster, elect, introduce};
 
 fn runtime() -> Runtime {
     Builder::new_current_thread().enable_all().build().unwrap()
@@ -15,7 +15,7 @@ fn runtime() -> Runtime {
 
 /// Waits on `runtime` for work that must end by itself.
 fn wait<T>(runtime: &Runtime, work: impl Future<Output = T>) -> T {
-    runtime.block_on(async { tokio::time::timeout(PATIENCE, work).await.unwrap() })
+    runtime.block_on(async { tokio::time::timeout(TIMEOUT, work).await.unwrap() })
 }
 
 /// The client's runtime does not run, as if it were blocked by something else.
@@ -23,7 +23,7 @@ fn wait<T>(runtime: &Runtime, work: impl Future<Output = T>) -> T {
 fn a_call_ends_by_its_callers_timer_while_the_clients_runtime_stands_still() {
     let nodes = cluster(1);
     let (home, elsewhere) = (runtime(), runtime());
-    let client = home.block_on(async { client(&[&nodes[0]], PATIENCE) });
+    let client = home.block_on(async { client(&[&nodes[0]], TIMEOUT) });
     let brief = Duration::from_millis(200);
     let check = |error: Error| {
         assert!(matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::DeadlineExceeded), "{error}");
@@ -44,7 +44,7 @@ fn a_silent_node_is_not_blamed_on_a_runtime_that_runs() {
     let nodes = cluster(1);
     let home = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let elsewhere = runtime();
-    let client = home.block_on(async { builder(&[&nodes[0]], PATIENCE).sessions(false).build().unwrap() });
+    let client = home.block_on(async { builder(&[&nodes[0]], TIMEOUT).sessions(false).build().unwrap() });
     for _ in 0..3 {
         wait(&elsewhere, client.put("k", "1").into_future()).unwrap();
     }
@@ -66,7 +66,7 @@ fn a_large_answer_over_a_slow_link_is_waited_for_also_from_another_runtime() {
     let home = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let elsewhere = runtime();
     let value = vec![7_u8; 1 << 20];
-    home.block_on(async { client(&[&nodes[0]], PATIENCE).put("large", value.clone()).await.unwrap() });
+    home.block_on(async { client(&[&nodes[0]], TIMEOUT).put("large", value.clone()).await.unwrap() });
     nodes[0].address = home.block_on(slow_link(nodes[0].address.clone()));
     introduce(&nodes);
     elect(&nodes, 0, 1);
@@ -107,7 +107,7 @@ fn a_client_whose_runtime_has_ended_says_so_at_once_and_so_does_what_was_opened(
     assert_eq!(client.stats().retries, retries);
     wait(&elsewhere, keeper.lost());
     assert_eq!((keeper.state(), cache.state()), (LeaseState::Lost, CacheState::Ended));
-    assert!(wait(&elsewhere, client.close_within(PATIENCE)));
+    assert!(wait(&elsewhere, client.close_within(TIMEOUT)));
 }
 
 /// Waits for `work` on a thread without a runtime.
@@ -134,7 +134,7 @@ fn wait_here<T>(work: impl Future<Output = T>) -> T {
 fn calls_may_be_made_where_no_runtime_is() {
     let nodes = cluster(1);
     let home = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    let client = home.block_on(async { client(&[&nodes[0]], PATIENCE) });
+    let client = home.block_on(async { client(&[&nodes[0]], TIMEOUT) });
     // The first call waits for a connection, the second one only for its answer.
     for _ in 0..2 {
         wait_here(client.put("k", "v").into_future()).unwrap();
@@ -154,7 +154,7 @@ fn a_watch_and_a_lock_last_where_no_runtime_is() {
     let mut watch = wait_here(client.watch("k").into_future()).unwrap();
     store.apply(&[fake_store::put("k", "v")]);
     assert!(wait_here(watch.next()).unwrap().is_ok(), "it went on after the break");
-    let lock = wait_here(client.lock("l").timeout(PATIENCE).acquire()).unwrap();
+    let lock = wait_here(client.lock("l").timeout(TIMEOUT).acquire()).unwrap();
     wait_here(lock.release()).unwrap();
-    assert!(wait_here(client.close_within(PATIENCE)));
+    assert!(wait_here(client.close_within(TIMEOUT)));
 }

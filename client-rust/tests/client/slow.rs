@@ -8,7 +8,7 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
-use super::support::{Behaviour, FakeNode, PATIENCE, builder, client, cluster, elect, introduce, proxy};
+use super::support::{Behaviour, FakeNode, TIMEOUT, builder, client, cluster, elect, introduce, proxy};
 use crate::virtual_time;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -57,7 +57,7 @@ async fn slow_handshake_completes_unless_a_connect_timeout_is_set() {
 #[tokio::test]
 async fn hung_handshake_does_not_block_its_address() {
     virtual_time::start();
-    let (node, _) = distant_node(Duration::ZERO, |number| if number == 1 { PATIENCE } else { Duration::ZERO }).await;
+    let (node, _) = distant_node(Duration::ZERO, |number| if number == 1 { TIMEOUT } else { Duration::ZERO }).await;
     client(&[&node], 2 * SECOND).put("k", "v").await.unwrap();
 }
 
@@ -77,7 +77,7 @@ async fn request_may_take_most_of_its_timeout() {
 async fn timeout_of_a_few_round_trips_is_enough() {
     virtual_time::start();
     let (node, _) = distant_node(Duration::from_millis(70), |_| Duration::ZERO).await;
-    let client = client(&[&node], PATIENCE);
+    let client = client(&[&node], TIMEOUT);
     client.put("k", "v").await.unwrap();
     for _ in 0..20 {
         client.put("k", "v").timeout(Duration::from_millis(250)).await.unwrap();

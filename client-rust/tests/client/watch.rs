@@ -469,7 +469,7 @@ async fn opening_ends_at_its_timeout_and_says_why() {
     assert_eq!(error.kind(), ErrorKind::DeadlineExceeded, "{error}");
     assert_eq!(error.endpoint(), Some(&nodes[0].address[..]));
 
-    let unreachable = Client::builder().endpoints([crate::support::nobody()]).build().unwrap();
+    let unreachable = Client::builder().endpoints([crate::support::unused_address()]).build().unwrap();
     let error = unreachable.watch("k").timeout(Duration::from_secs(4)).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
 }

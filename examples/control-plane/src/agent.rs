@@ -10,8 +10,8 @@
 //! ```
 //!
 //! The swaps exclude each other. Either the primary first records that it goes on alone, and the promotion fails; or
-//! the standby is promoted first, and the primary waits for ever for a commit that nobody acknowledges. Time to live
-//! and patience only decide how soon something happens.
+//! the standby is promoted first, and the primary waits for ever for a commit that no standby acknowledges. TTLs and
+//! timeouts only decide how soon something happens.
 
 use std::time::{Duration, Instant};
 
@@ -22,11 +22,11 @@ use crate::pair::{Pair, State};
 use crate::postgres::Postgres;
 
 /// How long commits wait for a standby that is gone before the primary goes on alone.
-const STANDBY_PATIENCE: Duration = Duration::from_secs(3);
+const STANDBY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a standby tries to follow before it copies the primary anew.
-const FOLLOW_PATIENCE: Duration = Duration::from_secs(10);
+const FOLLOW_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the PostgreSQL of a live agent may fail, as primary, before the agent gives up its lease.
-const FAILURE_PATIENCE: Duration = Duration::from_secs(10);
+const FAILURE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How the primary acknowledges commits. Not known after a restart of PostgreSQL, which begins with `WithStandby`.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -38,7 +38,7 @@ enum Commits {
 }
 
 /// How the agent of a primary shows that the primary is alive.
-struct Life {
+struct Liveness {
     term: u64,
     lease: LeaseKeeper,
     /// When PostgreSQL answered last. `None`: not yet, and until then other agents see no sign of life.
@@ -53,7 +53,7 @@ pub(crate) struct Agent {
     /// The other agent that keeps a PostgreSQL, and its address. A removed one stays here until there is another.
     peer: Option<(u32, String)>,
     /// As primary.
-    life: Option<Life>,
+    liveness: Option<Liveness>,
     /// As primary: how it acknowledges commits, once that is known.
     commits: Option<Commits>,
     /// Since when the other PostgreSQL has been unreachable, or has not followed.
@@ -64,7 +64,16 @@ pub(crate) struct Agent {
 
 impl Agent {
     pub(crate) fn new(id: u32, pair: Pair, postgres: Postgres) -> Self {
-        Self { id, pair, postgres, peer: None, life: None, commits: None, apart_since: None, reported: String::new() }
+        Self {
+            id,
+            pair,
+            postgres,
+            peer: None,
+            liveness: None,
+            commits: None,
+            apart_since: None,
+            reported: String::new(),
+        }
     }
 
     /// Runs until it is asked to stop.
@@ -86,28 +95,28 @@ impl Agent {
         // The server stops first, then the sign of life ends, so that no standby is promoted while the server is
         // stopping.
         self.postgres.stop().await;
-        if let Some(life) = self.life.take() {
+        if let Some(liveness) = self.liveness.take() {
             // If this fails, the lease expires by itself.
-            let _ = life.lease.revoke().await;
+            let _ = liveness.lease.revoke().await;
         }
     }
 
     async fn turn(&mut self) {
-        let mut life = self.life.as_ref().map(|life| life.lease.states());
+        let mut liveness = self.liveness.as_ref().map(|liveness| liveness.lease.states());
         let out_of_touch = async {
-            match &mut life {
+            match &mut liveness {
                 Some(states) => drop(states.wait_for(|state| *state != LeaseState::Alive).await),
                 None => std::future::pending().await,
             }
         };
         tokio::select! {
             biased;
-            // A third of the time to live is left: enough to stop before anybody else can be promoted.
+            // A third of the time to live is left: enough to stop before a standby can be promoted.
             () = out_of_touch => self.step_down("out of touch").await,
             done = self.step() => if let Err(error) = done {
                 // A failing server must not look alive just because its agent is.
-                let answered = self.life.as_ref().and_then(|life| life.answered);
-                if answered.is_some_and(|answered| answered.elapsed() > FAILURE_PATIENCE) {
+                let answered = self.liveness.as_ref().and_then(|liveness| liveness.answered);
+                if answered.is_some_and(|answered| answered.elapsed() > FAILURE_TIMEOUT) {
                     self.step_down(&error.to_string()).await;
                 } else {
                     self.report(&format!("waits: {error}"));
@@ -119,14 +128,14 @@ impl Agent {
     /// As primary: the standby takes over, unless PostgreSQL answers again before the lease has expired.
     async fn step_down(&mut self, reason: &str) {
         self.report(&format!("{reason}: PostgreSQL stops"));
-        self.life = None;
+        self.liveness = None;
         self.postgres.kill().await;
     }
 
     async fn step(&mut self) -> Result<()> {
         // Commits wait for the peer, even a removed one, until the primary goes on alone. Only then may it get another
         // peer.
-        if self.life.is_none() || self.commits == Some(Commits::Alone) {
+        if self.liveness.is_none() || self.commits == Some(Commits::Alone) {
             self.peer = self.pair.peer_of(self.id)?.or_else(|| self.peer.take());
         }
         let (peer, address) = self.peer.clone().ok_or("no other member keeps a PostgreSQL")?;
@@ -150,19 +159,19 @@ impl Agent {
             Some(term) if term == state.term || term + 1 == state.term => {}
             found => return Err(format!("the primary of term {} has data of term {found:?}", state.term).into()),
         }
-        if self.life.as_ref().is_none_or(|life| life.term != state.term) {
-            self.life = Some(Life { term: state.term, lease: self.pair.keep_lease().await?, answered: None });
+        if self.liveness.as_ref().is_none_or(|liveness| liveness.term != state.term) {
+            self.liveness = Some(Liveness { term: state.term, lease: self.pair.keep_lease().await?, answered: None });
         }
         if self.postgres.start(peer, address)? {
             self.commits = None;
             self.apart_since = None;
         }
         let is_standby = self.postgres.is_standby().await?;
-        if let Some(life) = &mut self.life {
-            if life.answered.is_none() {
-                self.pair.show_life(life.term, &life.lease).await?;
+        if let Some(liveness) = &mut self.liveness {
+            if liveness.answered.is_none() {
+                self.pair.show_life(liveness.term, &liveness.lease).await?;
             }
-            life.answered = Some(Instant::now());
+            liveness.answered = Some(Instant::now());
         }
         if is_standby {
             self.report(&format!("is promoted to primary of term {}", state.term));
@@ -183,8 +192,8 @@ impl Agent {
         self.commits = Some(commits);
         let standby = self.postgres.standby(peer).await?;
         if !standby.is_near {
-            let patient = self.apart_since.get_or_insert_with(Instant::now).elapsed() < STANDBY_PATIENCE;
-            if patient || commits == Commits::Alone {
+            let is_within_timeout = self.apart_since.get_or_insert_with(Instant::now).elapsed() < STANDBY_TIMEOUT;
+            if is_within_timeout || commits == Commits::Alone {
                 return Ok(());
             }
             // Always a new state, even if it says the same: then a swap in flight that says otherwise fails.
@@ -217,7 +226,7 @@ impl Agent {
     }
 
     async fn run_standby(&mut self, state: State, primary: &str) -> Result<()> {
-        if self.life.take().is_some() {
+        if self.liveness.take().is_some() {
             self.report("is primary no longer");
         }
         if self.postgres.term()? != Some(state.term) {
@@ -241,7 +250,7 @@ impl Agent {
         if self.postgres.receives().await? {
             self.apart_since = None;
             self.report(&format!("standby of term {}", state.term));
-        } else if self.apart_since.get_or_insert_with(Instant::now).elapsed() > FOLLOW_PATIENCE
+        } else if self.apart_since.get_or_insert_with(Instant::now).elapsed() > FOLLOW_TIMEOUT
             && state.standby.is_none()
         {
             // Too far behind: the primary no longer keeps the log that the standby needs.

@@ -17,7 +17,7 @@ use crate::Result;
 /// The operating system's user that the server runs as if the agent is root.
 const OWNER: &str = "postgres";
 /// How long the server may take to stop before it is killed.
-const STOP_PATIENCE: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The primary waits for a standby that is less than this behind, in bytes of the log.
 const NEAR_BYTES: i64 = 16 << 20;
 
@@ -190,7 +190,7 @@ impl Postgres {
                 pace.tick().await;
             }
         };
-        if tokio::time::timeout(STOP_PATIENCE, ended).await.is_err() {
+        if tokio::time::timeout(STOP_TIMEOUT, ended).await.is_err() {
             let _ = process.kill();
             let _ = process.wait();
         }

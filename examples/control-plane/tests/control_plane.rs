@@ -1,6 +1,6 @@
 //! Real agents, real PostgreSQL and real writers, in a network whose links can be cut. Agents are killed, paused and
-//! cut off, chosen by a seed. Afterwards every acknowledged row exists, and no two primaries have acknowledged rows at
-//! the same time.
+//! partitioned, chosen by a seed. Afterwards every acknowledged row exists, and no two primaries have acknowledged rows
+//! at the same time.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a failed step ends the test")]
 
 use std::cell::RefCell;
@@ -26,7 +26,7 @@ use tempfile::TempDir;
 
 const AGENTS: u32 = 3;
 const WITNESS: u32 = 3;
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// Longer than the default, for a loaded machine. A failover must still fit into the TTL of the primary's lease.
 const LEASE: &str = "[raft.read_consistency]\nlease_duration_ms = 500\n";
 /// Pause between two rows of one writer. Each runs a process: without a pause they would use up the machine.
@@ -46,7 +46,7 @@ struct Acknowledged {
 
 /// Checks that no primary acknowledged a row that was begun after a later primary had already acknowledged one, and
 /// that each timeline belongs to one agent. Returns the number of timelines.
-fn judge(acknowledged: &[Acknowledged]) -> Result<usize, String> {
+fn check_timelines(acknowledged: &[Acknowledged]) -> Result<usize, String> {
     let mut owners = BTreeMap::new();
     for ack in acknowledged {
         let owner = *owners.entry(ack.timeline).or_insert(ack.agent);
@@ -130,7 +130,7 @@ impl Agents {
     }
 
     async fn in_sync(&self) -> State {
-        wait::until("a standby in sync", PATIENCE, || async {
+        wait::until("a standby in sync", TIMEOUT, || async {
             self.state().await.filter(|state| state.standby.is_some())
         })
         .await
@@ -140,7 +140,7 @@ impl Agents {
     /// previous fault, or a stall, may still cause a promotion meanwhile, so each term has its own count.
     async fn in_sync_after(&self, rows: u64) -> State {
         let first_counts = RefCell::new(BTreeMap::new());
-        wait::until("rows from the primary, and one in flight", PATIENCE, || async {
+        wait::until("rows from the primary, and one in flight", TIMEOUT, || async {
             let state = self.state().await.filter(|state| state.standby.is_some())?;
             let count = count_of(state.primary).load(Ordering::Relaxed);
             let before = *first_counts.borrow_mut().entry(state.term).or_insert(count);
@@ -265,7 +265,7 @@ async fn inflict(agents: &mut Agents, rng: &mut Rng, fault: Fault, target: Targe
     }
     let mut as_meant = true;
     if matches!(target, Target::Primary) {
-        let followed = wait::until("the promotion of the standby", PATIENCE, || async {
+        let followed = wait::until("the promotion of the standby", TIMEOUT, || async {
             agents.state().await.filter(|now| now.term > state.term || now.standby.is_none())
         })
         .await;
@@ -303,7 +303,7 @@ fn no_acknowledged_row_is_lost_and_no_two_primaries_acknowledge() {
         let first = agents.in_sync().await;
         // An attempt that has timed out may have created it. A notice about that would count as a failure.
         let create = "SET client_min_messages = warning; CREATE TABLE IF NOT EXISTS written (row text PRIMARY KEY)";
-        wait::until("a table", PATIENCE, || async { sql(&psql, agents.state().await?.primary, create) }).await;
+        wait::until("a table", TIMEOUT, || async { sql(&psql, agents.state().await?.primary, create) }).await;
 
         let start = Instant::now();
         let (go_on, writers): (Vec<_>, Vec<_>) = (0..4)
@@ -324,7 +324,7 @@ fn no_acknowledged_row_is_lost_and_no_two_primaries_acknowledge() {
         let mut acknowledged: Vec<_> = writers.into_iter().flat_map(|writer| writer.join().unwrap()).collect();
         acknowledged.sort_by_key(|ack| ack.ended);
 
-        let timelines = judge(&acknowledged).unwrap();
+        let timelines = check_timelines(&acknowledged).unwrap();
         let silence = acknowledged.windows(2).map(|pair| pair[1].ended - pair[0].ended).max().unwrap();
         println!(
             "{} rows acknowledged on {timelines} timelines in {:?}, the longest silence {silence:?}",
@@ -335,7 +335,7 @@ fn no_acknowledged_row_is_lost_and_no_two_primaries_acknowledge() {
         assert!(timelines >= 4, "rows were acknowledged by every primary");
 
         for agent in [last.primary, last.standby.unwrap()] {
-            wait::until(&format!("every acknowledged row on agent {agent}"), PATIENCE, || async {
+            wait::until(&format!("every acknowledged row on agent {agent}"), TIMEOUT, || async {
                 let rows = sql(&psql, agent, "SELECT row FROM written").unwrap_or_default();
                 let rows: BTreeSet<&str> = rows.lines().collect();
                 let lost: Vec<_> = acknowledged.iter().filter(|ack| !rows.contains(ack.row.as_str())).collect();
@@ -349,7 +349,7 @@ fn no_acknowledged_row_is_lost_and_no_two_primaries_acknowledge() {
         let state = agents.in_sync().await;
         let data = agents.directory.path().join(format!("postgres{}/data", state.primary));
         std::fs::rename(&data, data.with_extension("lost")).unwrap();
-        wait::until("the promotion of the standby", PATIENCE, || async {
+        wait::until("the promotion of the standby", TIMEOUT, || async {
             agents.state().await.filter(|now| now.term > state.term)
         })
         .await;
@@ -359,14 +359,14 @@ fn no_acknowledged_row_is_lost_and_no_two_primaries_acknowledge() {
         let removed = state.standby.unwrap();
         nemesis::remove(&agents.client, removed).await;
         let mut removed = agents.processes.remove(&removed).unwrap();
-        assert!(!removed.exit(PATIENCE).await.success(), "{}", removed.output());
-        wait::until("the primary to go on alone", PATIENCE, || async {
+        assert!(!removed.exit(TIMEOUT).await.success(), "{}", removed.output());
+        wait::until("the primary to go on alone", TIMEOUT, || async {
             agents.state().await.filter(|now| now.term == state.term && now.standby.is_none())
         })
         .await;
 
         for mut process in std::mem::take(&mut agents.processes).into_values() {
-            assert!(process.stop(PATIENCE).await.success(), "an agent stops in good order");
+            assert!(process.stop(TIMEOUT).await.success(), "an agent stops in good order");
         }
     });
 }
@@ -388,7 +388,9 @@ fn a_planted_second_primary_is_caught() {
         begun: Duration::from_secs(begun),
         ended: Duration::from_secs(ended),
     };
-    assert_eq!(judge(&[ack(1, 1, 1, 2), ack(1, 1, 3, 6), ack(2, 2, 4, 5), ack(1, 3, 7, 8)]), Ok(3));
-    assert!(judge(&[ack(1, 1, 1, 2), ack(2, 2, 4, 5), ack(1, 1, 6, 7)]).unwrap_err().contains("two primaries"));
-    assert!(judge(&[ack(1, 1, 1, 2), ack(2, 1, 4, 5)]).unwrap_err().contains("timeline 1"));
+    assert_eq!(check_timelines(&[ack(1, 1, 1, 2), ack(1, 1, 3, 6), ack(2, 2, 4, 5), ack(1, 3, 7, 8)]), Ok(3));
+    assert!(
+        check_timelines(&[ack(1, 1, 1, 2), ack(2, 2, 4, 5), ack(1, 1, 6, 7)]).unwrap_err().contains("two primaries")
+    );
+    assert!(check_timelines(&[ack(1, 1, 1, 2), ack(2, 1, 4, 5)]).unwrap_err().contains("timeline 1"));
 }

@@ -21,7 +21,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use zone::Zone;
 
 /// How long a server that was away waits for the changes it has missed.
-const PATIENCE: Duration = Duration::from_secs(5);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 const TCP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Answers that may wait for a slow reader, on one connection.
 const TCP_ANSWERS_MAX: usize = 64;
@@ -66,7 +66,7 @@ async fn run(cli: Cli) -> Result<(), Box<dyn Error>> {
 
     // Do not answer before the zone is known: an empty one would deny every name.
     tokio::select! {
-        known = wait_for_zone(&client, PATIENCE) => known?,
+        known = wait_for_zone(&client, CATCH_UP_TIMEOUT) => known?,
         () = &mut stopped => return Ok(engine.stop().await?),
     }
     let changes = zone.load(&client).await?;
@@ -87,16 +87,16 @@ async fn run(cli: Cli) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Waits until this node has the current zone. After `patience`, the zone that it had when it was stopped is enough:
-/// that is better than no answers. A new node has none, and waits for as long as it takes.
-async fn wait_for_zone(client: &EmbeddedClient, patience: Duration) -> Result<(), LocalClientError> {
+/// Waits until this node has the current zone. After `catch_up_timeout`, the zone that it had when it was stopped is
+/// enough: that is better than no answers. A new node has none, and waits for as long as it takes.
+async fn wait_for_zone(client: &EmbeddedClient, catch_up_timeout: Duration) -> Result<(), LocalClientError> {
     // The old zone is there as soon as the engine has started.
     let had_zone = client.engine()?.revision().get() > 0;
     let start = Instant::now();
     let mut warned = false;
     let mut pace = tokio::time::interval(Duration::from_millis(50));
     while let Some(problem) = client.engine()?.problem() {
-        if !warned && start.elapsed() >= patience {
+        if !warned && start.elapsed() >= catch_up_timeout {
             let meanwhile = if had_zone { "the zone may be stale" } else { "no queries are served" };
             eprintln!("dns-embedded: {problem}; meanwhile {meanwhile}");
             if had_zone {

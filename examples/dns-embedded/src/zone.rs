@@ -144,7 +144,7 @@ fn parse(name: &Name, kind: RecordType, value: &[u8]) -> Result<RecordSet, Strin
 mod tests {
     use d_engine_client::{Client, Op, Txn};
     use d_engine_embedded_tests::Fleet;
-    use d_engine_tests::wait::PATIENCE;
+    use d_engine_tests::wait::TIMEOUT;
 
     use super::*;
 
@@ -169,7 +169,7 @@ mod tests {
         let fleet = Fleet::alone().await;
         let engine = fleet.leader().await;
         let client = engine.client();
-        let writer = engine.connect_with(Client::builder().call_timeout(PATIENCE)).await.unwrap();
+        let writer = engine.connect_with(Client::builder().call_timeout(TIMEOUT)).await.unwrap();
         let mut zone = Zone::new(Name::from_ascii("example.test.").unwrap());
         let changes = zone.load(&client).await.unwrap();
         let puts = (0..SETS).map(|number| Op::put(format!("dns/n{number}.example.test/A"), "60 192.0.2.1"));

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use d_engine_client::Client;
 use d_engine_tests::cluster::programs::Programs;
 use d_engine_tests::source::transcript;
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 use tokio::net::UdpSocket;
 
 const NODES: u16 = 3;
@@ -26,7 +26,7 @@ impl Servers {
         let lease = "lease_duration_ms = 1000\n";
         let programs = Programs::prepared(env!("CARGO_MANIFEST_DIR"), env!("CARGO_BIN_EXE_dns-embedded"), lease);
         let client = Client::builder().endpoints((1..=NODES).map(|node| programs.address(9580 + node).to_string()));
-        let client = client.call_timeout(PATIENCE).build().unwrap();
+        let client = client.call_timeout(TIMEOUT).build().unwrap();
         let mut servers = Self { programs, client };
         for node in 1..=NODES {
             servers.start_one(node);
@@ -44,7 +44,7 @@ impl Servers {
 
     async fn ready(&mut self, node: u16) {
         let process = self.programs.running.get_mut(&node).unwrap();
-        wait::until("a server to serve", PATIENCE, || {
+        wait::until("a server to serve", TIMEOUT, || {
             assert!(process.ended().is_none(), "it ended:\n{}", process.output());
             let serves = process.output().contains("serves example.test.");
             async move { serves.then_some(()) }
@@ -73,7 +73,7 @@ impl Servers {
     /// Waits until every running server gives this answer.
     async fn say(&self, question: &[&str], expected: &[&str]) {
         for node in self.programs.running.keys() {
-            wait::until(&format!("{question:?} to be {expected:?} at {node}"), PATIENCE, || async {
+            wait::until(&format!("{question:?} to be {expected:?} at {node}"), TIMEOUT, || async {
                 (self.short(*node, question) == expected).then_some(())
             })
             .await;
@@ -91,7 +91,7 @@ async fn changes_to(expected: Ipv4Addr, at: SocketAddr) -> Instant {
     socket.connect(at).await.unwrap();
     let mut question = vec![0, 7, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     question.extend_from_slice(b"\x03www\x07example\x04test\x00\x00\x01\x00\x01");
-    wait::until("a changed answer", PATIENCE, || async {
+    wait::until("a changed answer", TIMEOUT, || async {
         socket.send(&question).await.ok()?;
         let mut answer = [0; 512];
         let length = socket.recv(&mut answer).await.ok()?;

@@ -59,8 +59,8 @@ async fn lead_and_work(engine: &EmbeddedEngine, ledger: &Ledger) {
     let mut leader = engine.leader_change_notifier();
     let node = engine.node_id();
     loop {
-        let reign = match leader.wait_for(|info| info.is_some_and(|info| info.leader_id == node)).await {
-            Ok(reign) => *reign,
+        let leader_term = match leader.wait_for(|info| info.is_some_and(|info| info.leader_id == node)).await {
+            Ok(leader_term) => *leader_term,
             Err(_) => return,
         };
         let mut changes = leader.clone();
@@ -73,7 +73,7 @@ async fn lead_and_work(engine: &EmbeddedEngine, ledger: &Ledger) {
         tokio::select! {
             () = work => {}
             // Leadership has ended or changed: the running work is dropped at its next await.
-            _ = changes.wait_for(|now| *now != reign) => println!("no longer leading"),
+            _ = changes.wait_for(|now| *now != leader_term) => println!("no longer leading"),
         }
         // The notifier follows the lease's clock a moment later.
         if let Ok(Err(_)) = tokio::time::timeout(STEP, leader.changed()).await {

@@ -10,7 +10,7 @@ use std::time::Instant;
 use d_engine_embedded_tests::Fleet;
 use d_engine_example_orchestrator::{Entry, Ledger, Token};
 use d_engine_tests::cluster::process::{Process, bound_to_this_thread};
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 
 struct Workers {
     fleet: Fleet,
@@ -40,7 +40,7 @@ impl Workers {
 
     /// Waits until a node works with a token after this one, and returns the last entry.
     async fn works_after(&self, token: Option<Token>) -> Entry {
-        wait::until("somebody to work", PATIENCE, || async {
+        wait::until("somebody to work", TIMEOUT, || async {
             self.ledger.entries().unwrap().last().copied().filter(|last| Some(last.token) > token)
         })
         .await
@@ -64,7 +64,7 @@ impl Workers {
             let mut descriptors = std::fs::read_dir(format!("/proc/{}/fd", process.id())).unwrap().flatten();
             descriptors.any(|descriptor| descriptor.path().read_link().is_ok_and(|file| file == path))
         };
-        let (node, process) = wait::until("a step to open the ledger", PATIENCE, || async {
+        let (node, process) = wait::until("a step to open the ledger", TIMEOUT, || async {
             self.processes.iter().find(|(_, process)| waits_for_lock(process))
         })
         .await;
@@ -96,7 +96,7 @@ async fn a_paused_leader_is_refused_by_its_token() {
         let successor = workers.works_after(Some(workers.token_of(paused))).await;
         assert_ne!(successor.node, paused);
         process.resume();
-        wait::until("the paused step to be rejected", PATIENCE, || async { (rejections() > before).then_some(()) })
+        wait::until("the paused step to be rejected", TIMEOUT, || async { (rejections() > before).then_some(()) })
             .await;
         workers.check();
     }
@@ -118,7 +118,7 @@ async fn another_one_works_when_the_leader_is_killed() {
         workers.check();
     }
     for (id, process) in &mut workers.processes {
-        let status = process.stop(PATIENCE).await;
+        let status = process.stop(TIMEOUT).await;
         // A process that was just started may not handle signals yet.
         let was_too_early = started_last == Some(*id) && status.signal() == Some(15);
         assert!(status.success() || was_too_early, "{status}: {}", process.output());

@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use d_engine_tests::cluster::process::{Process, bound_to_this_thread};
-use d_engine_tests::wait::PATIENCE;
+use d_engine_tests::wait::TIMEOUT;
 
 #[tokio::test]
 async fn the_smallest_program_runs_twice() {
@@ -13,7 +13,7 @@ async fn the_smallest_program_runs_twice() {
         let mut command = bound_to_this_thread(Path::new(env!("CARGO_BIN_EXE_d-engine-example-quick-start-embedded")));
         command.current_dir(&directory);
         let mut program = Process::start(command, &directory.path().join(format!("run-{run}")));
-        assert!(program.exit(PATIENCE).await.success(), "{}", program.output());
+        assert!(program.exit(TIMEOUT).await.success(), "{}", program.output());
         let output = program.output();
         let lines: Vec<&str> = output.lines().collect();
         assert!(lines[0].starts_with("node 1 leads in term "), "{output}");

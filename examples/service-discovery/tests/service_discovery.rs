@@ -5,7 +5,7 @@ use std::path::Path;
 
 use d_engine_tests::cluster::Cluster;
 use d_engine_tests::cluster::process::{Process, bound_to_this_thread};
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 
 const SERVICE: &str = "services/api-gateway";
 
@@ -39,11 +39,11 @@ impl Programs {
 /// Waits until the watcher has printed the line.
 async fn sees(watcher: &Process, line: &str) {
     let what = format!("the watcher to print {line}");
-    wait::until(&what, PATIENCE, || async { watcher.output().lines().any(|found| found == line).then_some(()) }).await;
+    wait::until(&what, TIMEOUT, || async { watcher.output().lines().any(|found| found == line).then_some(()) }).await;
 }
 
 async fn succeeds(mut program: Process) {
-    let status = program.exit(PATIENCE).await;
+    let status = program.exit(TIMEOUT).await;
     assert!(status.success(), "{}", program.output());
 }
 
@@ -82,7 +82,7 @@ async fn a_watcher_sees_every_registration_and_loss_once_and_in_order() {
     // A program that is asked to end removes its instance itself, long before the time to live is over.
     let mut ending = programs.admin("register", "node4", &["--endpoint", &endpoint(8084), "--ttl", "3600s"]);
     sees(&all, &put("node4", 8084)).await;
-    let status = ending.stop(PATIENCE).await;
+    let status = ending.stop(TIMEOUT).await;
     assert!(status.success(), "{}", ending.output());
     sees(&all, &delete("node4")).await;
 

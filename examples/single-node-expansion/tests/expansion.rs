@@ -9,7 +9,7 @@ use d_engine_tests::cluster::programs::Programs;
 use d_engine_tests::cluster::transports::Transport;
 use d_engine_tests::load::callers::Load;
 use d_engine_tests::source::transcript;
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 
 const EXAMPLE: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -24,7 +24,7 @@ async fn start(programs: &mut Programs, id: u16, voters: &str) {
     programs.start(id, &["--config-path", &format!("n{id}")]);
     for (id, process) in &mut programs.running {
         let what = format!("{id} to say that {voters} vote");
-        wait::until(&what, PATIENCE, || {
+        wait::until(&what, TIMEOUT, || {
             assert!(process.ended().is_none(), "program {id} ended:\n{}", process.output());
             let output = process.output();
             let told = output.lines().rfind(|line| line.starts_with("voters"));
@@ -41,12 +41,12 @@ async fn start(programs: &mut Programs, id: u16, voters: &str) {
 /// A client that starts with one of the nodes, and learns the others.
 fn client(programs: &Programs, id: u16) -> Client {
     let endpoint = programs.address(9680 + id).to_string();
-    Client::builder().endpoints([endpoint]).call_timeout(PATIENCE).build().unwrap()
+    Client::builder().endpoints([endpoint]).call_timeout(TIMEOUT).build().unwrap()
 }
 
 /// Calls by clients that start with one of the nodes, too.
 async fn load(programs: &Programs, id: u16) -> Load {
-    let load = Load::start(Transport::Pipeline, &[programs.address(9680 + id).to_string()], PATIENCE).await;
+    let load = Load::start(Transport::Pipeline, &[programs.address(9680 + id).to_string()], TIMEOUT).await;
     load.goes_on().await;
     load
 }
@@ -58,7 +58,7 @@ async fn counter(client: &Client) -> u64 {
 
 /// The programs' own counter goes on from its last value.
 async fn counts_on_from(client: &Client, before: u64) {
-    wait::until("the programs to count", PATIENCE, || async {
+    wait::until("the programs to count", TIMEOUT, || async {
         let now = counter(client).await;
         assert!(now >= before, "the counter went back from {before} to {now}");
         (now > before + 10).then_some(())

@@ -11,7 +11,7 @@ use d_engine_tests::cluster::LONG_LEASE;
 use d_engine_tests::cluster::http;
 use d_engine_tests::cluster::process::{Process, bound_to_this_thread};
 use d_engine_tests::cluster::programs::Programs;
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 use serde_json::{Value, json};
 
 const EXAMPLE: &str = env!("CARGO_MANIFEST_DIR");
@@ -47,14 +47,14 @@ impl Service {
 
     /// Waits until a node answers that it is what the path says.
     async fn answers(&self, id: u16, path: &str) {
-        wait::until(&format!("{path} of node {id}"), PATIENCE, || async {
+        wait::until(&format!("{path} of node {id}"), TIMEOUT, || async {
             matches!(http::get(self.address(10_000 + id), path).await, Ok((200, _))).then_some(())
         })
         .await;
     }
 
     async fn leader(&self) -> u16 {
-        wait::until("a leader", PATIENCE, || async {
+        wait::until("a leader", TIMEOUT, || async {
             for id in 1..=3 {
                 if matches!(http::get(self.address(10_000 + id), "/primary").await, Ok((200, _))) {
                     return Some(id);
@@ -94,7 +94,7 @@ async fn any_node_takes_writes_and_reads_and_tells_what_it_is() {
             assert_eq!(status, if is_so { 200 } else { 503 }, "{path} of node {id}, and {leader} leads");
         }
         let (key, value) = (format!("written-at-{id}"), format!("value {id}"));
-        wait::until("a write", PATIENCE, || async {
+        wait::until("a write", TIMEOUT, || async {
             (service.put(8080 + id, &key, &value, "").await.0 == 200).then_some(())
         })
         .await;
@@ -115,10 +115,10 @@ async fn a_program_ends_when_its_engine_cannot_go_on() {
     let mut service = Service::start(LONG_LEASE).await;
     let removed = service.leader().await % 3 + 1;
     let endpoints = (1..=3).map(|id| service.address(9080 + id).to_string());
-    let client = Client::builder().endpoints(endpoints).call_timeout(PATIENCE).build().unwrap();
+    let client = Client::builder().endpoints(endpoints).call_timeout(TIMEOUT).build().unwrap();
     client.remove_member(NodeId(removed.into())).await.unwrap();
     let program = service.programs.running.get_mut(&removed).unwrap();
-    assert!(!program.exit(PATIENCE).await.success());
+    assert!(!program.exit(TIMEOUT).await.success());
     assert!(program.output().contains("Removed"), "{}", program.output());
 }
 
@@ -130,7 +130,7 @@ async fn writes_through_haproxy_go_on_when_the_leader_dies() {
     let mut haproxy = bound_to_this_thread(Path::new("haproxy"));
     haproxy.args(["-db", "-f", &format!("{EXAMPLE}/haproxy.cfg")]).env("HOST", service.programs.host.to_string());
     let _haproxy = Process::start(haproxy, &service.programs.directory().join("haproxy.log"));
-    wait::until("HAProxy to know who is who", PATIENCE, || async {
+    wait::until("HAProxy to know who is who", TIMEOUT, || async {
         let (put, _) = service.put(8080, "first", "write", "").await;
         let read = http::get(service.address(8080), "/kv/first").await;
         (put == 200 && matches!(read, Ok((200, _)))).then_some(())
@@ -145,7 +145,7 @@ async fn writes_through_haproxy_go_on_when_the_leader_dies() {
         let killed = Instant::now();
         for number in 0..20 {
             // On a busy machine, the new leader may lose its lease for a moment.
-            wait::until("a write", PATIENCE, || async {
+            wait::until("a write", TIMEOUT, || async {
                 (service.put(8080, &format!("key-{acknowledged}"), "kept", "").await.0 == 200).then_some(())
             })
             .await;
@@ -160,7 +160,7 @@ async fn writes_through_haproxy_go_on_when_the_leader_dies() {
     let milliseconds: Vec<u128> = outages.iter().map(Duration::as_millis).collect();
     println!("writes through HAProxy failed for {milliseconds:?} ms after the leader was killed");
     for key in 0..acknowledged {
-        let found = wait::until("a read", PATIENCE, || async {
+        let found = wait::until("a read", TIMEOUT, || async {
             // HAProxy closes the connections to a node that misses a health check.
             let (status, body) = http::get(service.address(8080), &format!("/kv/key-{key}")).await.ok()?;
             [200, 404].contains(&status).then(|| serde_json::from_str::<Value>(&body).ok())?

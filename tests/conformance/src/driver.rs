@@ -181,7 +181,7 @@ impl Driver {
                 wait::pass(Duration::from_millis(2)).await;
             }
         };
-        tokio::time::timeout(wait::PATIENCE, ended).await.map_err(|_| "the driver does not end".to_owned())
+        tokio::time::timeout(wait::TIMEOUT, ended).await.map_err(|_| "the driver does not end".to_owned())
     }
 }
 
@@ -198,10 +198,10 @@ impl Pending {
     /// # Errors
     /// When the driver ends without an answer, or stays silent for longer than anything may take.
     pub async fn answer(self) -> Result<Answer, String> {
-        match tokio::time::timeout(wait::PATIENCE, self.answer).await {
+        match tokio::time::timeout(wait::TIMEOUT, self.answer).await {
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(_)) => Err("the driver ended without an answer".to_owned()),
-            Err(_) => Err(format!("the driver gave no answer in {:?}", wait::PATIENCE)),
+            Err(_) => Err(format!("the driver gave no answer in {:?}", wait::TIMEOUT)),
         }
     }
 }

@@ -20,7 +20,7 @@ const FIRST: u16 = 12_000;
 #[must_use]
 pub fn applies(scenario: &Scenario) -> bool {
     let needs_network = |act: &Act| match act {
-        Act::Mishap(_) | Act::Cut(_) | Act::Unreachable(_) => true,
+        Act::ProxyFault(_) | Act::Cut(_) | Act::Unreachable(_) => true,
         Act::Open(open) => !open.nodes.is_empty() || open.only_endpoints,
         // A fault that outlasts its scenario: a forwarded write passes no proxy, and may arrive after it is disarmed.
         Act::Fault(fault) => fault.at.ends_with("/Get") || fault.times >= 100,
@@ -61,7 +61,7 @@ impl Learners {
     pub async fn wait_until_applied(&self, cluster: &Cluster, client: &Client, index: u64) {
         let configured = self.configured.load(Ordering::Relaxed);
         for address in (FIRST..FIRST + configured).map(|id| address_of(cluster, id)) {
-            wait::until("a learner to catch up", wait::PATIENCE, || async {
+            wait::until("a learner to catch up", wait::TIMEOUT, || async {
                 if TcpStream::connect(address).is_err() {
                     return Some(());
                 }

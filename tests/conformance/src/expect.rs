@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_expectation_judges_only_the_fields_that_it_names() {
+    fn an_expectation_checks_only_the_fields_that_it_names() {
         let answer = json!({ "revision": 7, "kv": { "value": "1", "version": 2 }, "events": [1, 2] });
         compare(&json!({ "kv": { "value": "1" }, "revision": { "over": 6 } }), &answer).unwrap();
         compare(&json!({ "kv": { "value": { "contains": ["1"] } } }), &answer).unwrap();

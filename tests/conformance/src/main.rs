@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use d_engine_conformance::differential::programs;
-use d_engine_conformance::suite::{Candidate, judge};
+use d_engine_conformance::suite::{Candidate, check_candidates};
 use d_engine_conformance::{languages, scenario};
 use d_engine_tests::cluster::process::built;
 use d_engine_tests::seed::seed;
@@ -63,7 +63,7 @@ async fn run(options: &Options) -> Result<(), String> {
     if scenarios.is_empty() {
         return Err(format!("no scenario has {:?} in its name", options.only));
     }
-    let report = judge(&candidates, &scenarios, &programs).await;
+    let report = check_candidates(&candidates, &scenarios, &programs).await;
     println!("{report}");
     let failures = report.failures();
     if failures.is_empty() { Ok(()) } else { Err(format!("\n{}", failures.join("\n"))) }

@@ -70,7 +70,7 @@ pub async fn run(scenario: &Scenario, drivers: &Drivers, stage: &RwLock<Stage>, 
     let ended = perform(scenario, drivers, Hold::Alone(alone), &prefix).await;
     // A scenario that passes restores the stage itself.
     if ended.is_err() {
-        stage.write().await.mend().await;
+        stage.write().await.heal().await;
     }
     ended
 }
@@ -87,7 +87,7 @@ pub async fn transcript(
 ) -> Result<Vec<Value>, String> {
     let hold = Hold::Alone(stage.write().await);
     let mut run = Run::start(drivers, hold, format!("program {number}/"))?;
-    judged(&run.open(&Open::default()).await?, None)?;
+    check_answer(&run.open(&Open::default()).await?, None)?;
     let (mut comparable, mut said) = (Comparable::default(), Vec::new());
     for (operation, with) in program {
         let mut with = with.as_object().cloned().unwrap_or_default();
@@ -111,7 +111,7 @@ async fn perform(scenario: &Scenario, drivers: &Drivers, hold: Hold<'_>, prefix:
     let prefix = if scenario.bare { String::new() } else { prefix.to_owned() };
     let mut run = Run::start(drivers, hold, prefix)?;
     if !matches!(scenario.steps.first(), Some(Step { act: Act::Open(_), .. })) {
-        run.open(&Open::default()).await.and_then(|answer| judged(&answer, None))?;
+        run.open(&Open::default()).await.and_then(|answer| check_answer(&answer, None))?;
     }
     for (index, step) in scenario.steps.iter().enumerate() {
         run.step(step).await.map_err(|wrong| format!("step {}: {wrong}", index + 1))?;
@@ -122,7 +122,7 @@ async fn perform(scenario: &Scenario, drivers: &Drivers, hold: Hold<'_>, prefix:
     let (mut hold, prefix, kept) = run.end(drivers).await?;
     if let Ok(alone) = hold.alone() {
         alone.cut();
-        alone.mend().await;
+        alone.heal().await;
     }
     match &scenario.ends {
         None => Ok(()),
@@ -135,7 +135,7 @@ async fn perform(scenario: &Scenario, drivers: &Drivers, hold: Hold<'_>, prefix:
 }
 
 /// Compares an answer with the expectation of a step.
-fn judged(answer: &Value, gives: Option<&Value>) -> Result<(), String> {
+fn check_answer(answer: &Value, gives: Option<&Value>) -> Result<(), String> {
     if let Some(line) = answer.get("malformed") {
         return Err(format!("the driver says what nobody understands: {line}"));
     }
@@ -240,7 +240,7 @@ impl<'a> Run<'a> {
             stage => return self.on_stage(stage).await,
         };
         let answer = self.above(answer);
-        judged(&answer, gives.as_ref())?;
+        check_answer(&answer, gives.as_ref())?;
         if let Some(name) = &step.keep {
             self.kept.insert(name.clone(), answer);
         }
@@ -256,7 +256,7 @@ impl<'a> Run<'a> {
         let texts: Vec<_> = self.in_log(texts).collect();
         let begun = Instant::now();
         while !self.driver.log().iter().any(|line| texts.iter().all(|text| line.contains(text))) {
-            if begun.elapsed() >= wait::PATIENCE {
+            if begun.elapsed() >= wait::TIMEOUT {
                 return Err(format!("no warning has {texts:?}: {:?}", self.driver.log()));
             }
             wait::pass(Duration::from_millis(20)).await;
@@ -318,11 +318,11 @@ impl<'a> Run<'a> {
             <(_, _)>::from(["key", "value"].map(|field| kv[field].as_str().unwrap_or_default().to_owned()))
         };
         let begun = Instant::now();
-        while begun.elapsed() < wait::PATIENCE {
+        while begun.elapsed() < wait::TIMEOUT {
             // A cache that differs from its changes so far has more of them.
             if self.replayed == *expected {
                 let cached = self.driver.say("cached", client, 0, &cache)?.answer().await?;
-                judged(&cached, None)?;
+                check_answer(&cached, None)?;
                 if self.above(cached)["kvs"].as_array().into_iter().flatten().map(pair).eq(expected.clone()) {
                     return Ok(());
                 }
@@ -330,7 +330,7 @@ impl<'a> Run<'a> {
             let update = self.driver.say("next", client, 0, &changes)?.answer().await;
             let update =
                 self.above(update.map_err(|error| format!("{error}; the changes add up to {:?}", self.replayed))?);
-            judged(&update, None)?;
+            check_answer(&update, None)?;
             for event in update["events"].as_array().into_iter().flatten() {
                 let (key, value) = pair(&event["kv"]);
                 if event["kind"] == "put" {
@@ -348,7 +348,7 @@ impl<'a> Run<'a> {
         loop {
             let found = client.range(KeyRange::prefix(&self.prefix)).all().await.map_err(|error| error.to_string())?;
             match is_at_end(&json!(expected), &found, &self.prefix) {
-                Err(_) if begun.elapsed() < wait::PATIENCE => wait::pass(Duration::from_millis(100)).await,
+                Err(_) if begun.elapsed() < wait::TIMEOUT => wait::pass(Duration::from_millis(100)).await,
                 result => return result,
             }
         }
@@ -362,7 +362,7 @@ impl<'a> Run<'a> {
                 self.hold.get().write(keys.iter().map(pair).collect::<Result<_, String>>()?).await?;
             }
             Act::Fault(fault) => self.hold.alone()?.fault(fault).await,
-            Act::Mishap(mishap) => {
+            Act::ProxyFault(mishap) => {
                 self.hold.alone()?.mishap(mishap, &format!("{prefix}{}", mishap.about)).await?;
             }
             Act::Cut(_) => self.hold.alone()?.cut(),
@@ -415,7 +415,7 @@ impl<'a> Run<'a> {
         let driver = &mut self.driver;
         let put = async { driver.say("put", "main", 0, &with)?.answer().await };
         let (seen, answer) = self.hold.get().sees(&encoded, put).await;
-        judged(&answer?, None)?;
+        check_answer(&answer?, None)?;
         match (seen, span) {
             (true, Span::None) => Err("the request carried the span of an earlier one".to_owned()),
             (false, Span::Sampled | Span::Unsampled) => Err("the request did not carry its span".to_owned()),

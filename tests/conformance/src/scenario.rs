@@ -125,7 +125,7 @@ pub enum Act {
     /// Arms a fault point of the leader for the next calls; see `server/src/faults.rs`.
     Fault(Fault),
     /// Disturbs the next message to or from the leader that is about a key.
-    Mishap(Mishap),
+    ProxyFault(ProxyFault),
     /// Breaks every connection.
     Cut(Nothing),
     /// Lets these nodes refuse new connections, and breaks the existing ones. The others accept connections again.
@@ -218,7 +218,7 @@ pub struct Fault {
 /// A disturbance of a message.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Mishap {
+pub struct ProxyFault {
     /// `request` or `answer`.
     pub way: String,
     /// The key.
@@ -243,7 +243,7 @@ impl Act {
         matches!(
             self,
             Self::Fault(_)
-                | Self::Mishap(_)
+                | Self::ProxyFault(_)
                 | Self::Cut(_)
                 | Self::Unreachable(_)
                 | Self::Depose(_)

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use d_engine_client::{Client, Consistency, KeyRange, KeyValue, Revision, TlsOptions};
 use d_engine_proto::v1;
 use d_engine_tests::cluster::balancer::{Balancer, BalancerKind};
-use d_engine_tests::cluster::{Cluster, Reign, Shape};
-use d_engine_tests::faults::proxy::{Mishap, Proxy, Way};
+use d_engine_tests::cluster::{Cluster, LeaderTerm, Shape};
+use d_engine_tests::faults::proxy::{Proxy, ProxyFault, Way};
 use d_engine_tests::wait;
 use serde_json::{Value, json};
 
@@ -143,16 +143,16 @@ impl Stage {
 
     /// Waits for a leader, and remembers the present counts, so that calls of the scenario can be told apart.
     pub async fn begin(&mut self) {
-        self.reign().await;
+        self.leader_term().await;
         self.arrived = self.counts().await;
     }
 
     /// The current leader and its term.
-    pub async fn reign(&self) -> Reign {
+    pub async fn leader_term(&self) -> LeaderTerm {
         if matches!(self.kind, Kind::Tls | Kind::Users) {
-            return Reign { leader: self.cluster.leader(&[]).await, term: 0 };
+            return LeaderTerm { leader: self.cluster.leader(&[]).await, term: 0 };
         }
-        self.cluster.reign().await
+        self.cluster.leader_term().await
     }
 
     fn proxies(&self) -> impl Iterator<Item = &Proxy> {
@@ -161,7 +161,7 @@ impl Stage {
 
     /// Arms a fault point of the leader.
     pub async fn fault(&mut self, fault: &scenario::Fault) {
-        let leader = self.reign().await.leader;
+        let leader = self.leader_term().await.leader;
         self.armed.push(fault.at.clone());
         self.cluster.node_mut(leader).faults().arm(&fault.at, fault.times, &fault.does).await;
     }
@@ -170,23 +170,23 @@ impl Stage {
     ///
     /// # Errors
     /// When there is no such disturbance.
-    pub async fn mishap(&self, mishap: &scenario::Mishap, about: &str) -> Result<(), String> {
+    pub async fn mishap(&self, mishap: &scenario::ProxyFault, about: &str) -> Result<(), String> {
         let way = match &*mishap.way {
             "request" => Way::Request,
             "answer" => Way::Answer,
             other => return Err(format!("no way: {other}")),
         };
         let is = match &*mishap.is {
-            "reset" => Mishap::Reset,
-            "truncate" => Mishap::Truncate,
-            "black hole" => Mishap::BlackHole,
-            "half open" => Mishap::HalfOpen,
-            "goaway" => Mishap::GoAway,
-            "goaway later" => Mishap::GoAwayLater,
-            "refuse stream" => Mishap::RefuseStream,
+            "reset" => ProxyFault::Reset,
+            "truncate" => ProxyFault::Truncate,
+            "black hole" => ProxyFault::BlackHole,
+            "half open" => ProxyFault::HalfOpen,
+            "goaway" => ProxyFault::GoAway,
+            "goaway later" => ProxyFault::GoAwayLater,
+            "refuse stream" => ProxyFault::RefuseStream,
             other => return Err(format!("no mishap: {other}")),
         };
-        let leader = self.reign().await.leader;
+        let leader = self.leader_term().await.leader;
         if let Some(proxy) = &self.cluster.node(leader).proxy {
             proxy.plan_fault(way, about, is);
         }
@@ -198,7 +198,7 @@ impl Stage {
         // A proxy counts its faults, and this one does nothing.
         let count = || self.proxies().map(Proxy::cancel_planned_fault).sum::<usize>();
         let before = count();
-        self.proxies().for_each(|proxy| proxy.plan_fault(Way::Request, bytes, Mishap::Delay(Duration::ZERO)));
+        self.proxies().for_each(|proxy| proxy.plan_fault(Way::Request, bytes, ProxyFault::Delay(Duration::ZERO)));
         let result = work.await;
         (count() > before, result)
     }
@@ -223,20 +223,23 @@ impl Stage {
 
     /// Moves leadership to another node.
     pub async fn depose(&mut self) {
-        let reign = self.reign().await;
+        let leader_term = self.leader_term().await;
         let point = "received/Delete".to_owned();
-        self.cluster.node_mut(reign.leader).faults().arm(&point, 1, "step-down").await;
+        self.cluster.node_mut(leader_term.leader).faults().arm(&point, 1, "step-down").await;
         self.armed.push(point);
-        let leader = self.cluster.node(reign.leader).direct(wait::PATIENCE);
+        let leader = self.cluster.node(leader_term.leader).direct(wait::TIMEOUT);
         let request = leader.timed(v1::DeleteRequest { key: "nobody".into(), ..v1::DeleteRequest::default() });
         // The node does not lead any more by then.
         let _ = leader.kv().delete(request).await;
-        wait::until("another leader", wait::PATIENCE, || async { (self.reign().await != reign).then_some(()) }).await;
+        wait::until("another leader", wait::TIMEOUT, || async {
+            (self.leader_term().await != leader_term).then_some(())
+        })
+        .await;
     }
 
     /// Kills the leader.
     pub async fn kill_leader(&mut self) {
-        let leader = self.reign().await.leader;
+        let leader = self.leader_term().await.leader;
         self.cluster.node_mut(leader).kill();
     }
 
@@ -285,7 +288,7 @@ impl Stage {
     /// A client that reaches the nodes even while the drivers cannot.
     pub(crate) fn unproxied_client(&self) -> Result<Client, String> {
         let addresses: Vec<String> = self.cluster.nodes().iter().map(|node| node.address.to_string()).collect();
-        let client = Client::builder().endpoints(addresses).only_endpoints(true).call_timeout(wait::PATIENCE);
+        let client = Client::builder().endpoints(addresses).only_endpoints(true).call_timeout(wait::TIMEOUT);
         client.default_consistency(Consistency::Linearizable).build().map_err(|error| error.to_string())
     }
 
@@ -297,14 +300,14 @@ impl Stage {
         self.client.compact(Revision(revision)).await.map_err(|error| error.to_string())?;
         // A node that lags behind has not compacted yet.
         for node in self.cluster.nodes() {
-            let node = node.direct(wait::PATIENCE);
-            wait::until("every node to forget it", wait::PATIENCE, || async {
+            let node = node.direct(wait::TIMEOUT);
+            wait::until("every node to forget it", wait::TIMEOUT, || async {
                 node.at(revision.saturating_sub(1)).await.is_err().then_some(())
             })
             .await;
         }
         if let Some(learners) = &self.learners {
-            let status = self.cluster.nodes()[0].direct(wait::PATIENCE).status().await;
+            let status = self.cluster.nodes()[0].direct(wait::TIMEOUT).status().await;
             let index = status.map_err(|error| error.to_string())?.applied_index;
             learners.wait_until_applied(&self.cluster, &self.client, index).await;
         }
@@ -333,7 +336,7 @@ impl Stage {
             if arrived >= least {
                 return arrived;
             }
-            assert!(begun.elapsed() < wait::PATIENCE, "{arrived} calls of {method} came to the nodes, not {least}");
+            assert!(begun.elapsed() < wait::TIMEOUT, "{arrived} calls of {method} came to the nodes, not {least}");
             wait::pass(Duration::from_millis(10)).await;
         }
     }
@@ -357,7 +360,7 @@ impl Stage {
     }
 
     /// Removes all faults, for the next scenario.
-    pub async fn mend(&mut self) {
+    pub async fn heal(&mut self) {
         for proxy in self.proxies() {
             proxy.cancel_planned_fault();
             proxy.accept().await;
@@ -372,7 +375,7 @@ impl Stage {
         }
         self.start_all().await;
         self.denied = self.denied && users::permit(&self.client).await.is_err();
-        self.reign().await;
+        self.leader_term().await;
     }
 }
 

@@ -60,7 +60,7 @@ pub struct Report {
 const SLOWEST: usize = 5;
 
 /// Runs the scenarios with each candidate, then the programs, which must have the same results in all languages.
-pub async fn judge(candidates: &[Candidate], scenarios: &[Scenario], programs: &[Program]) -> Report {
+pub async fn check_candidates(candidates: &[Candidate], scenarios: &[Scenario], programs: &[Program]) -> Report {
     let languages = candidates.iter().map(|one| one.language.title.clone()).collect();
     let mut report = Report { languages, ..Report::default() };
     let mut stages = JoinSet::new();

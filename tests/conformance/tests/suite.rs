@@ -7,7 +7,7 @@ use std::path::Path;
 use d_engine_conformance::driver::Drivers;
 use d_engine_conformance::languages::{self, Language};
 use d_engine_conformance::scenario::{self, Scenario};
-use d_engine_conformance::suite::{Candidate, judge};
+use d_engine_conformance::suite::{Candidate, check_candidates};
 use d_engine_tests::cluster::balancer::BalancerKind;
 
 fn here(path: &str) -> std::path::PathBuf {
@@ -33,7 +33,7 @@ fn named(names: &[&str]) -> Vec<Scenario> {
 
 /// The failures, each with its language.
 async fn failures(drivers: &[Candidate], scenarios: &[Scenario]) -> Vec<String> {
-    judge(drivers, scenarios, &[]).await.failures()
+    check_candidates(drivers, scenarios, &[]).await.failures()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

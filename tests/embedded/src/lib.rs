@@ -35,7 +35,7 @@ impl Fleet {
             fleet.start(id).await;
         }
         for engine in &fleet.engines {
-            engine.wait_ready(wait::PATIENCE).await.expect("a leader");
+            engine.wait_ready(wait::TIMEOUT).await.expect("a leader");
         }
         fleet
     }
@@ -87,7 +87,7 @@ impl Fleet {
     /// # Panics
     /// When there is none.
     pub async fn leader(&self) -> EmbeddedEngine {
-        wait::until("one leader", wait::PATIENCE, || async {
+        wait::until("one leader", wait::TIMEOUT, || async {
             let first = self.engines.first()?.leader_info()?;
             let agreed = self.engines.iter().all(|engine| engine.leader_info() == Some(first));
             let leader = self.engines.iter().find(|engine| engine.node_id() == first.leader_id)?;
@@ -125,7 +125,7 @@ impl Fleet {
 /// Waits until the client's node has `value` under `key`.
 pub async fn shows(client: &EmbeddedClient, key: &str, value: &str) {
     let what = format!("{key} to hold {value}");
-    wait::until(&what, wait::PATIENCE, || async {
+    wait::until(&what, wait::TIMEOUT, || async {
         let found = client.get_eventual(key).await.ok()??;
         (found == value).then_some(())
     })

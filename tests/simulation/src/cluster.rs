@@ -225,7 +225,7 @@ impl Cluster {
         let peers = self.ids().map(|id| (id, address(id))).collect();
         let is_new = members.members.is_empty() || fastrand::bool();
         let state = if is_new { InitialClusterState::New } else { InitialClusterState::Existing };
-        let placement = Placement { client_address: client_address(id), peers, joining: Joining::Nobody, state };
+        let placement = Placement { client_address: client_address(id), peers, joining: Joining::NoMember, state };
         let starts = Arc::clone(&self.starts[id as usize - 1]);
         let machine = Machine::new(id, host, self.settings, placement, starts, &self.place);
         self.machines.borrow_mut().push(Rc::clone(&machine));

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use d_engine_client::FencingToken;
-use d_engine_tests::judge::schedule::{Skip, Win};
+use d_engine_tests::checkers::schedule::{Skip, Win};
 
 #[derive(Default)]
 pub(crate) struct Ledger {

@@ -98,8 +98,8 @@ async fn wait_until_complete(cluster: &Cluster) -> Result<bool, String> {
                 trace::count("lost cluster");
                 return Ok(false);
             }
-            if last_problem > start + wait::PATIENCE {
-                return Err(format!("{:?} after the last fault, {problem}", wait::PATIENCE));
+            if last_problem > start + wait::TIMEOUT {
+                return Err(format!("{:?} after the last fault, {problem}", wait::TIMEOUT));
             }
         }
         wait::pass(REPAIR_INTERVAL).await;
@@ -159,13 +159,13 @@ fn problem(cluster: &Cluster, machine: &Rc<Machine>) -> Option<String> {
 /// versions would open and misread.
 pub(crate) async fn check_stores(cluster: &Cluster) -> Result<(), String> {
     let client = cluster.client();
-    let shown = wait::until("the roles", wait::PATIENCE, || async { client.access(None).await.ok() }).await;
+    let shown = wait::until("the roles", wait::TIMEOUT, || async { client.access(None).await.ok() }).await;
     if let Some(role) = cluster.ledger.borrow().roles.iter().find(|role| shown.roles.iter().all(|it| it.name != **role))
     {
         return Err(format!("{role} was added, and is gone"));
     }
     // After it, every node has applied everything.
-    wait::until("all states to be the same", wait::PATIENCE, || async {
+    wait::until("all states to be the same", wait::TIMEOUT, || async {
         let members = client.check().await.ok()?.members;
         members.iter().all(|member| member.finding == CheckFinding::Same).then_some(())
     })
@@ -174,7 +174,7 @@ pub(crate) async fn check_stores(cluster: &Cluster) -> Result<(), String> {
     for machine in cluster.machines().iter().filter(|machine| format_of(&machine.directory) < needed) {
         // The state is written behind: at the latest for a backup.
         let saved = || async { client.snapshot(&machine.own_address()).await.ok() };
-        wait::until("a backup to begin", wait::PATIENCE, saved).await;
+        wait::until("a backup to begin", wait::TIMEOUT, saved).await;
         let format = format_of(&machine.directory);
         if format < needed {
             return Err(format!("the state of {machine} needs format {needed}, and has {format}"));

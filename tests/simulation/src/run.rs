@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use d_engine_tests::judge::history::Operation;
+use d_engine_tests::checkers::history::Operation;
 use d_engine_tests::load::episode::{Episode, History, check_linearizable};
 use d_engine_tests::wait;
 use fastrand::Rng;
@@ -43,7 +43,7 @@ pub(crate) struct Seen {
 impl Seen {
     /// Runs the checkers. `checker` is the binary for linearizability, which leaves its files in `place`.
     pub(crate) fn check(&self, place: &Path, checker: &Path) -> Result<(), String> {
-        self.histories.iter().try_for_each(|history| history.judge(place, checker))?;
+        self.histories.iter().try_for_each(|history| history.check(place, checker))?;
         self.unfinished.iter().try_for_each(|operations| check_linearizable(operations, place, checker))
     }
 }
@@ -136,8 +136,8 @@ impl Run {
             is_up = self.round_with_workload(number, duration).await?;
             if !is_up || settings.has_disasters {
                 let watched = self.seen.histories.iter().flat_map(|history| &history.watched);
-                let truths: Vec<_> = watched.map(|watched| &watched.truth).collect();
-                restore::restore(cluster, &truths, &client).await?;
+                let references: Vec<_> = watched.map(|watched| &watched.reference).collect();
+                restore::restore(cluster, &references, &client).await?;
                 is_up = self.form().await?;
             }
         }

@@ -20,7 +20,7 @@ pub(crate) const LEASE_MAX: Duration = Duration::from_millis(600);
 /// How much the clients do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Load {
-    /// Only while nothing is written can a node that was cut off for a moment be elected.
+    /// Only while nothing is written can a node that was partitioned for a moment be elected.
     Quiet,
     /// Writes of several clients share log entries.
     Writing,
@@ -125,14 +125,19 @@ impl Settings {
 
     /// Every other round is quiet in all runs.
     pub(crate) fn volume(self, round: usize) -> Volume {
-        let quiet = Volume { workers: 2, tenants: 0, contenders: 0, watches_percent: 10, pace: Duration::from_secs(2) };
+        let quiet =
+            Volume { workers: 2, leaseholders: 0, contenders: 0, watches_percent: 10, pace: Duration::from_secs(2) };
         match self.load {
             _ if round % 2 == 1 => quiet,
             Load::Quiet => quiet,
             Load::Writing => Volume { workers: 4, pace: Duration::from_millis(40), ..quiet },
-            Load::Busy => {
-                Volume { workers: 3, tenants: 1, contenders: 2, watches_percent: 30, pace: Duration::from_millis(40) }
-            }
+            Load::Busy => Volume {
+                workers: 3,
+                leaseholders: 1,
+                contenders: 2,
+                watches_percent: 30,
+                pace: Duration::from_millis(40),
+            },
         }
     }
 
@@ -144,7 +149,7 @@ impl Settings {
         config.cluster.listen_address = Some(format!("0.0.0.0:{PORT}"));
         config.cluster.advertise_address = Some(placement.client_address.clone());
         let is_joining = |member| match placement.joining {
-            Joining::Nobody => false,
+            Joining::NoMember => false,
             Joining::Itself => member == id,
             Joining::AllButFirst => member != 1,
         };
@@ -187,7 +192,7 @@ pub(crate) struct Placement {
 /// The members that a node lists as joining. Such a member asks to be added if it has no data.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Joining {
-    Nobody,
+    NoMember,
     Itself,
     AllButFirst,
 }

@@ -32,7 +32,7 @@ pub(crate) async fn round(cluster: &'static Cluster) -> Result<(), String> {
     let priority = |id: u32| cluster.settings.priorities[id as usize - 1];
     let highest = cluster.ids().map(priority).max();
     let preferred = || ready(cluster.leader().filter(|leader| Some(priority(leader.id)) == highest));
-    wait::until("a leader of the highest priority", 2 * wait::PATIENCE, preferred).await;
+    wait::until("a leader of the highest priority", 2 * wait::TIMEOUT, preferred).await;
     wait::pass(RECONNECT_TIME).await;
     if fastrand::bool() {
         Progress::start(cluster, 0).await;

@@ -207,7 +207,7 @@ impl Node {
         if self.process.is_none() && !self.downtime.is_active() {
             let peers = (1..=NODES).map(|id| (id, peer_address(id))).collect();
             let (client_address, state) = (client_address(self.id), InitialClusterState::New);
-            let placement = Placement { client_address, peers, joining: Joining::Nobody, state };
+            let placement = Placement { client_address, peers, joining: Joining::NoMember, state };
             let (config, host) = (SETTINGS.config(self.id, self.directory.clone(), &placement), Rc::clone(&self.host));
             self.process = Some(match self.upgrade {
                 Some(_) => Process::start(host, run::<0>(config, self.disk.mount().into())),

@@ -4,7 +4,7 @@
 //! leases lasted, locks were exclusive and semaphores kept their limit, whether scheduled jobs ran at most once, and
 //! whether all nodes have the same state.
 //!
-//! Long runs consist of episodes on the same cluster, each judged separately, and end with a picture of the whole run.
+//! Long runs consist of episodes on the same cluster, each checked separately, and end with a chart of the whole run.
 //! Exits with 1 on a violation, and keeps the files that show it.
 #![allow(
     clippy::unwrap_used,
@@ -22,13 +22,13 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use d_engine_client::Revision;
+use d_engine_tests::checkers::history::Outcome;
 use d_engine_tests::cluster::network::{self, PrivateNetwork};
 use d_engine_tests::cluster::processes;
 use d_engine_tests::cluster::{Cluster, Node, Shape};
 use d_engine_tests::faults::disk;
 use d_engine_tests::faults::dns::Dns;
 use d_engine_tests::faults::nemesis::{Event, Schedule, follow_schedule};
-use d_engine_tests::judge::history::Outcome;
 use d_engine_tests::load::episode::{Episode, History, Volume};
 use d_engine_tests::load::replicas::Replicas;
 use d_engine_tests::load::workload::PACE;
@@ -38,7 +38,7 @@ use tokio::sync::watch;
 
 use crate::timeline::{Holding, Timeline};
 
-const VOLUME: Volume = Volume { workers: 8, tenants: 10, contenders: 5, watches_percent: 100, pace: PACE };
+const VOLUME: Volume = Volume { workers: 8, leaseholders: 10, contenders: 5, watches_percent: 100, pace: PACE };
 /// Small enough to be filled quickly.
 const DISK_MEBIBYTES: u32 = 256;
 /// History is compacted while it is read, and the log so often that a node which was down for a moment needs a
@@ -54,7 +54,7 @@ retained_log_entries = 20
 /// A run of at least this length must install a snapshot, or it has not tested them.
 const LONG_SECONDS: u64 = 60;
 
-/// Fault test on real processes, judged for linearizability and for what watches deliver.
+/// Fault test on real processes, checked for linearizability and for what watches deliver.
 #[derive(Debug, Parser)]
 struct Arguments {
     /// How long to put load on the cluster.
@@ -109,7 +109,7 @@ async fn run(arguments: &Arguments, seed: u64, private: bool) -> ExitCode {
         ..Shape::production()
     };
     let mut cluster = Cluster::start_with(shape).await;
-    let mut schedule = Schedule::new(seed, arguments.nodes, cluster.reach());
+    let mut schedule = Schedule::new(seed, arguments.nodes, cluster.fault_scope());
     let mut rng = Rng::with_seed(seed);
     let (start, mut timeline) = (Instant::now(), Timeline::default());
     let samples = Samples::start(&cluster, start);
@@ -124,7 +124,7 @@ async fn run(arguments: &Arguments, seed: u64, private: bool) -> ExitCode {
         timeline.add_operations(begun, &history.operations);
         timeline.add_events(faults.iter().map(|event| Event { at: begun + event.at, ..event.clone() }));
         let answered = history.operations.iter().filter(|operation| operation.outcome == Outcome::Ok).count();
-        verdict = judge(&cluster, &history, &faults)
+        verdict = check(&cluster, &history, &faults)
             .and(jobs)
             .and(progress.record(answered, history.time))
             .map_err(|violation| format!("episode {episode}: {violation}"));
@@ -181,7 +181,7 @@ impl Progress {
         }
         self.missing = self.missing.saturating_sub(answered);
         self.waited += time;
-        if self.missing > 0 && self.waited >= wait::PATIENCE {
+        if self.missing > 0 && self.waited >= wait::TIMEOUT {
             return Err(format!(
                 "after {:.0?}, {} more operations should have been answered",
                 self.waited, self.missing
@@ -268,7 +268,7 @@ async fn one_episode(
     let faults = follow_schedule(cluster, schedule, end, say).await;
     let mut verdict = Ok(());
     for (kind, replicas) in jobs {
-        match replicas.judge().await {
+        match replicas.check().await {
             Ok(summary) => println!("  {kind} job: {summary}"),
             Err(violation) => verdict = Err(format!("{kind} job: {violation}")),
         }
@@ -280,19 +280,19 @@ async fn one_episode(
 /// disks are full.
 async fn forget_past(cluster: &Cluster, history: &History) {
     let Ok(findings) = &history.watched else { return };
-    let client = cluster.client(wait::PATIENCE);
+    let client = cluster.client(wait::TIMEOUT);
     // If this fails, the history is compacted after the next episode.
-    let _ = client.compact(Revision(findings.truth.last())).await;
+    let _ = client.compact(Revision(findings.reference.last())).await;
 }
 
-fn judge(cluster: &Cluster, history: &History, events: &[Event]) -> Result<(), String> {
+fn check(cluster: &Cluster, history: &History, events: &[Event]) -> Result<(), String> {
     let mut faults: BTreeMap<&str, usize> = BTreeMap::new();
     for event in events {
         *faults.entry(event.name).or_default() += 1;
     }
     println!("  faults {faults:?}");
     let program = std::env::current_exe().map_err(|error| error.to_string())?;
-    history.judge(cluster.directory(), &program.with_file_name("d-engine-judge"))?;
+    history.check(cluster.directory(), &program.with_file_name("d-engine-judge"))?;
     if history.time > Duration::from_secs(20) && faults.is_empty() {
         return Err("no fault was done".to_owned());
     }

@@ -8,8 +8,8 @@ use std::error::Error;
 use std::path::Path;
 use std::time::Duration;
 
+use d_engine_tests::checkers::history::{Operation, Outcome};
 use d_engine_tests::faults::nemesis::Event;
-use d_engine_tests::judge::history::{Operation, Outcome};
 use hdrhistogram::Histogram;
 use plotters::coord::Shift;
 use plotters::coord::ranged1d::{AsRangedCoord, ValueFormatter};

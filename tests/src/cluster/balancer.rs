@@ -59,7 +59,7 @@ impl Balancer {
         }
         std::fs::write(&file, text).expect("the configuration can be written");
         let mut process = Process::start(command, &cluster.directory().join("balancer.log"));
-        wait::until("the balancer to listen", wait::PATIENCE, || {
+        wait::until("the balancer to listen", wait::TIMEOUT, || {
             assert!(process.ended().is_none(), "{name} has exited: {}", process.output());
             async move { tokio::net::TcpStream::connect(address).await.ok() }
         })

@@ -35,10 +35,10 @@ impl DirectNode {
         Self { channel, deadline, starts }
     }
 
-    /// The number of the node's latest process. Answers of different processes cannot be compared: the later one may
-    /// not have applied yet what the earlier one had.
+    /// The incarnation number: how often the node's process was started. Answers of different processes cannot be
+    /// compared: the later one may not have applied yet what the earlier one had.
     #[must_use]
-    pub fn life(&self) -> u64 {
+    pub fn incarnation(&self) -> u64 {
         self.starts.load(Ordering::SeqCst)
     }
 

@@ -32,7 +32,7 @@ impl Endpoints {
     /// A client of all nodes, with this timeout for each call. Must be called within a runtime.
     ///
     /// # Panics
-    /// When an address is none.
+    /// When an address is invalid.
     #[must_use]
     pub fn client(&self, call_timeout: Duration) -> Client {
         Client::builder().endpoints(&self.clients).call_timeout(call_timeout).build().expect("valid endpoints")
@@ -41,7 +41,7 @@ impl Endpoints {
     /// A client that reaches only the node with this index.
     ///
     /// # Panics
-    /// When there is none, or its address is none.
+    /// When there is no such node, or its address is invalid.
     #[must_use]
     pub fn client_of_one(&self, index: usize, call_timeout: Duration) -> Client {
         let builder = Client::builder().endpoints([&self.clients[index]]).only_endpoints(true);

@@ -1,4 +1,4 @@
-//! Clusters of real server processes, and what a test needs to reach one node of them.
+//! Clusters of real server processes, and connections to their individual nodes.
 
 pub mod balancer;
 pub mod direct;

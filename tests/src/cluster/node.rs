@@ -246,7 +246,7 @@ impl Node {
         let address = self.http_address;
         let what = format!("node {} to be ready at {address}, see {}", self.id, self.log().display());
         let process = self.process.as_mut().expect("the node was started");
-        wait::until(&what, wait::PATIENCE, || {
+        wait::until(&what, wait::TIMEOUT, || {
             if let Some(status) = process.ended() {
                 panic!("the node ended with {status}:\n{}", last_lines(&process.output()));
             }
@@ -265,19 +265,19 @@ impl Node {
     /// a line may appear after the response or the metric that it belongs to.
     pub async fn until_logged(&self, words: &str) -> String {
         let what = format!("{words:?} in {}", self.log().display());
-        wait::until(&what, wait::PATIENCE, || async { Some(self.output()).filter(|log| log.contains(words)) }).await
+        wait::until(&what, wait::TIMEOUT, || async { Some(self.output()).filter(|log| log.contains(words)) }).await
     }
 
     /// Waits until it has applied every write that was acknowledged before this call.
     pub async fn until_caught_up(&self) {
-        let direct = self.direct(wait::PATIENCE);
+        let direct = self.direct(wait::TIMEOUT);
         let read = || async { direct.get("any", Consistency::Linearizable, 0).await.ok() };
-        wait::until(&format!("node {} to catch up", self.id), wait::PATIENCE, read).await;
+        wait::until(&format!("node {} to catch up", self.id), wait::TIMEOUT, read).await;
     }
 
     /// Waits until one of its metrics has a value that is wanted.
     pub async fn until_metric(&self, series: &str, is_wanted: impl Fn(f64) -> bool) {
-        wait::until(&format!("{series} of node {}", self.id), wait::PATIENCE, || async {
+        wait::until(&format!("{series} of node {}", self.id), wait::TIMEOUT, || async {
             self.metric(series).await.filter(|value| is_wanted(*value))
         })
         .await;
@@ -305,7 +305,7 @@ impl Node {
         }
     }
 
-    /// Notes the end of its process, if that has ended as intended.
+    /// Marks the node as stopped if its process has exited, for tests that expect the exit.
     pub(super) fn accept_exits(&mut self) {
         if self.process.as_mut().is_some_and(|process| process.ended().is_some()) {
             self.process = None;
@@ -321,9 +321,9 @@ impl Node {
     /// Sends SIGTERM, and waits for the end.
     ///
     /// # Panics
-    /// When it does not end well.
+    /// When it exits with a failure status.
     pub async fn stop(&mut self) {
-        let status = self.process().stop(wait::PATIENCE).await;
+        let status = self.process().stop(wait::TIMEOUT).await;
         self.process = None;
         assert!(status.success(), "node {} ended with {status}:\n{}", self.id, last_lines(&self.output()));
     }
@@ -337,7 +337,7 @@ impl Node {
 
     /// Waits for it to end by itself, as after a bad start; returns whether it reported success, and its output.
     pub async fn exit(&mut self) -> (bool, String) {
-        let status = self.process().exit(wait::PATIENCE).await;
+        let status = self.process().exit(wait::TIMEOUT).await;
         self.process = None;
         (status.success(), self.output())
     }
@@ -356,7 +356,7 @@ impl Node {
 
     /// The connection for repeated calls. It lasts until the next start.
     pub(super) fn lasting(&self) -> &DirectNode {
-        self.lasting.get_or_init(|| self.direct(wait::PATIENCE))
+        self.lasting.get_or_init(|| self.direct(wait::TIMEOUT))
     }
 }
 

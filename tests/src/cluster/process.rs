@@ -122,19 +122,19 @@ impl Process {
     ///
     /// # Panics
     /// When it does not.
-    pub async fn stop(&mut self, patience: Duration) -> ExitStatus {
+    pub async fn stop(&mut self, timeout: Duration) -> ExitStatus {
         self.signal(Signal::TERM);
-        self.exit(patience).await
+        self.exit(timeout).await
     }
 
     /// Waits for it to end by itself.
     ///
     /// # Panics
     /// When it does not.
-    pub async fn exit(&mut self, patience: Duration) -> ExitStatus {
+    pub async fn exit(&mut self, timeout: Duration) -> ExitStatus {
         let what = format!("the end of process {}", self.id());
         let child = &mut self.child;
-        wait::until(&what, patience, || {
+        wait::until(&what, timeout, || {
             let ended = child.try_wait().expect("a child can be waited for");
             async move { ended }
         })

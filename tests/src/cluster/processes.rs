@@ -1,4 +1,4 @@
-//! What the kernel reports about the server processes.
+//! Resource usage of the server processes, as the kernel reports it.
 
 use std::fs;
 use std::path::Path;

@@ -18,7 +18,7 @@ pub struct Programs {
     /// The loopback address.
     pub host: Ipv4Addr,
     directory: TempDir,
-    /// Those that run, by the ids of their nodes.
+    /// The running programs, by the ids of their nodes.
     pub running: BTreeMap<u16, Process>,
     starts: u32,
 }
@@ -69,13 +69,13 @@ impl Programs {
         self.running.remove(&id).expect("it runs").kill();
     }
 
-    /// Ends all programs as their users do.
+    /// Stops all programs with SIGTERM.
     ///
     /// # Panics
-    /// When one does not end well.
+    /// When one exits with a failure status.
     pub async fn stop(&mut self) {
         for mut program in std::mem::take(&mut self.running).into_values() {
-            assert!(program.stop(wait::PATIENCE).await.success(), "{}", program.output());
+            assert!(program.stop(wait::TIMEOUT).await.success(), "{}", program.output());
         }
     }
 }

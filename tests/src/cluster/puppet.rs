@@ -15,7 +15,7 @@ use crate::wait;
 /// Lines that were not read yet.
 const LINES_MAX: usize = 1024;
 
-/// See the module's description. Killed on drop.
+/// A running `d-engine-puppet`. Killed on drop.
 #[derive(Debug)]
 pub struct Puppet {
     child: Child,
@@ -59,7 +59,7 @@ impl Puppet {
     /// # Panics
     /// When it has ended, or prints nothing.
     pub async fn line(&mut self) -> String {
-        let line = tokio::time::timeout(wait::PATIENCE, self.lines.recv()).await;
+        let line = tokio::time::timeout(wait::TIMEOUT, self.lines.recv()).await;
         line.expect("the puppet says something").expect("the puppet lives")
     }
 

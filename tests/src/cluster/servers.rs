@@ -14,7 +14,7 @@ use crate::cluster::network::{End, PrivateNetwork};
 use crate::cluster::node::Node;
 use crate::faults::disk::Disk;
 use crate::faults::dns::{self, Dns};
-use crate::faults::nemesis::Reach;
+use crate::faults::nemesis::FaultScope;
 use crate::faults::proxy::Proxy;
 use crate::faults::wall_clock::WallClock;
 use crate::wait;
@@ -24,10 +24,10 @@ pub const GRPC_PORT: u16 = 9080;
 /// A node's port for HTTP, minus its id.
 pub const HTTP_PORT: u16 = 9180;
 
-/// The leader and its term. A term has only one leader, so if two reigns are equal, the node has led all the time
+/// The leader and its term. A term has only one leader, so if two of these are equal, the node has led all the time
 /// between.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Reign {
+pub struct LeaderTerm {
     /// The leader.
     pub leader: u32,
     /// Its term.
@@ -58,7 +58,7 @@ pub struct Shape {
     /// Whether each node has a wall clock of its own.
     pub wall_clocks: bool,
     /// Whether each node is an application that embeds the engine, and prints when it believed to lead: see
-    /// [`crate::judge::claim::Claim`].
+    /// [`crate::checkers::claim::Claim`].
     pub embedding: bool,
 }
 
@@ -193,7 +193,7 @@ impl Cluster {
     /// Waits until every node has saved the addresses of all nodes, so that it can restart without DNS.
     pub async fn until_addresses_are_saved(&self) {
         for file in self.nodes.iter().map(|node| node.data().join("PEER_ADDRESSES")) {
-            wait::until("the addresses to be saved", wait::PATIENCE, || async {
+            wait::until("the addresses to be saved", wait::TIMEOUT, || async {
                 (std::fs::read_to_string(&file).ok()?.lines().count() == self.nodes.len()).then_some(())
             })
             .await;
@@ -268,10 +268,10 @@ impl Cluster {
         self.wall_clocks.get(id as usize - 1)
     }
 
-    /// The faults that an adversary can cause in it.
+    /// The kinds of fault that the nemesis can inject into this cluster.
     #[must_use]
-    pub fn reach(&self) -> Reach {
-        Reach {
+    pub fn fault_scope(&self) -> FaultScope {
+        FaultScope {
             network: self.network.is_some(),
             packets: self.network.as_ref().is_some_and(PrivateNetwork::can_throttle),
             dns: self.dns.is_some(),
@@ -311,7 +311,7 @@ impl Cluster {
 
     /// The node that is leader, once there is one among those that run and are not listed in `except`.
     pub async fn leader(&self, except: &[u32]) -> u32 {
-        wait::until("a leader", wait::PATIENCE, || self.leader_now(except)).await
+        wait::until("a leader", wait::TIMEOUT, || self.leader_now(except)).await
     }
 
     /// The node that currently reports to be the leader.
@@ -325,14 +325,14 @@ impl Cluster {
         None
     }
 
-    /// The reign that every running node acknowledges, once all report the same.
-    pub async fn reign(&self) -> Reign {
-        wait::until("all nodes to name one leader", wait::PATIENCE, || async {
+    /// The leader and its term, once all running nodes report the same.
+    pub async fn leader_term(&self) -> LeaderTerm {
+        wait::until("all nodes to name one leader", wait::TIMEOUT, || async {
             let mut common = None;
             for node in self.nodes.iter().filter(|node| node.runs()) {
                 let leader = node.lasting().status().await.ok()?.leader?;
-                let reign = Reign { leader: leader.node_id, term: leader.term };
-                if *common.get_or_insert(reign) != reign {
+                let leader_term = LeaderTerm { leader: leader.node_id, term: leader.term };
+                if *common.get_or_insert(leader_term) != leader_term {
                     return None;
                 }
             }

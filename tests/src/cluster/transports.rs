@@ -1,4 +1,4 @@
-//! The transports between a client and its nodes. What is tested of the client is tested over each.
+//! The transports between a client and its nodes. Tests of the client run over each.
 
 use d_engine_client::{Client, ClientBuilder};
 

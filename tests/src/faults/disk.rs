@@ -27,38 +27,38 @@ pub fn available() -> Result<(), String> {
 /// A mounted disk. Unmounted when dropped, even while files on it are open.
 #[derive(Debug)]
 pub struct Disk {
-    place: PathBuf,
+    mount_point: PathBuf,
     /// The file that contains the disk, unless it is in memory.
     image: Option<PathBuf>,
     neighbour: Option<Child>,
 }
 
 impl Disk {
-    /// Mounts a disk in memory at `place`: small and fast.
+    /// Mounts a disk in memory at `mount_point`: small and fast.
     ///
     /// # Panics
     /// When it cannot be mounted.
     #[must_use]
-    pub fn in_memory(place: &Path, mebibytes: u32) -> Self {
-        std::fs::create_dir_all(place).expect("the place can be made");
-        run(Command::new("mount").args(["-t", "tmpfs", "-o", &format!("size={mebibytes}m"), "tmpfs"]).arg(place));
-        Self { place: place.to_owned(), image: None, neighbour: None }
+    pub fn in_memory(mount_point: &Path, mebibytes: u32) -> Self {
+        std::fs::create_dir_all(mount_point).expect("the place can be made");
+        run(Command::new("mount").args(["-t", "tmpfs", "-o", &format!("size={mebibytes}m"), "tmpfs"]).arg(mount_point));
+        Self { mount_point: mount_point.to_owned(), image: None, neighbour: None }
     }
 
-    /// Mounts a file system of its own, stored in a file beside `place`: syncing it syncs the machine's disk.
+    /// Mounts a file system of its own, stored in a file beside `mount_point`: syncing it syncs the machine's disk.
     ///
     /// # Panics
     /// When it cannot be made or mounted.
     #[must_use]
-    pub fn in_file(place: &Path, mebibytes: u32) -> Self {
-        std::fs::create_dir_all(place).expect("the place can be made");
-        let image = place.with_extension("disk");
+    pub fn in_file(mount_point: &Path, mebibytes: u32) -> Self {
+        std::fs::create_dir_all(mount_point).expect("the place can be made");
+        let image = mount_point.with_extension("disk");
         let file = File::create(&image).expect("the image can be made");
         file.set_len(u64::from(mebibytes) << 20).expect("the image can grow");
         run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&image));
-        run(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(place));
-        let _ = std::fs::remove_dir(place.join("lost+found"));
-        Self { place: place.to_owned(), image: Some(image), neighbour: None }
+        run(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(mount_point));
+        let _ = std::fs::remove_dir(mount_point.join("lost+found"));
+        Self { mount_point: mount_point.to_owned(), image: Some(image), neighbour: None }
     }
 
     /// Fills the disk completely.
@@ -94,7 +94,7 @@ impl Disk {
         assert!(self.neighbour.is_none(), "the disk is slow already");
         let again = format!(
             "while dd if=/dev/zero of={} {NEIGHBOUR_BLOCK} count=4 oflag=dsync conv=notrunc; do :; done",
-            self.place.join("neighbour").display()
+            self.mount_point.join("neighbour").display()
         );
         let mut command = bound_to_this_thread(Path::new("sh"));
         command.args(["-c", &again]).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
@@ -108,7 +108,7 @@ impl Disk {
             let _ = neighbour.kill();
             let _ = neighbour.wait();
         }
-        let _ = std::fs::remove_file(self.place.join("neighbour"));
+        let _ = std::fs::remove_file(self.mount_point.join("neighbour"));
     }
 
     /// Freezes the disk until the result is dropped, like network storage whose network fails: all writers wait. Not
@@ -117,27 +117,27 @@ impl Disk {
     /// # Panics
     /// When it cannot be frozen.
     #[must_use]
-    pub fn stand_still(&self) -> StandStill {
+    pub fn freeze(&self) -> FrozenDisk {
         // It is unfrozen even if either process dies, or the processes that wait for it could not be ended.
         let until_closed = "fsfreeze --freeze \"$0\" && echo && cat; fsfreeze --unfreeze \"$0\"";
         let mut command = Command::new("sh");
-        command.args(["-c", until_closed]).arg(&self.place).process_group(0);
+        command.args(["-c", until_closed]).arg(&self.mount_point).process_group(0);
         let mut keeper = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("sh runs");
         let frozen = keeper.stdout.as_mut().expect("a pipe").read_exact(&mut [0]);
         frozen.expect("the disk stands still");
-        StandStill(keeper)
+        FrozenDisk(keeper)
     }
 
     fn ballast(&self) -> PathBuf {
-        self.place.join("ballast")
+        self.mount_point.join("ballast")
     }
 }
 
-/// A frozen disk: see [`Disk::stand_still`].
+/// A frozen disk: see [`Disk::freeze`].
 #[derive(Debug)]
-pub struct StandStill(Child);
+pub struct FrozenDisk(Child);
 
-impl Drop for StandStill {
+impl Drop for FrozenDisk {
     fn drop(&mut self) {
         // This closes its standard input.
         let _ = self.0.wait();
@@ -148,7 +148,7 @@ impl Drop for Disk {
     fn drop(&mut self) {
         self.speed_up();
         // If this fails, the mount ends with the test's namespace.
-        let _ = Command::new("umount").arg("--lazy").arg(&self.place).status();
+        let _ = Command::new("umount").arg("--lazy").arg(&self.mount_point).status();
         if let Some(image) = &self.image {
             let _ = std::fs::remove_file(image);
         }

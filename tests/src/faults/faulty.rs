@@ -21,7 +21,7 @@ pub fn alter_newest_value(state: &Path) {
     assert!(status.success(), "cannot alter {}", state.display());
 }
 
-/// See the module's description. For one run of one node.
+/// The fault points of one process of one node.
 #[derive(Debug)]
 pub struct FaultPoints {
     orders: ChildStdin,
@@ -59,7 +59,7 @@ impl FaultPoints {
     pub async fn arm(&mut self, point: &str, times: u32, action: &str) {
         let order = writeln!(self.orders, "arm {point} {times} {action}").and_then(|()| self.orders.flush());
         order.expect("the node takes orders");
-        let obeyed = tokio::time::timeout(wait::PATIENCE, self.obeyed.recv()).await;
+        let obeyed = tokio::time::timeout(wait::TIMEOUT, self.obeyed.recv()).await;
         obeyed.expect("the node obeys").expect("the node lives");
     }
 
@@ -74,7 +74,7 @@ impl FaultPoints {
     /// When the node is alive.
     pub async fn read_to_end(&mut self) {
         let heard = async { while self.obeyed.recv().await.is_some() {} };
-        tokio::time::timeout(wait::PATIENCE, heard).await.expect("the node has died");
+        tokio::time::timeout(wait::TIMEOUT, heard).await.expect("the node has died");
     }
 
     /// How often `point` was reached.

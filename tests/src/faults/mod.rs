@@ -1,4 +1,4 @@
-//! The faults of a cluster: full disks, cut links, lost answers, clocks that jump, and the adversary that chooses among
+//! The faults of a cluster: full disks, cut links, lost answers, clocks that jump, and the nemesis that chooses among
 //! them.
 
 pub mod disk;

@@ -1,4 +1,4 @@
-//! The adversary: causes one fault after the other in a cluster, chosen by a seed, and undoes each.
+//! The nemesis: injects one fault after the other in a cluster, chosen by a seed, and undoes each.
 //!
 //! The seed determines the faults, the duration of each, and the pause after it. Which node leads at that moment
 //! depends on the cluster, so the same seed gives the same schedule, but not the same run.
@@ -73,7 +73,7 @@ pub enum Fault {
     SlowDisk,
     /// The wall clock jumps by up to a day, forward or back, and stays shifted.
     StepClock,
-    /// Leadership is handed over.
+    /// Leadership is transferred.
     Transfer,
     /// Becomes a learner, and later a voter again. The leader is killed in between.
     Demote,
@@ -81,9 +81,9 @@ pub enum Fault {
     Replace,
 }
 
-/// The faults that an adversary can cause.
+/// The parts of a cluster into which the nemesis can inject faults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Reach {
+pub struct FaultScope {
     /// Links between nodes.
     pub network: bool,
     /// The bandwidth and the MTU of those links.
@@ -99,29 +99,29 @@ pub struct Reach {
 }
 
 impl Fault {
-    /// The faults within `reach`; important ones are listed more often.
-    fn kinds(reach: Reach) -> Vec<Self> {
+    /// The faults within `scope`; important ones are listed more often.
+    fn kinds(scope: FaultScope) -> Vec<Self> {
         use Fault::{
             DeafPeer, Demote, FillDisk, IsolateFromAll, IsolateFromPeers, Kill, Pause, Replace, SeverPair, SlowDisk,
             StepClock, Stop, Transfer,
         };
         let mut kinds = vec![Kill, Kill, Pause, Pause, Stop, Transfer, Demote, Replace];
-        if reach.network {
+        if scope.network {
             kinds.extend([IsolateFromPeers, IsolateFromAll, DeafPeer, SeverPair]);
         }
-        if reach.packets {
+        if scope.packets {
             kinds.extend([Self::SlowLink, Self::LoseLargePackets]);
         }
-        if reach.dns {
+        if scope.dns {
             kinds.push(Self::DnsOutage);
         }
-        if reach.load {
+        if scope.load {
             kinds.push(Self::NoisyNeighbour);
         }
-        if reach.disks {
+        if scope.disks {
             kinds.extend([FillDisk, SlowDisk]);
         }
-        if reach.wall_clocks {
+        if scope.wall_clocks {
             kinds.push(StepClock);
         }
         kinds
@@ -183,18 +183,18 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// The schedule of `seed` for a cluster of `nodes`, with faults within `reach`.
+    /// The schedule of `seed` for a cluster of `nodes`, with faults within `scope`.
     ///
     /// It begins with one of each important kind, so that even a short run has them.
     #[must_use]
-    pub fn new(seed: u64, nodes: u32, reach: Reach) -> Self {
+    pub fn new(seed: u64, nodes: u32, scope: FaultScope) -> Self {
         let mut rng = Rng::with_seed(seed);
         let mut opening = vec![Fault::Kill, Fault::Pause, Fault::KillAll, Fault::Demote, Fault::Replace];
-        if reach.network {
+        if scope.network {
             opening.push(Fault::IsolateFromPeers);
         }
         rng.shuffle(&mut opening);
-        Self { rng, nodes, kinds: Fault::kinds(reach), opening }
+        Self { rng, nodes, kinds: Fault::kinds(scope), opening }
     }
 }
 
@@ -386,15 +386,15 @@ fn disk(cluster: &mut Cluster, id: u32) -> &mut Disk {
     cluster.disk_mut(id).expect("only scheduled with disks")
 }
 
-/// Makes a member a voter, as an operator does who has to try again.
+/// Promotes a member to a voter, and retries until that succeeds.
 pub async fn promote(client: &Client, id: u32) {
-    wait::until("the member to be promoted", wait::PATIENCE, || async { client.promote_member(NodeId(id)).await.ok() })
+    wait::until("the member to be promoted", wait::TIMEOUT, || async { client.promote_member(NodeId(id)).await.ok() })
         .await;
 }
 
-/// Removes a member in the same way.
+/// Removes a member, and retries until that succeeds.
 pub async fn remove(client: &Client, id: u32) {
-    wait::until("the member to be removed", wait::PATIENCE, || async {
+    wait::until("the member to be removed", wait::TIMEOUT, || async {
         match client.remove_member(NodeId(id)).await {
             Ok(_) => Some(()),
             // Only the leader can tell: another node may be behind, or have lost its data. The kind of this error is
@@ -407,7 +407,7 @@ pub async fn remove(client: &Client, id: u32) {
 
 /// Adds a member, and waits until it votes.
 pub async fn add(client: &Client, id: u32, address: &str) {
-    wait::until("the member to vote", wait::PATIENCE, || async {
+    wait::until("the member to vote", wait::TIMEOUT, || async {
         let members = client.add_member(address).await.ok()?.members;
         let is_voter = |member: &Member| member.id.get() == id && member.role == MemberRole::Voter;
         members.iter().any(is_voter).then_some(())
@@ -421,11 +421,11 @@ mod tests {
 
     use super::*;
 
-    const EVERYTHING: Reach =
-        Reach { network: true, packets: true, dns: true, load: true, disks: true, wall_clocks: true };
+    const EVERYTHING: FaultScope =
+        FaultScope { network: true, packets: true, dns: true, load: true, disks: true, wall_clocks: true };
 
-    fn names(seed: u64, reach: Reach, steps: usize) -> Vec<&'static str> {
-        Schedule::new(seed, 3, reach).take(steps).map(|step| step.fault.name()).collect()
+    fn names(seed: u64, scope: FaultScope, steps: usize) -> Vec<&'static str> {
+        Schedule::new(seed, 3, scope).take(steps).map(|step| step.fault.name()).collect()
     }
 
     #[test]
@@ -443,7 +443,7 @@ mod tests {
 
     #[test]
     fn faults_out_of_reach_are_never_scheduled() {
-        let names: BTreeSet<_> = names(7, Reach::default(), 500).into_iter().collect();
+        let names: BTreeSet<_> = names(7, FaultScope::default(), 500).into_iter().collect();
         assert_eq!(names, BTreeSet::from(["demote", "kill", "kill all", "pause", "replace", "stop", "transfer"]));
     }
 

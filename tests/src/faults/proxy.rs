@@ -6,7 +6,7 @@
 //! ```
 //!
 //! It forwards HTTP/2 frames and knows their headers: length, kind, stream. So it can act in the middle of a message
-//! ([`Proxy::plan_fault`]), or between two ([`GOAWAY`](Mishap::GoAway)), and treats unary calls like streams. A
+//! ([`Proxy::plan_fault`]), or between two ([`GOAWAY`](ProxyFault::GoAway)), and treats unary calls like streams. A
 //! frame that it tampers with breaks the connection for good.
 //!
 //! [`Proxy::lose_answers`] is different: requests of the client arrive, but answers of the node do not, until
@@ -47,9 +47,9 @@ pub enum Way {
     Answer,
 }
 
-/// What happens instead of the next message, or of a part of it.
+/// A fault that the proxy injects in place of the next message, or of a part of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mishap {
+pub enum ProxyFault {
     /// Both connections are reset (RST); the frame is lost.
     Reset,
     /// Half of the frame passes, then both connections end.
@@ -73,7 +73,7 @@ pub enum Mishap {
 #[derive(Clone, Debug)]
 struct Planned {
     way: Way,
-    mishap: Mishap,
+    mishap: ProxyFault,
     /// The bytes that the request contains.
     about: Vec<u8>,
     /// The ID of the request's stream, once the request has passed.
@@ -92,7 +92,7 @@ struct Mode {
     happened: usize,
 }
 
-/// See the module's description. Ends with its last clone, and so do its connections.
+/// An HTTP/2 proxy that injects faults. Ends with its last clone, and so do its connections.
 #[derive(Clone, Debug)]
 pub struct Proxy {
     inner: Arc<Inner>,
@@ -153,8 +153,8 @@ impl Proxy {
                 connections.fetch_add(1, Ordering::Relaxed);
                 let (node, mode, lost) = (*nodes.borrow(), mode.clone(), Arc::clone(&lost));
                 // Read here, because the task may first run after a cut that has to end this connection.
-                let born = mode.borrow().cuts;
-                tokio::spawn(connection(client, node, mode, born, lost));
+                let cuts_at_accept = mode.borrow().cuts;
+                tokio::spawn(connection(client, node, mode, cuts_at_accept, lost));
             }
         };
         *acceptor.lock().unwrap_or_else(PoisonError::into_inner) = Some(tokio::spawn(accept));
@@ -173,7 +173,7 @@ impl Proxy {
     }
 
     /// Plans one fault for the next request that contains `about`, or for the answer after it.
-    pub fn plan_fault(&self, way: Way, about: &str, mishap: Mishap) {
+    pub fn plan_fault(&self, way: Way, about: &str, mishap: ProxyFault) {
         let planned = Planned { way, mishap, about: about.as_bytes().to_vec(), stream: None };
         self.inner.mode.send_modify(|mode| mode.next = Some(planned));
     }
@@ -235,7 +235,13 @@ impl Proxy {
     }
 }
 
-async fn connection(client: TcpStream, node: SocketAddr, mode: watch::Sender<Mode>, born: u64, lost: Arc<AtomicUsize>) {
+async fn connection(
+    client: TcpStream,
+    node: SocketAddr,
+    mode: watch::Sender<Mode>,
+    cuts_at_accept: u64,
+    lost: Arc<AtomicUsize>,
+) {
     let mut cut = mode.subscribe();
     let forward = async {
         let Ok(server) = TcpStream::connect(node).await else { return };
@@ -247,8 +253,8 @@ async fn connection(client: TcpStream, node: SocketAddr, mode: watch::Sender<Mod
             loses_answers: AtomicBool::new(false),
         };
         let (mut from_client, mut from_server) = (BufReader::new(from_client), BufReader::new(from_server));
-        let requests = Lane { way: Way::Request, mode: mode.clone(), born, ends: &ends, lost: lost.clone() };
-        let answers = Lane { way: Way::Answer, mode, born, ends: &ends, lost };
+        let requests = Lane { way: Way::Request, mode: mode.clone(), cuts_at_accept, ends: &ends, lost: lost.clone() };
+        let answers = Lane { way: Way::Answer, mode, cuts_at_accept, ends: &ends, lost };
         let ended = tokio::select! {
             ended = requests.carry(&mut from_client) => ended,
             ended = answers.carry(&mut from_server) => ended,
@@ -274,7 +280,7 @@ async fn connection(client: TcpStream, node: SocketAddr, mode: watch::Sender<Mod
     };
     tokio::select! {
         () = forward => {}
-        _ = cut.wait_for(|mode| mode.cuts != born) => {}
+        _ = cut.wait_for(|mode| mode.cuts != cuts_at_accept) => {}
     }
 }
 
@@ -299,7 +305,7 @@ struct Lane<'a> {
     way: Way,
     mode: watch::Sender<Mode>,
     /// How many cuts there were before this connection.
-    born: u64,
+    cuts_at_accept: u64,
     ends: &'a Ends,
     lost: Arc<AtomicUsize>,
 }
@@ -326,22 +332,22 @@ impl Lane<'_> {
             if let Some(mishap) = self.mishap(&frame) {
                 let stream = &frame[5..HEAD_BYTES];
                 match mishap {
-                    Mishap::Reset => return Ok(End::Reset),
-                    Mishap::BlackHole => return Ok(End::Silent),
-                    Mishap::HalfOpen => return Ok(End::HalfOpen),
-                    Mishap::Truncate => {
+                    ProxyFault::Reset => return Ok(End::Reset),
+                    ProxyFault::BlackHole => return Ok(End::Silent),
+                    ProxyFault::HalfOpen => return Ok(End::HalfOpen),
+                    ProxyFault::Truncate => {
                         self.pass(&frame[..HEAD_BYTES + (frame.len() - HEAD_BYTES) / 2]).await?;
                         return Ok(End::Over);
                     }
-                    Mishap::Delay(time) => wait::pass(time).await,
-                    Mishap::GoAway => {
+                    ProxyFault::Delay(time) => wait::pass(time).await,
+                    ProxyFault::GoAway => {
                         write(&self.ends.to_client, &go_away(0)).await?;
                         // Waits for the client to end the connection; nothing it sends meanwhile is forwarded.
                         while read_frame(from, &mut frame).await? {}
                         return Ok(End::Over);
                     }
-                    Mishap::GoAwayLater => write(&self.ends.to_client, &go_away(number(stream))).await?,
-                    Mishap::RefuseStream => {
+                    ProxyFault::GoAwayLater => write(&self.ends.to_client, &go_away(number(stream))).await?,
+                    ProxyFault::RefuseStream => {
                         write(&self.ends.to_client, &reset_stream(stream, 7)).await?;
                         write(&self.ends.to_server, &reset_stream(stream, 8)).await?;
                         continue;
@@ -359,11 +365,11 @@ impl Lane<'_> {
 
     /// Whether answers are lost, or the connection is cut and has not noticed yet: what was read late must not pass.
     fn loses(&self) -> bool {
-        self.ends.loses_answers.load(Ordering::Relaxed) || self.mode.borrow().cuts != self.born
+        self.ends.loses_answers.load(Ordering::Relaxed) || self.mode.borrow().cuts != self.cuts_at_accept
     }
 
     /// The fault planned for this frame; returned once.
-    fn mishap(&self, frame: &[u8]) -> Option<Mishap> {
+    fn mishap(&self, frame: &[u8]) -> Option<ProxyFault> {
         if frame[3] != DATA || frame.len() == HEAD_BYTES {
             return None;
         }
@@ -385,7 +391,7 @@ impl Lane<'_> {
 
     async fn pass(&self, bytes: &[u8]) -> io::Result<()> {
         // The connection's task may see a new frame before it sees the cut.
-        if self.mode.borrow().cuts != self.born {
+        if self.mode.borrow().cuts != self.cuts_at_accept {
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
         let end = if self.way == Way::Request { &self.ends.to_server } else { &self.ends.to_client };
@@ -491,7 +497,7 @@ mod tests {
 
     async fn rest(client: &mut TcpStream) -> io::Result<Vec<u8>> {
         let mut rest = Vec::new();
-        let read = tokio::time::timeout(wait::PATIENCE, client.read_to_end(&mut rest)).await;
+        let read = tokio::time::timeout(wait::TIMEOUT, client.read_to_end(&mut rest)).await;
         read.expect("the connection ends").map(|_| rest)
     }
 
@@ -505,7 +511,7 @@ mod tests {
 
         client.write_all(&data(2)).await.unwrap();
         told.wait_for(|asked| asked.len() == 20).await.unwrap();
-        wait::until("the answer to be lost", wait::PATIENCE, || async { (proxy.lost_bytes() == 10).then_some(()) })
+        wait::until("the answer to be lost", wait::TIMEOUT, || async { (proxy.lost_bytes() == 10).then_some(()) })
             .await;
         proxy.cut();
         client.read_u8().await.expect_err("the connection broke before the answer");
@@ -520,25 +526,31 @@ mod tests {
         let proxy = Proxy::start(Ipv4Addr::LOCALHOST, node).await;
         let asked = || told.borrow().len();
         for way in [Way::Request, Way::Answer] {
-            for mishap in [Mishap::Reset, Mishap::Truncate, Mishap::GoAway, Mishap::BlackHole, Mishap::HalfOpen] {
+            for mishap in [
+                ProxyFault::Reset,
+                ProxyFault::Truncate,
+                ProxyFault::GoAway,
+                ProxyFault::BlackHole,
+                ProxyFault::HalfOpen,
+            ] {
                 let mut client = connect(&proxy).await;
                 is_echoed(&mut client, 1).await;
                 let (before, happened) = (asked(), proxy.cancel_planned_fault());
                 proxy.plan_fault(way, "\u{2}", mishap);
                 client.write_all(&data(2)).await.unwrap();
-                wait::until("the mishap", wait::PATIENCE, || async {
+                wait::until("the mishap", wait::TIMEOUT, || async {
                     (proxy.inner.mode.borrow().happened == happened + 1).then_some(())
                 })
                 .await;
                 match mishap {
-                    Mishap::Reset => {
+                    ProxyFault::Reset => {
                         let error = rest(&mut client).await.expect_err("a reset");
                         assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
                     }
                     // Half of a single byte is nothing.
-                    Mishap::Truncate if way == Way::Answer => assert_eq!(rest(&mut client).await.unwrap().len(), 9),
-                    Mishap::Truncate => drop(rest(&mut client).await),
-                    Mishap::GoAway => {
+                    ProxyFault::Truncate if way == Way::Answer => assert_eq!(rest(&mut client).await.unwrap().len(), 9),
+                    ProxyFault::Truncate => drop(rest(&mut client).await),
+                    ProxyFault::GoAway => {
                         let mut frame = [0; 17];
                         client.read_exact(&mut frame).await.unwrap();
                         assert_eq!((frame[3], &frame[9..]), (GOAWAY, &[0; 8][..]));
@@ -548,19 +560,19 @@ mod tests {
                         assert_eq!(rest(&mut client).await.unwrap_or_default(), Vec::<u8>::new(), "it was silent");
                     }
                 }
-                if way == Way::Request && mishap != Mishap::Truncate {
+                if way == Way::Request && mishap != ProxyFault::Truncate {
                     assert_eq!(asked(), before, "{mishap:?}: the request arrived");
                 }
                 proxy.cut();
             }
         }
         let mut client = connect(&proxy).await;
-        proxy.plan_fault(Way::Request, "\u{2}", Mishap::RefuseStream);
+        proxy.plan_fault(Way::Request, "\u{2}", ProxyFault::RefuseStream);
         client.write_all(&data(2)).await.unwrap();
         let mut frame = [0; 13];
         client.read_exact(&mut frame).await.unwrap();
         assert_eq!(frame, [0, 0, 4, RST_STREAM, 0, 0, 0, 0, 9, 0, 0, 0, 7]);
-        proxy.plan_fault(Way::Request, "\u{3}", Mishap::Delay(Duration::from_millis(1)));
+        proxy.plan_fault(Way::Request, "\u{3}", ProxyFault::Delay(Duration::from_millis(1)));
         // The echo of the refused stream's data comes first.
         client.read_exact(&mut frame).await.unwrap();
         is_echoed(&mut client, 3).await;

@@ -9,15 +9,15 @@ use fastrand::Rng;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use crate::checkers::history::{Answer, Operation, Recorder};
+use crate::checkers::once;
 use crate::cluster::transports::Transport;
-use crate::judge::history::{Answer, Operation, Recorder};
-use crate::judge::once;
-use crate::load::watchers::Chronicle;
+use crate::load::watchers::HistoryWatch;
 use crate::load::workload::outcome;
 use crate::seed::{seed, size};
 use crate::wait;
 
-/// What a busy machine may add to a deadline.
+/// The time by which a request may overrun its deadline on a busy machine.
 pub const MARGIN: Duration = Duration::from_secs(3);
 const CLIENTS: usize = 3;
 const TASKS: usize = 3;
@@ -27,7 +27,7 @@ const KEYS: usize = 4;
 #[derive(Debug)]
 pub struct Load {
     observer: Client,
-    chronicle: Chronicle,
+    history_watch: HistoryWatch,
     stop: watch::Sender<bool>,
     /// The calls of each task, and the errors among their results.
     callers: Vec<JoinHandle<(Vec<Operation>, Vec<String>)>>,
@@ -43,7 +43,7 @@ impl Load {
         let mut rng = Rng::with_seed(seed());
         let build = || transport.client().endpoints(endpoints).call_timeout(timeout).build().expect("valid options");
         let clients: Vec<Client> = (0..CLIENTS).map(|_| build()).collect();
-        let chronicle = Chronicle::start(clients[0].clone()).await;
+        let history_watch = HistoryWatch::start(clients[0].clone()).await;
         let (stop, stopped) = watch::channel(false);
         let mut callers = Vec::new();
         for client in clients.iter().flat_map(|client| iter::repeat_n(client, TASKS)) {
@@ -51,7 +51,7 @@ impl Load {
             callers.push(tokio::spawn(calls));
         }
         // A client that does nothing meanwhile would not learn that every node has moved.
-        Self { observer: clients[0].clone(), chronicle, stop, callers, timeout }
+        Self { observer: clients[0].clone(), history_watch, stop, callers, timeout }
     }
 
     /// Waits until more puts have succeeded.
@@ -60,10 +60,10 @@ impl Load {
     /// When none does.
     pub async fn goes_on(&self) {
         let version = async || {
-            self.observer.get("load/0").timeout(wait::PATIENCE).await.expect("a read").kv.map_or(0, |kv| kv.version)
+            self.observer.get("load/0").timeout(wait::TIMEOUT).await.expect("a read").kv.map_or(0, |kv| kv.version)
         };
         let enough = version().await + 5;
-        wait::until("the load to go on", wait::PATIENCE, || async { (version().await > enough).then_some(()) }).await;
+        wait::until("the load to go on", wait::TIMEOUT, || async { (version().await > enough).then_some(()) }).await;
     }
 
     /// Ends the calls, checks their results, and returns the errors of those that have failed.
@@ -82,9 +82,9 @@ impl Load {
         let longest = Duration::from_nanos(longest.expect("calls were made"));
         assert!(longest <= self.timeout + MARGIN, "a call took {longest:?} of {:?}", self.timeout);
         // No write that was under way can be applied after this one.
-        self.observer.put("barrier", "").timeout(wait::PATIENCE).await.expect("a put");
-        let (truth, amount) = self.chronicle.read().await.expect("a consistent history");
-        once::judge(&operations, "load/", &truth).expect("every put applied as its caller was told");
+        self.observer.put("barrier", "").timeout(wait::TIMEOUT).await.expect("a put");
+        let (reference, amount) = self.history_watch.read().await.expect("a consistent history");
+        once::check(&operations, "load/", &reference).expect("every put applied as its caller was told");
         println!("{} calls, {} failures, longest {longest:?}; {amount:?}", operations.len(), errors.len());
         errors
     }

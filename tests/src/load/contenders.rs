@@ -1,4 +1,4 @@
-//! Contenders for one lock or semaphore while faults happen; checked by [`crate::judge::resource`].
+//! Contenders for one lock or semaphore while faults happen; checked by [`crate::checkers::resource`].
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -8,16 +8,16 @@ use d_engine_client::{Client, FencingToken};
 use fastrand::Rng;
 use tokio::task::JoinSet;
 
+use crate::checkers::resource::{self, Resource, Tenure};
 use crate::cluster::endpoints::Endpoints;
-use crate::judge::resource::{self, Resource, Tenure};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Shorter than a change of leader, so that locks are lost.
 const TTL: Duration = Duration::from_millis(700);
 /// The time for one attempt to get the lock.
-const PATIENCE: Duration = Duration::from_secs(5);
+const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Contenders at work.
+/// Running clients that contend for one lock or semaphore.
 #[derive(Debug)]
 pub struct Contenders {
     tasks: JoinSet<(Vec<Tenure>, usize)>,
@@ -25,7 +25,7 @@ pub struct Contenders {
     resource: Arc<Mutex<Resource>>,
 }
 
-/// What they did, if all of it was right.
+/// The statistics of a run that passed the checks.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tally {
     /// How often the lock was held.
@@ -41,7 +41,8 @@ pub struct Tally {
 }
 
 impl Contenders {
-    /// So many clients contend for the lock `name` until `end`. With several `permits`, it is a semaphore.
+    /// Starts `contenders` clients that contend for the lock `name` until `end`. With several `permits`, it is a
+    /// semaphore.
     #[must_use]
     pub fn start(
         endpoints: &Endpoints,
@@ -74,7 +75,7 @@ impl Contenders {
     ///
     /// # Panics
     /// When one of them panicked.
-    pub async fn judge(mut self) -> Result<Tally, String> {
+    pub async fn check(mut self) -> Result<Tally, String> {
         let (mut tenures, mut lost) = (Vec::new(), 0);
         while let Some(contender) = self.tasks.join_next().await {
             let (mine, mine_lost) = contender.expect("a contender goes on");
@@ -82,9 +83,9 @@ impl Contenders {
             lost += mine_lost;
         }
         if self.permits == 1 {
-            resource::judge(&tenures)?;
+            resource::check(&tenures)?;
         }
-        let at_once = resource::judge_semaphore(&tenures, self.permits as usize)?;
+        let at_once = resource::check_semaphore(&tenures, self.permits as usize)?;
         let resource = self.resource.lock().unwrap_or_else(PoisonError::into_inner);
         let mut writers: BTreeMap<FencingToken, usize> = BTreeMap::new();
         for (token, _) in resource.accepted() {
@@ -107,10 +108,10 @@ impl Contender {
     /// Repeatedly takes the lock, works while it is held, and releases it.
     async fn run(self, mut rng: Rng, end: Instant) -> (Vec<Tenure>, usize) {
         let (mut tenures, mut lost) = (Vec::new(), 0);
-        let lock = self.client.semaphore(&self.lock, self.permits).value(&self.name).ttl(TTL).timeout(PATIENCE);
+        let lock = self.client.semaphore(&self.lock, self.permits).value(&self.name).ttl(TTL).timeout(ACQUIRE_TIMEOUT);
         while Instant::now() < end {
             let Ok(guard) = lock.clone().acquire().await else {
-                // A client that has met another cluster fails without waiting, and simulated time would stand still.
+                // A client that has met another cluster fails without waiting, and simulated time would not advance.
                 crate::wait::pass(Duration::from_millis(10)).await;
                 continue;
             };

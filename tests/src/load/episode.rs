@@ -1,4 +1,4 @@
-//! Clients of every kind at work on a cluster while it is broken, and all judges of what they saw: whether the history
+//! Clients of every kind that use a cluster during faults, and all checks of what they observed: whether the history
 //! is linearizable, whether each of many watches and caches saw exactly the changes of the store, whether leases lasted,
 //! locks were exclusive and semaphores kept their limit, and whether all nodes have the same state.
 
@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 use fastrand::Rng;
 use tokio::task::JoinHandle;
 
+use crate::checkers::history::{self, Operation, Outcome};
+use crate::checkers::once;
 use crate::cluster::endpoints::Endpoints;
-use crate::judge::history::{self, Operation, Outcome};
-use crate::judge::once;
 use crate::load::contenders::{self, Contenders};
-use crate::load::tenants::{self, Tenants};
+use crate::load::leaseholders::{self, Leaseholders};
 use crate::load::watchers::{Findings, Watchers};
 use crate::load::workload::{Keys, Work, Worker};
 use crate::wait;
@@ -29,7 +29,7 @@ pub struct Volume {
     /// Clients with random operations.
     pub workers: usize,
     /// Clients with keys under leases.
-    pub tenants: usize,
+    pub leaseholders: usize,
     /// Clients that want the same lock. As many again, and one more, want the same semaphore.
     pub contenders: usize,
     /// How many of some twenty kinds of watches and caches there are, in percent.
@@ -38,7 +38,7 @@ pub struct Volume {
     pub pace: Duration,
 }
 
-/// Clients at work.
+/// The running clients of one round of a fault test.
 #[derive(Debug)]
 pub struct Episode {
     endpoints: Endpoints,
@@ -48,24 +48,24 @@ pub struct Episode {
     start: Instant,
     load: Vec<JoinHandle<Work>>,
     watchers: Watchers,
-    tenants: Tenants,
+    leaseholders: Leaseholders,
     contenders: Contenders,
     semaphore: Contenders,
 }
 
-/// What the clients saw.
+/// The observations of all clients in one episode.
 #[derive(Debug)]
 pub struct History {
-    /// The random operations, for the judge of linearizability.
+    /// The random operations, for the linearizability checker.
     pub operations: Vec<Operation>,
-    /// The history of the store, and what became of the watches.
+    /// The history of the store, and the results of the watches.
     pub watched: Result<Findings, String>,
     /// How long the clients worked.
     pub time: Duration,
     /// The prefix of the keys that the operations use.
     prefix: String,
     late: Vec<String>,
-    tenants: Result<tenants::Tally, String>,
+    leaseholders: Result<leaseholders::Tally, String>,
     contenders: Result<contenders::Tally, String>,
     semaphore: Result<contenders::Tally, String>,
     same: Result<usize, String>,
@@ -77,14 +77,25 @@ impl Episode {
         let prefix = format!("episode-{number}");
         let keys = Arc::new(Keys::new(&prefix));
         let watchers = Watchers::start(endpoints, &prefix, &keys.used()[0], volume.watches_percent, &mut rng).await;
-        let tenants = Tenants::start(endpoints, volume.tenants, &format!("lives-{number}"), end, &mut rng);
+        let leaseholders =
+            Leaseholders::start(endpoints, volume.leaseholders, &format!("lives-{number}"), end, &mut rng);
         let contenders = Contenders::start(endpoints, volume.contenders, &format!("lock-{number}"), 1, end, &mut rng);
         let sharers = if volume.contenders == 0 { 0 } else { volume.contenders + 1 };
         let semaphore = Contenders::start(endpoints, sharers, &format!("semaphore-{number}"), PERMITS, end, &mut rng);
         let start = Instant::now();
         let endpoints = endpoints.clone();
-        let mut episode =
-            Self { endpoints, prefix, keys, rng, start, load: Vec::new(), watchers, tenants, contenders, semaphore };
+        let mut episode = Self {
+            endpoints,
+            prefix,
+            keys,
+            rng,
+            start,
+            load: Vec::new(),
+            watchers,
+            leaseholders,
+            contenders,
+            semaphore,
+        };
         episode.load =
             (0..volume.workers).map(|number| tokio::spawn(episode.worker(number).run(end, volume.pace))).collect();
         episode
@@ -122,21 +133,22 @@ impl Episode {
         let last = last.read_all().await;
         operations.extend(last.operations);
         late.extend(last.late);
-        let (tenants, contenders) = (self.tenants.judge().await, self.contenders.judge().await);
-        let semaphore = self.semaphore.judge().await;
-        let watched = self.watchers.judge().await;
+        let (leaseholders, contenders) = (self.leaseholders.check().await, self.contenders.check().await);
+        let semaphore = self.semaphore.check().await;
+        let watched = self.watchers.check().await;
         let same = same_everywhere(&self.endpoints).await;
-        History { operations, watched, time, prefix: self.prefix, late, tenants, contenders, semaphore, same }
+        History { operations, watched, time, prefix: self.prefix, late, leaseholders, contenders, semaphore, same }
     }
 }
 
 impl History {
-    /// Checks everything, and prints what there was. The history is left in `directory`, as is a picture of a violation.
-    /// `judge` is the program of `tests/linearizability`.
+    /// Checks everything, and prints statistics. The history is left in `directory`, as is a visualization of a
+    /// violation.
+    /// `checker` is the binary built from `tests/linearizability`.
     ///
     /// # Errors
     /// The first broken promise.
-    pub fn judge(&self, directory: &Path, judge: &Path) -> Result<(), String> {
+    pub fn check(&self, directory: &Path, checker: &Path) -> Result<(), String> {
         let count = |wanted: Outcome| self.operations.iter().filter(|o| o.outcome == wanted).count();
         let mut kinds: BTreeMap<&str, usize> = BTreeMap::new();
         for operation in self.operations.iter().filter(|o| o.outcome == Outcome::Ok) {
@@ -154,12 +166,12 @@ impl History {
             findings.amount.resumed,
             findings.caches
         );
-        println!("  leases: {:?}", self.tenants.clone().map_err(|wrong| format!("leases: {wrong}"))?);
+        println!("  leases: {:?}", self.leaseholders.clone().map_err(|wrong| format!("leases: {wrong}"))?);
         println!("  locks: {:?}", self.contenders.clone().map_err(|wrong| format!("locks: {wrong}"))?);
         println!("  semaphores: {:?}", self.semaphore.clone().map_err(|wrong| format!("semaphores: {wrong}"))?);
         println!("  all nodes have the same {} keys", self.same.clone().map_err(|wrong| format!("states: {wrong}"))?);
-        let told = once::judge(&self.operations, &self.prefix, &findings.truth);
-        check_linearizable(&self.operations, directory, judge)?;
+        let told = once::check(&self.operations, &self.prefix, &findings.reference);
+        check_linearizable(&self.operations, directory, checker)?;
         told?;
         match self.late.first() {
             Some(late) => Err(format!("{} calls ran past their deadline, such as: {late}", self.late.len())),
@@ -168,19 +180,19 @@ impl History {
     }
 }
 
-/// Runs the linearizability checker `judge`, and leaves its input and output in `directory`.
+/// Runs the linearizability checker `checker`, and leaves its input and output in `directory`.
 ///
 /// # Errors
 /// When the operations are not linearizable, or the checker does not run.
-pub fn check_linearizable(operations: &[Operation], directory: &Path, judge: &Path) -> Result<(), String> {
+pub fn check_linearizable(operations: &[Operation], directory: &Path, checker: &Path) -> Result<(), String> {
     let path = directory.join("history.jsonl");
     history::write(&path, operations).map_err(|error| format!("{}: {error}", path.display()))?;
-    let verdict = Command::new(judge)
+    let verdict = Command::new(checker)
         .arg("--picture")
         .arg(directory.join("violation.html"))
         .arg(&path)
         .status()
-        .map_err(|error| format!("the judge {} does not run: {error}", judge.display()))?;
+        .map_err(|error| format!("the judge {} does not run: {error}", checker.display()))?;
     if !verdict.success() {
         return Err(format!("the judge says no, see {}", path.display()));
     }
@@ -189,7 +201,7 @@ pub fn check_linearizable(operations: &[Operation], directory: &Path, judge: &Pa
 
 /// Checks that all nodes have the same keys and values at one revision; returns the number of keys.
 async fn same_everywhere(endpoints: &Endpoints) -> Result<usize, String> {
-    let nodes: Vec<_> = endpoints.nodes.iter().map(|node| (node.id, node.direct(wait::PATIENCE))).collect();
+    let nodes: Vec<_> = endpoints.nodes.iter().map(|node| (node.id, node.direct(wait::TIMEOUT))).collect();
     let mut revision = 0;
     for (id, node) in &nodes {
         let status = node.status().await.map_err(|status| format!("node {id}: {status}"))?;

@@ -1,4 +1,5 @@
-//! Replicas with skewed clocks that run one scheduled job while faults happen; checked by [`crate::judge::schedule`].
+//! Replicas with skewed clocks that run one scheduled job while faults happen; checked by
+//! [`crate::checkers::schedule`].
 
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -6,21 +7,21 @@ use d_engine_client::{Client, OnceResult};
 use fastrand::Rng;
 use tokio::task::JoinSet;
 
+use crate::checkers::resource::{self, Tenure};
+use crate::checkers::schedule::{self, Skip, Win};
 use crate::cluster::endpoints::Endpoints;
-use crate::judge::resource::{self, Tenure};
-use crate::judge::schedule::{self, Skip, Win};
 use crate::wait;
 
 const REPLICAS: usize = 3;
 const PERIOD_MS: u64 = 200;
 /// Shorter than a change of leader, so that runs are lost.
 const TTL: Duration = Duration::from_millis(700);
-const TIMEOUT: Duration = Duration::from_secs(5);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A year in the past and one in the future, as Unix time in milliseconds.
 const YEAR_2020: u64 = 1_600_000_000_000;
 const YEAR_2223: u64 = 8_000_000_000_000;
 
-/// Replicas at work.
+/// Running replicas of a scheduler.
 #[derive(Debug)]
 pub struct Replicas {
     tasks: JoinSet<Claims>,
@@ -40,7 +41,7 @@ impl Replicas {
     pub fn start(endpoints: &Endpoints, name: &str, takeover: bool, end: Instant, rng: &mut Rng) -> Self {
         let (start, mut tasks) = (Instant::now(), JoinSet::new());
         // Claims share no state within a client, and each further client would poll the nodes during elections.
-        let client = endpoints.client(TIMEOUT);
+        let client = endpoints.client(CALL_TIMEOUT);
         for _ in 0..REPLICAS {
             tasks.spawn(replica(client.clone(), name.to_owned(), takeover, start, end, rng.fork()));
         }
@@ -54,7 +55,7 @@ impl Replicas {
     ///
     /// # Panics
     /// When one of them panicked.
-    pub async fn judge(self) -> Result<String, String> {
+    pub async fn check(self) -> Result<String, String> {
         let mut all = Claims::default();
         for claims in self.tasks.join_all().await {
             all.wins.extend(claims.wins);
@@ -64,9 +65,9 @@ impl Replicas {
         if let Some(win) = all.wins.iter().find(|win| win.scheduled >= UNIX_EPOCH + Duration::from_millis(YEAR_2223)) {
             return Err(format!("a time in the far future was won: {win:?}"));
         }
-        resource::judge(&all.tenures)?;
+        resource::check(&all.tenures)?;
         let (runs, skips) = (all.wins.len(), all.skips.len());
-        let takeovers = schedule::judge(all.wins, &all.skips, self.takeover)?;
+        let takeovers = schedule::check(all.wins, &all.skips, self.takeover)?;
         Ok(format!("{runs} runs, {takeovers} takeovers, {skips} skips"))
     }
 }
@@ -84,7 +85,7 @@ async fn replica(client: Client, name: String, takeover: bool, start: Instant, e
         };
         let scheduled = UNIX_EPOCH + Duration::from_millis(clock_at_start + elapsed_ms() / PERIOD_MS * PERIOD_MS);
         let once = client.once(&name, scheduled).next_time(scheduled + Duration::from_millis(PERIOD_MS));
-        match once.ttl(TTL).takeover(takeover).timeout(TIMEOUT).claim().await {
+        match once.ttl(TTL).takeover(takeover).timeout(CALL_TIMEOUT).claim().await {
             Ok(OnceResult::Won(run)) => {
                 let (token, acquired) = (run.token(), start.elapsed());
                 wait::pass(Duration::from_millis(rng.u64(..PERIOD_MS * 3 / 2))).await;

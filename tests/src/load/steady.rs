@@ -44,11 +44,11 @@ impl Steady {
         for progress in [&mut self.written, &mut self.read] {
             let enough = *progress.borrow() + count;
             while *progress.borrow_and_update() < enough {
-                match tokio::time::timeout(wait::PATIENCE, progress.changed()).await {
+                match tokio::time::timeout(wait::TIMEOUT, progress.changed()).await {
                     Ok(Ok(())) => {}
                     // Only a failed request ends a task, and joining the task reports the failure.
                     Ok(Err(_)) => return join(&mut self.tasks).await,
-                    Err(_) => panic!("no request succeeded for {:?}", wait::PATIENCE),
+                    Err(_) => panic!("no request succeeded for {:?}", wait::TIMEOUT),
                 }
             }
         }
@@ -70,7 +70,7 @@ impl Steady {
 /// # Panics
 /// When it does not answer, or with something else.
 pub async fn last_write(node: &DirectNode) -> u64 {
-    let response = wait::until("a linearizable read", wait::PATIENCE, || async {
+    let response = wait::until("a linearizable read", wait::TIMEOUT, || async {
         node.get(KEY, Consistency::Linearizable, 0).await.ok()
     })
     .await;

@@ -1,5 +1,5 @@
-//! Watches that run while faults happen, and record their deliveries for the judge ([`crate::judge::watched`]): some by
-//! the client, which resumes by itself, and some by the protocol, at one node.
+//! Watches that run while faults happen, and record their deliveries for the checker ([`crate::checkers::watched`]):
+//! some by the client, which resumes by itself, and some by the protocol, at one node.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_stream::wrappers::ReceiverStream;
 
+use crate::checkers::reference::{Change, ReferenceHistory, State, View, state};
+use crate::checkers::watched::{Amount, Assembler, Delivery, Watched};
 use crate::cluster::direct::DirectNode;
 use crate::cluster::endpoints::Endpoints;
-use crate::judge::truth::{Change, State, Truth, View, state};
-use crate::judge::watched::{Amount, Assembler, Delivery, Watched};
 use crate::wait;
 
 /// A watch at a node that is silent for this long is reopened: its connection may be dead.
@@ -21,7 +21,7 @@ const SILENCE: Duration = Duration::from_secs(12);
 /// Timeout of one attempt to open a watch.
 const ATTEMPT: Duration = Duration::from_secs(2);
 /// Deliveries between two checks whether the delivered changes can be read at the node.
-const LOOK_EVERY: usize = 8;
+const READ_CHECK_EVERY: usize = 8;
 
 /// The revision up to which watchers watch, once it is known.
 pub type Goal = watch::Receiver<Option<u64>>;
@@ -96,7 +96,7 @@ pub async fn by_client(
 /// delivered changes can be read there.
 ///
 /// # Errors
-/// When the node breaks the protocol, or refuses for good.
+/// When the node breaks the protocol, or rejects the watch permanently.
 pub async fn at_node(node: DirectNode, mut watched: Watched, mut goal: Goal) -> Result<Watched, String> {
     let mut pace = tokio::time::interval(Duration::from_millis(50));
     loop {
@@ -127,7 +127,7 @@ pub fn create(view: &View, from: u64) -> v1::WatchCreate {
 async fn one_stream(node: &DirectNode, watched: &mut Watched, goal: &mut Goal) -> Result<bool, String> {
     use v1::watch_response::Kind;
     let from = if watched.from == 0 { 0 } else { watched.cursor() + 1 };
-    let life = node.life();
+    let incarnation = node.incarnation();
     let (requests, sent) = mpsc::channel(1);
     let action = v1::watch_request::Action::Create(create(&watched.view, from));
     if requests.send(v1::WatchRequest { watch_id: 7, action: Some(action) }).await.is_err() {
@@ -182,18 +182,18 @@ async fn one_stream(node: &DirectNode, watched: &mut Watched, goal: &mut Goal) -
         }
         let through = delivery.through;
         watched.deliveries.push(delivery);
-        if watched.deliveries.len().is_multiple_of(LOOK_EVERY) {
-            readable(node, life, through).await?;
+        if watched.deliveries.len().is_multiple_of(READ_CHECK_EVERY) {
+            readable(node, incarnation, through).await?;
         }
     }
 }
 
 /// Checks that delivered changes can be read at the node, as long as the process that delivered them lives.
-async fn readable(node: &DirectNode, life: u64, revision: u64) -> Result<(), String> {
+async fn readable(node: &DirectNode, incarnation: u64, revision: u64) -> Result<(), String> {
     match node.get("look", v1::Consistency::Eventual, 0).await {
         Ok(answer) => {
             let applied = answer.header.unwrap_or_default().revision;
-            if applied < revision && node.life() == life {
+            if applied < revision && node.incarnation() == incarnation {
                 return Err(format!("revision {revision} came while only {applied} can be read"));
             }
         }
@@ -210,15 +210,15 @@ async fn readable(node: &DirectNode, life: u64, revision: u64) -> Result<(), Str
 
 /// A watch of everything: once it is checked, it is the history of the store.
 #[derive(Debug)]
-pub struct Chronicle {
+pub struct HistoryWatch {
     client: Client,
     base: (u64, State),
     goal: watch::Sender<Option<u64>>,
     watching: JoinHandle<Result<Watched, String>>,
 }
 
-impl Chronicle {
-    /// Begins with the present.
+impl HistoryWatch {
+    /// Starts to watch at the current revision.
     pub async fn start(client: Client) -> Self {
         let base = content(&client).await;
         let (goal, goals) = watch::channel(None);
@@ -232,23 +232,25 @@ impl Chronicle {
     ///
     /// # Errors
     /// The first contradiction, or that it does not get this far.
-    pub async fn read(&mut self) -> Result<(Truth, Amount), String> {
+    pub async fn read(&mut self) -> Result<(ReferenceHistory, Amount), String> {
         let (last, end) = content(&self.client).await;
         self.goal.send_replace(Some(last));
-        let watched = tokio::time::timeout(wait::PATIENCE, &mut self.watching).await;
+        let watched = tokio::time::timeout(wait::TIMEOUT, &mut self.watching).await;
         let watched = watched.map_err(|_| format!("the watch of everything did not come to revision {last}"))?;
         let watched = watched.map_err(|error| error.to_string())??;
         let changes = watched.deliveries.iter().flat_map(|delivery| delivery.changes.clone()).collect();
         let (base_revision, base) = (self.base.0, std::mem::take(&mut self.base.1));
-        let truth =
-            Truth::new(base_revision, base, changes).map_err(|wrong| format!("watch of everything: {wrong}"))?;
+        let reference = ReferenceHistory::new(base_revision, base, changes)
+            .map_err(|wrong| format!("watch of everything: {wrong}"))?;
         // It may have gone further, if a lease has ended or another load writes.
-        if truth.last() < last {
-            return Err(format!("the watch of everything ends at {} instead of {last}", truth.last()));
+        if reference.last() < last {
+            return Err(format!("the watch of everything ends at {} instead of {last}", reference.last()));
         }
-        truth.check_state(last, &KeyRange::all(), &end).map_err(|wrong| format!("watch and read differ: {wrong}"))?;
-        let amount = watched.judge(&truth)?;
-        Ok((truth, amount))
+        reference
+            .check_state(last, &KeyRange::all(), &end)
+            .map_err(|wrong| format!("watch and read differ: {wrong}"))?;
+        let amount = watched.check(&reference)?;
+        Ok((reference, amount))
     }
 }
 
@@ -256,7 +258,7 @@ impl Chronicle {
 #[derive(Debug)]
 pub struct Watchers {
     /// The reference for all others.
-    chronicle: Chronicle,
+    history_watch: HistoryWatch,
     tasks: JoinSet<Result<Watched, String>>,
     caches: Vec<(KeyRange, Cache)>,
 }
@@ -265,8 +267,8 @@ pub struct Watchers {
 #[derive(Debug)]
 pub struct Findings {
     /// The history of the store.
-    pub truth: Truth,
-    /// Watches judged.
+    pub reference: ReferenceHistory,
+    /// Watches checked.
     pub watches: usize,
     /// The sum of their sizes.
     pub amount: Amount,
@@ -283,13 +285,13 @@ impl Watchers {
     pub async fn start(endpoints: &Endpoints, prefix: &str, key: &str, percent: u8, rng: &mut Rng) -> Self {
         let mut dice = rng.fork();
         let mut is_drawn = || dice.u8(..100) < percent;
-        let build = || endpoints.client(wait::PATIENCE);
-        let chronicle = Chronicle::start(build()).await;
-        let (first, goals) = (chronicle.base.0 + 1, chronicle.goal.subscribe());
-        // A watch "from now" begins where its node is, which must be within the chronicle.
+        let build = || endpoints.client(wait::TIMEOUT);
+        let history_watch = HistoryWatch::start(build()).await;
+        let (first, goals) = (history_watch.base.0 + 1, history_watch.goal.subscribe());
+        // A watch "from now" begins where its node is, which must be within the reference history.
         for node in endpoints.nodes.iter().map(|node| node.direct(ATTEMPT)) {
             let read = || async { node.get(key, v1::Consistency::Eventual, first - 1).await.ok() };
-            wait::until("every node to catch up", wait::PATIENCE, read).await;
+            wait::until("every node to catch up", wait::TIMEOUT, read).await;
         }
         let everything = View { previous: true, ..View::of(KeyRange::all()) };
         let below = || View::of(KeyRange::prefix(prefix));
@@ -325,41 +327,41 @@ impl Watchers {
         for range in [KeyRange::prefix(prefix), KeyRange::all()].into_iter().filter(|_| is_drawn()) {
             caches.push((range.clone(), build().cache(range).await.expect("a cache")));
         }
-        Self { chronicle, tasks, caches }
+        Self { history_watch, tasks, caches }
     }
 
     /// Waits until every watch has reached the present, while no client writes, and checks each.
     ///
     /// # Errors
     /// The first watch that is wrong, or that does not get this far.
-    pub async fn judge(mut self) -> Result<Findings, String> {
-        let (truth, _) = self.chronicle.read().await?;
-        past(&self.chronicle.client, &truth).await?;
-        let last = truth.last();
-        let patience = tokio::time::Instant::now() + wait::PATIENCE;
-        let late = |what: &str| format!("{what} did not come to revision {last} within {:?}", wait::PATIENCE);
+    pub async fn check(mut self) -> Result<Findings, String> {
+        let (reference, _) = self.history_watch.read().await?;
+        past(&self.history_watch.client, &reference).await?;
+        let last = reference.last();
+        let deadline = tokio::time::Instant::now() + wait::TIMEOUT;
+        let late = |what: &str| format!("{what} did not come to revision {last} within {:?}", wait::TIMEOUT);
         let (mut watches, mut amount) = (1, Amount::default());
         while !self.tasks.is_empty() {
-            let joined = tokio::time::timeout_at(patience, self.tasks.join_next()).await;
+            let joined = tokio::time::timeout_at(deadline, self.tasks.join_next()).await;
             let joined = joined.map_err(|_| late(&format!("{} watches", self.tasks.len())))?;
             let Some(watched) = joined else { break };
             let watched = watched.map_err(|error| error.to_string())??;
-            let one = watched.judge(&truth)?;
+            let one = watched.check(&reference)?;
             watches += 1;
             amount.changes += one.changes;
             amount.bookmarks += one.bookmarks;
             amount.resumed += one.resumed;
         }
         for (range, cache) in &self.caches {
-            let fresh = tokio::time::timeout_at(patience, cache.wait_for(Revision(last))).await;
+            let fresh = tokio::time::timeout_at(deadline, cache.wait_for(Revision(last))).await;
             fresh.map_err(|_| late("a cache"))?.map_err(|error| format!("a cache ended: {error}"))?;
             let view = cache.view();
             let found = state(view.iter().cloned());
-            truth
+            reference
                 .check_state(view.revision().get(), range, &found)
                 .map_err(|wrong| format!("the cache of {range:?}: {wrong}"))?;
         }
-        Ok(Findings { truth, watches, amount, caches: self.caches.len() })
+        Ok(Findings { reference, watches, amount, caches: self.caches.len() })
     }
 }
 
@@ -368,7 +370,7 @@ impl Watchers {
 /// # Panics
 /// When it cannot be read.
 pub async fn content(client: &Client) -> (u64, State) {
-    wait::until("the whole store to be read", wait::PATIENCE, || async {
+    wait::until("the whole store to be read", wait::TIMEOUT, || async {
         let first = client.range(KeyRange::all()).consistency(Consistency::Linearizable).await.ok()?;
         let revision = first.header.revision;
         let mut found = state(first.kvs);
@@ -384,16 +386,16 @@ pub async fn content(client: &Client) -> (u64, State) {
 }
 
 /// Compares reads at some past revisions with the history.
-async fn past(client: &Client, truth: &Truth) -> Result<(), String> {
-    let span = truth.last() - truth.first();
+async fn past(client: &Client, reference: &ReferenceHistory) -> Result<(), String> {
+    let span = reference.last() - reference.first();
     for part in 1..=4 {
-        let revision = truth.first() + span * part / 5;
+        let revision = reference.first() + span * part / 5;
         if revision == 0 {
             continue;
         }
         let found = client.range(KeyRange::all()).revision(Revision(revision)).all().await;
         let found = found.map_err(|error| format!("a read at revision {revision}: {error}"))?;
-        truth.check_state(revision, &KeyRange::all(), &state(found))?;
+        reference.check_state(revision, &KeyRange::all(), &state(found))?;
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
-//! Random operations from many clients, recorded for the judge.
+//! Random operations from many clients, recorded for the linearizability checker.
 //!
 //! There are few keys at a time, so that clients collide, and each key is used for only a few hundred operations, so
-//! that judging stays cheap. Every value is written at most once, and every failed comparison shows what it found.
+//! that checking stays cheap. Every value is written at most once, and every failed comparison shows what it found.
 
 use std::sync::Arc;
 use std::sync::Mutex;
@@ -11,9 +11,9 @@ use d_engine_client::{Client, Compare, Consistency, Op, Outcome as ClientOutcome
 use d_engine_proto::{Revision, v1};
 use fastrand::Rng;
 
+use crate::checkers::history::{Answer, CounterOperation, Operation, Outcome, Recorder};
 use crate::cluster::direct::DirectNode;
 use crate::cluster::endpoints::Endpoints;
-use crate::judge::history::{Answer, CounterOperation, Operation, Outcome, Recorder};
 
 /// Groups of keys in use at one time.
 const GROUPS: usize = 4;
@@ -32,8 +32,8 @@ pub const CALL_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// How far past its deadline a call may end, as a machine with full and slow disks wakes tasks late. A call that hangs
 /// would take far longer.
 pub const DEADLINE_MARGIN: Duration = Duration::from_secs(3);
-/// The longest time that an impatient client waits for an answer.
-const IMPATIENCE: Duration = Duration::from_millis(10);
+/// The longest time that a client waits before it abandons a put: see `Worker::put_or_abandon`.
+const ABANDON_AFTER_MAX: Duration = Duration::from_millis(10);
 /// The usual pause between the operations of one client.
 pub const PACE: Duration = Duration::from_millis(3);
 
@@ -184,7 +184,7 @@ impl Worker {
         let (key, other) = self.keys.pair(&mut self.rng);
         match self.rng.u8(..110) {
             0..19 => self.put(key).await,
-            19..22 => self.put_impatiently(key).await,
+            19..22 => self.put_or_abandon(key).await,
             22..40 => self.get("get", key, Consistency::Linearizable).await,
             40..58 => self.get("lease", key, Consistency::Lease).await,
             58..64 => self.direct("follower", key, v1::Consistency::Linearizable).await,
@@ -213,11 +213,11 @@ impl Worker {
 
     /// If the answer is not there soon, the client goes away, as when its program is killed. Another one takes its
     /// place.
-    async fn put_impatiently(&mut self, key: String) {
-        let (value, patience) = (self.value(), IMPATIENCE.mul_f64(self.rng.f64()));
+    async fn put_or_abandon(&mut self, key: String) {
+        let (value, timeout) = (self.value(), ABANDON_AFTER_MAX.mul_f64(self.rng.f64()));
         let mut operation = self.recorder.begin("put");
         operation.write.insert(key.clone(), Some(value.clone()));
-        match tokio::time::timeout(patience, self.client.put(&key, &value)).await {
+        match tokio::time::timeout(timeout, self.client.put(&key, &value)).await {
             Ok(result) => self.end(operation, result.map(|put| Answer::at(put.header.revision.get())).map_err(outcome)),
             Err(_) => {
                 self.end(operation, Err(Outcome::Unknown));

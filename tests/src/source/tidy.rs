@@ -1,6 +1,6 @@
-//! House rules as a test: the architecture is described by what is absent, and this checks that it is.
+//! The project's conventions as a test: the architecture is described by what is absent, and this checks that it is.
 //!
-//! [`check`] judges a tree of files as text; it does not know which tree that is, so its own tests can give it a bad
+//! [`check`] examines a tree of files as text; it does not know which tree that is, so its own tests can give it a bad
 //! one.
 
 use std::collections::BTreeSet;
@@ -62,13 +62,13 @@ const EDGES: [Edge; 6] = [
 
 /// A crate or module whose parts, which are folders or files at its root, are ordered: each may use only those before
 /// it.
-struct House {
+struct Layering {
     source: &'static str,
     parts: &'static [&'static str],
 }
 
-const HOUSES: [House; 3] = [
-    House {
+const LAYERINGS: [Layering; 3] = [
+    Layering {
         source: "client-rust/src/",
         parts: &[
             "types",
@@ -84,7 +84,7 @@ const HOUSES: [House; 3] = [
             "recipes",
         ],
     },
-    House {
+    Layering {
         source: "server/src/",
         parts: &[
             "clock",
@@ -111,7 +111,7 @@ const HOUSES: [House; 3] = [
             "faults",
         ],
     },
-    House {
+    Layering {
         source: "server/src/consensus/",
         parts: &[
             "failure",
@@ -139,6 +139,51 @@ const HOUSES: [House; 3] = [
 
 /// The part that every other part may use.
 const EVERYWHERE: &str = "faults";
+
+/// The directories whose Rust files use the standard terms, in identifiers and in doc comments.
+const STANDARD_TERMS_IN: [&str; 6] = ["server/src/", "client-rust/src/", "cli/", "common/", "lead/", "tests/src/"];
+
+/// Words that no identifier may contain, even inflected, each with the standard term.
+const RETIRED_WORDS: &[(&str, &str)] = &[
+    ("accuse", "report"),
+    ("asker", "requester"),
+    ("crowd", "limiter or batch"),
+    ("door", "handle or service"),
+    ("inquiry", "discovery or query"),
+    ("judge", "check, classify or checker"),
+    ("lent", "borrowed or revocable"),
+    ("mend", "repair"),
+    ("patience", "timeout or deadline"),
+    ("reign", "leader term"),
+    ("renounce", "suspend or step down"),
+    ("wish", "request or options"),
+];
+
+/// Names that are retired only as a whole type name, each with the standard term. `in_flight` and `InPlace` are fine.
+const RETIRED_TYPES: &[(&str, &str)] = &[
+    ("Flight", "pending operation"),
+    ("Life", "task or lifetime"),
+    ("Place", "location, slot or entry"),
+    ("Room", "budget or capacity"),
+    ("Tenant", "owner or leaseholder"),
+    ("Truth", "reference"),
+];
+
+/// Released names, which keep their retired word: the start of the paths that may use the name, and the name.
+const RELEASED_NAMES: &[(&str, &str)] = &[
+    ("server/src/", "CHECK_PATIENCE"),
+    ("server/src/consensus/election/transfer.rs", "patience"),
+    ("server/src/consensus/handle.rs", "accused"),
+    ("server/src/consensus/handle.rs", "reigning"),
+    // The last release's CLI tests import it.
+    ("tests/src/wait.rs", "PATIENCE"),
+];
+
+/// The modules that leave fsync to `storage/durable_file.rs`.
+const NO_FSYNC_IN: [&str; 3] = ["server/src/consensus", "server/src/node", "server/src/tls"];
+
+/// The exception: snapshots are large, and are written in chunks.
+const FSYNC_ALLOWED_IN: &str = "server/src/consensus/snapshots";
 
 /// A file of the tree: its path from the root, with `/` as separator, and its text.
 #[derive(Clone, Debug)]
@@ -202,7 +247,7 @@ fn is_source(name: &str) -> bool {
     name.rsplit_once('.').is_some_and(|(_, extension)| known.contains(&extension))
 }
 
-/// All violations of the house rules in `files`.
+/// All violations of the rules in `files`.
 #[must_use]
 pub fn check(files: &[SourceFile]) -> Vec<Violation> {
     let mut violations = Vec::new();
@@ -216,6 +261,9 @@ pub fn check(files: &[SourceFile]) -> Vec<Violation> {
         sleeping_tests(file, &mut violations);
         inherited_lints(file, &mut violations);
         unsafe_with_reason(file, &mut violations);
+        retired_identifiers(file, &mut violations);
+        doc_comment_openings(file, &mut violations);
+        direct_fsync(file, &mut violations);
     }
     undocumented_protocol(files, &mut violations);
     orphans(files, &mut violations);
@@ -271,26 +319,26 @@ fn common_imports(file: &SourceFile, violations: &mut Vec<Violation>) {
     }
 }
 
-/// Checks which parts of a house a part uses. Tests may start all of it.
+/// Checks that a part uses only the parts below it. Tests may use all parts.
 fn parts(file: &SourceFile, violations: &mut Vec<Violation>) {
-    for house in HOUSES.iter().filter(|_| !is_test(&file.path)) {
-        let Some(inside) = file.path.strip_prefix(house.source) else { continue };
+    for layering in LAYERINGS.iter().filter(|_| !is_test(&file.path)) {
+        let Some(inside) = file.path.strip_prefix(layering.source) else { continue };
         if ["lib.rs", "mod.rs"].contains(&inside) || inside.starts_with("bin/") {
             continue;
         }
         let part = inside.split('/').next().unwrap_or_default().trim_end_matches(".rs");
-        let Some(place) = house.parts.iter().position(|known| *known == part) else {
+        let Some(place) = layering.parts.iter().position(|known| *known == part) else {
             let rule = format!(
                 "`{part}` has no place among the parts of {}: give it one in tests/src/source/tidy.rs",
-                house.source
+                layering.source
             );
             violations.push(Violation { path: file.path.clone(), line: 0, rule });
             continue;
         };
-        let roots = [house.path(), "super::".repeat(inside.trim_end_matches("/mod.rs").split('/').count())];
+        let roots = [layering.path(), "super::".repeat(inside.trim_end_matches("/mod.rs").split('/').count())];
         for (line, text) in code(file) {
             for named in roots.iter().flat_map(|root| named_after(text, root)) {
-                let rule = if house.parts[place + 1..].contains(&named) && named != EVERYWHERE {
+                let rule = if layering.parts[place + 1..].contains(&named) && named != EVERYWHERE {
                     format!("`{part}` must not know `{named}`, which stands on it")
                 } else if named.starts_with(char::is_uppercase) && named.contains(char::is_lowercase) {
                     format!("`{part}` must say which part has `{named}`")
@@ -303,7 +351,7 @@ fn parts(file: &SourceFile, violations: &mut Vec<Violation>) {
     }
 }
 
-impl House {
+impl Layering {
     /// Its path in code, with what separates it from the name of a part.
     fn path(&self) -> String {
         let (_, inside) = self.source.split_once("src/").unwrap_or_default();
@@ -311,7 +359,7 @@ impl House {
     }
 }
 
-/// What follows `root` in the paths of a line.
+/// The names that follow `root` in the paths of a line.
 fn named_after<'a>(text: &'a str, root: &str) -> Vec<&'a str> {
     let begins = |at: usize| !text[..at].ends_with(|c: char| c.is_alphanumeric() || "_:$".contains(c));
     let rests = text.match_indices(root).filter(|(at, _)| begins(*at)).map(|(at, _)| &text[at + root.len()..]);
@@ -412,6 +460,138 @@ fn unsafe_with_reason(file: &SourceFile, violations: &mut Vec<Violation>) {
             let rule = "unsafe code is allowed with a reason: `expect(unsafe_code, reason = \"...\")`".to_owned();
             violations.push(Violation { path: file.path.clone(), line, rule });
         }
+    }
+}
+
+fn uses_standard_terms(file: &SourceFile) -> bool {
+    has_extension(file, "rs") && STANDARD_TERMS_IN.iter().any(|directory| file.path.starts_with(directory))
+}
+
+fn retired_identifiers(file: &SourceFile, violations: &mut Vec<Violation>) {
+    if !uses_standard_terms(file) {
+        return;
+    }
+    let is_released = |name| RELEASED_NAMES.iter().any(|(path, known)| *known == name && file.path.starts_with(path));
+    for (line, name) in identifiers(&file.text) {
+        if let Some((retired, standard)) = retired_term(name)
+            && !is_released(name)
+        {
+            let rule = format!("`{name}` uses the retired term `{retired}`: write {standard}");
+            violations.push(Violation { path: file.path.clone(), line, rule });
+        }
+    }
+}
+
+/// The retired term that an identifier uses, and the standard term for it.
+fn retired_term(identifier: &str) -> Option<(&'static str, &'static str)> {
+    let words = words(identifier);
+    let as_type = RETIRED_TYPES.iter().find(|(retired, _)| *retired == identifier);
+    let as_word = || RETIRED_WORDS.iter().find(|(retired, _)| words.iter().any(|word| is_form_of(word, retired)));
+    as_type.or_else(as_word).copied()
+}
+
+/// Whether `word` is `base` or a regular inflection of it, in any case.
+fn is_form_of(word: &str, base: &str) -> bool {
+    const ENDINGS: [&str; 7] = ["", "e", "s", "es", "ed", "ing", "ement"];
+    let stem = base.trim_end_matches('e');
+    word.split_at_checked(stem.len()).is_some_and(|(start, ending)| {
+        start.eq_ignore_ascii_case(stem) && ENDINGS.iter().any(|known| ending.eq_ignore_ascii_case(known))
+    })
+}
+
+/// The words of an identifier in `snake_case`, `SCREAMING_CASE` or `CamelCase`.
+fn words(identifier: &str) -> Vec<&str> {
+    let mut words = Vec::new();
+    for part in identifier.split(|c: char| !c.is_ascii_alphabetic()) {
+        let is_lower = |at: usize| part.as_bytes().get(at).is_some_and(u8::is_ascii_lowercase);
+        let mut start = 0;
+        for at in (1..part.len()).filter(|at| !is_lower(*at) && (is_lower(at - 1) || is_lower(at + 1))) {
+            words.push(&part[start..at]);
+            start = at;
+        }
+        words.push(&part[start..]);
+    }
+    words
+}
+
+/// The identifiers, keywords and numbers of Rust code, with their line numbers. Skips comments and quoted literals.
+fn identifiers(text: &str) -> Vec<(usize, &str)> {
+    let is_word = |c: char| c.is_alphanumeric() || c == '_';
+    let (mut found, mut line, mut rest) = (Vec::new(), 1, text);
+    while let Some(first) = rest.chars().next() {
+        let length = match comment_or_literal(rest) {
+            Some(length) => length,
+            None if is_word(first) => {
+                let length = rest.find(|c| !is_word(c)).unwrap_or(rest.len());
+                found.push((line, &rest[..length]));
+                length
+            }
+            None => first.len_utf8(),
+        };
+        line += rest[..length].matches('\n').count();
+        rest = &rest[length..];
+    }
+    found
+}
+
+/// The length of the comment, string or character literal at the start of `code`, if there is one.
+fn comment_or_literal(code: &str) -> Option<usize> {
+    let through = |from: usize, end: &str| code[from..].find(end).map_or(code.len(), |at| from + at + end.len());
+    match code.as_bytes() {
+        [b'/', b'/', ..] => Some(through(2, "\n")),
+        [b'/', b'*', ..] => Some(through(2, "*/")),
+        [b'"', string @ ..] => {
+            let mut at = 0;
+            while string.get(at).is_some_and(|byte| *byte != b'"') {
+                at += if string[at] == b'\\' { 2 } else { 1 };
+            }
+            Some(code.len().min(at + 2))
+        }
+        // Only these character literals can hold a quote. Any other `'` is skipped like that of a lifetime.
+        [b'\'', b'\\', _, b'\'', ..] => Some(4),
+        [b'\'', _, b'\'', ..] => Some(3),
+        [b'r', raw @ ..] | [b'b' | b'c', b'r', raw @ ..] => {
+            let hashes = raw.iter().take_while(|byte| **byte == b'#').count();
+            let content = code.len() - raw.len() + hashes + 1;
+            (raw.get(hashes) == Some(&b'"')).then(|| through(content, &format!("\"{}", "#".repeat(hashes))))
+        }
+        _ => None,
+    }
+}
+
+/// A doc comment that begins with "What" describes a thing without naming it.
+fn doc_comment_openings(file: &SourceFile, violations: &mut Vec<Violation>) {
+    if !uses_standard_terms(file) || has_clap_help(file) {
+        return;
+    }
+    let mut previous_marker = None;
+    for (index, text) in file.text.lines().map(str::trim_start).enumerate() {
+        let marker = ["///", "//!"].into_iter().find(|marker| text.starts_with(marker));
+        if let Some(marker) = marker.filter(|_| marker != previous_marker)
+            && text[marker.len()..].trim_start().split(|c: char| !c.is_alphanumeric()).next() == Some("What")
+        {
+            let rule = "a doc comment begins with \"What\": begin with the noun that the field uses".to_owned();
+            violations.push(Violation { path: file.path.clone(), line: index + 1, rule });
+        }
+        previous_marker = marker;
+    }
+}
+
+/// Whether a file of a binary declares clap items, whose doc comments are the text of `--help`.
+fn has_clap_help(file: &SourceFile) -> bool {
+    let is_clap = |text| ["Parser", "Args", "Subcommand", "ValueEnum"].iter().any(|derived| names(text, derived));
+    ["cli/", "lead/"].iter().any(|directory| file.path.starts_with(directory))
+        && code(file).any(|(_, text)| text.contains("derive(") && is_clap(text))
+}
+
+fn direct_fsync(file: &SourceFile, violations: &mut Vec<Violation>) {
+    let is_covered = NO_FSYNC_IN.iter().any(|module| file.path.starts_with(module));
+    if !has_extension(file, "rs") || !is_covered || file.path.starts_with(FSYNC_ALLOWED_IN) {
+        return;
+    }
+    for (line, _) in identifiers(&file.text).into_iter().filter(|(_, name)| *name == "sync_all") {
+        let rule = "`sync_all` is forbidden here: write the file with server/src/storage/durable_file.rs".to_owned();
+        violations.push(Violation { path: file.path.clone(), line, rule });
     }
 }
 

@@ -5,12 +5,12 @@ use std::process::Command;
 use d_engine_tests::cluster::balancer::{Balancer, BalancerKind};
 use d_engine_tests::cluster::process::d_engine;
 use d_engine_tests::cluster::{Cluster, Shape};
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Waits until `status --check` has findings of exactly these kinds.
 async fn check_finds(balancer: &Balancer, options: &[&str], expected: &[&str]) {
-    wait::until(&format!("the findings {expected:?} with {options:?}"), PATIENCE, || async {
+    wait::until(&format!("the findings {expected:?} with {options:?}"), TIMEOUT, || async {
         let mut command = Command::new(d_engine());
         command.args(["status", "--check", "--endpoints", &balancer.address.to_string()]).args(options);
         let output = command.output().unwrap();

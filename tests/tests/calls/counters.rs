@@ -6,7 +6,7 @@ use d_engine_client::{Client, Compare, Consistency, ErrorKind, Op, Outcome, Txn,
 use d_engine_proto::etcd::{self, kv_client::KvClient};
 use d_engine_proto::v1::{self, AccessMode, access_change::Change, password::Form};
 use d_engine_tests::cluster::{Cluster, Shape};
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 use futures_util::future::join_all;
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -15,7 +15,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 async fn a_counter_is_an_ordinary_key_for_gets_watches_and_etcd_clients() {
     let cluster = Cluster::start(1).await;
     for (pipelined, namespace) in [(true, "pipelined/"), (false, "unary/")] {
-        let builder = Client::builder().endpoints(cluster.addresses()).call_timeout(PATIENCE).pipelined(pipelined);
+        let builder = Client::builder().endpoints(cluster.addresses()).call_timeout(TIMEOUT).pipelined(pipelined);
         let client = builder.build().unwrap().namespace(namespace);
         let mut watch = client.watch("n").await.unwrap();
         let first = client.increment("n", -7).await.unwrap();
@@ -48,7 +48,7 @@ async fn a_counter_is_an_ordinary_key_for_gets_watches_and_etcd_clients() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_the_increment_that_creates_a_key_sets_its_ttl() {
     let cluster = Cluster::start(1).await;
-    let client = cluster.client(PATIENCE);
+    let client = cluster.client(TIMEOUT);
     let lease_of = async |key: &str| client.get(key).await.unwrap().kv.unwrap().lease;
     let lease = client.grant_lease(HOUR).await.unwrap().lease;
     client.put("leased", "1").lease(lease).await.unwrap();
@@ -62,13 +62,13 @@ async fn only_the_increment_that_creates_a_key_sets_its_ttl() {
     }
     let limited = async || client.increment("window", 1).max(1).ttl(Duration::from_millis(100)).await.ok();
     limited().await.unwrap();
-    assert_eq!(wait::until("the next window", PATIENCE, limited).await.value, 1);
+    assert_eq!(wait::until("the next window", TIMEOUT, limited).await.value, 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_increments_through_every_member_stay_within_their_bound() {
     let cluster = Cluster::start_stable(3).await;
-    let clients = [0, 1, 2].map(|index| cluster.endpoints().client_of_one(index, PATIENCE));
+    let clients = [0, 1, 2].map(|index| cluster.endpoints().client_of_one(index, TIMEOUT));
     let increments = (0..90).map(|number| clients[number % 3].increment("quota", 1).max(60).into_future());
     let mut values = Vec::new();
     for result in join_all(increments).await {
@@ -84,15 +84,15 @@ async fn concurrent_increments_through_every_member_stay_within_their_bound() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_increment_is_applied_once_if_the_leader_dies_between_commit_and_response() {
     let mut cluster = Cluster::start_with(Shape { proxied: true, ..Shape::stable() }).await;
-    let client = cluster.client(PATIENCE);
+    let client = cluster.client(TIMEOUT);
     client.increment("counter", 1).await.unwrap();
     let leader = cluster.leader(&[]).await;
     // Finds the leader, so that the lost response is not a redirect.
     client.get("counter").consistency(Consistency::Lease).await.unwrap();
     cluster.nodes().iter().for_each(|node| node.proxy.as_ref().unwrap().lose_answers("counter"));
     let increment = tokio::spawn(client.increment("counter", 10).into_future());
-    let follower = cluster.node(leader % 3 + 1).direct(PATIENCE);
-    wait::until("a follower to apply the increment", PATIENCE, || async {
+    let follower = cluster.node(leader % 3 + 1).direct(TIMEOUT);
+    wait::until("a follower to apply the increment", TIMEOUT, || async {
         follower.get("counter", v1::Consistency::Eventual, 0).await.ok()?.kv.filter(|kv| kv.value == "11")
     })
     .await;
@@ -105,7 +105,7 @@ async fn an_increment_is_applied_once_if_the_leader_dies_between_commit_and_resp
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn increments_after_the_first_need_only_a_quorum_also_after_a_restart() {
     let mut cluster = Cluster::start(3).await;
-    cluster.client(PATIENCE).increment("first", 1).await.unwrap();
+    cluster.client(TIMEOUT).increment("first", 1).await.unwrap();
     cluster.node_mut(3).kill();
     for id in [1, 2] {
         cluster.node_mut(id).kill();
@@ -113,14 +113,14 @@ async fn increments_after_the_first_need_only_a_quorum_also_after_a_restart() {
     for id in [1, 2] {
         cluster.node_mut(id).start();
     }
-    assert_eq!(cluster.client(PATIENCE).increment("second", 2).await.unwrap().value, 2);
+    assert_eq!(cluster.client(TIMEOUT).increment("second", 2).await.unwrap().value, 2);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_increment_needs_both_read_and_write_permission() {
     let cluster = Cluster::start(1).await;
     let client_of = |user: &str| {
-        Client::builder().endpoints(cluster.addresses()).call_timeout(PATIENCE).user(user).password("secret").build()
+        Client::builder().endpoints(cluster.addresses()).call_timeout(TIMEOUT).user(user).password("secret").build()
     };
     let root = client_of("root").unwrap();
     let mut changes = vec![Change::AddRole("app".to_owned())];
@@ -154,7 +154,7 @@ async fn first_increment_needs_only_a_quorum_after_a_restart() {
     for id in 1..=2 {
         let file = cluster.node(id).data().join("PEER_LEVELS");
         let saved = || async { std::fs::read_to_string(&file).ok().filter(|levels| levels.lines().count() == 3) };
-        wait::until("the levels of all members", PATIENCE, saved).await;
+        wait::until("the levels of all members", TIMEOUT, saved).await;
     }
     for id in [3, 2, 1] {
         cluster.node_mut(id).stop().await;
@@ -162,5 +162,5 @@ async fn first_increment_needs_only_a_quorum_after_a_restart() {
     for id in 1..=2 {
         cluster.node_mut(id).start();
     }
-    assert_eq!(cluster.client(PATIENCE).increment("n", 1).await.unwrap().value, 1);
+    assert_eq!(cluster.client(TIMEOUT).increment("n", 1).await.unwrap().value, 1);
 }

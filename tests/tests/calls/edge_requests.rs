@@ -255,7 +255,7 @@ async fn store(kv: &mut KvClient<Channel>) -> (u64, Vec<KeyValue>) {
     let mut content = Vec::new();
     loop {
         let mut page = Request::new(request.clone());
-        page.set_timeout(wait::PATIENCE);
+        page.set_timeout(wait::TIMEOUT);
         let page = kv.range(page).await.unwrap().into_inner();
         content.extend(page.kvs);
         let revision = page.header.unwrap().revision;
@@ -271,17 +271,17 @@ async fn store(kv: &mut KvClient<Channel>) -> (u64, Vec<KeyValue>) {
 async fn every_bound_is_exact_and_a_refused_request_changes_nothing() {
     let extra = format!("{LONG_LEASE}[network]\ncall_timeout_ms = {}\n", DEFAULT_DEADLINE.as_millis());
     let mut cluster = Cluster::start_with(Shape { extra, ..Shape::default() }).await;
-    let reign = cluster.reign().await;
-    let mut kv = kv_of(&cluster, reign.leader).await;
+    let leader_term = cluster.leader_term().await;
+    let mut kv = kv_of(&cluster, leader_term.leader).await;
     for (name, ask) in allowed() {
-        let served = ask.send(kv.clone(), Some(wait::PATIENCE)).await;
+        let served = ask.send(kv.clone(), Some(wait::TIMEOUT)).await;
         assert!(served.is_ok(), "{name}: {served:?}");
     }
 
     let before = store(&mut kv).await;
     for (name, ask, code) in forbidden(before.0) {
         // Without a deadline of the client where the server's is tested, as the two would race.
-        let deadline = Some(wait::PATIENCE).filter(|_| code != Behind);
+        let deadline = Some(wait::TIMEOUT).filter(|_| code != Behind);
         let detail = refusal(name, ask.send(kv.clone(), deadline).await, code);
         let revision = if [Behind, FutureRevision].contains(&code) { before.0 } else { 0 };
         assert_eq!(detail.detail.revision, revision, "{name}");
@@ -289,19 +289,19 @@ async fn every_bound_is_exact_and_a_refused_request_changes_nothing() {
     }
 
     // Requests that only the leader serves, sent to a follower.
-    let follower = reign.leader % 3 + 1;
+    let follower = leader_term.leader % 3 + 1;
     let lease = ReadOptions { consistency: Consistency::Lease as i32, ..ReadOptions::default() };
     for ask in [Ask::Put(put("k", "v")), Ask::Txn(puts(1)), Ask::Get(get("k", lease))] {
-        let served = ask.clone().send(kv_of(&cluster, follower).await, Some(wait::PATIENCE)).await;
+        let served = ask.clone().send(kv_of(&cluster, follower).await, Some(wait::TIMEOUT)).await;
         let leader = refusal("a follower", served, NotLeader).detail.leader.expect("the leader is known");
-        assert_eq!((leader.node_id, leader.term), (reign.leader, reign.term), "{ask:?}");
-        assert_eq!(leader.client_address, cluster.node(reign.leader).address.to_string());
+        assert_eq!((leader.node_id, leader.term), (leader_term.leader, leader_term.term), "{ask:?}");
+        assert_eq!(leader.client_address, cluster.node(leader_term.leader).address.to_string());
     }
 
     for node in cluster.nodes() {
         assert_eq!(store(&mut kv_of(&cluster, node.id).await).await, before, "node {}", node.id);
     }
-    assert_eq!(cluster.reign().await, reign);
+    assert_eq!(cluster.leader_term().await, leader_term);
     cluster.check_alive();
 }
 

@@ -19,7 +19,7 @@ async fn hidden(nowhere: &str) -> Cluster {
     cluster
 }
 
-/// A port at which nobody listens, and nobody else can: what clients see of a member behind a firewall.
+/// A reserved port on which no process listens: this is what clients see of a member behind a firewall.
 fn closed_port() -> (TcpSocket, String) {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
@@ -28,7 +28,7 @@ fn closed_port() -> (TcpSocket, String) {
 }
 
 fn builder(endpoint: &str) -> ClientBuilder {
-    Client::builder().endpoints([endpoint]).call_timeout(wait::PATIENCE)
+    Client::builder().endpoints([endpoint]).call_timeout(wait::TIMEOUT)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,5 +1,5 @@
 //! Sessions: the outcome that a client reports for a put is true, and no put is applied twice, when answers are lost, or
-//! the leader, or the client itself stands still. The simulation shows the same for every other fault.
+//! the leader, or the client itself is paused. The simulation shows the same for every other fault.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,20 +11,20 @@ use d_engine_proto::{DetailedStatus, ErrorCode, limits, v1};
 use d_engine_tests::cluster::direct::DirectNode;
 use d_engine_tests::cluster::puppet::Puppet;
 use d_engine_tests::cluster::{Cluster, Shape};
-use d_engine_tests::faults::proxy::{Mishap, Way};
+use d_engine_tests::faults::proxy::{ProxyFault, Way};
 use d_engine_tests::seed::seed;
 use d_engine_tests::wait;
 use fastrand::Rng;
 
 /// Long enough for a cluster to recover.
-const TIMEOUT: Duration = Duration::from_secs(30);
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn proxied() -> Cluster {
     Cluster::start_with(Shape { proxied: true, ..Shape::stable() }).await
 }
 
 fn client(cluster: &Cluster, sessions: bool) -> Client {
-    Client::builder().endpoints(cluster.addresses()).call_timeout(TIMEOUT).sessions(sessions).build().unwrap()
+    Client::builder().endpoints(cluster.addresses()).call_timeout(CALL_TIMEOUT).sessions(sessions).build().unwrap()
 }
 
 fn lose_answers(cluster: &Cluster, about: &str) {
@@ -42,7 +42,7 @@ fn cut(cluster: &Cluster) {
 /// Waits until `key` has `value` at one of the nodes, which are asked directly, not through the proxies; returns its
 /// version and the revision of the write.
 async fn applied(nodes: &[DirectNode], key: &str, value: &str) -> (u64, u64) {
-    wait::until("the put to be applied", wait::PATIENCE, || async {
+    wait::until("the put to be applied", wait::TIMEOUT, || async {
         for node in nodes {
             let Ok(answer) = node.get(key, v1::Consistency::Eventual, 0).await else { continue };
             if let Some(kv) = answer.kv.filter(|kv| kv.value == value.as_bytes()) {
@@ -71,7 +71,7 @@ async fn a_put_whose_answer_is_lost_is_answered_with_a_session_and_in_doubt_with
             client.get(key).consistency(Consistency::Lease).await.unwrap();
             // The client may use any node, and may have to connect first, so only the put's own response is lost.
             for node in cluster.nodes() {
-                node.proxy.as_ref().unwrap().plan_fault(Way::Answer, &value, Mishap::Reset);
+                node.proxy.as_ref().unwrap().plan_fault(Way::Answer, &value, ProxyFault::Reset);
             }
             let put = client.put(key, &value).await;
             let (version, revision) = applied(&nodes, key, &value).await;
@@ -143,7 +143,7 @@ async fn a_client_stopped_past_its_session_says_that_it_does_not_know() {
 }
 
 async fn end_session(cluster: &Cluster, session: u64) {
-    wait::until("the session to be ended", wait::PATIENCE, || async {
+    wait::until("the session to be ended", wait::TIMEOUT, || async {
         let leader = cluster.node(cluster.leader_now(&[]).await?).direct(Duration::from_secs(1));
         let renewed = leader.session().renew(leader.timed(v1::SessionRenewRequest { session })).await;
         if let Err(status) = &renewed
@@ -190,7 +190,7 @@ fn is_refused<T: std::fmt::Debug>(result: Result<T, tonic::Status>, expected: Er
 
 async fn leading(cluster: &Cluster) -> DirectNode {
     let leader = cluster.leader(&[]).await;
-    cluster.node(leader).direct(wait::PATIENCE)
+    cluster.node(leader).direct(wait::TIMEOUT)
 }
 
 async fn register(node: &DirectNode, ttl_ms: u64) -> u64 {
@@ -234,7 +234,7 @@ async fn numbers_come_in_any_order_and_are_answered_as_the_first_time() {
         let leader = cluster.leader(&[]).await;
         cluster.node_mut(leader).kill();
         let other = cluster.leader(&[leader]).await;
-        cluster.node(other).direct(wait::PATIENCE)
+        cluster.node(other).direct(wait::TIMEOUT)
     };
     rng.shuffle(&mut order);
     for sequence in &order {
@@ -301,7 +301,7 @@ async fn a_session_lives_as_long_as_it_is_used_and_ends_when_it_is_not() {
     let mut session = register(&node, limits::SESSION_TTL_MS_MIN).await;
     let mut sequence = 0;
     while start.elapsed() < 3 * TTL || puts <= 10 {
-        assert!(start.elapsed() < wait::PATIENCE, "hardly used");
+        assert!(start.elapsed() < wait::TIMEOUT, "hardly used");
         pace.tick().await;
         sequence += 1;
         let sent = Instant::now();
@@ -310,7 +310,7 @@ async fn a_session_lives_as_long_as_it_is_used_and_ends_when_it_is_not() {
                 puts += 1;
                 prolonged = sent;
             }
-            // Only if the machine stood still for that long may the session end.
+            // Only if the machine was stalled for that long may the session end.
             Err(status) => {
                 assert_eq!(code(&status), Some(ErrorCode::SessionExpired));
                 assert!(prolonged.elapsed() >= TTL, "it ended early: {status}");

@@ -1,13 +1,13 @@
 //! Leases: never ended early, never readable after their end, and ten thousand that end at once hold up no other client.
-//! The simulation judges how long leases last while leaders and links fail.
+//! The simulation checks how long leases last while leaders and links fail.
 
 use std::time::{Duration, Instant};
 
 use d_engine_client::KeyRange;
+use d_engine_tests::checkers::lifetime::{KeyRead, Lifetime};
 use d_engine_tests::cluster::{Cluster, Shape};
-use d_engine_tests::judge::lifetime::{Lifetime, Look};
 use d_engine_tests::load::callers::MARGIN;
-use d_engine_tests::load::tenants::{LOOKS_AFTER, Scene};
+use d_engine_tests::load::leaseholders::{KeyReader, READS_AFTER_END};
 use d_engine_tests::seed::seed;
 use d_engine_tests::wait;
 use fastrand::Rng;
@@ -25,22 +25,22 @@ async fn no_read_finds_a_key_whose_time_is_over() {
     let extra = "[raft.read_consistency]\nlease_duration_ms = 2000\n".to_owned();
     let cluster = Cluster::start_with(Shape { extra, ..Shape::default() }).await;
     let start = Instant::now();
-    let scene = Scene::new(&cluster.endpoints(), start, Duration::from_secs(5));
-    let reign = cluster.reign().await;
+    let reader = KeyReader::new(&cluster.endpoints(), start, Duration::from_secs(5));
+    let leader_term = cluster.leader_term().await;
     let mut tasks = JoinSet::new();
     for number in 0..KEYS {
-        let (scene, client, mut rng) = (scene.clone(), cluster.client(wait::PATIENCE), rng.fork());
+        let (reader, client, mut rng) = (reader.clone(), cluster.client(wait::TIMEOUT), rng.fork());
         tasks.spawn(async move {
             let (key, ttl) = (format!("key {number}"), Duration::from_millis(rng.u64(200..2_500)));
-            let sent = scene.now();
+            let sent = reader.now();
             client.put_with_ttl(&key, "", ttl).await.unwrap();
             let mut lifetime = Lifetime { key, promised_until: sent + ttl, ..Lifetime::default() };
-            lifetime.due = Some(scene.now() + ttl);
+            lifetime.due = Some(reader.now() + ttl);
             let mut after = 0;
-            while after < LOOKS_AFTER {
-                let look = scene.look(&lifetime.key, &mut rng).await;
-                after += usize::from(look.as_ref().is_some_and(|look| !look.there));
-                lifetime.looks.extend(look);
+            while after < READS_AFTER_END {
+                let read = reader.read(&lifetime.key, &mut rng).await;
+                after += usize::from(read.as_ref().is_some_and(|read| !read.found));
+                lifetime.reads.extend(read);
             }
             lifetime
         });
@@ -48,17 +48,17 @@ async fn no_read_finds_a_key_whose_time_is_over() {
     let mut around = 0;
     while let Some(lifetime) = tasks.join_next().await {
         let lifetime = lifetime.unwrap();
-        lifetime.judge().unwrap_or_else(|wrong| panic!("seed {seed}: {wrong}"));
-        let near = |look: &&Look| look.begun + Duration::from_millis(50) > lifetime.promised_until;
-        around += lifetime.looks.iter().filter(near).count();
+        lifetime.check().unwrap_or_else(|wrong| panic!("seed {seed}: {wrong}"));
+        let near = |read: &&KeyRead| read.begun + Duration::from_millis(50) > lifetime.promised_until;
+        around += lifetime.reads.iter().filter(near).count();
     }
-    assert_eq!(cluster.reign().await, reign, "the leader changed: nothing was shown");
+    assert_eq!(cluster.leader_term().await, leader_term, "the leader changed: nothing was shown");
     println!("{around} reads within 50 ms before the end, or after it");
 }
 
 /// All leases end at once, while other clients put keys.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ten_thousand_leases_that_end_at_once_hold_nobody_up() {
+async fn ten_thousand_leases_that_end_at_once_block_no_client() {
     const LEASES: usize = 10_000;
     const GRANTERS: usize = 200;
     let cluster = Cluster::start_stable(3).await;

@@ -6,10 +6,10 @@ use std::process::Command;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use d_engine_client::{ErrorKind, OnceResult, Outcome};
+use d_engine_tests::checkers::resource::{self, Fenced, Resource, Tenure};
 use d_engine_tests::cluster::process::{Process, d_engine};
 use d_engine_tests::cluster::puppet::Puppet;
 use d_engine_tests::cluster::{Cluster, Shape};
-use d_engine_tests::judge::resource::{self, Fenced, Resource, Tenure};
 use d_engine_tests::wait;
 
 const TTL: Duration = Duration::from_secs(5);
@@ -29,8 +29,8 @@ async fn of_two_who_believe_to_hold_a_lock_the_resource_obeys_the_later() {
 
         puppet.pause();
         // Only the puppet's lease has to expire.
-        let lock = cluster.client(wait::PATIENCE).lock("disk").ttl(wait::PATIENCE);
-        let guard = lock.timeout(wait::PATIENCE).acquire().await.unwrap();
+        let lock = cluster.client(wait::TIMEOUT).lock("disk").ttl(wait::TIMEOUT);
+        let guard = lock.timeout(wait::TIMEOUT).acquire().await.unwrap();
         assert!(guard.is_held() && guard.token() > first, "round {round}: {} after {first}", guard.token());
         resource.write(guard.token(), "mine").unwrap();
 
@@ -53,8 +53,8 @@ async fn of_two_who_believe_to_hold_a_lock_the_resource_obeys_the_later() {
 async fn an_election_has_one_leader_at_a_time_and_every_observer_sees_it() {
     const CANDIDATES: usize = 4;
     const WINS: usize = 3;
-    // Nobody dies here but a server, so no claim has to expire.
-    const UNLOST: Duration = wait::PATIENCE;
+    // Only a server dies here, so no claim has to expire.
+    const UNLOST: Duration = wait::TIMEOUT;
     let mut cluster = Cluster::start(3).await;
     let start = Instant::now();
     let (ended, _) = tokio::sync::watch::channel(0);
@@ -64,7 +64,7 @@ async fn an_election_has_one_leader_at_a_time_and_every_observer_sees_it() {
             tokio::spawn(async move {
                 let mut tenures = Vec::new();
                 while tenures.len() < WINS {
-                    let election = client.election("e").ttl(UNLOST).timeout(wait::PATIENCE);
+                    let election = client.election("e").ttl(UNLOST).timeout(wait::TIMEOUT);
                     let leadership = election.campaign(format!("candidate {number}")).await.unwrap();
                     let (token, acquired) = (leadership.token(), start.elapsed());
                     let holder = format!("candidate {number}");
@@ -108,20 +108,20 @@ async fn an_election_has_one_leader_at_a_time_and_every_observer_sees_it() {
     // Halfway through, the leader of the cluster is killed.
     let mut rounds = ended.subscribe();
     let many = rounds.wait_for(|ended| *ended >= CANDIDATES);
-    tokio::time::timeout(wait::PATIENCE, many).await.expect("candidates lead one after the other").unwrap();
+    tokio::time::timeout(wait::TIMEOUT, many).await.expect("candidates lead one after the other").unwrap();
     let leader = cluster.leader(&[]).await;
     cluster.node_mut(leader).kill();
     let mut tenures = Vec::new();
     for candidate in candidates {
-        tenures.extend(tokio::time::timeout(wait::PATIENCE, candidate).await.expect("everybody wins in turn").unwrap());
+        tenures.extend(tokio::time::timeout(wait::TIMEOUT, candidate).await.expect("everybody wins in turn").unwrap());
     }
     cluster.start_all().await;
-    resource::judge(&tenures).unwrap();
+    resource::check(&tenures).unwrap();
 
     let client = cluster.client(DEADLINE);
-    let last = client.election("e").timeout(wait::PATIENCE).campaign("the last").await.unwrap();
+    let last = client.election("e").timeout(wait::TIMEOUT).campaign("the last").await.unwrap();
     for observer in observers {
-        let seen = tokio::time::timeout(wait::PATIENCE, observer).await.expect("the last leader is seen").unwrap();
+        let seen = tokio::time::timeout(wait::TIMEOUT, observer).await.expect("the last leader is seen").unwrap();
         assert_eq!(seen.last().unwrap().token, last.token());
         assert!(seen.is_sorted_by_key(|leader| leader.token), "{seen:?}");
         for leader in &seen[..seen.len() - 1] {
@@ -138,7 +138,7 @@ async fn a_wait_with_a_timeout_outlasts_an_outage_that_began_first() {
     const CALL_TIMEOUT: Duration = Duration::from_secs(2);
     let mut cluster = Cluster::start(1).await;
     cluster.kill_all();
-    let (client, long) = (cluster.client(CALL_TIMEOUT), 2 * wait::PATIENCE);
+    let (client, long) = (cluster.client(CALL_TIMEOUT), 2 * wait::TIMEOUT);
     let lock = tokio::spawn(client.lock("lock").timeout(long).acquire());
     let permit = tokio::spawn(client.semaphore("semaphore", 2).timeout(long).acquire());
     let election = client.election("election").timeout(long);
@@ -169,7 +169,7 @@ async fn a_wait_with_a_timeout_outlasts_an_outage_that_began_first() {
 #[tokio::test]
 async fn a_free_lock_takes_two_requests_and_a_refused_attempt_writes_nothing() {
     let cluster = Cluster::start_stable(1).await;
-    let client = cluster.client(wait::PATIENCE);
+    let client = cluster.client(wait::TIMEOUT);
     let lock = client.lock("l").ttl(Duration::from_secs(3600));
     let held = lock.clone().acquire().await.unwrap();
     assert_eq!(client.stats().calls, 2);
@@ -183,7 +183,7 @@ async fn a_free_lock_takes_two_requests_and_a_refused_attempt_writes_nothing() {
 #[tokio::test]
 async fn an_attempt_succeeds_right_after_its_client_has_dropped_the_lock() {
     let cluster = Cluster::start_stable(1).await;
-    let lock = cluster.client(wait::PATIENCE).lock("l").ttl(wait::PATIENCE);
+    let lock = cluster.client(wait::TIMEOUT).lock("l").ttl(wait::TIMEOUT);
     for _ in 0..20 {
         drop(lock.clone().acquire_now().await.unwrap());
     }
@@ -192,9 +192,9 @@ async fn an_attempt_succeeds_right_after_its_client_has_dropped_the_lock() {
 #[tokio::test]
 async fn a_lock_with_a_long_name_or_a_large_value_is_acquired() {
     let cluster = Cluster::start_stable(1).await;
-    let client = cluster.client(wait::PATIENCE);
+    let client = cluster.client(wait::TIMEOUT);
     for (name, value) in [(4000, 0), (65_000, 0), (1, 1_500_000)] {
-        let lock = client.lock("n".repeat(name)).value("v".repeat(value)).ttl(wait::PATIENCE);
+        let lock = client.lock("n".repeat(name)).value("v".repeat(value)).ttl(wait::TIMEOUT);
         let held = lock.clone().acquire_now().await.unwrap();
         assert!(lock.try_acquire().await.unwrap().is_none());
         held.release().await.unwrap();
@@ -223,5 +223,5 @@ async fn lock_command_waits_while_its_node_is_behind() {
     let refused = cluster.client(Duration::from_secs(3)).lock("b").try_acquire().await.unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::Behind, "{refused}");
     cluster.node_mut(1).faults().disarm("before-propose/Txn").await;
-    assert!(command.exit(wait::PATIENCE).await.success(), "{}", command.output());
+    assert!(command.exit(wait::TIMEOUT).await.success(), "{}", command.output());
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use d_engine_client::{OnceResult, RegistrationState, RunStatus};
 use d_engine_tests::cluster::Cluster;
 use d_engine_tests::cluster::process::d_engine;
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 use tokio::runtime;
 
 /// Starts a command that runs until the file `NAME.end` exists, and writes `NAME.killed` on SIGTERM.
@@ -21,7 +21,7 @@ async fn start(cluster: &Cluster, subcommand: &str, name: &str, options: &[&str]
 }
 
 async fn exists(cluster: &Cluster, file: &str) {
-    wait::until(file, PATIENCE, || async { cluster.directory().join(file).exists().then_some(()) }).await;
+    wait::until(file, TIMEOUT, || async { cluster.directory().join(file).exists().then_some(()) }).await;
 }
 
 #[tokio::test]
@@ -41,14 +41,14 @@ async fn jobs_outlast_an_outage_and_a_lost_lock_is_released_after_it() {
     std::fs::write(cluster.directory().join("long.end"), "").unwrap();
 
     assert_eq!([long, short, frequent, lock].map(|mut child| child.wait().unwrap().code().unwrap()), [0, 0, 7, 7]);
-    let client = cluster.client(PATIENCE);
+    let client = cluster.client(TIMEOUT);
     let jobs = client.jobs("").await.unwrap();
     let statuses = ["long", "short", "frequent"].map(|name| jobs[name].status);
     assert_eq!(statuses, [RunStatus::Succeeded, RunStatus::Succeeded, RunStatus::Abandoned]);
     assert_eq!(client.lock("lock").status().await.unwrap().holders, []);
 }
 
-/// The old client has a runtime of its own, which stands still while a new client gets the same lease IDs.
+/// The old client has a runtime of its own, which is paused while a new client gets the same lease IDs.
 #[test]
 fn retries_leave_the_leases_of_a_rolled_back_cluster_alone() {
     const TTL: Duration = Duration::from_secs(4);
@@ -63,12 +63,12 @@ fn retries_leave_the_leases_of_a_rolled_back_cluster_alone() {
 
     let (client, registration) = old.block_on(async {
         let client = d_engine_client::Client::builder().endpoints(cluster.addresses()).sessions(false).build().unwrap();
-        let claim = client.once("job", hour(1)).label("old").ttl(TTL).timeout(PATIENCE).claim();
+        let claim = client.once("job", hour(1)).label("old").ttl(TTL).timeout(TIMEOUT).claim();
         let OnceResult::Won(run) = claim.await.unwrap() else { panic!("skipped") };
         let registration = client.register("service", "old").ttl(TTL).await.unwrap();
-        let _holder = client.lock("old").ttl(PATIENCE).acquire().await.unwrap();
+        let _holder = client.lock("old").ttl(TIMEOUT).acquire().await.unwrap();
         let waiter = tokio::spawn(client.lock("old").ttl(TTL).acquire());
-        wait::until("the waiter", PATIENCE, || async { client.lock("old").status().await.ok()?.waiters.pop() }).await;
+        wait::until("the waiter", TIMEOUT, || async { client.lock("old").status().await.ok()?.waiters.pop() }).await;
         cluster.kill_all();
         waiter.abort();
         run.finish_within(Ok(()), 3 * TTL).await.unwrap_err();
@@ -79,11 +79,11 @@ fn retries_leave_the_leases_of_a_rolled_back_cluster_alone() {
     std::fs::rename(copy, data).unwrap();
     let (run, leases) = main.block_on(async {
         cluster.start_all().await;
-        let client = cluster.client(PATIENCE);
-        let run = client.once("job", hour(2)).ttl(PATIENCE).claim().await.unwrap();
+        let client = cluster.client(TIMEOUT);
+        let run = client.once("job", hour(2)).ttl(TIMEOUT).claim().await.unwrap();
         let mut leases = Vec::new();
         for _ in 0..3 {
-            leases.push(client.grant_lease(10 * PATIENCE).await.unwrap().lease);
+            leases.push(client.grant_lease(10 * TIMEOUT).await.unwrap().lease);
             client.put("service", "new").await.unwrap();
         }
         (run, leases)
@@ -91,12 +91,12 @@ fn retries_leave_the_leases_of_a_rolled_back_cluster_alone() {
 
     old.block_on(async {
         let is_superseded = || async { (registration.state() == RegistrationState::Superseded).then_some(()) };
-        wait::until("the registration's next read", PATIENCE, is_superseded).await;
+        wait::until("the registration's next read", TIMEOUT, is_superseded).await;
         wait::pass(TTL).await;
-        client.close_within(PATIENCE).await;
+        client.close_within(TIMEOUT).await;
     });
     main.block_on(async {
-        let (client, OnceResult::Won(run)) = (cluster.client(PATIENCE), run) else { panic!("skipped") };
+        let (client, OnceResult::Won(run)) = (cluster.client(TIMEOUT), run) else { panic!("skipped") };
         assert_eq!(&client.jobs("job").await.unwrap()["job"], run.record());
         for lease in leases {
             client.renew_lease(lease).await.unwrap();

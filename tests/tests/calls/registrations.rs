@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use d_engine_client::{Client, ErrorKind, KeyValue, Op, Registration, RegistrationState, Txn, WatchEvent};
 use d_engine_tests::cluster::{Cluster, Shape};
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 
 /// Longer than any test, so that no expiry does the work.
 const TTL: Duration = Duration::from_secs(3600);
 
 async fn soon<T>(work: impl IntoFuture<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, work).await.expect("timed out")
+    tokio::time::timeout(TIMEOUT, work).await.expect("timed out")
 }
 
 async fn register(client: &Client, key: &str, value: &str) -> Registration {
@@ -18,25 +18,25 @@ async fn register(client: &Client, key: &str, value: &str) -> Registration {
 }
 
 async fn reaches(registration: &Registration, wanted: RegistrationState) {
-    wait::until(wanted.name(), PATIENCE, || async { (registration.state() == wanted).then_some(()) }).await;
+    wait::until(wanted.name(), TIMEOUT, || async { (registration.state() == wanted).then_some(()) }).await;
 }
 
 async fn stored(client: &Client, key: &str, value: &str) -> KeyValue {
-    wait::until(value, PATIENCE, || async { client.get(key).await.ok()?.kv.filter(|kv| kv.value == value) }).await
+    wait::until(value, TIMEOUT, || async { client.get(key).await.ok()?.kv.filter(|kv| kv.value == value) }).await
 }
 
 async fn deleted(client: &Client, key: &str) {
-    wait::until("the deletion", PATIENCE, || async { client.get(key).await.ok()?.kv.is_none().then_some(()) }).await;
+    wait::until("the deletion", TIMEOUT, || async { client.get(key).await.ok()?.kv.is_none().then_some(()) }).await;
 }
 
 fn following(cluster: &Cluster) -> Client {
-    Client::builder().endpoints(cluster.addresses()).call_timeout(PATIENCE).follow_restore(true).build().unwrap()
+    Client::builder().endpoints(cluster.addresses()).call_timeout(TIMEOUT).follow_restore(true).build().unwrap()
 }
 
 #[tokio::test]
 async fn registrations_share_a_lease_and_end_separately() {
     let cluster = Cluster::start(1).await;
-    let client = cluster.client(PATIENCE);
+    let client = cluster.client(TIMEOUT);
     let tenant = client.namespace("tenant/");
     let (first, second) = tokio::join!(register(&client, "a", "1"), register(&tenant, "a", "2"));
     let revoked = stored(&client, "a", "1").await.lease;
@@ -50,13 +50,13 @@ async fn registrations_share_a_lease_and_end_separately() {
     deleted(&client, "a").await;
     assert_eq!(stored(&client, "tenant/a", "2").await, kept);
     drop(second);
-    wait::until("no lease", PATIENCE, || async { client.leases().await.ok()?.leases.is_empty().then_some(()) }).await;
+    wait::until("no lease", TIMEOUT, || async { client.leases().await.ok()?.leases.is_empty().then_some(()) }).await;
 }
 
 #[tokio::test]
 async fn a_superseded_registration_returns_only_when_the_key_stays_deleted() {
     let cluster = Cluster::start(1).await;
-    let client = cluster.client(PATIENCE);
+    let client = cluster.client(TIMEOUT);
     // Neither the lease nor the value tells these two apart.
     let (old, new) = (register(&client, "a", "same").await, register(&client, "a", "same").await);
     reaches(&old, RegistrationState::Superseded).await;
@@ -76,7 +76,7 @@ async fn a_write_without_a_response_is_recognized_as_the_registrations_own() {
     let mut cluster = Cluster::prepare(Shape { nodes: 1, faulty: true, ..Shape::default() }).await;
     cluster.start_all().await;
     let client =
-        Client::builder().endpoints(cluster.addresses()).call_timeout(PATIENCE).sessions(false).build().unwrap();
+        Client::builder().endpoints(cluster.addresses()).call_timeout(TIMEOUT).sessions(false).build().unwrap();
     let registration = register(&client, "a", "1").await;
     cluster.node_mut(1).faults().arm("after-commit/Txn", 1, "refuse Unavailable Unknown").await;
     registration.update("2").unwrap();
@@ -115,7 +115,7 @@ async fn what_was_asked_for_during_an_outage_happens_afterwards() {
 #[tokio::test]
 async fn a_restore_brings_back_neither_a_predecessor_nor_a_pending_write() {
     let mut cluster = Cluster::start(1).await;
-    let predecessor = register(&cluster.client(PATIENCE), "a", "old").await;
+    let predecessor = register(&cluster.client(TIMEOUT), "a", "old").await;
     let backup = cluster.back_up();
     let client = following(&cluster);
     let _registration = register(&client, "a", "new").await;

@@ -13,8 +13,8 @@ use comfy_table::{Table, presets};
 use d_engine_client::{Client, Consistency, Error, Outcome};
 use d_engine_proto::{ErrorCode, v1};
 use d_engine_tests::cluster::transports::Transport;
-use d_engine_tests::cluster::{Cluster, Reign, Shape};
-use d_engine_tests::faults::proxy::{Mishap, Proxy, Way};
+use d_engine_tests::cluster::{Cluster, LeaderTerm, Shape};
+use d_engine_tests::faults::proxy::{Proxy, ProxyFault, Way};
 use d_engine_tests::seed::{sample, seed, size};
 use d_engine_tests::wait;
 
@@ -107,7 +107,7 @@ impl fmt::Display for Course {
 
 /// Where a fault happens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
+enum FaultSite {
     /// At a fault point of the leader.
     Point(&'static str),
     /// On the way to or from the leader.
@@ -119,17 +119,17 @@ enum Place {
 /// A fault, as the table names it.
 #[derive(Clone, Copy, Debug)]
 struct Fault {
-    place: Place,
+    place: FaultSite,
     what: &'static str,
 }
 
 impl Fault {
     fn new(place: &'static str, what: &'static str) -> Self {
         let place = match place {
-            "request" => Place::Proxy(Way::Request),
-            "answer" => Place::Proxy(Way::Answer),
-            "connect" => Place::Port,
-            point => Place::Point(point),
+            "request" => FaultSite::Proxy(Way::Request),
+            "answer" => FaultSite::Proxy(Way::Answer),
+            "connect" => FaultSite::Port,
+            point => FaultSite::Point(point),
         };
         Self { place, what }
     }
@@ -143,16 +143,16 @@ impl Fault {
         }
     }
 
-    fn mishap(self) -> Mishap {
+    fn mishap(self) -> ProxyFault {
         match self.what {
-            "reset" => Mishap::Reset,
-            "truncate" => Mishap::Truncate,
-            "black hole" => Mishap::BlackHole,
-            "half open" => Mishap::HalfOpen,
-            "late" => Mishap::Delay(ANSWER_DELAY),
-            "goaway" => Mishap::GoAway,
-            "goaway later" => Mishap::GoAwayLater,
-            "refuse stream" => Mishap::RefuseStream,
+            "reset" => ProxyFault::Reset,
+            "truncate" => ProxyFault::Truncate,
+            "black hole" => ProxyFault::BlackHole,
+            "half open" => ProxyFault::HalfOpen,
+            "late" => ProxyFault::Delay(ANSWER_DELAY),
+            "goaway" => ProxyFault::GoAway,
+            "goaway later" => ProxyFault::GoAwayLater,
+            "refuse stream" => ProxyFault::RefuseStream,
             other => panic!("no such mishap: {other}"),
         }
     }
@@ -185,33 +185,33 @@ impl Matrix {
     }
 
     /// A client that knows the leader and has a session, and that leader. A fault at a former leader would not happen.
-    async fn client(&self, call: Call, timeout: Duration) -> (Client, Reign) {
-        wait::until("a client of the current leader", wait::PATIENCE, || async {
-            let reign = self.cluster.reign().await;
+    async fn client(&self, call: Call, timeout: Duration) -> (Client, LeaderTerm) {
+        wait::until("a client of the current leader", wait::TIMEOUT, || async {
+            let leader_term = self.cluster.leader_term().await;
             let client = match self.route {
                 Route::Direct(transport) => transport.client().endpoints(self.cluster.addresses()),
                 Route::Follower => Client::builder()
-                    .endpoints([self.proxy(reign.leader % 3 + 1).address().to_string()])
+                    .endpoints([self.proxy(leader_term.leader % 3 + 1).address().to_string()])
                     .only_endpoints(true),
             };
             let client = client.sessions(call == Call::WriteUnderSession);
             let client = client.default_consistency(Consistency::Linearizable).call_timeout(timeout);
             let client = client.connect().await.ok()?;
             // Learned now, since a later request for it would tell the client of a new leader too soon.
-            wait::until("the client to know the leader", wait::PATIENCE, || async { client.leader() }).await;
+            wait::until("the client to know the leader", wait::TIMEOUT, || async { client.leader() }).await;
             let written = client.put("warm", "").timeout(NOTHING_TIMES_OUT).await;
-            if self.cluster.reign().await != reign {
+            if self.cluster.leader_term().await != leader_term {
                 return None;
             }
             // Only now: an election fails a write without a session.
             written.unwrap();
-            Some((client, reign))
+            Some((client, leader_term))
         })
         .await
     }
 
     /// Ends all faults, for the next case.
-    async fn mend(&mut self, points: &[String]) {
+    async fn heal(&mut self, points: &[String]) {
         for id in self.ids() {
             self.proxy(id).accept().await;
             self.proxy(id).hide_announcements(false);
@@ -241,11 +241,11 @@ impl Matrix {
     }
 
     /// Moves leadership to another node without telling any client.
-    async fn depose(&mut self, reign: Reign) {
+    async fn depose(&mut self, leader_term: LeaderTerm) {
         self.ids().into_iter().for_each(|id| self.proxy(id).hide_announcements(true));
         let point = "received/Delete";
-        self.cluster.node_mut(reign.leader).faults().arm(point, 1, "step-down").await;
-        let leader = self.cluster.node(reign.leader).direct(wait::PATIENCE);
+        self.cluster.node_mut(leader_term.leader).faults().arm(point, 1, "step-down").await;
+        let leader = self.cluster.node(leader_term.leader).direct(wait::TIMEOUT);
         let request = leader.timed(v1::DeleteRequest { key: "nobody".into(), ..v1::DeleteRequest::default() });
         // The call is refused, since the node has stepped down.
         let _ = leader.kv().delete(request).await;
@@ -261,37 +261,37 @@ impl Matrix {
             (true, "ok") => ATTEMPT_TIMES_OUT,
             (true, _) => CALL_TIMES_OUT,
         };
-        let (client, reign) = self.client(call, timeout).await;
-        let proxy = self.proxy(reign.leader);
+        let (client, leader_term) = self.client(call, timeout).await;
+        let proxy = self.proxy(leader_term.leader);
         let (before, stats) = (self.arrived(call).await, client.stats());
         let mut armed = vec!["received/Delete".to_owned()];
         let faults_before = proxy.cancel_planned_fault();
         match fault.place {
-            Place::Point(point) => {
+            FaultSite::Point(point) => {
                 let point = format!("{}/{}", Fault::point(point, call), call.method());
                 // A leader that dies is replaced in any case.
                 let first = if other_leader && fault.what != "die" { "step-down " } else { "" };
                 let action = format!("{first}{}", fault.what);
-                self.cluster.node_mut(reign.leader).faults().arm(&point, 1, &action).await;
+                self.cluster.node_mut(leader_term.leader).faults().arm(&point, 1, &action).await;
                 armed.push(point);
             }
-            Place::Proxy(_) | Place::Port if other_leader => self.depose(reign).await,
-            Place::Proxy(_) | Place::Port => {}
+            FaultSite::Proxy(_) | FaultSite::Port if other_leader => self.depose(leader_term).await,
+            FaultSite::Proxy(_) | FaultSite::Port => {}
         }
         match fault.place {
-            Place::Proxy(way) => proxy.plan_fault(way, &key, fault.mishap()),
-            Place::Port => {
+            FaultSite::Proxy(way) => proxy.plan_fault(way, &key, fault.mishap()),
+            FaultSite::Port => {
                 proxy.refuse().await;
                 proxy.cut();
                 // Otherwise the call could be sent on the connection that ends, and the client could not be certain
                 // that it did not arrive.
                 let address = proxy.address().to_string();
-                wait::until("the client to notice", wait::PATIENCE, || async {
+                wait::until("the client to notice", wait::TIMEOUT, || async {
                     client.status(&address).await.is_err().then_some(())
                 })
                 .await;
             }
-            Place::Point(_) => {}
+            FaultSite::Point(_) => {}
         }
 
         let started = Instant::now();
@@ -305,26 +305,26 @@ impl Matrix {
         // Requests that are still in a connection must not arrive after the count.
         client.close();
         let happened = proxy.cancel_planned_fault() - faults_before;
-        if matches!(fault.place, Place::Proxy(_)) {
+        if matches!(fault.place, FaultSite::Proxy(_)) {
             proxy.cut();
         }
         if fault.what == "die" {
-            self.cluster.node_mut(reign.leader).process().exit(wait::PATIENCE).await;
-            self.cluster.node_mut(reign.leader).faults().read_to_end().await;
+            self.cluster.node_mut(leader_term.leader).process().exit(wait::TIMEOUT).await;
+            self.cluster.node_mut(leader_term.leader).faults().read_to_end().await;
         }
         self.cluster.accept_exits();
         let arrived = self.arrived(call).await - before;
         // A request lost on its way did not arrive, and registering a session may have cost the client a retry, too.
         assert!(arrived <= attempts, "{key}: {arrived} of {attempts} attempts arrived");
-        let counted_there = matches!(fault.place, Place::Point(_)) && fault.what != "die";
+        let counted_there = matches!(fault.place, FaultSite::Point(_)) && fault.what != "die";
         let attempts = if counted_there { arrived } else { attempts };
-        self.mend(&armed).await;
-        let after = self.cluster.reign().await;
-        assert!(!other_leader || after.term > reign.term, "{key}: nobody else came to lead");
-        if !other_leader && after != reign {
+        self.heal(&armed).await;
+        let after = self.cluster.leader_term().await;
+        assert!(!other_leader || after.term > leader_term.term, "{key}: nobody else came to lead");
+        if !other_leader && after != leader_term {
             return None;
         }
-        if let Place::Proxy(_) = fault.place {
+        if let FaultSite::Proxy(_) = fault.place {
             // A slow response makes the client refresh its member list, which may name the new leader before the call.
             if other_leader && happened == 0 {
                 return None;
@@ -342,9 +342,9 @@ impl Matrix {
                 format!("{} {outcome}", error.kind().name())
             }
         };
-        let leader = self.cluster.node(after.leader).direct(wait::PATIENCE);
+        let leader = self.cluster.node(after.leader).direct(wait::TIMEOUT);
         let read = || async { leader.get(&key, v1::Consistency::Linearizable, 0).await.ok() };
-        let kv = wait::until("a linearizable read", wait::PATIENCE, read).await.kv;
+        let kv = wait::until("a linearizable read", wait::TIMEOUT, read).await.kv;
         Some(Course { seen, attempts, at_least: false, applied: kv.map_or(0, |kv| kv.version) })
     }
 }
@@ -401,11 +401,11 @@ async fn after_each_fault_the_client_does_and_says_what_the_table_says() {
         }
         // A refusal is the same over each transport, as the tests of the client show, and everything else follows from
         // it.
-        let is_refusal = what.starts_with("refuse ") && matches!(Fault::new(place, what).place, Place::Point(_));
+        let is_refusal = what.starts_with("refuse ") && matches!(Fault::new(place, what).place, FaultSite::Point(_));
         let transports = if is_refusal { 1 } else { Transport::ALL.len() };
         lines.extend(Transport::ALL.into_iter().take(transports).map(|transport| (Route::Direct(transport), line)));
         // The proxies are in front of the ports for clients, which a forwarded write does not pass.
-        if matches!(Fault::new(place, what).place, Place::Point(_)) {
+        if matches!(Fault::new(place, what).place, FaultSite::Point(_)) {
             lines.push((Route::Follower, line));
         }
     }

@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use d_engine_client::{Client, Error, ErrorKind, KeyRange, LeaseId, Lock, LockGuard, Op, Outcome, Txn};
+use d_engine_tests::checkers::resource::{Tenure, check_semaphore};
 use d_engine_tests::cluster::Cluster;
-use d_engine_tests::judge::resource::{Tenure, judge_semaphore};
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 use tokio::task::JoinHandle;
 
 const TTL: Duration = Duration::from_secs(3600);
@@ -18,7 +18,7 @@ fn pool(client: &Client, permits: u32) -> Lock {
 
 /// Waits until the name has this many holders and waiters.
 async fn claimants(client: &Client, expected: usize) {
-    wait::until("the claimants in the queue", PATIENCE, || async {
+    wait::until("the claimants in the queue", TIMEOUT, || async {
         let found = client.range(KeyRange::prefix("pool/")).count_only().await.unwrap().count;
         (found == Some(expected as u64)).then_some(())
     })
@@ -34,7 +34,7 @@ async fn join(client: &Client, lock: Lock) -> Waiter {
 }
 
 async fn served(waiter: Waiter) -> LockGuard {
-    tokio::time::timeout(PATIENCE, waiter).await.expect("its turn").unwrap().unwrap()
+    tokio::time::timeout(TIMEOUT, waiter).await.expect("its turn").unwrap().unwrap()
 }
 
 /// Joins the queue with a key and nothing else, like a client that crashes right afterwards.
@@ -47,7 +47,7 @@ async fn plant(client: &Client, lease: u64, value: impl Into<Vec<u8>>) -> LeaseI
 #[tokio::test]
 async fn waiters_are_served_in_order_whichever_holder_releases() {
     let cluster = Cluster::start(1).await;
-    let client = cluster.client(PATIENCE).namespace("team/");
+    let client = cluster.client(TIMEOUT).namespace("team/");
     let mut holders = Vec::new();
     for _ in 0..3 {
         holders.push(pool(&client, 3).acquire_now().await.unwrap());
@@ -81,7 +81,7 @@ async fn waiters_are_served_in_order_whichever_holder_releases() {
 #[tokio::test]
 async fn a_crashed_waiter_takes_one_permit_until_its_lease_ends() {
     let cluster = Cluster::start(1).await;
-    let client = cluster.client(PATIENCE);
+    let client = cluster.client(TIMEOUT);
     let held = [pool(&client, 2).acquire().await.unwrap(), pool(&client, 2).acquire().await.unwrap()];
     let crashed = plant(&client, 500, "d-engine semaphore, 2 permits: crashed").await;
     let (next, last) = (join(&client, pool(&client, 2)).await, join(&client, pool(&client, 2)).await);
@@ -98,7 +98,7 @@ async fn a_crashed_waiter_takes_one_permit_until_its_lease_ends() {
 #[tokio::test]
 async fn earlier_claimants_count_wherever_their_keys_sort() {
     let cluster = Cluster::start(1).await;
-    let client = cluster.client(PATIENCE);
+    let client = cluster.client(TIMEOUT);
     for (permits, marker, others) in [
         (1, "", 0),
         (1, "", 150),
@@ -125,7 +125,7 @@ async fn earlier_claimants_count_wherever_their_keys_sort() {
 #[tokio::test]
 async fn a_lock_is_acquired_after_claimants_whose_values_do_not_fit_into_one_response() {
     let cluster = Cluster::start(1).await;
-    let client = cluster.client(PATIENCE);
+    let client = cluster.client(TIMEOUT);
     for number in 0..4 {
         client.put(format!("pool/fffffffffffffff{number}"), vec![b'v'; 1_200_000]).await.unwrap();
     }
@@ -140,10 +140,10 @@ async fn a_lock_is_acquired_after_claimants_whose_values_do_not_fit_into_one_res
 #[tokio::test]
 async fn a_client_that_disagrees_about_the_permits_gets_an_error_and_leaves() {
     let cluster = Cluster::start(1).await;
-    let client = cluster.client(PATIENCE);
+    let client = cluster.client(TIMEOUT);
     for (theirs, ours) in [(3, 5), (3, 2), (3, 1), (1, 3)] {
         let held = pool(&client, theirs).value("first").acquire().await.unwrap();
-        let lock = pool(&client, ours).timeout(PATIENCE);
+        let lock = pool(&client, ours).timeout(TIMEOUT);
         let errors = [
             lock.clone().acquire().await.unwrap_err(),
             lock.clone().acquire_now().await.unwrap_err(),
@@ -163,7 +163,7 @@ async fn a_client_that_disagrees_about_the_permits_gets_an_error_and_leaves() {
         lock.acquire_now().await.expect("a free name takes any number").release().await.unwrap();
     }
     let _held = pool(&client, 2).acquire().await.unwrap();
-    let error = client.election("pool").timeout(PATIENCE).campaign("me").await.unwrap_err();
+    let error = client.election("pool").timeout(TIMEOUT).campaign("me").await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::FailedPrecondition, "{error}");
 }
 
@@ -171,7 +171,7 @@ async fn a_client_that_disagrees_about_the_permits_gets_an_error_and_leaves() {
 #[tokio::test]
 async fn no_claimant_overtakes_a_lock_that_knows_nothing_of_semaphores() {
     let cluster = Cluster::start(1).await;
-    let client = cluster.client(PATIENCE);
+    let client = cluster.client(TIMEOUT);
     let _held = pool(&client, 5).acquire().await.unwrap();
     let old = plant(&client, 500, "").await;
     let error = pool(&client, 5).acquire_now().await.unwrap_err();
@@ -185,7 +185,7 @@ async fn no_claimant_overtakes_a_lock_that_knows_nothing_of_semaphores() {
 #[tokio::test]
 async fn holders_identify_themselves_and_locked_names_them() {
     let cluster = Cluster::start(1).await;
-    let client = cluster.client(PATIENCE);
+    let client = cluster.client(TIMEOUT);
     let value = async |guard: &LockGuard| client.get(guard.key()).await.unwrap().into_value().unwrap();
     let refusal = async |permits| pool(&client, permits).acquire_now().await.unwrap_err().message().to_owned();
 
@@ -222,7 +222,7 @@ async fn holders_identify_themselves_and_locked_names_them() {
 #[tokio::test]
 async fn options_beyond_their_limits_are_rejected() {
     let cluster = Cluster::start(1).await;
-    let client = cluster.client(PATIENCE);
+    let client = cluster.client(TIMEOUT);
     for (lock, cause) in [
         (pool(&client, 0), "from 1 to 1000"),
         (pool(&client, Lock::PERMITS_MAX + 1), "from 1 to 1000"),
@@ -240,7 +240,7 @@ async fn a_release_does_not_wake_the_whole_queue() {
     const PERMITS: u32 = 3;
     const WAITERS: usize = 200;
     let cluster = Cluster::start(1).await;
-    let client = cluster.client(PATIENCE);
+    let client = cluster.client(TIMEOUT);
     let mut held = Vec::new();
     for _ in 0..PERMITS {
         held.push(pool(&client, PERMITS).acquire().await.unwrap());
@@ -259,8 +259,8 @@ async fn a_release_does_not_wake_the_whole_queue() {
     node.until_metric("d_engine_watches", |watches| watches >= WAITERS as f64 + f64::from(PERMITS)).await;
     let calls = client.stats().calls;
     drop(held);
-    let tenures = tokio::time::timeout(PATIENCE, futures_util::future::try_join_all(waiters)).await.unwrap().unwrap();
-    judge_semaphore(&tenures, PERMITS as usize).unwrap();
+    let tenures = tokio::time::timeout(TIMEOUT, futures_util::future::try_join_all(waiters)).await.unwrap().unwrap();
+    check_semaphore(&tenures, PERMITS as usize).unwrap();
 
     // If every release woke every waiter, there would be 100 of each for each waiter.
     let calls = (client.stats().calls - calls) as f64 / WAITERS as f64;

@@ -168,7 +168,7 @@ async fn start(nodes: u32, extra: &str) -> (Cluster, Pki) {
 
 fn client(addresses: &[String], tls: TlsOptions) -> Client {
     let builder = Client::builder().endpoints(addresses.iter().map(|address| format!("https://{address}")));
-    builder.tls(tls).call_timeout(wait::PATIENCE).build().unwrap()
+    builder.tls(tls).call_timeout(wait::TIMEOUT).build().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -192,7 +192,7 @@ async fn a_member_that_was_away_for_long_gets_its_snapshot_through_tls() {
     client.put("key", "after").await.unwrap();
     cluster.node_mut(away).start();
     cluster.node_mut(away).ready().await;
-    // The node may be ready earlier: it had applied the beginning of this very reign when it was stopped.
+    // The node may be ready earlier: it had applied the beginning of this very term when it was stopped.
     let node = cluster.node(away);
     node.until_metric("d_engine_snapshots_installed_total", |value| value > 0.0).await;
     assert!(node.metric("d_engine_snapshot_received_bytes_total").await > Some(1e6), "in many pieces");
@@ -229,7 +229,7 @@ async fn everything_works_over_mutual_tls_also_when_the_leader_is_lost() {
     cluster.node_mut(leader).ready().await;
     let mut seen = 0;
     while seen < 2 {
-        let update = tokio::time::timeout(wait::PATIENCE, watch.next()).await.expect("an update in time");
+        let update = tokio::time::timeout(wait::TIMEOUT, watch.next()).await.expect("an update in time");
         seen += update.expect("the watch goes on").expect("no error").events.len();
     }
     cluster.check_alive();
@@ -241,7 +241,7 @@ async fn is_refused(endpoint: String, tls: Option<TlsOptions>, words: &[&str]) {
     let builder = builder.connect_timeout(Duration::from_secs(2));
     let builder = tls.into_iter().fold(builder, |builder, tls| builder.tls(tls));
     let client = builder.build().unwrap();
-    let ended = tokio::time::timeout(wait::PATIENCE, client.put("key", "value")).await.expect("a call ends in time");
+    let ended = tokio::time::timeout(wait::TIMEOUT, client.put("key", "value")).await.expect("a call ends in time");
     let error: Error = ended.expect_err("it must not be let in");
     assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unavailable, Outcome::NotApplied), "{error}");
     for word in words {
@@ -283,7 +283,7 @@ async fn refused_tls_connections_are_explained_to_both_sides() {
         };
         tokio::select! {
             () = again => {}
-            () = wait::until(line, wait::PATIENCE, || async { node.output().contains(line).then_some(()) }) => {}
+            () = wait::until(line, wait::TIMEOUT, || async { node.output().contains(line).then_some(()) }) => {}
         }
     }
     client(std::slice::from_ref(&address), pki.showing("client")).put("key", "value").await.unwrap();
@@ -389,7 +389,7 @@ async fn a_node_of_another_ca_stays_out_until_its_certificates_are_right() {
     }
     cluster.node(1).until_metric("d_engine_raft_applied_index", |index| index > before).await;
     // Each side says that it refuses the other.
-    wait::until("the strangers to tell of each other", wait::PATIENCE, || async {
+    wait::until("the strangers to tell of each other", wait::TIMEOUT, || async {
         let refused = cluster.node(3).output().contains("cannot establish a TLS connection");
         let refuses = [1, 2].iter().any(|id| cluster.node(*id).output().contains("cannot establish a TLS connection"));
         (refused && refuses).then_some(())
@@ -438,7 +438,7 @@ async fn a_cluster_moves_to_tls_node_by_node_without_a_failed_call() {
     const PLAIN: &str = "d_engine_tls_plain_connections";
     let mut cluster = Cluster::start(3).await;
     let pki = Pki::new(cluster.node(1).address.ip());
-    let plain = cluster.client(wait::PATIENCE);
+    let plain = cluster.client(wait::TIMEOUT);
     restart_each(&mut cluster, &pki, "allow_plain = true\n", &plain).await;
 
     // Both kinds of connection are served, and seen.
@@ -530,7 +530,7 @@ async fn certificates_are_replaced_under_load_without_a_failed_call() {
         replace(&pki.path(&format!("{node}.key")), &next.read(&format!("{node}.key")));
         replace(&pki.path(&format!("{node}.pem")), &next.read(&format!("{node}.pem")));
     }
-    wait::until("node 1 to show a certificate of the new CA", wait::PATIENCE, || async {
+    wait::until("node 1 to show a certificate of the new CA", wait::TIMEOUT, || async {
         let connector = next.connector(Some((&pki, "client")));
         Through { connector, address: cluster.node(1).address }.connect().await.ok()
     })
@@ -571,7 +571,7 @@ async fn a_certificate_that_is_not_valid_yet_replaces_none() {
     let first = pki.leaf("n1");
     let library = libfaketime();
     pki.make_with(&[("LD_PRELOAD", library.to_str().unwrap()), ("FAKETIME", "+3d")], &["node", "n1"]);
-    wait::until("the new certificate to be refused", wait::PATIENCE, || async {
+    wait::until("the new certificate to be refused", wait::TIMEOUT, || async {
         cluster.node(1).output().contains("it is not valid before").then_some(())
     })
     .await;
@@ -613,7 +613,7 @@ async fn connections_that_never_speak_tls_give_their_places_back() {
         let mut noisy = TcpStream::connect(node.address).await.unwrap();
         noisy.write_all(&[0x42; 4096]).await.unwrap();
         let mut answer = Vec::new();
-        let _ = tokio::time::timeout(wait::PATIENCE, noisy.read_to_end(&mut answer)).await.expect("it is closed");
+        let _ = tokio::time::timeout(wait::TIMEOUT, noisy.read_to_end(&mut answer)).await.expect("it is closed");
     }
     let client = client(&[node.address.to_string()], pki.showing("client"));
     client.put("key", "value").await.unwrap();

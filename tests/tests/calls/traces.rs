@@ -123,7 +123,7 @@ impl Scene {
     /// The spans of a trace, once `complete` says that all relevant ones have arrived.
     async fn traced(&self, id: TraceId, what: &str, complete: impl Fn(&[Received]) -> bool) -> Vec<Received> {
         let _ = self.tracing.force_flush();
-        wait::until(what, wait::PATIENCE, || async { Some(self.trace(id)).filter(|spans| complete(spans)) }).await
+        wait::until(what, wait::TIMEOUT, || async { Some(self.trace(id)).filter(|spans| complete(spans)) }).await
     }
 }
 
@@ -131,7 +131,7 @@ impl Scene {
 async fn traced_cluster(shape: Shape) -> (Cluster, Client) {
     let extra = format!("otlp_endpoint = \"http://{}\"\n{}", SCENE.address, shape.extra);
     let cluster = Cluster::start_with(Shape { extra, ..shape }).await;
-    let client = cluster.client(wait::PATIENCE);
+    let client = cluster.client(wait::TIMEOUT);
     client.put("warm", "up").await.unwrap();
     (cluster, client)
 }
@@ -201,7 +201,7 @@ async fn a_put_is_one_trace_from_the_application_to_what_every_member_applies() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_trace_that_nobody_records_leaves_no_span_anywhere() {
+async fn an_unsampled_trace_leaves_no_span_anywhere() {
     let (_cluster, client) = traced_cluster(Shape::stable()).await;
     let id = TraceId::from_bytes([0x5a; 16]);
     let parent = SpanContext::new(id, SpanId::from_bytes([1; 8]), TraceFlags::default(), true, TraceState::default());
@@ -230,14 +230,14 @@ async fn a_put_that_was_sent_twice_is_one_call_with_two_attempts() {
     // Read directly, not through the proxies.
     let applied = || async {
         for node in cluster.nodes() {
-            let found = node.direct(wait::PATIENCE).get("k", Consistency::Eventual, 0).await.ok()?;
+            let found = node.direct(wait::TIMEOUT).get("k", Consistency::Eventual, 0).await.ok()?;
             if found.kv.is_some() {
                 return Some(());
             }
         }
         None
     };
-    wait::until("the put to be applied", wait::PATIENCE, applied).await;
+    wait::until("the put to be applied", wait::TIMEOUT, applied).await;
     for node in cluster.nodes() {
         node.proxy.as_ref().unwrap().cut();
     }
@@ -271,7 +271,7 @@ async fn a_put_that_was_sent_twice_is_one_call_with_two_attempts() {
 async fn a_server_begins_traces_itself_when_it_is_told_to() {
     let extra = "otlp_sample_ratio = 1.0".to_owned();
     let (cluster, _client) = traced_cluster(Shape { nodes: 1, extra, ..Shape::default() }).await;
-    let answer = cluster.node(1).direct(wait::PATIENCE).put("by-hand", "v").await.unwrap();
+    let answer = cluster.node(1).direct(wait::TIMEOUT).put("by-hand", "v").await.unwrap();
     let revision = answer.header.unwrap_or_default().revision.to_string();
     let begun = || async {
         let received = SCENE.collector.0.lock().unwrap().clone();
@@ -285,7 +285,7 @@ async fn a_server_begins_traces_itself_when_it_is_told_to() {
         let ours = |apply: &&Received| apply.attribute("d_engine.revision").as_deref() == Some(&revision);
         applied.filter(ours).count().checked_sub(1)
     };
-    wait::until("a trace that begins with the server", wait::PATIENCE, begun).await;
+    wait::until("a trace that begins with the server", wait::TIMEOUT, begun).await;
 }
 
 /// Traced puts succeed, and the server stops, whatever happens to its spans.
@@ -293,7 +293,7 @@ async fn goes_on_without(collector: SocketAddr) {
     LazyLock::force(&SCENE);
     let extra = format!("otlp_endpoint = \"http://{collector}\"");
     let mut cluster = Cluster::start_with(Shape { nodes: 1, extra, ..Shape::default() }).await;
-    let client = cluster.client(wait::PATIENCE);
+    let client = cluster.client(wait::TIMEOUT);
     for round in 0..10 {
         // More spans than the queue holds: a call, a proposal and its application.
         let puts = (0..400).map(|put| {
@@ -308,16 +308,16 @@ async fn goes_on_without(collector: SocketAddr) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_collector_that_is_not_there_stops_nobody() {
+async fn a_missing_collector_blocks_no_request() {
     // Bound without listening, so that no other test gets the port.
     let closed = tokio::net::TcpSocket::new_v4().unwrap();
     closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    let nobody = closed.local_addr().unwrap();
-    goes_on_without(nobody).await;
+    let unused_address = closed.local_addr().unwrap();
+    goes_on_without(unused_address).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_collector_that_never_answers_stops_nobody() {
+async fn a_collector_that_never_answers_blocks_no_request() {
     // The kernel accepts connections, and nothing reads from them.
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     goes_on_without(silent.local_addr().unwrap()).await;
@@ -327,7 +327,7 @@ async fn a_collector_that_never_answers_stops_nobody() {
 async fn a_forwarded_put_keeps_its_trace() {
     let (cluster, _) = traced_cluster(Shape::stable()).await;
     let follower = cluster.leader(&[]).await as usize % 3;
-    let client = cluster.endpoints().client_of_one(follower, wait::PATIENCE);
+    let client = cluster.endpoints().client_of_one(follower, wait::TIMEOUT);
     let application = tracing::info_span!("application");
     let id = application.context().span().span_context().trace_id();
     client.put("k", "v").into_future().instrument(application).await.unwrap();

@@ -53,7 +53,7 @@ async fn add_users(cluster: &Cluster) -> Client {
 
 /// Writes, reads and renews without pause; every call has to succeed.
 async fn work(client: Client, key: String, written: Arc<AtomicU64>) {
-    let lease = client.keep_lease(wait::PATIENCE).await.unwrap();
+    let lease = client.keep_lease(wait::TIMEOUT).await.unwrap();
     loop {
         let value = (written.load(Ordering::Relaxed) + 1).to_string();
         client.put(&key, value.clone()).lease(lease.id()).await.unwrap();
@@ -74,7 +74,7 @@ fn save(path: &Path, password: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_goes_on_while_users_are_switched_on_and_its_password_is_changed() {
+async fn a_client_goes_on_while_authentication_is_enabled_and_its_password_is_changed() {
     let mut cluster = Cluster::start(3).await;
     let root = add_users(&cluster).await;
     let password = cluster.directory().join("password");
@@ -92,7 +92,7 @@ async fn a_client_goes_on_while_users_are_switched_on_and_its_password_is_change
         let is_renewed = async || {
             // Compared with the previous check: the first one may have seen more time left than any later one does.
             let left = Cell::new(keeper.remaining());
-            wait::until("a renewal", wait::PATIENCE, || async {
+            wait::until("a renewal", wait::TIMEOUT, || async {
                 assert!(keeper.is_alive(), "the lease was lost");
                 let now = keeper.remaining();
                 (now > left.replace(now)).then_some(())
@@ -152,9 +152,9 @@ async fn a_client_goes_on_while_users_are_switched_on_and_its_password_is_change
 async fn a_client_without_the_right_password_is_told_at_once_what_to_do() {
     let cluster = Cluster::start(1).await;
     switch(&add_users(&cluster).await, AccessMode::On).await;
-    let nobody = builder(&cluster).build().unwrap();
+    let anonymous = builder(&cluster).build().unwrap();
     let wrong = builder(&cluster).user("app").password("wrong").build().unwrap();
-    for (client, cause) in [(nobody, "has no credentials"), (wrong, "its password is wrong")] {
+    for (client, cause) in [(anonymous, "has no credentials"), (wrong, "its password is wrong")] {
         let error = client.put("a/key", "value").await.unwrap_err();
         assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unauthenticated, Outcome::NotApplied), "{error}");
         assert!(error.to_string().contains(cause), "{error}");
@@ -220,7 +220,7 @@ async fn a_cache_recovers_when_its_password_file_arrives() {
     assert_eq!(cache.try_get("a/key").unwrap_err().kind(), ErrorKind::Unauthenticated);
 
     save(&password, "second");
-    wait::until("the recovery", wait::PATIENCE, || async { cache.try_get("a/key").ok()? }).await;
+    wait::until("the recovery", wait::TIMEOUT, || async { cache.try_get("a/key").ok()? }).await;
     assert_eq!(cache.last_error().unwrap().kind(), ErrorKind::Unauthenticated);
     let mut changes = cache.changes();
     root.put("a/later", "").await.unwrap();

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use d_engine_client::{ErrorKind, KeyRange, Revision};
 use d_engine_proto::{ErrorCode, v1};
+use d_engine_tests::checkers::reference::{Change, Held, ReferenceHistory, State, View};
+use d_engine_tests::checkers::watched::{Assembler, Watched};
 use d_engine_tests::cluster::Cluster;
 use d_engine_tests::cluster::direct::DirectNode;
 use d_engine_tests::cluster::processes::resident_bytes;
-use d_engine_tests::judge::truth::{Change, Held, State, Truth, View};
-use d_engine_tests::judge::watched::{Assembler, Watched};
 use d_engine_tests::load::watchers;
 use d_engine_tests::seed::{sample, seed, size};
 use d_engine_tests::wait;
@@ -43,7 +43,7 @@ impl Stream {
     }
 
     async fn next(&mut self) -> (u64, Kind) {
-        let answer = tokio::time::timeout(wait::PATIENCE, self.answers.message()).await;
+        let answer = tokio::time::timeout(wait::TIMEOUT, self.answers.message()).await;
         let answer = answer.expect("the node goes on").unwrap().expect("the stream lasts");
         (answer.watch_id, answer.kind.expect("an answer of a kind"))
     }
@@ -77,7 +77,7 @@ impl Follower {
         };
         let cursor = self.watched.cursor();
         let says_something = |delivery: &_| {
-            let delivery: &d_engine_tests::judge::watched::Delivery = delivery;
+            let delivery: &d_engine_tests::checkers::watched::Delivery = delivery;
             !delivery.changes.is_empty() || delivery.through > cursor
         };
         self.watched.deliveries.extend(delivery.filter(says_something));
@@ -113,8 +113,8 @@ impl Written {
         }
     }
 
-    fn truth(self) -> Truth {
-        Truth::new(0, State::new(), self.changes).unwrap()
+    fn reference(self) -> ReferenceHistory {
+        ReferenceHistory::new(0, State::new(), self.changes).unwrap()
     }
 }
 
@@ -166,7 +166,7 @@ async fn a_watch_that_begins_at_any_revision_continues_there_on_any_node() {
     while written.changes.len() < goal as usize {
         change(&mut rng, &mut written).await;
     }
-    let truth = written.truth();
+    let reference = written.reference();
     for (stream, followers) in &mut streams {
         // Bookmarks bring those watches to the goal that have no events there.
         while followers.iter().any(|follower| follower.watched.cursor() < goal) {
@@ -175,14 +175,14 @@ async fn a_watch_that_begins_at_any_revision_continues_there_on_any_node() {
         }
         for follower in followers {
             assert!(follower.ended.is_none());
-            follower.watched.judge(&truth).unwrap_or_else(|wrong| panic!("seed {seed}: {wrong}"));
+            follower.watched.check(&reference).unwrap_or_else(|wrong| panic!("seed {seed}: {wrong}"));
         }
     }
 }
 
 /// Some watches that ask for everything and are not read, among many that are.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unread_watches_delay_nobody_and_take_no_memory() {
+async fn unread_watches_delay_no_client_and_take_no_memory() {
     const SLOW: u64 = 16;
     const FAST_PER_STREAM: u64 = 100;
     const PUTS: u64 = 100;
@@ -228,12 +228,12 @@ async fn unread_watches_delay_nobody_and_take_no_memory() {
         let answer = client.put(&key, value.clone()).await.unwrap();
         written.put(&key, value, answer.header.revision.get());
     }
-    let truth = written.truth();
+    let reference = written.reference();
     let mut changes = 0;
     for task in fast {
         for follower in task.await.unwrap() {
             assert!(follower.ended.is_none());
-            changes += follower.watched.judge(&truth).unwrap().changes;
+            changes += follower.watched.check(&reference).unwrap().changes;
         }
     }
     assert_eq!(changes, streams * (FAST_PER_STREAM * PUTS) as usize);
@@ -249,7 +249,7 @@ async fn unread_watches_delay_nobody_and_take_no_memory() {
             follower.take(stream.next().await.1);
             assert!(follower.ended.is_none(), "{:?}", follower.ended);
         }
-        follower.watched.judge(&truth).unwrap();
+        follower.watched.check(&reference).unwrap();
     }
 }
 
@@ -304,11 +304,11 @@ async fn compaction_leaves_a_watch_complete_or_tells_it_the_oldest_revision_left
         }
     }
     done.send_replace(true);
-    let truth = written.truth();
+    let reference = written.reference();
     let (mut complete, mut cut, mut overtaken) = (0, 0, 0);
     while let Some(task) = tasks.join_next().await {
         for (watched, oldest) in task.unwrap() {
-            watched.judge(&truth).unwrap_or_else(|wrong| panic!("seed {seed}: {wrong}"));
+            watched.check(&reference).unwrap_or_else(|wrong| panic!("seed {seed}: {wrong}"));
             match oldest {
                 Some(oldest) => {
                     assert!(

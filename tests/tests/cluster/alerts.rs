@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use d_engine_client::Client;
 use d_engine_proto::v1::{Consistency, TransferLeadershipRequest};
+use d_engine_tests::checkers::recording::Recording;
 use d_engine_tests::cluster::network::{self, PrivateNetwork};
 use d_engine_tests::cluster::process::d_engine;
 use d_engine_tests::cluster::{Cluster, Shape, http};
 use d_engine_tests::faults::disk;
-use d_engine_tests::judge::recording::Recording;
 use d_engine_tests::wait;
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use serde_json::json;
@@ -35,13 +35,13 @@ pub(super) fn rules() -> PathBuf {
 }
 
 fn client(addresses: impl IntoIterator<Item = String>) -> Client {
-    Client::builder().endpoints(addresses).call_timeout(wait::PATIENCE).build().unwrap()
+    Client::builder().endpoints(addresses).call_timeout(wait::TIMEOUT).build().unwrap()
 }
 
 /// Runs `d-engine` until it succeeds: a leader that was just elected may refuse.
 async fn command(cluster: &Cluster, arguments: &[&str]) {
     let addresses = cluster.addresses().join(",");
-    wait::until(&format!("d-engine {arguments:?}"), wait::PATIENCE, || async {
+    wait::until(&format!("d-engine {arguments:?}"), wait::TIMEOUT, || async {
         let output = Command::new(d_engine()).args(["--endpoints", &addresses]).args(arguments).output().unwrap();
         output.status.success().then_some(())
     })
@@ -79,7 +79,7 @@ async fn a_healthy_cluster_raises_none() {
 async fn a_node_measures_its_disk() {
     let cluster = Cluster::start(1).await;
     let node = cluster.node(1);
-    wait::until("the disk to be measured", wait::PATIENCE, || async {
+    wait::until("the disk to be measured", wait::TIMEOUT, || async {
         let free = node.metric("d_engine_disk_free_bytes").await?;
         let size = node.metric("d_engine_disk_size_bytes").await?;
         (0.0 < free && free <= size).then_some(())
@@ -152,12 +152,12 @@ fn a_healthy_cluster_does_not_hide_the_trouble_of_another() {
     let file = directory.path().join("test.yaml");
     // JSON is YAML.
     std::fs::write(&file, test.to_string()).unwrap();
-    let judged = Command::new("promtool").args(["test", "rules"]).arg(&file).output().unwrap();
-    assert!(judged.status.success(), "{}", String::from_utf8_lossy(&[judged.stdout, judged.stderr].concat()));
+    let output = Command::new("promtool").args(["test", "rules"]).arg(&file).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_outlives_its_majority_is_no_leader_and_neither_is_nobody() {
+async fn a_leader_without_a_quorum_counts_as_no_leader() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader(&[]).await;
     let mut recording = Recording::every(OFTEN);
@@ -165,7 +165,7 @@ async fn a_leader_that_outlives_its_majority_is_no_leader_and_neither_is_nobody(
     for id in [1, 2, 3].into_iter().filter(|id| *id != leader) {
         cluster.node_mut(id).kill();
     }
-    wait::until("its lease to end", wait::PATIENCE, || async {
+    wait::until("its lease to end", wait::TIMEOUT, || async {
         let (code, _) = http::get(cluster.node(leader).http_address, "/primary").await.ok()?;
         (code != 200).then_some(())
     })
@@ -225,7 +225,7 @@ async fn a_member_that_lags_and_failed_transfers_to_it_are_seen() {
         client.put("key", "value").await.unwrap();
     }
     // Without a client, which would retry each request.
-    let direct = cluster.node(leader).direct(wait::PATIENCE);
+    let direct = cluster.node(leader).direct(wait::TIMEOUT);
     let request = TransferLeadershipRequest { to: lagging };
     let transfer = async || direct.cluster().transfer_leadership(direct.timed(request)).await;
     for result in futures_util::future::join_all((0..4).map(|_| transfer())).await {
@@ -247,7 +247,7 @@ async fn trouble_that_a_cluster_survives_is_seen_too() {
 
     let mut recording = Recording::every(OFTEN);
     recording.scrape(&cluster).await;
-    let direct = cluster.node(leader).direct(wait::PATIENCE);
+    let direct = cluster.node(leader).direct(wait::TIMEOUT);
     let too_large = "x".repeat(2 << 20);
     for _ in 0..30 {
         direct.put("key", &too_large).await.unwrap_err();
@@ -292,7 +292,7 @@ async fn trouble_that_a_cluster_survives_is_seen_too() {
     let mut recording = Recording::every(OFTEN);
     recording.scrape(&cluster).await;
     let changes = cluster.node(leader).metric("d_engine_leader_changes_total").await.unwrap();
-    wait::until("the leader to have changed often", wait::PATIENCE, || async {
+    wait::until("the leader to have changed often", wait::TIMEOUT, || async {
         // A leader that was just elected may refuse.
         let _ = client.transfer_leadership().await;
         let changed = cluster.node(leader).metric("d_engine_leader_changes_total").await?;
@@ -362,11 +362,11 @@ fn a_slow_disk_is_seen() {
     }
     network::inside(|| async {
         let (mut cluster, follower) = with_disks().await;
-        let (client, slow) = (client(cluster.addresses()), cluster.node(follower).direct(wait::PATIENCE));
+        let (client, slow) = (client(cluster.addresses()), cluster.node(follower).direct(wait::TIMEOUT));
         let mut recording = Recording::every(OFTEN);
         recording.scrape(&cluster).await;
         for number in 0..100 {
-            let disk = (number % 10 == 0).then(|| cluster.disk_mut(follower).unwrap().stand_still());
+            let disk = (number % 10 == 0).then(|| cluster.disk_mut(follower).unwrap().freeze());
             let revision = client.put("key", "value").await.unwrap().header.revision;
             if let Some(disk) = disk {
                 wait::pass(SLOW).await;
@@ -389,14 +389,14 @@ fn a_disk_that_stands_still_is_seen() {
         let (mut cluster, follower) = with_disks().await;
         let mut recording = Recording::every(OFTEN);
         recording.scrape(&cluster).await;
-        let disk = cluster.disk_mut(follower).unwrap().stand_still();
+        let disk = cluster.disk_mut(follower).unwrap().freeze();
         let client = client(cluster.addresses());
-        let stuck = cluster.node(follower).direct(wait::PATIENCE);
+        let stuck = cluster.node(follower).direct(wait::TIMEOUT);
         // One after the other, so that each put is a log entry of its own. They share no deadline.
         for _ in 0..1100 {
             client.put("key", "value").await.unwrap();
         }
-        wait::until("the follower to hear of more than it can apply", wait::PATIENCE, || async {
+        wait::until("the follower to hear of more than it can apply", wait::TIMEOUT, || async {
             client.put("key", "value").await.unwrap();
             let status = stuck.status().await.ok()?;
             (status.committed_index > status.applied_index + 1000).then_some(())
@@ -406,11 +406,11 @@ fn a_disk_that_stands_still_is_seen() {
         recording.scrape_outage(&cluster).await;
         recording.fires(&rules(), A_WHILE, &[], &["DEngineApplyBehind", "DEngineMemberLags", "DEngineNodeNotReady"]);
 
-        // With the leader's disk, a majority stands still. Heartbeats need no disk.
+        // With the leader's disk, a majority of the disks is frozen. Heartbeats need no disk.
         let leader = cluster.leader(&[]).await;
         let mut recording = Recording::every(OFTEN);
         recording.scrape_outage(&cluster).await;
-        let disks = [disk, cluster.disk_mut(leader).unwrap().stand_still()];
+        let disks = [disk, cluster.disk_mut(leader).unwrap().freeze()];
         let writing = tokio::spawn(async move { client.put("key", "value").await });
         cluster.node(leader).until_metric("d_engine_proposals_pending_bytes", |value| value > 0.0).await;
         recording.scrape_outage(&cluster).await;

@@ -224,21 +224,21 @@ async fn a_daily_backup_deletes_only_old_ones_of_its_cluster_and_only_once_it_is
     assert!(refused.contains("--keep needs a directory"), "{refused}");
 }
 
-/// A member that is cut off has an old state, and nothing in its backup would tell.
+/// A partitioned member has a stale state, and nothing in its backup would tell.
 #[test]
 fn a_backup_comes_from_a_member_that_is_ready() {
     network::inside(|| async {
         let network = Some(PrivateNetwork::lay(3));
         let cluster = Cluster::start_with(Shape { network, ..Shape::stable() }).await;
         let leader = cluster.leader(&[]).await;
-        let cut_off = leader % 3 + 1;
-        cluster.network().unwrap().isolate(End::Node(cut_off), false);
-        wait::until("the member to notice", wait::PATIENCE, || async {
-            let status = cluster.node(cut_off).direct(DEADLINE).status().await.ok()?;
+        let partitioned = leader % 3 + 1;
+        cluster.network().unwrap().isolate(End::Node(partitioned), false);
+        wait::until("the member to notice", wait::TIMEOUT, || async {
+            let status = cluster.node(partitioned).direct(DEADLINE).status().await.ok()?;
             (!status.ready).then_some(())
         })
         .await;
-        let [first, second] = [cut_off, leader].map(|id| cluster.node(id).address.to_string());
+        let [first, second] = [partitioned, leader].map(|id| cluster.node(id).address.to_string());
         let directory = tempfile::tempdir().unwrap();
         let save = |endpoints: String, name: &str| {
             let file = directory.path().join(name);
@@ -291,7 +291,7 @@ async fn a_client_of_the_old_cluster_is_kept_from_the_restored_one() {
     json(&[&source[..], &["--address", &address]].concat());
     cluster.start_all().await;
 
-    let refused = wait::until("the old client to reach the new cluster", wait::PATIENCE, || async {
+    let refused = wait::until("the old client to reach the new cluster", wait::TIMEOUT, || async {
         old.get("key").await.err().filter(|error| error.kind() == ErrorKind::WrongCluster)
     })
     .await;
@@ -323,7 +323,7 @@ async fn three_become_three(engine: &str) {
         old.put(format!("key/{key}"), key.to_string()).await.unwrap();
     }
     old.delete("key/7").await.unwrap();
-    let lock = |client: &Client| client.lock("disk").ttl(Duration::from_secs(5)).timeout(wait::PATIENCE);
+    let lock = |client: &Client| client.lock("disk").ttl(Duration::from_secs(5)).timeout(wait::TIMEOUT);
     let held = lock(&old).acquire().await.unwrap();
     let leader = before.node(before.leader(&[]).await);
     let (direct, address) = (leader.direct(DEADLINE), leader.address.to_string());
@@ -350,8 +350,8 @@ async fn three_become_three(engine: &str) {
         assert!(!after.node(*id).data().exists(), "{address} begins with nothing");
     }
     after.start_all().await;
-    let new = after.client(wait::PATIENCE);
-    wait::until("three voters", wait::PATIENCE, || async {
+    let new = after.client(wait::TIMEOUT);
+    wait::until("three voters", wait::TIMEOUT, || async {
         let members = new.members().await.ok()?.members;
         (members.iter().filter(|member| member.role == MemberRole::Voter).count() == 3).then_some(())
     })
@@ -366,8 +366,8 @@ async fn three_become_three(engine: &str) {
         assert!(header.epoch > last.epoch.get(), "{engine}: node {}", node.id);
         assert_ne!(header.cluster_id, last.cluster_id);
     }
-    let (code, refused) = wait::until("a leader to look for the session", wait::PATIENCE, || async {
-        let leader = after.node(after.leader_now(&[]).await?).direct(wait::PATIENCE);
+    let (code, refused) = wait::until("a leader to look for the session", wait::TIMEOUT, || async {
+        let leader = after.node(after.leader_now(&[]).await?).direct(wait::TIMEOUT);
         let refused = leader.kv().put(leader.timed(once.clone())).await.unwrap_err();
         let code = DetailedStatus::from_status(&refused).and_then(|detailed| detailed.code());
         let is_election =
@@ -377,14 +377,14 @@ async fn three_become_three(engine: &str) {
     .await;
     assert_eq!(code, Some(ErrorCode::SessionExpired), "{engine}: {refused}");
 
-    // The restored lease starts anew with its full time to live; nobody renews it.
-    let guard = lock(&new).ttl(wait::PATIENCE).acquire().await.unwrap();
+    // The restored lease starts anew with its full time to live; no client renews it.
+    let guard = lock(&new).ttl(wait::TIMEOUT).acquire().await.unwrap();
     assert!(guard.token() > outranked, "{engine}: {} after {outranked}", guard.token());
     assert!(guard.token().revision > outranked.revision, "also for who looks at nothing else");
 
     // The nodes of the old cluster are gone, and its clients find the new one.
     before.kill_all();
-    let refused = wait::until("the old client to reach the new cluster", wait::PATIENCE, || async {
+    let refused = wait::until("the old client to reach the new cluster", wait::TIMEOUT, || async {
         let error = old.put("key/0", "by mistake").await.expect_err("it belongs to the old cluster");
         (error.kind() == ErrorKind::WrongCluster).then_some(error)
     })
@@ -448,13 +448,13 @@ async fn status_shows_the_log_of_a_survivor_when_authentication_is_enabled() {
     json(&[&usual[..], &["user", "grant-role", "root", "root"]].concat());
     json(&[&usual[..], &["auth", "enable"]].concat());
     let status = |user: &[&str]| run(&[&usual[..], &["status", "--only-endpoints", "-o", "json"], user].concat());
-    wait::until("the survivor to enforce it", wait::PATIENCE, || async {
+    wait::until("the survivor to enforce it", wait::TIMEOUT, || async {
         (!status(&[]).status.success()).then_some(())
     })
     .await;
     cluster.node_mut(2).kill();
 
-    let output = wait::until("the survivor to lose its leader", wait::PATIENCE, || async {
+    let output = wait::until("the survivor to lose its leader", wait::TIMEOUT, || async {
         Some(status(&["--user", "root:secret"])).filter(|output| !output.status.success())
     })
     .await;
@@ -472,7 +472,7 @@ async fn a_backup_that_finds_corruption_raises_the_alarm_and_comes_from_another_
     let mut cluster = Cluster::prepare(Shape { nodes: 2, extra: LONG_LEASE.into(), ..Shape::default() }).await;
     cluster.start_all().await;
     let value = "value".repeat(20_000);
-    cluster.client(wait::PATIENCE).put("key", value.clone()).await.unwrap();
+    cluster.client(wait::TIMEOUT).put("key", value.clone()).await.unwrap();
     crate::every_node_shows(&cluster, "key", &value).await;
     let address = cluster.node(1).address.to_string();
     let save = |name| json(&["--endpoints", &address, "snapshot", "save", text(&cluster.directory().join(name))]);

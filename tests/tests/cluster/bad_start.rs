@@ -40,7 +40,7 @@ async fn a_port_in_use_is_named() {
 async fn the_data_directory_of_another_node_is_refused_and_left_alone() {
     let mut cluster = Cluster::start_stable(3).await;
     let leader = cluster.leader(&[]).await;
-    cluster.node(leader).direct(wait::PATIENCE).put("key", "value").await.unwrap();
+    cluster.node(leader).direct(wait::TIMEOUT).put("key", "value").await.unwrap();
     cluster.stop_all().await;
     // Node 1 finds the directory of node 2 in place of its own.
     let (one, two) = (cluster.node(1).data(), cluster.node(2).data());
@@ -61,7 +61,7 @@ async fn a_node_alone_starts_and_stops_without_a_warning() {
     let mut cluster = Cluster::prepare(Shape { nodes: 1, ..Shape::default() }).await;
     for _ in 0..2 {
         cluster.start_all().await;
-        assert!(cluster.node(1).direct(wait::PATIENCE).put("key", "value").await.is_ok());
+        assert!(cluster.node(1).direct(wait::TIMEOUT).put("key", "value").await.is_ok());
         cluster.node_mut(1).stop().await;
     }
     let output = cluster.node(1).output();
@@ -110,7 +110,7 @@ async fn differing_member_lists_never_form_a_cluster_of_both() {
         cluster.node_mut(id).start();
     }
     // The first node to notice exits with the reason, perhaps before another one has asked it.
-    wait::until("a node to complain of the differing lists", wait::PATIENCE, || async {
+    wait::until("a node to complain of the differing lists", wait::TIMEOUT, || async {
         (1..=3).any(|id| cluster.node(id).output().contains("cluster.initial_cluster differs")).then_some(())
     })
     .await;
@@ -126,7 +126,7 @@ async fn differing_member_lists_never_form_a_cluster_of_both() {
 async fn without_a_quorum_a_node_waits_and_says_so() {
     let mut cluster = three().await;
     cluster.node_mut(1).start();
-    let status = wait::until("node 1 to answer", wait::PATIENCE, || async {
+    let status = wait::until("node 1 to answer", wait::TIMEOUT, || async {
         http::get(cluster.node(1).http_address, "/ready").await.ok()
     })
     .await;
@@ -137,7 +137,7 @@ async fn without_a_quorum_a_node_waits_and_says_so() {
     assert!(node.put("key", "value").await.is_err());
     assert!(node.get("key", Consistency::Linearizable, 0).await.is_err());
     let missing = [2, 3].map(|id| format!("node {id} at {}: Connection refused", cluster.node(id).address));
-    wait::until("node 1 to say whom it waits for, and why", wait::PATIENCE, || async {
+    wait::until("node 1 to say whom it waits for, and why", wait::TIMEOUT, || async {
         let output = cluster.node(1).output();
         missing.iter().all(|missing| output.contains(missing)).then_some(())
     })
@@ -145,7 +145,7 @@ async fn without_a_quorum_a_node_waits_and_says_so() {
     // With a quorum, the cluster works.
     cluster.start_all().await;
     let leader = cluster.leader(&[]).await;
-    cluster.node(leader).direct(wait::PATIENCE).put("key", "value").await.unwrap();
+    cluster.node(leader).direct(wait::TIMEOUT).put("key", "value").await.unwrap();
     every_node_shows(&cluster, "key", "value").await;
 }
 
@@ -168,13 +168,13 @@ async fn nodes_whose_ids_are_corrected_after_the_first_start_form_a_cluster() {
     }
     cluster.start_all().await;
     let leader = cluster.leader(&[]).await;
-    cluster.node(leader).direct(wait::PATIENCE).put("key", "value").await.unwrap();
+    cluster.node(leader).direct(wait::TIMEOUT).put("key", "value").await.unwrap();
     every_node_shows(&cluster, "key", "value").await;
 }
 
 /// Waits until every node has said that it lacks its data.
 async fn all_miss_their_data(cluster: &Cluster) {
-    wait::until("every node to miss its data", wait::PATIENCE, || async {
+    wait::until("every node to miss its data", wait::TIMEOUT, || async {
         let misses = |id| cluster.node(id).output().contains("this node has no data");
         (1..=3).all(misses).then_some(())
     })
@@ -198,7 +198,7 @@ async fn nodes_whose_cluster_exists_form_a_new_one_only_when_told() {
         cluster.node_mut(id).ready().await;
     }
     let leader = cluster.leader(&[]).await;
-    cluster.node(leader).direct(wait::PATIENCE).put("key", "value").await.unwrap();
+    cluster.node(leader).direct(wait::TIMEOUT).put("key", "value").await.unwrap();
 
     cluster.stop_all().await;
     for id in 1..=3 {

@@ -36,20 +36,20 @@ async fn a_rolling_restart_fails_no_call_and_loses_no_event() {
 /// All nodes are killed at once and stay down for `ALL_DOWN_SECONDS`, 5 unless set.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn while_all_nodes_are_down_calls_end_in_time_and_afterwards_everything_goes_on() {
-    const TIMEOUT: Duration = Duration::from_secs(1);
+    const CALL_TIMEOUT: Duration = Duration::from_secs(1);
     let down = std::env::var("ALL_DOWN_SECONDS").ok().map_or(5, |seconds| seconds.parse().expect("seconds"));
     let outages = Transport::ALL.map(async |transport| {
         let mut cluster = Cluster::start_stable(3).await;
-        let load = Load::start(transport, &cluster.addresses(), TIMEOUT).await;
+        let load = Load::start(transport, &cluster.addresses(), CALL_TIMEOUT).await;
         load.goes_on().await;
         cluster.kill_all();
         wait::pass(Duration::from_secs(down)).await;
         // With no node to send the write to, the caller knows for certain that it was not applied.
-        let client = transport.client().endpoints(cluster.addresses()).call_timeout(TIMEOUT).build().unwrap();
+        let client = transport.client().endpoints(cluster.addresses()).call_timeout(CALL_TIMEOUT).build().unwrap();
         let error = client.put("nobody", "").await.expect_err("nobody is there");
         assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unavailable, Outcome::NotApplied), "{error}");
         cluster.start_all().await;
-        let written = wait::until("a write of a client that saw it all", wait::PATIENCE, || async {
+        let written = wait::until("a write of a client that saw it all", wait::TIMEOUT, || async {
             client.put("afterwards", "").await.ok()
         })
         .await;
@@ -72,41 +72,41 @@ fn a_connection_of_unary_calls_that_goes_silent_is_noticed_and_calls_go_elsewher
 
 /// Packets to and from the leader are dropped silently, first those of clients, then all.
 async fn silence(transport: Transport) {
-    const TIMEOUT: Duration = Duration::from_secs(2);
+    const CALL_TIMEOUT: Duration = Duration::from_secs(2);
     let network = Some(PrivateNetwork::lay(3));
     let cluster = Cluster::start_with(Shape { network, ..Shape::stable() }).await;
-    let leader = cluster.reign().await.leader;
+    let leader = cluster.leader_term().await.leader;
     let build = |timeout| transport.client().endpoints(cluster.addresses()).call_timeout(timeout).build().unwrap();
-    let load = Load::start(transport, &cluster.addresses(), TIMEOUT).await;
-    let client = build(TIMEOUT);
-    let before = client.put("key", "before").timeout(wait::PATIENCE).await.unwrap().header.revision;
+    let load = Load::start(transport, &cluster.addresses(), CALL_TIMEOUT).await;
+    let client = build(CALL_TIMEOUT);
+    let before = client.put("key", "before").timeout(wait::TIMEOUT).await.unwrap().header.revision;
     let mut watching = Vec::new();
     for _ in 0..WATCHES {
-        let client = build(TIMEOUT);
+        let client = build(CALL_TIMEOUT);
         // The node that serves the watch may not have applied that write yet.
-        let events = client.watch("key").from(before.next()).timeout(wait::PATIENCE).await.unwrap();
+        let events = client.watch("key").from(before.next()).timeout(wait::TIMEOUT).await.unwrap();
         watching.push((client, events));
     }
     cluster.network().unwrap().sever(End::Clients, End::Node(leader));
     // The node still leads; clients only see that it does not answer. Another member may forward the call in time.
     let started = Instant::now();
     let put = client.put("key", "silence").await;
-    assert!(started.elapsed() <= TIMEOUT + MARGIN, "{:?}", started.elapsed());
+    assert!(started.elapsed() <= CALL_TIMEOUT + MARGIN, "{:?}", started.elapsed());
     assert!(put.as_ref().err().is_none_or(|error| is_out_of_time(error.kind())), "{put:?}");
-    let read = client.get("key").consistency(Consistency::Linearizable).timeout(wait::PATIENCE).await.unwrap();
+    let read = client.get("key").consistency(Consistency::Linearizable).timeout(wait::TIMEOUT).await.unwrap();
     assert_ne!(read.header.node_id.get(), leader, "it cannot have answered");
-    // Cut off from its followers, the node loses its leadership, and clients find its successor.
+    // Partitioned from its followers, the node loses its leadership, and clients find its successor.
     cluster.network().unwrap().isolate(End::Node(leader), true);
-    let patient = build(wait::PATIENCE);
-    let written = patient.put("key", "after").await.unwrap();
+    let long_timeout_client = build(wait::TIMEOUT);
+    let written = long_timeout_client.put("key", "after").await.unwrap();
     assert_ne!(written.header.node_id.get(), leader);
-    client.put("key", "again").timeout(wait::PATIENCE).await.unwrap();
+    client.put("key", "again").timeout(wait::TIMEOUT).await.unwrap();
     // Watches at the lost node have resumed at other nodes by now, and have missed nothing.
     let mut resumed = 0;
     for (client, mut events) in watching {
         let mut values = Vec::new();
         while values.last().is_none_or(|value| value != "again") {
-            let update = tokio::time::timeout(wait::PATIENCE, events.next()).await.expect("the watch goes on");
+            let update = tokio::time::timeout(wait::TIMEOUT, events.next()).await.expect("the watch goes on");
             let update = update.unwrap().unwrap();
             values.extend(update.events.into_iter().filter_map(|event| match event {
                 WatchEvent::Put { kv, .. } => Some(kv.value),
@@ -177,7 +177,7 @@ fn names_with_several_addresses_lead_to_the_cluster_also_when_they_change() {
             cluster.start_all().await;
             let seeds = [format!("cluster.test:{PORT}")];
             let client =
-                transport.client().endpoints(seeds.clone()).call_timeout(wait::PATIENCE).connect().await.unwrap();
+                transport.client().endpoints(seeds.clone()).call_timeout(wait::TIMEOUT).connect().await.unwrap();
             let written = client.put("key", "here").await.unwrap().header.revision;
             // The node that answers may not have that write yet.
             let mut events = client.watch("key").from(written.next()).await.unwrap();
@@ -202,16 +202,16 @@ fn names_with_several_addresses_lead_to_the_cluster_also_when_they_change() {
             drop(proxies);
             client.put("key", "there").await.unwrap();
             // Until then, another member may forward the client's requests.
-            wait::until("the client to reach the leader at its new address", wait::PATIENCE, || async {
+            wait::until("the client to reach the leader at its new address", wait::TIMEOUT, || async {
                 client.put("other", "").await.unwrap();
                 (moved[leader as usize - 1].connections() > 0).then_some(())
             })
             .await;
-            let event = tokio::time::timeout(wait::PATIENCE, events.next()).await.expect("the watch goes on");
+            let event = tokio::time::timeout(wait::TIMEOUT, events.next()).await.expect("the watch goes on");
             let update = event.unwrap().unwrap();
             assert_eq!(update.events.len(), 1, "{update:?}");
             // A new client finds the nodes, too.
-            let newcomer = transport.client().endpoints(seeds).call_timeout(wait::PATIENCE).connect().await.unwrap();
+            let newcomer = transport.client().endpoints(seeds).call_timeout(wait::TIMEOUT).connect().await.unwrap();
             assert_eq!(newcomer.get("key").await.unwrap().into_value().as_deref(), Some(&b"there"[..]));
         }
     });

@@ -17,7 +17,7 @@ const PORTS: u16 = 300;
 
 /// What a copy is configured with.
 #[derive(Clone, Copy)]
-enum Place {
+enum CopyAddress {
     /// It has an address of its own, and finds the other members where they are.
     Own,
     /// As all members were copied, and are to be a cluster of their own.
@@ -34,7 +34,7 @@ struct Copy {
 
 impl Copy {
     /// Copies the data of a node, which must not run.
-    fn of(cluster: &Cluster, id: u32, place: Place) -> Self {
+    fn of(cluster: &Cluster, id: u32, place: CopyAddress) -> Self {
         let node = cluster.node(id);
         assert!(!node.runs(), "node {id} runs");
         let directory = cluster.directory().join(format!("copy-{id}"));
@@ -50,9 +50,9 @@ impl Copy {
         let text = text.replace(&node.http_address.to_string(), &format!("{}:0", node.http_address.ip()));
         let text = moved(text, id, "listen_address");
         let text = match place {
-            Place::Own => moved(text, id, "address"),
-            Place::AllAreCopies => (1..=3).fold(text, |text, id| moved(text, id, "address")),
-            Place::OfTheOriginal => text,
+            CopyAddress::Own => moved(text, id, "address"),
+            CopyAddress::AllAreCopies => (1..=3).fold(text, |text, id| moved(text, id, "address")),
+            CopyAddress::OfTheOriginal => text,
         };
         let (config, log) = (directory.with_extension("toml"), directory.with_extension("log"));
         std::fs::write(&config, text).unwrap();
@@ -73,7 +73,7 @@ impl Copy {
     /// Starts it, and returns what it says when it ends by itself.
     async fn is_refused(&self) -> String {
         let mut process = self.start();
-        let status = process.exit(wait::PATIENCE).await;
+        let status = process.exit(wait::TIMEOUT).await;
         assert!(!status.success(), "{}", process.output());
         process.output()
     }
@@ -91,7 +91,7 @@ fn place_of_copy(cluster: &Cluster, id: u32) -> String {
 }
 
 fn client(cluster: &Cluster) -> Client {
-    Client::builder().endpoints(cluster.addresses()).call_timeout(wait::PATIENCE).build().unwrap()
+    Client::builder().endpoints(cluster.addresses()).call_timeout(wait::TIMEOUT).build().unwrap()
 }
 
 /// The peer addresses of the members, sorted by id.
@@ -100,7 +100,7 @@ async fn places(client: &Client) -> Vec<String> {
 }
 
 async fn until_voter_at(client: &Client, place: &str) {
-    wait::until("the copy to be a voter", wait::PATIENCE, || async {
+    wait::until("the copy to be a voter", wait::TIMEOUT, || async {
         let members = client.members().await.ok()?.members;
         members.iter().any(|member| member.peer_address == place && member.role == MemberRole::Voter).then_some(())
     })
@@ -112,13 +112,13 @@ async fn make_leader(client: &Client, id: u32) {
         let leader = client.transfer_leadership().to(NodeId(id)).await.ok()?.leader?;
         (leader.id == NodeId(id)).then_some(())
     };
-    wait::until("the transfer", wait::PATIENCE, transfer).await;
+    wait::until("the transfer", wait::TIMEOUT, transfer).await;
 }
 
 /// Waits until the node has logged both addresses.
 async fn logs_both(cluster: &Cluster, id: u32) {
     let addresses = [cluster.node(id).address.to_string(), place_of_copy(cluster, id)];
-    wait::until("the original to log where the copy is", wait::PATIENCE, || async {
+    wait::until("the original to log where the copy is", wait::TIMEOUT, || async {
         let output = cluster.node(id).output();
         let line = output.lines().find(|line| line.contains("has a copy of this node's data directory"))?;
         addresses.iter().all(|address| line.contains(address)).then_some(())
@@ -134,12 +134,12 @@ async fn clones_of_all_machines_stay_out_of_the_cluster_that_they_remember() {
     let mut copies = Vec::new();
     for id in 1..=3 {
         cluster.node_mut(id).stop().await;
-        copies.push(Copy::of(&cluster, id, Place::AllAreCopies));
+        copies.push(Copy::of(&cluster, id, CopyAddress::AllAreCopies));
         cluster.start_all().await;
     }
     let mut running: Vec<_> = copies.iter().map(Copy::start).collect();
     for (id, copy) in (1..).zip(&mut running) {
-        let status = copy.exit(wait::PATIENCE).await;
+        let status = copy.exit(wait::TIMEOUT).await;
         let said = copy.output();
         assert!(!status.success(), "{said}");
         // Also if it is another member's copy that it has found first.
@@ -157,7 +157,7 @@ async fn a_copied_member_beside_the_original_stops_and_both_say_where_the_other_
     let client = client(&cluster);
     let id = cluster.leader(&[]).await % 3 + 1;
     cluster.node_mut(id).stop().await;
-    let (own, restored) = (Copy::of(&cluster, id, Place::Own), cluster.node(id).address.to_string());
+    let (own, restored) = (Copy::of(&cluster, id, CopyAddress::Own), cluster.node(id).address.to_string());
     cluster.start_all().await;
     let said = own.is_refused().await;
     assert!(said.contains(&restored) && said.contains(&place_of_copy(&cluster, id)), "{said}");
@@ -174,7 +174,7 @@ async fn a_restored_image_that_claims_the_original_s_address_stops() {
     let client = client(&cluster);
     let id = cluster.leader(&[]).await % 3 + 1;
     cluster.node_mut(id).stop().await;
-    let copy = Copy::of(&cluster, id, Place::OfTheOriginal);
+    let copy = Copy::of(&cluster, id, CopyAddress::OfTheOriginal);
     cluster.start_all().await;
     let said = copy.is_refused().await;
     assert!(said.contains(&cluster.node(id).address.to_string()), "{said}");
@@ -190,7 +190,7 @@ async fn of_a_copy_that_starts_first_and_the_original_only_one_goes_on() {
     client.put("key", "before").await.unwrap();
     let id = cluster.leader(&[]).await % 3 + 1;
     cluster.node_mut(id).stop().await;
-    let copy = Copy::of(&cluster, id, Place::Own);
+    let copy = Copy::of(&cluster, id, CopyAddress::Own);
     // Acknowledged by the other two alone: the copy has to get it before it may vote.
     client.put("key", "meanwhile").await.unwrap();
     let mut copy = copy.start();
@@ -198,7 +198,7 @@ async fn of_a_copy_that_starts_first_and_the_original_only_one_goes_on() {
     until_voter_at(&client, &place).await;
     cluster.node_mut(id).start();
     // The copy, if it was still looking for another process when the original came.
-    let said = wait::until("one of the two to stop", wait::PATIENCE, || {
+    let said = wait::until("one of the two to stop", wait::TIMEOUT, || {
         let original = cluster.node_mut(id).process();
         let said = |process: &mut Process| process.ended().map(|_| process.output());
         std::future::ready([&mut copy, original].into_iter().find_map(said))
@@ -214,14 +214,14 @@ async fn a_machine_that_a_move_has_left_behind_does_not_take_the_member_back() {
     let mut cluster = Cluster::start(3).await;
     let (client, place) = (client(&cluster), place_of_copy(&cluster, 3));
     cluster.node_mut(3).stop().await;
-    let moved = Copy::of(&cluster, 3, Place::Own);
+    let moved = Copy::of(&cluster, 3, CopyAddress::Own);
     let mut process = moved.start();
     until_voter_at(&client, &place).await;
     // Their configurations still have the old machine.
     for id in [1, 2] {
         cluster.node_mut(id).restart().await;
     }
-    process.stop(wait::PATIENCE).await;
+    process.stop(wait::TIMEOUT).await;
 
     cluster.node_mut(3).start();
     let (has_succeeded, said) = cluster.node_mut(3).exit().await;
@@ -236,7 +236,7 @@ async fn a_machine_that_a_move_has_left_behind_does_not_take_the_member_back() {
 async fn a_new_address_that_cannot_be_reached_is_logged() {
     let mut cluster = Cluster::start(3).await;
     cluster.node_mut(3).stop().await;
-    let (moved, place) = (Copy::of(&cluster, 3, Place::Own), place_of_copy(&cluster, 3));
+    let (moved, place) = (Copy::of(&cluster, 3, CopyAddress::Own), place_of_copy(&cluster, 3));
     let blocked = format!("{}:1", cluster.node(3).address.ip());
     let config = std::fs::read_to_string(&moved.config).unwrap();
     let config = config.replace(&format!(" address = \"{place}\""), &format!(" address = \"{blocked}\""));
@@ -250,9 +250,9 @@ async fn a_new_address_that_cannot_be_reached_is_logged() {
 async fn resume_replaced_leader(is_copy: bool) -> String {
     let mut cluster = Cluster::start(3).await;
     cluster.node_mut(1).stop().await;
-    let successor = Copy::of(&cluster, 1, Place::Own);
+    let successor = Copy::of(&cluster, 1, CopyAddress::Own);
     cluster.start_all().await;
-    let others = Client::builder().endpoints(&cluster.addresses()[1..]).call_timeout(wait::PATIENCE).build().unwrap();
+    let others = Client::builder().endpoints(&cluster.addresses()[1..]).call_timeout(wait::TIMEOUT).build().unwrap();
     make_leader(&others, 1).await;
     others.put("key", "before").await.unwrap();
     cluster.node_mut(1).process().pause();
@@ -262,7 +262,7 @@ async fn resume_replaced_leader(is_copy: bool) -> String {
     if !is_copy {
         successor.empty();
         // The client may still take the paused process for the leader.
-        wait::until("it to be removed", wait::PATIENCE, || async {
+        wait::until("it to be removed", wait::TIMEOUT, || async {
             let _ = others.remove_member(NodeId(1)).await;
             (others.members().await.ok()?.members.len() == 2).then_some(())
         })
@@ -271,7 +271,7 @@ async fn resume_replaced_leader(is_copy: bool) -> String {
     let mut successor = successor.start();
     if !is_copy {
         // A change that an election interrupts may take effect although it fails.
-        wait::until("it to be added", wait::PATIENCE, || async {
+        wait::until("it to be added", wait::TIMEOUT, || async {
             let _ = others.add_member(&place).await;
             places(&others).await.contains(&place).then_some(())
         })
@@ -282,8 +282,8 @@ async fn resume_replaced_leader(is_copy: bool) -> String {
     others.put("key", "after").await.unwrap();
 
     cluster.node_mut(1).process().resume();
-    let resumed = cluster.node(1).direct(wait::PATIENCE);
-    let said = wait::until("one of the two to stop", wait::PATIENCE, || {
+    let resumed = cluster.node(1).direct(wait::TIMEOUT);
+    let said = wait::until("one of the two to stop", wait::TIMEOUT, || {
         // A copy that is still looking for its original stops when it finds it.
         let said = |process: &mut Process| process.ended().map(|_| process.output());
         let said = said(cluster.node_mut(1).process()).or_else(|| said(&mut successor).filter(|_| is_copy));
@@ -316,7 +316,7 @@ async fn a_paused_leader_and_the_copy_that_took_over_never_both_lead() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_is_set_back_to_an_older_image_catches_up() {
+async fn a_member_that_is_rolled_back_to_an_older_image_catches_up() {
     let mut cluster = Cluster::start_with(Shape::stable()).await;
     let client = client(&cluster);
     let leader = cluster.leader(&[]).await;
@@ -332,7 +332,7 @@ async fn a_member_that_is_set_back_to_an_older_image_catches_up() {
         client.put("key", number.to_string()).await.unwrap();
     }
     // It has acknowledged all of that.
-    let read = cluster.node(id).direct(wait::PATIENCE).get("key", Consistency::Linearizable, 0).await.unwrap();
+    let read = cluster.node(id).direct(wait::TIMEOUT).get("key", Consistency::Linearizable, 0).await.unwrap();
     assert_eq!(read.kv.unwrap().value, "49");
     cluster.node_mut(id).stop().await;
     cluster.node(id).lose_data();
@@ -351,7 +351,7 @@ async fn a_member_that_is_set_back_to_an_older_image_catches_up() {
     }
     cluster.start_all().await;
     every_node_shows(&cluster, "key", "49").await;
-    let said = wait::until("it to vote again", wait::PATIENCE, || {
+    let said = wait::until("it to vote again", wait::TIMEOUT, || {
         std::future::ready(Some(cluster.node(id).output()).filter(|said| said.contains("can vote again")))
     })
     .await;

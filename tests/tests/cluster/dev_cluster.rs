@@ -6,7 +6,7 @@ use std::path::Path;
 use d_engine_client::Client;
 use d_engine_tests::cluster::process::{Process, bound_to_this_thread, d_engine};
 use d_engine_tests::cluster::{GRPC_PORT, free_loopback};
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -32,7 +32,7 @@ impl Launcher {
 
     /// Waits until it has printed this many nodes, and returns them.
     async fn printed(&self, count: usize) -> Vec<Value> {
-        wait::until("the nodes to be printed", 2 * PATIENCE, || async {
+        wait::until("the nodes to be printed", 2 * TIMEOUT, || async {
             let output = self.process.output();
             let nodes: Vec<Value> = output.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
             (nodes.len() >= count).then_some(nodes)
@@ -53,7 +53,7 @@ fn runs(node: &Value) -> bool {
 
 fn client_of(nodes: &[Value]) -> Client {
     let endpoints: Vec<String> = nodes.iter().map(|node| node["endpoint"].as_str().unwrap().to_owned()).collect();
-    Client::builder().endpoints(endpoints).call_timeout(PATIENCE).build().unwrap()
+    Client::builder().endpoints(endpoints).call_timeout(TIMEOUT).build().unwrap()
 }
 
 #[tokio::test]
@@ -70,7 +70,7 @@ async fn killed_node_restarts_while_the_others_serve_and_a_stop_leaves_nothing_b
     assert!(client_of(&nodes[3..]).get("key").await.unwrap().kv.is_some());
     assert!(nodes[1..].iter().all(runs));
 
-    assert!(launcher.process.stop(PATIENCE).await.success());
+    assert!(launcher.process.stop(TIMEOUT).await.success());
     assert!(!nodes.iter().any(runs) && !launcher.has_files());
 }
 
@@ -79,7 +79,7 @@ async fn nodes_stop_and_delete_their_data_when_the_launcher_is_killed() {
     let mut launcher = Launcher::start(free_loopback(3));
     let nodes = launcher.printed(3).await;
     launcher.process.kill();
-    wait::until("the nodes to stop", PATIENCE, || async { (!nodes.iter().any(runs)).then_some(()) }).await;
+    wait::until("the nodes to stop", TIMEOUT, || async { (!nodes.iter().any(runs)).then_some(()) }).await;
     assert!(!launcher.has_files());
 }
 
@@ -88,7 +88,7 @@ async fn port_that_is_in_use_is_named() {
     let ip = free_loopback(3);
     let taken = TcpListener::bind((ip, GRPC_PORT + 2)).unwrap();
     let mut launcher = Launcher::start(ip);
-    assert_eq!(launcher.process.exit(PATIENCE).await.code(), Some(6));
+    assert_eq!(launcher.process.exit(TIMEOUT).await.code(), Some(6));
     let (output, address) = (launcher.process.output(), taken.local_addr().unwrap());
     assert!(output.contains(&format!("node 2: cannot listen on {address}")), "{output}");
     assert!(output.contains("--listen-address") && !launcher.has_files(), "{output}");

@@ -12,7 +12,7 @@ use crate::{every_node_shows, is_refused};
 /// Writes through the leader and returns the cluster's id.
 async fn write(cluster: &Cluster, key: &str, value: &str) -> u64 {
     let leader = cluster.leader(&[]).await;
-    let response = cluster.node(leader).direct(wait::PATIENCE).put(key, value).await.unwrap();
+    let response = cluster.node(leader).direct(wait::TIMEOUT).put(key, value).await.unwrap();
     response.header.unwrap().cluster_id
 }
 
@@ -44,13 +44,13 @@ async fn the_data_directory_of_another_cluster_is_reported_and_harms_neither() {
     // A follower of the second cluster finds the directory it had in the first.
     let victim = cluster.leader(&[]).await % 3 + 1;
     cluster.node_mut(victim).stop().await;
-    let reign = cluster.reign().await;
+    let leader_term = cluster.leader_term().await;
     set_aside(&cluster, victim, "second");
     bring_back(&cluster, victim, "first");
     cluster.node_mut(victim).start();
     cluster.node(victim).until_logged(&format!("the data directory belongs to cluster {first:016x}")).await;
     cluster.node_mut(victim).stop().await;
-    assert_eq!(cluster.reign().await, reign, "the others did not notice");
+    assert_eq!(cluster.leader_term().await, leader_term, "the others did not notice");
     write(&cluster, "key", "second, by two").await;
 
     set_aside(&cluster, victim, "first");

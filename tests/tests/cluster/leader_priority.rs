@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use d_engine_proto::NodeId;
 use d_engine_tests::cluster::Cluster;
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 
 /// Long enough for a failed transfer and the pause after it.
 pub(crate) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(150);
@@ -21,7 +21,7 @@ async fn voter_restarted_with_a_higher_priority_gets_leadership_and_no_request_f
     node.restart().await;
     node.until_metric("d_engine_leader_priority", |priority| priority == 5.0).await;
 
-    let (client, has_moved) = (cluster.client(PATIENCE), Cell::new(false));
+    let (client, has_moved) = (cluster.client(TIMEOUT), Cell::new(false));
     let load = async {
         let mut count = 0;
         while !has_moved.get() {
@@ -37,7 +37,7 @@ async fn voter_restarted_with_a_higher_priority_gets_leadership_and_no_request_f
     };
     tokio::join!(load, moved);
     cluster.node(first).until_logged("has a higher leader priority and is ready to lead").await;
-    wait::until("the transfer to be counted", PATIENCE, || async {
+    wait::until("the transfer to be counted", TIMEOUT, || async {
         let series = |outcome: &str| format!("d_engine_leader_priority_transfers_total{{outcome=\"{outcome}\"}}");
         let node = cluster.node(first);
         (node.metric(&series("done")).await? + node.metric(&series("failed")).await? >= 1.0).then_some(())

@@ -43,8 +43,8 @@ async fn every_node_shows(cluster: &Cluster, key: &str, value: &str) {
 }
 
 async fn shows(node: &Node, key: &str, value: &str) {
-    let direct = node.direct(wait::PATIENCE);
-    let response = wait::until("a linearizable read", wait::PATIENCE, || async {
+    let direct = node.direct(wait::TIMEOUT);
+    let response = wait::until("a linearizable read", wait::TIMEOUT, || async {
         direct.get(key, Consistency::Linearizable, 0).await.ok()
     })
     .await;

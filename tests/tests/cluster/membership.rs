@@ -17,7 +17,7 @@ use tonic::Code;
 
 fn client(cluster: &Cluster, nodes: usize) -> Client {
     let endpoints = &cluster.addresses()[..nodes];
-    Client::builder().endpoints(endpoints).call_timeout(wait::PATIENCE).build().unwrap()
+    Client::builder().endpoints(endpoints).call_timeout(wait::TIMEOUT).build().unwrap()
 }
 
 /// `d-engine member ...`
@@ -44,7 +44,7 @@ async fn voters(client: &Client) -> Vec<u32> {
 }
 
 async fn until_voters(client: &Client, wanted: &[u32]) {
-    wait::until("these voters", wait::PATIENCE, || async { (voters(client).await == wanted).then_some(()) }).await;
+    wait::until("these voters", wait::TIMEOUT, || async { (voters(client).await == wanted).then_some(()) }).await;
 }
 
 /// A cluster of five, of which the first `founders` have formed the cluster; the others are to join.
@@ -68,7 +68,7 @@ async fn prepared(founders: u32) -> Cluster {
 async fn one_node_becomes_five_and_three_under_load_without_a_failed_call() {
     let mut cluster = prepared(1).await;
     let client = client(&cluster, 1);
-    let load = Load::start(Transport::Pipeline, &cluster.addresses()[..1], wait::PATIENCE).await;
+    let load = Load::start(Transport::Pipeline, &cluster.addresses()[..1], wait::TIMEOUT).await;
     // Two nodes ask to join, two are added by hand.
     for id in 2..=5 {
         if id < 4 {
@@ -77,7 +77,7 @@ async fn one_node_becomes_five_and_three_under_load_without_a_failed_call() {
         cluster.node_mut(id).start();
         if id >= 4 {
             let address = cluster.node(id).address.to_string();
-            let added = wait::until("the node to be added", wait::PATIENCE, || async {
+            let added = wait::until("the node to be added", wait::TIMEOUT, || async {
                 member(&cluster, &["add", &address]).await.ok()
             })
             .await;
@@ -88,9 +88,9 @@ async fn one_node_becomes_five_and_three_under_load_without_a_failed_call() {
     }
     let said = member(&cluster, &["transfer", "4"]).await.unwrap();
     assert!(said.contains("node 4 is the leader"), "{said}");
-    // The leader is removed: it hands over first.
+    // The leader is removed: it transfers leadership first.
     for left in [4, 3] {
-        let leader = cluster.reign().await.leader;
+        let leader = cluster.leader_term().await.leader;
         let said = member(&cluster, &["remove", &leader.to_string()]).await.unwrap();
         assert!(said.contains("removed"), "{said}");
         let (well, output) = cluster.node_mut(leader).exit().await;
@@ -111,7 +111,7 @@ async fn until_metrics_tell(cluster: &Cluster, voters: usize, learners: usize) {
     ];
     let lag = |id: u32| format!("d_engine_member_lag_entries{{member=\"{id}\"}}");
     for node in cluster.nodes().iter().filter(|node| node.runs()) {
-        wait::until(&format!("node {} to show {counts:?}", node.id), wait::PATIENCE, || async {
+        wait::until(&format!("node {} to show {counts:?}", node.id), wait::TIMEOUT, || async {
             let (_, text) = http::get(node.http_address, "/metrics").await.ok()?;
             let shows = |wanted: &str| text.lines().any(|line| line == wanted);
             let lags = cluster.nodes().iter().filter(|other| text.contains(&lag(other.id))).count();
@@ -128,13 +128,13 @@ async fn metrics_of_every_node_tell_who_belongs_to_the_cluster_and_the_leaders_w
     until_metrics_tell(&cluster, 3, 0).await;
     cluster.node_mut(4).start();
     let address = cluster.node(4).address.to_string();
-    wait::until("the node to be added", wait::PATIENCE, || async {
+    wait::until("the node to be added", wait::TIMEOUT, || async {
         member(&cluster, &["add", &address, "--learner"]).await.ok()
     })
     .await;
     cluster.node_mut(4).ready().await;
     until_metrics_tell(&cluster, 3, 1).await;
-    wait::until("the learner to catch up", wait::PATIENCE, || async { member(&cluster, &["promote", "4"]).await.ok() })
+    wait::until("the learner to catch up", wait::TIMEOUT, || async { member(&cluster, &["promote", "4"]).await.ok() })
         .await;
     until_metrics_tell(&cluster, 4, 0).await;
     member(&cluster, &["demote", "4"]).await.unwrap();
@@ -161,14 +161,14 @@ async fn nodes_that_move_are_followed_by_clients_and_peers() {
     let mut cluster = Cluster::start(3).await;
     let before = cluster.addresses();
     let client = client(&cluster, 3);
-    let load = Load::start(Transport::Pipeline, &before, wait::PATIENCE).await;
+    let load = Load::start(Transport::Pipeline, &before, wait::TIMEOUT).await;
     for id in 1..=3 {
         cluster.node_mut(id).stop().await;
         cluster.node_mut(id).move_by(20);
         cluster.node_mut(id).start();
         cluster.node_mut(id).ready().await;
         let address = cluster.node(id).address.to_string();
-        wait::until("the membership to say where it is", wait::PATIENCE, || async {
+        wait::until("the membership to say where it is", wait::TIMEOUT, || async {
             let members = client.members().await.ok()?.members;
             let here = |member: &Member| member.id.get() == id && member.client_address == address;
             let votes = |member: &Member| member.role == MemberRole::Voter;
@@ -202,7 +202,7 @@ async fn an_outdated_configuration_does_not_authorize_a_move_back() {
     let (client, leader) = (client(&cluster, 3), cluster.leader(&[]).await);
     let id = leader % 3 + 1;
     let until_voter_at = async |address: String| {
-        wait::until("the member to vote at this address", wait::PATIENCE, || async {
+        wait::until("the member to vote at this address", wait::TIMEOUT, || async {
             let members = client.members().await.ok()?.members;
             members.into_iter().find(|member| member.peer_address == address && member.role == MemberRole::Voter)
         })
@@ -220,7 +220,7 @@ async fn an_outdated_configuration_does_not_authorize_a_move_back() {
     node.start();
     until_voter_at(first_address.to_string()).await;
     let demotion = format!("will vote again once it has caught up node={id} peer=\"{first_address}\"");
-    wait::until("the log to show a demotion", wait::PATIENCE, || async {
+    wait::until("the log to show a demotion", wait::TIMEOUT, || async {
         (1..=3).find(|id| cluster.node(*id).output().contains(&demotion))
     })
     .await;
@@ -235,7 +235,7 @@ async fn a_voter_that_lost_its_disk_never_votes_until_it_is_replaced() {
     cluster.node_mut(3).kill();
     cluster.node(3).lose_data();
     // If the node led until now, its lease goes on for a moment.
-    wait::until("node 1 to lead no more", wait::PATIENCE, || async {
+    wait::until("node 1 to lead no more", wait::TIMEOUT, || async {
         cluster.leader_now(&[]).await.is_none().then_some(())
     })
     .await;
@@ -247,7 +247,7 @@ async fn a_voter_that_lost_its_disk_never_votes_until_it_is_replaced() {
     cluster.node_mut(2).start();
     // A leader that has heard from node 3 recently still counts on its vote.
     let silent = format!("member 3 at {} does not respond", cluster.node(3).address);
-    wait::until("the leader to miss node 3", wait::PATIENCE, || async {
+    wait::until("the leader to miss node 3", wait::TIMEOUT, || async {
         cluster.node(cluster.leader_now(&[]).await?).output().contains(&silent).then_some(())
     })
     .await;
@@ -259,7 +259,7 @@ async fn a_voter_that_lost_its_disk_never_votes_until_it_is_replaced() {
     let replacement = tokio::spawn(member(&cluster, &["replace", "3"]));
     until_voters(&client, &[1, 2]).await;
     // Restarted as by systemd: it ends again unless its removal is complete.
-    wait::until("the node to be replaced", wait::PATIENCE, || {
+    wait::until("the node to be replaced", wait::TIMEOUT, || {
         cluster.accept_exits();
         if !cluster.node(3).runs() {
             cluster.node_mut(3).start();
@@ -272,7 +272,7 @@ async fn a_voter_that_lost_its_disk_never_votes_until_it_is_replaced() {
     assert!(said.contains("replaced"), "{said}");
     until_voters(&client, &[1, 2, 3]).await;
     cluster.node_mut(3).ready().await;
-    wait::until("node 3 to lead", wait::PATIENCE, || async { client.transfer_leadership().to(NodeId(3)).await.ok() })
+    wait::until("node 3 to lead", wait::TIMEOUT, || async { client.transfer_leadership().to(NodeId(3)).await.ok() })
         .await;
     assert_eq!(client.get("key").await.unwrap().into_value().as_deref(), Some(&b"kept"[..]));
 }
@@ -283,7 +283,7 @@ async fn a_replacement_that_is_interrupted_says_what_is_left_to_do() {
     cluster.node_mut(3).kill();
     let log = cluster.directory().join("replacement.log");
     let mut replacement = Process::start(member_command(&cluster, &["replace", "3"]), &log);
-    wait::until("the member to be removed", wait::PATIENCE, || {
+    wait::until("the member to be removed", wait::TIMEOUT, || {
         let said = replacement.output();
         async move { said.contains("is removed").then_some(()) }
     })
@@ -298,18 +298,18 @@ async fn a_replacement_that_is_interrupted_says_what_is_left_to_do() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removal_that_stops_writes_is_forced_and_made_once_enough_voters_are_back() {
     let mut cluster = Cluster::start(3).await;
-    let first = cluster.reign().await.leader;
+    let first = cluster.leader_term().await.leader;
     let (second, down) = (first % 3 + 1, (first + 1) % 3 + 1);
     let (first, second) = (first.to_string(), second.to_string());
     cluster.node_mut(down).kill();
     // A leader elected now has never heard from the node that is down, so no time has to pass.
-    wait::until("another leader", wait::PATIENCE, || async { member(&cluster, &["transfer", &second]).await.ok() })
+    wait::until("another leader", wait::TIMEOUT, || async { member(&cluster, &["transfer", &second]).await.ok() })
         .await;
     let refused = member(&cluster, &["remove", &first]).await.unwrap_err();
     assert!(refused.contains("would lose quorum"), "{refused}");
 
     let forced = tokio::spawn(member(&cluster, &["remove", &first, "--force"]));
-    wait::until("the removal to begin", wait::PATIENCE, || async {
+    wait::until("the removal to begin", wait::TIMEOUT, || async {
         let begun = |node: &Node| node.output().contains("demoting a voter to a learner");
         cluster.nodes().iter().any(begun).then_some(())
     })
@@ -317,7 +317,7 @@ async fn a_removal_that_stops_writes_is_forced_and_made_once_enough_voters_are_b
     cluster.node_mut(down).start();
     // A leader that is without a majority for too long leaves the removal to its successor, which has to be asked
     // again.
-    wait::until("nobody to be left to remove", wait::PATIENCE, || async {
+    wait::until("nobody to be left to remove", wait::TIMEOUT, || async {
         let refused = member(&cluster, &["remove", &first, "--force"]).await.err()?;
         refused.contains("is not a member").then_some(())
     })
@@ -329,7 +329,7 @@ async fn a_removal_that_stops_writes_is_forced_and_made_once_enough_voters_are_b
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_nodes_go_on_after_either_was_away() {
     let mut cluster = Cluster::start(2).await;
-    let load = Load::start(Transport::Pipeline, &cluster.addresses(), wait::PATIENCE).await;
+    let load = Load::start(Transport::Pipeline, &cluster.addresses(), wait::TIMEOUT).await;
     for round in 0..2 {
         let leader = cluster.leader(&[]).await;
         cluster.node_mut(if round == 0 { leader } else { 3 - leader }).stop().await;
@@ -345,10 +345,10 @@ fn nodes_that_see_only_some_of_the_others_elect_and_make_progress() {
         let network = Some(PrivateNetwork::lay(3));
         let cluster = Cluster::start_with(Shape { network, ..Shape::default() }).await;
         let client = client(&cluster, 3);
-        let leader = cluster.reign().await.leader;
+        let leader = cluster.leader_term().await.leader;
         let other = leader % 3 + 1;
         let third = other % 3 + 1;
-        // One node always sees both others: first the leader and a follower are cut off from each other, then other
+        // One node always sees both others: first the leader and a follower are partitioned from each other, then other
         // pairs.
         for pair in [[leader, other], [other, third], [third, leader]] {
             cluster.network().unwrap().sever(End::Node(pair[0]), End::Node(pair[1]));
@@ -358,7 +358,7 @@ fn nodes_that_see_only_some_of_the_others_elect_and_make_progress() {
             let read = client.get("key").await.unwrap().into_value();
             assert_eq!(read.as_deref(), Some(format!("{pair:?} 19").as_bytes()));
             cluster.network().unwrap().heal();
-            cluster.reign().await;
+            cluster.leader_term().await;
         }
     });
 }
@@ -375,7 +375,7 @@ fn two_nodes_that_do_not_see_each_other_take_no_write_and_go_on_when_they_do() {
         assert!(hasty.put("key", "alone").await.is_err(), "half of two is no majority");
         cluster.network().unwrap().heal();
         client.put("key", "healed").await.unwrap();
-        cluster.reign().await;
+        cluster.leader_term().await;
     });
 }
 
@@ -386,7 +386,7 @@ async fn a_transfer_to_a_paused_voter_fails_with_an_error_that_clients_do_not_re
     let paused = leader % 3 + 1;
     cluster.node_mut(paused).process().pause();
 
-    let node = cluster.node(leader).direct(wait::PATIENCE);
+    let node = cluster.node(leader).direct(wait::TIMEOUT);
     let request = node.timed(TransferLeadershipRequest { to: paused });
     let status = node.cluster().transfer_leadership(request).await.unwrap_err();
     assert_eq!(status.code(), Code::FailedPrecondition, "{status}");

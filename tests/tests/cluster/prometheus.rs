@@ -31,7 +31,7 @@ async fn every_panel_of_the_dashboard_has_something_to_show() {
     command.arg(format!("--web.listen-address={address}"));
     let mut prometheus = Process::start(command, &cluster.directory().join("prometheus.log"));
 
-    let client = cluster.client(wait::PATIENCE);
+    let client = cluster.client(wait::TIMEOUT);
     let dashboard: Value = serde_json::from_str(DASHBOARD).unwrap();
     let panels = dashboard["panels"].as_array().unwrap();
     for target in panels.iter().flat_map(|panel| panel["targets"].as_array().unwrap()) {
@@ -41,7 +41,7 @@ async fn every_panel_of_the_dashboard_has_something_to_show() {
         let query = query.replace("$job", "d-engine").replace("$namespace", "").replace("$__rate_interval", "1m");
         // A panel may leave out what does not happen; the query without this condition must have an answer.
         let query = query.trim_end_matches(" > 0").to_owned();
-        wait::until(&format!("an answer to {query}"), wait::PATIENCE, || {
+        wait::until(&format!("an answer to {query}"), wait::TIMEOUT, || {
             assert!(prometheus.ended().is_none(), "{}", prometheus.output());
             let (client, query) = (&client, &query);
             async move {

@@ -43,7 +43,7 @@ async fn start(nodes: u32) -> Cluster {
 async fn start_with(nodes: u32, extra: &str) -> Cluster {
     let mut cluster = prepare(nodes, extra).await;
     cluster.start_all().await;
-    cluster.client(wait::PATIENCE).put("key", "value").await.unwrap();
+    cluster.client(wait::TIMEOUT).put("key", "value").await.unwrap();
     every_node_shows(&cluster, "key", "value").await;
     cluster
 }
@@ -56,7 +56,7 @@ fn wipe(node: &mut Node) {
 
 /// Checks the leader's own membership, since a follower's may be stale.
 async fn until_all_vote(cluster: &Cluster) {
-    wait::until("all members to vote", wait::PATIENCE, || async {
+    wait::until("all members to vote", wait::TIMEOUT, || async {
         let leader = cluster.node(cluster.leader_now(&[]).await?).address.to_string();
         let members = Client::builder().endpoints([leader]).build().unwrap().members().await.ok()?.members;
         let voters = members.iter().filter(|member| member.role == MemberRole::Voter);
@@ -77,7 +77,7 @@ fn corrupt(directory: &Path) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_volume_is_wiped_in_turn_without_a_failed_request_or_a_lost_write() {
     let mut cluster = start(3).await;
-    let load = Load::start(Transport::Pipeline, &cluster.addresses(), wait::PATIENCE).await;
+    let load = Load::start(Transport::Pipeline, &cluster.addresses(), wait::TIMEOUT).await;
     // The leader first.
     let leader = cluster.leader(&[]).await;
     for id in (0..3).map(|offset| (leader - 1 + offset) % 3 + 1) {
@@ -123,7 +123,7 @@ async fn a_member_in_a_crash_loop_is_replaced_three_times_and_then_needs_an_oper
     wipe(cluster.node_mut(3));
     cluster.node(3).until_logged("already replaced 3 times in the last 60 minutes").await;
 
-    let client = cluster.client(wait::PATIENCE);
+    let client = cluster.client(wait::TIMEOUT);
     nemesis::remove(&client, 3).await;
     nemesis::add(&client, 3, &cluster.node(3).address.to_string()).await;
     until_replaced(&mut cluster, 3).await;
@@ -195,7 +195,7 @@ async fn each_lost_or_corrupt_file_is_harmless_or_starts_a_self_replacement() {
         let mut cluster = start_with(2, &format!("[raft.persistence]\nengine = {engine:?}\n{snapshots}")).await;
         // So that the log has older and newer files.
         cluster.node_mut(1).restart().await;
-        let client = cluster.client(wait::PATIENCE);
+        let client = cluster.client(wait::TIMEOUT);
         for _ in 0..10 {
             client.put("other", "value").await.unwrap();
         }
@@ -228,14 +228,14 @@ async fn serves_or_finds_corruption(node: &mut Node, case: &str) {
     let before = node.output().len();
     node.start();
     let running = &*node;
-    wait::until(case, wait::PATIENCE, || async {
+    wait::until(case, wait::TIMEOUT, || async {
         let said = running.output().split_off(before);
         if said.contains("self-replacement: this node's data is corrupt") {
             return Some(());
         }
         assert!(!said.contains("cannot start") && !said.contains("etcd's data"), "{case}: {said}");
         said.find("node started")?;
-        let read = running.direct(wait::PATIENCE).get("key", Consistency::Eventual, 0).await.ok()?;
+        let read = running.direct(wait::TIMEOUT).get("key", Consistency::Eventual, 0).await.ok()?;
         (read.kv?.value == "value").then_some(())
     })
     .await;
@@ -249,8 +249,8 @@ async fn a_diverged_member_replaces_itself_without_a_supervisor() {
     let data = cluster.node(3).data();
     alter_newest_value(&data.join("state"));
     cluster.node_mut(3).start();
-    let client = cluster.client(wait::PATIENCE);
-    wait::until("the divergence to be found", wait::PATIENCE, || async {
+    let client = cluster.client(wait::TIMEOUT);
+    wait::until("the divergence to be found", wait::TIMEOUT, || async {
         if cluster.node(3).output().contains("diverged from the cluster's") {
             return Some(());
         }
@@ -271,17 +271,17 @@ async fn no_member_is_replaced_for_a_divergence_without_a_majority() {
     cluster.node_mut(2).stop().await;
     alter_newest_value(&cluster.node(2).data().join("state"));
     cluster.node_mut(2).start();
-    let client = cluster.client(wait::PATIENCE);
+    let client = cluster.client(wait::TIMEOUT);
     // The second check needs both members, so the first has stopped neither.
     for _ in 0..2 {
-        wait::until("the divergence to be found", wait::PATIENCE, || async {
+        wait::until("the divergence to be found", wait::TIMEOUT, || async {
             let members = client.check().await.ok()?.members;
             members.iter().any(|member| member.finding == CheckFinding::Different).then_some(())
         })
         .await;
     }
     let is_logged = |node: &Node| node.output().contains("no member stops by itself");
-    wait::until("a log line", wait::PATIENCE, || async { cluster.nodes().iter().any(is_logged).then_some(()) }).await;
+    wait::until("a log line", wait::TIMEOUT, || async { cluster.nodes().iter().any(is_logged).then_some(()) }).await;
     cluster.check_alive();
 }
 
@@ -289,7 +289,7 @@ async fn no_member_is_replaced_for_a_divergence_without_a_majority() {
 async fn a_member_is_replaced_although_the_leaders_snapshot_is_corrupt() {
     let snapshots = "[raft.snapshot]\nmax_log_entries_before_snapshot = 50\nretained_log_entries = 0\n";
     let mut cluster = start_with(3, &format!("{snapshots}{LONG_LEASE}")).await;
-    let client = cluster.client(wait::PATIENCE);
+    let client = cluster.client(wait::TIMEOUT);
     for number in 0..50 {
         client.put(format!("more-{number}"), "value".repeat(100)).await.unwrap();
     }

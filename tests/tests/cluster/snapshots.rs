@@ -36,7 +36,7 @@ async fn fill(leader: &DirectNode, keys: usize) {
 
 async fn applied(cluster: &Cluster, id: u32) -> f64 {
     let node = cluster.node(id);
-    wait::until("an applied index", wait::PATIENCE, || node.metric("d_engine_raft_applied_index")).await
+    wait::until("an applied index", wait::TIMEOUT, || node.metric("d_engine_raft_applied_index")).await
 }
 
 async fn purged(cluster: &Cluster, id: u32, index: f64) {
@@ -51,7 +51,7 @@ async fn purge(cluster: &mut Cluster, steady: &mut Steady, away: u32) {
     for id in (1..=3).filter(|id| *id != away) {
         let now = applied(cluster, id).await;
         cluster.node_mut(id).faults().arm("received/Delete", 1, "snapshot").await;
-        let node = cluster.node(id).direct(wait::PATIENCE);
+        let node = cluster.node(id).direct(wait::TIMEOUT);
         let request = node.timed(v1::DeleteRequest { key: "nobody".into(), ..v1::DeleteRequest::default() });
         // A follower refuses the request, after the snapshot.
         let _ = node.kv().delete(request).await;
@@ -69,7 +69,7 @@ async fn scan(node: &DirectNode, revision: u64) -> BTreeMap<Bytes, (Bytes, u64, 
             read: Some(v1::ReadOptions { consistency: Consistency::Eventual as i32, min_revision: revision, revision }),
             ..v1::RangeRequest::default()
         };
-        let page = wait::until("a page of the past", wait::PATIENCE, || async {
+        let page = wait::until("a page of the past", wait::TIMEOUT, || async {
             node.kv().range(node.timed(request.clone())).await.ok()
         })
         .await
@@ -87,10 +87,10 @@ async fn scan(node: &DirectNode, revision: u64) -> BTreeMap<Bytes, (Bytes, u64, 
 /// All nodes have the same content, now and one revision earlier.
 async fn all_equal(cluster: &Cluster) {
     let leader = cluster.leader(&[]).await;
-    let last = cluster.node(leader).direct(wait::PATIENCE).put("last", "").await.unwrap().header.unwrap().revision;
+    let last = cluster.node(leader).direct(wait::TIMEOUT).put("last", "").await.unwrap().header.unwrap().revision;
     let mut expected = None;
     for node in cluster.nodes() {
-        let direct = node.direct(wait::PATIENCE);
+        let direct = node.direct(wait::TIMEOUT);
         let found = [scan(&direct, last).await, scan(&direct, last - 1).await];
         assert!(!found[0].is_empty());
         let same = expected.get_or_insert_with(|| found.clone()) == &found;
@@ -102,10 +102,10 @@ async fn all_equal(cluster: &Cluster) {
 async fn a_follower_that_dies_at_any_step_of_receiving_and_installing_catches_up() {
     let shape = Shape { extra: POLICY.into(), faulty: true, ..Shape::default() };
     let mut cluster = Cluster::start_with(shape).await;
-    let leader = cluster.reign().await.leader;
+    let leader = cluster.leader_term().await.leader;
     let follower = leader % 3 + 1;
-    fill(&cluster.node(leader).direct(wait::PATIENCE), 30).await;
-    let mut steady = Steady::start(cluster.node(leader).direct(wait::PATIENCE)).await;
+    fill(&cluster.node(leader).direct(wait::TIMEOUT), 30).await;
+    let mut steady = Steady::start(cluster.node(leader).direct(wait::TIMEOUT)).await;
     let steps = [
         "receive/begun",
         "receive/piece",
@@ -122,7 +122,7 @@ async fn a_follower_that_dies_at_any_step_of_receiving_and_installing_catches_up
         let node = cluster.node_mut(follower);
         node.start();
         node.faults().arm(step, 1, "die").await;
-        wait::until(step, wait::PATIENCE, || {
+        wait::until(step, wait::TIMEOUT, || {
             let ended = cluster.node_mut(follower).process().ended();
             async move { ended }
         })
@@ -145,7 +145,7 @@ fn a_follower_without_room_for_a_snapshot_serves_what_it_has_and_catches_up_with
         let mut cluster = Cluster::prepare(shape).await;
         let leader = lead_with_small_disk(&mut cluster).await;
         let data = cluster.node(3).data();
-        let direct = cluster.node(leader).direct(wait::PATIENCE);
+        let direct = cluster.node(leader).direct(wait::TIMEOUT);
         // Stopped, not killed: a killed node would lose what it has not written yet, and forget what is committed.
         cluster.node_mut(3).stop().await;
         fill(&direct, 50).await;
@@ -161,11 +161,11 @@ fn a_follower_without_room_for_a_snapshot_serves_what_it_has_and_catches_up_with
         // An open file would keep its space.
         drop(file);
         cluster.node_mut(3).start();
-        wait::until("the leader to say that there is no room", wait::PATIENCE, || async {
+        wait::until("the leader to say that there is no room", wait::TIMEOUT, || async {
             cluster.node(leader).output().contains("free some space").then_some(())
         })
         .await;
-        let old = cluster.node(3).direct(wait::PATIENCE).get("before", Consistency::Eventual, 0).await.unwrap();
+        let old = cluster.node(3).direct(wait::TIMEOUT).get("before", Consistency::Eventual, 0).await.unwrap();
         assert_eq!(old.kv.unwrap().value, "x");
         steady.go_on(10).await;
         cluster.check_alive();
@@ -185,7 +185,7 @@ async fn the_leader_logs_each_reason_for_failed_transfers_once() {
     let leader = cluster.leader(&[]).await;
     let follower = leader % 3 + 1;
     cluster.node_mut(follower).kill();
-    let mut steady = Steady::start(cluster.node(leader).direct(wait::PATIENCE)).await;
+    let mut steady = Steady::start(cluster.node(leader).direct(wait::TIMEOUT)).await;
     let missed = applied(&cluster, leader).await;
     // The log under test is that of the shipped binary, which has no fault point to trigger a snapshot.
     steady.go_on(100).await;
@@ -194,7 +194,7 @@ async fn the_leader_logs_each_reason_for_failed_transfers_once() {
 
     let mut transfers = proxy_without_upstream(TcpListener::bind(cluster.node(follower).address).await.unwrap());
     for reason in REASONS.repeat(4) {
-        let mut transfer = tokio::time::timeout(wait::PATIENCE, transfers.recv()).await.unwrap().unwrap();
+        let mut transfer = tokio::time::timeout(wait::TIMEOUT, transfers.recv()).await.unwrap().unwrap();
         // The leader may have given up this transfer already.
         let _ = transfer.send_response(Status::unavailable(reason).into_http(), true);
     }
@@ -235,9 +235,9 @@ async fn lead_with_small_disk(cluster: &mut Cluster) -> u32 {
         cluster.start_all().await;
         leader = cluster.leader(&[]).await;
     }
-    cluster.node(leader).direct(wait::PATIENCE).put("before", "x").await.unwrap();
-    wait::until("the follower to have it", wait::PATIENCE, || async {
-        cluster.node(3).direct(wait::PATIENCE).get("before", Consistency::Eventual, 0).await.ok()?.kv
+    cluster.node(leader).direct(wait::TIMEOUT).put("before", "x").await.unwrap();
+    wait::until("the follower to have it", wait::TIMEOUT, || async {
+        cluster.node(3).direct(wait::TIMEOUT).get("before", Consistency::Eventual, 0).await.ok()?.kv
     })
     .await;
     leader
@@ -256,7 +256,7 @@ fn a_disk_that_fills_up_while_a_snapshot_arrives_costs_the_snapshot_and_not_the_
         let shape = Shape { extra: POLICY.into(), network, faulty: true, ..Shape::default() };
         let mut cluster = Cluster::prepare(shape).await;
         let leader = lead_with_small_disk(&mut cluster).await;
-        let direct = cluster.node(leader).direct(wait::PATIENCE);
+        let direct = cluster.node(leader).direct(wait::TIMEOUT);
         // Stopped, not killed: a killed node would lose what it has not written yet, and forget what is committed.
         cluster.node_mut(3).stop().await;
         fill(&direct, 400).await;
@@ -277,21 +277,21 @@ fn a_disk_that_fills_up_while_a_snapshot_arrives_costs_the_snapshot_and_not_the_
             purge(&mut cluster, &mut steady, 3).await;
         }
         // A write that was under way may still grow it in between: then the disk refuses to be that small.
-        wait::until("a full disk", wait::PATIENCE, || async {
+        wait::until("a full disk", wait::TIMEOUT, || async {
             (resize(&data, df(&data, "used")) && df(&data, "avail") == 0).then_some(())
         })
         .await;
         cluster.node_mut(3).process().resume();
 
         // A failed write tells the leader, or, if the transfer broke off meanwhile, the attempt to continue it.
-        wait::until("the leader to be told of the full disk", wait::PATIENCE, || async {
+        wait::until("the leader to be told of the full disk", wait::TIMEOUT, || async {
             let output = cluster.node(leader).output();
             ["No space left on device", "free some space"].iter().any(|reason| output.contains(reason)).then_some(())
         })
         .await;
         // The partial snapshot is deleted: the log needs the space more.
-        wait::until("space", wait::PATIENCE, || async { (df(&data, "avail") > 1 << 20).then_some(()) }).await;
-        let old = cluster.node(3).direct(wait::PATIENCE).get("before", Consistency::Eventual, 0).await.unwrap();
+        wait::until("space", wait::TIMEOUT, || async { (df(&data, "avail") > 1 << 20).then_some(()) }).await;
+        let old = cluster.node(3).direct(wait::TIMEOUT).get("before", Consistency::Eventual, 0).await.unwrap();
         assert_eq!(old.kv.unwrap().value, "x");
         steady.go_on(10).await;
         cluster.check_alive();

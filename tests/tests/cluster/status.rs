@@ -5,7 +5,7 @@ use std::process::Command;
 use d_engine_proto::{etcd, v1};
 use d_engine_tests::cluster::process::d_engine;
 use d_engine_tests::cluster::{Cluster, Shape};
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tokio::net::TcpStream;
@@ -13,7 +13,7 @@ use tonic::Code;
 
 /// Runs the CLI until it exits with `code` and prints `words`. Returns standard output, followed by standard error.
 async fn until_printed(endpoints: &[String], command: &str, code: i32, words: &str) -> String {
-    wait::until(&format!("`{command}` to print {words:?}"), PATIENCE, || async {
+    wait::until(&format!("`{command}` to print {words:?}"), TIMEOUT, || async {
         let mut cli = Command::new(d_engine());
         let output = cli.args(["--endpoints", &endpoints.join(",")]).args(command.split(' ')).output().unwrap();
         let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
@@ -29,7 +29,7 @@ async fn an_exceeded_quota_shows_in_the_status_the_log_and_a_metric_until_there_
     let mut cluster = Cluster::prepare(Shape { nodes: 1, extra, ..Shape::default() }).await;
     cluster.node_mut(1).set_environment("D_ENGINE__CLUSTER__LEADER_PRIORITY", "7");
     cluster.start_all().await;
-    let (node, endpoints, client) = (cluster.node(1), cluster.addresses(), cluster.client(PATIENCE));
+    let (node, endpoints, client) = (cluster.node(1), cluster.addresses(), cluster.client(TIMEOUT));
     assert_eq!(node.metric(METRIC).await, Some(0.0));
 
     client.put("large", "x".repeat(300_000)).await.unwrap();
@@ -89,13 +89,13 @@ async fn an_empty_node_says_why_it_is_not_replaced_and_does_not_answer_for_the_c
     node.start();
     node.until_logged("the leader does not have").await;
 
-    let rejected = node.direct(PATIENCE).cluster().members(v1::MembersRequest {}).await.unwrap_err();
+    let rejected = node.direct(TIMEOUT).cluster().members(v1::MembersRequest {}).await.unwrap_err();
     assert_eq!(rejected.code(), Code::Unavailable, "{rejected}");
     let channel = tonic::transport::Endpoint::from_shared(format!("http://{}", node.address)).unwrap().connect_lazy();
     let mut etcd = etcd::cluster_client::ClusterClient::new(channel);
     assert_eq!(etcd.member_list(etcd::MemberListRequest::default()).await.unwrap_err().code(), Code::Unavailable);
     for _ in 0..10 {
-        assert_eq!(cluster.client(PATIENCE).members().await.unwrap().members.len(), 3);
+        assert_eq!(cluster.client(TIMEOUT).members().await.unwrap().members.len(), 3);
     }
     until_printed(&endpoints, "status", 0, "the leader does not have cluster.self_replacement enabled").await;
     until_printed(&endpoints, "status --check", 5, &format!("not_ready {}", endpoints[2])).await;

@@ -11,7 +11,7 @@ use crate::shows;
 #[tokio::test]
 async fn a_leader_that_stops_last_waits_for_no_successor() {
     // With this lease, a transfer takes longer to time out than `stop` waits.
-    let mut cluster = Cluster::start_with(Shape { lease: Some(wait::PATIENCE / 5), ..Shape::default() }).await;
+    let mut cluster = Cluster::start_with(Shape { lease: Some(wait::TIMEOUT / 5), ..Shape::default() }).await;
     let leader = cluster.leader(&[]).await;
     for id in [leader % 3 + 1, (leader + 1) % 3 + 1, leader] {
         cluster.node_mut(id).stop().await;
@@ -25,14 +25,14 @@ async fn paused_leader_stays_and_one_that_exits_is_not_waited_for() {
     // Longer than any wait of this test.
     let extra = "[raft.election]\nleader_timeout = 240000\n".into();
     let mut cluster = Cluster::start_with(Shape { extra, lease: Some(LEASE), ..Shape::default() }).await;
-    let reign = cluster.reign().await;
+    let leader_term = cluster.leader_term().await;
     let leader = cluster.leader(&[]).await;
     for id in [leader, leader % 3 + 1] {
         cluster.node_mut(id).process().pause();
         // By then, every promise and every election timeout has ended.
         wait::pass(4 * LEASE).await;
         cluster.node_mut(id).process().resume();
-        assert_eq!(cluster.reign().await, reign, "after a pause of node {id}");
+        assert_eq!(cluster.leader_term().await, leader_term, "after a pause of node {id}");
     }
     cluster.node_mut(leader).kill();
     cluster.leader(&[leader]).await;
@@ -45,7 +45,7 @@ async fn when_the_process_of_a_leader_ends_the_next_member_leads() {
     // Members take turns a heartbeat apart, by default a third of the lease: enough for an election on a busy machine.
     let extra = "[raft.read_consistency]\nlease_duration_ms = 6000\n".into();
     let mut cluster = Cluster::start_with(Shape { nodes: NODES, extra, ..Shape::default() }).await;
-    let client = Client::builder().endpoints(cluster.addresses()).call_timeout(wait::PATIENCE).build().unwrap();
+    let client = Client::builder().endpoints(cluster.addresses()).call_timeout(wait::TIMEOUT).build().unwrap();
     let mut dead = Vec::new();
     for round in ["first", "second"] {
         client.put("round", round).await.unwrap();

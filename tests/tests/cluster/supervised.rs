@@ -27,7 +27,7 @@ impl Unread {
     /// Supplies the content to the reader.
     async fn supply(self) {
         let written = tokio::task::spawn_blocking(move || std::fs::write(&self.path, &self.content));
-        tokio::time::timeout(wait::PATIENCE, written).await.expect("somebody reads it").unwrap().unwrap();
+        tokio::time::timeout(wait::TIMEOUT, written).await.expect("somebody reads it").unwrap().unwrap();
     }
 }
 
@@ -39,7 +39,7 @@ fn notify_socket(cluster: &Cluster) -> PathBuf {
 /// Waits until a node reports to `systemd` that it has started.
 async fn started(systemd: &UnixDatagram) {
     let mut message = [0; 16];
-    let received = tokio::time::timeout(wait::PATIENCE, systemd.recv(&mut message)).await;
+    let received = tokio::time::timeout(wait::TIMEOUT, systemd.recv(&mut message)).await;
     let length = received.expect("systemd is told in time").unwrap();
     assert_eq!(&message[..length], b"READY=1");
 }
@@ -49,14 +49,14 @@ async fn loading() -> (Cluster, Unread) {
     // A node that is ready stays so, however busy the machine is.
     let extra = "[raft.read_consistency]\nlease_duration_ms = 8000\n".to_owned();
     let mut cluster = Cluster::start_with(Shape { nodes: 1, extra, ..Shape::default() }).await;
-    cluster.node(1).direct(wait::PATIENCE).put("key", "value").await.unwrap();
+    cluster.node(1).direct(wait::TIMEOUT).put("key", "value").await.unwrap();
     cluster.node_mut(1).stop().await;
     let unread = Unread::below(&cluster.node(1).data().join("state"));
     let socket = notify_socket(&cluster);
     cluster.node_mut(1).set_environment("NOTIFY_SOCKET", socket);
     cluster.node_mut(1).start();
     let address = cluster.node(1).http_address;
-    wait::until("the node to say that it lives", wait::PATIENCE, || async {
+    wait::until("the node to say that it lives", wait::TIMEOUT, || async {
         matches!(http::get(address, "/health").await, Ok((200, _))).then_some(())
     })
     .await;
@@ -76,7 +76,7 @@ async fn a_node_that_loads_its_data_is_alive_and_not_ready() {
     started(&systemd).await;
     let (code, answer) = http::get(cluster.node(1).http_address, "/ready").await.unwrap();
     assert_eq!(code, 200, "{answer}");
-    let found = cluster.node(1).direct(wait::PATIENCE).get("key", Consistency::Linearizable, 0).await.unwrap();
+    let found = cluster.node(1).direct(wait::TIMEOUT).get("key", Consistency::Linearizable, 0).await.unwrap();
     assert_eq!(&found.kv.unwrap().value[..], b"value");
 }
 

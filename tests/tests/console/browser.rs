@@ -12,7 +12,7 @@ use axum::body::{Body, to_bytes};
 use axum::http::Request;
 use d_engine_tests::cluster::Cluster;
 use d_engine_tests::cluster::process::{Process, bound_to_this_thread, d_engine};
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
@@ -140,7 +140,7 @@ impl Browser {
         for _ in 0..tabs {
             self.devtools("Target.createTarget", &target).await;
         }
-        wait::until("the background tabs", PATIENCE, || async {
+        wait::until("the background tabs", TIMEOUT, || async {
             let targets = self.devtools("Target.getTargets", &json!({})).await;
             let loaded = targets["targetInfos"].as_array()?.iter().filter(|target| target["title"] == title);
             (loaded.count() >= tabs).then_some(())
@@ -163,7 +163,7 @@ impl Browser {
 
     /// Waits until an element contains this text, and returns all that it contains.
     pub(crate) async fn see(&self, element: &str, text: &str) -> String {
-        wait::until(&format!("{text:?} in {element}"), PATIENCE, || async {
+        wait::until(&format!("{text:?} in {element}"), TIMEOUT, || async {
             let shown = self.text(element).await?;
             shown.contains(text).then_some(shown)
         })
@@ -188,7 +188,7 @@ impl Browser {
     }
 
     async fn click_on(&self, by: &str, what: &str) {
-        wait::until(&format!("{what:?} to click on"), PATIENCE, || async {
+        wait::until(&format!("{what:?} to click on"), TIMEOUT, || async {
             let id = self.find(by, what).await?;
             self.ask("POST", &format!("/element/{id}/click"), &json!({})).await.ok()
         })
@@ -203,7 +203,7 @@ impl Browser {
 
     /// Replaces the text of a field by typing.
     pub(crate) async fn fill(&self, element: &str, text: &str) {
-        let id = wait::until(element, PATIENCE, || self.find("css selector", element)).await;
+        let id = wait::until(element, TIMEOUT, || self.find("css selector", element)).await;
         self.ask("POST", &format!("/element/{id}/clear"), &json!({})).await.unwrap();
         self.ask("POST", &format!("/element/{id}/value"), &json!({ "text": text })).await.unwrap();
     }
@@ -230,7 +230,7 @@ async fn start_driver(directory: &Path, port: u16) -> Process {
     let mut command = bound_to_this_thread(Path::new("chromedriver"));
     command.arg(format!("--port={port}")).env("HOME", directory).env("TMPDIR", directory);
     let mut driver = Process::start(command, &directory.join("driver.log"));
-    wait::until("chromedriver", PATIENCE, || {
+    wait::until("chromedriver", TIMEOUT, || {
         let (ended, output) = (driver.ended(), driver.output());
         assert!(ended.is_none(), "chromedriver, which `make setup` installs, has exited: {output}");
         async move { output.contains("started successfully").then_some(()) }

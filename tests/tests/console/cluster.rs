@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use d_engine_client::Client;
 use d_engine_tests::cluster::Cluster;
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 
 use crate::browser::Browser;
 
@@ -77,7 +77,7 @@ async fn a_leader_that_dies_shows_on_the_open_page() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn console_is_read_only_by_default_and_explains_errors() {
     let cluster = Cluster::start(1).await;
-    let client = cluster.client(PATIENCE);
+    let client = cluster.client(TIMEOUT);
     client.put("kept", "as it is").await.unwrap();
     let browser = Browser::open(&cluster, &[]).await;
     browser.go("key", &[("key", "kept")]).await;

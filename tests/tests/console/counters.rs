@@ -1,14 +1,14 @@
 //! Counters on the page of a key.
 
 use d_engine_tests::cluster::Cluster;
-use d_engine_tests::wait::PATIENCE;
+use d_engine_tests::wait::TIMEOUT;
 
 use crate::browser::Browser;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_counter_is_incremented_whatever_other_clients_added_meanwhile() {
     let cluster = Cluster::start(1).await;
-    let client = cluster.client(PATIENCE);
+    let client = cluster.client(TIMEOUT);
     client.put("visits", "700\n").await.unwrap();
     let browser = Browser::open(&cluster, &["--write"]).await;
     browser.go("key", &[("key", "visits")]).await;

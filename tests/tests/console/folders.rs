@@ -2,14 +2,14 @@
 
 use d_engine_client::KeyRange;
 use d_engine_tests::cluster::Cluster;
-use d_engine_tests::wait::PATIENCE;
+use d_engine_tests::wait::TIMEOUT;
 
 use crate::browser::Browser;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn folder_is_searched_followed_and_deleted() {
     let cluster = Cluster::start(1).await;
-    let client = cluster.client(PATIENCE);
+    let client = cluster.client(TIMEOUT);
     for key in ["config/settings.json", "config/db/Settings", "config/ ", "config-old/settings"] {
         client.put(key, "first").await.unwrap();
     }

@@ -10,7 +10,7 @@ use axum::Router;
 use axum::extract::Request;
 use axum::response::Html;
 use d_engine_tests::cluster::{Cluster, http};
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 use serde_json::json;
 use tokio::net::TcpListener;
 
@@ -40,7 +40,7 @@ fn fake_launcher(directory: &Path) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn other_local_servers_learn_nothing_that_opens_the_console() {
     let cluster = Cluster::start(1).await;
-    let client = cluster.client(PATIENCE);
+    let client = cluster.client(TIMEOUT);
     client.put("kept", "private value").await.unwrap();
     let directory = tempfile::tempdir().unwrap();
     fake_launcher(directory.path());
@@ -51,7 +51,7 @@ async fn other_local_servers_learn_nothing_that_opens_the_console() {
     let (host, secret) = browser.address.trim_start_matches("http://").trim_end_matches('/').split_once('/').unwrap();
 
     // The arguments of the browser name a file that only the user can read, and that file opens the console.
-    let arguments = wait::until("the browser to be started", PATIENCE, || async {
+    let arguments = wait::until("the browser to be started", TIMEOUT, || async {
         fs::read_to_string(directory.path().join("xdg-open.arguments")).ok().filter(|line| line.ends_with('\n'))
     });
     let arguments = arguments.await;
@@ -86,7 +86,7 @@ async fn other_local_servers_learn_nothing_that_opens_the_console() {
     browser.visit(&format!("http://{host}/key?key=kept")).await;
     browser.see("body", "Access denied").await;
     let host: SocketAddr = host.parse().unwrap();
-    let (status, body) = wait::until("a response", PATIENCE, || async { http::get(host, "/").await.ok() }).await;
+    let (status, body) = wait::until("a response", TIMEOUT, || async { http::get(host, "/").await.ok() }).await;
     assert!(status == 403 && !body.contains(secret), "{status} {body}");
 
     // A URL that was copied without its last slash still works.

@@ -5,7 +5,7 @@ use std::time::Instant;
 use d_engine_client::{Op, Txn};
 use d_engine_proto::v1::access_change::Change;
 use d_engine_tests::cluster::Cluster;
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::browser::Browser;
@@ -13,7 +13,7 @@ use crate::browser::Browser;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn edits_deletions_and_restores_overwrite_only_what_was_shown() {
     let cluster = Cluster::start(1).await;
-    let client = cluster.client(PATIENCE);
+    let client = cluster.client(TIMEOUT);
     client.put("config/limit", "10\n20").await.unwrap();
     let browser = Browser::open(&cluster, &["--write"]).await;
     browser.go("key", &[("key", "config/limit")]).await;
@@ -83,7 +83,7 @@ async fn markup_stays_text_wherever_it_is_shown() {
         "</pre></textarea><script>window.owned = 1</script><img src=x onerror='document.title = \"owned\"'>";
     const TAKEN_OVER: &str = "return 'owned' in window || document.title.endsWith('owned')";
     let cluster = Cluster::start(1).await;
-    let client = cluster.client(PATIENCE);
+    let client = cluster.client(TIMEOUT);
     let key = format!("{SCRIPT}/{SCRIPT}");
     client.put(&key, SCRIPT).await.unwrap();
     client.put("json", serde_json::json!({ SCRIPT: SCRIPT }).to_string()).await.unwrap();
@@ -115,7 +115,7 @@ async fn markup_stays_text_wherever_it_is_shown() {
         assert_eq!(browser.run(TAKEN_OVER).await, false, "{page}");
     }
     // The same in what streams bring.
-    wait::until("a change in the live list", PATIENCE, || async {
+    wait::until("a change in the live list", TIMEOUT, || async {
         // The list begins when the page's stream has connected.
         client.put(&key, format!("{SCRIPT} again")).await.unwrap();
         browser.text("#changes").await?.contains("<script>").then_some(())
@@ -133,7 +133,7 @@ async fn a_million_keys_are_listed_a_page_at_a_time() {
     const KEYS: u32 = 1_000_000;
     const AT_ONCE: u32 = 125;
     let cluster = Cluster::start(1).await;
-    let client = cluster.client(PATIENCE);
+    let client = cluster.client(TIMEOUT);
     let begun = Instant::now();
     let writes = (0..KEYS / AT_ONCE).map(|batch| {
         let puts = (0..AT_ONCE).map(move |number| {
@@ -149,7 +149,7 @@ async fn a_million_keys_are_listed_a_page_at_a_time() {
     let browser = Browser::open(&cluster, &[]).await;
     let begun = Instant::now();
     // A page does not wait long for the numbers of keys.
-    wait::until("a million keys", PATIENCE, || async {
+    wait::until("a million keys", TIMEOUT, || async {
         browser.go("keys", &[]).await;
         browser.text("table").await?.contains("1,000,000 keys").then_some(())
     })
@@ -164,7 +164,7 @@ async fn a_million_keys_are_listed_a_page_at_a_time() {
     browser.follow("Show as a flat list").await;
     browser.see("table", "devices/007/0700000").await;
     browser.search("99999").await;
-    wait::until("the last key of the folder", PATIENCE, || async {
+    wait::until("the last key of the folder", TIMEOUT, || async {
         // A search reads for a limited time, and then offers to continue.
         let shown = browser.text("#keys").await.filter(|shown| shown.contains("filtered by"))?;
         browser.run("document.querySelector('a[rel=next]')?.click()").await;

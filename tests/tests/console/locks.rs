@@ -1,14 +1,14 @@
 //! Who holds a lock, and who waits for it.
 
 use d_engine_tests::cluster::Cluster;
-use d_engine_tests::wait::PATIENCE;
+use d_engine_tests::wait::TIMEOUT;
 
 use crate::browser::Browser;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lock_names_its_holder_and_who_waits() {
     let cluster = Cluster::start(1).await;
-    let client = cluster.client(PATIENCE);
+    let client = cluster.client(TIMEOUT);
     let first = client.lock("jobs/nightly").value("db-1").acquire().await.unwrap();
     let waiting = tokio::spawn(client.lock("jobs/nightly").value("db-2").acquire());
     let leader = client.election("scheduler").campaign("10.0.0.1:7000").await.unwrap();

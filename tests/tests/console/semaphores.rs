@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use d_engine_tests::cluster::Cluster;
-use d_engine_tests::wait::PATIENCE;
+use d_engine_tests::wait::TIMEOUT;
 
 use crate::browser::Browser;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_semaphore_names_all_its_holders_as_text() {
     let cluster = Cluster::start(1).await;
-    let pool = cluster.client(PATIENCE).semaphore("pool", 2).ttl(Duration::from_secs(3600));
+    let pool = cluster.client(TIMEOUT).semaphore("pool", 2).ttl(Duration::from_secs(3600));
     let _first = pool.clone().value("db-1").acquire().await.unwrap();
     let _second = pool.clone().value("<i>db-2</i>").acquire().await.unwrap();
     let _waiting = tokio::spawn(pool.value("db-3").acquire());

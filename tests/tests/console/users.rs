@@ -3,7 +3,7 @@
 use d_engine_client::{Client, KeyRange};
 use d_engine_proto::v1::{self, access_change::Change};
 use d_engine_tests::cluster::Cluster;
-use d_engine_tests::wait::PATIENCE;
+use d_engine_tests::wait::TIMEOUT;
 
 use crate::browser::Browser;
 
@@ -26,7 +26,7 @@ fn grant(role: &str, range: KeyRange, write: bool) -> Change {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn user_limited_to_a_prefix_sees_the_keys_and_locks_it_may_read() {
     let cluster = Cluster::start(1).await;
-    let root = Client::builder().endpoints(cluster.addresses()).call_timeout(PATIENCE);
+    let root = Client::builder().endpoints(cluster.addresses()).call_timeout(TIMEOUT);
     let root = root.user("root").password(PASSWORD).build().unwrap();
     for change in [
         user("root"),

@@ -128,8 +128,8 @@ async fn login(client: &Client, name: &str) -> Result<Client, Status> {
     Ok(Client::with_token(client.channel.clone(), Some(token)))
 }
 
-/// Adds `root` and switches users on. Returns a client that is logged in as `root`.
-pub(crate) async fn switch_on(client: &Client) -> Client {
+/// Adds `root` and enables authentication. Returns a client that is authenticated as `root`.
+pub(crate) async fn enable_authentication(client: &Client) -> Client {
     manage(client, &Change::AddUser("root".to_owned())).await.unwrap();
     manage(client, &Change::GiveRole("root".to_owned(), "root".to_owned())).await.unwrap();
     client.auth.clone().auth_enable(etcd::AuthEnableRequest {}).await.unwrap();
@@ -166,7 +166,7 @@ fn assert_denied<T: std::fmt::Debug>(what: &str, answer: Result<T, Status>) {
 
 /// Whether every release of etcd looks at all that a transaction does: older ones overlook nested ones, leases, and values
 /// that are replaced.
-fn is_judged_alike(txn: &etcd::TxnRequest) -> bool {
+fn is_authorized_alike(txn: &etcd::TxnRequest) -> bool {
     use etcd::request_op::Request as Op;
     txn.compare.iter().all(|compare| !is_backwards(&compare.key, &compare.range_end))
         && txn.success.iter().chain(&txn.failure).all(|operation| match &operation.request {
@@ -190,7 +190,7 @@ async fn users_may_do_what_they_may_in_etcd() {
     let (mut cluster, reference) = tokio::join!(Cluster::prepare(Shape { extra, ..Shape::default() }), Etcd::start());
     cluster.start_all().await;
     let members: Vec<Client> = cluster.nodes().iter().map(|node| Client::new(node.address)).collect();
-    let (ours, theirs) = tokio::join!(switch_on(&members[0]), switch_on(&reference.client));
+    let (ours, theirs) = tokio::join!(enable_authentication(&members[0]), enable_authentication(&reference.client));
     let mut roots = (ours, theirs);
     for root in [&roots.0, &roots.1] {
         let a = user(root, "a", "a", "c", Type::Readwrite).await;
@@ -239,7 +239,7 @@ async fn users_may_do_what_they_may_in_etcd() {
             // What they read is the same only if it is up to date, and some texts differ between releases.
             Call::Range(range) => Call::Range(etcd::RangeRequest { serializable: false, revision: 0, ..range }),
             call if is_serializable(&call) => continue,
-            Call::Txn(txn) if !is_judged_alike(&txn) => continue,
+            Call::Txn(txn) if !is_authorized_alike(&txn) => continue,
             call @ (Call::Put(_) | Call::Delete(_) | Call::Txn(_)) => call,
             _ => continue,
         };
@@ -259,7 +259,7 @@ async fn users_may_do_what_they_may_in_etcd() {
 async fn a_user_reaches_no_key_of_others() {
     let cluster = Cluster::start(1).await;
     let client = Client::new(cluster.nodes()[0].address);
-    let root = switch_on(&client).await;
+    let root = enable_authentication(&client).await;
     let a = user(&root, "a", "a/", "a0", Type::Readwrite).await;
     let b = user(&root, "b", "b/", "b0", Type::Readwrite).await;
     let writer = user(&root, "writer", "b/", "b0", Type::Write).await;
@@ -348,7 +348,7 @@ async fn a_login_takes_a_password_and_no_log_has_it() {
     cluster.node_mut(1).set_environment("RUST_LOG", "trace");
     cluster.start_all().await;
     let client = Client::new(cluster.nodes()[0].address);
-    let root = switch_on(&client).await;
+    let root = enable_authentication(&client).await;
     let add = |name: &str, password: &str| etcd::AuthUserAddRequest {
         name: name.to_owned(),
         password: password.to_owned(),
@@ -388,14 +388,14 @@ async fn a_login_takes_a_password_and_no_log_has_it() {
 
 /// A client that was started during the rehearsal needs no restart.
 #[tokio::test(flavor = "multi_thread")]
-async fn etcdctl_goes_on_watching_when_users_are_switched_on_and_a_password_is_set() {
+async fn etcdctl_goes_on_watching_when_authentication_is_enabled_and_a_password_is_set() {
     let cluster = Cluster::start(1).await;
     let address = cluster.nodes()[0].address;
     let client = Client::new(address);
     manage(&client, &Change::AddUser("root".to_owned())).await.unwrap();
     manage(&client, &Change::GiveRole("root".to_owned(), "root".to_owned())).await.unwrap();
     let own =
-        d_engine_client::Client::builder().endpoints(cluster.addresses()).call_timeout(wait::PATIENCE).build().unwrap();
+        d_engine_client::Client::builder().endpoints(cluster.addresses()).call_timeout(wait::TIMEOUT).build().unwrap();
     own.change_access(SetMode(AccessMode::Rehearsal.into())).await.unwrap();
 
     let mut command = bound_to_this_thread(Path::new("etcdctl"));
@@ -405,7 +405,7 @@ async fn etcdctl_goes_on_watching_when_users_are_switched_on_and_a_password_is_s
     let watch = Process::start(command, &cluster.directory().join("watch.log"));
     let sees_writes = async |writer: &Client, what: &str| {
         let seen = watch.output().matches("PUT").count();
-        wait::until(what, wait::PATIENCE, || async {
+        wait::until(what, wait::TIMEOUT, || async {
             writer.kv.clone().put(put("a/1", 0)).await.unwrap();
             (watch.output().matches("PUT").count() > seen).then_some(())
         })
@@ -424,7 +424,7 @@ async fn etcdctl_goes_on_watching_when_users_are_switched_on_and_a_password_is_s
 async fn a_right_ends_everywhere_at_once() {
     let cluster = Cluster::start_stable(3).await;
     let members: Vec<Client> = cluster.nodes().iter().map(|node| Client::new(node.address)).collect();
-    let root = switch_on(&members[0]).await;
+    let root = enable_authentication(&members[0]).await;
     let a = user(&root, "a", "a/", "a0", Type::Readwrite).await;
     let everywhere: Vec<Client> = {
         let token = a.own_token();
@@ -440,7 +440,7 @@ async fn a_right_ends_everywhere_at_once() {
     everywhere[1].kv.clone().range(etcd::RangeRequest { key: "a/1".into(), ..Default::default() }).await.unwrap();
     let mut watch = everywhere[1].watch.clone().watch(requests).await.unwrap().into_inner();
     let mut next = async || {
-        let message = tokio::time::timeout(wait::PATIENCE, watch.message()).await.expect("an answer in time");
+        let message = tokio::time::timeout(wait::TIMEOUT, watch.message()).await.expect("an answer in time");
         message.unwrap().expect("a stream that goes on")
     };
     let created = next().await;

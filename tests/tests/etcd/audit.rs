@@ -11,7 +11,7 @@ use serde_json::Value;
 use tonic::Request;
 
 use crate::Client;
-use crate::access::switch_on;
+use crate::access::enable_authentication;
 
 /// The complete lines of the file, each of which must be JSON.
 fn lines(file: &Path) -> Vec<Value> {
@@ -23,7 +23,7 @@ fn lines(file: &Path) -> Vec<Value> {
 /// Waits for a line that contains `text`.
 pub(crate) async fn line_with(file: &Path, text: &str) -> Value {
     let found = || async { lines(file).into_iter().find(|line| line.to_string().contains(text)) };
-    wait::until(&format!("{text:?} in the audit log"), wait::PATIENCE, found).await
+    wait::until(&format!("{text:?} in the audit log"), wait::TIMEOUT, found).await
 }
 
 #[tokio::test]
@@ -36,7 +36,7 @@ async fn every_denied_request_leaves_a_line_on_the_node_that_received_it() {
     cluster.start_all().await;
     let follower = cluster.leader(&[]).await % 3 + 1;
     let (client, file) = (Client::new(cluster.node(follower).address), directory.join(format!("audit-{follower}")));
-    switch_on(&client).await;
+    enable_authentication(&client).await;
 
     let forwarded = |request| {
         let operation = v1::Operation { id: 1, forward: true, request: Some(request), ..Default::default() };
@@ -80,7 +80,7 @@ async fn every_denied_request_leaves_a_line_on_the_node_that_received_it() {
             grpc.server_streaming(Request::new(request), format!("/{method}").parse().unwrap(), EncodedCodec).await.ok()
         };
         let denied = || async { lines(&file).into_iter().filter(|line| line["outcome"] == "refused").nth(earlier) };
-        let line = wait::until(&format!("the line of {method}"), wait::PATIENCE, denied).await;
+        let line = wait::until(&format!("the line of {method}"), wait::TIMEOUT, denied).await;
         assert!(line["call"] == call && line["address"].is_string(), "{method}: {line}");
     }
 }
@@ -92,7 +92,7 @@ async fn a_client_can_neither_hide_a_failed_login_nor_write_a_huge_line() {
     cluster.node_mut(1).set_environment("D_ENGINE__ACCESS__AUDIT_FILE", &file);
     cluster.start_all().await;
     let client = Client::new(cluster.node(1).address);
-    switch_on(&client).await;
+    enable_authentication(&client).await;
 
     // Our clients send this header to ask whether they have to authenticate, which leaves no line.
     let mut login = Request::new(etcd::AuthenticateRequest { name: "guesser".into(), password: "guess".into() });
@@ -117,7 +117,7 @@ fn on_a_full_disk_every_line_is_written_whole_or_counted() {
         cluster.node_mut(1).set_environment("D_ENGINE__ACCESS__AUDIT_FILE", &file);
         cluster.node_mut(1).set_environment("D_ENGINE__ACCESS__AUDIT", "writes");
         cluster.start_all().await;
-        let node = cluster.node(1).direct(wait::PATIENCE);
+        let node = cluster.node(1).direct(wait::TIMEOUT);
         // The first line takes a page, which later ones fill up to the middle of a line.
         node.put("first", "value").await.unwrap();
         line_with(&file, "first").await;
@@ -127,7 +127,7 @@ fn on_a_full_disk_every_line_is_written_whole_or_counted() {
         }
         let kept = || lines(&file).iter().filter(|line| line["call"] == "Kv/Put").count() as u64;
         let counted = || cluster.node(1).metric("d_engine_lost_audit_lines_total");
-        wait::until("every line to be written or counted", wait::PATIENCE, || async {
+        wait::until("every line to be written or counted", wait::TIMEOUT, || async {
             (counted().await? == (WRITES - kept()) as f64).then_some(())
         })
         .await;
@@ -135,7 +135,7 @@ fn on_a_full_disk_every_line_is_written_whole_or_counted() {
 
         disk.free();
         let recorded = || lines(&file).iter().filter_map(|line| line["lost_lines"].as_u64()).sum::<u64>();
-        wait::until("the file to count its lost lines", wait::PATIENCE, || async {
+        wait::until("the file to count its lost lines", wait::TIMEOUT, || async {
             (kept() + recorded() == WRITES).then_some(())
         })
         .await;

@@ -11,7 +11,7 @@ use d_engine_proto::etcd;
 use d_engine_tests::cluster::process::{Process, bound_to_this_thread, d_engine};
 use d_engine_tests::cluster::{free_loopback, http, network};
 use d_engine_tests::faults::dns::{Dns, host_name};
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 use tempfile::TempDir;
 use tokio_stream::StreamExt;
 
@@ -70,7 +70,7 @@ impl Members {
     }
 
     pub(super) async fn logs(&self, n: u16, words: &str) {
-        wait::until(words, PATIENCE, || async { self.running[&n].output().contains(words).then_some(()) }).await;
+        wait::until(words, TIMEOUT, || async { self.running[&n].output().contains(words).then_some(()) }).await;
     }
 
     /// Waits until a member's linearizable list has a member that satisfies `condition`.
@@ -79,7 +79,7 @@ impl Members {
             let list = self.client(n).cluster.member_list(etcd::MemberListRequest { linearizable: true }).await.ok()?;
             list.into_inner().members.into_iter().find(&condition)
         };
-        wait::until(what, PATIENCE, listed).await
+        wait::until(what, TIMEOUT, listed).await
     }
 
     /// Adds member `n` through member 1, and retries as kubeadm does.
@@ -93,7 +93,7 @@ impl Members {
             let response = self.client(1).cluster.member_add(request.clone()).await;
             response.err().is_none_or(|error| error.message() == "etcdserver: Peer URLs already exists").then_some(())
         };
-        wait::until("the member to be added", PATIENCE, added).await;
+        wait::until("the member to be added", TIMEOUT, added).await;
         self.lists(1, "the added member", |member| member.peer_ur_ls == request.peer_ur_ls).await
     }
 
@@ -107,21 +107,22 @@ impl Members {
             }
             None
         };
-        wait::until("the leader to move", PATIENCE, moved).await;
+        wait::until("the leader to move", TIMEOUT, moved).await;
     }
 
     pub(super) async fn put(&self, n: u16, request: etcd::PutRequest) -> etcd::PutResponse {
         let put = || async {
-            self.client(n).kv.max_decoding_message_size(usize::MAX).put(patient(request.clone())).await.ok()
+            self.client(n).kv.max_decoding_message_size(usize::MAX).put(with_timeout(request.clone())).await.ok()
         };
-        wait::until("a put", PATIENCE, put).await.into_inner()
+        wait::until("a put", TIMEOUT, put).await.into_inner()
     }
 
     pub(super) async fn get(&self, n: u16, key: &'static str) -> Vec<etcd::KeyValue> {
         let request = || etcd::RangeRequest { key: key.into(), ..Default::default() };
-        let get =
-            || async { self.client(n).kv.max_decoding_message_size(usize::MAX).range(patient(request())).await.ok() };
-        wait::until("a get", PATIENCE, get).await.into_inner().kvs
+        let get = || async {
+            self.client(n).kv.max_decoding_message_size(usize::MAX).range(with_timeout(request())).await.ok()
+        };
+        wait::until("a get", TIMEOUT, get).await.into_inner().kvs
     }
 
     fn make_certificates(&self, hosts: &str, arguments: &[&str]) {
@@ -149,7 +150,7 @@ impl Members {
             let printed = String::from_utf8_lossy(&[stdout, stderr].concat()).into_owned();
             texts.iter().any(|text| printed.contains(text)).then_some(())
         };
-        wait::until(arguments, PATIENCE, said).await;
+        wait::until(arguments, TIMEOUT, said).await;
     }
 }
 
@@ -162,9 +163,9 @@ impl Drop for Members {
 }
 
 /// A request with time for a large value on a busy machine, and for a retry.
-fn patient<T>(message: T) -> tonic::Request<T> {
+fn with_timeout<T>(message: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
-    request.set_timeout(PATIENCE / 2);
+    request.set_timeout(TIMEOUT / 2);
     request
 }
 
@@ -195,7 +196,7 @@ async fn members_are_added_then_started_and_promoted() {
         let response = members.client(3).cluster.member_promote(etcd::MemberPromoteRequest { id: learner.id }).await;
         response.err().filter(|error| error.message() == "etcdserver: can only promote a learner member")
     };
-    wait::until("a second promotion to be rejected", PATIENCE, promoted).await;
+    wait::until("a second promotion to be rejected", TIMEOUT, promoted).await;
 
     // After a restart, the ID comes from the data, and the recorded peer address stays without any flag for it.
     members.start(3, "");
@@ -217,7 +218,7 @@ async fn initial_cluster_moves_a_member_while_another_is_down() {
         members.get(n, "before").await;
     }
     for n in [2, 3, 1] {
-        members.running.remove(&n).unwrap().stop(PATIENCE).await;
+        members.running.remove(&n).unwrap().stop(TIMEOUT).await;
     }
     let moved = members.url(2389);
     let list = list.replace(&members.url(2383), &moved);
@@ -235,7 +236,7 @@ async fn an_updated_member_votes_again_once_it_runs_at_its_new_address() {
     let id = members.lists(1, "m2", |member| member.name == "m2").await.id;
     let moved = members.url(2389);
     let request = etcd::MemberUpdateRequest { id, peer_ur_ls: vec![moved.clone()] };
-    wait::until("the update", PATIENCE, || async {
+    wait::until("the update", TIMEOUT, || async {
         members.client(1).cluster.member_update(request.clone()).await.ok()
     })
     .await;
@@ -273,7 +274,7 @@ async fn a_member_without_its_data_neither_votes_nor_forms_a_second_cluster() {
     // It listens for one and a half election timeouts, and m2 may stall.
     members.start(1, &format!("{alone} --election-timeout=50000"));
     members.logs(1, "must not vote without its data").await;
-    assert!(!members.running.get_mut(&1).unwrap().exit(PATIENCE).await.success());
+    assert!(!members.running.get_mut(&1).unwrap().exit(TIMEOUT).await.success());
     // It remembers that, although no member calls it any more.
     members.running.remove(&2);
     members.start(1, &alone);
@@ -348,7 +349,7 @@ async fn a_client_is_no_peer_and_a_peer_is_not_root() {
     }
     let ready =
         || async { http::get((members.host, 2392).into(), "/readyz").await.ok().filter(|(code, _)| *code == 200) };
-    wait::until("m2 to be ready", PATIENCE, ready).await;
+    wait::until("m2 to be ready", TIMEOUT, ready).await;
     members.etcdctl_says("root", "member list", &[&format!("m2, {}, {}", members.url(2382), members.url(2372))]).await;
 
     members.etcdctl_says("root", "user add root:secret", &["created", "already exists"]).await;
@@ -367,7 +368,7 @@ async fn a_client_is_no_peer_and_a_peer_is_not_root() {
             assert!(!members.etcdctl(2381, certificate, "--command-timeout=500ms get key").status.success());
             members.running[&1].output().contains(reason).then_some(())
         };
-        wait::until(reason, PATIENCE, rejected).await;
+        wait::until(reason, TIMEOUT, rejected).await;
     }
 }
 
@@ -400,7 +401,7 @@ fn peer_port_recognises_a_member_that_joined_later_while_dns_is_down() {
         for n in [1, 2] {
             let file = members.directory.path().join(format!("m{n}.etcd/member/d-engine/PEER_ADDRESSES"));
             let saved = || async { std::fs::read_to_string(&file).ok().filter(|saved| saved.lines().count() == 2) };
-            wait::until("the addresses to be saved", PATIENCE, saved).await;
+            wait::until("the addresses to be saved", TIMEOUT, saved).await;
         }
 
         dns.withdraw();
@@ -416,7 +417,7 @@ fn peer_port_recognises_a_member_that_joined_later_while_dns_is_down() {
             assert!(!members.etcdctl(2381, "m3", get).status.success());
             members.running[&1].output().contains("from which it connects").then_some(())
         };
-        wait::until("a certificate for another name to be rejected", PATIENCE, rejected).await;
+        wait::until("a certificate for another name to be rejected", TIMEOUT, rejected).await;
     });
 }
 
@@ -467,13 +468,13 @@ async fn transaction_limit_progress_interval_and_retained_revisions_apply() {
     let request = etcd::WatchRequest { request_union: Some(etcd::watch_request::RequestUnion::CreateRequest(create)) };
     let responses =
         watch.watch(tokio_stream::iter([request]).chain(tokio_stream::pending())).await.unwrap().into_inner();
-    let notifications = tokio::time::timeout(PATIENCE, responses.skip(1).take(3).collect::<Vec<_>>()).await.unwrap();
+    let notifications = tokio::time::timeout(TIMEOUT, responses.skip(1).take(3).collect::<Vec<_>>()).await.unwrap();
     assert!(notifications.iter().flatten().filter(|response| response.events.is_empty()).count() == 3);
 
     let at = |revision| etcd::RangeRequest { key: "key".into(), revision, serializable: true, ..Default::default() };
     let compacted = || async {
         members.client(1).kv.range(at(revision - 3)).await.err().filter(|error| error.message().contains("compacted"))
     };
-    wait::until("the compaction", PATIENCE, compacted).await;
+    wait::until("the compaction", TIMEOUT, compacted).await;
     kv.range(at(revision - 2)).await.unwrap();
 }

@@ -2,7 +2,7 @@
 
 use d_engine_proto::etcd;
 use d_engine_tests::cluster::process::d_engine;
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 
 use super::binary::{Members, put};
 use super::recovery::{member_list, shell};
@@ -24,7 +24,7 @@ async fn formed(all: &[u16]) -> (Members, String) {
 async fn peer_urls(members: &Members, n: u16) -> Vec<String> {
     let list =
         || async { members.client(n).cluster.member_list(etcd::MemberListRequest { linearizable: true }).await.ok() };
-    let listed = wait::until("the members", PATIENCE, list).await.into_inner().members;
+    let listed = wait::until("the members", TIMEOUT, list).await.into_inner().members;
     listed.into_iter().flat_map(|member| member.peer_ur_ls).collect()
 }
 
@@ -74,7 +74,7 @@ async fn start_two_copies(members: &mut Members, listed: &[u16]) {
         members.start(copy, &format!("{list} --name m{original} --data-dir m{copy}.etcd"));
     }
     let has_moved = || async { (!peer_urls(members, 4).await.contains(&members.url(2381))).then_some(()) };
-    wait::until("the new addresses", PATIENCE, has_moved).await;
+    wait::until("the new addresses", TIMEOUT, has_moved).await;
     members.put(4, put("key", "copy")).await;
 }
 
@@ -139,7 +139,7 @@ async fn members_move_after_a_crash_but_not_to_outdated_addresses() {
         for (n, url) in (1..).zip(&moved) {
             members.start(n, &format!("{list} --listen-peer-urls={url}"));
         }
-        wait::until("the new addresses", PATIENCE, || async { (peer_urls(&members, 1).await == moved).then_some(()) })
+        wait::until("the new addresses", TIMEOUT, || async { (peer_urls(&members, 1).await == moved).then_some(()) })
             .await;
     }
     for n in [1, 2] {

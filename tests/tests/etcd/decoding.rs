@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use d_engine_proto::fields::put_bytes;
-use d_engine_proto::v1::{self, Outcome, answer::Reply, operation::Request as Asked};
+use d_engine_proto::v1::{self, Outcome, answer::Reply, operation::Request as NativeRequest};
 use d_engine_proto::{DetailedStatus, ETCD_DESCRIPTOR_SET, EncodedCodec, ErrorCode, FILE_DESCRIPTOR_SET, etcd};
 use d_engine_tests::cluster::{Cluster, Shape};
 use prost::Message;
@@ -17,7 +17,7 @@ use tonic::codec::CompressionEncoding;
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Code, Request, Status};
 
-use super::access::switch_on;
+use super::access::enable_authentication;
 use super::audit::line_with;
 use super::gateway::post;
 use super::{Client, Token};
@@ -45,7 +45,7 @@ async fn send(client: &Client, path: &str, message: Vec<u8>, gzip: bool, count: 
 }
 
 /// Sends operations in one message of a pipeline, and returns the error code of each.
-async fn exchange(client: &Client, requests: Vec<Asked>) -> Vec<Option<ErrorCode>> {
+async fn exchange(client: &Client, requests: Vec<NativeRequest>) -> Vec<Option<ErrorCode>> {
     let operation = |(id, request)| v1::Operation { id, request: Some(request), ..Default::default() };
     let batch = v1::OperationBatch { operations: (1..).zip(requests).map(operation).collect() };
     let batches = send(client, "/d_engine.v1.Pipeline/Exchange", batch.encode_to_vec(), false, usize::MAX).await;
@@ -84,7 +84,7 @@ async fn node_with_audit_log() -> (Cluster, PathBuf) {
 async fn the_gateway_denies_a_large_request_before_all_of_it_has_arrived() {
     let (cluster, audit) = node_with_audit_log().await;
     let address = cluster.node(1).address;
-    switch_on(&Client::new(address)).await;
+    enable_authentication(&Client::new(address)).await;
     let half = " ".repeat(500_000);
     let head = "POST /v3/kv/put HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: 1000000\r\n\r\n";
     let mut connection = TcpStream::connect(address).await.unwrap();
@@ -101,7 +101,7 @@ async fn the_gateway_denies_a_large_request_before_all_of_it_has_arrived() {
 async fn no_method_decodes_a_large_message_without_credentials() {
     let (cluster, audit) = node_with_audit_log().await;
     let (address, anonymous) = (cluster.node(1).address, Client::new(cluster.node(1).address));
-    let root = switch_on(&anonymous).await;
+    let root = enable_authentication(&anonymous).await;
 
     // A field that no message has, so every method would accept it.
     let mut large = Vec::new();
@@ -135,7 +135,8 @@ async fn no_method_decodes_a_large_message_without_credentials() {
     let (_, denied) = post(address, "/v3/kv/txn", "", &json!({ "compare": vec![json!({}); 100] })).await;
     assert_eq!(denied["message"], NO_USER);
     let login = v1::LoginRequest { user: "root".to_owned(), password: "a password".to_owned() };
-    let codes = exchange(&anonymous, vec![Asked::Txn(nested_txns(100)), Asked::Login(login.clone())]).await;
+    let codes =
+        exchange(&anonymous, vec![NativeRequest::Txn(nested_txns(100)), NativeRequest::Login(login.clone())]).await;
     assert_eq!(codes, [Some(ErrorCode::Unauthenticated), None]);
 
     send(&anonymous, "/d_engine.v1.Access/Login", login.encode_to_vec(), true, 1).await.unwrap();
@@ -169,8 +170,8 @@ async fn a_request_with_too_many_entries_is_rejected_without_the_memory_to_decod
     let (code, rejected) = post(address, "/v3/kv/txn", "", &json!({ "compare": vec![json!({}); 3 * REPEATS] })).await;
     assert_eq!((code, &rejected["message"]), (400, &json!(TOO_MANY)));
 
-    let get = Asked::Get(v1::GetRequest { key: "key".into(), read: None });
-    let codes = exchange(&client, vec![get.clone(), Asked::Txn(nested_txns(REPEATS)), get]).await;
+    let get = NativeRequest::Get(v1::GetRequest { key: "key".into(), read: None });
+    let codes = exchange(&client, vec![get.clone(), NativeRequest::Txn(nested_txns(REPEATS)), get]).await;
     assert_eq!(codes, [None, Some(ErrorCode::InvalidArgument), None], "the operation fails alone");
 
     let hello = v1::HelloRequest { initial_cluster: vec![v1::InitialMember::default()], ..Default::default() };

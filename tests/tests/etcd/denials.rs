@@ -9,7 +9,7 @@ use d_engine_tests::cluster::{Cluster, Shape};
 use tokio_stream::StreamExt;
 use tonic::Code;
 
-use super::access::{switch_on, user};
+use super::access::{enable_authentication, user};
 use super::audit::line_with;
 use super::{Client, Token};
 
@@ -18,7 +18,7 @@ async fn a_denied_lease_does_not_stop_the_other_leases_of_its_stream() {
     const TAKEN: i64 = 1;
     const OWN: i64 = 2;
     let cluster = Cluster::start_stable(3).await;
-    let root = switch_on(&Client::new(cluster.node(1).address)).await;
+    let root = enable_authentication(&Client::new(cluster.node(1).address)).await;
     let mut alice = user(&root, "alice", "a/", "a0", Type::Readwrite).await;
     let mut bob = user(&root, "bob", "b/", "b0", Type::Readwrite).await;
     for id in [TAKEN, OWN] {
@@ -59,7 +59,7 @@ async fn a_denied_lease_does_not_stop_the_other_leases_of_its_stream() {
 #[tokio::test]
 async fn a_lock_that_is_rejected_leaves_no_lease() {
     let cluster = Cluster::start(1).await;
-    let mut root = switch_on(&Client::new(cluster.node(1).address)).await;
+    let mut root = enable_authentication(&Client::new(cluster.node(1).address)).await;
     let alice = user(&root, "alice", "a/", "a0", Type::Readwrite).await;
     let mut locks = LockClient::with_interceptor(alice.channel.clone(), Token(alice.token.clone()));
     for (name, code) in [("a/".repeat(40_000), Code::InvalidArgument), ("b".to_owned(), Code::PermissionDenied)] {
@@ -74,7 +74,7 @@ async fn a_watch_that_a_revocation_ends_leaves_a_line_in_the_audit_log() {
     let file = cluster.directory().join("audit");
     cluster.node_mut(1).set_environment("D_ENGINE__ACCESS__AUDIT_FILE", &file);
     cluster.start_all().await;
-    let mut root = switch_on(&Client::new(cluster.node(1).address)).await;
+    let mut root = enable_authentication(&Client::new(cluster.node(1).address)).await;
     let mut alice = user(&root, "alice", "a/", "a0", Type::Read).await;
 
     let create = etcd::WatchCreateRequest { key: "a/etcd".into(), ..Default::default() };

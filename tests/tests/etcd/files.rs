@@ -101,7 +101,7 @@ async fn events_of(client: &Client, key: &str, end: &str, first: i64, last: i64)
     let place = |event: &etcd::Event| event.kv.as_ref().map(|kv| (kv.mod_revision, kv.key.clone())).unwrap();
     let mut events = Vec::new();
     while events.last().is_none_or(|event| place(event).0 < last) {
-        let response = tokio::time::timeout(wait::PATIENCE, responses.message()).await.unwrap().unwrap().unwrap();
+        let response = tokio::time::timeout(wait::TIMEOUT, responses.message()).await.unwrap().unwrap().unwrap();
         if response.compact_revision != 0 {
             return Err(response.compact_revision);
         }
@@ -226,18 +226,18 @@ async fn members_restored_separately_form_one_cluster_with_etcds_passwords() {
 
     cluster.start_all().await;
     let clients: Vec<_> = cluster.nodes().iter().map(|node| Client::new(node.address)).collect();
-    let app = wait::until("a login", wait::PATIENCE, || async { login(&clients[0], "app", "of app").await.ok() }).await;
+    let app = wait::until("a login", wait::TIMEOUT, || async { login(&clients[0], "app", "of app").await.ok() }).await;
     // The token of one member is valid on the others, and each of them has the data.
     for client in &clients {
         let app = Client::with_token(client.channel.clone(), Some(app.own_token()));
         let get = etcd::RangeRequest { key: "often".into(), ..Default::default() };
         let read = || async { app.kv.clone().range(get.clone()).await.ok() };
-        assert_eq!(wait::until("a read", wait::PATIENCE, read).await.into_inner().kvs[0].mod_revision, last);
+        assert_eq!(wait::until("a read", wait::TIMEOUT, read).await.into_inner().kvs[0].mod_revision, last);
     }
     for (client, key, expected) in
         [(&app, "app/a", Code::Ok), (&app, "often", Code::PermissionDenied), (&clients[1], "a", Code::InvalidArgument)]
     {
-        let code = wait::until("a response to a put", wait::PATIENCE, || async {
+        let code = wait::until("a response to a put", wait::TIMEOUT, || async {
             let code = client.kv.clone().put(put_request(key, "v", 0)).await.map_or_else(|e| e.code(), |_| Code::Ok);
             (code != Code::Unavailable).then_some(code)
         });
@@ -268,7 +268,7 @@ async fn a_bumped_revision_makes_every_watch_of_etcd_start_over() {
 async fn a_data_directory_is_restored_only_once_etcd_has_stopped_with_all_its_writes() {
     let mut cluster = prepare(1).await;
     // Soon after its start, etcd may commit its database for other reasons than the interval.
-    let mut etcd = wait::until("a write that is only in the WAL", wait::PATIENCE, || async {
+    let mut etcd = wait::until("a write that is only in the WAL", wait::TIMEOUT, || async {
         let mut etcd = Etcd::start_with(&["--backend-batch-interval=1h"]).await;
         put(&etcd.client, "acknowledged", "v", 0).await;
         assert_fails(restore(&etcd.data(), &cluster, 1, &[]), "stop etcd first");
@@ -347,15 +347,15 @@ async fn member_of_an_earlier_restore_with_the_same_token_does_not_take_over() {
             succeeded(restore(&file, &cluster, id, &token));
         }
         cluster.start_all().await;
-        let old = cluster.client(wait::PATIENCE);
+        let old = cluster.client(wait::TIMEOUT);
         for _ in 0..10 {
             old.put("old", "v").await.unwrap();
         }
         let last = old.put("old", "v").await.unwrap().header;
-        cluster.node(3).direct(wait::PATIENCE).at(last.revision.get()).await.unwrap();
+        cluster.node(3).direct(wait::TIMEOUT).at(last.revision.get()).await.unwrap();
         cluster.stop_all().await;
         let has_passed = || async { (unix_time().as_secs() > last.term.get() + 5).then_some(()) };
-        wait::until("the clock to pass the old terms", wait::PATIENCE, has_passed).await;
+        wait::until("the clock to pass the old terms", wait::TIMEOUT, has_passed).await;
 
         for id in [1, 2] {
             cluster.node(id).lose_data();
@@ -368,7 +368,7 @@ async fn member_of_an_earlier_restore_with_the_same_token_does_not_take_over() {
         }
         cluster.node_mut(2).start();
         let new = d_engine_client::Client::builder().endpoints(cluster.addresses().into_iter().take(2));
-        let new = new.call_timeout(wait::PATIENCE).build().unwrap();
+        let new = new.call_timeout(wait::TIMEOUT).build().unwrap();
         new.put("new", "v").await.unwrap();
         if !returns_first {
             cluster.node_mut(3).start();
@@ -389,12 +389,12 @@ async fn member_that_is_restored_after_the_others_have_started_keeps_their_write
         succeeded(restore(&file, &cluster, id, &token));
         cluster.node_mut(id).start();
     }
-    let written = cluster.client(wait::PATIENCE).put("key", "v").await.unwrap().header;
+    let written = cluster.client(wait::TIMEOUT).put("key", "v").await.unwrap().header;
     let has_passed = || async { (unix_time().as_secs() > written.term.get()).then_some(()) };
-    wait::until("the clock to pass the term", wait::PATIENCE, has_passed).await;
+    wait::until("the clock to pass the term", wait::TIMEOUT, has_passed).await;
     succeeded(restore(&file, &cluster, 3, &token));
     cluster.start_all().await;
-    assert_eq!(cluster.node(3).direct(wait::PATIENCE).at(written.revision.get()).await.unwrap().len(), 1);
+    assert_eq!(cluster.node(3).direct(wait::TIMEOUT).at(written.revision.get()).await.unwrap().len(), 1);
 }
 
 fn number<const BYTES: usize>(bytes: &[u8], offset: usize) -> usize {

@@ -34,7 +34,7 @@ async fn follows(process: &mut Process, times: usize) {
 
 /// Waits until the output contains `words` this many times.
 async fn says(process: &mut Process, words: &str, times: usize) {
-    wait::until(words, wait::PATIENCE, || {
+    wait::until(words, wait::TIMEOUT, || {
         let output = process.output();
         assert!(process.ended().is_none(), "{output}");
         let said = output.matches(words).count() >= times;
@@ -74,7 +74,7 @@ async fn grant(client: &Client, id: i64) -> i64 {
 async fn compare(client: &Client, cluster: &Cluster) -> Vec<KeyValue> {
     let all = etcd::RangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..Default::default() };
     let there = client.kv.clone().range(all).await.unwrap().into_inner().kvs;
-    let native = NativeClient::builder().endpoints(cluster.addresses()).call_timeout(wait::PATIENCE).build().unwrap();
+    let native = NativeClient::builder().endpoints(cluster.addresses()).call_timeout(wait::TIMEOUT).build().unwrap();
     let here = native.range(KeyRange::all()).all().await.unwrap();
     let there: Vec<_> = there.into_iter().map(|kv| (kv.key, kv.value, kv.lease.cast_unsigned())).collect();
     let same = |kv: &KeyValue| (kv.key.clone(), kv.value.clone(), kv.lease.map_or(0, |lease| lease.get()));
@@ -117,7 +117,7 @@ async fn an_etcd_is_taken_over_while_it_is_written_to() {
     grant(&client, 78).await;
     let last = put(&client, "key-6", "5", 0).await;
 
-    let status = import.stop(wait::PATIENCE).await;
+    let status = import.stop(wait::TIMEOUT).await;
     let summary = summary(&import, status);
     assert_eq!((&summary["keys"], &summary["leases"]), (&json!(KEYS + 1), &json!(3)));
     assert_eq!(summary["etcd_revision"], json!(last));
@@ -148,7 +148,7 @@ async fn an_import_that_copies_again_is_finished_when_told_and_given_up_when_tol
         terminate(&import);
         says(&mut import, "waiting until nothing is left", 1).await;
         if gives_up {
-            let status = wait::until("the import to be given up", wait::PATIENCE, || {
+            let status = wait::until("the import to be given up", wait::TIMEOUT, || {
                 let ended = import.ended();
                 if ended.is_none() {
                     terminate(&import);
@@ -160,7 +160,7 @@ async fn an_import_that_copies_again_is_finished_when_told_and_given_up_when_tol
         }
         cluster.node_mut(1).process().resume();
         if !gives_up {
-            let status = import.exit(wait::PATIENCE).await;
+            let status = import.exit(wait::TIMEOUT).await;
             assert_eq!(summary(&import, status)["keys"], json!(1));
         }
     }
@@ -173,15 +173,15 @@ async fn an_import_replaces_existing_keys_only_if_asked_to() {
     for (key, value) in [("a", "1"), ("b", "2"), ("d", "4")] {
         put(&etcd.client, key, value, 0).await;
     }
-    let native = NativeClient::builder().endpoints(cluster.addresses()).call_timeout(wait::PATIENCE).build().unwrap();
+    let native = NativeClient::builder().endpoints(cluster.addresses()).call_timeout(wait::TIMEOUT).build().unwrap();
     for (key, value) in [("0", "other"), ("a", "1"), ("b", "other"), ("c", "other")] {
         native.put(key, value).await.unwrap();
     }
     let mut refused = import(&etcd, &cluster, &["--once"]);
-    assert_eq!(refused.exit(wait::PATIENCE).await.code(), Some(2));
+    assert_eq!(refused.exit(wait::TIMEOUT).await.code(), Some(2));
     assert!(refused.output().contains("has 4 keys"), "{}", refused.output());
     let mut replacing = import(&etcd, &cluster, &["--once", "--replace"]);
-    let status = replacing.exit(wait::PATIENCE).await;
+    let status = replacing.exit(wait::TIMEOUT).await;
     let summary = summary(&replacing, status);
     assert_eq!(summary["keys"], json!(3));
     compare(&etcd.client, &cluster).await;
@@ -198,10 +198,10 @@ async fn writes_of_other_clients_end_an_import_and_stay() {
 
     let mut import = import(&etcd, &cluster, &[]);
     follows(&mut import, 1).await;
-    let native = NativeClient::builder().endpoints(cluster.addresses()).call_timeout(wait::PATIENCE).build().unwrap();
+    let native = NativeClient::builder().endpoints(cluster.addresses()).call_timeout(wait::TIMEOUT).build().unwrap();
     native.put("leader", "new").await.unwrap();
     delete(&etcd.client, "leader").await;
-    assert_eq!(import.exit(wait::PATIENCE).await.code(), Some(5));
+    assert_eq!(import.exit(wait::TIMEOUT).await.code(), Some(5));
     assert!(import.output().contains("another client writes to d-engine"), "{}", import.output());
     assert_eq!(native.get("leader").await.unwrap().into_value().unwrap(), "new");
 }
@@ -237,15 +237,15 @@ async fn an_etcd_with_tls_and_users_is_read_by_who_may() {
     let password = directory.path().join("password");
     std::fs::write(&password, "secret\r\n").unwrap();
     let mut nameless = import(&etcd, &cluster, &["--once", "--etcd-ca", ca]);
-    assert_eq!(nameless.exit(wait::PATIENCE).await.code(), Some(5));
+    assert_eq!(nameless.exit(wait::TIMEOUT).await.code(), Some(5));
     assert!(nameless.output().contains("--etcd-user"), "{}", nameless.output());
     let mut plain = import(&etcd, &cluster, &["--once"]);
-    assert_eq!(plain.exit(wait::PATIENCE).await.code(), Some(5), "{}", plain.output());
+    assert_eq!(plain.exit(wait::TIMEOUT).await.code(), Some(5), "{}", plain.output());
     let login = ["--once", "--etcd-ca", ca, "--etcd-user", "root", "--etcd-password-file", password.to_str().unwrap()];
     let passwords = directory.path().join("passwords");
     std::fs::write(&passwords, "root:secret\n").unwrap();
     let mut known = import(&etcd, &cluster, &[&login[..], &["--passwords-file", passwords.to_str().unwrap()]].concat());
-    let status = known.exit(wait::PATIENCE).await;
+    let status = known.exit(wait::TIMEOUT).await;
     let summary = summary(&known, status);
     assert_eq!(summary["keys"], json!(1));
     let copied = json!({ "users": 2, "roles": 2, "users_without_password": ["app"], "users_are_on": true });
@@ -253,7 +253,7 @@ async fn an_etcd_with_tls_and_users_is_read_by_who_may() {
 
     let root = NativeClient::builder()
         .endpoints(cluster.addresses())
-        .call_timeout(wait::PATIENCE)
+        .call_timeout(wait::TIMEOUT)
         .user("root")
         .password("secret")
         .build()

@@ -16,7 +16,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Code, Status};
 
-use crate::access::switch_on;
+use crate::access::enable_authentication;
 use crate::audit::line_with;
 use crate::{Client, Token};
 
@@ -42,7 +42,7 @@ impl Setup {
         );
         cluster.node(1).write_config(&cluster.members(), &access);
         cluster.start_all().await;
-        let root = switch_on(&Client::new(cluster.node(1).address)).await;
+        let root = enable_authentication(&Client::new(cluster.node(1).address)).await;
         Self { cluster, root }
     }
 
@@ -78,7 +78,7 @@ fn only<T: Send + 'static>(request: T) -> impl Stream<Item = T> + Send + 'static
 }
 
 async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(wait::PATIENCE, future).await.unwrap_or_else(|_| panic!("gave up waiting for {what}"))
+    tokio::time::timeout(wait::TIMEOUT, future).await.unwrap_or_else(|_| panic!("gave up waiting for {what}"))
 }
 
 async fn watch(client: &Client) -> tonic::Streaming<etcd::WatchResponse> {
@@ -106,7 +106,7 @@ async fn a_rejected_token_is_explained_in_the_log_and_the_audit_log() {
         assert_eq!(put(&client).await.unwrap_err().code(), Code::Unauthenticated, "{changes}");
         let line = line_with(&setup.path("audit"), reason).await;
         assert_eq!((&line["by"], &line["outcome"]), (&json!("jwt"), &json!("refused")), "{line}");
-        let log = wait::until(reason, wait::PATIENCE, || async {
+        let log = wait::until(reason, wait::TIMEOUT, || async {
             Some(setup.cluster.node(1).output()).filter(|log| log.contains(reason))
         })
         .await;

@@ -23,7 +23,7 @@ async fn lock(locks: &LockClient<Channel>, lease: i64) -> Bytes {
 /// Waits until this many clients hold the lock or wait for it.
 async fn waiting(client: &Client, expected: i64) {
     let range = etcd::RangeRequest { key: "name/".into(), range_end: "name0".into(), ..Default::default() };
-    wait::until("the places in the queue", wait::PATIENCE, || async {
+    wait::until("the places in the queue", wait::TIMEOUT, || async {
         let found = client.kv.clone().range(range.clone()).await.unwrap().into_inner();
         (found.count == expected).then_some(())
     })
@@ -31,7 +31,7 @@ async fn waiting(client: &Client, expected: i64) {
 }
 
 #[tokio::test]
-async fn a_lock_has_one_holder_whoever_asks_again_or_gives_up() {
+async fn a_lock_has_one_holder_while_clients_retry_or_give_up() {
     let cluster = Cluster::start(1).await;
     let address = cluster.nodes()[0].address;
     let client = Client::new(address);
@@ -65,7 +65,7 @@ async fn a_lock_has_one_holder_whoever_asks_again_or_gives_up() {
     assert_eq!(lock(&locks, holder).await, held);
     assert!(!next.is_finished(), "two have the lock");
     locks.clone().unlock(UnlockRequest { key: held }).await.unwrap();
-    let key = tokio::time::timeout(wait::PATIENCE, next).await.expect("its turn").unwrap();
+    let key = tokio::time::timeout(wait::TIMEOUT, next).await.expect("its turn").unwrap();
     assert_eq!(key, format!("name/{patient:x}"));
 }
 
@@ -75,7 +75,7 @@ async fn clients_of_etcd_and_of_d_engine_have_a_lock_one_at_a_time() {
     let address = cluster.nodes()[0].address;
     let client = Client::new(address);
     let locks = LockClient::new(Endpoint::from_shared(format!("http://{address}")).unwrap().connect_lazy());
-    let native = cluster.client(wait::PATIENCE);
+    let native = cluster.client(wait::TIMEOUT);
     let (first, last) = (lease(&client).await, lease(&client).await);
 
     let held = lock(&locks, first).await;
@@ -88,8 +88,8 @@ async fn clients_of_etcd_and_of_d_engine_have_a_lock_one_at_a_time() {
     });
     waiting(&client, 3).await;
     locks.clone().unlock(UnlockRequest { key: held }).await.unwrap();
-    let held = tokio::time::timeout(wait::PATIENCE, next).await.expect("its turn").unwrap().unwrap();
+    let held = tokio::time::timeout(wait::TIMEOUT, next).await.expect("its turn").unwrap().unwrap();
     assert!(!last.is_finished(), "two have the lock");
     held.release().await.unwrap();
-    tokio::time::timeout(wait::PATIENCE, last).await.expect("its turn").unwrap();
+    tokio::time::timeout(wait::TIMEOUT, last).await.expect("its turn").unwrap();
 }

@@ -3,9 +3,9 @@
 
 mod access;
 mod audit;
+mod batched_txns;
 mod binary;
 mod copies;
-mod crowds;
 mod decoding;
 mod denials;
 mod files;

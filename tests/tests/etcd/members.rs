@@ -73,7 +73,7 @@ async fn a_request_that_is_too_large_is_not_taken_for_one_of_a_revision_that_is_
 #[tokio::test]
 async fn the_first_call_uses_up_a_revision_and_the_other_api_hears_nothing_of_it() {
     let cluster = Cluster::start(1).await;
-    let native = NativeClient::builder().endpoints(cluster.addresses()).call_timeout(wait::PATIENCE).build().unwrap();
+    let native = NativeClient::builder().endpoints(cluster.addresses()).call_timeout(wait::TIMEOUT).build().unwrap();
     let mut native_events = native.watch_range(KeyRange::all()).from(Revision(1)).await.unwrap();
     let Client { mut kv, .. } = Client::new(cluster.nodes()[0].address);
     assert_eq!(kv.range(get("k")).await.unwrap().into_inner().header.unwrap().revision, 1);
@@ -161,7 +161,7 @@ async fn a_lease_is_not_kept_alive_by_a_cluster_that_did_not_grant_it() {
 
 /// Otherwise a client that asks for it would never turn to a member that knows more.
 #[tokio::test]
-async fn the_observation_of_an_election_ends_on_a_member_that_is_cut_off() {
+async fn the_observation_of_an_election_ends_on_a_partitioned_member() {
     let mut cluster = Cluster::start_stable(2).await;
     let address = format!("http://{}", cluster.node(1).address);
     let mut elections = ElectionClient::new(Endpoint::from_shared(address).unwrap().connect_lazy());
@@ -173,14 +173,14 @@ async fn the_observation_of_an_election_ends_on_a_member_that_is_cut_off() {
     assert_eq!(observed.message().await.unwrap().unwrap().kv.unwrap().value, "me");
 
     cluster.node_mut(2).kill();
-    let ended = tokio::time::timeout(wait::PATIENCE, observed.message()).await.expect("an end").unwrap_err();
+    let ended = tokio::time::timeout(wait::TIMEOUT, observed.message()).await.expect("an end").unwrap_err();
     assert_eq!((ended.code(), ended.message()), (Code::Unavailable, "etcdserver: no leader"));
 }
 
 #[tokio::test]
 async fn a_new_cluster_serves_etcd_s_clients_by_a_majority() {
     let mut cluster = Cluster::start_stable(3).await;
-    wait::until("all members to accept the requests of etcd's clients", wait::PATIENCE, || async {
+    wait::until("all members to accept the requests of etcd's clients", wait::TIMEOUT, || async {
         cluster.nodes().iter().any(|node| node.output().contains("need only a quorum")).then_some(())
     })
     .await;
@@ -205,7 +205,7 @@ async fn neither_api_lists_a_membership_change_before_it_is_committed() {
         let (voter, learner) = (leader % 3 + 1, NodeId((leader + 1) % 3 + 1));
         let address = cluster.node(leader).address;
         let native = NativeClient::builder().endpoints([address.to_string()]).only_endpoints(true);
-        let native = native.call_timeout(wait::PATIENCE).build().unwrap();
+        let native = native.call_timeout(wait::TIMEOUT).build().unwrap();
         let Client { cluster: mut members, mut maintenance, .. } = Client::new(address);
         let list = etcd::MemberListRequest { linearizable: false };
         native.demote_member(learner).await.unwrap();
@@ -215,7 +215,7 @@ async fn neither_api_lists_a_membership_change_before_it_is_committed() {
         let log_end = || async { native.status(&address.to_string()).await.unwrap().last_log_index };
         let end_before = log_end().await;
         let changing = tokio::spawn(change(&native, learner).into_future());
-        wait::until("the change in the log", wait::PATIENCE, || async { (log_end().await > end_before).then_some(()) })
+        wait::until("the change in the log", wait::TIMEOUT, || async { (log_end().await > end_before).then_some(()) })
             .await;
 
         assert_eq!(members.member_list(list).await.unwrap().into_inner().members, before.1.members);

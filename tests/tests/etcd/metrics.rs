@@ -20,7 +20,7 @@ async fn start(nodes: u32) -> Cluster {
 
 /// Waits until Prometheus has a result for a query, which needs no escaping.
 async fn until_found(prometheus: &mut Process, address: SocketAddr, query: &str) {
-    wait::until(query, wait::PATIENCE, || {
+    wait::until(query, wait::TIMEOUT, || {
         assert!(prometheus.ended().is_none(), "{}", prometheus.output());
         async move {
             let (_, body) = http::get(address, &format!("/api/v1/query?query={query}")).await.ok()?;
@@ -58,7 +58,7 @@ async fn prometheus_fires_etcds_alert_for_a_lost_leader() {
 
     let node = cluster.node(1);
     // A request whose deadline passes before it arrives is not counted.
-    wait::until("a failed proposal", wait::PATIENCE, || async {
+    wait::until("a failed proposal", wait::TIMEOUT, || async {
         let mut request = tonic::Request::new(etcd::PutRequest { key: "key".into(), ..Default::default() });
         request.set_timeout(Duration::from_secs(1));
         Client::new(node.address).kv.put(request).await.unwrap_err();

@@ -30,7 +30,7 @@ async fn content(client: &Client) -> Vec<(Bytes, Bytes)> {
 /// Waits until `there` has what `here` has, and returns the keys.
 async fn copied(mirror: &mut Process, here: &Client, there: &Client) -> Vec<Bytes> {
     let expected = content(here).await;
-    wait::until("the copy to be complete", wait::PATIENCE, || {
+    wait::until("the copy to be complete", wait::TIMEOUT, || {
         assert!(mirror.ended().is_none(), "etcdctl ended:\n{}", mirror.output());
         let expected = &expected;
         async move { (content(there).await == *expected).then_some(()) }

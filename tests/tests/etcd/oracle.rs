@@ -152,7 +152,7 @@ async fn events(watch: &mut Streaming<etcd::WatchResponse>, through: i64) -> Vec
     let mut events: Vec<etcd::Event> = Vec::new();
     let revision = |event: &etcd::Event| event.kv.as_ref().unwrap().mod_revision;
     while events.last().is_none_or(|event| revision(event) < through) {
-        let message = tokio::time::timeout(d_engine_tests::wait::PATIENCE, watch.message()).await;
+        let message = tokio::time::timeout(d_engine_tests::wait::TIMEOUT, watch.message()).await;
         let response = message.expect("events in time").unwrap().expect("a watch that goes on");
         assert!(!response.canceled, "{response:?}");
         events.extend(response.events);

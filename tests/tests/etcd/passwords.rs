@@ -27,7 +27,7 @@ fn text(password: &str) -> Form {
 
 fn builder(cluster: &Cluster, user: &str, password: &str) -> ClientBuilder {
     let builder = d_engine_client::Client::builder().endpoints(cluster.addresses());
-    builder.user(user).password(password).call_timeout(wait::PATIENCE)
+    builder.user(user).password(password).call_timeout(wait::TIMEOUT)
 }
 
 /// Enables authentication with the users `root` and `app`, which may both do everything. Returns a client of `root`.
@@ -44,7 +44,7 @@ async fn enable(cluster: &Cluster) -> d_engine_client::Client {
 
 async fn login(client: &Client, name: &str, password: &str) -> Result<Client, Status> {
     let mut request = tonic::Request::new(etcd::AuthenticateRequest { name: name.into(), password: password.into() });
-    request.set_timeout(wait::PATIENCE);
+    request.set_timeout(wait::TIMEOUT);
     let token = client.auth.clone().authenticate(request).await?.into_inner().token;
     Ok(Client::with_token(client.channel.clone(), Some(token)))
 }
@@ -139,12 +139,12 @@ async fn an_address_that_guesses_is_throttled_in_every_api_and_told_so() {
     let observe = async {
         let throttled =
             || async { (outcome(&client, "app", "hunter2").await == Code::ResourceExhausted).then_some(()) };
-        wait::until("the right password to be throttled too", wait::PATIENCE, throttled).await;
+        wait::until("the right password to be throttled too", wait::TIMEOUT, throttled).await;
         let body = json!({ "name": "app", "password": "hunter2" });
         let throttled = || async { (post(address, "/v3/auth/authenticate", "", &body).await.0 == 429).then_some(()) };
-        wait::until("the gateway to be throttled", wait::PATIENCE, throttled).await;
+        wait::until("the gateway to be throttled", wait::TIMEOUT, throttled).await;
         let put = || async { builder(&cluster, "app", "hunter2").build().unwrap().put("a", "b").await.err() };
-        let error = wait::until("a native client to be throttled", wait::PATIENCE, put).await;
+        let error = wait::until("a native client to be throttled", wait::TIMEOUT, put).await;
         assert_eq!(error.kind(), ErrorKind::ResourceExhausted, "{error}");
         assert!(error.to_string().contains("too many failed authentication attempts"), "{error}");
         for _ in 0..20 {
@@ -156,7 +156,7 @@ async fn an_address_that_guesses_is_throttled_in_every_api_and_told_so() {
         () = observe => {}
     }
     let admitted = || async { login(&client, "app", "hunter2").await.ok() };
-    wait::until("the throttle to end", wait::PATIENCE, admitted).await;
+    wait::until("the throttle to end", wait::TIMEOUT, admitted).await;
 }
 
 /// Node 3 misses a password change, and is then the only member that runs.
@@ -172,7 +172,7 @@ async fn without_a_quorum_a_login_shows_the_status_but_a_revoked_password_reache
     };
     let knows_all =
         || async { (read(&login(&survivor, "app", "hunter2").await.ok()?, false).await == Code::Ok).then_some(()) };
-    wait::until("node 3 to apply everything", wait::PATIENCE, knows_all).await;
+    wait::until("node 3 to apply everything", wait::TIMEOUT, knows_all).await;
     cluster.node_mut(3).stop().await;
     root.change_access(Change::SetPassword(user("app", text("changed")))).await.unwrap();
     for id in [1, 2] {
@@ -181,7 +181,7 @@ async fn without_a_quorum_a_login_shows_the_status_but_a_revoked_password_reache
     cluster.node_mut(3).start();
 
     let operator =
-        wait::until("a login", wait::PATIENCE, || async { login(&survivor, "root", "of root").await.ok() }).await;
+        wait::until("a login", wait::TIMEOUT, || async { login(&survivor, "root", "of root").await.ok() }).await;
     let revoked = login(&survivor, "app", "hunter2").await.unwrap();
     assert_eq!(outcome(&survivor, "app", "changed").await, Code::Unavailable, "the client has to try other members");
     assert!(survivor.maintenance.clone().status(etcd::StatusRequest {}).await.is_err(), "credentials are needed");
@@ -208,7 +208,7 @@ async fn without_a_quorum_a_login_shows_the_status_but_a_revoked_password_reache
     for id in [1, 2] {
         cluster.node_mut(id).start();
     }
-    wait::until("the revoked password to be rejected for good", wait::PATIENCE, || async {
+    wait::until("the revoked password to be rejected for good", wait::TIMEOUT, || async {
         let code = read(&revoked, true).await;
         assert_ne!(code, Code::Ok);
         (code == Code::Unauthenticated).then_some(())
@@ -217,7 +217,7 @@ async fn without_a_quorum_a_login_shows_the_status_but_a_revoked_password_reache
     for node in cluster.nodes() {
         let client = Client::with_token(Client::new(node.address).channel, Some(operator.own_token()));
         let reads = || async { (read(&client, true).await == Code::Ok).then_some(()) };
-        wait::until("the valid token to reach data", wait::PATIENCE, reads).await;
+        wait::until("the valid token to reach data", wait::TIMEOUT, reads).await;
     }
     native.put("key", "the client needs no restart").await.unwrap();
 }

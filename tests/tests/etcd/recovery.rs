@@ -8,7 +8,7 @@ use std::time::Duration;
 use d_engine_proto::etcd;
 use d_engine_tests::cluster::http;
 use d_engine_tests::cluster::process::d_engine;
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 use serde_json::Value;
 use tokio_stream::StreamExt;
 use tonic::Code;
@@ -58,7 +58,7 @@ async fn single(flags: &str) -> (Members, Client) {
 pub(super) async fn member_list(members: &Members, n: u16) -> (u64, usize) {
     let list =
         || async { members.client(n).cluster.member_list(etcd::MemberListRequest { linearizable: true }).await.ok() };
-    let list = wait::until("the member list", PATIENCE, list).await.into_inner();
+    let list = wait::until("the member list", TIMEOUT, list).await.into_inner();
     (list.header.unwrap().cluster_id, list.members.len())
 }
 
@@ -99,7 +99,7 @@ async fn etcd_keeps_users_and_roles_and_needs_their_passwords_again() {
         let version = http::get(closed.address, "/version").await.ok()?.1;
         (!version.contains("not_decided")).then_some(())
     };
-    wait::until("etcd to record its version", PATIENCE, has_version).await;
+    wait::until("etcd to record its version", TIMEOUT, has_version).await;
     closed.stop().await;
     let back = "snapshot restore --from-data-dir etcd.db.etcd --ignore-wal --data-dir back --node-id 1";
     shell(&members, &format!("'{}' {back} 2>&1 | grep 'root has no password'", d_engine().display()));
@@ -144,7 +144,7 @@ async fn members_start_on_what_etcdutl_has_restored() {
         members.start(2, &format!("{} --wal-dir wal", members.initial_cluster(&[1, 2])));
         for client in [members.client(1), members.client(2)] {
             let read = || async { keys_at(&login(&client, "root", "of root").await.ok()?, 0).await.ok() };
-            assert_eq!(wait::until("a read", PATIENCE, read).await, expected);
+            assert_eq!(wait::until("a read", TIMEOUT, read).await, expected);
         }
         // A marker that has lost its text is not taken for another restore.
         fs::write(members.directory.path().join("m1.etcd/member/snap/db"), "").unwrap();
@@ -244,7 +244,7 @@ async fn old_members_stop_for_a_forced_member_but_not_for_a_forced_copy() {
             members.start(n, &list);
         }
         for n in [2, 3] {
-            assert!(members.running.get_mut(&n).unwrap().exit(PATIENCE).await.success());
+            assert!(members.running.get_mut(&n).unwrap().exit(TIMEOUT).await.success());
             members.logs(n, "permanently removed from the cluster").await;
         }
         members.running.clear();
@@ -320,7 +320,7 @@ async fn survivor_serves_overlapping_snapshots_and_warns() {
         members.running[&1].output().contains("may be stale").then_some(file)
     };
     members.responds(2371, "/health", 503).await;
-    assert_eq!(succeeded(inspect(&wait::until("the warning", PATIENCE, warned).await))["keys"], 1);
+    assert_eq!(succeeded(inspect(&wait::until("the warning", TIMEOUT, warned).await))["keys"], 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -351,7 +351,7 @@ async fn tokens_are_valid_on_all_members_while_a_ttl_is_rolled_out() {
             request.metadata_mut().insert("token", token.parse().unwrap());
             members.client(other).kv.range(request).await.ok()
         };
-        wait::until("a read with the other member's token", PATIENCE, read).await;
+        wait::until("a read with the other member's token", TIMEOUT, read).await;
     }
 }
 
@@ -364,11 +364,11 @@ async fn token_expires_and_a_new_login_replaces_it() {
         let root = login(&client, "root", "of root").await.ok()?;
         keys_at(&root, 0).await.ok().map(|_| root)
     };
-    for root in [unlimited, wait::until("a token", PATIENCE, working).await] {
+    for root in [unlimited, wait::until("a token", TIMEOUT, working).await] {
         // etcd's clients authenticate again after this message.
         let expired =
             || async { keys_at(&root, 0).await.err().filter(|it| it.message() == "etcdserver: invalid auth token") };
-        wait::until("the token to expire", PATIENCE, expired).await;
+        wait::until("the token to expire", TIMEOUT, expired).await;
         login(&root, "root", "of root").await.unwrap();
     }
 }

@@ -43,7 +43,7 @@ impl Etcd {
         let directory = tempfile::tempdir().unwrap();
         let address = SocketAddr::new(free_loopback(1).into(), GRPC_PORT + 1);
         let mut process = run(address, directory.path(), &["--data-dir".into(), data.into()]);
-        assert!(!process.exit(wait::PATIENCE).await.success());
+        assert!(!process.exit(wait::TIMEOUT).await.success());
         process.output()
     }
 
@@ -59,7 +59,7 @@ impl Etcd {
 
     /// Sends SIGTERM, and waits for the end.
     pub(crate) async fn stop(&mut self) {
-        self.process.stop(wait::PATIENCE).await;
+        self.process.stop(wait::TIMEOUT).await;
     }
 
     /// Kills etcd, and starts it again with its data.
@@ -78,11 +78,11 @@ impl Etcd {
     }
 
     async fn serves(&mut self, tls: Option<TlsOptions>) {
-        wait::until("etcd to serve", wait::PATIENCE, || {
+        wait::until("etcd to serve", wait::TIMEOUT, || {
             assert!(self.process.ended().is_none(), "etcd ended:\n{}", self.process.output());
             let (address, tls) = (self.address.to_string(), tls.clone());
             async move {
-                let channel = open_channel(&address, tls, wait::PATIENCE).await.ok()?;
+                let channel = open_channel(&address, tls, wait::TIMEOUT).await.ok()?;
                 let request = etcd::RangeRequest { key: "k".into(), ..Default::default() };
                 match Client::over(channel).kv.range(request).await {
                     Err(status) if status.code() != Code::InvalidArgument => None,

@@ -33,7 +33,7 @@ impl Stream {
     }
 
     async fn next(&mut self) -> etcd::WatchResponse {
-        let message = tokio::time::timeout(wait::PATIENCE, self.responses.message()).await;
+        let message = tokio::time::timeout(wait::TIMEOUT, self.responses.message()).await;
         message.expect("an answer in time").unwrap().expect("a stream that goes on")
     }
 }
@@ -82,7 +82,7 @@ async fn a_connection_has_room_for_thousands_of_streams() {
     let client = Client::new(cluster.nodes()[0].address);
     let mut streams = Vec::new();
     for number in 0..5000 {
-        let opened = tokio::time::timeout(wait::PATIENCE, Stream::open(&client)).await;
+        let opened = tokio::time::timeout(wait::TIMEOUT, Stream::open(&client)).await;
         let mut stream = opened.unwrap_or_else(|_| panic!("stream {number} is not opened"));
         stream.create("key", Default::default()).await;
         assert!(stream.next().await.created);

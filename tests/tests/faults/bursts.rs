@@ -30,5 +30,5 @@ async fn unread_keep_alives_do_not_close_the_connection() {
         }
         client.ready().await?.send_request(post("/unknown"), true)?.0.await
     };
-    tokio::time::timeout(wait::PATIENCE, burst).await.unwrap().unwrap();
+    tokio::time::timeout(wait::TIMEOUT, burst).await.unwrap().unwrap();
 }

@@ -6,15 +6,15 @@ use std::process::Command;
 use std::time::Duration;
 
 use d_engine_client::{CheckFinding, NodeId};
+use d_engine_tests::checkers::recording::Recording;
 use d_engine_tests::cluster::process::d_engine;
 use d_engine_tests::cluster::{Cluster, LONG_LEASE, Shape};
 use d_engine_tests::faults::faulty::alter_newest_value;
-use d_engine_tests::judge::recording::Recording;
 use d_engine_tests::wait;
 
 async fn prepared(nodes: u32, extra: &str) -> Cluster {
     let cluster = Cluster::start_with(Shape { nodes, extra: format!("{extra}{LONG_LEASE}"), ..Shape::default() }).await;
-    let writer = cluster.client(wait::PATIENCE);
+    let writer = cluster.client(wait::TIMEOUT);
     for key in 0..20 {
         writer.put(format!("key-{key:02}"), "value").await.unwrap();
     }
@@ -51,7 +51,7 @@ async fn a_member_that_differs_by_one_byte_is_found_by_itself_and_stops() {
     stops_and_stays_down(&mut cluster, victim).await;
 
     // The other members go on serving.
-    cluster.client(wait::PATIENCE).put("after", "value").await.unwrap();
+    cluster.client(wait::TIMEOUT).put("after", "value").await.unwrap();
     recording.scrape(&cluster).await;
     let rules = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/monitoring/alerts.yaml");
     let alerts = ["DEngineMemberDiverged", "DEngineNodeDown"];
@@ -70,7 +70,7 @@ async fn a_check_by_command_finds_it_and_the_status_shows_the_alarm() {
         (output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned())
     };
     // A leader that was just elected may refuse.
-    wait::until("all to be the same", wait::PATIENCE, || async {
+    wait::until("all to be the same", wait::TIMEOUT, || async {
         let (well, table) = check(&cluster);
         assert!(!table.contains("different"), "{table}");
         (well && table.matches("same").count() == 3).then_some(())
@@ -80,7 +80,7 @@ async fn a_check_by_command_finds_it_and_the_status_shows_the_alarm() {
     let victim = corrupt_a_follower(&mut cluster).await;
     cluster.node_mut(victim).ready().await;
     // The node may still be applying entries.
-    wait::until("the finding", wait::PATIENCE, || async {
+    wait::until("the finding", wait::TIMEOUT, || async {
         let (well, table) = check(&cluster);
         let found = table.matches("different").count();
         assert!(found <= 1 && (found == 0 || !well), "{table}");
@@ -102,8 +102,8 @@ async fn led_by_a_corrupt_member(extra: &str) -> (Cluster, [u32; 3]) {
     cluster.node_mut(corrupt).ready().await;
     let (healthy, absent) = (corrupt % 3 + 1, (corrupt + 1) % 3 + 1);
     cluster.node_mut(absent).stop().await;
-    let client = cluster.client(wait::PATIENCE);
-    wait::until("the corrupt member to lead", wait::PATIENCE, || async {
+    let client = cluster.client(wait::TIMEOUT);
+    wait::until("the corrupt member to lead", wait::TIMEOUT, || async {
         // It fails during an election.
         let _ = client.transfer_leadership().to(NodeId(corrupt)).await;
         cluster.leader_now(&[absent]).await.filter(|leader| *leader == corrupt)
@@ -116,7 +116,7 @@ async fn led_by_a_corrupt_member(extra: &str) -> (Cluster, [u32; 3]) {
 async fn a_member_that_has_copied_a_corrupt_leader_does_not_outvote_the_healthy_one() {
     let snapshots = "[raft.snapshot]\nmax_log_entries_before_snapshot = 50\nretained_log_entries = 0\n";
     let (mut cluster, [corrupt, _, absent]) = led_by_a_corrupt_member(snapshots).await;
-    let client = cluster.client(wait::PATIENCE);
+    let client = cluster.client(wait::TIMEOUT);
     // The next snapshot purges what the third voter lacks.
     let missed = cluster.node(corrupt).metric("d_engine_raft_applied_index").await.unwrap();
     for _ in 0..50 {
@@ -125,7 +125,7 @@ async fn a_member_that_has_copied_a_corrupt_leader_does_not_outvote_the_healthy_
     cluster.node(corrupt).until_metric("d_engine_raft_purged_index", |index| index > missed).await;
     cluster.node_mut(absent).start();
     cluster.node(absent).until_logged("installed a snapshot").await;
-    let members = wait::until("a check of all three", wait::PATIENCE, || async {
+    let members = wait::until("a check of all three", wait::TIMEOUT, || async {
         let members = client.check().await.ok()?.members;
         members.iter().all(|member| member.finding != CheckFinding::Unknown).then_some(members)
     })
@@ -137,10 +137,10 @@ async fn a_member_that_has_copied_a_corrupt_leader_does_not_outvote_the_healthy_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_corrupt_leader_stops_no_member_and_is_outvoted_when_the_third_voter_returns() {
     let (mut cluster, [corrupt, healthy, absent]) = led_by_a_corrupt_member("").await;
-    let client = cluster.client(wait::PATIENCE);
+    let client = cluster.client(wait::TIMEOUT);
     // The second check needs both members, so the first has stopped neither.
     for _ in 0..2 {
-        let members = wait::until("a check that both members respond to", wait::PATIENCE, || async {
+        let members = wait::until("a check that both members respond to", wait::TIMEOUT, || async {
             let members = client.check().await.ok()?.members;
             (members[healthy as usize - 1].finding != CheckFinding::Unknown).then_some(members)
         })
@@ -154,11 +154,11 @@ async fn a_corrupt_leader_stops_no_member_and_is_outvoted_when_the_third_voter_r
         String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
     };
     for (command, words) in [("check", "so no member stops"), ("status", "no majority agrees on a state")] {
-        wait::until(words, wait::PATIENCE, || async { run(&cluster, command).contains(words).then_some(()) }).await;
+        wait::until(words, wait::TIMEOUT, || async { run(&cluster, command).contains(words).then_some(()) }).await;
     }
 
     cluster.node_mut(absent).start();
-    wait::until("the corrupt member to be outvoted", wait::PATIENCE, || async {
+    wait::until("the corrupt member to be outvoted", wait::TIMEOUT, || async {
         let _ = client.check().await;
         cluster.node(corrupt).data().join("DIVERGED").exists().then_some(())
     })

@@ -39,7 +39,7 @@ async fn a_leader_that_lost_the_end_of_its_log_to_a_power_cut_brings_the_others_
          [raft.read_consistency]\nlease_duration_ms = 2000\n"
     );
     let mut cluster = Cluster::start_with(Shape { extra, ..Shape::default() }).await;
-    let client = cluster.client(wait::PATIENCE);
+    let client = cluster.client(wait::TIMEOUT);
     let write = async |names: &str, count: u32| {
         for number in 0..count {
             client.put(format!("{names}-{number:03}"), "value").await.unwrap();
@@ -79,7 +79,7 @@ async fn a_leader_that_lost_the_end_of_its_log_to_a_power_cut_brings_the_others_
     cluster.start_all().await;
     for node in cluster.nodes() {
         node.until_caught_up().await;
-        assert_eq!(node.direct(wait::PATIENCE).prefix("", 0).await.unwrap().len(), 120 + 20 + 1);
+        assert_eq!(node.direct(wait::TIMEOUT).prefix("", 0).await.unwrap().len(), 120 + 20 + 1);
     }
     cluster.check_alive();
 }
@@ -95,7 +95,7 @@ fn copy(from: &Path, into: &Path) {
 async fn a_node_that_is_not_told_the_engine_keeps_the_one_it_has() {
     let extra = "[raft.persistence]\nengine = \"RocksDB\"\n".to_owned();
     let mut cluster = Cluster::start_with(Shape { nodes: 1, extra, ..Shape::default() }).await;
-    let client = cluster.client(wait::PATIENCE);
+    let client = cluster.client(wait::TIMEOUT);
     client.put("key", "value").await.unwrap();
     cluster.node_mut(1).stop().await;
     let members = [(1, cluster.node(1).address)];
@@ -110,7 +110,7 @@ async fn a_node_that_is_told_the_other_engine_keeps_its_own_and_warns() {
     for (own, other) in [(ENGINES[0], ENGINES[1]), (ENGINES[1], ENGINES[0])] {
         let extra = format!("[raft.persistence]\nengine = {own:?}\n");
         let mut cluster = Cluster::start_with(Shape { nodes: 1, extra, ..Shape::default() }).await;
-        let client = cluster.client(wait::PATIENCE);
+        let client = cluster.client(wait::TIMEOUT);
         client.put("key", "value").await.unwrap();
         cluster.node_mut(1).stop().await;
         cluster.node_mut(1).set_environment("D_ENGINE__RAFT__PERSISTENCE__ENGINE", other);
@@ -132,12 +132,12 @@ async fn every_process_is_killed(persistence: &str) {
     let mut acknowledged = BTreeMap::<String, Bytes>::new();
     for round in 0..ROUNDS {
         cluster.start_all().await;
-        cluster.reign().await;
+        cluster.leader_term().await;
         let done = Arc::new(AtomicUsize::new(0));
         let killed = watch::Sender::new(false);
         let mut writers = JoinSet::new();
         for writer in 0..WRITERS {
-            let (client, done, mut killed) = (cluster.client(wait::PATIENCE), done.clone(), killed.subscribe());
+            let (client, done, mut killed) = (cluster.client(wait::TIMEOUT), done.clone(), killed.subscribe());
             writers.spawn(async move {
                 let mut own = Vec::new();
                 for count in 0.. {
@@ -165,11 +165,11 @@ async fn every_process_is_killed(persistence: &str) {
     }
 
     cluster.start_all().await;
-    cluster.reign().await;
+    cluster.leader_term().await;
     for node in cluster.nodes() {
         // Waits until the node has applied everything acknowledged, then reads the node's own copy.
         node.until_caught_up().await;
-        let found = node.direct(wait::PATIENCE).prefix("key-", 0).await.unwrap();
+        let found = node.direct(wait::TIMEOUT).prefix("key-", 0).await.unwrap();
         let lost: Vec<_> =
             acknowledged.iter().filter(|(key, value)| found.get(key.as_bytes()) != Some(value)).collect();
         assert!(lost.is_empty(), "node {} lost {} of {}: {:?}", node.id, lost.len(), acknowledged.len(), lost.first());

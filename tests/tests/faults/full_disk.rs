@@ -75,7 +75,7 @@ async fn fills_up(cluster: &mut Cluster, disk: &Disk) {
 
     disk.free();
     cluster.start_all().await;
-    let node = cluster.node(1).direct(wait::PATIENCE);
+    let node = cluster.node(1).direct(wait::TIMEOUT);
     ledger.stands(&node).await;
     for _ in 0..50 {
         assert!(ledger.put(&node).await);
@@ -97,7 +97,7 @@ fn a_backup_without_disk_space_fails_and_the_node_keeps_running() {
         let mut cluster = Cluster::prepare(Shape { nodes: 1, ..Shape::default() }).await;
         let disk = Disk::in_memory(&cluster.node(1).data(), 64);
         cluster.start_all().await;
-        cluster.node(1).direct(wait::PATIENCE).put("key", "value").await.unwrap();
+        cluster.node(1).direct(wait::TIMEOUT).put("key", "value").await.unwrap();
         // A node that saw the space run low would flush, in a race with the last free bytes.
         cluster.node_mut(1).process().pause();
         disk.fill();
@@ -150,9 +150,9 @@ async fn with_a_small_follower(extra: &str) -> (Cluster, Disk, u32) {
 
 /// Overwrites one key with a megabyte, and waits until the small member has applied that.
 async fn overwrite(cluster: &Cluster, leader: u32) -> Result<u64, tonic::Status> {
-    let written = cluster.node(leader).direct(wait::PATIENCE).put("state", &"x".repeat(1_000_000)).await?;
+    let written = cluster.node(leader).direct(wait::TIMEOUT).put("state", &"x".repeat(1_000_000)).await?;
     let revision = written.header.unwrap().revision;
-    cluster.node(SMALL).direct(wait::PATIENCE).get("absent", Consistency::Eventual, revision).await.unwrap();
+    cluster.node(SMALL).direct(wait::TIMEOUT).get("absent", Consistency::Eventual, revision).await.unwrap();
     Ok(revision)
 }
 
@@ -166,7 +166,7 @@ pub(super) async fn until_alarms(cluster: &Cluster, members: &[u32]) {
     let no_space = |id: &u32| etcd::AlarmMember { member_id: (*id).into(), alarm: etcd::AlarmType::Nospace.into() };
     let expected: Vec<_> = members.iter().map(no_space).collect();
     for node in cluster.nodes() {
-        wait::until("the alarms", wait::PATIENCE, || async {
+        wait::until("the alarms", wait::TIMEOUT, || async {
             let listed = maintenance(cluster, node.id).alarm(etcd::AlarmRequest::default()).await.ok()?;
             (listed.into_inner().alarms == expected).then_some(())
         })
@@ -179,7 +179,7 @@ fn overwrites_beyond_the_size_of_a_followers_disk_compact_the_history_early() {
     network::inside(async || {
         let (mut cluster, _disk, leader) = with_a_small_follower("").await;
         for _ in 0..130 {
-            wait::until("space for a write", wait::PATIENCE, || async { overwrite(&cluster, leader).await.ok() }).await;
+            wait::until("space for a write", wait::TIMEOUT, || async { overwrite(&cluster, leader).await.ok() }).await;
         }
         assert!(cluster.node(leader).metric("d_engine_early_compactions_total").await > Some(0.0));
         cluster.check_alive();
@@ -191,14 +191,14 @@ fn without_retention_a_full_follower_raises_the_alarm_until_a_client_compacts() 
     network::inside(async || {
         let (mut cluster, _disk, leader) =
             with_a_small_follower("[raft.state_machine.history]\nretention_ms = 0\n").await;
-        let direct = cluster.node(leader).direct(wait::PATIENCE);
+        let direct = cluster.node(leader).direct(wait::TIMEOUT);
         let first = direct.put("small", "1").await.unwrap().header.unwrap().revision;
         let grant = v1::LeaseGrantRequest { ttl_ms: 600_000, ..Default::default() };
         let lease = direct.lease().grant(direct.timed(grant)).await.unwrap().into_inner().lease;
 
         // Less than one log segment, so that only a compaction can free any of it.
         for _ in 0..30 {
-            wait::until("space for a write", wait::PATIENCE, || async { overwrite(&cluster, leader).await.ok() }).await;
+            wait::until("space for a write", wait::TIMEOUT, || async { overwrite(&cluster, leader).await.ok() }).await;
         }
         let small = cluster.node(SMALL);
         let ballast = small.data().join("ballast");
@@ -213,12 +213,12 @@ fn without_retention_a_full_follower_raises_the_alarm_until_a_client_compacts() 
         // Large, because a small put that does not make the store larger is accepted.
         let large = "x".repeat(16 << 10);
         let rejected =
-            wait::until("a rejection", wait::PATIENCE, || async { direct.put("new", &large).await.err() }).await;
+            wait::until("a rejection", wait::TIMEOUT, || async { direct.put("new", &large).await.err() }).await;
         assert!(rejected.message().starts_with("disk space exhausted: node 3 "), "{rejected}");
         for node in cluster.nodes() {
             let put = etcd::PutRequest { key: "new".into(), value: large.clone().into(), ..Default::default() };
-            let put = || async { node.direct(wait::PATIENCE).etcd().put(put.clone()).await.err() };
-            let rejected = wait::until("a rejection", wait::PATIENCE, put).await;
+            let put = || async { node.direct(wait::TIMEOUT).etcd().put(put.clone()).await.err() };
+            let rejected = wait::until("a rejection", wait::TIMEOUT, put).await;
             assert_eq!(rejected.message(), "etcdserver: mvcc: database space exceeded");
         }
         assert_eq!(direct.at(first).await.unwrap().len(), 1, "the history is whole");
@@ -228,7 +228,7 @@ fn without_retention_a_full_follower_raises_the_alarm_until_a_client_compacts() 
 
         let compact = etcd::CompactionRequest { revision: revision.cast_signed(), physical: false };
         direct.etcd().compact(direct.timed(compact)).await.unwrap();
-        wait::until("space for a write", wait::PATIENCE, || async { direct.put("new", &large).await.ok() }).await;
+        wait::until("space for a write", wait::TIMEOUT, || async { direct.put("new", &large).await.ok() }).await;
         until_alarms(&cluster, &[]).await;
         cluster.check_alive();
     });

@@ -19,7 +19,7 @@ async fn a_follower_without_memory_stops_growth_until_keys_are_deleted() {
     let small = leader % 3 + 1;
     cluster.node_mut(small).set_environment(LIMIT, "800000");
     cluster.node_mut(small).restart().await;
-    let direct = cluster.node(leader).direct(wait::PATIENCE);
+    let direct = cluster.node(leader).direct(wait::TIMEOUT);
     let grant = v1::LeaseGrantRequest { ttl_ms: 600_000, ..Default::default() };
     let lease = direct.lease().grant(direct.timed(grant)).await.unwrap().into_inner().lease;
     direct.put("large", &"x".repeat(100_000)).await.unwrap();
@@ -28,13 +28,12 @@ async fn a_follower_without_memory_stops_growth_until_keys_are_deleted() {
     // On a busy machine, the follower's report may expire for a moment.
     let attempts = std::cell::Cell::new(0);
     let new_key = || format!("new/{}", attempts.replace(attempts.get() + 1));
-    let rejected =
-        wait::until("a rejection", wait::PATIENCE, || async { direct.put(&new_key(), "").await.err() }).await;
+    let rejected = wait::until("a rejection", wait::TIMEOUT, || async { direct.put(&new_key(), "").await.err() }).await;
     assert!(rejected.message().starts_with(&format!("memory exhausted: node {small} ")), "{rejected}");
     for node in cluster.nodes() {
-        let rejected = wait::until("a rejection through etcd's API", wait::PATIENCE, || async {
+        let rejected = wait::until("a rejection through etcd's API", wait::TIMEOUT, || async {
             let put = etcd::PutRequest { key: new_key().into(), ..Default::default() };
-            let rejected = node.direct(wait::PATIENCE).etcd().put(put).await.err();
+            let rejected = node.direct(wait::TIMEOUT).etcd().put(put).await.err();
             rejected.filter(|status| status.code() == tonic::Code::ResourceExhausted)
         });
         assert_eq!(rejected.await.message(), "etcdserver: mvcc: database space exceeded");
@@ -55,7 +54,7 @@ async fn a_node_whose_store_does_not_fit_names_the_memory_with_which_it_starts()
     cluster.leader(&[]).await;
     let node = cluster.node_mut(1);
     for key in 0..8 {
-        node.direct(wait::PATIENCE).put(&key.to_string(), &"x".repeat(1_000_000)).await.unwrap();
+        node.direct(wait::TIMEOUT).put(&key.to_string(), &"x".repeat(1_000_000)).await.unwrap();
     }
     node.stop().await;
     node.set_environment(LIMIT, "800000");
@@ -68,7 +67,7 @@ async fn a_node_whose_store_does_not_fit_names_the_memory_with_which_it_starts()
         node.set_environment(LIMIT, limit.to_string());
         node.start();
         node.ready().await;
-        assert!(node.direct(wait::PATIENCE).get("7", Consistency::Eventual, 8).await.unwrap().kv.is_some());
+        assert!(node.direct(wait::TIMEOUT).get("7", Consistency::Eventual, 8).await.unwrap().kv.is_some());
         node.stop().await;
     }
 }
@@ -82,15 +81,15 @@ async fn a_learner_without_memory_raises_its_alarm_and_stops_no_write() {
     cluster.node_mut(1).ready().await;
     cluster.node_mut(2).start();
     let add = format!("member add --learner {}", cluster.node(2).address);
-    wait::until("the learner", wait::PATIENCE, || async { run(&cluster, &add).ok() }).await;
+    wait::until("the learner", wait::TIMEOUT, || async { run(&cluster, &add).ok() }).await;
     cluster.node_mut(2).ready().await;
 
-    cluster.node(1).direct(wait::PATIENCE).put("large", &"x".repeat(200_000)).await.unwrap();
+    cluster.node(1).direct(wait::TIMEOUT).put("large", &"x".repeat(200_000)).await.unwrap();
     cluster.node(2).until_metric("d_engine_alarm{name=\"memory\"}", |raised| raised == 1.0).await;
     for node in cluster.nodes() {
         let put = etcd::PutRequest { key: format!("through/{}", node.id).into(), ..Default::default() };
-        node.direct(wait::PATIENCE).etcd().put(put).await.unwrap();
+        node.direct(wait::TIMEOUT).etcd().put(put).await.unwrap();
     }
-    wait::until("the promotion", wait::PATIENCE, || async { run(&cluster, "member promote 2").ok() }).await;
+    wait::until("the promotion", wait::TIMEOUT, || async { run(&cluster, "member promote 2").ok() }).await;
     until_alarms(&cluster, &[2]).await;
 }

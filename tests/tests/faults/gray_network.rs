@@ -30,7 +30,7 @@ async fn cluster_with_names() -> Cluster {
 
 async fn write(cluster: &Cluster, key: &str, value: &str) {
     let client = cluster.client(ATTEMPT);
-    wait::until("a write to succeed", wait::PATIENCE, || async { client.put(key, value).await.ok() }).await;
+    wait::until("a write to succeed", wait::TIMEOUT, || async { client.put(key, value).await.ok() }).await;
 }
 
 /// Writes through etcd's API, whose requests a follower forwards.
@@ -73,7 +73,7 @@ fn stale_saved_addresses_do_no_harm() {
         for id in [2, 3] {
             cluster.node_mut(id).ready().await;
         }
-        wait::until("node 1 to miss its connections", wait::PATIENCE, || async {
+        wait::until("node 1 to miss its connections", wait::TIMEOUT, || async {
             let (_, body) = http::get(cluster.node(1).http_address, "/ready").await.ok()?;
             body.contains("does not reach member 2").then_some(())
         })
@@ -102,7 +102,7 @@ fn members_follow_a_name_that_moves_while_its_old_address_still_responds() {
             let file = cluster.node(id).data().join("PEER_ADDRESSES");
             let saved =
                 || async { std::fs::read_to_string(&file).ok().filter(|saved| saved.contains(&new.to_string())) };
-            wait::until("the new address to be saved", wait::PATIENCE, saved).await;
+            wait::until("the new address to be saved", wait::TIMEOUT, saved).await;
         }
     });
 }
@@ -115,26 +115,26 @@ fn an_old_dns_answer_does_not_separate_connected_members() {
         silent.set_nonblocking(true).unwrap();
         // More often than it has connections, so that each of them has been checked against the answer.
         for _ in 0..4 {
-            wait::until("member 2 to try that address", wait::PATIENCE, || async {
+            wait::until("member 2 to try that address", wait::TIMEOUT, || async {
                 silent.accept().ok().filter(|(_, from)| from.ip() == cluster.node(2).address.ip())
             })
             .await;
         }
         cluster.node_mut(3).kill();
         let second = cluster.node(2).direct(ATTEMPT);
-        wait::until("a write", wait::PATIENCE, || async { forwarded_put(&second, 1).await.ok() }).await;
+        wait::until("a write", wait::TIMEOUT, || async { forwarded_put(&second, 1).await.ok() }).await;
     });
 }
 
 #[test]
-fn restarted_member_is_not_ready_while_a_running_voter_is_cut_off_from_it() {
+fn restarted_member_is_not_ready_while_a_running_voter_is_partitioned_from_it() {
     network::inside(|| async {
         let mut cluster = cluster_with_names().await;
         cluster.node_mut(3).stop().await;
         cluster.network().unwrap().sever(End::Node(2), End::Node(3));
         cluster.node_mut(3).start();
         let client = cluster.client(ATTEMPT);
-        wait::until("the missing link to be named", wait::PATIENCE, || async {
+        wait::until("the missing link to be named", wait::TIMEOUT, || async {
             client.transfer_leadership().to(NodeId(1)).await.ok()?;
             let (status, body) = http::get(cluster.node(3).http_address, "/ready").await.ok()?;
             (status == 503 && body.contains("does not reach member 2")).then_some(())
@@ -161,7 +161,7 @@ fn client_names_dns_when_a_lookup_hangs() {
         let _silent_name_server = UdpSocket::bind("127.0.0.1:53").unwrap();
         let client = Client::builder().endpoints(["n1.test:9080"]).call_timeout(Duration::from_millis(500));
         let client = client.build().unwrap();
-        wait::until("an error that names DNS", wait::PATIENCE, || async {
+        wait::until("an error that names DNS", wait::TIMEOUT, || async {
             let error = client.get("key").await.unwrap_err();
             error.to_string().contains("the DNS lookup of n1.test has not finished").then_some(())
         })
@@ -176,11 +176,11 @@ fn leader_whose_large_packets_are_lost_gives_way() {
         let leader = cluster.leader(&[]).await;
         cluster.network().unwrap().lose_large_packets(leader, true);
         write(&cluster, "large", &"x".repeat(3000)).await;
-        wait::until("a log line about the MTU", wait::PATIENCE, || async {
+        wait::until("a log line about the MTU", wait::TIMEOUT, || async {
             cluster.nodes().iter().any(|node| node.output().contains("check the MTU")).then_some(())
         })
         .await;
-        wait::until("the former leader not to be ready", wait::PATIENCE, || async {
+        wait::until("the former leader not to be ready", wait::TIMEOUT, || async {
             let (status, body) = http::get(cluster.node(leader).http_address, "/ready").await.ok()?;
             (status == 503 && body.contains("but no log entries")).then_some(())
         })
@@ -192,7 +192,7 @@ fn leader_whose_large_packets_are_lost_gives_way() {
 /// that `is_faulty` picks are lost. `is_faulty` is told whether a member is that follower.
 async fn elect_with_a_wrong_mtu(is_faulty: impl Fn(bool) -> bool) -> Cluster {
     let cluster = Cluster::start_with(shape()).await;
-    let client = cluster.client(wait::PATIENCE);
+    let client = cluster.client(wait::TIMEOUT);
     for key in 0..250 {
         client.put(key.to_string(), "x".repeat(2000)).await.unwrap();
     }
@@ -204,7 +204,7 @@ async fn elect_with_a_wrong_mtu(is_faulty: impl Fn(bool) -> bool) -> Cluster {
         cluster.network().unwrap().lose_large_packets(id, true);
     }
     let client = cluster.client(ATTEMPT);
-    wait::until("the follower to be elected", wait::PATIENCE, || async {
+    wait::until("the follower to be elected", wait::TIMEOUT, || async {
         client.transfer_leadership().to(NodeId(successor)).await.ok()
     })
     .await;
@@ -238,7 +238,7 @@ fn large_write_is_forwarded_over_a_slow_link() {
         }
         let leader = cluster.leader(&[]).await;
         cluster.network().unwrap().throttle(leader, Some("1mbit"));
-        let follower = cluster.node(leader % 3 + 1).direct(wait::PATIENCE);
+        let follower = cluster.node(leader % 3 + 1).direct(wait::TIMEOUT);
         forwarded_put(&follower, 1_000_000).await.unwrap();
     });
 }
@@ -247,8 +247,8 @@ fn large_write_is_forwarded_over_a_slow_link() {
 async fn request_forwarded_to_a_paused_leader_does_not_wait_for_its_deadline() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader(&[]).await;
-    let follower = cluster.node(leader % 3 + 1).direct(10 * wait::PATIENCE);
-    wait::until("a forwarded write", wait::PATIENCE, || async { forwarded_put(&follower, 1).await.ok() }).await;
+    let follower = cluster.node(leader % 3 + 1).direct(10 * wait::TIMEOUT);
+    wait::until("a forwarded write", wait::TIMEOUT, || async { forwarded_put(&follower, 1).await.ok() }).await;
     cluster.node_mut(leader).process().pause();
     // Less than the timeout of the connection's pings.
     let ended = tokio::time::timeout(Duration::from_secs(45), forwarded_put(&follower, 1)).await;
@@ -263,7 +263,7 @@ fn leader_that_cannot_replicate_and_has_no_successor_is_not_ready() {
         cluster.node_mut(3).kill();
         cluster.network().unwrap().lose_large_packets(1, true);
         let client = cluster.client(Duration::from_secs(1));
-        wait::until("the leader to say why it is not ready", wait::PATIENCE, || async {
+        wait::until("the leader to say why it is not ready", wait::TIMEOUT, || async {
             client.put("large", "x".repeat(3000)).await.unwrap_err();
             for id in [1, 2] {
                 let (status, body) = http::get(cluster.node(id).http_address, "/ready").await.ok()?;
@@ -290,7 +290,7 @@ fn voter_can_give_up_a_move_until_it_has_caught_up() {
         cluster.network().unwrap().lose_large_packets(3, true);
         let client = cluster.client(ATTEMPT);
         let until_listed = async |address: SocketAddr, role| {
-            wait::until("the member to be listed", wait::PATIENCE, || async {
+            wait::until("the member to be listed", wait::TIMEOUT, || async {
                 let members = client.members().await.ok()?.members;
                 members.into_iter().find(|member| member.peer_address == address.to_string() && member.role == role)
             })
@@ -323,7 +323,7 @@ fn member_catches_up_over_a_slow_link_and_gets_each_byte_about_once() {
         }
         cluster.node(3).until_metric("d_engine_store_keys", |keys| keys == 3.0).await;
         cluster.node_mut(3).stop().await;
-        let client = cluster.client(wait::PATIENCE);
+        let client = cluster.client(wait::TIMEOUT);
         for key in ["new-1", "new-2"] {
             client.put(key, "x".repeat(VALUE_BYTES)).await.unwrap();
         }

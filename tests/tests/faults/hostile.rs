@@ -21,7 +21,7 @@ use tonic::codegen::http::Request;
 const MEMBER_CONNECTIONS_RESERVED: usize = 32;
 
 /// Long leases, so that a busy machine deposes no leader.
-const PATIENT: &str = "[raft.read_consistency]\nlease_duration_ms = 2000\n";
+const LONG_TIMEOUTS: &str = "[raft.read_consistency]\nlease_duration_ms = 2000\n";
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const NO_SETTINGS: &[u8] = &[0, 0, 0, 4, 0, 0, 0, 0, 0];
@@ -48,13 +48,13 @@ const METHODS: [&str; 17] = [
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn malformed_frames_harm_nobody() {
+async fn malformed_frames_harm_no_other_client() {
     let seed = seed();
     let mut rng = Rng::with_seed(seed);
 
-    let mut cluster = Cluster::start_with(Shape { extra: PATIENT.to_owned(), ..Shape::default() }).await;
-    let reign = cluster.reign().await;
-    let mut steady = Steady::start(cluster.node(reign.leader).direct(wait::PATIENCE)).await;
+    let mut cluster = Cluster::start_with(Shape { extra: LONG_TIMEOUTS.to_owned(), ..Shape::default() }).await;
+    let leader_term = cluster.leader_term().await;
+    let mut steady = Steady::start(cluster.node(leader_term.leader).direct(wait::TIMEOUT)).await;
     let nodes: Vec<SocketAddr> = cluster.nodes().iter().map(|node| node.address).collect();
     let mut unfinished = Vec::new();
     for round in 0..size(10, 40) {
@@ -80,10 +80,10 @@ async fn malformed_frames_harm_nobody() {
         peer_messages_that_lack_something(*address).await;
     }
     steady.go_on(20).await;
-    assert_eq!(cluster.reign().await, reign, "seed {seed}");
+    assert_eq!(cluster.leader_term().await, leader_term, "seed {seed}");
     let written = steady.finish().await;
     for node in cluster.nodes() {
-        assert_eq!(steady::last_write(&node.direct(wait::PATIENCE)).await, written, "node {}", node.id);
+        assert_eq!(steady::last_write(&node.direct(wait::TIMEOUT)).await, written, "node {}", node.id);
         assert!(!node.output().contains("panicked"), "seed {seed}, node {}:\n{}", node.id, node.output());
     }
     cluster.check_alive();
@@ -152,7 +152,7 @@ async fn say(address: SocketAddr, bytes: &[u8]) {
     // The server may close before it has read everything.
     let _ = stream.write_all(bytes).await;
     let _ = stream.shutdown().await;
-    let ended = tokio::time::timeout(wait::PATIENCE, stream.read_to_end(&mut Vec::new())).await;
+    let ended = tokio::time::timeout(wait::TIMEOUT, stream.read_to_end(&mut Vec::new())).await;
     assert!(
         ended.is_ok(),
         "the connection stays open after {:?}...",
@@ -176,7 +176,7 @@ async fn call(address: SocketAddr, method: &str, body: Bytes, cut: bool) {
     if cut {
         sending.send_reset(h2::Reason::CANCEL);
     }
-    let answered = tokio::time::timeout(wait::PATIENCE, async {
+    let answered = tokio::time::timeout(wait::TIMEOUT, async {
         // A watch goes on until the connection ends.
         if let Ok(response) = response.await
             && !method.ends_with("Watch")
@@ -198,19 +198,19 @@ async fn thousands_of_idle_connections_are_served_or_refused_and_leave_the_rest_
     const BATCH: usize = 128 - MEMBER_CONNECTIONS_RESERVED;
     let count = (raise_open_files_limit() - FILES_OF_THIS_TEST).min(size(2_000, 5_000));
     let room = count * 4 / 5;
-    let extra = format!("{PATIENT}[network]\nconnections_max = {room}\n");
+    let extra = format!("{LONG_TIMEOUTS}[network]\nconnections_max = {room}\n");
     let mut cluster = Cluster::start_with(Shape { extra, ..Shape::default() }).await;
-    let reign = cluster.reign().await;
-    let leader = cluster.node(reign.leader);
-    let mut steady = Steady::start(leader.direct(wait::PATIENCE)).await;
+    let leader_term = cluster.leader_term().await;
+    let leader = cluster.node(leader_term.leader);
+    let mut steady = Steady::start(leader.direct(wait::TIMEOUT)).await;
     // The count must not change by itself later: each follower opens three connections, and this test has two.
     // For a moment after its start, the leader also has one to itself.
     let settled = || async { Figures::of(leader).await.filter(|now| now.connections == 8) };
-    let before = wait::until("only the lasting connections", wait::PATIENCE, settled).await;
+    let before = wait::until("only the lasting connections", wait::TIMEOUT, settled).await;
 
     let total_before = before.connections + before.refused;
     let counted = |opened: usize| {
-        wait::until("every connection to be served or refused", wait::PATIENCE, move || async move {
+        wait::until("every connection to be served or refused", wait::TIMEOUT, move || async move {
             Figures::of(leader).await.filter(|now| now.connections + now.refused >= total_before + opened)
         })
     };
@@ -224,18 +224,18 @@ async fn thousands_of_idle_connections_are_served_or_refused_and_leave_the_rest_
     }
     let during = counted(count).await;
     assert_eq!((during.connections, during.refused), (room, total_before + count - room));
-    wait::until("what was refused to be closed, and nothing else", wait::PATIENCE, || async {
+    wait::until("what was refused to be closed, and nothing else", wait::TIMEOUT, || async {
         (idle.iter().filter(|stream| is_closed(stream)).count() == during.refused).then_some(())
     })
     .await;
-    leader.direct(wait::PATIENCE).put("key", "value").await.expect_err("there is no room for one more");
+    leader.direct(wait::TIMEOUT).put("key", "value").await.expect_err("there is no room for one more");
     // Only after the counts, because the server closes these connections once they have missed a ping.
     for stream in idle.iter_mut().step_by(2) {
         // A refused connection is closed.
         let _ = stream.write_all(&[PREFACE, NO_SETTINGS].concat()).await;
     }
     steady.go_on(100).await;
-    assert_eq!(cluster.leader(&[]).await, reign.leader);
+    assert_eq!(cluster.leader(&[]).await, leader_term.leader);
     println!(
         "{} idle connections before their handshakes: {} bytes of memory each",
         room - before.connections,
@@ -243,15 +243,15 @@ async fn thousands_of_idle_connections_are_served_or_refused_and_leave_the_rest_
     );
 
     drop(idle);
-    wait::until("connections and files to be given back", wait::PATIENCE, || async {
+    wait::until("connections and files to be given back", wait::TIMEOUT, || async {
         let now = Figures::of(leader).await?;
         (now.connections == before.connections && now.files <= before.files + 8).then_some(())
     })
     .await;
-    leader.direct(wait::PATIENCE).put("key", "value").await.unwrap();
+    leader.direct(wait::TIMEOUT).put("key", "value").await.unwrap();
     steady.go_on(20).await;
     steady.finish().await;
-    assert_eq!(cluster.reign().await, reign);
+    assert_eq!(cluster.leader_term().await, leader_term);
     cluster.check_alive();
 }
 

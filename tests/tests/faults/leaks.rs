@@ -129,7 +129,7 @@ async fn nothing_is_left_of_very_many_operations() {
         let tasks_before = tasks();
         let descriptors_before = Holding::of(own).descriptors;
         let client =
-            transport.client().endpoints(cluster.addresses()).call_timeout(wait::PATIENCE).connect().await.unwrap();
+            transport.client().endpoints(cluster.addresses()).call_timeout(wait::TIMEOUT).connect().await.unwrap();
         let ends = Arc::new(Ends::default());
         work(&client, operations / WARM_UP, seed, &ends).await;
         settled(&client).await;
@@ -140,13 +140,13 @@ async fn nothing_is_left_of_very_many_operations() {
         println!("{transport:?}: {done} operations ended, {given_up} were given up, {warm_tasks} tasks when warm");
         assert!(given_up > operations / 10 && done > operations / 10, "one kind is missing");
 
-        wait::until("the tasks of what was given up to end", wait::PATIENCE, || async {
+        wait::until("the tasks of what was given up to end", wait::TIMEOUT, || async {
             (tasks() <= warm_tasks).then_some(())
         })
         .await;
         let bounds = [("client", own, CLIENT_GROWTH_MAX), ("server", server, SERVER_GROWTH_MAX)];
         for ((name, process, growth_max), warm) in bounds.into_iter().zip(warm) {
-            wait::until("descriptors to be closed", wait::PATIENCE, || async {
+            wait::until("descriptors to be closed", wait::TIMEOUT, || async {
                 (Holding::of(process).descriptors <= warm.descriptors + 8).then_some(())
             })
             .await;
@@ -158,9 +158,9 @@ async fn nothing_is_left_of_very_many_operations() {
 
         // The client's other resources go with it.
         drop(client);
-        wait::until("the client's tasks to end", wait::PATIENCE, || async { (tasks() <= tasks_before).then_some(()) })
+        wait::until("the client's tasks to end", wait::TIMEOUT, || async { (tasks() <= tasks_before).then_some(()) })
             .await;
-        wait::until("the client's connections to close", wait::PATIENCE, || async {
+        wait::until("the client's connections to close", wait::TIMEOUT, || async {
             (Holding::of(own).descriptors <= descriptors_before).then_some(())
         })
         .await;
@@ -169,7 +169,7 @@ async fn nothing_is_left_of_very_many_operations() {
 
 /// Waits until cancelled operations have ended at the server, too: leases expire, watches are cancelled.
 async fn settled(client: &Client) {
-    wait::until("leases to run out", wait::PATIENCE, || async {
+    wait::until("leases to run out", wait::TIMEOUT, || async {
         client.leases().all().await.ok()?.is_empty().then_some(())
     })
     .await;

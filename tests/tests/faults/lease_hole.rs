@@ -14,7 +14,7 @@ const ATTEMPT: Duration = Duration::from_millis(500);
 
 /// Writes until a node has acknowledged it. The value is the same each time, so a repetition changes nothing.
 async fn write(nodes: &[DirectNode], key: &str, value: &str) {
-    wait::until("a leader that acknowledges a write", wait::PATIENCE, || async {
+    wait::until("a leader that acknowledges a write", wait::TIMEOUT, || async {
         for node in nodes {
             if node.put(key, value).await.is_ok() {
                 return Some(());
@@ -57,7 +57,7 @@ async fn a_leader_paused_past_its_lease_serves_no_stale_read() {
         let readers: Vec<_> = (0..64)
             .map(|reader| {
                 let kind = if reader % 4 == 0 { Consistency::Linearizable } else { Consistency::Lease };
-                tokio::spawn(no_stale_answer(node.direct(wait::PATIENCE), kind, value.clone(), 10))
+                tokio::spawn(no_stale_answer(node.direct(wait::TIMEOUT), kind, value.clone(), 10))
             })
             .collect();
         wait::pass(Duration::from_millis(50)).await;
@@ -67,7 +67,7 @@ async fn a_leader_paused_past_its_lease_serves_no_stale_read() {
         }
         // The old leader learns of the new one and serves its value.
         let node = cluster.node(old).direct(ATTEMPT);
-        wait::until("the old leader to serve the new value", wait::PATIENCE, || async {
+        wait::until("the old leader to serve the new value", wait::TIMEOUT, || async {
             let response = node.get("key", Consistency::Linearizable, 0).await.ok()?;
             (response.kv?.value == value.as_bytes()).then_some(())
         })

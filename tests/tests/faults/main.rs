@@ -1,4 +1,5 @@
-//! What a cluster promises while a disk fills up, a process stands still, a clock jumps or a stranger calls.
+//! The guarantees of a cluster while a disk fills up, a process is paused, a clock jumps or a client sends malformed
+//! data.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a failed step ends the test")]
 
 mod bursts;

@@ -47,7 +47,7 @@ async fn delete_halves(node: &DirectNode) {
 /// One node, whose keys are attached to `lease` unless that is 0.
 async fn filled(lease: u64) -> (Cluster, DirectNode) {
     let cluster = Cluster::start_with(Shape { nodes: 1, ..Shape::stable() }).await;
-    let node = cluster.node(cluster.leader(&[]).await).direct(wait::PATIENCE);
+    let node = cluster.node(cluster.leader(&[]).await).direct(wait::TIMEOUT);
     let grant = v1::LeaseGrantRequest { ttl_ms: 3_600_000, lease, ..Default::default() };
     node.lease().grant(node.timed(grant)).await.unwrap();
     for batch in 0..KEYS / BATCH_KEYS {
@@ -67,7 +67,7 @@ async fn etcd_watch(node: &DirectNode, start_revision: i64, fragment: bool) -> S
 }
 
 async fn next<T>(responses: &mut Streaming<T>) -> T {
-    tokio::time::timeout(wait::PATIENCE, responses.next()).await.unwrap().unwrap().unwrap()
+    tokio::time::timeout(wait::TIMEOUT, responses.next()).await.unwrap().unwrap().unwrap()
 }
 
 async fn expect_etcd_deletions(mut responses: Streaming<etcd::WatchResponse>, fragment: bool) {
@@ -112,7 +112,7 @@ async fn copies_no_keys(lease: u64, delete: impl AsyncFnOnce(&DirectNode)) -> u6
     let (mut cluster, _) = filled(lease).await;
     restart_without_spare_memory(&mut cluster).await;
     // The unread watches fill their connection.
-    let (node, writer) = (cluster.node(1).direct(wait::PATIENCE), cluster.node(1).direct(wait::PATIENCE));
+    let (node, writer) = (cluster.node(1).direct(wait::TIMEOUT), cluster.node(1).direct(wait::TIMEOUT));
     let create = v1::WatchCreate { range: range("jobs/", "jobs0"), previous: true, ..Default::default() };
     let request = v1::WatchRequest { watch_id: 1, action: Some(Action::Create(create)) };
     let mut native = node.watch().watch(stream::iter([request])).await.unwrap().into_inner();
@@ -166,7 +166,7 @@ async fn a_watch_reads_a_mass_deletion_from_the_history_only_if_it_fits() {
         cluster.node_mut(1).stop().await;
         cluster.node_mut(1).set_environment(LIMIT, limit);
         cluster.start_all().await;
-        let mut responses = etcd_watch(&cluster.node(1).direct(wait::PATIENCE), later - 1, false).await;
+        let mut responses = etcd_watch(&cluster.node(1).direct(wait::TIMEOUT), later - 1, false).await;
         if fits {
             expect_etcd_deletions(responses, false).await;
         } else {

@@ -15,7 +15,7 @@ async fn the_follower_of_a_leader_without_a_quorum_ends_its_watches() {
     let create = WatchCreateRequest { key: "key".into(), ..WatchCreateRequest::default() };
     let create = WatchRequest { request_union: Some(watch_request::RequestUnion::CreateRequest(create)) };
     let client = WatchClient::connect(format!("http://{}", cluster.node(follower).address)).await.unwrap();
-    let mut watch = wait::until("the watch to open", wait::PATIENCE, || {
+    let mut watch = wait::until("the watch to open", wait::TIMEOUT, || {
         let mut request = tonic::Request::new(stream::iter([create.clone()]).chain(stream::pending()));
         request.metadata_mut().insert("hasleader", "true".parse().unwrap());
         let mut client = client.clone();
@@ -28,7 +28,7 @@ async fn the_follower_of_a_leader_without_a_quorum_ends_its_watches() {
     for id in (1..=5).filter(|id| ![leader, follower].contains(id)) {
         cluster.node_mut(id).kill();
     }
-    let ended = tokio::time::timeout(wait::PATIENCE, watch.message()).await.expect("the watch stays silent");
+    let ended = tokio::time::timeout(wait::TIMEOUT, watch.message()).await.expect("the watch stays silent");
     assert_eq!(ended.unwrap_err().message(), "etcdserver: no leader");
     assert_eq!(http::get(cluster.node(follower).http_address, "/ready").await.unwrap().0, 503);
 }

@@ -5,7 +5,7 @@ use d_engine_tests::wait;
 
 /// Whether packets reach the other end and come back: nothing listens there, so the connection is refused.
 fn reaches(from: u32, to: End, is_expected: bool) -> bool {
-    let seconds = if is_expected { wait::PATIENCE.as_secs() } else { 1 }.to_string();
+    let seconds = if is_expected { wait::TIMEOUT.as_secs() } else { 1 }.to_string();
     let attempt = format!(": </dev/tcp/{}/9", to.address());
     let output =
         PrivateNetwork::command(from).args(["timeout", &seconds, "bash", "-c", &attempt]).output().expect("bash runs");

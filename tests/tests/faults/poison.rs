@@ -54,7 +54,7 @@ async fn a_node_ends_when_a_task_that_it_relies_on_panics() {
 
         node.faults().arm(&format!("in-task/{}", task.replace(' ', "-")), 1, "panic").await;
         let mut number = 0;
-        let status = wait::until(&format!("the end by {task}"), wait::PATIENCE, || {
+        let status = wait::until(&format!("the end by {task}"), wait::TIMEOUT, || {
             number += 1;
             let ended = node.process().ended();
             let direct = direct.clone();
@@ -78,7 +78,7 @@ async fn a_node_ends_when_a_task_that_it_relies_on_panics() {
 async fn the_other_members_go_on_and_take_the_node_back() {
     let mut cluster = Cluster::start_with(Shape { nodes: 3, faulty: true, ..Shape::stable() }).await;
     let leader = cluster.leader(&[]).await;
-    cluster.node(leader).direct(wait::PATIENCE).put("before", "1").await.unwrap();
+    cluster.node(leader).direct(wait::TIMEOUT).put("before", "1").await.unwrap();
     cluster.node_mut(leader).faults().arm("in-task/the-proposer", 1, "panic").await;
     let dying = cluster.node(leader).direct(ATTEMPT);
     let (well, _) = {
@@ -93,10 +93,10 @@ async fn the_other_members_go_on_and_take_the_node_back() {
     assert!(!well);
     let next = cluster.leader(&[leader]).await;
     assert_ne!(next, leader);
-    cluster.node(next).direct(wait::PATIENCE).put("after", "3").await.unwrap();
+    cluster.node(next).direct(wait::TIMEOUT).put("after", "3").await.unwrap();
 
     cluster.start_all().await;
-    let back = cluster.node(leader).direct(wait::PATIENCE);
+    let back = cluster.node(leader).direct(wait::TIMEOUT);
     let found = back.get("before", Consistency::Linearizable, 0).await.unwrap();
     assert_eq!(&found.kv.unwrap().value[..], b"1");
     let found = back.get("after", Consistency::Linearizable, 0).await.unwrap();

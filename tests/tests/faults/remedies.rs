@@ -54,11 +54,11 @@ async fn recovers(title: &str, store_settings: &str, disk_mebibytes: u32) -> u64
     let _disks: Vec<_> = cluster.nodes().iter().map(|node| Disk::in_memory(&node.data(), disk_mebibytes)).collect();
     cluster.start_all().await;
     let members = [1, 2, 3].map(|id| cluster.node_mut(id).process().id());
-    let leader = cluster.node(cluster.leader(&[]).await).direct(wait::PATIENCE);
+    let leader = cluster.node(cluster.leader(&[]).await).direct(wait::TIMEOUT);
     let batches = Cell::new(0);
     let put = async || put_batch(&leader, batches.replace(batches.get() + 1), 0).await;
 
-    wait::until(title, 5 * wait::PATIENCE, || async {
+    wait::until(title, 5 * wait::TIMEOUT, || async {
         loop {
             if let Err(rejected) = put().await {
                 return rejected.message().contains(&title.to_lowercase()).then_some(());
@@ -74,10 +74,10 @@ async fn recovers(title: &str, store_settings: &str, disk_mebibytes: u32) -> u64
     }
     assert!(leader.prefix("jobs/", 0).await.unwrap().is_empty(), "{title}: the page deletes nothing");
     for _ in 0..5 {
-        wait::until(&format!("a write after {title:?}"), 2 * wait::PATIENCE, || async { put().await.ok() }).await;
+        wait::until(&format!("a write after {title:?}"), 2 * wait::TIMEOUT, || async { put().await.ok() }).await;
     }
     until_alarms(&cluster, &[]).await;
-    wait::until("a healthy cluster", wait::PATIENCE, || async { run(&cluster, "status --check").ok() }).await;
+    wait::until("a healthy cluster", wait::TIMEOUT, || async { run(&cluster, "status --check").ok() }).await;
     cluster.check_alive();
     let peak = members.into_iter().map(processes::peak_bytes).max().unwrap();
     cluster.kill_all();

@@ -22,8 +22,8 @@ async fn a_wall_clock_stepped_by_an_hour_both_ways_changes_nothing() {
         cluster.node_mut(id).set_environment("D_ENGINE_LOG", "info,[heartbeat]=debug,[update_vote]=debug");
     }
     cluster.start_all().await;
-    let before = cluster.reign().await;
-    let mut steady = Steady::start(cluster.node(before.leader).direct(wait::PATIENCE)).await;
+    let before = cluster.leader_term().await;
+    let mut steady = Steady::start(cluster.node(before.leader).direct(wait::TIMEOUT)).await;
     for hours in sample(seed(), 1, [1, -1]).into_iter().chain([0]) {
         // The two clocks step away from each other, and both from the third.
         let steps = [(before.leader, hours), (before.leader % 3 + 1, -hours)];
@@ -37,11 +37,11 @@ async fn a_wall_clock_stepped_by_an_hour_both_ways_changes_nothing() {
         // for an hour until they are.
         wait::pass(2 * LEASE).await;
         steady.go_on(50).await;
-        assert_eq!(cluster.reign().await, before, "the leader's clock at {hours} h");
+        assert_eq!(cluster.leader_term().await, before, "the leader's clock at {hours} h");
     }
     let written = steady.finish().await;
     for node in cluster.nodes() {
-        assert_eq!(steady::last_write(&node.direct(wait::PATIENCE)).await, written, "node {}", node.id);
+        assert_eq!(steady::last_write(&node.direct(wait::TIMEOUT)).await, written, "node {}", node.id);
     }
     cluster.check_alive();
 }
@@ -52,7 +52,7 @@ async fn is_logged(node: &Node, offset: i64) {
     let seen = node.output().len();
     let now = i64::try_from(SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs()).unwrap() + offset;
     let (from, to) = (time_of_day(now - MARGIN), time_of_day(now + MARGIN));
-    wait::until(&format!("node {} to log a time from {from} to {to}", node.id), wait::PATIENCE, || async {
+    wait::until(&format!("node {} to log a time from {from} to {to}", node.id), wait::TIMEOUT, || async {
         let output = node.output();
         let lines = output.get(seen..).unwrap_or_default().lines();
         // Times in this format sort as text.

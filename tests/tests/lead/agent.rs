@@ -8,7 +8,7 @@ use std::process::Command;
 use d_engine_client::{Client, FencingToken, KeyRange};
 use d_engine_tests::cluster::process::{Process, bound_to_this_thread, built, d_engine};
 use d_engine_tests::cluster::{Cluster, http};
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -68,24 +68,24 @@ impl Agent {
     }
 
     async fn leads(&self) -> FencingToken {
-        wait::until("the agent to lead", PATIENCE, || primary(self.address)).await
+        wait::until("the agent to lead", TIMEOUT, || primary(self.address)).await
     }
 
     async fn answers(&self, path: &str, status: u16) {
-        wait::until(&format!("{path} to be {status}"), PATIENCE, || async {
+        wait::until(&format!("{path} to be {status}"), TIMEOUT, || async {
             matches!(http::get(self.address, path).await, Ok((found, _)) if found == status).then_some(())
         })
         .await;
     }
 
     async fn logs(&self, words: &str) {
-        wait::until(words, PATIENCE, || async { self.process.output().contains(words).then_some(()) }).await;
+        wait::until(words, TIMEOUT, || async { self.process.output().contains(words).then_some(()) }).await;
     }
 
     /// Waits for the promotion of [`PROMOTES_SLOWLY`], and returns its directory in `/proc`.
     async fn promotion(&self) -> PathBuf {
         let found = || async { self.history().strip_suffix('\n').map(|id| PathBuf::from(format!("/proc/{id}"))) };
-        wait::until("the promotion to begin", PATIENCE, found).await
+        wait::until("the promotion to begin", TIMEOUT, found).await
     }
 
     fn history(&self) -> String {
@@ -93,7 +93,7 @@ impl Agent {
     }
 
     async fn has_history(&self, history: &str) {
-        wait::until(&format!("the hook to have heard {history:?}"), PATIENCE, || async {
+        wait::until(&format!("the hook to have heard {history:?}"), TIMEOUT, || async {
             (self.history() == history).then_some(())
         })
         .await;
@@ -108,9 +108,9 @@ async fn an_agent_leads_while_its_application_works_and_tells_the_hook_of_each_c
     let directory = tempfile::tempdir().unwrap();
     let mut one = Agent::start(&cluster, &directory, 1, TELL, &[]);
     let first = one.leads().await;
-    let client = cluster.client(PATIENCE);
+    let client = cluster.client(TIMEOUT);
     let election = client.election(ELECTION);
-    let said = wait::until("the address to be known", PATIENCE, || async {
+    let said = wait::until("the address to be known", TIMEOUT, || async {
         election.leader().await.unwrap().filter(|leader| !leader.value.is_empty())
     });
     let said = said.await;
@@ -140,12 +140,12 @@ async fn an_agent_leads_while_its_application_works_and_tells_the_hook_of_each_c
     assert!(third > second, "{third} after {second}");
 
     // When stopped, the agent first notifies its application, then gives up the lead at once.
-    assert!(one.process.stop(PATIENCE).await.success());
+    assert!(one.process.stop(TIMEOUT).await.success());
     assert!(one.history().ends_with(&format!("primary {third}\nreplica {third}\n")), "{}", one.history());
     assert_eq!(election.leader().await.unwrap(), None);
 }
 
-/// Nobody confirms the lease any more, so the agent cannot know whether it still leads. A restarted server gives the
+/// No server confirms the lease any more, so the agent cannot know whether it still leads. A restarted server gives the
 /// lease its full time again, which the test does not wait for.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_agent_that_cannot_reach_the_cluster_does_not_lead_until_that_is_back() {
@@ -180,7 +180,7 @@ async fn a_hook_that_does_not_end_is_ended_and_its_replica_does_not_lead() {
         echo "$D_ENGINE_ROLE ends" >>"$HISTORY""#;
     let agent = Agent::start(&cluster, &directory, 1, hangs, &["--hook-timeout", "3s"]);
     let twice = "replica begins\nreplica ends\nprimary begins\nreplica begins\nreplica ends\nprimary begins\n";
-    wait::until("a second attempt to lead", PATIENCE, || async {
+    wait::until("a second attempt to lead", TIMEOUT, || async {
         assert_eq!(primary(agent.address).await, None);
         agent.history().starts_with(twice).then_some(())
     })
@@ -247,7 +247,7 @@ async fn a_hook_that_fails_is_repeated_before_the_replica_campaigns_and_before_t
     let mut agent = Agent::start(&cluster, &directory, 1, fails_first, &[]);
     agent.leads().await;
     assert_eq!(agent.history(), "replica\nreplica\nprimary\n");
-    assert!(agent.process.stop(PATIENCE).await.success());
+    assert!(agent.process.stop(TIMEOUT).await.success());
     assert_eq!(agent.history(), "replica\nreplica\nprimary\nreplica\nreplica\n");
 }
 
@@ -293,7 +293,7 @@ async fn a_promotion_is_stopped_although_its_agent_is_paused_or_killed() {
         } else {
             agent.process.pause();
         }
-        wait::until("the promotion to end", PATIENCE, || async { (!promotion.exists()).then_some(()) }).await;
+        wait::until("the promotion to end", TIMEOUT, || async { (!promotion.exists()).then_some(()) }).await;
     }
 }
 
@@ -333,22 +333,22 @@ async fn an_agent_that_is_asked_to_end_waits_for_its_hook_and_exits_with_its_res
     for code in [0, 3] {
         let hook = format!(r#"echo begins >"$HISTORY"; sleep 1; echo ends >>"$HISTORY"; exit {code}"#);
         let mut agent = Agent::start_beside(&cluster, &directory, code, &hook, &[]);
-        wait::until("the hook", PATIENCE, || async { agent.history().starts_with("begins").then_some(()) }).await;
-        assert_eq!(agent.process.stop(PATIENCE).await.success(), code == 0);
+        wait::until("the hook", TIMEOUT, || async { agent.history().starts_with("begins").then_some(()) }).await;
+        assert_eq!(agent.process.stop(TIMEOUT).await.success(), code == 0);
         assert_eq!(agent.history(), "begins\nends\n");
     }
 }
 
 async fn until_published(client: &Client, address: &str) {
     let found = || async { client.election(ELECTION).leader().await.ok()?.filter(|leader| leader.value == address) };
-    wait::until(&format!("the election's value to be {address:?}"), PATIENCE, found).await;
+    wait::until(&format!("the election's value to be {address:?}"), TIMEOUT, found).await;
 }
 
 /// The delay never ends, so whatever the test sees has happened before the hook.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_agent_withdraws_its_address_before_it_demotes_the_application() {
     let cluster = Cluster::start(1).await;
-    let (client, directory) = (cluster.client(PATIENCE), tempfile::tempdir().unwrap());
+    let (client, directory) = (cluster.client(TIMEOUT), tempfile::tempdir().unwrap());
     let mut killed = Agent::start(&cluster, &directory, 1, TELL, &[]);
     until_published(&client, "app-1:80").await;
     killed.process.kill();
@@ -362,7 +362,7 @@ async fn a_restarted_agent_withdraws_its_address_before_it_demotes_the_applicati
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_requested_failover_needs_a_standby_and_waits_for_the_primary() {
     let cluster = Cluster::start(1).await;
-    let (client, directory) = (cluster.client(PATIENCE), tempfile::tempdir().unwrap());
+    let (client, directory) = (cluster.client(TIMEOUT), tempfile::tempdir().unwrap());
     let endpoints = cluster.addresses().join(",");
     let failover = ["failover", ELECTION, "--endpoints", &endpoints];
     assert!(refused(&failover).contains("has no leader"));
@@ -370,14 +370,14 @@ async fn a_requested_failover_needs_a_standby_and_waits_for_the_primary() {
     let first = one.leads().await;
     assert!(refused(&failover).contains("no healthy standby"));
     let two = Agent::start(&cluster, &directory, 2, TELL, &[]);
-    wait::until("a standby", PATIENCE, || async { client.lock(ELECTION).status().await.unwrap().waiters.pop() }).await;
+    wait::until("a standby", TIMEOUT, || async { client.lock(ELECTION).status().await.unwrap().waiters.pop() }).await;
 
     let output = Command::new(built("d-engine-lead")).args(failover).output().unwrap();
     let second = primary(two.address).await.unwrap_or_else(|| panic!("{output:?}"));
     assert_eq!(String::from_utf8_lossy(&output.stdout), format!("app-2:80 is the primary, token {second}\n"));
     assert_eq!(one.history(), format!("replica \nprimary {first}\nreplica {first}\n"));
 
-    wait::until("a standby", PATIENCE, || async { client.lock(ELECTION).status().await.unwrap().waiters.pop() }).await;
+    wait::until("a standby", TIMEOUT, || async { client.lock(ELECTION).status().await.unwrap().waiters.pop() }).await;
     two.process.pause();
     assert!(
         refused(&[&failover[..], &["--wait-timeout", "500ms"]].concat()).contains("no other replica became active")
@@ -388,11 +388,11 @@ async fn a_requested_failover_needs_a_standby_and_waits_for_the_primary() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_requested_failover_fails_if_the_old_primary_is_elected_again() {
     let cluster = Cluster::start(1).await;
-    let (client, directory) = (cluster.client(PATIENCE), tempfile::tempdir().unwrap());
+    let (client, directory) = (cluster.client(TIMEOUT), tempfile::tempdir().unwrap());
     let _one = Agent::start(&cluster, &directory, 1, TELL, &[]);
     until_published(&client, "app-1:80").await;
     let _two = Agent::start(&cluster, &directory, 2, r#"test "$D_ENGINE_ROLE" = replica"#, &[]);
-    wait::until("a standby", PATIENCE, || async { client.lock(ELECTION).status().await.unwrap().waiters.pop() }).await;
+    wait::until("a standby", TIMEOUT, || async { client.lock(ELECTION).status().await.unwrap().waiters.pop() }).await;
     let said = refused(&["failover", ELECTION, "--endpoints", &cluster.addresses().join(",")]);
     assert!(said.contains("app-1:80 is the primary again"), "{said}");
 }
@@ -406,7 +406,7 @@ async fn a_primary_steps_down_and_exits_after_a_restore() {
     let token = agent.leads().await;
     agent.logs("the replica is active").await;
     cluster.restore(&backup).await;
-    assert!(!agent.process.exit(PATIENCE).await.success());
+    assert!(!agent.process.exit(TIMEOUT).await.success());
     assert_eq!(agent.history(), format!("replica \nprimary {token}\nreplica {token}\n"));
 }
 
@@ -434,5 +434,5 @@ async fn a_primary_steps_down_without_its_permission_and_notices_a_deletion_afte
     let token = agent.leads().await;
     run("--user root:secret-1 kv del --prefix elections/app/");
     let demoted = || async { agent.history().contains(&format!("replica {token}\n")).then_some(()) };
-    wait::until("the demotion", PATIENCE, demoted).await;
+    wait::until("the demotion", TIMEOUT, demoted).await;
 }

@@ -7,7 +7,7 @@ use d_engine_client::Client;
 use d_engine_fake_kubernetes::Fake;
 use d_engine_tests::cluster::process::{Process, bound_to_this_thread, built};
 use d_engine_tests::cluster::{Cluster, http};
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
@@ -48,7 +48,7 @@ async fn until_active(fake: &Fake, pod: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_holder_of_an_election_has_the_traffic_and_keeps_it_while_d_engine_is_away() {
     let mut cluster = Cluster::start(1).await;
-    let client = Client::builder().endpoints(cluster.addresses()).call_timeout(PATIENCE).build().unwrap();
+    let client = Client::builder().endpoints(cluster.addresses()).call_timeout(TIMEOUT).build().unwrap();
     let fake = Fake::new();
     let annotations = json!({"zen-lead.io/enabled": "true", "d-engine/election": "elections/x"});
     let spec = json!({"selector": {"app": "x"}, "ports": [{"port": 80}]});
@@ -85,7 +85,7 @@ async fn the_holder_of_an_election_has_the_traffic_and_keeps_it_while_d_engine_i
 
     cluster.node_mut(1).kill();
     fake.remove("pods", "a");
-    wait::until("the controller to miss its store", PATIENCE, async || {
+    wait::until("the controller to miss its store", TIMEOUT, async || {
         let (_, metrics) = http::get(desk, "/metrics").await.ok()?;
         metrics.contains("error_type=\"store\"").then_some(())
     })
@@ -93,5 +93,5 @@ async fn the_holder_of_an_election_has_the_traffic_and_keeps_it_while_d_engine_i
     assert_eq!(active(&fake), ["a".to_owned()].into());
     cluster.start_all().await;
     fake.until("nobody is active", |fake| active(fake).is_empty()).await;
-    assert!(controller.stop(PATIENCE).await.success(), "{}", controller.output());
+    assert!(controller.stop(TIMEOUT).await.success(), "{}", controller.output());
 }

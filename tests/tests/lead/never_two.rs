@@ -12,7 +12,7 @@ use d_engine_client::FencingToken;
 use d_engine_tests::cluster::http;
 use d_engine_tests::cluster::network::{self, End};
 use d_engine_tests::cluster::process::Process;
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 use tokio::task::JoinHandle;
 
 use crate::agent::primary;
@@ -51,7 +51,7 @@ pub(crate) fn witness(replica: u32, over: &Arc<AtomicBool>) -> JoinHandle<Vec<Cl
 
 /// Tokens grow from one leader to the next. So a replica that claims to lead with a smaller token than a claim heard
 /// before has led at the same time.
-pub(crate) fn judge(mut claims: Vec<Claim>) {
+pub(crate) fn check_claims(mut claims: Vec<Claim>) {
     claims.sort_by_key(|claim| claim.asked);
     let mut heard: Vec<&Claim> = claims.iter().collect();
     heard.sort_by_key(|claim| claim.heard);
@@ -71,7 +71,7 @@ pub(crate) fn judge(mut claims: Vec<Claim>) {
 }
 
 #[test]
-fn of_replicas_that_die_or_stand_still_or_are_cut_off_two_never_lead() {
+fn of_replicas_that_die_or_are_paused_or_partitioned_two_never_lead() {
     network::inside(|| async {
         let hook = r#"echo "$ID $D_ENGINE_ROLE $D_ENGINE_FENCING_TOKEN" >>"$CHANGES""#;
         let machines = Machines::new(vec!["--hook", hook]).await;
@@ -90,7 +90,7 @@ fn of_replicas_that_die_or_stand_still_or_are_cut_off_two_never_lead() {
 
         // On a busy machine, the primary also changes without a fault.
         let current =
-            || wait::until("a primary with the traffic", PATIENCE, || async { claim(answering(service).await?).await });
+            || wait::until("a primary with the traffic", TIMEOUT, || async { claim(answering(service).await?).await });
         let mut claims = Vec::new();
         for fault in ["dies", "stands still", "is cut off"] {
             let before = current().await;
@@ -110,7 +110,7 @@ fn of_replicas_that_die_or_stand_still_or_are_cut_off_two_never_lead() {
                 // Clients reach the replica, but it reaches no majority.
                 _ => network.isolate(End::Node(active), false),
             }
-            let next = wait::until("another one to answer", PATIENCE, || async {
+            let next = wait::until("another one to answer", TIMEOUT, || async {
                 answering(service).await.filter(|next| *next != active)
             })
             .await;
@@ -133,7 +133,7 @@ fn of_replicas_that_die_or_stand_still_or_are_cut_off_two_never_lead() {
                 }
             }
             let address = agent_address(active);
-            wait::until("the old one to stand by", PATIENCE, || async {
+            wait::until("the old one to stand by", TIMEOUT, || async {
                 matches!(http::get(address, "/replica").await, Ok((200, _))).then_some(())
             })
             .await;
@@ -149,13 +149,13 @@ fn of_replicas_that_die_or_stand_still_or_are_cut_off_two_never_lead() {
         tokens.sort_unstable();
         tokens.dedup();
         assert!(tokens.len() >= leaders, "{leaders} have led, and {tokens:?} were seen");
-        judge(claims);
+        check_claims(claims);
     });
 }
 
 #[test]
 #[should_panic(expected = "two at once")]
-fn the_judge_sees_two_at_once() {
+fn the_checker_sees_two_at_once() {
     let start = Instant::now();
     let claim = |from_ms, replica, token: &str| Claim {
         asked: start + Duration::from_millis(from_ms),
@@ -163,6 +163,6 @@ fn the_judge_sees_two_at_once() {
         replica,
         token: token.parse().unwrap(),
     };
-    judge(vec![claim(0, 1, "1.5"), claim(15, 2, "1.9"), claim(20, 1, "1.5")]);
-    judge(vec![claim(0, 1, "1.5"), claim(15, 2, "1.9"), claim(30, 1, "1.5")]);
+    check_claims(vec![claim(0, 1, "1.5"), claim(15, 2, "1.9"), claim(20, 1, "1.5")]);
+    check_claims(vec![claim(0, 1, "1.5"), claim(15, 2, "1.9"), claim(30, 1, "1.5")]);
 }

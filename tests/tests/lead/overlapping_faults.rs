@@ -16,12 +16,12 @@ use d_engine_tests::cluster::http;
 use d_engine_tests::cluster::network::{self, End};
 use d_engine_tests::cluster::process::{Process, bound_to_this_thread, built};
 use d_engine_tests::seed::seed;
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 use fastrand::Rng;
 
 use crate::agent::primary;
 use crate::machines::{Changes, ELECTION, Machine, Machines, agent_address, answering, application_address};
-use crate::never_two::{judge, witness};
+use crate::never_two::{check_claims, witness};
 
 /// The promotion is slow enough for faults to interrupt it, and runs in a process group of its own.
 const HOOK: &str = r#"
@@ -129,7 +129,7 @@ fn two_primaries_and_misrouted_clients_occur_only_in_the_documented_cases() {
         // The only exception for `/primary` itself.
         claims.retain(|claim| !deleted.contains(&claim.token));
         assert!(!claims.is_empty());
-        judge(claims);
+        check_claims(claims);
     });
 }
 
@@ -147,7 +147,7 @@ async fn check_round(system: &mut System, primary: &Primary, faults: &[Fault], r
     system.until_healthy().await;
     if exceptions.uninformed.contains(&Proxy::Election) {
         // Only a change shows that the proxy follows the election again.
-        system.failover().exit(2 * PATIENCE).await;
+        system.failover().exit(2 * TIMEOUT).await;
         system.until_healthy().await;
     }
     over.store(true, Ordering::Relaxed);
@@ -266,7 +266,7 @@ impl System {
                 Fault::Kill(Part::Server(id)) => self.machines.cluster.node_mut(id).kill(),
                 Fault::Kill(part) => self.process(part).kill(),
                 Fault::Pause(part) => self.process(part).pause(),
-                Fault::Stop(part) => assert!(self.process(part).stop(PATIENCE).await.success()),
+                Fault::Stop(part) => assert!(self.process(part).stop(TIMEOUT).await.success()),
                 Fault::Restart(id) => {
                     self.process(Part::Agent(id)).kill();
                     *self.process(Part::Agent(id)) = self.machines.start_agent(id);
@@ -300,19 +300,19 @@ impl System {
         let before = self.logged(ELECTED);
         self.restart_gracefully(primary).await;
         let successor =
-            wait::until("a successor", PATIENCE, || async { grown(before, self.logged(ELECTED)).next() }).await;
+            wait::until("a successor", TIMEOUT, || async { grown(before, self.logged(ELECTED)).next() }).await;
         wait::pass(4 * PACE).await;
         self.restart_gracefully(successor).await;
     }
 
     async fn restart_gracefully(&mut self, id: u32) {
-        assert!(self.process(Part::Agent(id)).stop(PATIENCE).await.success());
+        assert!(self.process(Part::Agent(id)).stop(TIMEOUT).await.success());
         *self.process(Part::Agent(id)) = self.machines.start_agent(id);
     }
 
     /// Waits until the election, the agents, the applications and the proxies agree on one primary with two standbys.
     async fn until_healthy(&self) -> Primary {
-        wait::until("one primary with all the traffic", PATIENCE, || async {
+        wait::until("one primary with all the traffic", TIMEOUT, || async {
             let candidates = self.client.lock(ELECTION).status().await.ok()?;
             let ([leader], [_, _]) = (&candidates.holders[..], &candidates.waiters[..]) else { return None };
             let id = answering(Proxy::Election.address()).await?;

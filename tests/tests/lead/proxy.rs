@@ -8,7 +8,7 @@ use d_engine_client::{Client, Election};
 use d_engine_tests::cluster::process::{Process, bound_to_this_thread, built};
 use d_engine_tests::cluster::{Cluster, free_loopback};
 use d_engine_tests::seed::seed;
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -31,7 +31,7 @@ fn start(directory: &Path, address: SocketAddr, options: &[&str]) -> Process {
 impl Proxy {
     async fn start(options: &[&str]) -> Self {
         let cluster = Cluster::start(1).await;
-        let client = Client::builder().endpoints(cluster.addresses()).call_timeout(PATIENCE).build().unwrap();
+        let client = Client::builder().endpoints(cluster.addresses()).call_timeout(TIMEOUT).build().unwrap();
         let directory = tempfile::tempdir().unwrap();
         let address = SocketAddr::from((cluster.nodes()[0].address.ip(), 9281));
         let endpoints = cluster.addresses().join(",");
@@ -47,7 +47,7 @@ impl Proxy {
 }
 
 async fn connect(address: SocketAddr) -> TcpStream {
-    wait::until("the proxy to listen", PATIENCE, || async { TcpStream::connect(address).await.ok() }).await
+    wait::until("the proxy to listen", TIMEOUT, || async { TcpStream::connect(address).await.ok() }).await
 }
 
 /// A replica, and its address.
@@ -71,7 +71,7 @@ async fn greet(listener: TcpListener, letter: u8) {
 /// The client writes everything, ends its side, and only then reads; the replica begins to read late and answers after
 /// the end. So all buffers between them fill up in turn.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_byte_arrives_whoever_is_slow_and_whoever_ends_first() {
+async fn every_byte_arrives_whichever_side_is_slow_or_ends_first() {
     let proxy = Proxy::start(&[]).await;
     let (listener, address) = replica().await;
     let _leadership = proxy.election.campaign(address).await.unwrap();
@@ -131,7 +131,7 @@ async fn a_switch_cuts_connections_to_the_old_replica_and_leads_new_ones_to_the_
         async move { election.campaign(second).await.unwrap() }
     });
     leadership.resign().await.unwrap();
-    let cut = tokio::time::timeout(PATIENCE, early.read_u8()).await.unwrap();
+    let cut = tokio::time::timeout(TIMEOUT, early.read_u8()).await.unwrap();
     assert_eq!(cut.unwrap_err().kind(), ErrorKind::ConnectionReset);
     let _leadership = next.await.unwrap();
     assert_eq!(proxy.connect().await.read_u8().await.unwrap(), b'2');

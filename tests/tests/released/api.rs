@@ -136,7 +136,8 @@ fn without_homes(own: &str, item: &str) -> String {
     text + rest
 }
 
-/// What the compiler adds, what only tests switch on, and the methods of traits whose implementation is listed itself.
+/// Items that the compiler adds, items that only tests enable, and the methods of traits whose implementation is listed
+/// itself.
 fn is_implied(item: &str) -> bool {
     const IMPLIED: [&str; 19] = [
         "impl !",

@@ -31,7 +31,7 @@ async fn node(release: &Release, at: impl AsyncFnOnce(SocketAddr) -> SocketAddr)
     cluster.start_all().await;
     let client = super::contents::client(cluster.node(1));
     // It notes in its log that it has moved.
-    wait::until("the node to tell its address", wait::PATIENCE, || async {
+    wait::until("the node to tell its address", wait::TIMEOUT, || async {
         client.members().await.ok()?.members.iter().any(|member| member.client_address == at.to_string()).then_some(())
     })
     .await;
@@ -40,7 +40,7 @@ async fn node(release: &Release, at: impl AsyncFnOnce(SocketAddr) -> SocketAddr)
 
 fn client(pipelined: bool, at: SocketAddr) -> Client {
     let builder = Client::builder().endpoints([at.to_string()]).pipelined(pipelined);
-    builder.call_timeout(wait::PATIENCE).build().unwrap()
+    builder.call_timeout(wait::TIMEOUT).build().unwrap()
 }
 
 pub(crate) async fn record(release: &Release) {
@@ -50,7 +50,7 @@ pub(crate) async fn record(release: &Release) {
             node(release, async |node| listener.insert(Listener::start(ANYWHERE, node).await).at).await;
         let client = client(pipelined, at);
         release.write(seen, converse(&client, at, Node::Real).await);
-        assert!(client.close_within(wait::PATIENCE).await);
+        assert!(client.close_within(wait::TIMEOUT).await);
         release.write(said, listener.unwrap().conversation().to_string());
     }
 }

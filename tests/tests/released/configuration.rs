@@ -124,7 +124,7 @@ async fn serves(address: &str, directory: &Path, node: &mut Process) {
         put.env("D_ENGINE_TLS_CA", "certificates/peer-ca.pem");
         put.env("D_ENGINE_TLS_CERT", "certificates/client.pem").env("D_ENGINE_TLS_KEY", "certificates/client.key");
     }
-    wait::until(&format!("the node at {address}"), wait::PATIENCE, || {
+    wait::until(&format!("the node at {address}"), wait::TIMEOUT, || {
         assert!(node.ended().is_none(), "the node at {address} ended:\n{}", node.output());
         let done = put.output().unwrap().status.success();
         async move { done.then_some(()) }
@@ -163,7 +163,7 @@ fn every_key_is_read_from_a_file_and_from_the_environment() {
                 fs::write(directory.path().join(KEYS), keys.join("\n")).unwrap();
                 let mut node = server(directory.path(), "node", arguments, environment);
                 serves("127.0.0.1:9081", directory.path(), &mut node).await;
-                assert!(node.stop(wait::PATIENCE).await.success());
+                assert!(node.stop(wait::TIMEOUT).await.success());
             }
         }
     });

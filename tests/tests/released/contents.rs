@@ -27,7 +27,7 @@ const SESSION: u64 = 1;
 
 pub(crate) fn client(node: &Node) -> Client {
     let endpoint = node.address.to_string();
-    Client::builder().endpoints([endpoint]).sessions(false).call_timeout(wait::PATIENCE).build().unwrap()
+    Client::builder().endpoints([endpoint]).sessions(false).call_timeout(wait::TIMEOUT).build().unwrap()
 }
 
 /// Writes everything there is to a node that leads an empty cluster and makes [snapshots soon](SNAPSHOTS_SOON). Leaves a
@@ -62,7 +62,7 @@ pub(crate) async fn fill(node: &Node) {
         client.renew_lease(LeaseId(7001)).await.unwrap();
     }
 
-    let direct = node.direct(wait::PATIENCE);
+    let direct = node.direct(wait::TIMEOUT);
     let register = direct.timed(v1::SessionRegisterRequest { ttl_ms: HOUR_MS });
     assert_eq!(direct.session().register(register).await.unwrap().into_inner().session, SESSION);
     direct.kv().put(direct.timed(once(1, "once"))).await.unwrap();
@@ -145,7 +145,7 @@ pub(crate) async fn describe(node: &Node) -> String {
     }
 
     text.push_str("repeated under the session\n");
-    let direct = node.direct(wait::PATIENCE);
+    let direct = node.direct(wait::TIMEOUT);
     for (sequence, value) in [(1, "once"), (2, "after the snapshot"), (2, "something else")] {
         let answer = direct.kv().put(direct.timed(once(sequence, value))).await;
         let answer = match answer.map(tonic::Response::into_inner) {

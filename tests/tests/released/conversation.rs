@@ -1,11 +1,11 @@
-//! What one side said to another over gRPC, and what it was answered: every message as its bytes, in order.
+//! Recorded gRPC traffic between a client and a server: every message as its bytes, in order.
 //!
 //! ```text
-//! at 127.0.0.1:41234                          where the answering side was reached; messages name it
+//! at 127.0.0.1:41234                          the server's address, which messages may contain
 //! 1 call /d_engine.v1.Kv/Get                  call 1 begins
-//! 1 ask 0a03...                               a message of who called
-//! 1 asked                                     it has nothing more to say
-//! 1 answer 0a12...                            a message of who answered
+//! 1 ask 0a03...                               a request message
+//! 1 asked                                     the client has ended its request stream
+//! 1 answer 0a12...                            a response message
 //! 1 answered 0                                the end of the call: gRPC's code, and for an error details and text
 //! ```
 
@@ -25,21 +25,21 @@ use super::rpc::{self, Answerer, Answers, Asks};
 pub(crate) enum Event {
     Call(String),
     Ask(Vec<u8>),
-    Asked,
+    RequestsEnded,
     Answer(Vec<u8>),
     Answered { code: i32, details: Vec<u8>, message: String },
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct Conversation {
-    /// Where the answering side was.
+    /// The server's address.
     pub(crate) at: SocketAddr,
-    /// With the number of their call.
+    /// The events, each with the number of its call.
     pub(crate) events: Vec<(usize, Event)>,
 }
 
 impl Conversation {
-    /// One that was recorded.
+    /// Reads a conversation that was recorded with a release.
     pub(crate) fn read(release: &Release, file: &str) -> Self {
         let text = release.text(file);
         let mut lines = text.lines();
@@ -51,7 +51,7 @@ impl Conversation {
             let event = match kind {
                 "call" => Event::Call(next().to_owned()),
                 "ask" => Event::Ask(from_hex(next())),
-                "asked" => Event::Asked,
+                "asked" => Event::RequestsEnded,
                 "answer" => Event::Answer(from_hex(next())),
                 "answered" => Event::Answered {
                     code: next().parse().unwrap(),
@@ -65,7 +65,7 @@ impl Conversation {
         Self { at, events: lines.map(event).collect() }
     }
 
-    /// The same, as if it had taken place at `at`.
+    /// This conversation, with the server's address replaced by `at` in all messages.
     pub(crate) fn moved_to(mut self, at: SocketAddr) -> Self {
         let (before, after) = (self.at.to_string(), at.to_string());
         assert_eq!(before.len(), after.len(), "lengths in the messages would change");
@@ -95,7 +95,7 @@ impl fmt::Display for Conversation {
             match event {
                 Event::Call(path) => writeln!(f, "{call} call {path}"),
                 Event::Ask(bytes) => writeln!(f, "{call} ask {}", hex(bytes)),
-                Event::Asked => writeln!(f, "{call} asked"),
+                Event::RequestsEnded => writeln!(f, "{call} asked"),
                 Event::Answer(bytes) => writeln!(f, "{call} answer {}", hex(bytes)),
                 Event::Answered { code: 0, .. } => writeln!(f, "{call} answered 0"),
                 Event::Answered { code, details, message } => {
@@ -122,10 +122,10 @@ fn replace(bytes: &mut [u8], before: &[u8], after: &[u8]) {
     }
 }
 
-/// Stands between a caller and a node, passes everything on, and writes it down.
+/// A proxy between a client and a node, which records all messages.
 #[derive(Clone)]
 pub(crate) struct Listener {
-    /// Where callers reach it.
+    /// The proxy's address.
     pub(crate) at: SocketAddr,
     node: Channel,
     heard: Arc<Mutex<Heard>>,
@@ -138,19 +138,19 @@ struct Heard {
 }
 
 impl Listener {
-    /// Passes on to `node` what comes to `at`.
+    /// Listens at `at`, and forwards to `node`.
     pub(crate) async fn start(at: SocketAddr, node: SocketAddr) -> Self {
         let listener = Self { at, node: rpc::channel(node), heard: Arc::default() };
         let (at, _) = rpc::serve(listener.clone(), at).await;
         Self { at, ..listener }
     }
 
-    /// Forgets what was said so far.
+    /// Discards the recording so far.
     pub(crate) fn forget(&self) {
         self.heard.lock().unwrap().events.clear();
     }
 
-    /// What was said so far, without calls whose beginning was forgotten.
+    /// The recording so far, without calls whose beginning was discarded.
     pub(crate) fn conversation(&self) -> Conversation {
         let mut events = self.heard.lock().unwrap().events.clone();
         let begun: Vec<_> =
@@ -189,7 +189,7 @@ impl Answerer for Listener {
                         return;
                     }
                 }
-                asking.hear(call, Event::Asked);
+                asking.hear(call, Event::RequestsEnded);
             });
             let asked = tokio_stream::wrappers::ReceiverStream::new(asked);
             let answered = rpc::call(&this.node, &path, Request::from_parts(metadata, extensions, asked)).await;

@@ -4,16 +4,16 @@ use d_engine_client::{Client, ErrorKind, Op, Outcome, Txn};
 use d_engine_proto::NodeId;
 use d_engine_tests::cluster::process::d_engine;
 use d_engine_tests::cluster::{Cluster, Shape};
-use d_engine_tests::wait::PATIENCE;
+use d_engine_tests::wait::TIMEOUT;
 use futures_util::future::join_all;
 
 use super::binary::{printed_version, released, released_cluster, restart_with};
 
 /// A client for each way to send a request: pipelined, unary, and through each member.
 fn clients(cluster: &Cluster) -> Vec<Client> {
-    let builder = || Client::builder().endpoints(cluster.addresses()).call_timeout(PATIENCE);
+    let builder = || Client::builder().endpoints(cluster.addresses()).call_timeout(TIMEOUT);
     let mut clients = vec![builder().build().unwrap(), builder().pipelined(false).build().unwrap()];
-    clients.extend((0..3).map(|index| cluster.endpoints().client_of_one(index, PATIENCE)));
+    clients.extend((0..3).map(|index| cluster.endpoints().client_of_one(index, TIMEOUT)));
     clients
 }
 
@@ -46,7 +46,7 @@ async fn increments_work_during_an_upgrade_once_every_member_supports_them() {
 /// Both versions lead and follow, and the release then opens what today's version has stored.
 async fn upgrade_from_a_release_with_counters() {
     let mut cluster = released_cluster(Shape::stable()).await;
-    let (admin, mut expected) = (cluster.client(PATIENCE), 0);
+    let (admin, mut expected) = (cluster.client(TIMEOUT), 0);
     for binary in [d_engine(), released()] {
         restart_with(&mut cluster, 1, &binary).await;
         for leader in [1, 2] {
@@ -63,7 +63,7 @@ async fn upgrade_from_a_release_with_counters() {
 
 async fn upgrade_from_a_release_without_counters() {
     let mut cluster = released_cluster(Shape::stable()).await;
-    let client = cluster.client(PATIENCE);
+    let client = cluster.client(TIMEOUT);
     restart_with(&mut cluster, 1, &d_engine()).await;
     for leader in [2, 1] {
         client.transfer_leadership().to(NodeId(leader)).await.unwrap();

@@ -7,7 +7,7 @@ use std::process::Command;
 use d_engine_client::Client;
 use d_engine_tests::cluster::process::{Process, bound_to_this_thread, d_engine};
 use d_engine_tests::cluster::{Cluster, Node, Shape, free_loopback, network};
-use d_engine_tests::wait::PATIENCE;
+use d_engine_tests::wait::TIMEOUT;
 
 use super::binary::{printed_version, released};
 use super::contents::{add_users, client, describe, fill};
@@ -95,7 +95,7 @@ async fn data_survives_an_upgrade_and_a_rollback() {
     };
     let count_start = async |binary: &Path| {
         let _running = start(binary, &etcd);
-        let client = Client::builder().endpoints([format!("{host}:2379")]).call_timeout(PATIENCE).build().unwrap();
+        let client = Client::builder().endpoints([format!("{host}:2379")]).call_timeout(TIMEOUT).build().unwrap();
         client.put("starts", "").await.unwrap();
         client.get("starts").await.unwrap().kv.unwrap().version
     };
@@ -113,7 +113,7 @@ async fn data_survives_an_upgrade_and_a_rollback() {
     // The upgrade has moved the data into `member`, and 0.5.0 must never start without it.
     for line in [&etcd, &format!("{etcd} --force-new-cluster"), &format!("server --listen-address {host}:2379")] {
         let mut rejected = start(&released, line);
-        assert!(!rejected.exit(PATIENCE).await.success() && rejected.output().contains("is an etcd data directory"));
+        assert!(!rejected.exit(TIMEOUT).await.success() && rejected.output().contains("is an etcd data directory"));
         assert_eq!(data.read_dir().unwrap().count(), 1);
     }
     // As a crash before the last step of the upgrade leaves it.

@@ -22,7 +22,7 @@ async fn accepts(cluster: &Cluster, id: u32, user: &str, password: &str) -> bool
 /// A cluster of the release with authentication enabled, and a client of `root`.
 async fn with_authentication() -> (Cluster, Client) {
     let cluster = released_cluster(Shape::stable()).await;
-    let builder = Client::builder().user("root").password("rootroot").call_timeout(wait::PATIENCE);
+    let builder = Client::builder().user("root").password("rootroot").call_timeout(wait::TIMEOUT);
     let root = builder.endpoints(cluster.addresses()).build().unwrap();
     root.change_access(Change::AddUser(user("root", "rootroot"))).await.unwrap();
     root.change_access(Change::GiveRole(v1::UserRole { user: "root".into(), role: "root".into() })).await.unwrap();

@@ -1,6 +1,7 @@
 //! In a rolling upgrade members of the last release and of this one make up one cluster. The first of three recorded
-//! members is elected by the second, brings the third up to date with a snapshot, and hands over at last. Each test
-//! has one of them run on the code of today, at the same address in a network of its own, and the others replayed.
+//! members is elected by the second, brings the third up to date with a snapshot, and finally transfers leadership.
+//! Each test has one of them run on the code of today, at the same address in a network of its own, and the others
+//! replayed.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Command;
@@ -25,11 +26,11 @@ use super::stored::write_as_etcd;
 const MEMBERS: [u32; 3] = [1, 2, 3];
 /// While recording the first member campaigns long before the others.
 const EAGER: &str = "[raft.read_consistency]\nlease_duration_ms = 500\n";
-const PATIENT: &str = "[raft.read_consistency]\nlease_duration_ms = 500\n\
+const LONG_TIMEOUTS: &str = "[raft.read_consistency]\nlease_duration_ms = 500\n\
                        [raft.election]\nelection_timeout_min = 2000\nelection_timeout_max = 2500\n";
 /// Later it has the time to be elected at the first attempt, as was recorded, on a busy machine too.
 const CALM: &str = "[raft.read_consistency]\nlease_duration_ms = 2000\n";
-/// With others that never elect anybody again, it must not lose what it won while the machine is busy.
+/// With others that never elect a leader again, it must not lose what it won while the machine is busy.
 const STEADY: &str = "[raft.read_consistency]\nlease_duration_ms = 8000\n";
 const WRITTEN: [(&str, &str); 3] = [("said/1", "one"), ("said/2", "two"), ("said/3", "three")];
 
@@ -71,7 +72,7 @@ pub(crate) async fn record(release: &Release) {
     for id in MEMBERS {
         let node = cluster.node_mut(id);
         node.address = behind(78, id);
-        configure(node, if id == 1 { EAGER } else { PATIENT });
+        configure(node, if id == 1 { EAGER } else { LONG_TIMEOUTS });
         listeners.push(Listener::start(address(id), node.address).await);
     }
     cluster.start_all().await;
@@ -82,7 +83,7 @@ pub(crate) async fn record(release: &Release) {
     for number in 0..90 {
         write(cluster.node(1), "before", &number.to_string()).await;
     }
-    // With an entry that nobody else has, only the first can be elected by the second.
+    // With an entry that no other member has, only the first can be elected by the second.
     cluster.node_mut(2).kill();
     let alone = client(cluster.node(1)).put("before", "the first alone").timeout(Duration::from_secs(1)).await;
     assert!(alone.is_err());
@@ -104,7 +105,7 @@ pub(crate) async fn record(release: &Release) {
     client(cluster.node(1)).raise_revision(Revision(1 << 20)).await.unwrap();
     // The second asks the first what a linearizable read has to wait for.
     let (key, value) = WRITTEN[2];
-    let read = cluster.node(2).direct(wait::PATIENCE).get(key, Consistency::Linearizable, 0).await.unwrap();
+    let read = cluster.node(2).direct(wait::TIMEOUT).get(key, Consistency::Linearizable, 0).await.unwrap();
     assert_eq!(read.kv.unwrap().value, value);
     let endpoint = cluster.node(1).address.to_string();
     run(Command::new(d_engine()).args(["--endpoints", &endpoint, "check"]));
@@ -157,15 +158,15 @@ fn a_member_follows_released_leaders() {
             }
             release.unpack(&directory(id), &cluster.node(id).data());
             cluster.node_mut(id).start();
-            wait::until("the member to listen", wait::PATIENCE, || async {
+            wait::until("the member to listen", wait::TIMEOUT, || async {
                 TcpStream::connect(address(id)).await.ok().map(drop)
             })
             .await;
             let conversation = Conversation::read(&release, &said_to(id));
             ask_again(&schema, &conversation, address(id)).await;
             for (key, value) in WRITTEN {
-                let node = cluster.node(id).direct(wait::PATIENCE);
-                wait::until("what the leader said", wait::PATIENCE, || async {
+                let node = cluster.node(id).direct(wait::TIMEOUT);
+                wait::until("what the leader said", wait::TIMEOUT, || async {
                     let found = node.get(key, Consistency::Eventual, 0).await.ok()?;
                     (found.kv?.value == value).then_some(())
                 })

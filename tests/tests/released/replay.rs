@@ -56,7 +56,7 @@ pub(crate) async fn ask_again(schema: &Schema, conversation: &Conversation, node
             Event::Call(_) => {}
             // Whether the node still listens shows in its answers.
             Event::Ask(bytes) => drop(call.asks.as_ref().unwrap().send(bytes.clone()).await),
-            Event::Asked => call.asks = None,
+            Event::RequestsEnded => call.asks = None,
             Event::Answer(bytes) => {
                 for part in parts(&call.path, &schema.answer(&call.path, bytes)) {
                     let found = call.answer_like(schema, &part, &what).await;
@@ -80,7 +80,7 @@ async fn ask_until_granted(schema: &Schema, conversation: &Conversation, number:
     let ask = said.find_map(|event| if let Event::Ask(bytes) = event { Some(bytes) } else { None }).unwrap();
     let answer = said.find_map(|event| if let Event::Answer(bytes) = event { Some(bytes) } else { None }).unwrap();
     let answer = schema.answer(path, answer);
-    wait::until(&format!("the answer of {path} to be as recorded"), wait::PATIENCE, || async {
+    wait::until(&format!("the answer of {path} to be as recorded"), wait::TIMEOUT, || async {
         let mut call = begin(channel, path);
         call.asks.take().unwrap().send(ask.clone()).await.unwrap();
         let found = schema.answer(path, &call.next(path).await.ok()?);
@@ -134,7 +134,7 @@ impl Call {
     }
 
     async fn next(&mut self, what: &str) -> Result<Vec<u8>, Status> {
-        let next = tokio::time::timeout(wait::PATIENCE, self.answers.recv()).await;
+        let next = tokio::time::timeout(wait::TIMEOUT, self.answers.recv()).await;
         next.unwrap_or_else(|_| panic!("{what}: no answer")).unwrap()
     }
 }
@@ -293,7 +293,7 @@ fn learn(schema: &Schema, conversation: &Conversation) -> HashMap<String, VecDeq
         let path = conversation.path(*number);
         let call = calls.entry(*number).or_default();
         match event {
-            Event::Call(_) | Event::Asked => {}
+            Event::Call(_) | Event::RequestsEnded => {}
             Event::Ask(bytes) if path == EXCHANGE => {
                 let ask = schema.ask(path, bytes);
                 for operation in ask.get_field_by_name("operations").unwrap().as_list().unwrap() {

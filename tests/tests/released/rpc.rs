@@ -1,4 +1,4 @@
-//! gRPC without a word about messages: calls are answered and made with the bytes they carry.
+//! Untyped gRPC: a server and a client that treat messages as raw bytes.
 
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -17,7 +17,7 @@ use tonic::{Request, Response, Status, Streaming};
 pub(crate) type Asks = Streaming<Bytes>;
 pub(crate) type Answers = BoxStream<Vec<u8>>;
 
-/// Who answers calls, whatever they are about.
+/// A handler for calls of any method.
 pub(crate) trait Answerer: Clone + Send + 'static {
     fn call(&self, path: String, request: Request<Asks>) -> BoxFuture<Response<Answers>, Status>;
 }
@@ -25,21 +25,21 @@ pub(crate) trait Answerer: Clone + Send + 'static {
 /// Stands for any free port. That has five digits, so that one address can take the place of another in a message.
 pub(crate) const ANYWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
-/// Has `answerer` answer at `address` until the task or the runtime ends; answers with the real address.
+/// Serves `answerer` at `address` until the task or the runtime ends. Returns the bound address.
 pub(crate) async fn serve(answerer: impl Answerer, address: SocketAddr) -> (SocketAddr, JoinHandle<()>) {
     let listener = TcpListener::bind(address).await.unwrap();
     let address = listener.local_addr().unwrap();
     let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
-    let served = Server::builder().serve_with_incoming(Door(answerer), incoming);
+    let served = Server::builder().serve_with_incoming(RawService(answerer), incoming);
     (address, tokio::spawn(async { served.await.unwrap() }))
 }
 
-/// The way to the node at `address`, connected when it is first used.
+/// A channel to the node at `address`, connected when it is first used.
 pub(crate) fn channel(address: SocketAddr) -> Channel {
     Endpoint::from_shared(format!("http://{address}")).unwrap().connect_lazy()
 }
 
-/// Makes the call `path`; answers once the node has begun to.
+/// Calls the method `path`, and returns once the node has begun to respond.
 pub(crate) async fn call<S>(channel: &Channel, path: &str, request: Request<S>) -> Result<Response<Asks>, Status>
 where
     S: tokio_stream::Stream<Item = Vec<u8>> + Send + 'static,
@@ -50,9 +50,9 @@ where
 }
 
 #[derive(Clone)]
-struct Door<A>(A);
+struct RawService<A>(A);
 
-impl<A: Answerer> Service<http::Request<tonic::body::Body>> for Door<A> {
+impl<A: Answerer> Service<http::Request<tonic::body::Body>> for RawService<A> {
     type Response = http::Response<tonic::body::Body>;
     type Error = Infallible;
     type Future = BoxFuture<Self::Response, Infallible>;

@@ -116,17 +116,17 @@ async fn opens(release: &Release, directory: &str, contents: &str) {
     old.kill();
     old.start();
     old.ready().await;
-    let everything = old.direct(wait::PATIENCE).at(written).await.unwrap();
+    let everything = old.direct(wait::TIMEOUT).at(written).await.unwrap();
     assert_eq!(everything.get(&b"new"[..]).map(|value| &value[..]), Some(&b"beside the old"[..]), "{directory}");
 
     cluster.start_all().await;
     until_two_voters(cluster.node(1)).await;
-    assert_eq!(cluster.node(2).direct(wait::PATIENCE).at(written).await.unwrap(), everything, "{directory}");
+    assert_eq!(cluster.node(2).direct(wait::TIMEOUT).at(written).await.unwrap(), everything, "{directory}");
 }
 
 async fn until_two_voters(node: &Node) {
     let client = client(node);
-    wait::until("the second voter", wait::PATIENCE, || async {
+    wait::until("the second voter", wait::TIMEOUT, || async {
         let members = client.members().await.ok()?.members;
         (members.iter().filter(|member| member.role == MemberRole::Voter).count() == 2).then_some(())
     })

@@ -78,7 +78,7 @@ async fn a_cluster_is_upgraded_and_rolled_back_node_by_node() {
     fill(cluster.node(leader)).await;
     let client = Client::builder().endpoints(cluster.addresses()).build().unwrap();
     let filled = client.get("last").await.unwrap().header.revision.get();
-    let before = cluster.node(leader).direct(wait::PATIENCE).at(filled).await.unwrap();
+    let before = cluster.node(leader).direct(wait::TIMEOUT).at(filled).await.unwrap();
 
     let keeper = client.keep_lease(Duration::from_secs(30)).await.unwrap();
     client.put("kept", "alive").lease(keeper.id()).await.unwrap();
@@ -103,9 +103,9 @@ async fn a_cluster_is_upgraded_and_rolled_back_node_by_node() {
             run(Command::new(d_engine()).args(["--endpoints", &addresses, "member", "transfer", &id.to_string()]));
         }
         let reached = written().await + GOING_ON;
-        wait::until("writing to go on", wait::PATIENCE, || async { (written().await >= reached).then_some(()) }).await;
+        wait::until("writing to go on", wait::TIMEOUT, || async { (written().await >= reached).then_some(()) }).await;
 
-        // What a member of the first release cannot apply is proposed to nobody before the last one is new.
+        // A command that a member of the first release cannot apply is not proposed until the last member is upgraded.
         match delete_as_etcd(&cluster, id).await {
             Ok(_) => assert!(served_etcd || id == leader, "there are older members"),
             Err(refused) => {
@@ -121,9 +121,9 @@ async fn a_cluster_is_upgraded_and_rolled_back_node_by_node() {
     for binary in [&released(), &d_engine()].into_iter().filter(|_| knew_users) {
         for id in 1..=3 {
             restart_with(&mut cluster, id, binary).await;
-            assert_eq!(cluster.node(id).direct(wait::PATIENCE).at(filled).await.unwrap(), before, "node {id}");
+            assert_eq!(cluster.node(id).direct(wait::TIMEOUT).at(filled).await.unwrap(), before, "node {id}");
             let reached = written().await + GOING_ON;
-            wait::until("writing to go on", wait::PATIENCE, || async { (written().await >= reached).then_some(()) })
+            wait::until("writing to go on", wait::TIMEOUT, || async { (written().await >= reached).then_some(()) })
                 .await;
             run(Command::new(d_engine()).args(["--endpoints", &cluster.addresses().join(","), "check"]));
         }
@@ -135,7 +135,7 @@ async fn a_cluster_is_upgraded_and_rolled_back_node_by_node() {
     client.put(WRITTEN, "last").await.unwrap();
     assert_eq!(follower.await.unwrap(), last);
     for node in cluster.nodes() {
-        assert_eq!(node.direct(wait::PATIENCE).at(filled).await.unwrap(), before, "node {}", node.id);
+        assert_eq!(node.direct(wait::TIMEOUT).at(filled).await.unwrap(), before, "node {}", node.id);
     }
     run(Command::new(d_engine()).args(["--endpoints", &cluster.addresses().join(","), "check"]));
     assert!(keeper.is_alive() && client.get("kept").await.unwrap().kv.is_some(), "the lease was kept");

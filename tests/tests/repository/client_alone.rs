@@ -1,4 +1,4 @@
-//! What programs depend on: the client alone needs no server code, and no crate that nobody has decided on.
+//! The dependencies of applications: the client alone needs no server code, and only approved crates.
 
 use std::collections::BTreeSet;
 

@@ -144,8 +144,8 @@ fn a_session_that_lies_is_seen() {
         command: command.to_owned(),
         expected: expected.lines().map(str::to_owned).collect(),
     };
-    let truth = [exchange("x=1", ""), exchange("echo $x; echo 2", "1\n2")];
-    assert_eq!(run(&truth, directory.path()), Vec::<String>::new());
+    let correct = [exchange("x=1", ""), exchange("echo $x; echo 2", "1\n2")];
+    assert_eq!(run(&correct, directory.path()), Vec::<String>::new());
     let lie = [exchange("echo 1", "2"), exchange("exit 3", ""), exchange("echo 3", "3")];
     assert_eq!(run(&lie, directory.path()).len(), 2);
 }

@@ -1,4 +1,4 @@
-//! The house rules, applied to this repository, and to planted trees that break them.
+//! The tidy rules, applied to this repository, and to planted trees that break them.
 
 use d_engine_tests::source::cargo;
 use d_engine_tests::source::tidy::{LINES_MAX, SourceFile, check, read_tree};
@@ -162,7 +162,7 @@ fn a_protocol_file_without_a_document_is_seen() {
 }
 
 #[test]
-fn a_file_nobody_compiles_is_seen() {
+fn a_file_that_is_never_compiled_is_seen() {
     is_refused("server/src/forgotten.rs", "", "no `mod` declares this file");
     is_refused("server/src/storage/forgotten.rs", "", "no `mod` declares this file");
     is_accepted("server/src/bin/tool.rs", "");
@@ -195,5 +195,66 @@ fn a_test_that_cargo_would_skip_is_seen() {
         assert!(skipped("", "a/examples/b.rs", test));
         assert!(!skipped("[lib]\ntest = false", "a/src/of_main.rs", test));
         assert!(!skipped("[lib]\ndoctest = false", "a/src/of_lib.rs", test));
+    }
+}
+
+/// The lines of a planted file that break the rule whose message contains `rule`.
+fn lines_breaking(rule: &str, path: &str, text: &str) -> Vec<usize> {
+    let violations = check(&[SourceFile { path: path.to_owned(), text: text.to_owned() }]);
+    violations.iter().filter(|violation| violation.rule.contains(rule)).map(|violation| violation.line).collect()
+}
+
+#[test]
+fn a_retired_identifier_is_seen() {
+    let retired = |path, text| lines_breaking("retired term", path, text);
+    is_refused("server/src/lib.rs", "let patience = 1;", "`patience`: write timeout or deadline");
+    for name in ["Door", "HTTPDoor", "LastReign2", "STOP_PATIENCE", "is_judged", "judging", "Judgement", "Room"] {
+        assert_eq!(retired("server/src/lib.rs", name), [1], "{name}");
+    }
+    for directory in ["client-rust/src", "cli/console/src", "common/src", "lead/src", "tests/src"] {
+        is_refused(&format!("{directory}/lib.rs"), "struct Wish;", "retired term");
+    }
+    for text in [
+        "foreign, silent, amend, recommended, in_flight, InFlight, Placement, Lifetime, room, tenant",
+        "// Door\n/// Door\n/* Door\nDoor */",
+        r#"("Door \" Door\n Door", b"Door", '"', "Door", '\"', "Door", '\'', "Door")"#,
+        r##"(r#"" Door"#, br"\", "Door")"##,
+        "limits::CHECK_PATIENCE",
+    ] {
+        assert_eq!(retired("server/src/lib.rs", text), [0; 0], "{text}");
+    }
+    // Each kind of comment and literal ends where it should.
+    let after_literals = "// \"\nf::<'a>(\"é\n\\\\\", Door);\n(r\"\\\", '\"', 'é', r#type, /* \" */ Door)";
+    assert_eq!(retired("server/src/lib.rs", after_literals), [3, 4]);
+    assert_eq!(retired("tests/src/wait.rs", "PATIENCE"), [0; 0]);
+    assert_eq!(retired("tests/src/lib.rs", "PATIENCE"), [1]);
+    assert_eq!(retired("bindings/uniffi/src/lib.rs", "patience_ms"), [0; 0]);
+    assert_eq!(retired("cli/README.md", "Door"), [0; 0]);
+}
+
+#[test]
+fn a_doc_comment_that_begins_with_what_is_seen() {
+    let openings = |path, text| lines_breaking("begins with \"What\"", path, text);
+    let text = "//! What it is.\n/// What it has.\nstruct A {\n    /// What's left.\n    left: u8,\n}";
+    assert_eq!(openings("server/src/lib.rs", text), [1, 2, 4]);
+    assert_eq!(openings("cli/src/main.rs", text), [1, 2, 4]);
+    assert_eq!(openings("bindings/c/src/lib.rs", text), [0; 0]);
+    for text in ["/// The rest.\n/// What is left.", "/// The rest.\n///\n/// What is left.", "// What", "/// Whatever"]
+    {
+        assert_eq!(openings("server/src/lib.rs", text), [0; 0], "{text}");
+    }
+    let help = "#[derive(Debug, clap::Args)]\nstruct A {\n    /// What to print\n    output: u8,\n}";
+    assert_eq!(openings("cli/src/main.rs", help), [0; 0]);
+    assert_eq!(openings("server/src/lib.rs", help), [3]);
+}
+
+#[test]
+fn an_fsync_outside_the_storage_layer_is_seen() {
+    let fsyncs = |path: &str, text| lines_breaking("storage/durable_file.rs", &format!("server/src/{path}"), text);
+    for path in ["consensus/peers/levels.rs", "node.rs", "node/auto_id.rs", "tls/self_signed.rs"] {
+        assert_eq!(fsyncs(path, "file.sync_all()?;\n// No sync_all.\nopen.and_then(File::sync_all)"), [1, 3], "{path}");
+    }
+    for path in ["consensus/snapshots/incoming.rs", "storage/durable_file.rs", "backup/restore.rs"] {
+        assert_eq!(fsyncs(path, "file.sync_all()?;"), [0; 0], "{path}");
     }
 }

@@ -56,7 +56,7 @@ impl Cluster {
         let mut bootstrap = cluster.command();
         bootstrap.args(["member", "new-cluster", "--data-dir"]).arg(cluster.member_file(0, "data"));
         // It fails until the server has created its data directory.
-        wait::until("the bootstrap", wait::PATIENCE, || std::future::ready(run(&mut bootstrap).ok())).await;
+        wait::until("the bootstrap", wait::TIMEOUT, || std::future::ready(run(&mut bootstrap).ok())).await;
         for index in 0..PORTS.len() {
             cluster.until_ready(index).await;
         }
@@ -73,7 +73,7 @@ impl Cluster {
     }
 
     pub(crate) fn client(&self) -> Result<Client> {
-        Ok(Client::builder().environment_from(self.environment.clone()).call_timeout(wait::PATIENCE).build()?)
+        Ok(Client::builder().environment_from(self.environment.clone()).call_timeout(wait::TIMEOUT).build()?)
     }
 
     pub(crate) fn save_backup(&self) -> Result {
@@ -86,7 +86,7 @@ impl Cluster {
 
     pub(crate) async fn stop_member(&mut self, index: usize) -> Result {
         let member = &mut self.members[index];
-        let status = member.stop(wait::PATIENCE).await;
+        let status = member.stop(wait::TIMEOUT).await;
         if status.success() {
             Ok(())
         } else {
@@ -115,7 +115,7 @@ impl Cluster {
     async fn until_ready(&self, index: usize) {
         let address = SocketAddr::new(self.addresses[index].ip(), PORTS[index] + MONITORING_PORT_OFFSET);
         let is_ready = || async { matches!(http::get(address, "/ready").await, Ok((200, _))).then_some(()) };
-        wait::until("a server to be ready", wait::PATIENCE, is_ready).await;
+        wait::until("a server to be ready", wait::TIMEOUT, is_ready).await;
     }
 
     /// `d-engine`, as a client of this cluster and of no other.

@@ -11,7 +11,7 @@ use d_engine::prelude::EmbeddedEngine;
 use d_engine_proto::etcd::PutRequest;
 use d_engine_proto::etcd::kv_client::KvClient;
 use d_engine_tests::cluster::{GRPC_PORT, free_loopback};
-use d_engine_tests::wait::PATIENCE;
+use d_engine_tests::wait::TIMEOUT;
 use futures_util::future::join_all;
 use tokio::runtime::{Builder, Runtime};
 use tonic::transport::{Channel, Endpoint};
@@ -61,7 +61,7 @@ async fn start(id: u16, host: Ipv4Addr, directory: &Path) -> EmbeddedEngine {
     );
     std::fs::write(&file, config).expect("a configuration");
     let node = EmbeddedEngine::start_with(&file).await.expect("the node starts");
-    node.wait_ready(PATIENCE).await.expect("a leader is elected");
+    node.wait_ready(TIMEOUT).await.expect("a leader is elected");
     node
 }
 
@@ -81,7 +81,7 @@ fn exchange(nodes: &Runtime, client: &Runtime, requests: impl Future<Output = ()
 async fn put_all(client: KvClient<Channel>, keys: Vec<Bytes>, value: Bytes) {
     let put = |key| {
         let mut request = tonic::Request::new(PutRequest { key, value: value.clone(), ..PutRequest::default() });
-        request.set_timeout(PATIENCE);
+        request.set_timeout(TIMEOUT);
         let mut client = client.clone();
         async move { client.put(request).await.expect("the put succeeds") }
     };

@@ -16,7 +16,7 @@ use d_engine_proto::v1::access_change::Change;
 use d_engine_proto::v1::password::Form;
 use d_engine_proto::v1::{self, answer};
 use d_engine_tests::cluster::{GRPC_PORT, free_loopback};
-use d_engine_tests::wait::PATIENCE;
+use d_engine_tests::wait::TIMEOUT;
 use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt, stream};
 use prost::Message;
@@ -46,7 +46,7 @@ pub(crate) fn count() {
     std::fs::write(&file, config).expect("a configuration");
     let node = runtime.block_on(async {
         let node = EmbeddedEngine::start_with(&file).await.expect("the engine starts");
-        node.wait_ready(PATIENCE).await.expect("it leads");
+        node.wait_ready(TIMEOUT).await.expect("it leads");
         node
     });
     let client = node.client();
@@ -147,7 +147,7 @@ impl Observer for Nobody {}
 fn count_client(address: &str, random: &mut Random) {
     let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
     let connect = |builder: ClientBuilder| {
-        let connect = builder.endpoints([address]).call_timeout(PATIENCE).connect();
+        let connect = builder.endpoints([address]).call_timeout(TIMEOUT).connect();
         runtime.block_on(connect).expect("a client")
     };
     let client = connect(Client::builder());

@@ -135,7 +135,7 @@ impl Handles {
                     Ok((opened, None)) => Ok(ClientReply::Opened(opened)),
                     Err(error) => Err(ResourceError::Call(error)),
                 },
-                // Somebody else holds the lock, and the claim behind it is still being withdrawn. That goes on in the
+                // Another client holds the lock, and the claim behind it is still being withdrawn. That goes on in the
                 // background.
                 () = overdue(&cancel) => Err(ResourceError::Cancelled),
             }

@@ -1,4 +1,4 @@
-//! What keeps a resource alive besides the host's reference to it: a running block, a hold, a subscription.
+//! The lifetime of a resource. Besides the host's reference, a running block, a hold or a subscription keeps it alive.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::{Entry, Handles, Resource, release_in_background};
 /// How long the end of a block waits for its release after the client was closed.
 const LAST_RELEASE: Duration = Duration::from_secs(1);
 
-/// How far the host has come with something that it holds.
+/// The state of the host's use of a held resource: open, running a block, or released.
 #[derive(Debug)]
 pub(super) enum Usage {
     Open,

@@ -103,7 +103,7 @@ impl Resource {
     }
 }
 
-/// The revision up to which a watch was delivered: readable while somebody waits for the next update.
+/// The revision up to which a watch was delivered: readable while another task waits for the next update.
 type Cursor = Arc<AtomicU64>;
 
 /// A watch that shares its cursor.
@@ -213,7 +213,7 @@ impl Handles {
         Self { entries: Mutex::default(), notices, closing: watch::Sender::new(false), last: AtomicU64::new(0) }
     }
 
-    /// Withdraws all pending claims of locks and leaderships, and refuses new ones.
+    /// Withdraws all pending claims of locks and leaderships, and rejects new ones.
     pub(crate) async fn leave_queues(&self) {
         self.closing.send_replace(true);
         self.closing.closed().await;
@@ -628,8 +628,8 @@ async fn release_resource(resource: Resource, budget: Duration) -> Result<(), Re
     Ok(())
 }
 
-/// The same in the background. The release begins before this returns, as closing the client waits only for those that
-/// have begun. This thread waits up to `timeout` for it.
+/// Like [`release_resource`], in the background. The release begins before this returns, as closing the client waits
+/// only for those that have begun. This thread waits up to `timeout` for it.
 fn release_in_background(resource: Resource, timeout: Duration) {
     let mut release = Box::pin(release_resource(resource, RELEASE));
     if poll_for(timeout, release.as_mut()).is_pending() {

@@ -16,7 +16,7 @@ use d_engine_proto::v1::{self, answer::Reply, operation::Request};
 use prost::Message;
 
 /// Long enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Length of a value for which a protobuf length needs more than four bytes.
 const LONG: usize = 1 << 28;
@@ -89,7 +89,7 @@ fn batch(operations: impl IntoIterator<Item = (u64, Request)>) -> Vec<u8> {
 
 /// The next answers, each with its id.
 fn drain(queue: &Queue) -> Vec<(u64, Reply)> {
-    let Drained::Answers(answers) = queue.drain(PATIENCE) else { panic!("no answer") };
+    let Drained::Answers(answers) = queue.drain(TIMEOUT) else { panic!("no answer") };
     decode(answers)
 }
 
@@ -134,7 +134,7 @@ fn after_fork(child: libc::pid_t, work: impl FnOnce() -> bool) -> bool {
         }
     }
     let mut status = 0;
-    // SAFETY: it is a child of this process, and nobody else waits for it.
+    // SAFETY: it is a child of this process, and no other thread waits for it.
     let waited = unsafe { libc::waitpid(child, &raw mut status, 0) };
     waited == child && status == 0
 }
@@ -213,7 +213,7 @@ fn a_full_queue_refuses_and_takes_cancellations() {
     let many = u64::try_from(OPERATIONS_MAX).expect("it fits");
     submit(&queue, (1..=many).map(|id| (id, put()))).expect("room");
     assert_eq!(submit(&queue, [(many + 1, put())]), Err(BridgeError::Full { operations: OPERATIONS_MAX }));
-    let refused = queue.submit_and_wait(&batch([(many + 1, get("key"))]), PATIENCE);
+    let refused = queue.submit_and_wait(&batch([(many + 1, get("key"))]), TIMEOUT);
     assert_eq!(refused, Err(BridgeError::Full { operations: OPERATIONS_MAX }));
     let refused = submit(&queue, [(many + 1, put()), (7, cancel())]);
     assert_eq!(refused, Err(BridgeError::Full { operations: OPERATIONS_MAX }), "but the cancellation was taken");
@@ -234,11 +234,11 @@ fn a_closed_queue_answers_what_is_in_flight_and_ends() {
     let queue = Arc::new(open());
     let waiting = std::thread::spawn({
         let queue = Arc::clone(&queue);
-        move || queue.drain(PATIENCE)
+        move || queue.drain(TIMEOUT)
     });
     queue.close();
     assert_eq!(waiting.join().expect("no panic"), Drained::Ended, "whoever waits is woken");
-    assert_eq!(queue.drain(PATIENCE), Drained::Ended);
+    assert_eq!(queue.drain(TIMEOUT), Drained::Ended);
 }
 
 #[test]
@@ -261,7 +261,7 @@ fn an_event_loop_sees_when_to_drain() {
 fn a_waiting_submitter_gets_its_own_response_past_the_queue() {
     let queue = open();
     let call =
-        |id, key| decode(queue.submit_and_wait(&batch([(id, get(key))]), PATIENCE).expect("room").expect("in time"));
+        |id, key| decode(queue.submit_and_wait(&batch([(id, get(key))]), TIMEOUT).expect("room").expect("in time"));
     assert_eq!(call(1, "key")[0].0, 1);
     assert_eq!(code(&call(2, "panic")[0].1), ErrorCode::Internal.number());
     assert!(!is_readable(&queue, 0), "no event loop is woken");
@@ -272,8 +272,8 @@ fn a_waiting_submitter_gets_its_own_response_past_the_queue() {
     assert_eq!(drain(&queue)[0].0, 3, "other responses stay in the queue");
 
     queue.close();
-    assert_eq!(queue.submit_and_wait(&batch([(5, get("key"))]), PATIENCE), Err(BridgeError::Closed));
-    assert_eq!(queue.drain(PATIENCE), Drained::Ended);
+    assert_eq!(queue.submit_and_wait(&batch([(5, get("key"))]), TIMEOUT), Err(BridgeError::Closed));
+    assert_eq!(queue.drain(TIMEOUT), Drained::Ended);
 }
 
 #[test]
@@ -301,7 +301,7 @@ fn a_closed_queue_ends_only_after_the_request_of_a_waiting_submitter() {
         let queue = Queue::open(Held(report)).expect("a queue");
         std::thread::scope(|scope| {
             let submitter = scope.spawn(|| queue.submit_and_wait(&batch([(1, get("key"))]), timeout).expect("room"));
-            let release = calls.recv_timeout(PATIENCE).expect("the call begins").drop_guard();
+            let release = calls.recv_timeout(TIMEOUT).expect("the call begins").drop_guard();
             queue.close();
             assert_eq!(queue.drain(Duration::ZERO), Drained::Nothing, "it is still in flight");
             if timeout == Duration::MAX {
@@ -388,7 +388,7 @@ fn forks_while_others_call() {
 fn posting_queue_delivers_every_answer_and_then_its_end() {
     let (post, posted) = sync_channel(8);
     let queue = Submitter::open(Echo, move |answers| post.send(answers).expect("the test waits for it"));
-    let next = || posted.recv_timeout(PATIENCE).expect("a call");
+    let next = || posted.recv_timeout(TIMEOUT).expect("a call");
     let ids =
         |answers: Vec<u8>| v1::AnswerBatch::decode(&answers[..]).unwrap().answers.iter().map(|it| it.id).collect();
     queue.submit(&batch([(1, get("key")), (2, put())])).unwrap();

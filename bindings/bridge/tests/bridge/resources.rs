@@ -8,7 +8,7 @@ use d_engine_bridge::messages::{Claim, ClientReply, ClientRequest, Done, Handle,
 use d_engine_bridge::{Backlog, ClientCore, Core, IoThread, Notices, Queue, Request, Submission};
 use d_engine_client::{Bytes, CancellationToken, Client, ErrorKind, Revision};
 use d_engine_fake_nodes::fake_store::{self, FakeStore, put};
-use d_engine_fake_nodes::{Behaviour, PATIENCE, client, cluster, eventually};
+use d_engine_fake_nodes::{Behaviour, TIMEOUT, client, cluster, eventually};
 use d_engine_proto::v1::{self, answer, operation};
 use futures_util::FutureExt;
 use parking_lot::Mutex;
@@ -35,7 +35,7 @@ async fn ask_until(
 }
 
 async fn open(core: &ClientCore, operation: ClientRequest) -> Handle {
-    match ask(core, operation, Some(PATIENCE)).await {
+    match ask(core, operation, Some(TIMEOUT)).await {
         Reply::Client(ClientReply::Opened(opened)) => Handle { handle: opened.handle },
         other => panic!("{other:?}"),
     }
@@ -70,14 +70,14 @@ async fn every_reader_is_told_why_a_watch_or_an_observer_has_ended() {
     // The change that it waits for is no longer in the history.
     store.compact(2);
     for _ in 0..2 {
-        let ended = ask(&core, ClientRequest::NextUpdate(watch), Some(PATIENCE)).await;
+        let ended = ask(&core, ClientRequest::NextUpdate(watch), Some(TIMEOUT)).await;
         assert_eq!(error(&ended), Some(ErrorKind::Compacted), "{ended:?}");
     }
 
     // What the observer waits for comes after that.
     store.apply(&[put("key", "value")]);
     let observer = open(&core, ClientRequest::Observe(Claim { name: "boss".into(), ..Claim::default() })).await;
-    let next = || ask(&core, ClientRequest::NextLeader(observer), Some(PATIENCE));
+    let next = || ask(&core, ClientRequest::NextLeader(observer), Some(TIMEOUT));
     assert_eq!(error(&next().await), None, "nobody leads");
     core.close_within(Duration::ZERO).await;
     for _ in 0..2 {
@@ -85,7 +85,7 @@ async fn every_reader_is_told_why_a_watch_or_an_observer_has_ended() {
     }
 }
 
-/// A host that stores its position needs the cursor, also if nobody changes its keys for hours.
+/// A host that stores its position needs the cursor, also if no client changes its keys for hours.
 #[tokio::test]
 async fn a_watch_tells_how_far_it_is_and_wakes_only_those_who_want_to_know() {
     let store = FakeStore::new();
@@ -97,7 +97,7 @@ async fn a_watch_tells_how_far_it_is_and_wakes_only_those_who_want_to_know() {
     let curious = OpenWatch { range, progress: true, ..OpenWatch::default() };
     let curious = open(&core, ClientRequest::WatchFromSnapshot(curious)).await;
     let revision = store.apply(&[put("another", "value")]);
-    let progress = ask(&core, ClientRequest::NextUpdate(curious), Some(PATIENCE)).await;
+    let progress = ask(&core, ClientRequest::NextUpdate(curious), Some(TIMEOUT)).await;
     assert_eq!(progress, Reply::Client(ClientReply::Update(Update { revision, events: Vec::new() })));
     let cursor = || core.cursor(quiet.handle).map(Revision::get);
     tokio::select! {
@@ -111,7 +111,7 @@ async fn a_watch_tells_how_far_it_is_and_wakes_only_those_who_want_to_know() {
 #[tokio::test]
 async fn a_release_that_timed_out_is_completed_by_the_next_one() {
     let nodes = cluster(1);
-    let core = core_of(client(&[&nodes[0]], PATIENCE));
+    let core = core_of(client(&[&nodes[0]], TIMEOUT));
     for operation in [lease(), lock()] {
         let held = open(&core, operation).await;
         nodes[0].behave(Behaviour::Silent);
@@ -119,7 +119,7 @@ async fn a_release_that_timed_out_is_completed_by_the_next_one() {
         assert!(error(&released).is_some() && !core.is_held(held.handle), "{released:?}");
         nodes[0].behave(Behaviour::Serve);
         for _ in 0..2 {
-            assert_eq!(ask(&core, ClientRequest::Release(held), Some(PATIENCE)).await, done());
+            assert_eq!(ask(&core, ClientRequest::Release(held), Some(TIMEOUT)).await, done());
             assert_eq!(nodes[0].store().lock().leases.len(), 0);
         }
     }
@@ -129,7 +129,7 @@ async fn a_release_that_timed_out_is_completed_by_the_next_one() {
 #[tokio::test]
 async fn a_lock_that_was_released_in_vain_is_free_soon_after_the_outage() {
     let nodes = cluster(1);
-    let core = core_of(client(&[&nodes[0]], PATIENCE));
+    let core = core_of(client(&[&nodes[0]], TIMEOUT));
     let held = open(&core, lock()).await;
     nodes[0].behave(Behaviour::Silent);
     let released = ask(&core, ClientRequest::Release(held), Some(Duration::from_millis(50))).await;
@@ -141,7 +141,7 @@ async fn a_lock_that_was_released_in_vain_is_free_soon_after_the_outage() {
 #[tokio::test]
 async fn an_attempt_at_a_lock_ends_when_it_is_cancelled() {
     let nodes = cluster(1);
-    let core = core_of(client(&[&nodes[0]], 4 * PATIENCE));
+    let core = core_of(client(&[&nodes[0]], 4 * TIMEOUT));
     open(&core, lock()).await;
     let attempt = ClientRequest::Lock(Claim { name: "lock".into(), at_once: true, ..Claim::default() });
     let operations = || nodes[0].script.lock().operations;
@@ -152,7 +152,7 @@ async fn an_attempt_at_a_lock_ends_when_it_is_cancelled() {
         cancel.cancel();
     };
     let ends = async { tokio::join!(ask_until(&core, attempt, None, cancel.clone()), cancellation) };
-    let (reply, ()) = tokio::time::timeout(PATIENCE, ends).await.unwrap();
+    let (reply, ()) = tokio::time::timeout(TIMEOUT, ends).await.unwrap();
     assert_eq!(error(&reply), Some(ErrorKind::Cancelled));
 }
 
@@ -160,7 +160,7 @@ async fn an_attempt_at_a_lock_ends_when_it_is_cancelled() {
 #[tokio::test]
 async fn a_lock_that_is_forgotten_right_before_its_client_closes_is_released() {
     let nodes = cluster(1);
-    let core = core_of(client(&[&nodes[0]], PATIENCE));
+    let core = core_of(client(&[&nodes[0]], TIMEOUT));
     let held = open(&core, lock()).await;
     let mut lost = Box::pin(ask(&core, ClientRequest::Lost(held), None));
     assert!(lost.as_mut().now_or_never().is_none());
@@ -197,14 +197,14 @@ async fn an_operation_that_is_submitted_right_before_its_client_closes_has_time_
     let queue = Queue::open(Late(Arc::clone(&core), Mutex::new(permits))).unwrap();
     let put = operation::Request::Put(v1::PutRequest { key: "key".into(), ..v1::PutRequest::default() });
     queue.begin([Operation { id: 1, request: Some(put), ..Operation::default() }]).unwrap();
-    let mut closed = Box::pin(core.close_within(PATIENCE));
+    let mut closed = Box::pin(core.close_within(TIMEOUT));
     assert_eq!(closed.as_mut().now_or_never(), None);
     permit.send(()).unwrap();
     assert!(closed.await, "no call was cut off");
     assert_eq!(store.list(&v1::KeyRange::default(), store.revision()).len(), 1);
 }
 
-/// Otherwise it would get the lock when nobody can use it any more, and others would wait for its time to live.
+/// Otherwise it would get the lock when no caller can use it any more, and others would wait for its time to live.
 #[tokio::test]
 async fn a_client_that_is_closed_leaves_the_queues_in_which_it_stands() {
     let store = FakeStore::new();
@@ -218,7 +218,7 @@ async fn a_client_that_is_closed_leaves_the_queues_in_which_it_stands() {
         reply = &mut waiting => panic!("two have the lock: {reply:?}"),
         () = eventually("it stands in the queue", || places() == 2) => {}
     }
-    // From here on nobody polls the waiting call: its thread may be the one that closes the client, in a signal
+    // From here on no thread polls the waiting call: its thread may be the one that closes the client, in a signal
     // handler.
     core.close_within(Duration::ZERO).await;
     assert_eq!((places(), store.leases().len()), (0, 1), "the lease that it kept lasts for its time to live");
@@ -231,7 +231,7 @@ async fn a_client_that_is_closed_leaves_the_queues_in_which_it_stands() {
 #[tokio::test]
 async fn a_look_whether_a_lock_is_lost_waits_for_nothing() {
     let nodes = cluster(1);
-    let core = core_of(client(&[&nodes[0]], PATIENCE));
+    let core = core_of(client(&[&nodes[0]], TIMEOUT));
     let held = open(&core, lock()).await;
     let look = || ask(&core, ClientRequest::Lost(held), Some(Duration::ZERO)).now_or_never().unwrap();
     assert!(error(&look()).is_some(), "it is held");
@@ -248,7 +248,7 @@ async fn a_detached_cache_lives_as_long_as_its_subscription() {
     let changes = open(&core, ClientRequest::WatchCache(cache)).await;
     core.detach(cache.handle);
     store.apply(&[put("key", "value")]);
-    assert_eq!(error(&ask(&core, ClientRequest::NextUpdate(changes), Some(PATIENCE)).await), None);
+    assert_eq!(error(&ask(&core, ClientRequest::NextUpdate(changes), Some(TIMEOUT)).await), None);
     core.detach(changes.handle);
     eventually("the cache is freed", || core.cache(cache.handle).is_none()).await;
 }

@@ -13,7 +13,7 @@ use d_engine_example_custom_state_machine::Command;
 use d_engine_tests::cluster::http;
 use d_engine_tests::cluster::process::{Process, bound_to_this_thread, d_engine};
 use d_engine_tests::cluster::programs::Programs;
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 use futures_util::future::join_all;
 
 /// Restarted members need snapshots.
@@ -42,7 +42,7 @@ impl Cluster {
     }
 
     async fn leader(&self) -> u16 {
-        wait::until("a leader", PATIENCE, || async {
+        wait::until("a leader", TIMEOUT, || async {
             for id in 1..=3 {
                 if matches!(http::get(self.0.address(10_000 + id), "/primary").await, Ok((200, _))) {
                     return Some(id);
@@ -54,7 +54,7 @@ impl Cluster {
     }
 
     async fn balances(&self, id: u16) -> Balances {
-        wait::until(&format!("a read on node {id}"), PATIENCE, || async {
+        wait::until(&format!("a read on node {id}"), TIMEOUT, || async {
             serde_json::from_str(&http::get(self.0.address(8080 + id), "/").await.ok()?.1).ok()
         })
         .await
@@ -63,10 +63,10 @@ impl Cluster {
     /// Runs `d-engine` until it succeeds.
     async fn operate(&self, arguments: &[&str]) {
         let (directory, endpoint) = (self.0.directory(), self.0.address(9081).to_string());
-        wait::until(&arguments.join(" "), PATIENCE, || async {
+        wait::until(&arguments.join(" "), TIMEOUT, || async {
             let mut command = bound_to_this_thread(&d_engine());
             command.current_dir(directory).args(["--endpoints", &endpoint]).args(arguments);
-            Process::start(command, &directory.join("cli.log")).exit(PATIENCE).await.success().then_some(())
+            Process::start(command, &directory.join("cli.log")).exit(TIMEOUT).await.success().then_some(())
         })
         .await;
     }
@@ -77,7 +77,7 @@ impl Cluster {
         fs::rename(self.0.directory().join("data"), self.0.directory().join(aside)).unwrap();
         self.0.start(1, &["n1", how, source]);
         let mut restore = self.0.running.remove(&1).unwrap();
-        assert!(restore.exit(PATIENCE).await.success(), "{}", restore.output());
+        assert!(restore.exit(TIMEOUT).await.success(), "{}", restore.output());
         (1..=2).for_each(|id| self.start(id));
         self.operate(&["member", "add", &self.0.address(9082).to_string()]).await;
     }
@@ -88,7 +88,7 @@ async fn deposit(node: SocketAddr, account: String) -> RangeInclusive<u64> {
     let body = serde_json::to_string(&Command::Deposit { account, amount: 1 }).unwrap();
     let post = move || {
         let mut stream = TcpStream::connect(node)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         let headers = format!("Connection: close\r\nContent-Type: application/json\r\nContent-Length: {}", body.len());
         stream.write_all(format!("POST / HTTP/1.1\r\nHost: {node}\r\n{headers}\r\n\r\n{body}").as_bytes())?;
         let mut response = String::new();
@@ -125,7 +125,7 @@ impl Load {
 
     async fn progresses(&self) {
         let goal = self.acknowledged.load(SeqCst) + 100;
-        wait::until("more deposits", PATIENCE, || async { (self.acknowledged.load(SeqCst) >= goal).then_some(()) })
+        wait::until("more deposits", TIMEOUT, || async { (self.acknowledged.load(SeqCst) >= goal).then_some(()) })
             .await;
     }
 }
@@ -183,7 +183,7 @@ async fn balances_are_right_after_kills_pauses_a_lost_quorum_and_a_restore() {
     cluster.rebuild("recovered", "restore", "backup").await;
     history.last_mut().unwrap().1 = 0..=0;
     check(&history, &cluster.balances(2).await);
-    wait::until("a deposit in the new cluster", PATIENCE, || async {
+    wait::until("a deposit in the new cluster", TIMEOUT, || async {
         (deposit(cluster.0.address(8082), "new".into()).await == (1..=1)).then_some(())
     })
     .await;

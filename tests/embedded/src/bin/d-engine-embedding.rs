@@ -1,4 +1,4 @@
-//! An application that embeds the engine and constantly asks it whether it leads. `tests/src/judge/claim.rs` reads
+//! An application that embeds the engine and constantly asks it whether it leads. `tests/src/checkers/claim.rs` reads
 //! its output. Stands in for `d-engine server --config PATH`.
 //!
 //! ```text
@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use d_engine::prelude::{EmbeddedEngine, LeaderInfo};
-use d_engine_tests::judge::claim::Claim;
+use d_engine_tests::checkers::claim::Claim;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::signal::unix::{SignalKind, signal};
 

@@ -5,7 +5,7 @@
 //! arm POINT/OPERATION TIMES ACTION     armed            (0 times: disarmed)
 //!                                      reached POINT/OPERATION     whenever a call reaches a point
 //! ```
-//! It ends when nobody can give it orders any more, so that none outlives its test. It must never be shipped.
+//! It exits when its standard input closes, so that it never outlives its test. It must never be shipped.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a failed step ends the node")]
 
 use std::io::BufRead;

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use d_engine::prelude::*;
 use d_engine_embedded_tests::{Fleet, shows};
 use d_engine_proto::v1;
+use d_engine_tests::checkers::claim::Claim;
 use d_engine_tests::cluster::{Cluster, Shape, http};
-use d_engine_tests::judge::claim::Claim;
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 use futures_util::FutureExt;
 use tokio_stream::StreamExt;
 
@@ -33,7 +33,7 @@ async fn keys_and_values<C: ClientApi>(client: &C) {
     assert_eq!(client.get_lease(b"suite/c").await.unwrap().as_deref(), Some(&b""[..]));
     assert_eq!(client.get_linearizable([0u8, 255]).await.unwrap().as_deref(), Some(&b"binary"[..]));
     assert_eq!(client.get("suite/nothing").await.unwrap(), None);
-    wait::until("an eventual read to show it", PATIENCE, || async {
+    wait::until("an eventual read to show it", TIMEOUT, || async {
         client.get_eventual("suite/a").await.unwrap().filter(|found| *found == "1")
     })
     .await;
@@ -64,7 +64,7 @@ async fn conditions<C: ClientApi>(client: &C) {
 async fn time_to_live<C: ClientApi>(client: &C) {
     client.put_with_ttl("ttl/short", "v", Duration::from_millis(100)).await.unwrap();
     client.put_with_ttl("ttl/long", "v", 3600).await.unwrap();
-    wait::until("a key to expire", PATIENCE, || async {
+    wait::until("a key to expire", TIMEOUT, || async {
         client.get_linearizable("ttl/short").await.unwrap().is_none().then_some(())
     })
     .await;
@@ -81,10 +81,10 @@ async fn watches<C: ClientApi>(client: &C) {
     let put = |key: &str, value: &str| WatchEvent::Put(key.to_owned().into(), value.to_owned().into());
     let gone = |key: &str| WatchEvent::Delete(key.to_owned().into());
     for expected in [put("watch/a", "1"), gone("watch/a")] {
-        assert_eq!(within_patience(one.recv()).await, Some(expected));
+        assert_eq!(within_timeout(one.recv()).await, Some(expected));
     }
     for expected in [put("watch/a", "1"), put("watch/b", "2"), gone("watch/a")] {
-        assert_eq!(within_patience(all.recv()).await, Some(expected));
+        assert_eq!(within_timeout(all.recv()).await, Some(expected));
     }
     assert!(one.end_reason().is_none() && all.end_reason().is_none());
 }
@@ -99,8 +99,8 @@ async fn refusals<C: ClientApi>(client: &C) {
     assert_eq!(client.get("large").await.unwrap(), None);
 }
 
-pub(super) async fn within_patience<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, future).await.expect("in time")
+pub(super) async fn within_timeout<T>(future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(TIMEOUT, future).await.expect("in time")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -120,7 +120,7 @@ async fn one_suite_on_the_leader_of_three_and_over_grpc() {
     let members = fleet.leader().await.client().engine().unwrap().members().members;
     let addresses: Vec<_> = members.into_iter().map(|member| member.client_address).collect();
     // For programs outside of it, the Rust application is the cluster.
-    let client: GrpcClient = Client::builder().endpoints(addresses).call_timeout(PATIENCE).connect().await.unwrap();
+    let client: GrpcClient = Client::builder().endpoints(addresses).call_timeout(TIMEOUT).connect().await.unwrap();
     suite(&client).await;
     client.close();
     fleet.stop().await;
@@ -202,17 +202,17 @@ async fn a_stop_hands_leadership_over_and_a_watch_goes_on_elsewhere() {
     leader.client().put("key", "1").await.unwrap();
     leader.stop().await.unwrap();
 
-    let after = within_patience(changes.wait_for(|info| info.is_some_and(|info| info.term > before.term))).await;
+    let after = within_timeout(changes.wait_for(|info| info.is_some_and(|info| info.term > before.term))).await;
     let after = after.unwrap().expect("a leader");
     assert_ne!(after.leader_id, before.leader_id);
     let next = fleet.engines().iter().find(|engine| engine.node_id() == after.leader_id).unwrap();
-    wait::until("the successor to serve", PATIENCE, || async { next.client().put("key", "2").await.ok() }).await;
+    wait::until("the successor to serve", TIMEOUT, || async { next.client().put("key", "2").await.ok() }).await;
     for value in ["1", "2"] {
-        let event = within_patience(watch.recv()).await;
+        let event = within_timeout(watch.recv()).await;
         assert_eq!(event, Some(WatchEvent::Put("key".into(), value.into())));
     }
     // Events applied before the end may still arrive; then the watch says why it ended.
-    while within_patience(ending.recv()).await.is_some() {}
+    while within_timeout(ending.recv()).await.is_some() {}
     assert!(matches!(ending.end_reason(), Some(LocalClientError::Stopped)));
     fleet.stop().await;
 }
@@ -223,10 +223,10 @@ async fn a_stopped_engine_says_so_and_its_directory_is_free() {
     let mut held = Vec::new();
     for round in 0..10 {
         let engine = fleet.start(1).await;
-        let leader = engine.wait_ready(PATIENCE).await.unwrap();
+        let leader = engine.wait_ready(TIMEOUT).await.unwrap();
         assert_eq!((leader.leader_id, engine.node_id()), (1, 1));
         assert!(engine.is_leader() && !engine.is_stopped().await);
-        wait::until("it to have no problem", PATIENCE, || async { engine.problem().is_none().then_some(()) }).await;
+        wait::until("it to have no problem", TIMEOUT, || async { engine.problem().is_none().then_some(()) }).await;
         let client = engine.client();
         assert_eq!(client.get("round").await.unwrap().is_some(), round > 0, "it kept what it had");
         client.put("round", round.to_string()).await.unwrap();
@@ -236,11 +236,11 @@ async fn a_stopped_engine_says_so_and_its_directory_is_free() {
         assert!(ended.as_mut().now_or_never().is_none(), "it goes on");
         let twice = tokio::join!(engine.stop(), clone.stop());
         assert!(twice.0.is_ok() && twice.1.is_ok() && engine.stop().await.is_ok());
-        within_patience(ended).await.unwrap();
+        within_timeout(ended).await.unwrap();
         assert!(engine.is_stopped().await && !engine.is_leader() && engine.leader_info().is_none());
         assert!(engine.problem().is_some(), "it does not serve");
         assert_eq!(*engine.leader_change_notifier().borrow(), None);
-        assert!(matches!(engine.wait_ready(PATIENCE).await, Err(EmbeddedError::Stopped)));
+        assert!(matches!(engine.wait_ready(TIMEOUT).await, Err(EmbeddedError::Stopped)));
         for error in [
             client.put("k", "v").await.unwrap_err(),
             client.get("k").await.unwrap_err(),
@@ -259,13 +259,13 @@ async fn a_stopped_engine_says_so_and_its_directory_is_free() {
 async fn an_engine_that_is_dropped_stops_and_its_client_says_so() {
     let fleet = Fleet::prepared(1);
     let engine = EmbeddedEngine::start_with(fleet.config(1)).await.unwrap();
-    engine.wait_ready(PATIENCE).await.unwrap();
+    engine.wait_ready(TIMEOUT).await.unwrap();
     let client = engine.client();
     client.put("key", "value").await.unwrap();
     drop(engine);
     assert!(matches!(client.get_eventual("key").await, Err(LocalClientError::Stopped)));
     let again = EmbeddedEngine::start_with(fleet.config(1)).await.unwrap();
-    again.wait_ready(PATIENCE).await.unwrap();
+    again.wait_ready(TIMEOUT).await.unwrap();
     assert_eq!(again.client().get("key").await.unwrap().unwrap(), "value");
     again.stop().await.unwrap();
 }
@@ -312,14 +312,14 @@ async fn engines_on_ports_that_the_system_chose_are_served_where_they_say() {
     let ports = "listen_address = \"127.0.0.1:0\"\n[monitoring]\nlisten_address = \"127.0.0.1:0\"\n";
     std::fs::write(&path, text + ports).unwrap();
     let engine = EmbeddedEngine::start_with(&path).await.unwrap();
-    engine.wait_ready(PATIENCE).await.unwrap();
+    engine.wait_ready(TIMEOUT).await.unwrap();
     let address = engine.listen_address().unwrap().to_string();
-    let client = Client::builder().endpoints([address.clone()]).call_timeout(PATIENCE).connect().await.unwrap();
+    let client = Client::builder().endpoints([address.clone()]).call_timeout(TIMEOUT).connect().await.unwrap();
     client.put("key", "value").await.unwrap();
     let members = engine.client().engine().unwrap().members().members;
     assert_eq!((&members[0].client_address, &members[0].peer_address), (&address, &address));
     let is_ready = async || http::get(engine.monitoring_address().unwrap(), "/ready").await.unwrap().0 == 200;
-    wait::until("/ready to succeed", PATIENCE, || async { is_ready().await.then_some(()) }).await;
+    wait::until("/ready to succeed", TIMEOUT, || async { is_ready().await.then_some(()) }).await;
     client.close();
     engine.stop().await.unwrap();
 
@@ -356,7 +356,7 @@ async fn full_events_have_revisions_and_begin_where_asked() {
     let request = WatchRequest::key("key").from((last - 1).into()).previous();
     let mut events = client.watch_events(request).await.unwrap();
     for (value, revision) in [("2", last - 1), ("3", last)] {
-        let event = within_patience(events.recv()).await.unwrap();
+        let event = within_timeout(events.recv()).await.unwrap();
         let (kv, previous) = (event.kv.unwrap(), event.previous.unwrap());
         assert_eq!((&kv.value[..], kv.mod_revision, previous.mod_revision), (value.as_bytes(), revision, revision - 1));
     }
@@ -376,12 +376,12 @@ async fn changes_of_the_members_are_told_everywhere() {
     let request = v1::ChangeMemberRequest { change: Some(change), force: false };
     let client = leader.client();
     client.engine().unwrap().change_member(request, client.deadline()).await.unwrap();
-    let left = within_patience(membership.wait_for(|membership| membership.members.len() == 2)).await.unwrap().clone();
+    let left = within_timeout(membership.wait_for(|membership| membership.members.len() == 2)).await.unwrap().clone();
     assert!(!ids(&left).contains(&removed), "{left:?}");
 
     follower.stop().await.unwrap();
     membership.borrow_and_update();
-    assert!(within_patience(membership.changed()).await.is_err(), "nothing changes any more");
+    assert!(within_timeout(membership.changed()).await.is_err(), "nothing changes any more");
     for engine in fleet.engines() {
         // The removed engine has stopped by itself, and says so.
         assert!(engine.stop().await.is_ok() || engine.node_id() == removed);
@@ -408,9 +408,9 @@ async fn embedded_types_are_debug_and_send_and_watches_are_streams() {
     client.put("a", "1").await.unwrap();
     client.put("a", "2").await.unwrap();
     let values = [b"1", b"2"].map(|value| WatchEvent::Put("a".into(), value.to_vec().into()));
-    assert_eq!(within_patience(StreamExt::next(&mut watch)).await.as_ref(), Some(&values[0]));
-    assert_eq!(within_patience(watch.recv()).await.as_ref(), Some(&values[1]));
-    let events: Vec<_> = within_patience(events.take(2).map(|event| event.kv.unwrap().value).collect()).await;
+    assert_eq!(within_timeout(StreamExt::next(&mut watch)).await.as_ref(), Some(&values[0]));
+    assert_eq!(within_timeout(watch.recv()).await.as_ref(), Some(&values[1]));
+    let events: Vec<_> = within_timeout(events.take(2).map(|event| event.kv.unwrap().value).collect()).await;
     assert_eq!(events, ["1", "2"]);
     assert!(!format!("{engine:?} {client:?}").contains("secret"));
     fleet.stop().await;

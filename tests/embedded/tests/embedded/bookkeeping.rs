@@ -3,9 +3,9 @@
 use d_engine::prelude::*;
 use d_engine::server::storage::SegmentStorageEngine;
 use d_engine_embedded_tests::Fleet;
-use d_engine_tests::wait::PATIENCE;
+use d_engine_tests::wait::TIMEOUT;
 
-use super::application::within_patience;
+use super::application::within_timeout;
 use super::list::{List, config};
 use super::parts::{assert_fails, configured, until};
 
@@ -19,10 +19,10 @@ async fn first_mistake_stops_the_node_and_corrected_code_starts() {
     for (mistake, field) in mistakes.into_iter().zip(["position", "membership", "store_time"]) {
         let fleet = Fleet::prepared(1);
         let engine = List { mistake: Some(mistake), ..List::default() }.start(&fleet, 1).await.unwrap();
-        if engine.wait_ready(PATIENCE).await.is_ok() {
+        if engine.wait_ready(TIMEOUT).await.is_ok() {
             engine.client().propose("first").await.unwrap_err();
         }
-        assert_fails(within_patience(engine.ended()).await, &format!("apply has a bug: `applied().{field}`"));
+        assert_fails(within_timeout(engine.ended()).await, &format!("apply has a bug: `applied().{field}`"));
         List::default().ready(&fleet).await.stop().await.unwrap();
     }
 }
@@ -80,7 +80,7 @@ async fn node_does_not_start_empty_beside_data_in_another_layout() {
             EmbeddedEngine::start_custom(log, store, path.to_str()).await
         };
         let engine = start(is_custom).await.unwrap();
-        engine.wait_ready(PATIENCE).await.unwrap();
+        engine.wait_ready(TIMEOUT).await.unwrap();
         engine.client().put("key", "value").await.unwrap();
         engine.stop().await.unwrap();
 
@@ -89,7 +89,7 @@ async fn node_does_not_start_empty_beside_data_in_another_layout() {
             assert_fails(start(!is_custom).await, "which this start does not use");
         }
         let engine = start(is_custom).await.unwrap();
-        engine.wait_ready(PATIENCE).await.unwrap();
+        engine.wait_ready(TIMEOUT).await.unwrap();
         assert!(engine.client().get("key").await.unwrap().is_some());
         engine.stop().await.unwrap();
     }

@@ -11,15 +11,15 @@ use d_engine::proto::v1::{self, access_change::Change};
 use d_engine::{Client, Connect, EmbeddedEngine, ErrorKind};
 use d_engine_embedded_tests::Fleet;
 use d_engine_tests::cluster::{Cluster, LONG_LEASE, Shape};
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 use futures_util::future::join_all;
 
-fn patient() -> ClientBuilder {
-    Client::builder().call_timeout(PATIENCE)
+fn long_timeout_builder() -> ClientBuilder {
+    Client::builder().call_timeout(TIMEOUT)
 }
 
 async fn connect(engine: &EmbeddedEngine) -> Client {
-    engine.connect_with(patient()).await.unwrap()
+    engine.connect_with(long_timeout_builder()).await.unwrap()
 }
 
 /// Uses every kind of request and stream, below the prefix `app/`.
@@ -34,23 +34,23 @@ async fn use_everything(client: &Client) {
         assert_eq!(found.into_value().unwrap(), "one", "{consistency:?}");
     }
     assert_eq!(next_key(&mut watch).await, "key");
-    wait::until("the cache", PATIENCE, || async { cache.get("key") }).await;
+    wait::until("the cache", TIMEOUT, || async { cache.get("key") }).await;
 
-    let keeper = app.keep_lease(2 * PATIENCE).await.unwrap();
+    let keeper = app.keep_lease(2 * TIMEOUT).await.unwrap();
     app.put("leased", "").lease(keeper.id()).await.unwrap();
-    assert_eq!(app.renew_lease(keeper.id()).await.unwrap().ttl, 2 * PATIENCE);
+    assert_eq!(app.renew_lease(keeper.id()).await.unwrap().ttl, 2 * TIMEOUT);
     keeper.revoke().await.unwrap();
     assert_eq!(app.get("leased").await.unwrap().into_value(), None);
 
-    let guard = app.lock("lock").ttl(2 * PATIENCE).acquire().await.unwrap();
+    let guard = app.lock("lock").ttl(2 * TIMEOUT).acquire().await.unwrap();
     assert!(app.lock("lock").try_acquire().await.unwrap().is_none());
     guard.release().await.unwrap();
-    let leadership = app.election("election").ttl(2 * PATIENCE).campaign("me").await.unwrap();
+    let leadership = app.election("election").ttl(2 * TIMEOUT).campaign("me").await.unwrap();
     assert!(leadership.is_leader());
 }
 
 async fn next_key(watch: &mut WatchStream) -> String {
-    let update = tokio::time::timeout(PATIENCE, watch.next()).await.unwrap().unwrap().unwrap();
+    let update = tokio::time::timeout(TIMEOUT, watch.next()).await.unwrap().unwrap().unwrap();
     String::from_utf8(update.events[0].key().to_vec()).unwrap()
 }
 
@@ -63,7 +63,7 @@ async fn a_single_node_serves_the_whole_client_without_a_port() {
     use_everything(&client).await;
 
     let own = client.members().await.unwrap().members.remove(0).client_address;
-    wait::until("readiness", PATIENCE, || async { client.status(&own).await.unwrap().ready.then_some(()) }).await;
+    wait::until("readiness", TIMEOUT, || async { client.status(&own).await.unwrap().ready.then_some(()) }).await;
     assert_eq!(client.check().await.unwrap().members.len(), 1);
     let mut snapshot = client.snapshot(&own).await.unwrap();
     let mut bytes = 0;
@@ -103,7 +103,7 @@ async fn writes_are_applied_once_while_the_own_node_gains_and_loses_leadership()
     let client = connect(&engine).await;
     for (round, should_lead) in [true, false].into_iter().enumerate() {
         let is_moved = || engine.is_leader() == should_lead;
-        let transfer = wait::until("leadership to move", PATIENCE, || async {
+        let transfer = wait::until("leadership to move", TIMEOUT, || async {
             let transfer = client.transfer_leadership();
             // After a failure, the next check tries again.
             let _ = if should_lead { transfer.to(NodeId(engine.node_id())) } else { transfer }.await;
@@ -155,7 +155,7 @@ async fn the_application_needs_no_credentials_with_tls_and_authentication_but_re
         node.write_config(&cluster.members(), &tls);
         engines.push(EmbeddedEngine::start_with(node.config()).await.unwrap());
     }
-    let leader = engines[0].wait_ready(PATIENCE).await.unwrap().leader_id;
+    let leader = engines[0].wait_ready(TIMEOUT).await.unwrap().leader_id;
     let follower = engines.iter().find(|engine| engine.node_id() != leader).unwrap();
     let client = connect(follower).await;
     // Opens the session, so that the first write follows the change at once, before the follower has applied it.
@@ -172,7 +172,8 @@ async fn the_application_needs_no_credentials_with_tls_and_authentication_but_re
     client.change_access(Change::AddRole("readers".to_owned())).await.unwrap();
 
     let tls = TlsOptions::new().ca_file(file("peer-ca.pem")).identity_files(file("client.pem"), file("client.key"));
-    let remote = patient().endpoints([cluster.node(follower.node_id()).address.to_string()]).only_endpoints(true);
+    let remote =
+        long_timeout_builder().endpoints([cluster.node(follower.node_id()).address.to_string()]).only_endpoints(true);
     let remote = remote.tls(tls).build().unwrap();
     let denied = remote.get("secret").consistency(Consistency::Eventual).await.unwrap_err();
     assert!(denied.is_permission_denied() || denied.kind() == ErrorKind::Unauthenticated, "{denied}");
@@ -188,7 +189,7 @@ async fn stopping_the_engine_closes_its_clients_and_frees_the_directory() {
     let client = connect(&engine).await;
     client.put("key", "value").await.unwrap();
     let mut watch = client.watch("other").await.unwrap();
-    let guard = client.lock("lock").ttl(2 * PATIENCE).acquire().await.unwrap();
+    let guard = client.lock("lock").ttl(2 * TIMEOUT).acquire().await.unwrap();
     let waiter = tokio::spawn(client.lock("lock").acquire());
 
     engine.stop().await.unwrap();
@@ -205,7 +206,7 @@ async fn stopping_the_engine_closes_its_clients_and_frees_the_directory() {
         waiter.await.unwrap().unwrap_err();
         guard.lost().await;
     };
-    tokio::time::timeout(PATIENCE, ends).await.unwrap();
+    tokio::time::timeout(TIMEOUT, ends).await.unwrap();
 
     let next = EmbeddedEngine::start_in(directory.path()).await.unwrap();
     assert_eq!(connect(&next).await.get("key").await.unwrap().into_value().unwrap(), "value");
@@ -220,7 +221,7 @@ async fn a_client_does_not_keep_a_dropped_engine_running_nor_stop_it_by_closing(
     let client = connect(&engine).await;
     client.put("key", "value").await.unwrap();
     drop(engine);
-    wait::until("the client to close", PATIENCE, || async {
+    wait::until("the client to close", TIMEOUT, || async {
         client.get("key").await.err().filter(|error| error.kind() == ErrorKind::Closed)
     })
     .await;
@@ -232,7 +233,7 @@ async fn a_client_is_closed_with_the_reason_when_its_node_fails() {
     let (removed, leader) = (fleet.follower().await, fleet.leader().await);
     let client = connect(&removed).await;
     connect(&leader).await.remove_member(NodeId(removed.node_id())).await.unwrap();
-    let reason = tokio::time::timeout(PATIENCE, removed.ended()).await.unwrap().unwrap_err();
+    let reason = tokio::time::timeout(TIMEOUT, removed.ended()).await.unwrap().unwrap_err();
     let error = client.get("key").consistency(Consistency::Eventual).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Closed);
     assert!(error.to_string().contains(&reason.to_string()), "{error}");
@@ -243,10 +244,10 @@ async fn network_options_are_rejected_instead_of_ignored() {
     let directory = tempfile::tempdir().unwrap();
     let engine = EmbeddedEngine::start_in(directory.path()).await.unwrap();
     for (builder, named) in [
-        (patient().endpoints(["127.0.0.1:1"]), "`endpoints`"),
-        (patient().environment(), "`environment`"),
-        (patient().tls(TlsOptions::new()), "`tls`"),
-        (patient().user("app:secret"), "the user"),
+        (long_timeout_builder().endpoints(["127.0.0.1:1"]), "`endpoints`"),
+        (long_timeout_builder().environment(), "`environment`"),
+        (long_timeout_builder().tls(TlsOptions::new()), "`tls`"),
+        (long_timeout_builder().user("app:secret"), "the user"),
     ] {
         let error = engine.connect_with(builder).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::InvalidArgument);

@@ -1,4 +1,4 @@
-//! The embedded engine when something goes wrong: the leader is cut off from its followers, a disk fails, a task
+//! The embedded engine when something goes wrong: the leader is partitioned from its followers, a disk fails, a task
 //! panics. The test checks what the engine reports then, and that it does so in time.
 
 use std::sync::Arc;
@@ -8,14 +8,14 @@ use d_engine::prelude::*;
 use d_engine::server::storage::{Durability, LogRecord, StorageOperation, StorageState};
 use d_engine_embedded_tests::Fleet;
 use d_engine_proto::{LogIndex, v1};
+use d_engine_tests::checkers::claim::Claim;
 use d_engine_tests::cluster::network::{self, End, PrivateNetwork};
 use d_engine_tests::cluster::{Cluster, Shape};
-use d_engine_tests::judge::claim::Claim;
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 
-use super::application::within_patience;
+use super::application::within_timeout;
 
-/// The codes with which a read may be refused on a node that is cut off.
+/// The codes with which a read may be rejected on a partitioned node.
 const REFUSALS: [&str; 3] = ["NotLeader", "Unavailable", "DeadlineExceeded"];
 
 /// The lines that an application has written after the first `since` bytes and that begin with `topic`, without
@@ -25,35 +25,35 @@ fn said(cluster: &Cluster, node: u32, since: usize, topic: &str) -> Vec<String> 
     output[since..].lines().filter_map(|line| line.strip_prefix(topic).map(str::to_owned)).collect()
 }
 
-/// Applications in processes and networks of their own check their leadership all the time. The leader is cut off from
-/// the others until one of them leads: by then, nothing at the old leader may still say that it leads.
+/// Applications in processes and networks of their own check their leadership all the time. The leader is partitioned
+/// from the others until one of them leads: by then, nothing at the old leader may still say that it leads.
 #[test]
-fn a_leader_that_is_cut_off_stops_believing_in_itself_before_another_leads() {
+fn a_partitioned_leader_stops_claiming_leadership_before_another_leads() {
     network::inside(|| async {
         let network = Some(PrivateNetwork::lay(3));
         // Long leases, so that a busy machine has time to publish the end of one before the next one begins.
         let extra = "[raft.read_consistency]\nlease_duration_ms = 1000\n[network]\ncall_timeout_ms = 1000\n".to_owned();
         let mut cluster = Cluster::start_with(Shape { network, embedding: true, extra, ..Shape::default() }).await;
         for _ in 0..3 {
-            let cut_off = cluster.reign().await.leader;
-            wait::until("its reads to be answered", PATIENCE, || async {
-                let lease = said(&cluster, cut_off, 0, "lease read ").pop()?;
-                let linearizable = said(&cluster, cut_off, 0, "linearizable read ").pop()?;
+            let partitioned = cluster.leader_term().await.leader;
+            wait::until("its reads to be answered", TIMEOUT, || async {
+                let lease = said(&cluster, partitioned, 0, "lease read ").pop()?;
+                let linearizable = said(&cluster, partitioned, 0, "linearizable read ").pop()?;
                 (lease == "answered" && linearizable == "answered").then_some(())
             })
             .await;
-            let since = cluster.node(cut_off).output().len();
-            cluster.network().unwrap().isolate(End::Node(cut_off), false);
-            cluster.leader(&[cut_off]).await;
+            let since = cluster.node(partitioned).output().len();
+            cluster.network().unwrap().isolate(End::Node(partitioned), false);
+            cluster.leader(&[partitioned]).await;
             for topic in ["lease read ", "linearizable read "] {
-                let refusal = wait::until("its reads to be refused", PATIENCE, || async {
-                    said(&cluster, cut_off, since, topic).pop().filter(|outcome| outcome != "answered")
+                let refusal = wait::until("its reads to be refused", TIMEOUT, || async {
+                    said(&cluster, partitioned, since, topic).pop().filter(|outcome| outcome != "answered")
                 })
                 .await;
                 assert!(REFUSALS.contains(&&*refusal), "{topic}{refusal}");
             }
-            let own = format!("{cut_off} in ");
-            let seen = said(&cluster, cut_off, since, "sees ");
+            let own = format!("{partitioned} in ");
+            let seen = said(&cluster, partitioned, since, "sees ");
             assert_eq!(seen.last().map(String::as_str), Some("nobody"), "another one leads");
             assert!(
                 seen.iter().all(|seen| seen == "nobody" || seen.starts_with(&own)),
@@ -61,11 +61,11 @@ fn a_leader_that_is_cut_off_stops_believing_in_itself_before_another_leads() {
             );
 
             cluster.network().unwrap().heal();
-            wait::until("it to follow", PATIENCE, || async {
-                let seen = said(&cluster, cut_off, since, "sees ").pop()?;
+            wait::until("it to follow", TIMEOUT, || async {
+                let seen = said(&cluster, partitioned, since, "sees ").pop()?;
                 let follows = seen != "nobody" && !seen.starts_with(&own);
-                let lease = said(&cluster, cut_off, since, "lease read ").pop()?;
-                let linearizable = said(&cluster, cut_off, since, "linearizable read ").pop()?;
+                let lease = said(&cluster, partitioned, since, "lease read ").pop()?;
+                let linearizable = said(&cluster, partitioned, since, "linearizable read ").pop()?;
                 (follows && lease == "NotLeader" && linearizable == "answered").then_some(())
             })
             .await;
@@ -146,21 +146,20 @@ async fn an_engine_whose_disk_fails_or_whose_task_panics_says_so_to_every_call()
         let machine = RocksDBStateMachine::new(data.join("state")).unwrap();
         let path = fleet.config(1);
         let engine = EmbeddedEngine::start_custom(disk, machine, path.to_str()).await.unwrap();
-        engine.wait_ready(PATIENCE).await.unwrap();
+        engine.wait_ready(TIMEOUT).await.unwrap();
         let client = engine.client();
         client.put("key", "value").await.unwrap();
 
         state.store(fault, Ordering::Relaxed);
         let error = client.put("key", "lost").await.unwrap_err();
         assert_ne!(error.outcome(), v1::Outcome::Applied, "{error}");
-        wait::until("the fault to be the engine's", PATIENCE, || async { client.get_eventual("key").await.err() })
-            .await;
+        wait::until("the fault to be the engine's", TIMEOUT, || async { client.get_eventual("key").await.err() }).await;
         is_refused(&client, reason).await;
         assert!(!engine.is_leader() && engine.leader_info().is_none());
-        let error = engine.wait_ready(PATIENCE).await.unwrap_err();
+        let error = engine.wait_ready(TIMEOUT).await.unwrap_err();
         assert!(error.to_string().contains(reason), "{error}");
         // The reason stays the same after the node has stopped, which it does by itself.
-        for end in [within_patience(engine.ended()).await, engine.stop().await] {
+        for end in [within_timeout(engine.ended()).await, engine.stop().await] {
             let error = end.unwrap_err();
             assert!(error.to_string().contains(reason), "{error}");
         }

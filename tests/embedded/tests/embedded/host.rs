@@ -6,11 +6,11 @@ use std::time::Duration;
 use d_engine::prelude::*;
 use d_engine::server::storage::versions::{Submission, VersionStore};
 use d_engine_embedded_tests::Fleet;
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 use futures_util::FutureExt;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use super::application::within_patience;
+use super::application::within_timeout;
 use super::leadership::runtime;
 use super::parts::{assert_fails, configured, run_in_child, until};
 
@@ -58,7 +58,7 @@ fn engine_with_its_own_threads_serves_while_the_runtime_that_started_it_is_block
     let client = blocked.block_on(async {
         fleet.start(1).await;
         fleet.start(2).await;
-        let client = fleet.follower().await.connect_with(Client::builder().call_timeout(PATIENCE)).await.unwrap();
+        let client = fleet.follower().await.connect_with(Client::builder().call_timeout(TIMEOUT)).await.unwrap();
         client.put("key", "1").await.unwrap();
         client
     });
@@ -67,8 +67,8 @@ fn engine_with_its_own_threads_serves_while_the_runtime_that_started_it_is_block
         let mut watch = client.watch("other").await.unwrap();
         let handle = fleet.follower().await.in_process_endpoint().runtime().clone();
         let task = handle.spawn(std::future::pending::<()>());
-        within_patience(fleet.stop()).await;
-        assert_eq!(within_patience(watch.next()).await.unwrap().unwrap_err().kind(), ErrorKind::Closed);
+        within_timeout(fleet.stop()).await;
+        assert_eq!(within_timeout(watch.next()).await.unwrap().unwrap_err().kind(), ErrorKind::Closed);
         drop((watch, client));
         task.abort_handle()
     });
@@ -123,7 +123,7 @@ fn node_survives_a_shortage_of_file_descriptors() {
         during_shortage(engine.stop()).await.unwrap();
 
         let engine = EmbeddedEngine::start_with(fleet.config(1)).await.unwrap();
-        engine.wait_ready(PATIENCE).await.unwrap();
+        engine.wait_ready(TIMEOUT).await.unwrap();
         assert!(engine.client().get("last").await.unwrap().is_some());
         engine.stop().await.unwrap();
     });
@@ -139,7 +139,7 @@ fn flush_of_a_memtable_waits_for_file_descriptors() {
     state.revision = 1.into();
     history.submit(Submission { changes: Default::default(), records: Vec::new(), state }).unwrap();
     // A reader has the submission written to the memtable.
-    history.wait_written(1.into(), PATIENCE).unwrap();
+    history.wait_written(1.into(), TIMEOUT).unwrap();
     let flush = async { tokio::task::spawn_blocking(move || history.flush()).await.unwrap() };
     runtime().block_on(during_shortage(flush)).unwrap();
 }

@@ -9,12 +9,12 @@ use d_engine::proto::v1;
 use d_engine::server::consensus::MemberChange;
 use d_engine::{Connect, EmbeddedEngine, RaftNodeConfig};
 use d_engine_embedded_tests::Fleet;
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use tokio::runtime::{Builder, Runtime};
 
-use super::application::within_patience;
+use super::application::within_timeout;
 use super::parts::{assert_fails, configured, three, until};
 
 /// It runs no task outside of `block_on`, like a runtime whose workers are blocked.
@@ -27,8 +27,8 @@ fn leader_channel_follows_the_lease_while_the_runtime_is_blocked() {
     let blocked = runtime();
     let fleet = blocked.block_on(Fleet::of(2));
     let mut leader = blocked.block_on(fleet.leader()).leader_change_notifier();
-    runtime().block_on(async { within_patience(leader.wait_for(Option::is_none)).await.map(drop).unwrap() });
-    blocked.block_on(async { within_patience(leader.wait_for(Option::is_some)).await.map(drop).unwrap() });
+    runtime().block_on(async { within_timeout(leader.wait_for(Option::is_none)).await.map(drop).unwrap() });
+    blocked.block_on(async { within_timeout(leader.wait_for(Option::is_some)).await.map(drop).unwrap() });
     blocked.block_on(fleet.stop());
 }
 
@@ -66,7 +66,7 @@ async fn leader_whose_apply_hangs_transfers_leadership_and_says_why() {
     let (old, parts) = &nodes[0];
     let release = parts.hang_in_apply(old).await;
     let find = || async { nodes[1..].iter().find(|(engine, _)| engine.is_leader()) };
-    let (new, _) = wait::until("another leader", PATIENCE, find).await;
+    let (new, _) = wait::until("another leader", TIMEOUT, find).await;
     new.client().propose("after").await.unwrap();
     assert!(!old.is_leader());
     until("the reason", || old.problem().is_some_and(|problem| problem.contains("the state machine is hung"))).await;
@@ -100,17 +100,17 @@ async fn call_that_is_ready_at_once_does_not_return_to_a_deposed_leader() {
                 let request = v1::GetManyRequest { keys: vec!["job".into()], read };
                 store.get_many(request, client.deadline()).map(drop).boxed_local()
             }
-            "wait_ready" => engine.wait_ready(PATIENCE).map(drop).boxed_local(),
+            "wait_ready" => engine.wait_ready(TIMEOUT).map(drop).boxed_local(),
             _ => full_jobs.next().map(drop).boxed_local(),
         };
         let work = async {
-            block_until(wait::until("a transfer", PATIENCE, || async {
+            block_until(wait::until("a transfer", TIMEOUT, || async {
                 let _ = consensus.transfer_leadership(None).await;
                 (!engine.is_leader()).then_some(())
             }));
             call.await;
         };
-        assert_eq!(within_patience(engine.while_leader(work)).await.unwrap(), None, "{name}");
+        assert_eq!(within_timeout(engine.while_leader(work)).await.unwrap(), None, "{name}");
     }
     fleet.stop().await;
 }
@@ -119,7 +119,7 @@ async fn call_that_is_ready_at_once_does_not_return_to_a_deposed_leader() {
 async fn sole_voter_keeps_its_work_while_the_runtime_is_blocked() {
     let directory = tempfile::tempdir().unwrap();
     let mut config = RaftNodeConfig::dev(directory.path());
-    config.network.call_timeout = PATIENCE;
+    config.network.call_timeout = TIMEOUT;
     let step = 3 * config.raft.read_consistency.lease_duration;
     let engine = EmbeddedEngine::start_configured(config).await.unwrap();
     let work = async {
@@ -136,11 +136,11 @@ async fn lease_of_a_sole_voter_expires_once_a_second_voter_has_joined() {
     let (engine, other) = (fleet.leader().await, fleet.follower().await.node_id().into());
     let consensus = engine.consensus().unwrap();
     let change = async |change: MemberChange| {
-        wait::until("the change", PATIENCE, || consensus.change_members(change.clone(), false).map(Result::ok)).await;
+        wait::until("the change", TIMEOUT, || consensus.change_members(change.clone(), false).map(Result::ok)).await;
     };
     let config = RaftNodeConfig::default().with_override_config(fleet.config(1).with_extension("toml")).unwrap();
     change(MemberChange::Demote(other)).await;
-    wait::until("a lease that outlasts a blocked runtime", PATIENCE, || async {
+    wait::until("a lease that outlasts a blocked runtime", TIMEOUT, || async {
         block_until(wait::pass(config.raft.read_consistency.lease_duration * 5 / 4));
         engine.is_leader().then_some(())
     })

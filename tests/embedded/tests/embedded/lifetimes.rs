@@ -9,11 +9,11 @@ use d_engine::{
     RocksDBStateMachine, RocksDBStorageEngine, SnapshotWatch, WatchReceiver,
 };
 use d_engine_embedded_tests::Fleet;
-use d_engine_tests::wait::PATIENCE;
+use d_engine_tests::wait::TIMEOUT;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 
-use super::application::within_patience;
+use super::application::within_timeout;
 use super::parts::{Parts, assert_fails, until};
 
 /// What a program may still hold of a stopped engine.
@@ -55,9 +55,9 @@ impl Held {
         ] {
             assert!(matches!(error, LocalClientError::Stopped), "{error}");
         }
-        for mut watch in [self.unread, self.cache.watch, within_patience(self.reader).await.unwrap()] {
+        for mut watch in [self.unread, self.cache.watch, within_timeout(self.reader).await.unwrap()] {
             // Events delivered before the end may still arrive.
-            while within_patience(watch.recv()).await.is_some() {}
+            while within_timeout(watch.recv()).await.is_some() {}
             assert!(matches!(watch.end_reason(), Some(LocalClientError::Stopped)), "{watch:?}");
         }
         let read = d_engine::proto::v1::GetRequest { key: "held".into(), read: None };
@@ -82,7 +82,7 @@ async fn a_directory_is_free_after_stop_whatever_is_still_held() {
             again.push(fleet.start(id).await);
         }
         for engine in again {
-            engine.wait_ready(PATIENCE).await.unwrap();
+            engine.wait_ready(TIMEOUT).await.unwrap();
         }
         for held in held {
             held.says_stopped().await;
@@ -96,7 +96,7 @@ async fn an_engine_that_is_dropped_can_be_started_again_at_once() {
     let fleet = Fleet::prepared(1);
     for _ in 0..10 {
         let engine = EmbeddedEngine::start_with(fleet.config(1)).await.unwrap();
-        engine.wait_ready(PATIENCE).await.unwrap();
+        engine.wait_ready(TIMEOUT).await.unwrap();
         let held = Held::of(&engine).await;
         drop(engine);
         let again = EmbeddedEngine::start_with(fleet.config(1)).await.unwrap();
@@ -113,7 +113,7 @@ async fn a_start_that_is_given_up_leaves_the_directory_to_the_next() {
         // How far the start gets does not matter.
         drop(tokio::time::timeout(Duration::from_millis(milliseconds), start).await);
         let engine = EmbeddedEngine::start_with(fleet.config(1)).await.unwrap();
-        engine.wait_ready(PATIENCE).await.unwrap();
+        engine.wait_ready(TIMEOUT).await.unwrap();
         engine.stop().await.unwrap();
     }
 }
@@ -140,7 +140,7 @@ fn an_engine_ends_with_its_runtime() {
         let first = runtime();
         let (engine, held, notifier) = first.block_on(async {
             let engine = EmbeddedEngine::start_with(fleet.config(1)).await.unwrap();
-            engine.wait_ready(PATIENCE).await.unwrap();
+            engine.wait_ready(TIMEOUT).await.unwrap();
             engine.client().put("round", &value).await.unwrap();
             let held = Held::of(&engine).await;
             let notifier = engine.leader_change_notifier();
@@ -150,22 +150,22 @@ fn an_engine_ends_with_its_runtime() {
         runtime().block_on(async {
             assert!(engine.is_stopped().await && !engine.is_leader() && engine.leader_info().is_none());
             assert_eq!(*notifier.borrow(), None);
-            assert!(matches!(engine.wait_ready(PATIENCE).await, Err(EmbeddedError::Stopped)));
-            assert!(matches!(within_patience(engine.stop()).await, Err(EmbeddedError::Stopped)));
+            assert!(matches!(engine.wait_ready(TIMEOUT).await, Err(EmbeddedError::Stopped)));
+            assert!(matches!(within_timeout(engine.stop()).await, Err(EmbeddedError::Stopped)));
             let again = EmbeddedEngine::start_with(fleet.config(1)).await.unwrap();
-            again.wait_ready(PATIENCE).await.unwrap();
+            again.wait_ready(TIMEOUT).await.unwrap();
             assert_eq!(again.client().get("round").await.unwrap().unwrap(), value);
             // The reader was a task of the runtime that has ended.
             let Held { client, mut unread, .. } = held;
             assert!(matches!(client.get_eventual("round").await, Err(LocalClientError::Stopped)));
-            while within_patience(unread.recv()).await.is_some() {}
+            while within_timeout(unread.recv()).await.is_some() {}
             assert!(matches!(unread.end_reason(), Some(LocalClientError::Stopped)));
             again.stop().await.unwrap();
         });
     }
 }
 
-/// Otherwise the node would go on leading, and nobody could reach it.
+/// Otherwise the node would go on leading, and no caller could reach it.
 #[test]
 fn a_node_that_is_dropped_serves_its_port_until_its_runtime_ends() {
     let directory = tempfile::tempdir().unwrap();
@@ -178,7 +178,7 @@ fn a_node_that_is_dropped_serves_its_port_until_its_runtime_ends() {
         drop(node);
         // Each client has a connection of its own.
         for _ in 0..20 {
-            let client = Client::builder().endpoints([address.as_str()]).call_timeout(PATIENCE).build().unwrap();
+            let client = Client::builder().endpoints([address.as_str()]).call_timeout(TIMEOUT).build().unwrap();
             client.put("key", "value").await.unwrap();
         }
     });
@@ -197,7 +197,7 @@ async fn parts_that_the_application_keeps_outlive_the_engine() {
     let (log, machine) = open();
     for round in 0..3u8 {
         let engine = EmbeddedEngine::start_custom(log.clone(), machine.clone(), path.to_str()).await.unwrap();
-        engine.wait_ready(PATIENCE).await.unwrap();
+        engine.wait_ready(TIMEOUT).await.unwrap();
         engine.client().put("round", [round]).await.unwrap();
         engine.stop().await.unwrap();
         assert_eq!(machine.current().key_count(), 1);

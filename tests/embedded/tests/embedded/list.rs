@@ -8,7 +8,7 @@ use d_engine::prelude::*;
 use d_engine::server::state_machine::StateDigest;
 use d_engine::server::storage::LogPosition;
 use d_engine_embedded_tests::Fleet;
-use d_engine_tests::wait::PATIENCE;
+use d_engine_tests::wait::TIMEOUT;
 
 use super::parts::Parts;
 
@@ -35,7 +35,7 @@ impl List {
     /// Starts node 1, and waits until it is ready.
     pub(super) async fn ready(&self, fleet: &Fleet) -> EmbeddedEngine {
         let engine = self.start(fleet, 1).await.unwrap();
-        engine.wait_ready(PATIENCE).await.unwrap();
+        engine.wait_ready(TIMEOUT).await.unwrap();
         engine
     }
 }

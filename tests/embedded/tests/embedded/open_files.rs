@@ -7,18 +7,18 @@ use std::time::Duration;
 
 use d_engine::prelude::*;
 use d_engine::server::limits::{BACKUP_PIECE_BYTES, BACKUP_PIECES_WAITING_MAX};
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 use rustix::fs::{Mode, OFlags};
 use tokio::time::timeout;
 
-use super::application::within_patience;
+use super::application::within_timeout;
 
 /// Time for several TLS reloads, and for a `stop()` that does not wait. A slow machine cannot fail a test through it.
 const A_WHILE: Duration = Duration::from_secs(1);
 
 fn config(directory: &Path) -> RaftNodeConfig {
     let mut config = RaftNodeConfig::dev(directory.join("data"));
-    config.network.call_timeout = PATIENCE;
+    config.network.call_timeout = TIMEOUT;
     config.raft.read_consistency.lease_duration = Duration::from_secs(8);
     config
 }
@@ -57,14 +57,14 @@ async fn stop_waits_for_the_reload_of(name: &str) {
     let directory = tempfile::tempdir().unwrap();
     let (config, files) = config_with_keys(directory.path());
     let (engine, file) = (EmbeddedEngine::start_configured(config).await.unwrap(), files.join(name));
-    engine.wait_ready(PATIENCE).await.unwrap();
+    engine.wait_ready(TIMEOUT).await.unwrap();
     replace_with_pipe(&file);
-    let writer = wait::until("the reload", PATIENCE, || async { writer_of(&file) }).await;
+    let writer = wait::until("the reload", TIMEOUT, || async { writer_of(&file) }).await;
     // So that no further reload hangs.
     fs::remove_file(file).unwrap();
     timeout(A_WHILE, engine.stop()).await.expect_err("stop returned during the reload");
     drop(writer);
-    within_patience(engine.stop()).await.unwrap();
+    within_timeout(engine.stop()).await.unwrap();
     assert_nothing_open(directory.path());
 }
 
@@ -86,10 +86,10 @@ async fn tls_key_from_a_pipe_is_read_once_and_does_not_delay_stop() {
     let (key, pipe) = (fs::read(&file).unwrap(), file.clone());
     replace_with_pipe(&file);
     std::thread::spawn(move || fs::write(pipe, key).unwrap());
-    let engine = within_patience(EmbeddedEngine::start_configured(config)).await.unwrap();
+    let engine = within_timeout(EmbeddedEngine::start_configured(config)).await.unwrap();
     wait::pass(A_WHILE).await;
     assert!(writer_of(&file).is_none(), "the engine reads the pipe again");
-    within_patience(engine.stop()).await.unwrap();
+    within_timeout(engine.stop()).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -98,7 +98,7 @@ async fn stop_closes_the_audit_log_and_an_unread_backup() {
     let mut config = config(directory.path());
     config.access.audit_file = Some(directory.path().join("audit"));
     let engine = EmbeddedEngine::start_configured(config).await.unwrap();
-    engine.wait_ready(PATIENCE).await.unwrap();
+    engine.wait_ready(TIMEOUT).await.unwrap();
     let mut value = vec![0; BACKUP_PIECE_BYTES / 2];
     fastrand::Rng::with_seed(1).fill(&mut value);
     for key in 0..2 * (BACKUP_PIECES_WAITING_MAX + 3) {
@@ -106,7 +106,7 @@ async fn stop_closes_the_audit_log_and_an_unread_backup() {
     }
     let store = engine.client().engine().unwrap();
     let backup = store.backup().await.unwrap();
-    within_patience(engine.stop()).await.unwrap();
+    within_timeout(engine.stop()).await.unwrap();
     assert_nothing_open(directory.path());
     assert!(futures_util::StreamExt::collect::<Vec<_>>(backup).await.last().unwrap().is_err());
 }

@@ -11,9 +11,9 @@ use d_engine::server::config::LogEngine;
 use d_engine::server::node::Restore;
 use d_engine_client::{CheckFinding, NodeId, TlsOptions};
 use d_engine_embedded_tests::Fleet;
-use d_engine_tests::wait::PATIENCE;
+use d_engine_tests::wait::TIMEOUT;
 
-use super::application::within_patience;
+use super::application::within_timeout;
 use super::list::{List, config};
 use super::parts::{Parts, assert_fails, configured, until};
 
@@ -24,7 +24,7 @@ pub(super) fn address(engine: &EmbeddedEngine) -> String {
 }
 
 pub(super) fn operator(engine: &EmbeddedEngine) -> Client {
-    Client::builder().endpoints([address(engine)]).call_timeout(PATIENCE).build().unwrap()
+    Client::builder().endpoints([address(engine)]).call_timeout(TIMEOUT).build().unwrap()
 }
 
 async fn start_all(fleet: &Fleet, lists: &[List]) -> Vec<EmbeddedEngine> {
@@ -38,7 +38,7 @@ async fn start_all(fleet: &Fleet, lists: &[List]) -> Vec<EmbeddedEngine> {
 /// The leader, once all nodes are ready.
 async fn leader(engines: &[EmbeddedEngine]) -> &EmbeddedEngine {
     until("all nodes to be ready", || engines.iter().all(|engine| engine.problem().is_none())).await;
-    &engines[engines[0].wait_ready(PATIENCE).await.unwrap().leader_id as usize - 1]
+    &engines[engines[0].wait_ready(TIMEOUT).await.unwrap().leader_id as usize - 1]
 }
 
 pub(super) async fn save(engine: &EmbeddedEngine, fleet: &Fleet) -> PathBuf {
@@ -101,7 +101,7 @@ async fn members_that_join_a_restored_node_get_all_of_its_state() {
         source.run(config(&fleet, 1), List::default()).unwrap();
         let lists = <[List; 3]>::default();
         let engines = start_all(&fleet, &lists).await;
-        engines[0].wait_ready(PATIENCE).await.unwrap();
+        engines[0].wait_ready(TIMEOUT).await.unwrap();
         engines[0].client().propose("new").await.unwrap();
         for (engine, list) in engines.iter().zip(&lists).skip(1) {
             operator(&engines[0]).add_member(&address(engine)).await.unwrap();
@@ -179,7 +179,7 @@ async fn check_compares_digests_of_the_same_version() {
 async fn periodic_check_stops_a_diverged_member() {
     let fleet = configured(3, "[raft.state_machine]\ncheck_interval_ms = 100\n");
     let engines = start_all(&fleet, &[List::default(), List::default(), List { skew: 1, ..List::default() }]).await;
-    assert_fails(within_patience(engines[2].ended()).await, "diverged");
+    assert_fails(within_timeout(engines[2].ended()).await, "diverged");
     assert_fails(List::default().start(&fleet, 3).await, "DIVERGED");
     assert!(!engines[0].is_stopped().await && !engines[1].is_stopped().await);
 }
@@ -212,7 +212,7 @@ async fn with_tls_operators_need_the_peer_certificate_or_the_access_file() {
             let tls = TlsOptions::new().ca_file(file("peer-ca.pem"));
             let tls = tls.identity_files(file(&format!("{name}.pem")), file(&format!("{name}.key")));
             let client =
-                Client::builder().endpoints([address(&engine)]).call_timeout(PATIENCE).tls(tls).build().unwrap();
+                Client::builder().endpoints([address(&engine)]).call_timeout(TIMEOUT).tls(tls).build().unwrap();
             assert_access(&client, &engine, viewers.contains(&name), admins.contains(&name)).await;
         }
         if setting != with_file {

@@ -6,9 +6,9 @@ use d_engine::prelude::*;
 use d_engine::server::consensus::MemberChange;
 use d_engine::server::storage::SegmentStorageEngine;
 use d_engine_embedded_tests::Fleet;
-use d_engine_tests::wait::PATIENCE;
+use d_engine_tests::wait::TIMEOUT;
 
-use super::application::within_patience;
+use super::application::within_timeout;
 use super::parts::{CAUSE, Fault, Parts, assert_fails, configured, run_in_child, three, until};
 
 /// The parts of a stopped single node with one command.
@@ -67,8 +67,8 @@ async fn nodes_with_different_state_machines_form_no_cluster() {
     let mut fleet = Fleet::prepared(2);
     let (custom, plain) = (Arc::<Parts>::default().start(&fleet, 1).await.unwrap(), fleet.start(2).await);
     let first = tokio::select! {
-        ready = custom.wait_ready(PATIENCE) => ready,
-        ready = plain.wait_ready(PATIENCE) => ready,
+        ready = custom.wait_ready(TIMEOUT) => ready,
+        ready = plain.wait_ready(TIMEOUT) => ready,
     };
     assert_fails(first, "runs the state machine");
 }
@@ -96,13 +96,13 @@ async fn failed_restore_keeps_the_log_and_is_retried_by_the_next_start() {
     until("the log to be purged", || consensus.progress().purged >= index).await;
 
     parts.arm("restore", Fault::Fail);
-    let ended = within_patience(parts.start(&fleet, follower.node_id()).await.unwrap().ended()).await;
+    let ended = within_timeout(parts.start(&fleet, follower.node_id()).await.unwrap().ended()).await;
     assert_eq!(parts.log.state().unwrap().purged, None);
     assert_fails(ended, CAUSE);
     parts.arm("restore", Fault::Panic);
     assert_fails(parts.start(&fleet, follower.node_id()).await, CAUSE);
     assert_eq!(parts.log.state().unwrap().purged, None);
-    parts.start(&fleet, follower.node_id()).await.unwrap().wait_ready(PATIENCE).await.unwrap();
+    parts.start(&fleet, follower.node_id()).await.unwrap().wait_ready(TIMEOUT).await.unwrap();
     assert_eq!(parts.commands(), ["missed"]);
 }
 
@@ -116,7 +116,7 @@ async fn node_survives_a_change_of_the_working_directory() {
     std::fs::create_dir("elsewhere").unwrap();
     std::env::set_current_dir("elsewhere").unwrap();
     for engine in engines.map(Result::unwrap) {
-        engine.wait_ready(PATIENCE).await.unwrap();
+        engine.wait_ready(TIMEOUT).await.unwrap();
         engine.client().put("key", "value").await.unwrap();
         engine.consensus().unwrap().trigger_snapshot().await.unwrap();
         engine.stop().await.unwrap();

@@ -14,7 +14,7 @@ use d_engine::server::storage::{
     Durability, LogPosition, LogRecord, MemoryStorageEngine, StorageOperation, StorageState,
 };
 use d_engine_embedded_tests::Fleet;
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 
 /// The message of every error and panic.
 pub(super) const CAUSE: &str = "the test's own fault";
@@ -45,7 +45,7 @@ impl Parts {
     /// Starts a single node, and waits until it is ready.
     pub(super) async fn ready(self: &Arc<Self>, fleet: &Fleet) -> EmbeddedEngine {
         let engine = self.start(fleet, 1).await.unwrap();
-        engine.wait_ready(PATIENCE).await.unwrap();
+        engine.wait_ready(TIMEOUT).await.unwrap();
         engine
     }
 
@@ -196,14 +196,14 @@ pub(super) async fn three(fleet: &Fleet) -> Vec<(EmbeddedEngine, Arc<Parts>)> {
     }
     let mut leader = 0;
     for (engine, _) in &nodes {
-        leader = engine.wait_ready(PATIENCE).await.unwrap().leader_id;
+        leader = engine.wait_ready(TIMEOUT).await.unwrap().leader_id;
     }
     nodes.swap(0, leader as usize - 1);
     nodes
 }
 
 pub(super) async fn until(what: &str, condition: impl Fn() -> bool) {
-    wait::until(what, PATIENCE, || async { condition().then_some(()) }).await;
+    wait::until(what, TIMEOUT, || async { condition().then_some(()) }).await;
 }
 
 #[track_caller]

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::SeqCst};
 use d_engine::client::Consistency;
 use d_engine::{Client, Connect, EmbeddedEngine};
 use d_engine_tests::cluster::{Cluster, Shape};
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 use futures_util::future::join_all;
 
 const WORKERS: usize = 4;
@@ -57,7 +57,7 @@ async fn round(client: &Client, observed: &Observed) {
 
 /// An increment by one of at most [`PERMITS`] workers.
 async fn count_with_permit(client: &Client, observed: &Observed) {
-    let permit = client.semaphore("semaphore", PERMITS).ttl(2 * PATIENCE).acquire().await.unwrap();
+    let permit = client.semaphore("semaphore", PERMITS).ttl(2 * TIMEOUT).acquire().await.unwrap();
     assert!(observed.permit_holders.fetch_add(1, SeqCst) < PERMITS, "other workers hold all permits");
     client.increment("counter", 1).await.unwrap();
     observed.permit_holders.fetch_sub(1, SeqCst);
@@ -66,7 +66,7 @@ async fn count_with_permit(client: &Client, observed: &Observed) {
 
 /// A read and a write that lose an update unless the lock excludes other workers.
 async fn add_under_lock(client: &Client, observed: &Observed) {
-    let guard = client.lock("lock").ttl(2 * PATIENCE).acquire().await.unwrap();
+    let guard = client.lock("lock").ttl(2 * TIMEOUT).acquire().await.unwrap();
     assert_eq!(observed.lock_holders.fetch_add(1, SeqCst), 0, "another worker holds the lock");
     let (number, _) = number_and_version(client, "locked").await;
     client.put("locked", (number + 1).to_string()).await.unwrap();
@@ -83,7 +83,7 @@ async fn number_and_version(client: &Client, key: &str) -> (u64, u64) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_application_survives_a_killed_leader_against_servers() {
     let mut cluster = Cluster::start_stable(3).await;
-    let client = cluster.client(PATIENCE);
+    let client = cluster.client(TIMEOUT);
     application(&client, async {
         let leader = cluster.leader(&[]).await;
         cluster.node_mut(leader).kill();
@@ -97,7 +97,7 @@ async fn an_application_survives_a_killed_leader_on_an_embedded_follower() {
     cluster.node_mut(1).start();
     cluster.node_mut(2).start();
     let engine = EmbeddedEngine::start_with(cluster.node(3).config()).await.unwrap();
-    let client = engine.connect_with(Client::builder().call_timeout(PATIENCE)).await.unwrap();
+    let client = engine.connect_with(Client::builder().call_timeout(TIMEOUT)).await.unwrap();
     cluster.node_mut(1).ready().await;
     cluster.node_mut(2).ready().await;
     leading_server(&cluster, &engine, &client).await;
@@ -111,7 +111,7 @@ async fn an_application_survives_a_killed_leader_on_an_embedded_follower() {
 
 /// The server that leads, once the embedded engine does not.
 async fn leading_server(cluster: &Cluster, engine: &EmbeddedEngine, client: &Client) -> u32 {
-    wait::until("a server to lead", PATIENCE, || async {
+    wait::until("a server to lead", TIMEOUT, || async {
         if engine.is_leader() {
             // After a failure, the next check tries again.
             let _ = client.transfer_leadership().await;

@@ -7,7 +7,7 @@ use d_engine::machine::{Consistency, Context, Machine, Outcome, Replica};
 use d_engine::prelude::*;
 use d_engine::proto::{ErrorCode, NodeId};
 use d_engine_embedded_tests::Fleet;
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -67,7 +67,7 @@ async fn start(fleet: &Fleet, id: u32) -> Replica<Counter> {
 }
 
 pub(super) async fn make_leader(engine: &EmbeddedEngine, others: &[&EmbeddedEngine]) {
-    let transfers = wait::until("the chosen leader", PATIENCE, || async {
+    let transfers = wait::until("the chosen leader", TIMEOUT, || async {
         for other in others {
             let _ = other.consensus().unwrap().transfer_leadership(Some(NodeId(engine.node_id()))).await;
         }
@@ -87,7 +87,7 @@ pub(super) async fn stop<const N: usize>(engines: [&EmbeddedEngine; N]) {
 }
 
 async fn until_total(replica: &Replica<Counter>, total: u64) {
-    wait::until("the command to be applied", PATIENCE, || async {
+    wait::until("the command to be applied", TIMEOUT, || async {
         replica.read_with(Consistency::Eventual, |counter| counter.total == total).await.unwrap().then_some(())
     })
     .await;
@@ -198,7 +198,7 @@ async fn replica_works_while_the_runtime_of_the_application_is_blocked() {
     let replica = start(&fleet, 1).await;
     let (clone, (sender, response)) = (replica.clone(), std::sync::mpsc::sync_channel(1));
     std::thread::spawn(move || sender.send(futures::executor::block_on(clone.execute(Command::Add(1))).unwrap()));
-    assert_eq!(response.recv_timeout(PATIENCE).unwrap().0, 1);
+    assert_eq!(response.recv_timeout(TIMEOUT).unwrap().0, 1);
     stop([replica.engine()]).await;
 }
 

@@ -9,7 +9,7 @@ use d_engine::prelude::*;
 use d_engine::proto::ErrorCode;
 use d_engine::server::consensus::MemberChange;
 use d_engine_embedded_tests::Fleet;
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 use futures_util::{FutureExt, StreamExt};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
@@ -125,13 +125,13 @@ async fn a_new_member_shows_nothing_until_it_has_the_data_and_then_follows_chang
     let mut lengths = newcomer.changes(|journal| journal.entries.len());
     let add = consensus.change_members(MemberChange::Add { peer_address, promotable: false }, false);
     let ready = async {
-        newcomer.engine().wait_ready(PATIENCE).await.unwrap();
+        newcomer.engine().wait_ready(TIMEOUT).await.unwrap();
         newcomer.read_with(Consistency::Eventual, |journal| journal.entries.len()).await.unwrap()
     };
-    let (added, when_ready, first) = tokio::join!(add, ready, timeout(PATIENCE, lengths.next()));
+    let (added, when_ready, first) = tokio::join!(add, ready, timeout(TIMEOUT, lengths.next()));
     assert_eq!((added, when_ready, first.unwrap()), (Ok(()), 300, Some(300)));
     founder.execute(Command::Record).await.unwrap();
-    assert_eq!(timeout(PATIENCE, lengths.next()).await.unwrap(), Some(301));
+    assert_eq!(timeout(TIMEOUT, lengths.next()).await.unwrap(), Some(301));
 
     stop([newcomer.engine(), founder.engine()]).await;
     assert_eq!(lengths.next().await, None);
@@ -169,7 +169,7 @@ async fn an_older_node_is_not_added_while_the_leader_has_yet_to_apply_the_agreem
     let (saved, added) = tokio::join!(consensus.trigger_snapshot(), async {
         saves.begun.subscribe().wait_for(|begun| *begun > 0).await.unwrap();
         let (before, learner) = (consensus.progress().last_log, start::<1>(config(&fleet, 2)).await);
-        wait::until("the agreement", PATIENCE, || async { (consensus.progress().last_log > before).then_some(()) })
+        wait::until("the agreement", TIMEOUT, || async { (consensus.progress().last_log > before).then_some(()) })
             .await;
         let resume = wait::pass(Duration::from_millis(300)).map(|()| drop(gate));
         let (added, ()) = tokio::join!(consensus.change_members(add(3), false), resume);
@@ -194,7 +194,7 @@ async fn a_learner_that_is_down_holds_the_version_and_a_replay_keeps_the_old_one
     let upgraded = start::<1>(founder).await;
     assert_eq!(upgraded.execute(Command::Record).await.unwrap().0, 0);
     let learner = start::<1>(newcomer).await;
-    wait::until("the new version", PATIENCE, || async {
+    wait::until("the new version", TIMEOUT, || async {
         (upgraded.execute(Command::Record).await.unwrap().0 == 1).then_some(())
     })
     .await;
@@ -211,7 +211,7 @@ async fn members_with_different_versions_are_not_compared() {
     let new = start::<1>(config(&fleet, 3)).await;
     make_leader(old[0].engine(), &[old[1].engine(), new.engine()]).await;
     let client = Client::builder().endpoints([old[0].engine().listen_address().unwrap().to_string()]);
-    let check = client.call_timeout(PATIENCE).build().unwrap().check().await.unwrap();
+    let check = client.call_timeout(TIMEOUT).build().unwrap().check().await.unwrap();
     assert!(!format!("{check:?}").contains("Different"), "{check:?}");
     new.execute(Command::Record).await.unwrap();
     stop([new.engine(), old[1].engine(), old[0].engine()]).await;
@@ -222,7 +222,7 @@ async fn a_decision_is_applied_in_its_own_term_or_never() {
     let fleet = Fleet::prepared(3);
     let [first, second, third] = start_three(&fleet).await;
     let decide = async |leader: Leader<Journal<0>>| leader.execute(Command::Record).await.map(|it| (leader, it));
-    let (deposed, (_, term, _)) = wait::until("a decision", PATIENCE, || async {
+    let (deposed, (_, term, _)) = wait::until("a decision", TIMEOUT, || async {
         make_leader(first.engine(), &[second.engine(), third.engine()]).await;
         first.while_leader(decide).await.unwrap()?.ok()
     })
@@ -245,14 +245,14 @@ async fn idle_time_is_recorded_for_the_next_leader_only_while_a_timer_is_set() {
     stop([second.engine()]).await;
     let (.., set_at) = third.execute(Command::SetTimer(Some(Duration::from_secs(3600)))).await.unwrap();
     let before = applied(third.engine());
-    wait::until("idle entries", PATIENCE, || async { (applied(third.engine()) >= before + 4).then_some(()) }).await;
+    wait::until("idle entries", TIMEOUT, || async { (applied(third.engine()) >= before + 4).then_some(()) }).await;
     make_leader(third.engine(), &[first.engine()]).await;
     let soon = Duration::from_millis(300);
     let (.., now) = third.execute(Command::SetTimer(Some(soon))).await.unwrap();
     assert!(now >= set_at.after(Duration::from_secs(1)), "{set_at:?}, {now:?}");
 
     let fired = third.wait_for(|journal| journal.entries.last().copied().filter(|_| journal.timer.is_none()));
-    let (_, term, fired_at) = timeout(PATIENCE, fired).await.unwrap().unwrap();
+    let (_, term, fired_at) = timeout(TIMEOUT, fired).await.unwrap().unwrap();
     assert!(fired_at >= now.after(soon), "{now:?}, {fired_at:?}");
     let before = applied(third.engine());
     wait::pass(Duration::from_secs(3)).await;
@@ -306,7 +306,7 @@ async fn members_take_turns_at_their_snapshots() {
         drop(gate);
     });
     saved.unwrap();
-    timeout(PATIENCE, begun.wait_for(|begun| *begun >= 3)).await.unwrap().unwrap();
+    timeout(TIMEOUT, begun.wait_for(|begun| *begun >= 3)).await.unwrap().unwrap();
     stop([0, 1, 2].map(|index| replicas[index].engine())).await;
 }
 

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use d_engine::prelude::*;
 use d_engine_embedded_tests::Fleet;
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 use futures_util::FutureExt;
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
-use super::application::within_patience;
+use super::application::within_timeout;
 use super::parts::{CAUSE, Fault, Parts, assert_fails, configured, run_in_child, until};
 
 /// Longer than the engine waits for anything on these paths before it goes on.
@@ -45,7 +45,7 @@ fn start_waits_for_apply_of_an_engine_whose_runtime_has_ended() {
     let release = first.block_on(parts.hang_in_apply(&engine));
     first.shutdown_background();
     Runtime::new().unwrap().block_on(async {
-        within_patience(engine.ended()).await.unwrap_err();
+        within_timeout(engine.ended()).await.unwrap_err();
         timeout(LONG, parts.start(&fleet, 1)).await.unwrap_err();
         drop(release);
         parts.ready(&fleet).await.stop().await.unwrap();
@@ -92,7 +92,7 @@ async fn failed_final_sync_or_flush_is_the_error_of_stop() {
 async fn clients_fail_from_the_call_of_stop() {
     let fleet = Fleet::alone().await;
     let engine = fleet.leader().await;
-    let connected = engine.connect_with(Client::builder().call_timeout(PATIENCE)).await.unwrap();
+    let connected = engine.connect_with(Client::builder().call_timeout(TIMEOUT)).await.unwrap();
     connected.put("key", "value").await.unwrap();
     assert!(engine.stop().now_or_never().is_none());
     assert!(matches!(engine.client().get_eventual("key").await, Err(LocalClientError::Stopped)));
@@ -131,7 +131,7 @@ async fn fatal_failure_has_its_cause_and_a_half_applied_entry_is_not_flushed() {
         drop(parts.hang("flush"));
         let client = engine.client();
         tokio::spawn(async move { client.propose("fatal").await });
-        assert_fails(within_patience(engine.ended()).await, CAUSE);
+        assert_fails(within_timeout(engine.ended()).await, CAUSE);
         assert_eq!(parts.is_armed("flush"), method == "apply");
         parts.arm("applied", Fault::Panic);
         assert_fails(parts.start(&fleet, 1).await, CAUSE);
@@ -175,7 +175,7 @@ fn arm_at_random(parts: &Parts, random: &mut fastrand::Rng) {
 async fn maybe_cancelled<T>(random: &mut fastrand::Rng, work: impl Future<Output = T>) -> Option<T> {
     match random.u8(..3) {
         0 => timeout(Duration::from_millis(random.u64(..5)), work).await.ok(),
-        _ => Some(within_patience(work).await),
+        _ => Some(within_timeout(work).await),
     }
 }
 
@@ -191,7 +191,7 @@ async fn random_starts_stops_drops_and_cancellations_apply_each_command_once() {
         let Some(engine) = started.and_then(|started| started.inspect_err(check).ok()) else { continue };
         // Ours, and this engine's two.
         assert!(Arc::strong_count(&parts) <= 3, "the previous engine still has a part");
-        let _ = maybe_cancelled(random, engine.wait_ready(PATIENCE).map(|ready| ready.inspect_err(check))).await;
+        let _ = maybe_cancelled(random, engine.wait_ready(TIMEOUT).map(|ready| ready.inspect_err(check))).await;
         for step in 0..random.u8(..8) {
             let command = format!("{round:03}.{step}");
             match (random.u8(..4), engine.consensus()) {

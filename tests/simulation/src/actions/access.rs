@@ -30,7 +30,7 @@ const NO_MEMBER: u32 = 99;
 
 /// Enables authentication in a cluster without faults.
 pub(crate) async fn enable(cluster: &Cluster) -> Result<(), d_engine_client::Error> {
-    let client = cluster.endpoints().client(wait::PATIENCE);
+    let client = cluster.endpoints().client(wait::TIMEOUT);
     client.put(SECRET, "").await?;
     sessions::open(cluster, 0).await;
     for name in [ROOT, USER] {

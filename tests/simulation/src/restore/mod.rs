@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use d_engine_client::{Client, ErrorKind, KeyRange, LockGuard, Revision};
 use d_engine_proto::v1;
-use d_engine_tests::judge::truth::{Truth, state};
+use d_engine_tests::checkers::reference::{ReferenceHistory, state};
 use d_engine_tests::wait;
 use tokio::time::timeout;
 
@@ -33,7 +33,7 @@ impl OldClient {
     /// The cluster must be free of faults.
     pub(crate) async fn connect(cluster: &Cluster) -> Self {
         let client = cluster.client();
-        let written = wait::until("a write", wait::PATIENCE, || async { client.put(KEY, "").await.ok() }).await;
+        let written = wait::until("a write", wait::TIMEOUT, || async { client.put(KEY, "").await.ok() }).await;
         let revision = written.header.revision.get();
         cluster.ledger.borrow_mut().revision = revision;
         cluster.ledger.borrow_mut().compactable = revision - 1;
@@ -58,7 +58,7 @@ impl OldClient {
 }
 
 /// Replaces the cluster. The new store must have the keys that one of the `histories` had at the restored revision.
-pub(crate) async fn restore(cluster: &Cluster, histories: &[&Truth], old: &OldClient) -> Result<(), String> {
+pub(crate) async fn restore(cluster: &Cluster, histories: &[&ReferenceHistory], old: &OldClient) -> Result<(), String> {
     trace::count("restore");
     let (lock, ()) = tokio::join!(old.lock(), draw_ids(cluster));
     let last_revision = Revision(cluster.ledger.borrow().revision);
@@ -67,11 +67,11 @@ pub(crate) async fn restore(cluster: &Cluster, histories: &[&Truth], old: &OldCl
 
     let client = cluster.client();
     let read = || async { client.range(KeyRange::all()).revision(restored.revision).all().await.ok() };
-    let found = state(wait::until("the restored keys", wait::PATIENCE, read).await);
+    let found = state(wait::until("the restored keys", wait::TIMEOUT, read).await);
     // The backup may be of a time at which no client watched.
     let revision = restored.revision_before.get();
-    for truth in histories.iter().filter(|truth| (truth.first()..=truth.last()).contains(&revision)) {
-        truth
+    for reference in histories.iter().filter(|reference| (reference.first()..=reference.last()).contains(&revision)) {
+        reference
             .check_state(revision, &KeyRange::all(), &found)
             .map_err(|wrong| format!("the restored store: {wrong}"))?;
     }

@@ -94,7 +94,7 @@ async fn as_with_etcd(cluster: &Cluster, backup: &Path) -> Outcome {
     }
 
     let client = cluster.client();
-    wait::until("a write", wait::PATIENCE, || async { client.put(DISCARDED, "").await.ok() }).await;
+    wait::until("a write", wait::TIMEOUT, || async { client.put(DISCARDED, "").await.ok() }).await;
     wait::pass(Duration::from_secs(3)).await;
     let (late, delay) = (cluster.any(), time_between(1000, 5000));
     replace_machines(cluster, Some(&late));
@@ -118,7 +118,7 @@ async fn as_with_etcd(cluster: &Cluster, backup: &Path) -> Outcome {
 
     let client = cluster.client();
     let read = || async { client.get(DISCARDED).consistency(Consistency::Linearizable).await.ok() };
-    match wait::until("a read", wait::PATIENCE, read).await.kv {
+    match wait::until("a read", wait::TIMEOUT, read).await.kv {
         Some(_) => Err(format!("{late} has brought back a write from before the restore").into()),
         None => Ok(restored),
     }

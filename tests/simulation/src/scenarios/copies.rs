@@ -39,7 +39,7 @@ pub(super) async fn drills_stop_no_member(cluster: &'static Cluster) -> Result<(
     write(cluster).await;
     let (before, [copied, other, _]) = (cluster.members(), members(cluster));
     let elsewhere = start_drill(cluster, &copied, format!("drill:{PORT}"));
-    wait::until("the drill to lead", wait::PATIENCE, || ready(elsewhere.leads().then_some(()))).await;
+    wait::until("the drill to lead", wait::TIMEOUT, || ready(elsewhere.leads().then_some(()))).await;
     reboot(&copied, 5 * SECOND).await;
     cluster.destroy(&elsewhere);
     write(cluster).await;
@@ -75,5 +75,5 @@ async fn reboot(machine: &Machine, downtime: Duration) {
 
 async fn write(cluster: &Cluster) {
     let client = cluster.client();
-    wait::until("a write", wait::PATIENCE, || async { client.put("key", "").await.ok() }).await;
+    wait::until("a write", wait::TIMEOUT, || async { client.put("key", "").await.ok() }).await;
 }

@@ -18,21 +18,21 @@ type Belief = (HoldState, Duration);
 
 pub(super) struct Holder {
     pub(super) lease: u64,
-    place: Option<Place>,
+    place: Option<QueueEntry>,
     acquired: Duration,
     /// `None` once the application has dropped its handle.
     belief: Box<dyn Fn() -> Option<Belief>>,
 }
 
 /// A holder's key in a queue.
-pub(super) struct Place {
+pub(super) struct QueueEntry {
     pub(super) key: Bytes,
     pub(super) token: FencingToken,
     /// `None` for the run of a job, which does not wait for the keys of finished runs.
     pub(super) permits: Option<u32>,
 }
 
-impl Place {
+impl QueueEntry {
     fn check_turn(&self, oracle: &Oracle, holders: &[Holder]) -> Result<(), String> {
         let (Self { key, token, permits }, created) = (self, self.token.revision.get());
         if oracle.at(created)?.and_then(|mut keys| keys.remove(key)).is_none_or(|kv| kv.create_revision != created) {
@@ -56,7 +56,7 @@ impl Holder {
     pub(super) fn add<T: 'static>(
         cluster: &Cluster,
         lease: LeaseId,
-        place: Option<Place>,
+        place: Option<QueueEntry>,
         handle: &Rc<T>,
         ask: fn(&T) -> Belief,
     ) {

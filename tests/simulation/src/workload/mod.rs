@@ -55,10 +55,10 @@ impl Workload {
 
     /// Once the cluster has recovered, every task must end, and then every lease, although the clients are still open.
     pub(crate) async fn finish(&self, cluster: &Cluster) -> Result<(), String> {
-        let end = clock::elapsed() + wait::PATIENCE;
+        let end = clock::elapsed() + wait::TIMEOUT;
         while let Some(rest) = self.unfinished(cluster) {
             if clock::elapsed() > end {
-                return Err(format!("{:?} after the cluster has recovered, {rest} has not ended", wait::PATIENCE));
+                return Err(format!("{:?} after the cluster has recovered, {rest} has not ended", wait::TIMEOUT));
             }
             wait::pass(10 * POLL_INTERVAL).await;
         }
@@ -112,7 +112,8 @@ pub(crate) async fn end_client(turn: Turn) {
     }
 }
 
-/// Waits for `time`, or sometimes only until a key with this prefix changes. The next request then races with the news.
+/// Waits for `time`, or sometimes only until a key with this prefix changes. The next request then races with that
+/// change.
 async fn pass_or_race(cluster: &Cluster, time: Duration, prefix: &[u8]) {
     if fastrand::bool() {
         return wait::pass(time).await;

@@ -4,10 +4,10 @@ use std::rc::Rc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use d_engine_client::{Client, Compare, ElectionLeader, ElectionObserver, Error, OnceResult, Op, Txn};
-use d_engine_tests::judge::schedule::{self, Skip, Win};
+use d_engine_tests::checkers::schedule::{self, Skip, Win};
 use tokio::time::timeout;
 
-use super::holders::{Holder, Place};
+use super::holders::{Holder, QueueEntry};
 use super::{pass_or_race, random};
 use crate::actions::Turn;
 use crate::cluster::Cluster;
@@ -41,7 +41,7 @@ async fn hold(turn: &Turn, client: &Client, permits: u32, ttl: Duration, time_ma
         _ => lock.acquire().await?,
     });
     trace::count("lock or permit held");
-    let place = || Place { key: guard.key(), token: guard.token(), permits: Some(permits) };
+    let place = || QueueEntry { key: guard.key(), token: guard.token(), permits: Some(permits) };
     Holder::add(turn.cluster, guard.lease(), Some(place()), &guard, |it| (it.hold_state(), it.remaining()));
     let key = guard.key();
     let work = pass_or_race(turn.cluster, time_max.min(turn.remaining()), &key);
@@ -67,7 +67,7 @@ pub(crate) async fn election(turn: Turn, client: Client) -> Result<(), Error> {
     let lead = async {
         let leadership = Rc::new(election.campaign(random::value()).await?);
         trace::count("election won");
-        let place = || Place { key: leadership.key(), token: leadership.token(), permits: Some(1) };
+        let place = || QueueEntry { key: leadership.key(), token: leadership.token(), permits: Some(1) };
         Holder::add(cluster, leadership.lease(), Some(place()), &leadership, |it| (it.hold_state(), it.remaining()));
         pass_or_race(cluster, working_time().min(turn.remaining()), &leadership.key()).await;
         let (value, token) = (random::value(), leadership.token());
@@ -123,7 +123,7 @@ pub(crate) async fn once(turn: Turn, client: Client) -> Result<(), Error> {
         let mut ledger = cluster.ledger.borrow_mut();
         let job = ledger.jobs.entry(name.clone()).or_default();
         change(job);
-        if let Err(violation) = schedule::judge(job.wins.values().copied().collect(), &job.skips, allows_takeover) {
+        if let Err(violation) = schedule::check(job.wins.values().copied().collect(), &job.skips, allows_takeover) {
             cluster.report(format!("{name}: {violation}"));
         }
     };
@@ -139,7 +139,7 @@ pub(crate) async fn once(turn: Turn, client: Client) -> Result<(), Error> {
     };
     let token = run.token();
     trace::count(if run.record().attempt == 1 { "job won" } else { "job taken over" });
-    let place = Place { key: run.key(), token, permits: None };
+    let place = QueueEntry { key: run.key(), token, permits: None };
     Holder::add(cluster, run.lease(), Some(place), &run, |it| (it.hold_state(), it.remaining()));
     record(&|job| job.wins.extend([(token, Win { scheduled, token, is_finished: false })]));
     pass_or_race(cluster, working_time().min(turn.remaining()), &run.key()).await;
@@ -151,7 +151,7 @@ pub(crate) async fn once(turn: Turn, client: Client) -> Result<(), Error> {
 }
 
 /// The write succeeds exactly while the holder's key exists.
-async fn write_fenced(cluster: &Cluster, client: &Client, fence: Compare, place: Place) -> Result<(), Error> {
+async fn write_fenced(cluster: &Cluster, client: &Client, fence: Compare, place: QueueEntry) -> Result<(), Error> {
     let response = client.txn(Txn::new().when(fence).then(Op::put(random::key(), random::value()))).await?;
     cluster.check(|oracle| {
         let is_held = oracle.at(response.header.revision.get())?.is_some_and(|keys| keys.contains_key(&place.key));
@@ -160,13 +160,13 @@ async fn write_fenced(cluster: &Cluster, client: &Client, fence: Compare, place:
     Ok(())
 }
 
-fn check_released(cluster: &Cluster, Place { key, token, .. }: &Place) {
+fn check_released(cluster: &Cluster, QueueEntry { key, token, .. }: &QueueEntry) {
     cluster.check(|oracle| {
         oracle.deletion(key, token.revision.get()).map(drop).ok_or(format!("{key:?} exists after its release"))
     });
 }
 
-fn check_not_released(cluster: &Cluster, Place { key, token, .. }: &Place) {
+fn check_not_released(cluster: &Cluster, QueueEntry { key, token, .. }: &QueueEntry) {
     cluster.check(|oracle| match oracle.deletion(key, token.revision.get()) {
         Some(deletion) if deletion.cause == Cause::Recipe => Err(format!("{key:?} was released under running work")),
         _ => Ok(()),

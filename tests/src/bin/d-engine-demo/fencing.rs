@@ -1,4 +1,4 @@
-//! Two processes that both believe that they hold a lock, and a resource that refuses the outdated one.
+//! Two processes that both believe that they hold a lock, and a resource that rejects the stale one.
 //!
 //! ```text
 //!   first holder    looks: held | stopped ............ | goes on, writes with token 7: refused
@@ -8,10 +8,10 @@
 use std::time::{Duration, Instant};
 
 use d_engine_client::{Client, FencingToken};
+use d_engine_tests::checkers::resource::Resource;
 use d_engine_tests::cluster::process::built;
 use d_engine_tests::cluster::puppet::Puppet;
-use d_engine_tests::judge::resource::Resource;
-use d_engine_tests::wait::PATIENCE;
+use d_engine_tests::wait::TIMEOUT;
 
 use crate::tally::Tally;
 
@@ -44,7 +44,7 @@ pub(crate) async fn play(client: &Client, endpoints: &[String], tally: &Tally) -
     );
     first.pause();
     let stopped = Instant::now();
-    let second = client.lock(LOCK).ttl(TTL).timeout(PATIENCE).acquire().await.unwrap();
+    let second = client.lock(LOCK).ttl(TTL).timeout(TIMEOUT).acquire().await.unwrap();
     let takeover = stopped.elapsed();
     let accepted = second.token();
     check(tally, accepted > token, "a later lock holder got a fencing token that is not greater");

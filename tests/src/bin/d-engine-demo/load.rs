@@ -33,7 +33,7 @@ impl Load {
 
     /// Waits until this many writes are acknowledged.
     pub(crate) async fn reaches(&self, writes: usize) {
-        d_engine_tests::wait::until("the load to continue", d_engine_tests::wait::PATIENCE, || async {
+        d_engine_tests::wait::until("the load to continue", d_engine_tests::wait::TIMEOUT, || async {
             (self.tally.acknowledged.load(Ordering::Relaxed) >= writes as u64).then_some(())
         })
         .await;

@@ -1,5 +1,5 @@
 //! The demo: three servers on this machine, a real data set, and many clients. One leader is killed and another one is
-//! cut off, watchers mirror everything, and a lock holder is stopped for too long. Then the demo checks the guarantees
+//! paused, watchers mirror everything, and a lock holder is stopped for too long. Then the demo checks the guarantees
 //! of a coordination store, and exits with 1 if one was broken.
 #![allow(clippy::unwrap_used, clippy::cast_possible_truncation, reason = "a failed step ends the demo")]
 
@@ -21,7 +21,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::fencing::Fenced;
 use crate::load::Load;
-use crate::mirror::{Mirror, Reflection};
+use crate::mirror::{Mirror, MirrorResult};
 use crate::tally::{CALL_TIMEOUT, Tally};
 
 #[tokio::main(worker_threads = 2)]
@@ -76,8 +76,8 @@ async fn main() -> ExitCode {
     let fenced = fencing::play(&client, &cluster.addresses(), &tally).await;
     println!("paused a lock holder for {:.1?}, until another client acquired the lock", fenced.takeover);
     check_nodes(&cluster, &entries, &tally).await;
-    let reflection = mirror.compare(&tally).await;
-    report(&client, &tally, ready, loading, &fenced, reflection.as_ref());
+    let mirror_result = mirror.compare(&tally).await;
+    report(&client, &tally, ready, loading, &fenced, mirror_result.as_ref());
     if tally.violations().is_empty() {
         return ExitCode::SUCCESS;
     }
@@ -90,7 +90,7 @@ async fn check_nodes(cluster: &Cluster, entries: &[Entry], tally: &Tally) {
     let bar = bar((entries.len() * cluster.nodes().len()) as u64, "checking");
     let revision = tally.highest_revision.load(Ordering::Relaxed);
     for node in cluster.nodes() {
-        let found = match node.direct(d_engine_tests::wait::PATIENCE).prefix("suffix/", revision).await {
+        let found = match node.direct(d_engine_tests::wait::TIMEOUT).prefix("suffix/", revision).await {
             Ok(found) => found,
             Err(status) => return tally.violation(format!("node {} does not respond: {status}", node.id)),
         };
@@ -113,7 +113,7 @@ fn report(
     ready: Duration,
     loading: Duration,
     fenced: &Fenced,
-    mirror: Option<&Reflection>,
+    mirror: Option<&MirrorResult>,
 ) {
     let writes = tally.acknowledged.load(Ordering::Relaxed);
     let reads = tally.reads.load(Ordering::Relaxed);
@@ -144,7 +144,7 @@ fn report(
     }
     let slowest = Duration::from_nanos(tally.slowest_nanos.load(Ordering::Relaxed));
     table.add_row(["slowest request".to_owned(), format!("{slowest:.1?} (timeout {CALL_TIMEOUT:?})")]);
-    if let Some(Reflection { keys, events, revision, resumes }) = mirror {
+    if let Some(MirrorResult { keys, events, revision, resumes }) = mirror {
         let times = if *resumes == 1 { "once".to_owned() } else { format!("{resumes} times") };
         let events = format!("{events}, covering every revision up to {revision}; resumed {times} on another node");
         table.add_row(["events watched".to_owned(), events]);

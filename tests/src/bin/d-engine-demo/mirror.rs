@@ -2,9 +2,9 @@
 //! once, and the cache must equal the store in the end.
 
 use d_engine_client::{Cache, Client, KeyRange, Revision};
-use d_engine_tests::judge::truth::{State, state};
-use d_engine_tests::load::watchers::Chronicle;
-use d_engine_tests::wait::PATIENCE;
+use d_engine_tests::checkers::reference::{State, state};
+use d_engine_tests::load::watchers::HistoryWatch;
+use d_engine_tests::wait::TIMEOUT;
 
 use crate::tally::{CALL_TIMEOUT, Tally};
 
@@ -13,12 +13,12 @@ use crate::tally::{CALL_TIMEOUT, Tally};
 pub(crate) struct Mirror {
     client: Client,
     cache: Cache,
-    chronicle: Chronicle,
+    history_watch: HistoryWatch,
 }
 
 /// The results of the mirror.
 #[derive(Debug)]
-pub(crate) struct Reflection {
+pub(crate) struct MirrorResult {
     pub(crate) keys: usize,
     pub(crate) events: usize,
     pub(crate) revision: u64,
@@ -30,20 +30,20 @@ impl Mirror {
     /// Starts both, most likely at the node with this address: their client knows only this one at first.
     pub(crate) async fn start(address: String) -> Self {
         let client = Client::builder().endpoints([address]).call_timeout(CALL_TIMEOUT).build().unwrap();
-        let chronicle = Chronicle::start(client.clone()).await;
+        let history_watch = HistoryWatch::start(client.clone()).await;
         let cache = client.cache(KeyRange::all()).await.unwrap();
-        Self { client, cache, chronicle }
+        Self { client, cache, history_watch }
     }
 
     /// Compares the watchers with the store. No write may be in flight.
-    pub(crate) async fn compare(mut self, tally: &Tally) -> Option<Reflection> {
-        let (truth, amount) = self.chronicle.read().await.map_err(|wrong| tally.violation(wrong)).ok()?;
-        let revision = truth.last();
-        if tokio::time::timeout(PATIENCE, self.cache.wait_for(Revision(revision))).await.is_err() {
+    pub(crate) async fn compare(mut self, tally: &Tally) -> Option<MirrorResult> {
+        let (reference, amount) = self.history_watch.read().await.map_err(|wrong| tally.violation(wrong)).ok()?;
+        let revision = reference.last();
+        if tokio::time::timeout(TIMEOUT, self.cache.wait_for(Revision(revision))).await.is_err() {
             tally.violation(format!("the mirror is stuck at revision {}", self.cache.revision()));
         }
         let mirrored: State = state(self.cache.iter());
-        if let Err(wrong) = truth.check_state(revision, &KeyRange::all(), &mirrored) {
+        if let Err(wrong) = reference.check_state(revision, &KeyRange::all(), &mirrored) {
             tally.violation(format!("the mirror differs from the store: {wrong}"));
         }
         let repeated = tally.repeated.lock().unwrap().clone();
@@ -57,6 +57,6 @@ impl Mirror {
         if resumes == 0 {
             tally.violation("the watches were expected to fail over to another node, but did not".to_owned());
         }
-        Some(Reflection { keys: mirrored.len(), events: amount.changes, revision, resumes })
+        Some(MirrorResult { keys: mirrored.len(), events: amount.changes, revision, resumes })
     }
 }

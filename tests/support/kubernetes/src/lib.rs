@@ -1,5 +1,5 @@
 //! A fake of the Kubernetes API, in memory: for the faults that a real one does not make on request, and for answers
-//! within microseconds. It refuses what a real one refuses, as far as the controller could send it.
+//! within microseconds. It rejects what a real one rejects, as far as the controller could send it.
 
 #![allow(clippy::unwrap_used, clippy::panic, clippy::expect_used, reason = "a failed step ends the test")]
 #![allow(missing_docs, clippy::new_without_default, reason = "only tests use this crate")]
@@ -18,8 +18,8 @@ use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 use tokio::sync::{Notify, watch};
 
-/// How long a test waits for something that comes at once if it comes.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// How long a test waits for an event that normally happens at once.
+const TIMEOUT: Duration = Duration::from_secs(60);
 const PACE: Duration = Duration::from_millis(20);
 
 /// The API, and what is stored in it.
@@ -71,7 +71,7 @@ pub struct Hold {
 impl Hold {
     /// Waits until the request is there.
     pub async fn arrived(&self) {
-        tokio::time::timeout(PATIENCE, self.arrived.notified()).await.expect("the request comes");
+        tokio::time::timeout(TIMEOUT, self.arrived.notified()).await.expect("the request comes");
     }
 
     pub fn release(&self) {
@@ -79,7 +79,7 @@ impl Hold {
     }
 }
 
-/// What a request is about.
+/// The resource or object that the path of a request names.
 struct Target {
     group: String,
     resource: String,
@@ -117,7 +117,7 @@ impl Fake {
         Self { state: Arc::default(), changed: watch::channel(0).0 }
     }
 
-    /// A client of its own, which can be told from others.
+    /// A client of its own, whose requests the fake identifies by `name`.
     pub fn client(&self, name: &'static str) -> kube::Client {
         kube::Client::new(self.router(name), "default")
     }
@@ -219,7 +219,7 @@ impl Fake {
         changes.map(|change| (name(change), change.after.clone())).collect()
     }
 
-    /// Waits until something holds.
+    /// Waits until the condition `holds`.
     pub async fn until(&self, what: &str, holds: impl Fn(&Self) -> bool) {
         let mut changed = self.changed.subscribe();
         let waiting = async {
@@ -228,7 +228,7 @@ impl Fake {
                 let _ = tokio::time::timeout(PACE, changed.changed()).await;
             }
         };
-        let done = tokio::time::timeout(PATIENCE, waiting).await;
+        let done = tokio::time::timeout(TIMEOUT, waiting).await;
         assert!(done.is_ok(), "{what}: not so; slices: {:#?}", self.all("endpointslices"));
     }
 }
@@ -325,7 +325,7 @@ impl Fake {
             name: None,
         };
         let (changed, began) = (self.changed.subscribe(), self.lock().watches_since);
-        let news = stream::unfold((from, changed), move |(mut at, mut changed)| {
+        let events = stream::unfold((from, changed), move |(mut at, mut changed)| {
             let (fake, query) = (fake.clone(), query.clone());
             let target = Target {
                 group: String::new(),
@@ -362,7 +362,7 @@ impl Fake {
                 }
             }
         });
-        Body::from_stream(news).into_response()
+        Body::from_stream(events).into_response()
     }
 }
 
@@ -464,7 +464,7 @@ impl Store {
         owned.iter().for_each(|key| self.remove(key));
     }
 
-    /// Adds defaults, and refuses what the API refuses.
+    /// Adds defaults, and rejects an object that the real API would reject.
     fn check(&self, key: &[String; 3], before: Option<&Value>, object: &mut Value) -> Result<(), String> {
         let owners = object["metadata"]["ownerReferences"].as_array();
         if owners.into_iter().flatten().any(|owner| owner["uid"].as_str().is_none_or(str::is_empty)) {

@@ -20,7 +20,7 @@ pub struct Model {
     pub history: Vec<Event>,
 }
 
-/// What is gone when a command is refused.
+/// The state that is rolled back when a command is rejected.
 #[derive(Clone, Default)]
 pub struct State {
     pub term: u64,
@@ -48,7 +48,7 @@ pub struct Lease {
     pub deadline: Duration,
     /// Made by a put.
     pub own: bool,
-    /// Ends when the leader says so.
+    /// Expires only through a lease review by the leader.
     pub kept: bool,
 }
 
@@ -80,13 +80,13 @@ impl Model {
         }
     }
 
-    /// When the first is due at all.
+    /// The earliest deadline of any lease or session.
     pub fn due(&self) -> Option<Duration> {
         let kept = self.state.leases.values().filter(|lease| lease.kept).map(|lease| lease.deadline);
         kept.chain(self.ends_next().map(|(deadline, ..)| deadline)).min()
     }
 
-    /// The first that ends by itself: time, then leases, then the smaller id.
+    /// The next lease or session that expires without a review: ordered by deadline, then leases first, then by ID.
     fn ends_next(&self) -> Option<(Duration, u32, u64)> {
         let leases = self.state.leases.iter().filter(|(_, lease)| !lease.kept);
         let leases = leases.map(|(id, lease)| (lease.deadline, 0, *id));
@@ -190,7 +190,7 @@ impl Model {
         Ok(reply)
     }
 
-    /// The keys as they were.
+    /// The keys at a past revision.
     pub fn at(&self, revision: u64) -> Keys {
         let mut keys = self.state.keys.clone();
         for event in self.history.iter().rev().take_while(|event| event.revision > revision) {
@@ -223,7 +223,7 @@ fn bytes_of_kvs(kvs: &[v1::KeyValue]) -> u64 {
     v1::GetManyResponse { header: None, kvs: kvs.to_vec() }.encoded_len() as u64
 }
 
-/// What the ranges of a request have returned so far. So few keys are never too many for a page.
+/// The bytes that the ranges of a request have returned so far. Tests have too few keys to reach a page's key limit.
 #[derive(Default)]
 pub struct Page(u64);
 
@@ -282,18 +282,18 @@ struct Step<'a> {
     revision: u64,
     page: Page,
     /// Bytes of keys and values that the answer may still hold.
-    room: u64,
+    answer_bytes_left: u64,
 }
 
 impl<'a> Step<'a> {
     fn new(state: &'a mut State, touched: &'a mut Vec<Bytes>, revision: u64) -> Self {
-        Self { state, touched, revision, page: Page::default(), room: limits::ANSWER_BYTES_MAX }
+        Self { state, touched, revision, page: Page::default(), answer_bytes_left: limits::ANSWER_BYTES_MAX }
     }
 
-    /// Makes keys and values a part of the answer.
+    /// Counts keys and values against the size limit of the answer.
     fn take(&mut self, bytes: u64) -> Result<(), Refusal> {
-        let left = self.room.checked_sub(bytes);
-        self.room = left.ok_or((ErrorCode::InvalidArgument, v1::Outcome::Unspecified))?;
+        let left = self.answer_bytes_left.checked_sub(bytes);
+        self.answer_bytes_left = left.ok_or((ErrorCode::InvalidArgument, v1::Outcome::Unspecified))?;
         Ok(())
     }
 

@@ -1,4 +1,5 @@
-//! What tests of watches, caches, locks and kept leases need: nodes that share one store and all serve it, whoever leads.
+//! Helpers for tests of watches, caches, locks and kept leases: nodes that share one store, and all serve it, leader or
+//! not.
 //! The crate's root has the nodes themselves.
 
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use parking_lot::Mutex;
 use crate::FakeNode;
 use crate::store::{Change, Store};
 pub use crate::watches::{Break, How};
-pub use crate::{PATIENCE, eventually};
+pub use crate::{TIMEOUT, eventually};
 
 pub fn put(key: &str, value: &str) -> Change {
     Change::Put(Bytes::copy_from_slice(key.as_bytes()), Bytes::copy_from_slice(value.as_bytes()), 0)
@@ -81,12 +82,12 @@ pub fn introduce(nodes: &[FakeNode]) {
 }
 
 pub fn client(nodes: &[FakeNode]) -> Client {
-    crate::client(&nodes.iter().collect::<Vec<_>>(), PATIENCE)
+    crate::client(&nodes.iter().collect::<Vec<_>>(), TIMEOUT)
 }
 
 /// Fails the test if `work` never ends.
 pub async fn soon<T>(what: &str, work: impl Future<Output = T>) -> T {
-    match tokio::time::timeout(PATIENCE, work).await {
+    match tokio::time::timeout(TIMEOUT, work).await {
         Ok(result) => result,
         Err(_) => panic!("never came to an end: {what}"),
     }

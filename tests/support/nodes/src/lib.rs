@@ -61,7 +61,7 @@ pub enum Behaviour {
     Slow(Duration),
 }
 
-/// What another client does in between.
+/// A concurrent write by another client.
 pub type Interference = Box<dyn FnOnce(&mut Store) + Send>;
 
 /// The state of a fake node. A test may change it at any time.
@@ -241,7 +241,7 @@ fn bind(address: &str) -> std::net::TcpListener {
     loop {
         match std::net::TcpListener::bind(address) {
             Ok(listener) => return listener,
-            Err(error) => assert!(begun.elapsed() < PATIENCE, "{address}: {error}"),
+            Err(error) => assert!(begun.elapsed() < TIMEOUT, "{address}: {error}"),
         }
         std::thread::park_timeout(Duration::from_millis(1));
     }
@@ -258,10 +258,14 @@ pub fn any_port() -> String {
     }
 }
 
-/// An address that nobody listens on.
-pub fn nobody() -> String {
+/// An address on which no server listens.
+pub fn unused_address() -> String {
     std::net::TcpListener::bind(any_port()).unwrap().local_addr().unwrap().to_string()
 }
+
+/// The old name of [`unused_address`], which the last release's CLI tests import.
+#[doc(hidden)]
+pub use unused_address as nobody;
 
 /// Starts a proxy before the node at `target`. `join` gets each connection to it, and one to the node.
 pub async fn proxy(target: String, mut join: impl FnMut(TcpStream, TcpStream) + Send + 'static) -> String {
@@ -279,7 +283,7 @@ pub async fn proxy(target: String, mut join: impl FnMut(TcpStream, TcpStream) + 
     address
 }
 
-/// Serves whoever connects to `listener`, on a runtime of its own.
+/// Serves every connection to `listener`, on a runtime of its own.
 pub fn serve(listener: std::net::TcpListener, server: Router) -> Runtime {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     runtime.spawn(accept(listener, server));
@@ -357,7 +361,7 @@ pub fn builder(seeds: &[&FakeNode], timeout: Duration) -> ClientBuilder {
 }
 
 /// A generous bound on everything a test waits for.
-pub const PATIENCE: Duration = Duration::from_secs(120);
+pub const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The number of tasks that the runtime of this test has.
 pub fn tasks() -> usize {
@@ -371,7 +375,7 @@ pub async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    assert!(tokio::time::timeout(PATIENCE, waiting).await.is_ok(), "never came true: {what}");
+    assert!(tokio::time::timeout(TIMEOUT, waiting).await.is_ok(), "never came true: {what}");
 }
 
 impl Service {
@@ -449,7 +453,7 @@ impl Service {
         .await
     }
 
-    /// Answers what every leader serves, whatever its behaviour.
+    /// Serves a request regardless of the scripted behaviour, unless the node is scripted to reply `NotLeader`.
     fn lead<T>(
         &self,
         answer: impl FnOnce(&mut Store, v1::ResponseHeader) -> Result<T, DetailedStatus>,

@@ -14,7 +14,7 @@ use super::refusal;
 
 pub type Map = BTreeMap<Bytes, v1::KeyValue>;
 
-/// What happens to one key.
+/// A change of one key.
 #[derive(Clone, Debug)]
 pub enum Change {
     /// With the value and the lease.

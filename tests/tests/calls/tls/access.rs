@@ -94,7 +94,7 @@ async fn a_team_has_its_own_keys_and_no_others_until_the_file_says_otherwise() {
 
     // In force for existing connections, too.
     replace(&pki.path("access.toml"), TABLES.replace("shared/", "other/").as_bytes());
-    wait::until("the changed file", wait::PATIENCE, || async { team.get("other/a").await.ok().map(drop) }).await;
+    wait::until("the changed file", wait::TIMEOUT, || async { team.get("other/a").await.ok().map(drop) }).await;
     is_forbidden("what it says no longer", team.get("shared/a").await);
     replace(&pki.path("access.toml"), b"[team]\nreads = [\"shared/\"]\n");
     cluster.node(1).until_metric("d_engine_tls_reload_failures_total", |value| value >= 1.0).await;
@@ -114,7 +114,7 @@ async fn a_watch_ends_when_the_access_file_revokes_its_permission() {
     let mut kept = team.watch_prefix("team/").await.unwrap();
 
     replace(&pki.path("access.toml"), TABLES.replace("shared/", "other/").as_bytes());
-    let end = tokio::time::timeout(wait::PATIENCE, revoked.next()).await.expect("the watch ends");
+    let end = tokio::time::timeout(wait::TIMEOUT, revoked.next()).await.expect("the watch ends");
     is_forbidden("a watch that was open", end.unwrap());
 
     team.put("team/a", "1").await.unwrap();

@@ -28,7 +28,7 @@ impl Deployment {
             this.members.push(Process::start(server, &this.path(&format!("n{id}/server.log"))));
         }
         for member in &this.members {
-            wait::until("a start", wait::PATIENCE, || async { member.output().contains("node started").then_some(()) })
+            wait::until("a start", wait::TIMEOUT, || async { member.output().contains("node started").then_some(()) })
                 .await;
         }
         this

@@ -36,6 +36,6 @@ async fn a_trusted_self_signed_certificate_is_accepted_for_its_own_name_and_date
             assert!(!output.status.success(), "{reason}: {output:?}");
             String::from_utf8_lossy(&output.stderr).contains(reason).then_some(())
         };
-        wait::until(reason, wait::PATIENCE, get).await;
+        wait::until(reason, wait::TIMEOUT, get).await;
     }
 }

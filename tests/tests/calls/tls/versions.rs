@@ -46,7 +46,7 @@ async fn an_etcd_that_speaks_only_tls_1_2_can_be_read() {
         let mut server = TcpStream::connect(node).await.unwrap();
         let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
     });
-    let channel = open_channel(&address.to_string(), Some(pki.trusting()), wait::PATIENCE).await.unwrap();
+    let channel = open_channel(&address.to_string(), Some(pki.trusting()), wait::TIMEOUT).await.unwrap();
     let range = etcd::RangeRequest { key: "key".into(), ..Default::default() };
     assert_eq!(KvClient::new(channel).range(range).await.unwrap().into_inner().count, 0);
     old.abort();

@@ -3,7 +3,7 @@
 use std::process::{Command, Output};
 
 use d_engine_tests::cluster::process::d_engine;
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{Members, put};
@@ -84,13 +84,13 @@ impl Members {
     }
 
     async fn accepts(&self, port: u16, name: &str) {
-        wait::until(name, PATIENCE, || async { self.connects_as(port, name).then_some(()) }).await;
+        wait::until(name, TIMEOUT, || async { self.connects_as(port, name).then_some(()) }).await;
     }
 
     async fn rejects(&self, port: u16, name: &str, logged: &str) {
         let rejected =
             || async { (!self.connects_as(port, name) && self.running[&1].output().contains(logged)).then_some(()) };
-        wait::until(logged, PATIENCE, rejected).await;
+        wait::until(logged, TIMEOUT, rejected).await;
     }
 }
 
@@ -225,7 +225,7 @@ async fn auto_tls_generates_certificates_once_and_warns() {
     members.write("first.pem", &members.read("m1.etcd/fixtures/client/cert.pem"));
     members.start_peer(1, flags);
     members.logs(1, "ready to serve client requests").await;
-    wait::until("a client that pins it", PATIENCE, || async {
+    wait::until("a client that pins it", TIMEOUT, || async {
         members.connects(2371, "--cacert first.pem").then_some(())
     })
     .await;

@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, TcpListener};
 
 use d_engine_proto::etcd;
 use d_engine_tests::cluster::{http, network};
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 use serde_json::json;
 
 use super::{Members, put};
@@ -17,7 +17,7 @@ impl Members {
     /// Waits until a path has this status, and returns the body.
     pub(crate) async fn responds(&self, port: u16, path: &str, status: u16) -> String {
         let get = || async { http::get((self.host, port).into(), path).await.ok().filter(|(code, _)| *code == status) };
-        wait::until(path, PATIENCE, get).await.1
+        wait::until(path, TIMEOUT, get).await.1
     }
 }
 
@@ -35,12 +35,12 @@ async fn a_removed_member_exits_with_0_and_logs_no_peer_connection() {
         let response = members.client(1).cluster.member_remove(etcd::MemberRemoveRequest { id: 2 }).await;
         response.err().filter(|error| error.message() == "etcdserver: member not found")
     };
-    wait::until("the removal", PATIENCE, removed).await;
-    assert!(members.running.get_mut(&2).unwrap().exit(PATIENCE).await.success());
+    wait::until("the removal", TIMEOUT, removed).await;
+    assert!(members.running.get_mut(&2).unwrap().exit(TIMEOUT).await.success());
     members.logs(2, REMOVED).await;
 
     members.start(2, &list);
-    assert!(members.running.get_mut(&2).unwrap().exit(PATIENCE).await.success());
+    assert!(members.running.get_mut(&2).unwrap().exit(TIMEOUT).await.success());
     members.logs(2, REMOVED).await;
     assert!(!members.running[&2].output().contains(CONNECTED));
 }

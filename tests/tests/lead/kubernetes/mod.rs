@@ -23,7 +23,7 @@ use serde_json::json;
 use programs::Kubernetes;
 
 /// A CronJob starts its pods at the next full minute.
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The ready pods behind a Service, with their addresses, as a node would see them.
 async fn endpoints(kubernetes: &Kubernetes, service: &str) -> Vec<(String, SocketAddr)> {
@@ -52,13 +52,13 @@ async fn answer(kubernetes: &Kubernetes, service: &str) -> Option<String> {
 }
 
 async fn active(kubernetes: &Kubernetes, service: &str) -> String {
-    until(&format!("somebody to answer at {service}"), PATIENCE, || answer(kubernetes, service)).await
+    until(&format!("somebody to answer at {service}"), TIMEOUT, || answer(kubernetes, service)).await
 }
 
 /// Waits until a pod other than `former` answers.
 async fn next(kubernetes: &Kubernetes, service: &str, former: &str) -> String {
     let other = async || answer(kubernetes, service).await.filter(|name| name != former);
-    until(&format!("another one than {former} to answer at {service}"), PATIENCE, other).await
+    until(&format!("another one than {former} to answer at {service}"), TIMEOUT, other).await
 }
 
 async fn pods(kubernetes: &Kubernetes, app: &str) -> Vec<Pod> {
@@ -94,7 +94,7 @@ fn the_five_uses_of_the_examples_work_in_a_real_cluster() {
         // Picked by the controller: a pod stays active until it is gone, and another one follows.
         let first = active(&kubernetes, "gateway-leader").await;
         let services: Api<Service> = Api::default_namespaced(kubernetes.client.clone());
-        let companion = until("the companion to tell who is active", PATIENCE, async || {
+        let companion = until("the companion to tell who is active", TIMEOUT, async || {
             let companion = services.get("gateway-leader").await.expect("the companion");
             (companion.annotations().get("zen-lead.io/current-leader") == Some(&first)).then_some(companion)
         });
@@ -104,13 +104,13 @@ fn the_five_uses_of_the_examples_work_in_a_real_cluster() {
         next(&kubernetes, "gateway-leader", &first).await;
 
         // By the Lease that a pod holds.
-        let candidates = until("the controllers to run", PATIENCE, async || {
+        let candidates = until("the controllers to run", TIMEOUT, async || {
             Some(pods(&kubernetes, "my-controller").await).filter(|pods| pods.len() == 3)
         });
         for pod in candidates.await.iter().rev().take(2) {
             hold_lease(&kubernetes, "my-controller", &pod.name_any()).await;
             let led = async || answer(&kubernetes, "my-controller-leader").await.filter(|name| *name == pod.name_any());
-            until("the holder of the Lease to be led to", PATIENCE, led).await;
+            until("the holder of the Lease to be led to", TIMEOUT, led).await;
         }
 
         // By what the pods say themselves.
@@ -122,7 +122,7 @@ fn the_five_uses_of_the_examples_work_in_a_real_cluster() {
         fail_over(&kubernetes).await;
 
         kubernetes.kubectl(&["annotate", "service", "gateway", "zen-lead.io/enabled-"]);
-        until("the companion to be gone", PATIENCE, async || {
+        until("the companion to be gone", TIMEOUT, async || {
             services.get_opt("gateway-leader").await.expect("an answer").is_none().then_some(())
         })
         .await;
@@ -136,7 +136,7 @@ async fn fail_over(kubernetes: &Kubernetes) {
     let mut times = Vec::new();
     for _ in 0..5 {
         let former = active(kubernetes, "gateway-leader").await;
-        until("all replicas to be ready", PATIENCE, async || {
+        until("all replicas to be ready", TIMEOUT, async || {
             (endpoints(kubernetes, "gateway").await.len() == 2).then_some(())
         })
         .await;
@@ -147,7 +147,7 @@ async fn fail_over(kubernetes: &Kubernetes) {
                 let endpoints = endpoints(kubernetes, "gateway").await;
                 endpoints.iter().all(|(name, _)| *name != former).then(|| started.elapsed())
             };
-            until("the plain Service to notice", PATIENCE, gone).await
+            until("the plain Service to notice", TIMEOUT, gone).await
         };
         let followed = async {
             next(kubernetes, "gateway-leader", &former).await;

@@ -10,7 +10,7 @@ use d_engine_tests::cluster::{Cluster, Shape};
 use d_engine_tests::wait::until;
 use tempfile::TempDir;
 
-use super::PATIENCE;
+use super::TIMEOUT;
 use super::kubelet::Kubelet;
 
 /// Network namespaces: one for the store, the others for pods.
@@ -79,7 +79,7 @@ impl Kubernetes {
         let server = Process::start(command, &directory.path().join("apiserver.log"));
         let administrator = access(directory.path(), "administrator", "administrator");
         let client = client(&administrator).await;
-        until("the API server to be ready", PATIENCE, async || {
+        until("the API server to be ready", TIMEOUT, async || {
             let request = http::Request::get("/readyz").body(Vec::new()).expect("a request");
             client.request_text(request).await.ok()
         })

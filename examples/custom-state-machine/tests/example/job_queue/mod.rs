@@ -13,7 +13,7 @@ use d_engine::proto::{NodeId, v1};
 use d_engine::server::consensus::MemberChange;
 use d_engine::server::storage::LogPosition;
 use d_engine_embedded_tests::Fleet;
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 use machine::JobQueue;
 use queue::{Answer, Command, Question};
 
@@ -48,17 +48,17 @@ async fn the_queue_survives_restarts_and_time_goes_on_where_it_stood() {
     let fleet = Fleet::prepared(1);
     for round in 1..=3 {
         let engine = start(&fleet, 1).await;
-        engine.wait_ready(PATIENCE).await.unwrap();
+        engine.wait_ready(TIMEOUT).await.unwrap();
         let client = engine.client();
         assert_eq!(tell(&client, &add("work")).await.unwrap(), Answer::Added(round));
         engine.stop().await.unwrap();
     }
     let engine = start(&fleet, 1).await;
-    engine.wait_ready(PATIENCE).await.unwrap();
+    engine.wait_ready(TIMEOUT).await.unwrap();
     let client = engine.client();
     let work = "work".to_owned();
     assert_eq!(tell(&client, &take("slow", 50)).await.unwrap(), Answer::Taken { id: 1, work: work.clone() });
-    wait::until("a job to be given to the next", PATIENCE, || async {
+    wait::until("a job to be given to the next", TIMEOUT, || async {
         match tell(&client, &take("quick", 60_000)).await.unwrap() {
             Answer::Taken { id: 1, .. } => Some(()),
             Answer::Taken { .. } | Answer::Nothing => None,
@@ -75,8 +75,8 @@ async fn the_queue_survives_restarts_and_time_goes_on_where_it_stood() {
 async fn malformed_commands_are_answered_and_key_value_calls_are_unsupported() {
     let fleet = Fleet::prepared(1);
     let engine = start(&fleet, 1).await;
-    engine.wait_ready(PATIENCE).await.unwrap();
-    let error = engine.connect_with(Client::builder().call_timeout(PATIENCE)).await.unwrap_err();
+    engine.wait_ready(TIMEOUT).await.unwrap();
+    let error = engine.connect_with(Client::builder().call_timeout(TIMEOUT)).await.unwrap_err();
     assert!(error.kind() == ErrorKind::Unsupported && error.to_string().contains("custom state machine"), "{error}");
     let client = engine.client();
     let answer = client.propose("nonsense").await.unwrap();
@@ -108,7 +108,7 @@ fn entries_are_applied_while_the_file_is_written() {
         let applying = scope.spawn(|| {
             let (begun, mut indexes) = (Instant::now(), 1_u64..);
             loop {
-                assert!(begun.elapsed() < PATIENCE, "entries always waited for the flush");
+                assert!(begun.elapsed() < TIMEOUT, "entries always waited for the flush");
                 let Some(file) = unfinished_file() else { continue };
                 for index in indexes.by_ref().take(10) {
                     let position = LogPosition { term: 1.into(), index: index.into() };
@@ -135,9 +135,9 @@ async fn three_nodes_have_one_queue_and_go_on_without_one_which_can_be_removed()
     let (mut expected, mut lost) = (0, None);
     for _ in 0..2 {
         let leader =
-            wait::until("a leader", PATIENCE, || async { engines.iter().position(|engine| engine.is_leader()) }).await;
+            wait::until("a leader", TIMEOUT, || async { engines.iter().position(|engine| engine.is_leader()) }).await;
         let client = engines[leader].client();
-        wait::until("it to serve", PATIENCE, || async { counts(&client).await.ok() }).await;
+        wait::until("it to serve", TIMEOUT, || async { counts(&client).await.ok() }).await;
         if let Some(lost) = lost {
             let consensus = engines[leader].consensus().unwrap();
             consensus.change_members(MemberChange::Remove(lost), false).await.unwrap();
@@ -148,7 +148,7 @@ async fn three_nodes_have_one_queue_and_go_on_without_one_which_can_be_removed()
             assert_eq!(tell(&client, &add("work")).await.unwrap(), Answer::Added(expected));
         }
         for engine in &engines {
-            engine.wait_ready(PATIENCE).await.unwrap();
+            engine.wait_ready(TIMEOUT).await.unwrap();
             let waiting = usize::try_from(expected).unwrap();
             assert_eq!(counts(&engine.client()).await.unwrap(), Answer::Counts { waiting, taken: 0 });
             if !engine.is_leader() {
@@ -165,7 +165,7 @@ async fn three_nodes_have_one_queue_and_go_on_without_one_which_can_be_removed()
     // One of two is no majority: the node refuses, instead of answering from its own state. The node that has gone may
     // have elected it, so for a moment it may still believe that it leads.
     let last = engines[0].client();
-    wait::until("the last one to refuse", PATIENCE, || async {
+    wait::until("the last one to refuse", TIMEOUT, || async {
         // A write that it accepts meanwhile would wait for a quorum until the call timeout.
         let refused = tokio::time::timeout(Duration::from_secs(1), tell(&last, &add("work"))).await.ok()?.unwrap_err();
         (refused.outcome() == v1::Outcome::NotApplied).then_some(())

@@ -8,7 +8,7 @@ use d_engine_client::{
     TraceContext, Txn,
 };
 use d_engine_conformance::text::{Text, encode};
-use d_engine_tests::wait::PATIENCE;
+use d_engine_tests::wait::TIMEOUT;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::OnceCell;
@@ -136,7 +136,7 @@ impl Open {
 #[expect(clippy::expect_used, reason = "the runner's configuration is valid, and its cluster is healthy")]
 async fn join(config: String) -> EmbeddedEngine {
     let engine = EmbeddedEngine::start_with(config).await.expect("the engine starts");
-    engine.wait_ready(PATIENCE).await.expect("the engine joins the cluster");
+    engine.wait_ready(TIMEOUT).await.expect("the engine joins the cluster");
     engine
 }
 

@@ -3,7 +3,7 @@
 use d_engine::machine::{Outcome, contract};
 use d_engine::proto::ErrorCode;
 use d_engine_embedded_tests::Fleet;
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::{self, TIMEOUT};
 use tokio::time::timeout;
 
 use crate::replica::{config, make_leader, stop};
@@ -59,7 +59,7 @@ async fn upgrade(fleet: &Fleet, old: &Replica<Scheduler>) -> Replica<Upgraded> {
 
 /// Sends heartbeats until the job runs on this worker.
 async fn work(replica: &Replica<Scheduler>, worker: &str) {
-    let heartbeats = wait::until("the job", PATIENCE, || async {
+    let heartbeats = wait::until("the job", TIMEOUT, || async {
         replica.execute(Command::Heartbeat { worker: worker.into() }).await.unwrap().unwrap();
         None
     });
@@ -92,7 +92,7 @@ async fn a_dead_workers_job_is_reassigned_after_a_change_of_leader() {
     work(&third, "dies").await;
     stop([first.engine()]).await;
     work(&third, "survives").await;
-    timeout(PATIENCE, second.wait_for(|state| state.workers.is_empty().then_some(()))).await.unwrap().unwrap();
+    timeout(TIMEOUT, second.wait_for(|state| state.workers.is_empty().then_some(()))).await.unwrap().unwrap();
     stop([second.engine(), third.engine()]).await;
 }
 

@@ -31,7 +31,7 @@ pub struct Skip {
 ///
 /// # Errors
 /// Claims that contradict each other.
-pub fn judge(mut wins: Vec<Win>, skips: &[Skip], allows_takeover: bool) -> Result<usize, String> {
+pub fn check(mut wins: Vec<Win>, skips: &[Skip], allows_takeover: bool) -> Result<usize, String> {
     wins.sort_by_key(|win| win.token);
     let mut takeovers = 0;
     for pair in wins.windows(2) {
@@ -76,17 +76,17 @@ mod tests {
     #[test]
     fn only_an_unfinished_run_may_be_repeated_and_only_by_a_takeover() {
         let repeated = |is_finished| vec![win(2, "0.9", true), win(1, "0.1", is_finished), win(1, "0.5", true)];
-        assert_eq!(judge(repeated(false), &[], true), Ok(1));
-        assert!(judge(repeated(false), &[], false).unwrap_err().contains("twice"));
-        assert!(judge(repeated(true), &[], true).unwrap_err().contains("twice"));
-        assert!(judge(vec![win(2, "0.1", false), win(1, "0.2", true)], &[], true).unwrap_err().contains("earlier"));
+        assert_eq!(check(repeated(false), &[], true), Ok(1));
+        assert!(check(repeated(false), &[], false).unwrap_err().contains("twice"));
+        assert!(check(repeated(true), &[], true).unwrap_err().contains("twice"));
+        assert!(check(vec![win(2, "0.1", false), win(1, "0.2", true)], &[], true).unwrap_err().contains("earlier"));
     }
 
     #[test]
     fn a_wrong_reason_or_winner_is_found() {
         let (first, second) = (win(1, "0.1", true), win(2, "0.2", true));
         let told =
-            |reason, last| judge(vec![first, second], &[Skip { scheduled: first.scheduled, reason, last }], false);
+            |reason, last| check(vec![first, second], &[Skip { scheduled: first.scheduled, reason, last }], false);
         assert_eq!(told(SkipReason::Superseded, (second.scheduled, second.token)), Ok(0));
         assert!(told(SkipReason::Taken, (second.scheduled, second.token)).is_err());
         assert!(told(SkipReason::Taken, (first.scheduled, second.token)).is_err());

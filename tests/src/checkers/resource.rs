@@ -75,7 +75,7 @@ impl fmt::Display for Tenure {
 ///
 /// # Errors
 /// Two tenures that contradict each other.
-pub fn judge(tenures: &[Tenure]) -> Result<(), String> {
+pub fn check(tenures: &[Tenure]) -> Result<(), String> {
     let mut ordered: Vec<&Tenure> = tenures.iter().collect();
     ordered.sort_by_key(|tenure| tenure.acquired);
     for pair in ordered.windows(2) {
@@ -95,7 +95,7 @@ pub fn judge(tenures: &[Tenure]) -> Result<(), String> {
 ///
 /// # Errors
 /// Tenures that contradict each other.
-pub fn judge_semaphore(tenures: &[Tenure], permits: usize) -> Result<usize, String> {
+pub fn check_semaphore(tenures: &[Tenure], permits: usize) -> Result<usize, String> {
     let mut ordered: Vec<&Tenure> = tenures.iter().collect();
     ordered.sort_by_key(|tenure| tenure.token);
     if let Some(pair) = ordered.windows(2).find(|pair| pair[0].token == pair[1].token) {
@@ -144,28 +144,28 @@ mod tests {
 
     #[test]
     fn tenures_one_after_the_other_pass() {
-        judge(&[tenure(4, 5, 6), tenure(1, 0, 2), tenure(9, 7, 7)]).unwrap();
+        check(&[tenure(4, 5, 6), tenure(1, 0, 2), tenure(9, 7, 7)]).unwrap();
     }
 
     #[test]
     fn two_holders_at_once_are_caught() {
-        assert!(judge(&[tenure(1, 0, 5), tenure(2, 4, 6)]).unwrap_err().contains("two hold"));
-        assert!(judge(&[tenure(1, 0, 9), tenure(2, 4, 6)]).unwrap_err().contains("two hold"));
+        assert!(check(&[tenure(1, 0, 5), tenure(2, 4, 6)]).unwrap_err().contains("two hold"));
+        assert!(check(&[tenure(1, 0, 9), tenure(2, 4, 6)]).unwrap_err().contains("two hold"));
     }
 
     #[test]
     fn more_holders_than_permits_are_caught() {
         let mut tenures = vec![tenure(1, 0, 9), tenure(3, 1, 2), tenure(2, 3, 5), tenure(4, 6, 7)];
-        assert_eq!(judge_semaphore(&tenures, 2), Ok(2));
+        assert_eq!(check_semaphore(&tenures, 2), Ok(2));
         tenures.push(tenure(5, 7, 8));
-        assert!(judge_semaphore(&tenures, 2).unwrap_err().contains("3 hold"));
-        assert_eq!(judge_semaphore(&tenures, 4), Ok(3));
-        assert!(judge_semaphore(&[tenure(1, 0, 1), tenure(1, 2, 3)], 2).unwrap_err().contains("same token"));
+        assert!(check_semaphore(&tenures, 2).unwrap_err().contains("3 hold"));
+        assert_eq!(check_semaphore(&tenures, 4), Ok(3));
+        assert!(check_semaphore(&[tenure(1, 0, 1), tenure(1, 2, 3)], 2).unwrap_err().contains("same token"));
     }
 
     #[test]
     fn tokens_that_do_not_grow_are_caught() {
-        assert!(judge(&[tenure(2, 0, 1), tenure(2, 4, 6)]).unwrap_err().contains("no greater"));
-        assert!(judge(&[tenure(3, 0, 1), tenure(2, 4, 6)]).unwrap_err().contains("no greater"));
+        assert!(check(&[tenure(2, 0, 1), tenure(2, 4, 6)]).unwrap_err().contains("no greater"));
+        assert!(check(&[tenure(3, 0, 1), tenure(2, 4, 6)]).unwrap_err().contains("no greater"));
     }
 }

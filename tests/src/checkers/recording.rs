@@ -21,7 +21,7 @@ const EVALUATIONS: u64 = 40;
 /// The series of one scrape of all nodes, with their values.
 type Scrape = BTreeMap<String, f64>;
 
-/// See the module's description.
+/// A series of scrapes of a cluster's metrics.
 #[derive(Debug)]
 pub struct Recording {
     interval: Duration,
@@ -39,7 +39,7 @@ impl Recording {
     /// flight. A passing state would look like an outage, because the last scrape is repeated for minutes.
     pub async fn scrape(&mut self, cluster: &Cluster) {
         let settled = || async { Some(scrape(cluster).await).filter(is_settled) };
-        self.scrapes.push(wait::until("the cluster to settle", wait::PATIENCE, settled).await);
+        self.scrapes.push(wait::until("the cluster to settle", wait::TIMEOUT, settled).await);
     }
 
     /// Scrapes every node of a cluster that accepts no writes.
@@ -48,7 +48,8 @@ impl Recording {
     }
 
     /// Checks that exactly `alerts` fire after `time` in which only the metrics in `growing` change: they go on growing
-    /// as between the last two scrapes. `DEngineAlarm` may accompany any other alert, because some alarms end with time.
+    /// as between the last two scrapes. `DEngineAlarm` may accompany any other alert, because some alarms end with
+    /// time.
     ///
     /// # Panics
     /// When others fire; the message is that of `promtool`.
@@ -88,10 +89,10 @@ impl Recording {
         // JSON is YAML.
         let file = tempfile::Builder::new().suffix(".yaml").tempfile().expect("a temporary file");
         std::fs::write(&file, test.to_string()).expect("the test can be written");
-        let judged = Command::new("promtool").args(["test", "rules"]).arg(file.path()).output();
-        let judged = judged.expect("promtool runs: `make setup` installs it");
-        let said = [judged.stdout, judged.stderr].concat();
-        assert!(judged.status.success(), "{alerts:?} should fire:\n{}", String::from_utf8_lossy(&said));
+        let output = Command::new("promtool").args(["test", "rules"]).arg(file.path()).output();
+        let output = output.expect("promtool runs: `make setup` installs it");
+        let said = [output.stdout, output.stderr].concat();
+        assert!(output.status.success(), "{alerts:?} should fire:\n{}", String::from_utf8_lossy(&said));
     }
 
     /// The samples of a series, as `promtool` reads them.

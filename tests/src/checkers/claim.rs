@@ -1,4 +1,4 @@
-//! What applications in other processes print about their leadership.
+//! Checks the claims of leadership that applications in other processes print.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,7 +7,8 @@ use std::time::Duration;
 /// processes of a machine share: certainly from `first` on, and still at some time after `last`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
-    /// What it believed: one of [`IS_LEADER`](Self::IS_LEADER), [`NOTIFIER`](Self::NOTIFIER), [`LEASE`](Self::LEASE).
+    /// The source of the belief: one of [`IS_LEADER`](Self::IS_LEADER), [`NOTIFIER`](Self::NOTIFIER),
+    /// [`LEASE`](Self::LEASE).
     pub by: String,
     /// The term.
     pub term: u64,
@@ -51,7 +52,7 @@ impl Claim {
     /// Checks that no two of these overlap, and that the leader has changed at least `changes` times.
     ///
     /// # Panics
-    /// When it is not so.
+    /// When two claims overlap, or the leader has changed too rarely.
     pub fn check(claims: &[Self], changes: usize) {
         let terms: BTreeSet<u64> = claims.iter().map(|claim| claim.term).collect();
         assert!(terms.len() > changes, "hardly anybody led: {claims:?}");

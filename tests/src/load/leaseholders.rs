@@ -1,5 +1,5 @@
 //! Keys under leases while faults happen, each read repeatedly from its first put until after its end; checked by
-//! [`crate::judge::lifetime`].
+//! [`crate::checkers::lifetime`].
 
 use std::time::{Duration, Instant};
 
@@ -8,31 +8,31 @@ use d_engine_proto::v1::Consistency;
 use fastrand::Rng;
 use tokio::task::JoinSet;
 
+use crate::checkers::lifetime::{KeyRead, Lifetime, due, due_if_renewed};
 use crate::cluster::direct::DirectNode;
 use crate::cluster::endpoints::Endpoints;
-use crate::judge::lifetime::{Lifetime, Look, due, due_if_renewed};
 use crate::wait;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of a read at one node.
-const LOOK_TIMEOUT: Duration = Duration::from_secs(1);
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest normal gap between two acknowledged writes; a longer one counts as time without a leader.
 const STEADY: Duration = Duration::from_millis(150);
 /// How much later than the bound a busy machine may be.
 const MARGIN: Duration = Duration::from_secs(2);
 /// Reads of a key after the first that did not find it.
-pub const LOOKS_AFTER: usize = 8;
-/// The longest life of a key: none begins later than this before the end.
-const LAST_LIFE: Duration = Duration::from_secs(3);
+pub const READS_AFTER_END: usize = 8;
+/// The longest lifetime of a key: no key is put later than this before the end.
+const KEY_LIFETIME_MAX: Duration = Duration::from_secs(3);
 
 /// The nodes and the clock that all readers of keys share.
 #[derive(Clone, Debug)]
-pub struct Scene {
+pub struct KeyReader {
     start: Instant,
     nodes: Vec<DirectNode>,
 }
 
-impl Scene {
+impl KeyReader {
     /// Reads at the nodes of the cluster; times count from `start`.
     #[must_use]
     pub fn new(endpoints: &Endpoints, start: Instant, timeout: Duration) -> Self {
@@ -46,15 +46,15 @@ impl Scene {
     }
 
     /// Reads the key at a random node, with a random consistency; `None` without an answer.
-    pub async fn look(&self, key: &str, rng: &mut Rng) -> Option<Look> {
+    pub async fn read(&self, key: &str, rng: &mut Rng) -> Option<KeyRead> {
         let kind = if rng.bool() { Consistency::Linearizable } else { Consistency::Lease };
         let node = rng.usize(..self.nodes.len());
         let begun = self.now();
         let answer = self.nodes[node].get(key, kind, 0).await.ok()?;
-        Some(Look {
+        Some(KeyRead {
             begun,
             ended: self.now(),
-            there: answer.kv.is_some(),
+            found: answer.kv.is_some(),
             how: format!("{kind:?} at node {}", node + 1),
         })
     }
@@ -62,7 +62,7 @@ impl Scene {
 
 /// A key that existed, and the data that determine when it had to end.
 #[derive(Debug)]
-struct Life {
+struct LeasedKey {
     lifetime: Lifetime,
     /// When its last promise was answered, unless the outcome of a later one is unknown.
     answered: Option<Duration>,
@@ -71,11 +71,11 @@ struct Life {
     on_lease: bool,
 }
 
-/// Tenants at work.
+/// Running clients that put keys under leases.
 #[derive(Debug)]
-pub struct Tenants {
-    lives: JoinSet<Vec<Life>>,
-    beats: JoinSet<Vec<(Duration, u64)>>,
+pub struct Leaseholders {
+    leased_keys: JoinSet<Vec<LeasedKey>>,
+    heartbeats: JoinSet<Vec<(Duration, u64)>>,
     stop: tokio::sync::watch::Sender<bool>,
 }
 
@@ -89,30 +89,36 @@ pub struct Tally {
     /// Keys for which the test could know when they had to be gone.
     pub bounded: usize,
     /// Reads.
-    pub looks: usize,
+    pub reads: usize,
     /// The longest time from the end of a promise to the end of its key.
     pub latest: Duration,
 }
 
-impl Tenants {
-    /// So many tenants put keys below `prefix` under leases until `end`.
+impl Leaseholders {
+    /// Starts `leaseholders` clients that put keys below `prefix` under leases until `end`.
     #[must_use]
-    pub fn start(endpoints: &Endpoints, tenants: usize, prefix: &str, end: Instant, rng: &mut Rng) -> Self {
+    pub fn start(endpoints: &Endpoints, leaseholders: usize, prefix: &str, end: Instant, rng: &mut Rng) -> Self {
         let client = || endpoints.client(CALL_TIMEOUT);
         let start = Instant::now();
-        let scene = Scene::new(endpoints, start, LOOK_TIMEOUT);
-        let mut lives = JoinSet::new();
-        for number in 0..tenants {
+        let reader = KeyReader::new(endpoints, start, READ_TIMEOUT);
+        let mut leased_keys = JoinSet::new();
+        for number in 0..leaseholders {
             let prefix = format!("{prefix}/tenant/{number}");
-            lives.spawn(live(scene.clone(), client(), prefix, end.saturating_duration_since(start), rng.fork()));
+            leased_keys.spawn(hold_keys(
+                reader.clone(),
+                client(),
+                prefix,
+                end.saturating_duration_since(start),
+                rng.fork(),
+            ));
         }
         let stop = tokio::sync::watch::Sender::new(false);
-        let mut beats = JoinSet::new();
-        // Without tenants, nothing at all is written.
-        for number in 0..tenants.min(2) {
-            beats.spawn(beat(scene.clone(), client(), format!("{prefix}/beat/{number}"), stop.subscribe()));
+        let mut heartbeats = JoinSet::new();
+        // Without leaseholders, nothing at all is written.
+        for number in 0..leaseholders.min(2) {
+            heartbeats.spawn(heartbeat(reader.clone(), client(), format!("{prefix}/beat/{number}"), stop.subscribe()));
         }
-        Self { lives, beats, stop }
+        Self { leased_keys, heartbeats, stop }
     }
 
     /// Waits until every key has ended, and checks every read.
@@ -122,20 +128,20 @@ impl Tenants {
     ///
     /// # Panics
     /// When one of them panicked.
-    pub async fn judge(mut self) -> Result<Tally, String> {
-        let mut lives: Vec<Life> = Vec::new();
-        while let Some(tenant) = self.lives.join_next().await {
-            lives.extend(tenant.expect("a tenant lives on"));
+    pub async fn check(mut self) -> Result<Tally, String> {
+        let mut leased_keys: Vec<LeasedKey> = Vec::new();
+        while let Some(leaseholder) = self.leased_keys.join_next().await {
+            leased_keys.extend(leaseholder.expect("a tenant lives on"));
         }
         self.stop.send_replace(true);
         let mut writes: Vec<(Duration, u64)> = Vec::new();
-        while let Some(beat) = self.beats.join_next().await {
-            writes.extend(beat.expect("a beat goes on"));
+        while let Some(heartbeat) = self.heartbeats.join_next().await {
+            writes.extend(heartbeat.expect("a beat goes on"));
         }
         writes.sort_unstable();
-        let mut tally = Tally { keys: lives.len(), ..Tally::default() };
+        let mut tally = Tally { keys: leased_keys.len(), ..Tally::default() };
         let times: Vec<_> = writes.iter().map(|(at, _)| *at).collect();
-        for Life { lifetime, answered, ttl, on_lease } in &mut lives {
+        for LeasedKey { lifetime, answered, ttl, on_lease } in &mut leased_keys {
             lifetime.due = answered.and_then(|answered| {
                 if *on_lease {
                     due_if_renewed(&writes, answered, *ttl, STEADY, MARGIN)
@@ -143,9 +149,9 @@ impl Tenants {
                     due(&times, answered, *ttl, STEADY, MARGIN)
                 }
             });
-            lifetime.judge().map_err(|wrong| format!("{wrong}\n{lifetime:?}"))?;
+            lifetime.check().map_err(|wrong| format!("{wrong}\n{lifetime:?}"))?;
             tally.bounded += usize::from(lifetime.due.is_some());
-            tally.looks += lifetime.looks.len();
+            tally.reads += lifetime.reads.len();
             if let (Some(gone), Some(answered)) = (lifetime.gone(), answered) {
                 tally.ended += 1;
                 tally.latest = tally.latest.max(gone.saturating_sub(*answered + *ttl));
@@ -155,9 +161,9 @@ impl Tenants {
     }
 }
 
-/// Writes continuously. The acknowledged writes and their terms show when time stood still and when a reign began.
-async fn beat(
-    scene: Scene,
+/// Writes continuously. The acknowledged writes and their terms show when store time stalled and when a term began.
+async fn heartbeat(
+    reader: KeyReader,
     client: Client,
     key: String,
     stopped: tokio::sync::watch::Receiver<bool>,
@@ -167,24 +173,24 @@ async fn beat(
     pace.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while !*stopped.borrow() {
         pace.tick().await;
-        if let Ok(written) = client.put(&key, "").timeout(LOOK_TIMEOUT).await {
-            writes.push((scene.now(), written.header.term.get()));
+        if let Ok(written) = client.put(&key, "").timeout(READ_TIMEOUT).await {
+            writes.push((reader.now(), written.header.term.get()));
         }
     }
     writes
 }
 
 /// Puts keys under leases one after the other, renews each for a while, and reads it until after its end.
-async fn live(scene: Scene, client: Client, prefix: String, end: Duration, mut rng: Rng) -> Vec<Life> {
-    let mut lives = Vec::new();
-    while scene.now() + LAST_LIFE < end {
+async fn hold_keys(reader: KeyReader, client: Client, prefix: String, end: Duration, mut rng: Rng) -> Vec<LeasedKey> {
+    let mut leased_keys = Vec::new();
+    while reader.now() + KEY_LIFETIME_MAX < end {
         // Simulated time must pass even if every call fails at once.
         wait::pass(Duration::from_millis(1)).await;
-        let key = format!("{prefix}/{}", lives.len());
+        let key = format!("{prefix}/{}", leased_keys.len());
         let ttl = Duration::from_millis(rng.u64(400..2_000));
         let own = rng.u8(0..3) == 0;
         let renewals = rng.usize(0..6);
-        let sent = scene.now();
+        let sent = reader.now();
         // Either a key on a separate lease, or a key with a time to live of its own, which another put prolongs.
         let lease = if own {
             let Ok(_) = client.put_with_ttl(&key, "first", ttl).await else { continue };
@@ -195,19 +201,19 @@ async fn live(scene: Scene, client: Client, prefix: String, end: Duration, mut r
             Some(granted.lease)
         };
         let mut lifetime = Lifetime { key: key.clone(), promised_until: sent + ttl, ..Lifetime::default() };
-        let mut answered = scene.now();
+        let mut answered = reader.now();
         // A renewal without an answer may be applied, even late: then no bound is certain.
         let mut in_doubt = false;
         for _ in 0..renewals {
-            let until = scene.now() + ttl / 3;
-            while scene.now() < until {
-                lifetime.looks.extend(scene.look(&key, &mut rng).await);
+            let until = reader.now() + ttl / 3;
+            while reader.now() < until {
+                lifetime.reads.extend(reader.read(&key, &mut rng).await);
             }
-            let sent = scene.now();
+            let sent = reader.now();
             match renew(&client, &key, lease, ttl).await {
                 Ok(true) => {
                     lifetime.promised_until = sent + ttl;
-                    answered = scene.now();
+                    answered = reader.now();
                 }
                 Ok(false) => break,
                 Err(_) => {
@@ -217,21 +223,21 @@ async fn live(scene: Scene, client: Client, prefix: String, end: Duration, mut r
             }
         }
         let mut after = 0;
-        let give_up = scene.now() + wait::PATIENCE;
-        while after < LOOKS_AFTER && scene.now() < give_up {
-            if let Some(look) = scene.look(&key, &mut rng).await {
-                after += usize::from(!look.there);
-                lifetime.looks.push(look);
+        let give_up = reader.now() + wait::TIMEOUT;
+        while after < READS_AFTER_END && reader.now() < give_up {
+            if let Some(read) = reader.read(&key, &mut rng).await {
+                after += usize::from(!read.found);
+                lifetime.reads.push(read);
             }
         }
-        assert!(after >= LOOKS_AFTER, "{key} did not end within {:?} of {ttl:?}", wait::PATIENCE);
+        assert!(after >= READS_AFTER_END, "{key} did not end within {:?} of {ttl:?}", wait::TIMEOUT);
         let answered = (!in_doubt).then_some(answered);
-        lives.push(Life { lifetime, answered, ttl, on_lease: lease.is_some() });
+        leased_keys.push(LeasedKey { lifetime, answered, ttl, on_lease: lease.is_some() });
     }
-    lives
+    leased_keys
 }
 
-/// Prolongs a key's life; returns false if it has ended.
+/// Renews a key's lease or TTL; returns false if the key has expired.
 async fn renew(client: &Client, key: &str, lease: Option<LeaseId>, ttl: Duration) -> Result<bool, Error> {
     let Some(lease) = lease else {
         // Only if the key exists: a put would create it anew.

@@ -1,4 +1,4 @@
-//! The requests and answers of clients, in the format of the judge in `tests/linearizability`: JSON lines.
+//! The requests and answers of clients, in the format of the checker in `tests/linearizability`: JSON lines.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -27,7 +27,7 @@ pub enum Outcome {
 /// `tests/linearizability/operation.go`.
 #[derive(Clone, Debug, Serialize)]
 pub struct Operation {
-    /// "eventual" for eventual reads; any other name is judged for linearizability.
+    /// "eventual" for eventual reads; any other name is checked for linearizability.
     pub kind: &'static str,
     /// The client.
     pub client: usize,

@@ -1,9 +1,9 @@
-//! Checks what a watch delivered: ordered, without repetitions, in whole revisions, complete, and with true bookmarks.
+//! Checks what a watch delivered: ordered, without duplicates, in whole revisions, complete, and with true bookmarks.
 //!
 //! All of that is one comparison after each delivery: the changes must be exactly those that the watch's view shows up
 //! to the revision that the delivery claims. The rest of the code names the difference. Pure.
 
-use crate::judge::truth::{Change, Truth, View};
+use crate::checkers::reference::{Change, ReferenceHistory, View};
 
 /// The content of one answer or update of a watch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub struct Watched {
     pub resumed: usize,
 }
 
-/// The size of a correct watch.
+/// The counts of what a correct watch delivered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Amount {
     /// Changes delivered.
@@ -57,14 +57,19 @@ impl Watched {
     ///
     /// # Errors
     /// The first error.
-    pub fn judge(&self, truth: &Truth) -> Result<Amount, String> {
+    pub fn check(&self, reference: &ReferenceHistory) -> Result<Amount, String> {
         let mut amount = Amount { resumed: self.resumed, ..Amount::default() };
         let mut cursor = self.from.saturating_sub(1);
-        if cursor < truth.first() && !self.deliveries.is_empty() {
-            return Err(format!("{}: begins at {} before the history after {}", self.name, self.from, truth.first()));
+        if cursor < reference.first() && !self.deliveries.is_empty() {
+            return Err(format!(
+                "{}: begins at {} before the history after {}",
+                self.name,
+                self.from,
+                reference.first()
+            ));
         }
         for delivery in &self.deliveries {
-            self.one(truth, cursor, delivery).map_err(|wrong| {
+            self.one(reference, cursor, delivery).map_err(|wrong| {
                 format!("{}: delivery of {}..={}: {wrong}", self.name, cursor + 1, delivery.through)
             })?;
             cursor = delivery.through;
@@ -74,12 +79,12 @@ impl Watched {
         Ok(amount)
     }
 
-    fn one(&self, truth: &Truth, cursor: u64, delivery: &Delivery) -> Result<(), String> {
+    fn one(&self, reference: &ReferenceHistory, cursor: u64, delivery: &Delivery) -> Result<(), String> {
         if delivery.through <= cursor {
             return Err("it goes back, or says nothing".to_owned());
         }
-        if delivery.through > truth.last() {
-            return Err(format!("there is no such revision: the last one is {}", truth.last()));
+        if delivery.through > reference.last() {
+            return Err(format!("there is no such revision: the last one is {}", reference.last()));
         }
         if !delivery.changes.is_sorted_by_key(|change| change.revision) {
             return Err("its changes are out of order".to_owned());
@@ -91,7 +96,7 @@ impl Watched {
         }
         let mut delivered = delivery.changes.clone();
         delivered.sort_by(|one, other| (one.revision, &one.key).cmp(&(other.revision, &other.key)));
-        let expected = truth.between(&self.view, cursor, delivery.through);
+        let expected = reference.between(&self.view, cursor, delivery.through);
         let id = |change: &Change| (change.revision, change.key.clone());
         if let Some(pair) = delivered.windows(2).find(|pair| id(&pair[0]) == id(&pair[1])) {
             return Err(format!("revision {} of {:?} comes twice", pair[0].revision, pair[0].key));
@@ -157,18 +162,18 @@ mod tests {
     use d_engine_client::KeyRange;
 
     use super::*;
-    use crate::judge::truth::State;
-    use crate::judge::truth::tests::sample;
+    use crate::checkers::reference::State;
+    use crate::checkers::reference::tests::sample;
 
-    fn truth() -> Truth {
-        Truth::new(0, State::new(), sample()).unwrap()
+    fn reference() -> ReferenceHistory {
+        ReferenceHistory::new(0, State::new(), sample()).unwrap()
     }
 
     /// The deliveries of a correct watch with this `view`, split after each of `cuts`.
     fn right(view: View, cuts: &[u64]) -> Watched {
         let mut watched = Watched::new("planted", view, 1);
         for cut in cuts {
-            let changes = truth().between(&watched.view, watched.cursor(), *cut);
+            let changes = reference().between(&watched.view, watched.cursor(), *cut);
             watched.deliveries.push(Delivery { through: *cut, changes });
         }
         watched
@@ -180,23 +185,23 @@ mod tests {
 
     #[track_caller]
     fn is_caught(watched: &Watched, because: &str) {
-        let wrong = watched.judge(&truth()).expect_err("a wrong watch passed");
+        let wrong = watched.check(&reference()).expect_err("a wrong watch passed");
         assert!(wrong.contains(because), "{wrong}");
     }
 
     #[test]
     fn a_right_watch_passes_however_it_is_cut_and_filtered() {
-        assert_eq!(whole().judge(&truth()), Ok(Amount { changes: 9, bookmarks: 0, resumed: 0 }));
+        assert_eq!(whole().check(&reference()), Ok(Amount { changes: 9, bookmarks: 0, resumed: 0 }));
         for cuts in [&[7][..], &[2, 7], &[1, 3, 6, 7], &[3]] {
             for view in [
                 View::of(KeyRange::prefix("a/")),
                 View { no_puts: true, ..View::of(KeyRange::all()) },
                 View { keys_only: true, previous: true, ..View::of(KeyRange::prefix("b/")) },
             ] {
-                right(view, cuts).judge(&truth()).unwrap();
+                right(view, cuts).check(&reference()).unwrap();
             }
         }
-        assert_eq!(right(View::of(KeyRange::prefix("c/")), &[2, 5]).judge(&truth()).unwrap().bookmarks, 2);
+        assert_eq!(right(View::of(KeyRange::prefix("c/")), &[2, 5]).check(&reference()).unwrap().bookmarks, 2);
     }
 
     #[test]
@@ -276,7 +281,7 @@ mod tests {
         late.deliveries.remove(0);
         is_caught(&late, "is lost");
         late.from = 2;
-        late.judge(&truth()).unwrap();
+        late.check(&reference()).unwrap();
     }
 
     #[test]

@@ -3,25 +3,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::judge::history::{Operation, Outcome};
-use crate::judge::truth::Truth;
+use crate::checkers::history::{Operation, Outcome};
+use crate::checkers::reference::ReferenceHistory;
 
 /// Compares the writes with the history of the keys below `prefix`, which no other client may write. No two writes may
 /// have the same value.
 ///
 /// # Errors
 /// The first write that was applied otherwise.
-pub fn judge(operations: &[Operation], prefix: &str, truth: &Truth) -> Result<(), String> {
+pub fn check(operations: &[Operation], prefix: &str, reference: &ReferenceHistory) -> Result<(), String> {
     let mut values: BTreeMap<(u64, &[u8]), Option<&[u8]>> = BTreeMap::new();
     let mut written: BTreeSet<&[u8]> = BTreeSet::new();
-    for change in truth.changes().iter().filter(|change| change.key.starts_with(prefix.as_bytes())) {
+    for change in reference.changes().iter().filter(|change| change.key.starts_with(prefix.as_bytes())) {
         let value = change.after.as_ref().map(|after| &after.value[..]);
         values.insert((change.revision, &change.key), value);
         if value.is_some_and(|value| !written.insert(value)) {
             return Err(format!("{:?} was written twice, again at revision {}", change.after, change.revision));
         }
     }
-    let mut nobodys = written.clone();
+    let mut unexplained = written.clone();
     for operation in operations {
         for (key, value) in &operation.write {
             let value = value.as_ref().map(String::as_bytes);
@@ -32,16 +32,17 @@ pub fn judge(operations: &[Operation], prefix: &str, truth: &Truth) -> Result<()
             if acknowledged && !without_trace && found != Some(&value) {
                 return Err(format!("{operation:?} was acknowledged, and the history has {found:?}"));
             }
-            let refused = operation.outcome == Outcome::NotApplied || operation.outcome == Outcome::Ok && !acknowledged;
-            if refused && value.is_some_and(|value| written.contains(value)) {
+            let rejected =
+                operation.outcome == Outcome::NotApplied || operation.outcome == Outcome::Ok && !acknowledged;
+            if rejected && value.is_some_and(|value| written.contains(value)) {
                 return Err(format!("{operation:?} was not applied, and the history has its value"));
             }
             if let Some(value) = value {
-                nobodys.remove(value);
+                unexplained.remove(value);
             }
         }
     }
-    nobodys.first().map_or(Ok(()), |value| Err(format!("nobody wrote {:?}", String::from_utf8_lossy(value))))
+    unexplained.first().map_or(Ok(()), |value| Err(format!("nobody wrote {:?}", String::from_utf8_lossy(value))))
 }
 
 #[cfg(test)]
@@ -49,9 +50,9 @@ mod tests {
     use std::time::Instant;
 
     use super::*;
-    use crate::judge::history::{Answer, Recorder};
-    use crate::judge::truth::State;
-    use crate::judge::truth::tests::put as change;
+    use crate::checkers::history::{Answer, Recorder};
+    use crate::checkers::reference::State;
+    use crate::checkers::reference::tests::put as change;
 
     /// A put of this value, and how it ended: with a revision, or the outcome of its failure.
     type Put = (&'static str, Result<u64, Outcome>);
@@ -67,13 +68,13 @@ mod tests {
             put.write.insert("key".to_owned(), Some((*value).to_owned()));
             recorder.end(put, result.map(Answer::at));
         }
-        judge(&recorder.into_operations(), "", &Truth::new(0, State::new(), changes).unwrap())
+        check(&recorder.into_operations(), "", &ReferenceHistory::new(0, State::new(), changes).unwrap())
     }
 
     #[test]
     fn puts_applied_as_they_were_answered_pass() {
-        let (unknown, refused) = (Err(Outcome::Unknown), Err(Outcome::NotApplied));
-        let puts = [("1", Ok(1)), ("2", unknown), ("3", unknown), ("4", refused), ("5", Ok(3))];
+        let (unknown, rejected) = (Err(Outcome::Unknown), Err(Outcome::NotApplied));
+        let puts = [("1", Ok(1)), ("2", unknown), ("3", unknown), ("4", rejected), ("5", Ok(3))];
         verdict(&puts, &["1", "2", "5"]).unwrap();
     }
 

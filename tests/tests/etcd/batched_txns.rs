@@ -1,4 +1,4 @@
-//! Transactions that share a log entry with one that asks for too much.
+//! Transactions that share a log entry with one that exceeds a limit.
 
 use d_engine_proto::etcd;
 use d_engine_proto::etcd::request_op::Request as Op;

@@ -142,9 +142,9 @@ pub fn contains(range: &KeyRange, key: &Bytes) -> bool {
     key >= range.start() && (range.end().is_empty() || key < range.end())
 }
 
-/// See the module's description.
+/// The validated history of the store after a base revision.
 #[derive(Clone, Debug)]
-pub struct Truth {
+pub struct ReferenceHistory {
     base: State,
     base_revision: u64,
     /// Invariant: ascending by revision, then key; every revision after the base has at least one, and each follows
@@ -152,7 +152,7 @@ pub struct Truth {
     changes: Vec<Change>,
 }
 
-impl Truth {
+impl ReferenceHistory {
     /// The history after `base_revision`, at which the store had the state `base`, given its `changes` in order.
     ///
     /// # Errors
@@ -305,23 +305,23 @@ pub(crate) mod tests {
 
     #[track_caller]
     fn is_refused(changes: Vec<Change>, because: &str) {
-        let error = Truth::new(0, State::new(), changes).expect_err("a wrong history was believed");
+        let error = ReferenceHistory::new(0, State::new(), changes).expect_err("a wrong history was believed");
         assert!(error.contains(because), "{error}");
     }
 
     #[test]
     fn a_right_history_is_believed_and_gives_every_state_back() {
-        let truth = Truth::new(0, State::new(), sample()).unwrap();
-        assert_eq!(truth.last(), 7);
-        let keys = |revision| truth.state_at(revision).into_keys().collect::<Vec<_>>();
+        let reference = ReferenceHistory::new(0, State::new(), sample()).unwrap();
+        assert_eq!(reference.last(), 7);
+        let keys = |revision| reference.state_at(revision).into_keys().collect::<Vec<_>>();
         assert_eq!(keys(3), ["a/1", "a/2", "b/1"]);
         assert_eq!(keys(4), ["a/2", "b/1"]);
         assert_eq!(keys(7), ["b/1"]);
-        let later = Truth::new(3, truth.state_at(3), sample().split_off(4)).unwrap();
-        assert_eq!(later.state_at(6), truth.state_at(6));
+        let later = ReferenceHistory::new(3, reference.state_at(3), sample().split_off(4)).unwrap();
+        assert_eq!(later.state_at(6), reference.state_at(6));
         assert_eq!(later.between(&View::of(KeyRange::prefix("a/")), 5, 7).len(), 3);
-        truth.check_state(5, &KeyRange::all(), &truth.state_at(5)).unwrap();
-        assert!(truth.check_state(5, &KeyRange::all(), &truth.state_at(6)).is_err());
+        reference.check_state(5, &KeyRange::all(), &reference.state_at(5)).unwrap();
+        assert!(reference.check_state(5, &KeyRange::all(), &reference.state_at(6)).is_err());
     }
 
     #[test]
@@ -358,13 +358,13 @@ pub(crate) mod tests {
     #[test]
     fn a_view_shows_what_was_asked_for() {
         let changes = sample();
-        let truth = Truth::new(0, State::new(), changes.clone()).unwrap();
+        let reference = ReferenceHistory::new(0, State::new(), changes.clone()).unwrap();
         let view = View { no_puts: true, previous: true, ..View::of(KeyRange::prefix("a/")) };
-        let shown = truth.between(&view, 0, 9);
+        let shown = reference.between(&view, 0, 9);
         assert_eq!(shown.iter().map(|change| change.revision).collect::<Vec<_>>(), [4, 7, 7]);
         assert_eq!(shown[0].before.as_ref().unwrap().value, "three");
         let view = View { no_deletes: true, keys_only: true, ..View::of(KeyRange::all()) };
-        let shown = truth.between(&view, 2, 5);
+        let shown = reference.between(&view, 2, 5);
         assert_eq!(shown.len(), 3);
         assert!(shown.iter().all(|change| change.before.is_none() && change.after.as_ref().unwrap().value.is_empty()));
     }

@@ -14,13 +14,13 @@ use std::time::Duration;
 
 /// A linearizable or lease read of the key, on any node, that was answered. Times are relative to any common moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Look {
+pub struct KeyRead {
     /// When it was sent.
     pub begun: Duration,
     /// When it was answered.
     pub ended: Duration,
     /// Whether the key existed.
-    pub there: bool,
+    pub found: bool,
     /// The node and the kind of read, for people.
     pub how: String,
 }
@@ -35,47 +35,47 @@ pub struct Lifetime {
     /// From when on the key must be gone, if the test can know it.
     pub due: Option<Duration>,
     /// Every read since it was put, in any order.
-    pub looks: Vec<Look>,
+    pub reads: Vec<KeyRead>,
 }
 
 impl Lifetime {
     /// The end of the first read that did not find it.
     #[must_use]
     pub fn gone(&self) -> Option<Duration> {
-        self.looks.iter().filter(|look| !look.there).map(|look| look.ended).min()
+        self.reads.iter().filter(|read| !read.found).map(|read| read.ended).min()
     }
 
     /// The beginning of the last read that found it.
     #[must_use]
     pub fn last_seen(&self) -> Option<Duration> {
-        self.looks.iter().filter(|look| look.there).map(|look| look.begun).max()
+        self.reads.iter().filter(|read| read.found).map(|read| read.begun).max()
     }
 
     /// Checks every read.
     ///
     /// # Errors
     /// The first broken promise.
-    pub fn judge(&self) -> Result<(), String> {
-        let Self { key, promised_until, due, looks } = self;
-        if let Some(early) = looks.iter().find(|look| !look.there && look.ended < *promised_until) {
+    pub fn check(&self) -> Result<(), String> {
+        let Self { key, promised_until, due, reads } = self;
+        if let Some(early) = reads.iter().find(|read| !read.found && read.ended < *promised_until) {
             return Err(format!("{key} was promised until {promised_until:?} and is gone: {early:?}"));
         }
         let gone = self.gone();
-        if let Some(back) = looks.iter().find(|look| look.there && gone.is_some_and(|gone| look.begun > gone)) {
+        if let Some(back) = reads.iter().find(|read| read.found && gone.is_some_and(|gone| read.begun > gone)) {
             return Err(format!("{key} was gone at {gone:?} and is back: {back:?}"));
         }
-        if let Some(late) = looks.iter().find(|look| look.there && due.is_some_and(|due| look.begun > due)) {
+        if let Some(late) = reads.iter().find(|read| read.found && due.is_some_and(|due| read.begun > due)) {
             return Err(format!("{key} was due at {due:?} and is still there: {late:?}"));
         }
         Ok(())
     }
 }
 
-/// The time between `from` and `to` in which store time may have stood still, or may not have been recorded: all gaps
+/// The time between `from` and `to` in which store time may have stalled, or may not have been recorded: all gaps
 /// between two acknowledged writes that are longer than `steady`. Each write carries the store time into the log, so
 /// that no change of leader can lose the time before it.
 #[must_use]
-pub fn standstill(writes: &[Duration], from: Duration, to: Duration, steady: Duration) -> Duration {
+pub fn stalled_time(writes: &[Duration], from: Duration, to: Duration, steady: Duration) -> Duration {
     let within = writes.iter().copied().filter(|write| *write > from && *write < to);
     let ends = within.chain([to]);
     let (total, _) = ends.fold((Duration::ZERO, from), |(total, last), next| {
@@ -86,7 +86,7 @@ pub fn standstill(writes: &[Duration], from: Duration, to: Duration, steady: Dur
 }
 
 /// The moment from which on a key must be gone, if its last promise was answered at `answered`: after its time to live,
-/// plus the time that stood still until then, plus a margin. `None` if that is after the last write, where it cannot be
+/// plus the stalled time until then, plus a margin. `None` if that is after the last write, where it cannot be
 /// known.
 #[must_use]
 pub fn due(
@@ -102,7 +102,7 @@ pub fn due(
         if due > last {
             return None;
         }
-        let later = answered + ttl + margin + standstill(writes, answered, due, steady);
+        let later = answered + ttl + margin + stalled_time(writes, answered, due, steady);
         if later <= due {
             return Some(due);
         }
@@ -142,41 +142,41 @@ mod tests {
         Duration::from_secs(seconds)
     }
 
-    fn look(begun: u64, ended: u64, there: bool) -> Look {
-        Look { begun: s(begun), ended: s(ended), there, how: "planted".to_owned() }
+    fn read(begun: u64, ended: u64, found: bool) -> KeyRead {
+        KeyRead { begun: s(begun), ended: s(ended), found, how: "planted".to_owned() }
     }
 
-    fn verdict(looks: Vec<Look>) -> Result<(), String> {
-        Lifetime { key: "k".to_owned(), promised_until: s(10), due: Some(s(12)), looks }.judge()
+    fn verdict(reads: Vec<KeyRead>) -> Result<(), String> {
+        Lifetime { key: "k".to_owned(), promised_until: s(10), due: Some(s(12)), reads }.check()
     }
 
     #[test]
     fn a_right_lifetime_passes() {
-        verdict(vec![look(1, 2, true), look(8, 11, false), look(10, 11, true), look(12, 13, false)]).unwrap();
-        verdict(vec![look(12, 14, true), look(13, 15, false)]).unwrap();
+        verdict(vec![read(1, 2, true), read(8, 11, false), read(10, 11, true), read(12, 13, false)]).unwrap();
+        verdict(vec![read(12, 14, true), read(13, 15, false)]).unwrap();
     }
 
     #[test]
     fn an_early_end_is_caught() {
-        assert!(verdict(vec![look(1, 9, false)]).unwrap_err().contains("promised"));
+        assert!(verdict(vec![read(1, 9, false)]).unwrap_err().contains("promised"));
     }
 
     #[test]
     fn a_return_is_caught() {
-        assert!(verdict(vec![look(10, 11, false), look(12, 13, true)]).unwrap_err().contains("is back"));
+        assert!(verdict(vec![read(10, 11, false), read(12, 13, true)]).unwrap_err().contains("is back"));
     }
 
     #[test]
     fn an_overdue_key_is_caught() {
-        assert!(verdict(vec![look(13, 14, true)]).unwrap_err().contains("still there"));
+        assert!(verdict(vec![read(13, 14, true)]).unwrap_err().contains("still there"));
     }
 
     #[test]
     fn time_between_writes_that_follow_each_other_closely_is_no_standstill() {
         let writes = [1, 2, 3, 7, 8, 9].map(s);
-        assert_eq!(standstill(&writes, s(1), s(9), s(1)), s(4));
-        assert_eq!(standstill(&writes, s(1), s(20), s(1)), s(4) + s(11));
-        assert_eq!(standstill(&[], s(3), s(9), s(1)), s(6));
+        assert_eq!(stalled_time(&writes, s(1), s(9), s(1)), s(4));
+        assert_eq!(stalled_time(&writes, s(1), s(20), s(1)), s(4) + s(11));
+        assert_eq!(stalled_time(&[], s(3), s(9), s(1)), s(6));
     }
 
     #[test]
@@ -189,14 +189,14 @@ mod tests {
     }
 
     #[test]
-    fn each_reign_that_begins_in_time_prolongs_a_lease_that_was_renewed() {
-        let reigns = |begins: [u64; 2]| -> Vec<_> {
+    fn each_term_that_begins_in_time_prolongs_a_lease_that_was_renewed() {
+        let terms = |begins: [u64; 2]| -> Vec<_> {
             (0..40).map(|at| (s(at), begins.iter().filter(|begin| **begin <= at).count() as u64)).collect()
         };
         let due = |writes: &[(Duration, u64)]| due_if_renewed(writes, s(5), s(3), s(1), s(2));
-        assert_eq!(due(&reigns([20, 30])), Some(s(10)));
-        assert_eq!(due(&reigns([2, 30])), Some(s(22)));
-        assert_eq!(due(&reigns([7, 30])), Some(s(27)));
-        assert_eq!(due(&reigns([7, 11])), Some(s(31)));
+        assert_eq!(due(&terms([20, 30])), Some(s(10)));
+        assert_eq!(due(&terms([2, 30])), Some(s(22)));
+        assert_eq!(due(&terms([7, 30])), Some(s(27)));
+        assert_eq!(due(&terms([7, 11])), Some(s(31)));
     }
 }
