@@ -1,4 +1,4 @@
-/** The adapters in one process. tests/adapters has them in several, with faults. */
+/** The adapters in one process. tests/external/adapters has them in several, with faults. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

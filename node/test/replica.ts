@@ -1,4 +1,4 @@
-/** A replica of an application with node-cron or rate-limiter-flexible, for tests/adapters. */
+/** A replica of an application with node-cron or rate-limiter-flexible, for tests/external/adapters. */
 
 import { createInterface } from "node:readline";
 import { Client } from "d-engine";

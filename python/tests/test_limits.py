@@ -1,4 +1,4 @@
-"""The storage for `limits`. tests/adapters has it under Flask-Limiter, in several processes."""
+"""The storage for `limits`. tests/external/adapters has it under Flask-Limiter, in several processes."""
 
 import subprocess
 import sys

@@ -1,4 +1,4 @@
-"""The adapters for APScheduler and Celery beat. tests/adapters has them in several processes, with faults."""
+"""The adapters for APScheduler and Celery beat. tests/external/adapters has them in several processes, with faults."""
 
 import asyncio
 import subprocess

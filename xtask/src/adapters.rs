@@ -15,5 +15,5 @@ pub fn test(x: &Checkout) -> Result<()> {
     // Also compiles the replicas in Java.
     kotlin::maven_for_tests(x, &["test", "-Dtest=*IT"])?;
     let tools = python::tools(x);
-    Ok(cmd!(x, "{tools}/pytest --durations=5 tests/adapters").env("PYTHONPATH", x.path("python")).run()?)
+    Ok(cmd!(x, "{tools}/pytest --durations=5 tests/external/adapters").env("PYTHONPATH", x.path("python")).run()?)
 }

@@ -52,7 +52,7 @@ pub fn newest_etcd(x: &Checkout) -> Result<PathBuf> {
 
 /// The directory with Kubernetes' binaries. The first build takes about eight minutes.
 pub fn kubernetes_binaries(x: &Checkout) -> Result<PathBuf> {
-    let (x, directory) = (x.at("tests/kubernetes"), cached(x, "KUBERNETES", "kubernetes"));
+    let (x, directory) = (x.at("tests/external/kubernetes"), cached(x, "KUBERNETES", "kubernetes"));
     if is_stale(&x, &directory.join("kube-apiserver"), &["go.mod"]) {
         let version = cmd!(x, "go list -m -f '{{.Version}}' k8s.io/kubernetes").read()?;
         // The binaries know their release only from the linker.
@@ -115,10 +115,10 @@ pub fn upgrade(x: &Checkout, commit: &str) -> Result<()> {
 /// Runs Kubernetes' storage tests, a kube-apiserver on three servers whose leaders are killed, and the Helm chart.
 pub fn kubernetes(x: &Checkout) -> Result<()> {
     let (etcd, binaries) = (newest_etcd(x)?, kubernetes_binaries(x)?);
-    let tests = with_server_on_path(&x.with_path(&binaries)?)?.at("tests/kubernetes");
+    let tests = with_server_on_path(&x.with_path(&binaries)?)?.at("tests/external/kubernetes");
     storage_tests(&tests, &binaries)?;
     cmd!(tests, "go test -count=1 -v .").run()?;
-    let (module, etcdutl) = (x.at("tests/etcd"), binaries.join("etcdutl"));
+    let (module, etcdutl) = (x.at("tests/external/etcd"), binaries.join("etcdutl"));
     cmd!(module, "go build -o {etcdutl} go.etcd.io/etcd/etcdutl/v3").run()?;
     let cargo = cargo::prepare(x, Rocksdb::Prebuilt)?.with("ETCD", &etcd).with("ETCDUTL", &etcdutl);
     cmd!(cargo, "cargo nextest run --workspace --test etcd files:: recovery::").run()?;

@@ -1,4 +1,4 @@
-//! Importing users and roles. A second server stands in for etcd; `tests/tests/etcd/import.rs` uses a real one.
+//! Importing users and roles. A second server stands in for etcd; `tests/integration/etcd/import.rs` uses a real one.
 
 use std::process::Output;
 

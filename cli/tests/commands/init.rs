@@ -1,4 +1,4 @@
-//! The files that `init` and `cert` write. `tests/tests/calls/tls/init.rs` runs a cluster from them.
+//! The files that `init` and `cert` write. `tests/integration/calls/tls/init.rs` runs a cluster from them.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,5 +1,5 @@
 // The environment of the documentation's examples: a client in a namespace of its own, so that they do not interfere.
-// `tests/tests/repository/doc_examples.rs` starts a server for them and names it in D_ENGINE_ENDPOINTS.
+// `tests/integration/repository/doc_examples.rs` starts a server for them and names it in D_ENGINE_ENDPOINTS.
 
 /// Runs an example against the server that the environment names.
 ///

@@ -1,5 +1,5 @@
 // Tests the functions that `docs/guides/rust.md` shows. Each runs in a child process and a namespace of its own, so that
-// the test can read what it prints and send it a signal. `tests/tests/repository/doc_examples.rs` starts the cluster.
+// the test can read what it prints and send it a signal. `tests/integration/repository/doc_examples.rs` starts the cluster.
 
 /// Runs a function of the guide, and checks it with the scenario of its name.
 fn check<E: std::fmt::Debug>(example: impl AsyncFnOnce(&d_engine_client::Client) -> Result<(), E>) {

@@ -1,4 +1,4 @@
-//! Backups in etcd's format, compared with those in d-engine's own. `tests/tests/etcd/` has the tests with a real etcd.
+//! Backups in etcd's format, compared with those in d-engine's own. `tests/integration/etcd/` has the tests with a real etcd.
 
 use std::fs::{self, File};
 use std::time::Duration;

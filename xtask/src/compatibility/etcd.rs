@@ -63,7 +63,7 @@ pub fn run(x: &Checkout, suites: &[Suite]) -> Result<()> {
         x.link(newest_etcd(x)?, directory.join("real-etcd"))?;
     }
     // With one member, and with three and TLS.
-    let x = &x.at("tests/etcd").with("E2E_TEST_MINIMAL", "true");
+    let x = &x.at("tests/external/etcd").with("E2E_TEST_MINIMAL", "true");
     ensure!(has_namespaces(x), "etcd's tests need network and process namespaces");
     x.link(server, directory.join("etcd"))?;
     for tool in ["etcdctl", "etcdutl"] {
@@ -73,7 +73,7 @@ pub fn run(x: &Checkout, suites: &[Suite]) -> Result<()> {
     for suite in suites {
         surprises.extend(run_suite(x, *suite, &directory)?);
     }
-    ensure!(surprises.is_empty(), "the results differ from tests/etcd/failing:\n{}", surprises.join("\n"));
+    ensure!(surprises.is_empty(), "the results differ from tests/external/etcd/failing:\n{}", surprises.join("\n"));
     Ok(())
 }
 

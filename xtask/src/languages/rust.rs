@@ -17,7 +17,7 @@ use crate::{librocksdb, pgo, platform};
 const OTHER_PLATFORMS: [&str; 3] = ["aarch64-apple-darwin", "aarch64-unknown-linux-musl", "x86_64-pc-windows-gnu"];
 
 /// The packages that `make check` and `make test` build: the server, the CLI, the Rust client and their test harness.
-/// tests/tests/repository/builds.rs checks that they share all crates with the workspace.
+/// tests/integration/repository/builds.rs checks that they share all crates with the workspace.
 const CORE: [&str; 10] = [
     "d-engine",
     "d-engine-cli",

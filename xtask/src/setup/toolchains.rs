@@ -8,7 +8,7 @@ use xshell::cmd;
 use super::install_packages;
 use crate::checkout::{Checkout, same_content};
 
-/// What the newest etcd (bench/compare/go.mod) and Kubernetes (tests/kubernetes/go.mod) require.
+/// What the newest etcd (bench/compare/go.mod) and Kubernetes (tests/external/kubernetes/go.mod) require.
 const GO_NEEDED: &str = "1.26";
 const NODE_NEEDED: &str = "20";
 const NODE_VERSION: &str = "22";

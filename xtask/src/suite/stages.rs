@@ -63,8 +63,8 @@ pub const BUILD: &str = "build";
 
 const COMMON: &[&str] = &[".cargo", "Cargo.lock", "Cargo.toml", "common", "proto", "xtask/src"];
 const SERVER: &[&str] = &["server", "cli", "client-rust", "src"];
-const HARNESS: &[&str] = &[".config", "tests/Cargo.toml", "tests/embedded", "tests/src", "tests/support"];
-const RELEASES: &[&str] = &["tests/released", "tests/tests/released"];
+const HARNESS: &[&str] = &[".config", "tests/Cargo.toml", "tests/embedded", "tests/harness", "tests/support"];
+const RELEASES: &[&str] = &["tests/released", "tests/integration/released"];
 const SIMULATED: Inputs = &[COMMON, SERVER, HARNESS, RELEASES, &["tests/simulation", "tests/linearizability"]];
 /// What all clients share. The server is not among it: `conformance` tests the clients against each new server.
 const CLIENT: &[&str] = &["client-rust", "bindings", "docs/guides/clients.md", "tests/released"];
@@ -76,7 +76,7 @@ const PYTHON: &[&str] = &["*python*"];
 const NODE: &[&str] = &["node", "package.json", "examples/*-typescript/*", "docs/guides/node.md"];
 const KOTLIN: &[&str] = &["*kotlin*", "*java*", "docs/guides/kotlin.md", "docs/guides/java.md"];
 const SWIFT: &[&str] = &["*swift*", "docs/guides/swift.md", "tests/conformance"];
-const ADAPTERS: Inputs = &[COMMON, CLIENT, GO, PYTHON, NODE, KOTLIN, &["tests/adapters", "docs/guides"]];
+const ADAPTERS: Inputs = &[COMMON, CLIENT, GO, PYTHON, NODE, KOTLIN, &["tests/external/adapters", "docs/guides"]];
 const LINTED: Inputs = &[COMMON, CLIENT, GO, PYTHON, NODE, KOTLIN, &["*.go", "*.mjs", "*.py", "scripts/docs"]];
 
 /// The stages, in the order in which they start. So when CI runs out of time, it leaves out those at the end. Only two
@@ -115,13 +115,13 @@ pub const STAGES: &[Stage] = &[
     },
     alone("swift", OnChange(&[COMMON, CLIENT, SWIFT]), swift::test),
     alone("adapters", OnChange(ADAPTERS), adapters::test),
-    alone("exhaustive", Rotating(&[COMMON, SERVER, HARNESS, &["tests/tests"]]), rust::test_exhaustively),
+    alone("exhaustive", Rotating(&[COMMON, SERVER, HARNESS, &["tests/integration"]]), rust::test_exhaustively),
     alone("python_free_threaded", Rotating(&[COMMON, CLIENT, PYTHON]), python::test_free_threaded),
     alone("go_benchmarks", Rotating(&[COMMON, SERVER, GO, BENCHMARKS]), go::test_benchmarks),
     alone("released_tests", Rotating(&[COMMON, SERVER, HARNESS, CLIENT, GO, NODE, PYTHON]), |x| {
         released_tests::run(x, &[])
     }),
-    alone("etcd", Rotating(&[COMMON, SERVER, &["tests/etcd"]]), etcd),
+    alone("etcd", Rotating(&[COMMON, SERVER, &["tests/external/etcd"]]), etcd),
     alone("guard", Rotating(&[COMMON, SERVER, HARNESS, &["bench"]]), |x| rust::guard(x, &[])),
     alone("targets", Rotating(&[COMMON, CLIENT, SERVER, &["lead"]]), |x| rust::check_targets(x, &[])),
     alone("fuzz", Rotating(&[COMMON, SERVER, &["tests/fuzz"]]), |x| fuzz::run(x, 10, &[])),

@@ -196,7 +196,7 @@ fn start_temporary_pod(m: &Machine, section: Section) -> Result<()> {
     run(m, &[section.code(&m.x, "CLAIM=")?, Section(PAGE, "A temporary pod").code(&m.x, "kubectl create")?].join("\n"))
 }
 
-/// Starts the pod of tests/deploy/client.yaml, after passing that file through the command `filter`.
+/// Starts the pod of tests/external/deploy/client.yaml, after passing that file through the command `filter`.
 fn start_client(m: &Machine, filter: &str) -> Result<()> {
     let version = m.x.version()?;
     m.host.run(&format!("sed s/VERSION/{version}/ tests/client.yaml | {filter} | kubectl create --filename -"))?;

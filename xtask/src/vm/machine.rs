@@ -19,7 +19,7 @@ const KERNEL_OPTIONS: &str = "root=/dev/nvme0n1 rw rootwait console=ttyS0 net.if
 
 /// Creates the guest's root disk, on top of a system that is built once and contains nothing of d-engine.
 pub fn create_disk(x: &Checkout, work: &Path) -> Result<()> {
-    let (system, script) = (x.cache.join("vm"), x.path("tests/deploy/configure-guest"));
+    let (system, script) = (x.cache.join("vm"), x.path("tests/external/deploy/configure-guest"));
     let _lock = x.lock(system.with_extension("lock"))?;
     let (recipe, built_from) = (x.read_file(&script)? + PACKAGES, system.join("recipe"));
     if x.read_file(&built_from).ok().as_ref() != Some(&recipe) {
@@ -35,13 +35,13 @@ pub fn create_disk(x: &Checkout, work: &Path) -> Result<()> {
         x.write_file(built_from, recipe)?;
     }
     x.link(&system, work.join("system"))?;
-    x.link(x.path("tests/deploy"), work.join("tests"))?;
+    x.link(x.path("tests/external/deploy"), work.join("tests"))?;
     Ok(cmd!(x, "qemu-img create -q -f qcow2 -F raw -b {system}/root.img {work}/root.qcow2").run()?)
 }
 
 pub struct Machine {
     pub x: Checkout,
-    /// Starts in the work directory, where `tests` is tests/deploy.
+    /// Starts in the work directory, where `tests` is tests/external/deploy.
     pub host: Terminal,
     /// Is root, and has a read-only copy of the work directory's `payload` at /payload.
     pub guest: Terminal,

@@ -1,4 +1,4 @@
-//! The stages `systemd` and `kubelet`, which run what we ship in a virtual machine: see tests/deploy/README.md.
+//! The stages `systemd` and `kubelet`, which run what we ship in a virtual machine: see tests/external/deploy/README.md.
 //!
 //! A stage first fills a work directory, which needs the network. It then runs its steps in namespaces of their own,
 //! where the host and the guest reach only each other, and where every process ends with the stage.

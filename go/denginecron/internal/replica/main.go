@@ -1,4 +1,4 @@
-// A replica of an application with gocron, for tests/adapters.
+// A replica of an application with gocron, for tests/external/adapters.
 package main
 
 import (

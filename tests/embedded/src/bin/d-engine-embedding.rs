@@ -1,4 +1,4 @@
-//! An application that embeds the engine and constantly asks it whether it leads. `tests/src/checkers/claim.rs` reads
+//! An application that embeds the engine and constantly asks it whether it leads. `tests/harness/checkers/claim.rs` reads
 //! its output. Stands in for `d-engine server --config PATH`.
 //!
 //! ```text

@@ -1,5 +1,5 @@
 //! A node as `d-engine server --config PATH` runs it, with fault points that are armed by commands on standard input:
-//! see `tests/src/faults/faulty.rs`, which sends them, and `server/src/faults.rs`, which defines their meaning.
+//! see `tests/harness/faults/faulty.rs`, which sends them, and `server/src/faults.rs`, which defines their meaning.
 //!
 //! ```text
 //! arm POINT/OPERATION TIMES ACTION     armed            (0 times: disarmed)

@@ -1,5 +1,5 @@
 //! Plans (etcd transactions) are checked before they write, and are atomic. Their responses are compared with etcd's in
-//! `tests/tests/etcd`.
+//! `tests/integration/etcd`.
 
 use bytes::Bytes;
 use d_engine_proto::v1::plan_check::Target;

@@ -10,7 +10,7 @@ import net.javacrumbs.shedlock.core.LockConfiguration;
 import org.springframework.scheduling.concurrent.ThreadPoolTaskScheduler;
 import org.springframework.scheduling.support.CronTrigger;
 
-/** A replica of Spring's scheduler with ShedLock, for tests/adapters. */
+/** A replica of Spring's scheduler with ShedLock, for tests/external/adapters. */
 public class Replica {
     private static final int JOBS = 6;
     private static final int PERIOD = Integer.parseInt(System.getenv("JOB_PERIOD"));

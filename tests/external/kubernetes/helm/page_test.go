@@ -38,7 +38,7 @@ type page struct {
 func readPage(r *release) *page {
 	p := &page{release: r, workDirectory: r.t.TempDir()}
 	check(r.t, os.Symlink(must(filepath.Abs(filepath.Dir(chart)))(r.t), filepath.Join(p.workDirectory, "deploy")))
-	for section := range strings.SplitSeq(string(must(os.ReadFile("../../../docs/operating/kubernetes.md"))(r.t)), "\n##") {
+	for section := range strings.SplitSeq(string(must(os.ReadFile("../../../../docs/operating/kubernetes.md"))(r.t)), "\n##") {
 		heading, body, _ := strings.Cut(section, "\n")
 		for _, found := range documented.FindAllStringSubmatch(body, -1) {
 			p.commands = append(p.commands, &pageCommand{section: strings.TrimLeft(heading, "# "), text: found[1] + found[2]})

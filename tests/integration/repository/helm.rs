@@ -1,6 +1,6 @@
 //! The Helm chart agrees with the Kustomize manifests, the binary, its schema and its documentation.
 //!
-//! These tests read the templates as text, so they need no `helm`. `tests/kubernetes/helm` renders and runs the chart.
+//! These tests read the templates as text, so they need no `helm`. `tests/external/kubernetes/helm` renders and runs the chart.
 
 use std::collections::BTreeSet;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! A client that receives commands, one per line, and reports the result of each: see `tests/src/cluster/puppet.rs`.
+//! A client that receives commands, one per line, and reports the result of each: see `tests/harness/cluster/puppet.rs`.
 //!
 //! ```text
 //! put KEY VALUE       put acknowledged REVISION | put OUTCOME KIND      (in the background)

@@ -21,7 +21,7 @@ const (
 	timeout = 4 * time.Minute
 	// The pause between two looks at something that is expected to change.
 	pace  = 250 * time.Millisecond
-	chart = "../../../deploy/helm"
+	chart = "../../../../deploy/helm"
 	// Set once the tests run in their namespaces, to the files with the definitions of custom resources.
 	isolated = "HELM_TEST_ISOLATED"
 )

@@ -125,7 +125,7 @@ func testAlerts(t *testing.T, k *kubernetes) {
 	_, archive, _ := strings.Cut(must(k.tool("helm", "", "package", chart, "--destination", t.TempDir()))(t), "saved it to: ")
 	manifests := must(k.tool("helm", "", "template", "db", strings.TrimSpace(archive), "--namespace=alerts", "--set=serviceMonitor.enabled=true"))(t)
 	rules := field(find(t, r.parse(manifests), "PrometheusRule"), "spec", "groups", 0, "rules").([]any)
-	source := string(must(os.ReadFile("../../../deploy/monitoring/alerts.yaml"))(t))
+	source := string(must(os.ReadFile("../../../../deploy/monitoring/alerts.yaml"))(t))
 	if len(rules) != strings.Count(source, "- alert: ") {
 		t.Errorf("the chart has %d rules", len(rules))
 	}
@@ -146,7 +146,7 @@ func testAlerts(t *testing.T, k *kubernetes) {
 // cluster is bootstrapped.
 func testKustomize(t *testing.T, k *kubernetes) {
 	r := newRelease(t, k, "kustomize", "d-engine", object{})
-	manifests := r.parse(must(k.kubectl("", "kustomize", "../../../deploy/kubernetes"))(t))
+	manifests := r.parse(must(k.kubectl("", "kustomize", "../../../../deploy/kubernetes"))(t))
 	r.apply(manifests, "--dry-run=server")
 	rendered := map[string]object{}
 	identify := func(o object) string { return text(o, "kind") + " " + text(o, "metadata", "name") }

@@ -14,7 +14,7 @@ const releasedCommit = "795dfbb8"
 func testReleasedChart(t *testing.T, k *kubernetes) {
 	r := newRelease(t, k, "released", "db", object{})
 	archive := filepath.Join(t.TempDir(), "chart.tgz")
-	must(output(exec.Command("git", "-C", "../../..", "archive", "--prefix=chart/", "--output", archive, releasedCommit+":deploy/helm")))(t)
+	must(output(exec.Command("git", "-C", "../../../..", "archive", "--prefix=chart/", "--output", archive, releasedCommit+":deploy/helm")))(t)
 	r.manage("install", archive, "--set", "replicas=1,backup.enabled=true")
 	r.awaitMembers(1)
 	must(r.client("kv", "put", "load/key", "value"))(t)

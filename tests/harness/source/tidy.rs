@@ -141,7 +141,7 @@ const LAYERINGS: [Layering; 3] = [
 const EVERYWHERE: &str = "faults";
 
 /// The directories whose Rust files use the standard terms, in identifiers and in doc comments.
-const STANDARD_TERMS_IN: [&str; 6] = ["server/src/", "client-rust/src/", "cli/", "common/", "lead/", "tests/src/"];
+const STANDARD_TERMS_IN: [&str; 6] = ["server/src/", "client-rust/src/", "cli/", "common/", "lead/", "tests/harness/"];
 
 /// Words that no identifier may contain, even inflected, each with the standard term.
 const RETIRED_WORDS: &[(&str, &str)] = &[
@@ -176,7 +176,7 @@ const RELEASED_NAMES: &[(&str, &str)] = &[
     ("server/src/consensus/handle.rs", "accused"),
     ("server/src/consensus/handle.rs", "reigning"),
     // The last release's CLI tests import it.
-    ("tests/src/wait.rs", "PATIENCE"),
+    ("tests/harness/wait.rs", "PATIENCE"),
 ];
 
 /// The modules that leave fsync to `storage/durable_file.rs`.
@@ -285,7 +285,7 @@ fn code(file: &SourceFile) -> impl Iterator<Item = (usize, &str)> {
 
 /// Whether the file has the rules or their tests, which spell out what is forbidden.
 fn quotes_violations(file: &SourceFile) -> bool {
-    ["tests/src/source/tidy.rs", "tests/tests/repository/tidy.rs"].contains(&file.path.as_str())
+    ["tests/harness/source/tidy.rs", "tests/integration/repository/tidy.rs"].contains(&file.path.as_str())
 }
 
 fn edges(file: &SourceFile, violations: &mut Vec<Violation>) {
@@ -329,7 +329,7 @@ fn parts(file: &SourceFile, violations: &mut Vec<Violation>) {
         let part = inside.split('/').next().unwrap_or_default().trim_end_matches(".rs");
         let Some(place) = layering.parts.iter().position(|known| *known == part) else {
             let rule = format!(
-                "`{part}` has no place among the parts of {}: give it one in tests/src/source/tidy.rs",
+                "`{part}` has no place among the parts of {}: give it one in tests/harness/source/tidy.rs",
                 layering.source
             );
             violations.push(Violation { path: file.path.clone(), line: 0, rule });
@@ -426,9 +426,9 @@ fn sleeping_tests(file: &SourceFile, violations: &mut Vec<Violation>) {
         // The pause of a polling loop is no fixed time.
         let polls = before.trim_start().starts_with("while ");
         before = text;
-        let excused = polls || (file.path == "tests/src/wait.rs" && text.contains(MAY_PASS_TIME));
+        let excused = polls || (file.path == "tests/harness/wait.rs" && text.contains(MAY_PASS_TIME));
         if names(&text.to_lowercase(), concat!("sleep", "(")) && !excused {
-            let rule = "a test that sleeps: wait for the condition (tests/src/wait.rs)".to_owned();
+            let rule = "a test that sleeps: wait for the condition (tests/harness/wait.rs)".to_owned();
             violations.push(Violation { path: file.path.clone(), line, rule });
         }
     }
@@ -612,7 +612,9 @@ fn orphans(files: &[SourceFile], violations: &mut Vec<Violation>) {
     let declared: BTreeSet<String> =
         files.iter().filter(|file| has_extension(file, "rs")).flat_map(module_paths).collect();
     for file in files.iter().filter(|file| has_extension(file, "rs")) {
-        let Some((_, inside)) = file.path.split_once("src/") else { continue };
+        let Some((_, inside)) = file.path.split_once("src/").or_else(|| file.path.split_once("tests/harness/")) else {
+            continue;
+        };
         let is_root = ["lib.rs", "main.rs"].contains(&inside) || inside.starts_with("bin/");
         if !is_root && !declared.contains(&file.path) {
             let rule = "no `mod` declares this file: nobody compiles it".to_owned();
@@ -626,7 +628,7 @@ fn module_paths(file: &SourceFile) -> Vec<String> {
     let (directory, name) = file.path.rsplit_once('/').unwrap_or(("", &file.path));
     let children = match name.trim_end_matches(".rs") {
         "lib" | "main" | "mod" => directory.to_owned(),
-        _ if directory.ends_with("src/bin") || directory.ends_with("examples") => directory.to_owned(),
+        _ if directory.ends_with("/bin") || directory.ends_with("examples") => directory.to_owned(),
         stem => format!("{directory}/{stem}"),
     };
     let (mut paths, mut path_attribute) = (Vec::new(), None);

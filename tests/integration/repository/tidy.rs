@@ -149,11 +149,11 @@ fn a_long_file_needs_a_reason() {
 #[test]
 fn a_sleeping_test_is_seen() {
     let nap = concat!("tokio::time::sle", "ep(second).await;");
-    is_refused("tests/tests/a.rs", nap, "a test that sleeps");
+    is_refused("tests/integration/a.rs", nap, "a test that sleeps");
     is_refused("server/src/lib.rs", &format!("#[cfg(test)]\nmod tests {{\n{nap}\n}}"), "a test that sleeps");
     is_refused("go/a_test.go", concat!("time.Sle", "ep(1)"), "a test that sleeps");
     is_accepted("server/src/lib.rs", nap);
-    is_accepted("tests/tests/a.rs", &format!("while !done() {{\n{nap}\n}}"));
+    is_accepted("tests/integration/a.rs", &format!("while !done() {{\n{nap}\n}}"));
 }
 
 #[test]
@@ -211,7 +211,7 @@ fn a_retired_identifier_is_seen() {
     for name in ["Door", "HTTPDoor", "LastReign2", "STOP_PATIENCE", "is_judged", "judging", "Judgement", "Room"] {
         assert_eq!(retired("server/src/lib.rs", name), [1], "{name}");
     }
-    for directory in ["client-rust/src", "cli/console/src", "common/src", "lead/src", "tests/src"] {
+    for directory in ["client-rust/src", "cli/console/src", "common/src", "lead/src", "tests/harness"] {
         is_refused(&format!("{directory}/lib.rs"), "struct Wish;", "retired term");
     }
     for text in [
@@ -226,8 +226,8 @@ fn a_retired_identifier_is_seen() {
     // Each kind of comment and literal ends where it should.
     let after_literals = "// \"\nf::<'a>(\"é\n\\\\\", Door);\n(r\"\\\", '\"', 'é', r#type, /* \" */ Door)";
     assert_eq!(retired("server/src/lib.rs", after_literals), [3, 4]);
-    assert_eq!(retired("tests/src/wait.rs", "PATIENCE"), [0; 0]);
-    assert_eq!(retired("tests/src/lib.rs", "PATIENCE"), [1]);
+    assert_eq!(retired("tests/harness/wait.rs", "PATIENCE"), [0; 0]);
+    assert_eq!(retired("tests/harness/lib.rs", "PATIENCE"), [1]);
     assert_eq!(retired("bindings/uniffi/src/lib.rs", "patience_ms"), [0; 0]);
     assert_eq!(retired("cli/README.md", "Door"), [0; 0]);
 }

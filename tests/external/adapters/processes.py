@@ -16,7 +16,7 @@ from patience import PATIENCE, wait_until
 
 from d_engine.testing import Server
 
-ROOT: Path = Path(__file__).parents[2]
+ROOT: Path = Path(__file__).parents[3]
 # The stages of the clients have compiled into these directories.
 NODE: Path = ROOT / "node/target"
 CLASSPATH: str = ":".join(f"{ROOT}/kotlin/target/stage/{part}" for part in ("test-classes", "classes", "dependency/*"))
