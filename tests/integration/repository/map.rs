@@ -1,16 +1,16 @@
 //! The map at the top of `CONTRIBUTING.md`.
 
 use std::collections::BTreeSet;
+use std::process::Command;
 
 use d_engine_tests::source::root;
 
-/// The directories in `parent` that have sources, as the map writes them.
+/// The visible directories in `parent` that have committed files, as the map writes them.
 fn directories(parent: &str) -> BTreeSet<String> {
-    let entries = std::fs::read_dir(root().join(parent)).unwrap().map(|entry| entry.unwrap().path());
-    let names =
-        entries.filter(|path| path.is_dir()).map(|path| path.file_name().unwrap().to_string_lossy().into_owned());
-    let is_generated = |name: &String| name.starts_with('.') || ["target", "node_modules"].contains(&name.as_str());
-    names.filter(|name| !is_generated(name)).map(|name| name + "/").collect()
+    let files = Command::new("git").arg("ls-files").current_dir(root().join(parent)).output().unwrap().stdout;
+    let files = String::from_utf8(files).unwrap();
+    let names = files.lines().filter_map(|path| Some(path.split_once('/')?.0));
+    names.filter(|name| !name.starts_with('.')).map(|name| format!("{name}/")).collect()
 }
 
 #[test]

@@ -142,7 +142,7 @@ impl LeaseKeeper {
     /// The remaining TTL of the key that was written at `revision`, as `IncrementResponse` reports it. `None` unless this
     /// node leads: only the leader knows the renewals and the current store time.
     pub(super) fn remaining_ttl_ms(&self, key: &[u8], revision: Revision) -> Option<u64> {
-        let (memory, now) = self.now()?;
+        let (state, now) = self.now()?;
         self.kv.with_store(|store| {
             let lease = match store.version(key) {
                 _ if store.revision() < revision => return None,
@@ -150,7 +150,7 @@ impl LeaseKeeper {
                 // The key has expired or was deleted since.
                 _ => return Some(1),
             };
-            Some(lease.map_or(0, |lease| milliseconds(memory.deadline(&lease).0.saturating_sub(now.0)).max(1)))
+            Some(lease.map_or(0, |lease| milliseconds(state.deadline(&lease).0.saturating_sub(now.0)).max(1)))
         })
     }
 
