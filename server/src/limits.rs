@@ -60,7 +60,7 @@ pub const COMMAND_BYTES_MAX: usize = ETCD_REQUEST_BYTES_MAX + 128;
 /// `etcd.request_bytes_max` is raised.
 pub const PEER_MESSAGE_BYTES_MAX: usize = 16 << 20;
 
-/// Bytes of the commands that share a log entry. A single command may exceed it, up to [`REQUEST_BYTES_MAX`].
+/// Bytes of the commands that share a log entry. A single command may exceed it, up to [`COMMAND_BYTES_MAX`].
 pub const BATCH_BYTES_MAX: usize = 1 << 20;
 
 /// Commands that share a log entry. Keeps the time to apply one entry far below a heartbeat.

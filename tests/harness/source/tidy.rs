@@ -172,6 +172,7 @@ const RETIRED_TYPES: &[(&str, &str)] = &[
 /// Released names, which keep their retired word: the start of the paths that may use the name, and the name.
 const RELEASED_NAMES: &[(&str, &str)] = &[
     ("server/src/", "CHECK_PATIENCE"),
+    ("server/src/config/", "Place"),
     ("server/src/consensus/election/transfer.rs", "patience"),
     ("server/src/consensus/handle.rs", "accused"),
     ("server/src/consensus/handle.rs", "reigning"),
