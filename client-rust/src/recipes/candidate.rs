@@ -43,7 +43,11 @@ impl Candidate {
         let pause = self.backoff.mul_f64(0.5 + shared.state.lock().rng.f64() / 2.0).max(PAUSE_MIN);
         self.next_campaign = now + pause;
         if !error.is_empty() {
-            let subject = format!("the leader's work in {} has failed: {}", self.name(), printable(error.as_bytes()));
+            let subject = format!(
+                "the leader's work in {} has failed: {}",
+                self.name(),
+                printable(error.trim_end_matches('.').as_bytes())
+            );
             shared.warn(&subject, &format!("it resigns, and campaigns again in {:.1} s", pause.as_secs_f64()));
         }
     }
