@@ -166,7 +166,7 @@ impl Recording {
                     return Err(error);
                 }
                 Err(error) if error.may_be_temporary() && Moment::now() < end => {
-                    pause(&self.client, &mut retries).await
+                    pause(&self.client, &mut retries).await;
                 }
                 written => return written,
             }
