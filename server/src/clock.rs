@@ -5,14 +5,14 @@ use std::time::Duration;
 pub use d_engine_common::clock::Moment;
 
 /// The wall clock, as the time since 1970. It is used for displayed dates, such as that of a backup, to order
-/// independent restores, and for clients to check their own clocks. Nothing else may depend on it.
+/// independent restores, and for clients to check their own clocks. Nothing else may depend on the wall clock.
 #[must_use]
 #[expect(clippy::disallowed_methods, reason = "this module is where clocks are read")]
 pub fn unix_time() -> Duration {
     std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default()
 }
 
-/// Whole milliseconds, saturating at `u64::MAX`.
+/// Converts a duration to whole milliseconds, saturating at `u64::MAX`.
 pub(crate) fn milliseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

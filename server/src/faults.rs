@@ -1,7 +1,7 @@
 //! Fault injection: points at which a test makes a node reject a request, hang, delay, step down or crash.
 //!
-//! A point does nothing until [`prepare`] is called, which only the tests' own binary does. No file, flag or
-//! environment variable is read. This module exists only with the feature `fault-points`.
+//! A point does nothing until [`prepare`] is called, which only the server binary of the test harness does. No file,
+//! flag or environment variable is read. This module exists only with the feature `fault-points`.
 //!
 //! | point | is reached |
 //! | --- | --- |
@@ -108,13 +108,13 @@ impl FromStr for Action {
     }
 }
 
-/// Enables the points of this process, for its only node. `on_reached` is called with each point that is reached.
+/// Enables the fault points of this process, for its only node. `on_reached` is called with each point that is reached.
 pub fn prepare(engine: Engine, on_reached: fn(&str)) {
     // A second node in the process has no points.
     let _ = PREPARED.set(Prepared { engine, on_reached });
 }
 
-/// Whether this process has points.
+/// Whether [`prepare`] has enabled the fault points of this process.
 pub(crate) fn is_prepared() -> bool {
     PREPARED.get().is_some()
 }
@@ -144,19 +144,20 @@ pub fn arm(point: &str, times: u32, action: &str) -> Result<(), String> {
     fail::cfg(point, &format!("{times}*return({action})"))
 }
 
-/// Passes a point in a request to `method`, such as `Kv/Put`, and injects the fault that the point is armed with.
+/// Reaches a fault point in a request to `method`, such as `Kv/Put`, and injects the fault that the point is armed
+/// with.
 ///
 /// # Errors
 /// The error with which the request must be rejected.
-pub(crate) async fn reached(point: &str, method: &str) -> Result<(), EngineError> {
-    match armed(point, method) {
+pub(crate) async fn inject_if_armed(point: &str, method: &str) -> Result<(), EngineError> {
+    match take_armed_fault(point, method) {
         Some(fault) => fault.await,
         None => Ok(()),
     }
 }
 
-/// As [`reached`], for code that cannot wait: returns the fault, if the point is armed with one.
-pub(crate) fn armed(point: &str, method: &str) -> Option<BoxFuture<'static, Result<(), EngineError>>> {
+/// As [`inject_if_armed`], for code that cannot wait: returns the fault, if the point is armed with one.
+pub(crate) fn take_armed_fault(point: &str, method: &str) -> Option<BoxFuture<'static, Result<(), EngineError>>> {
     let Prepared { engine, on_reached } = PREPARED.get()?;
     let point = format!("{point}/{}", method.strip_prefix("Kv/")?);
     on_reached(&point);
@@ -187,17 +188,17 @@ async fn apply_action(engine: &Engine, Action { step_down, effect }: Action) -> 
     }
 }
 
-/// Passes the point of a task.
+/// Panics if the fault point of this task is armed.
 #[expect(clippy::panic, reason = "a panic is what the point is for")]
-pub(crate) fn in_task(task: &str) {
+pub(crate) fn panic_if_armed(task: &str) {
     if is_prepared() && fail::eval(&format!("{IN_TASK}/{}", task.replace(' ', "-")), |_| ()).is_some() {
         panic!("a fault point was armed");
     }
 }
 
 /// Passes a crash point, and kills the process if the point is armed. This also works before [`prepare`], because
-/// startup passes some of these points. For blocking code.
-pub(crate) fn die_at(step: &str) {
+/// startup passes some of these points. Unlike the other points, it can be called from blocking code.
+pub(crate) fn kill_process_if_armed(step: &str) {
     if let Some(Prepared { on_reached, .. }) = PREPARED.get() {
         on_reached(step);
     }
@@ -213,17 +214,18 @@ pub(crate) fn die_at(step: &str) {
 async fn step_down_from(engine: &Engine) {
     let node = engine.consensus().node_id().get();
     let mut leader = engine.consensus().leader_changes();
-    let other = leader.wait_for(|leader| leader.is_some_and(|leader| leader.leader_id != node));
+    let new_leader_elected = leader.wait_for(|leader| leader.is_some_and(|leader| leader.leader_id != node));
     let transfers = async {
         loop {
-            let _ = engine.consensus().transfer_leadership(None).await;
+            let any_member = None;
+            let _ = engine.consensus().transfer_leadership(any_member).await;
             // The transfer fails at once while no member can take over.
             tokio::time::sleep(STEP_DOWN_RETRY_PAUSE).await;
         }
     };
     let _ = tokio::time::timeout(STEP_DOWN_TIMEOUT, async {
         tokio::select! {
-            _ = other => {}
+            _ = new_leader_elected => {}
             () = transfers => {}
         }
     })

@@ -4,7 +4,7 @@
 //! level. The cluster's level is the highest one in use: older nodes cannot join, and members cannot be rolled back
 //! below it.
 
-/// A row of the table of levels.
+/// The properties of one feature level.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Feature {
     /// The log entry kind for a command of this level. An older member rejects the entry, instead of skipping the
@@ -21,7 +21,7 @@ pub(crate) struct Feature {
 
 macro_rules! levels {
     ($($level:ident = $number:literal, $entry_kind:literal, $store_format:literal, $release:literal, $name:literal;)+) => {
-        /// Each level includes those before it.
+        /// A set of commands that a release supports. Each level includes all lower levels.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub(crate) enum FeatureLevel { $($level = $number),+ }
 
@@ -44,7 +44,7 @@ levels! {
     Base     = 1, 1, 3, "0.1.0", "keys, leases and sessions";
     Etcd     = 2, 3, 4, "0.2.0", "etcd's transactions and compactions";
     Users    = 3, 4, 5, "0.3.0", "users and roles";
-    // No log entry needs this level, but logins do.
+    // No log entry needs this level, but authenticating a user does.
     Bcrypt   = 4, 4, 5, "0.4.0", "standard bcrypt hashes";
     Counters = 5, 5, 6, "0.4.0", "counters";
 }

@@ -25,7 +25,8 @@ pub const LIST_ENTRIES_MAX: usize = 8192;
 /// The estimated memory of a decoded list entry, besides its encoded bytes.
 pub const LIST_ENTRY_BYTES: usize = 256;
 
-/// Bytes that are decompressed or decoded for an unauthenticated caller. The same as the limit on its headers.
+/// Bytes that are decompressed or decoded for an unauthenticated caller. This equals the limit on the headers of a
+/// request.
 pub const UNAUTHENTICATED_BYTES_MAX: usize = HEADER_BYTES_MAX as usize;
 
 /// Largest `etcd.request_bytes_max`: the most that etcd recommends.
@@ -37,7 +38,7 @@ pub const ETCD_REQUEST_BYTES_MIN: usize = 256;
 /// Default of `etcd.txn_operations_max`.
 pub const ETCD_TXN_OPERATIONS_DEFAULT: usize = 1024;
 
-/// Largest `etcd.txn_operations_max`. The size of a request allows hardly more.
+/// Largest `etcd.txn_operations_max`. Hardly more operations than this fit into the largest request.
 pub const ETCD_TXN_OPERATIONS_MAX: usize = 1 << 20;
 
 /// Default of `etcd.progress_interval_ms`, as in etcd.
@@ -141,12 +142,13 @@ pub const EXPIRIES_PER_ENTRY_MAX: usize = 1000;
 /// 16 gain nothing.
 pub const ENTRIES_IN_FLIGHT_MAX: usize = 16;
 
-/// Log entries in one `AppendEntries` message. The limit on its bytes is tighter.
+/// Log entries in one `AppendEntries` message. The limit on the message's bytes is usually reached first.
 pub const APPEND_ENTRIES_MAX: u64 = 4096;
 
 /// Commit indexes that a member has received but not yet applied. The entries themselves wait in its log, and an index
 /// takes less than 200 bytes. A member that is further behind responds to no heartbeat and grants no vote until it has
-/// applied some entries. This many are tens of seconds of steady writes, and disks seldom stall for that long.
+/// applied some entries. This many indexes cover tens of seconds of steady writes, and disks seldom stall for that
+/// long.
 pub const COMMITS_WAITING_MAX: u64 = 65_536;
 
 /// How long a leader may lag behind its quorum before it transfers leadership, and after how long a disk or a state
@@ -159,8 +161,9 @@ pub(crate) const HEARTBEATS_IN_FLIGHT_MAX: usize = 32;
 /// `AppendEntries` messages in the send queue to one peer.
 pub const APPENDS_IN_FLIGHT_MAX: usize = 64;
 
-/// How long this many bytes take on the slowest link that must work between members: 1 Mbit/s, shared by two peers.
-pub(crate) const fn slowest_transfer(bytes: usize) -> Duration {
+/// How long a transfer of `bytes` takes on the slowest link that must work between members: 1 Mbit/s, shared by two
+/// peers.
+pub(crate) const fn transfer_time_on_slowest_link(bytes: usize) -> Duration {
     Duration::from_micros((bytes as u64).saturating_mul(16))
 }
 
@@ -171,7 +174,7 @@ pub const LEARNER_LAG_ENTRIES_MAX: u64 = 100;
 /// Queued membership changes, and queued requests to join.
 pub const MEMBER_CHANGES_WAITING_MAX: usize = 16;
 
-/// Self-replacements of one member within [`SELF_REPLACEMENT_WINDOW`]. Each one copies the whole store.
+/// Self-replacements of one member within [`SELF_REPLACEMENT_WINDOW`]. Each self-replacement copies the whole store.
 pub const SELF_REPLACEMENTS_MAX: usize = 3;
 
 /// For how long a self-replacement counts towards [`SELF_REPLACEMENTS_MAX`].
@@ -245,7 +248,8 @@ pub const COMPACTION_PAUSE_MIN: Duration = Duration::from_secs(1);
 /// Shortest interval between two samples of the current revision and its time.
 pub const HISTORY_SAMPLE_PAUSE: Duration = Duration::from_millis(200);
 
-/// Such samples that are kept, of about 16 bytes each. If there are more, the older ones are thinned out.
+/// Samples of the revision and its time that are kept, of about 16 bytes each. If there are more, the older ones are
+/// thinned out.
 pub const HISTORY_SAMPLES_MAX: usize = 4096;
 
 /// Default of `raft.backpressure.max_pending_bytes`: the total bytes of proposals in flight.
@@ -270,14 +274,15 @@ pub const CONNECTIONS_MAX_DEFAULT: usize = 16_384;
 /// Open files kept for storage, peers and the monitoring port; connections may use the rest.
 pub const FILES_RESERVED: usize = 512;
 
-/// Connections beyond `network.connections_max` that are reserved for peers. Each peer may need four.
+/// Connections beyond `network.connections_max` that are reserved for peers. Each peer may need four connections.
 pub const MEMBER_CONNECTIONS_RESERVED: usize = 32;
 
 /// How long a connection beyond `network.connections_max` stays open without a peer request.
 pub const MEMBER_CALL_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Default of `network.streams_per_connection_max`: requests in flight on one connection. HTTP/2 makes a client wait
-/// before it starts more, forever if all are watches. Some etcd clients open a stream for each watch.
+/// before it starts more, and the client waits forever if all its requests are watches. Some etcd clients open a stream
+/// for each watch.
 pub const STREAMS_PER_CONNECTION_DEFAULT: u32 = 65_536;
 
 /// Flow-control window of one stream: large enough to send any request without a window update.
@@ -443,7 +448,7 @@ pub const DISK_MEASURE_PERIOD: Duration = Duration::from_secs(5);
 /// Free bytes that a received snapshot has to leave on the disk for the log.
 pub const SNAPSHOT_DISK_RESERVED_BYTES: u64 = 64 << 20;
 
-/// Watches of a node. An idle one costs about a kilobyte.
+/// Watches of a node. An idle watch costs about a kilobyte.
 pub const WATCHES_MAX: usize = 262_144;
 
 /// Watches of one stream.
@@ -468,7 +473,8 @@ pub const WATCH_READS_PER_LANE_MAX: usize = 2;
 /// How often an idle watch gets a progress notification (bookmark) with the current revision.
 pub const WATCH_BOOKMARK_PERIOD: Duration = Duration::from_secs(5);
 
-/// How long a stream that was opened on a node without a leader waits for one. Longer than an election.
+/// How long a stream that was opened on a node without a leader waits for a leader. This is longer than an election
+/// takes.
 pub const WATCH_WITHOUT_LEADER_MAX: Duration = Duration::from_secs(5);
 
 /// Concurrent connections to the monitoring port.
@@ -506,7 +512,7 @@ pub const LEASE_MS_DEFAULT: u64 = 250;
 /// and short enough for a lock with a TTL of 2 s to survive it.
 pub(crate) const LEADER_TIMEOUT_MS_DEFAULT: u64 = 1000;
 
-/// Shortest leader lease: a third of it is the heartbeat interval, and disks take milliseconds to acknowledge.
+/// Shortest leader lease: the heartbeat interval is a third of the lease, and disks take milliseconds to acknowledge.
 pub const LEASE_MS_MIN: u64 = 50;
 
 /// Upper bound of all Raft timings: no operator wants a longer wait for a new leader.
@@ -521,9 +527,8 @@ pub const HEARTBEATS_PER_ELECTION_MIN: u64 = 3;
 /// The fewest heartbeats per leader lease, so that the lease does not lapse between two heartbeats.
 pub const HEARTBEATS_PER_LEASE_MIN: u64 = 2;
 
-/// Default number of heartbeats per leader lease, or per minimum election timeout if that is shorter. It is as low as
-/// possible: openraft sends a member its next heartbeat only after the response to the last one, so an interval shorter
-/// than a round trip gains nothing.
+/// Default number of heartbeats per leader lease, or per minimum election timeout if that is shorter. Heartbeats are
+/// pipelined, and with three per lease, one may be lost or late without the lease lapsing.
 pub const HEARTBEATS_PER_LEASE_DEFAULT: u64 = 3;
 
 /// How far the rates of two members' clocks may differ, in percent.

@@ -17,8 +17,8 @@ const REMEDIES: [(&str, &str); 4] = [
     ("File name too long", "choose a shorter path"),
 ];
 
-/// With fewer free inodes, a volume counts as having none, because the failed operation has freed those of its
-/// temporary files.
+/// A volume with fewer free inodes than this counts as having none. The threshold is not zero, because the failed
+/// operation has already freed the inodes of its temporary files.
 const FREE_INODES_MIN: u64 = 32;
 
 /// Describes the error of an operation on `path`, with its cause and a remedy. `otherwise` is the remedy if the cause
@@ -30,12 +30,12 @@ pub fn explain(path: &Path, os_error: &dyn Display, otherwise: &str) -> String {
     let os_error = os_error.to_string();
     if os_error.contains("Permission denied") || os_error.contains("Operation not permitted") {
         let inaccessible_path = inaccessible_path(path);
-        let ours = inaccessible_path
+        let is_owned_by_us = inaccessible_path
             .as_ref()
             .and_then(|path| fs::metadata(path).ok())
-            .is_some_and(|found| is_ours(found.uid()));
-        let owner = inaccessible_path.and_then(|path| owner(&path)).unwrap_or_default();
-        let remedy = if ours {
+            .is_some_and(|found| is_process_user(found.uid()));
+        let owner = inaccessible_path.and_then(|path| describe_ownership(&path)).unwrap_or_default();
+        let remedy = if is_owned_by_us {
             "give its owner read and write permission (chmod u+rwX)"
         } else {
             "change its owner to the user of this process (chown), or run the process as its owner"
@@ -80,14 +80,14 @@ fn is_inaccessible(path: &Path) -> bool {
     rustix::fs::access(path, if path.is_dir() { wanted | Access::EXEC_OK } else { wanted }).is_err()
 }
 
-fn is_ours(owner: u32) -> bool {
+fn is_process_user(owner: u32) -> bool {
     owner == rustix::process::geteuid().as_raw()
 }
 
-fn owner(path: &Path) -> Option<String> {
+fn describe_ownership(path: &Path) -> Option<String> {
     let found = fs::metadata(path).ok()?;
-    let (owner, permissions) = (user(found.uid()), found.mode() & 0o7777);
-    let process_user = user(rustix::process::geteuid().as_raw());
+    let (owner, permissions) = (describe_user(found.uid()), found.mode() & 0o7777);
+    let process_user = describe_user(rustix::process::geteuid().as_raw());
     let path = text::path(path);
     Some(format!(
         ": {path} belongs to {owner} with permissions {permissions:03o}, and this process runs as {process_user}"
@@ -95,7 +95,7 @@ fn owner(path: &Path) -> Option<String> {
 }
 
 /// Formats a user as name and UID, or only the UID if this machine has no name for it.
-fn user(id: u32) -> String {
+fn describe_user(id: u32) -> String {
     let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
     let name = users.lines().find_map(|line| {
         let mut fields = line.split(':');
@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn users_have_names_where_the_machine_knows_them() {
-        assert_eq!(user(0), "root (0)");
-        assert_eq!(user(4_000_000_001), "user 4000000001");
+        assert_eq!(describe_user(0), "root (0)");
+        assert_eq!(describe_user(4_000_000_001), "user 4000000001");
     }
 }

@@ -1,4 +1,5 @@
-//! The spans of a traced request: the request itself, its proposal, and its application on every member.
+//! Distributed tracing: creates the spans of a traced request. There are spans for the request itself, its proposal,
+//! and its application on every member.
 //!
 //! ```text
 //! client's span ──▶ call ──▶ propose ──▶ (log) ──▶ apply, on each member
@@ -8,8 +9,8 @@
 //! take their parent from the request or from the log entry, and propagate their own context. This is the only module
 //! of the server that uses OpenTelemetry. It never sets up a subscriber or an exporter: the application does.
 //!
-//! An unsampled request costs only a look at its header. A request without a trace context starts a trace only if the
-//! target [`ROOT_TARGET`] is enabled.
+//! An unsampled request costs only a check of its trace header. A request without a trace context starts a trace only
+//! if the target [`ROOT_TARGET`] is enabled.
 
 use d_engine_proto::{Revision, v1};
 use tracing::Span;
@@ -57,9 +58,9 @@ pub fn call(method: &'static str, parent: Option<&v1::TraceContext>) -> Span {
 }
 
 /// Records the result of a request: `Ok` or the name of an error code.
-pub fn ended(call: &Span, code: &'static str) {
+pub fn ended(request_span: &Span, code: &'static str) {
     if code != "Ok" {
-        call.record("error.type", code).record("otel.status_code", "ERROR");
+        request_span.record("error.type", code).record("otel.status_code", "ERROR");
     }
 }
 
@@ -115,7 +116,7 @@ mod bridge {
                 true,
                 TraceState::default(),
             );
-            // Fails if no spans are exported: then the span is for the log only.
+            // This fails if the application exports no spans. The span then appears only in log output.
             let _ = span.set_parent(opentelemetry::Context::new().with_remote_span_context(parent));
         }
         span

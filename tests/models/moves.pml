@@ -64,13 +64,13 @@ hidden byte before;
 #define RUNS(p) (p != CLONE || has_clone)
 #define OTHER(address) (CLONE - address)
 
-/* `may_decide_move` and `keeps_moves`, under an old and a new set of voters. */
+/* `may_accept_move_alone` and `accepted_moves_stay_valid_under`, under an old and a new set of voters. */
 #define IS_PAIR(p, old, new) ((old | new) == (ONLY(0) | ONLY(p)) && HAS(new, p))
 #define IS_CONFIGURED(p, address) (p == 1 && has_restarted && address == CONFIGURED)
 #define MAY_DECIDE(p, old, new, address) (IS_PAIR(p, old, new) || IS_CONFIGURED(p, address) || WITHOUT(move_quorum))
 #define MAY_KEEP(p, old, new) (known[p] == recorded[p] || MAY_DECIDE(p, old, new, known[p]))
 
-/* `is_left_behind`: what p thinks of the process at an address that its log does not record. */
+/* `is_stale_copy_at_old_address`: what p thinks of the process at an address that its log does not record. */
 #define MEMBERSHIP_POSITION(p) POSITION(node[p], membership_index[p])
 #define IS_LEFT_BEHIND(p, address) (!WITHOUT(left_behind) && !IS_PAIR(p, old_voters[p], voters[p]) && \
     recorded[address] == address && MEMBERSHIP_POSITION(address) < MEMBERSHIP_POSITION(p))

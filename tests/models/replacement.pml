@@ -6,7 +6,7 @@
  *
  * Invariants: those of raft.pml.
  *
- * The code also rejects most requests of a known predecessor (`is_superseded`), and the predecessor soon stops. Both
+ * The code also rejects most requests of a known predecessor (`is_sender_replaced`), and the predecessor soon stops. Both
  * need a member that knows of the replacement. The model does without them, to show that safety needs neither.
  *
  * Settings: those of raft.pml. FIRST_LEADER is a process. With SURVIVES=1, the predecessor keeps running, as after a pause

@@ -159,7 +159,7 @@ pub(super) async fn read(
             }
             // The values do not fit into one response.
             Err(error) if error.kind() == ErrorKind::InvalidArgument && batch_keys.len() > 1 => {
-                keys_max = batch_keys.len() / 2
+                keys_max = batch_keys.len() / 2;
             }
             Err(error) => return Err(error.into()),
         }

@@ -1,4 +1,5 @@
-//! The backup file format. Numbers are big-endian, and every change needs a new version.
+//! Writes and reads an *archive*, the file format of a backup. Numbers are big-endian, and every change of the format
+//! needs a new format version.
 //!
 //! ```text
 //! archive   = magic version:u32 frame*
@@ -46,8 +47,8 @@ const CHUNK_BYTES: usize = 256 << 10;
 const PAYLOAD_BYTES_MAX: usize = 4 << 20;
 
 /// Writes an archive of the manifest's files, which are in `directory`. `check` gets the name, the length and the
-/// CRC-32C of each file that was read. If it fails, the archive has no end frame. `custom` is the name of the state
-/// machine, unless that is the key-value store.
+/// CRC-32C of each file that was read. If `check` fails, the archive has no end frame. `custom` is the name of the
+/// state machine, unless that is the key-value store.
 pub(super) fn write(
     manifest: &v1::ArchiveManifest,
     custom: Option<&str>,
@@ -95,15 +96,15 @@ pub(super) fn write(
     writer.frame(KIND_END, &end).and_then(|()| writer.out.flush()).map_err(failed)
 }
 
-/// The number of zeros that etcd's clients expect after this many bytes.
-pub(crate) fn padding(bytes: u64) -> usize {
-    let over = bytes % PADDED_BYTES as u64;
+/// The number of zeros that etcd's clients expect after an archive of this many bytes.
+pub(crate) fn etcd_padding_bytes(bytes: u64) -> usize {
+    let remainder = bytes % PADDED_BYTES as u64;
     // The conversion cannot fail: the remainder is smaller than the divisor.
-    if over == 0 { 0 } else { PADDED_BYTES - usize::try_from(over).unwrap_or_default() }
+    if remainder == 0 { 0 } else { PADDED_BYTES - usize::try_from(remainder).unwrap_or_default() }
 }
 
 /// The size of the archive in bytes.
-pub(super) fn length(manifest: &v1::ArchiveManifest, custom: Option<&str>) -> u64 {
+pub(super) fn encoded_length(manifest: &v1::ArchiveManifest, custom: Option<&str>) -> u64 {
     let content: u64 = manifest.files.iter().map(|file| file.bytes).sum();
     let frames = 2 + content.div_ceil(CHUNK_BYTES as u64);
     let name = custom.map_or(0, |name| FRAME_HEADER_BYTES + name.len());
@@ -201,11 +202,11 @@ impl Archive {
             let name = String::from_utf8(name).ok().filter(|_| kind == KIND_NAME);
             archive.custom = Some(name.ok_or_else(|| archive.corrupt("it does not name its state machine"))?);
         }
-        let is_inside = |name: &str| match archive.custom {
+        let stays_inside_snapshot = |name: &str| match archive.custom {
             Some(_) => name.split('/').all(|part| !["", ".", ".."].contains(&part)),
             None => !name.is_empty() && !name.starts_with('.') && !name.contains(['/', '\\', '\0']),
         };
-        if !archive.manifest.files.iter().all(|file| is_inside(&file.name)) {
+        if !archive.manifest.files.iter().all(|file| stays_inside_snapshot(&file.name)) {
             return Err(archive.corrupt("its manifest names files outside the snapshot"));
         }
         Ok(archive)
@@ -226,7 +227,7 @@ impl Archive {
     /// Bytes of the whole archive, as `d-engine` writes it.
     #[must_use]
     pub fn total_bytes(&self) -> u64 {
-        length(&self.manifest, self.custom_state_machine())
+        encoded_length(&self.manifest, self.custom_state_machine())
     }
 
     /// Reads the archive to its end and checks every byte.
@@ -237,17 +238,17 @@ impl Archive {
         self.read(|_| Ok(Box::new(io::sink())))
     }
 
-    /// As [`unpack_any`](Self::unpack_any), for a caller that can only use the key-value store's files.
+    /// As [`unpack_files`](Self::unpack_files), but rejects the archive of a custom state machine.
     pub(crate) fn unpack(self, directory: &Path) -> Result<(), BackupError> {
         match self.custom {
             Some(name) => Err(BackupError::Custom { path: self.path, name }),
-            None => self.unpack_any(directory),
+            None => self.unpack_files(directory),
         }
     }
 
     /// Writes the files into `directory`, which exists; on return they are durable. After an error, the directory's
     /// content is useless.
-    pub(super) fn unpack_any(self, directory: &Path) -> Result<(), BackupError> {
+    pub(super) fn unpack_files(self, directory: &Path) -> Result<(), BackupError> {
         let names: Vec<_> = self.manifest.files.iter().map(|file| directory.join(&file.name)).collect();
         for parent in names.iter().filter_map(|path| path.parent()).filter(|parent| *parent != directory) {
             fs::create_dir_all(parent).map_err(io_error("create", parent))?;
@@ -292,7 +293,7 @@ impl Archive {
         let mut rest = Vec::new();
         let read = self.input.by_ref().take((PADDED_BYTES + SHA256_BYTES) as u64).read_to_end(&mut rest);
         read.map_err(|source| BackupError::Io { action: "read", path: self.path.clone(), source })?;
-        let padding = padding(self.bytes);
+        let padding = etcd_padding_bytes(self.bytes);
         let has_etcd_trailer = rest.len() == padding + SHA256_BYTES && rest[..padding].iter().all(|byte| *byte == 0);
         // The SHA-256 is not verified, because the archive's own checksums already cover the data.
         if rest.is_empty() || has_etcd_trailer {

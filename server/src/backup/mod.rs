@@ -22,12 +22,12 @@ use std::path::{Path, PathBuf};
 
 use d_engine_common::text;
 
-pub(crate) use archive::padding;
+pub(crate) use archive::etcd_padding_bytes;
 pub use archive::{Archive, FORMAT_VERSION};
 pub use restore::{NewNode, Restored, force_recover, forget_users, recover, restore, restore_archive};
-pub(crate) use restore::{create_node, reject_unfinished_restore};
+pub(crate) use restore::{create_data_directory, reject_unfinished_restore};
 pub use save::{Backup, Origin};
-pub(crate) use save::{Format, Output, remove_leftovers};
+pub(crate) use save::{BackupOutput, WriteBackupFn, remove_leftover_backup_copy};
 pub use survivor::Survivor;
 
 use crate::consensus::ReplayError;

@@ -17,17 +17,17 @@ use d_engine_proto::{Epoch, NodeId, Revision};
 use super::{Archive, BackupError, io_error};
 use crate::clock::unix_time;
 use crate::consensus::{
-    Member, Membership, ReplayError, begin_alone, latest_membership, newest_intact, remember_survivor, replay,
-    replay_onto_snapshot, was_restored,
+    Member, Membership, ReplayError, begin_alone, has_interrupted_snapshot_installation, latest_membership,
+    newest_intact_snapshot, record_recovery_source, replay, replay_onto_snapshot,
 };
-use crate::state_machine::kv::{KvStateMachine, VERSIONS};
-use crate::state_machine::{StateMachine, is_custom};
+use crate::state_machine::kv::{KvStateMachine, SNAPSHOT_HISTORY_DIRECTORY};
+use crate::state_machine::{StateMachine, is_custom_state_machine};
 use crate::storage::layout::{
-    FORMER_INCARNATIONS_FILE, LOG_DIRECTORY, SNAPSHOT_DIRECTORY, STATE_DIRECTORY, WorkingCopy, divergence, etcd_marker,
-    node_directory,
+    FORMER_INCARNATIONS_FILE, LOG_DIRECTORY, SNAPSHOT_DIRECTORY, STATE_DIRECTORY, WorkingCopy,
+    effective_data_directory, etcd_marker, read_divergence_marker,
 };
-use crate::storage::log_engine::{LogEngine, open_log};
-use crate::storage::owner_file::Owner;
+use crate::storage::log_engine::{LogEngine, open_existing_log, open_log};
+use crate::storage::owner_file::SnapshotOwner;
 use crate::storage::versions::{self, StoreState, VersionStore};
 use crate::storage::{Durability, Identity, StorageOperation, create_durably};
 
@@ -92,7 +92,7 @@ pub fn restore(archive: &Path, node: &NewNode) -> Result<Restored, BackupError> 
 /// # Errors
 /// [`BackupError`]. The directory is then left empty.
 pub fn restore_archive(archive: Archive, node: &NewNode) -> Result<Restored, BackupError> {
-    build(node, |state| {
+    create_single_node_cluster(node, |state| {
         fs::create_dir(state).map_err(io_error("create", state))?;
         archive.unpack(state)?;
         KvStateMachine::open(state).map_err(BackupError::from)
@@ -108,7 +108,7 @@ pub fn restore_archive(archive: Archive, node: &NewNode) -> Result<Restored, Bac
 /// # Errors
 /// [`BackupError`]. The new node's directory is then left empty.
 pub fn recover(survivor: &Path, node: &NewNode) -> Result<Restored, BackupError> {
-    if divergence(survivor).is_some() {
+    if read_divergence_marker(survivor).is_some() {
         return Err(BackupError::Diverged { path: survivor.to_owned() });
     }
     force_recover(survivor, node)
@@ -119,28 +119,32 @@ pub fn recover(survivor: &Path, node: &NewNode) -> Result<Restored, BackupError>
 /// # Errors
 /// As [`recover`].
 pub fn force_recover(survivor: &Path, node: &NewNode) -> Result<Restored, BackupError> {
-    let survivor = &node_directory(survivor);
+    let survivor = &effective_data_directory(survivor);
     let (log, snapshots) = (survivor.join(LOG_DIRECTORY), survivor.join(SNAPSHOT_DIRECTORY));
     let custom = |name: &str| BackupError::Custom { path: survivor.clone(), name: name.to_owned() };
-    let owner = Owner::read(&snapshots);
-    if let Some(owner) = owner.as_ref().filter(|owner| is_custom(&owner.state_machine)) {
+    let owner = SnapshotOwner::read(&snapshots);
+    if let Some(owner) = owner.as_ref().filter(|owner| is_custom_state_machine(&owner.state_machine)) {
         return Err(custom(&owner.state_machine));
     }
     fs::metadata(&log).map_err(io_error("open", &log))?;
-    build(node, |state| {
+    create_single_node_cluster(node, |state| {
         reached!("restore/survivor");
         let staging = node.data_directory.join(STAGING_DIRECTORY);
         let copy = WorkingCopy::of_log(survivor, &staging)?.with_state()?;
-        // Releases up to 0.4.0 record no owner. The store would reject each of an application's commands, and stay
-        // empty.
-        let may_be_custom = owner.is_none() && !versions::is_history(state);
-        if may_be_custom && newest_intact(&snapshots, None)?.is_some_and(|saved| !saved.join(VERSIONS).exists()) {
+        // Releases up to 0.4.0 write no owner file, so the data may belong to a custom state machine. The key-value
+        // store would reject each command in such a log and stay empty, which is checked after the replay.
+        let may_be_custom = owner.is_none() && !versions::is_history_directory(state);
+        let newer_than = None;
+        if may_be_custom
+            && newest_intact_snapshot(&snapshots, newer_than)?
+                .is_some_and(|saved| !saved.join(SNAPSHOT_HISTORY_DIRECTORY).exists())
+        {
             return Err(custom(""));
         }
         let copied_log = staging.join(LOG_DIRECTORY);
         let (kv, identity, membership) =
             replay_survivor(state, &copied_log, &snapshots).map_err(|error| match error {
-                ReplayError::Storage(error) => BackupError::Storage(copy.name_original(error)),
+                ReplayError::Storage(error) => BackupError::Storage(copy.with_original_paths(error)),
                 source @ ReplayError::Entry { .. } => BackupError::Replay { path: log, source },
             })?;
         if may_be_custom && kv.applied().position.is_some() && kv.current().key_count() == 0 {
@@ -149,7 +153,7 @@ pub fn force_recover(survivor: &Path, node: &NewNode) -> Result<Restored, Backup
         fs::remove_dir_all(&copied_log).map_err(io_error("remove", &copied_log))?;
         if let Some(identity) = identity {
             let root = &node.data_directory;
-            remember_survivor(root, survivor, identity, membership).map_err(io_error("write into", root))?;
+            record_recovery_source(root, survivor, identity, membership).map_err(io_error("write into", root))?;
         }
         Ok(kv)
     })
@@ -162,16 +166,16 @@ fn replay_survivor(
     log: &Path,
     snapshots: &Path,
 ) -> Result<(KvStateMachine, Option<Identity>, Membership), ReplayError> {
-    let engine = open_log(None, log)?;
+    let engine = open_existing_log(log)?;
     let applied = VersionStore::open_newest(state)?.recovered().position;
-    let newer = newest_intact(snapshots, applied)?;
+    let newer = newest_intact_snapshot(snapshots, applied)?;
     if let Some(newer) = &newer {
         reached!("restore/survivor-snapshot");
         // Opening the state renames the installed snapshot to its final name.
-        versions::install(state, &newer.join(VERSIONS))?;
+        versions::install(state, &newer.join(SNAPSHOT_HISTORY_DIRECTORY))?;
     }
     let kv = KvStateMachine::open(state)?;
-    let is_snapshot = newer.is_some() || was_restored(snapshots, applied);
+    let is_snapshot = newer.is_some() || has_interrupted_snapshot_installation(snapshots, applied);
     if is_snapshot { replay_onto_snapshot(&*engine, &kv) } else { replay(&*engine, &kv) }?;
     let membership = latest_membership(&*engine, &kv.applied())?;
     Ok((kv, engine.state()?.identity, membership))
@@ -183,7 +187,7 @@ fn replay_survivor(
 /// # Errors
 /// [`BackupError`]
 pub fn forget_users(data_directory: &Path) -> Result<(), BackupError> {
-    Ok(KvStateMachine::open(&node_directory(data_directory).join(STATE_DIRECTORY))?.clear_users()?)
+    Ok(KvStateMachine::open(&effective_data_directory(data_directory).join(STATE_DIRECTORY))?.clear_users()?)
 }
 
 /// Rejects a data directory whose restore was interrupted.
@@ -197,16 +201,17 @@ pub(crate) fn reject_unfinished_restore(data_directory: &Path) -> Result<(), Bac
     }
 }
 
-fn build(
+/// Creates the data directory of `node` as a new cluster. `fill` creates and opens the state at the given path.
+fn create_single_node_cluster(
     node: &NewNode,
     fill: impl FnOnce(&Path) -> Result<KvStateMachine, BackupError>,
 ) -> Result<Restored, BackupError> {
-    create_node(&node.data_directory, node.log_engine, |state| bootstrap_cluster(node, fill(state)?))
+    create_data_directory(&node.data_directory, node.log_engine, |state| bootstrap_cluster(node, fill(state)?))
 }
 
 /// Creates the data directory `root`, which must be empty or not exist. `fill` creates the state at the given path,
 /// closes it, and returns the log's initial writes together with its own result. After an error, `root` is empty.
-pub(crate) fn create_node<T, E: From<BackupError>>(
+pub(crate) fn create_data_directory<T, E: From<BackupError>>(
     root: &Path,
     log_engine: LogEngine,
     fill: impl FnOnce(&Path) -> Result<(Vec<StorageOperation>, T), E>,
@@ -215,7 +220,7 @@ pub(crate) fn create_node<T, E: From<BackupError>>(
     for entry in fs::read_dir(root).map_err(io_error("list", root))? {
         let found = entry.map_err(io_error("list", root))?.file_name().to_string_lossy().into_owned();
         let path = root.join(&found);
-        let is_only_marker = etcd_marker::is_marker(&path) && node_directory(&path) == path;
+        let is_only_marker = etcd_marker::is_marker_directory(&path) && effective_data_directory(&path) == path;
         // File systems create `lost+found` at the root of a volume.
         if found != "lost+found" && !is_only_marker {
             return Err(BackupError::NotEmpty { path: root.to_owned(), found }.into());
@@ -237,6 +242,7 @@ pub(crate) fn create_node<T, E: From<BackupError>>(
     built
 }
 
+/// Makes `node` the only voter of a new cluster in a new restore epoch. Returns the initial writes to the node's log.
 fn bootstrap_cluster(node: &NewNode, kv: KvStateMachine) -> Result<(Vec<StorageOperation>, Restored), BackupError> {
     let before = kv.current();
     let StoreState { position, revision: revision_before, .. } = *before.state();
@@ -254,6 +260,7 @@ fn bootstrap_cluster(node: &NewNode, kv: KvStateMachine) -> Result<(Vec<StorageO
     Ok((bootstrap.operations, restored))
 }
 
+/// Creates the new log, and moves the staged log and state into the data directory `root`.
 fn commit_staging(
     root: &Path,
     staging: &Path,
@@ -265,13 +272,13 @@ fn commit_staging(
     for directory in [LOG_DIRECTORY, STATE_DIRECTORY] {
         fs::rename(staging.join(directory), root.join(directory)).map_err(io_error("move into", root))?;
     }
-    etcd_marker::write(root)?;
-    sync(root)?;
+    etcd_marker::ensure_exists(root)?;
+    sync_directory(root)?;
     // From here on the node may start.
     fs::remove_dir(staging).map_err(io_error("remove", staging))?;
-    sync(root)
+    sync_directory(root)
 }
 
-pub(super) fn sync(directory: &Path) -> Result<(), BackupError> {
+pub(super) fn sync_directory(directory: &Path) -> Result<(), BackupError> {
     File::open(directory).and_then(|handle| handle.sync_all()).map_err(io_error("sync", directory))
 }

@@ -15,15 +15,15 @@ use crate::refusal::inode_shortage;
 use crate::state_machine::kv::{KvStateMachine, Store};
 use crate::state_machine::{StateMachine, StoreTime};
 use crate::storage::disk_space;
-use crate::storage::space::{HistoryUsage, Space};
-use crate::storage::versions::{Corruption, OrderedCheckpoint, verify_copy};
+use crate::storage::space::{HistoryUsage, SpaceBudget};
+use crate::storage::versions::{CheckpointReader, CorruptionFlag, verify_checkpoint};
 use crate::storage::{LogPosition, StorageError, file_checksum};
 
 /// Writes a backup in one file format. Blocks.
-pub(crate) type Format = fn(&Backup, &mut dyn Output) -> Result<(), BackupError>;
+pub(crate) type WriteBackupFn = fn(&Backup, &mut dyn BackupOutput) -> Result<(), BackupError>;
 
 /// The destination of a backup.
-pub(crate) trait Output: Write {
+pub(crate) trait BackupOutput: Write {
     /// Sets the size of the file. Called before the first byte is written.
     fn set_size(&mut self, bytes: u64);
 
@@ -73,7 +73,7 @@ pub struct Backup {
     /// The live store in memory, which keeps changing.
     store: Weak<RwLock<Store>>,
     /// The corruption flag of the live store, which shares its SST files with the copy.
-    corruption: Corruption,
+    corruption: CorruptionFlag,
     manifest: v1::ArchiveManifest,
     /// The name of the state machine, unless that is the key-value store.
     custom: Option<&'static str>,
@@ -91,11 +91,11 @@ impl Backup {
         let history = kv.history();
         check_space(history.path(), history.usage())?;
         let (directory, source) = (into.to_owned(), history.path().to_owned());
-        let (store, corruption) = (kv.shared_store(), history.corruption());
+        let (store, corruption) = (kv.weak_store_handle(), history.corruption());
         let mut backup =
             Self { directory, source, store, corruption, manifest: v1::ArchiveManifest::default(), custom: None };
         let state = history.checkpoint(into)?;
-        let mut files = files(into, "").map_err(io_error("list", into))?;
+        let mut files = list_files(into, "").map_err(io_error("list", into))?;
         // Excludes RocksDB's info log and lock file.
         files.retain(|file| file.name != "LOG" && !file.name.starts_with("LOG.") && file.name != "LOCK");
         backup.manifest = v1::ArchiveManifest {
@@ -117,7 +117,7 @@ impl Backup {
         let (store, corruption, manifest) = Default::default();
         let mut backup = Self { directory, source, store, corruption, manifest, custom };
         let saved = machine.save(into)?;
-        let files = files(into, "").map_err(io_error("list", into))?;
+        let files = list_files(into, "").map_err(io_error("list", into))?;
         backup.manifest = origin.manifest(saved.position, saved.store_time, files);
         Ok(backup)
     }
@@ -126,24 +126,24 @@ impl Backup {
         &self.manifest
     }
 
-    /// Opens the copy, to write it in another format. Blocks.
-    pub(crate) fn open_ordered(&self) -> Result<OrderedCheckpoint, BackupError> {
+    /// Opens the copy of the state for reading, to export it in another format. Blocks.
+    pub(crate) fn open_for_export(&self) -> Result<CheckpointReader, BackupError> {
         let store = Weak::clone(&self.store);
-        Ok(OrderedCheckpoint::open(&self.directory, &self.source)?
-            .with_memory(move |key| store.upgrade()?.read().version(key).cloned()))
+        Ok(CheckpointReader::open(&self.directory, &self.source)?
+            .with_memory_lookup(move |key| store.upgrade()?.read().current_version(key).cloned()))
     }
 
     /// Writes the backup in `format`, and reports any corruption that this finds to the live store.
-    pub(crate) fn write_as(&self, format: Format, out: &mut dyn Output) -> Result<(), BackupError> {
+    pub(crate) fn write_as(&self, format: WriteBackupFn, out: &mut dyn BackupOutput) -> Result<(), BackupError> {
         format(self, out).inspect_err(|error| {
             if let BackupError::Storage(error) = error {
-                self.corruption.note(error);
+                self.corruption.set_if_corrupt(error);
             }
         })
     }
 
-    /// d-engine's own [`Format`].
-    pub(crate) fn write_archive(&self, mut out: &mut dyn Output) -> Result<(), BackupError> {
+    /// Writes the backup as an archive, d-engine's own format. This is a [`WriteBackupFn`].
+    pub(crate) fn write_archive(&self, mut out: &mut dyn BackupOutput) -> Result<(), BackupError> {
         out.set_size(self.archive_bytes());
         self.write(&mut out)
     }
@@ -151,7 +151,7 @@ impl Backup {
     /// Bytes of the archive.
     #[must_use]
     pub fn archive_bytes(&self) -> u64 {
-        archive::length(&self.manifest, self.custom)
+        archive::encoded_length(&self.manifest, self.custom)
     }
 
     /// Writes the archive, and verifies the whole copy. After an error, the output is not a complete archive.
@@ -163,13 +163,13 @@ impl Backup {
             return archive::write(&self.manifest, self.custom, &self.directory, out, |_, _, _| Ok(()));
         }
         let is_table = |name: &str| Path::new(name).extension().is_some_and(|extension| extension == "sst");
-        let saved = |name: &str| file_checksum::saved(&self.directory.join(name));
-        // An SST file from a RocksDB compaction has no saved checksum. Only RocksDB can verify it, and only by reading
-        // all files.
+        let saved = |name: &str| file_checksum::load_from_xattr(&self.directory.join(name));
+        // An SST file from a RocksDB compaction has no saved checksum. Only RocksDB can verify such a file, and only by
+        // reading all files.
         let has_unchecksummed_table =
             self.manifest.files.iter().any(|file| is_table(&file.name) && saved(&file.name).is_none());
         if has_unchecksummed_table || self.corruption.is_found() {
-            verify_copy(&self.directory, &self.source)?;
+            verify_checkpoint(&self.directory, &self.source)?;
         }
         archive::write(&self.manifest, None, &self.directory, out, |name, file, read| match saved(name) {
             Some(written) if written != read => {
@@ -177,7 +177,7 @@ impl Backup {
                 Err(StorageError::Corrupt { what, path: self.source.clone(), message }.into())
             }
             None if is_table(name) => {
-                file_checksum::save(file, read);
+                file_checksum::save_in_xattr(file, read);
                 Ok(())
             }
             _ => Ok(()),
@@ -201,7 +201,8 @@ impl Drop for Backup {
 /// Checks that the disk has space: a backup begins with a flush of the history, and a failed flush stops the node.
 fn check_space(history: &Path, usage: HistoryUsage) -> Result<(), BackupError> {
     let disk = disk_space(history).ok().filter(|disk| disk.size_bytes > 0);
-    let full = disk.filter(|disk| !Space::of(disk, usage, false).can_flush);
+    let was_full = false;
+    let full = disk.filter(|disk| !SpaceBudget::for_disk(disk, usage, was_full).can_flush);
     let shortage = full.map(|disk| format!("the node's disk has only {} bytes free: free some space", disk.free_bytes));
     let Some(shortage) = shortage.or_else(|| inode_shortage(history)) else { return Ok(()) };
     let error =
@@ -214,7 +215,7 @@ fn check_space(history: &Path, usage: HistoryUsage) -> Result<(), BackupError> {
 ///
 /// # Errors
 /// [`BackupError::Io`].
-pub(crate) fn remove_leftovers(directory: &Path) -> Result<(), BackupError> {
+pub(crate) fn remove_leftover_backup_copy(directory: &Path) -> Result<(), BackupError> {
     // RocksDB first creates a checkpoint with the extension `.tmp`.
     for leftover in [directory, &directory.with_extension("tmp")] {
         match fs::remove_dir_all(leftover) {
@@ -226,13 +227,13 @@ pub(crate) fn remove_leftovers(directory: &Path) -> Result<(), BackupError> {
 }
 
 /// Lists the files below a directory recursively. Each name is `prefix` and the relative path.
-fn files(directory: &Path, prefix: &str) -> io::Result<Vec<v1::ArchiveFile>> {
+fn list_files(directory: &Path, prefix: &str) -> io::Result<Vec<v1::ArchiveFile>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let name = format!("{prefix}{}", entry.file_name().to_string_lossy());
         if entry.file_type()?.is_dir() {
-            files.extend(self::files(&entry.path(), &format!("{name}/"))?);
+            files.extend(self::list_files(&entry.path(), &format!("{name}/"))?);
         } else {
             files.push(v1::ArchiveFile { name, bytes: fs::metadata(entry.path())?.len() });
         }

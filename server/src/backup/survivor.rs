@@ -7,8 +7,8 @@ use d_engine_proto::NodeId;
 
 use super::BackupError;
 use crate::storage::LogPosition;
-use crate::storage::layout::{LOG_DIRECTORY, WorkingCopy, divergence, node_directory};
-use crate::storage::log_engine::open_log;
+use crate::storage::layout::{LOG_DIRECTORY, WorkingCopy, effective_data_directory, read_divergence_marker};
+use crate::storage::log_engine::open_existing_log;
 
 /// A summary of a stopped node's data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,8 +18,8 @@ pub struct Survivor {
     pub cluster_id: Option<u64>,
     /// `None` if its first start was interrupted.
     pub node_id: Option<NodeId>,
-    /// The last entry of its log. The survivor with the greatest one, by term first, has every committed write that any
-    /// of the survivors has.
+    /// The last entry of its log. The survivor whose log is most up to date, by term and then by index, has every
+    /// committed write that any of the survivors has.
     pub last_entry: Option<LogPosition>,
     /// Whether a consistency check has marked the node as diverged.
     pub is_diverged: bool,
@@ -31,14 +31,14 @@ impl Survivor {
     /// # Errors
     /// [`BackupError::Storage`] if the node runs, or its log cannot be read.
     pub fn read(data_directory: &Path, scratch: &Path) -> Result<Self, BackupError> {
-        let copy = WorkingCopy::of_log(&node_directory(data_directory), scratch)?;
-        let log = open_log(None, &scratch.join(LOG_DIRECTORY)).and_then(|log| log.state());
-        let log = log.map_err(|error| copy.name_original(error))?;
+        let copy = WorkingCopy::of_log(&effective_data_directory(data_directory), scratch)?;
+        let log = open_existing_log(&scratch.join(LOG_DIRECTORY)).and_then(|log| log.state());
+        let log = log.map_err(|error| copy.with_original_paths(error))?;
         Ok(Self {
             cluster_id: log.identity.and_then(|identity| identity.cluster_id),
             node_id: log.identity.map(|identity| identity.node_id),
             last_entry: log.last.or(log.purged),
-            is_diverged: divergence(data_directory).is_some(),
+            is_diverged: read_divergence_marker(data_directory).is_some(),
         })
     }
 }

@@ -261,9 +261,9 @@ fn the_remains_of_a_killed_backup_are_removed() {
     std::mem::forget(Backup::begin(&kv, &copy, Origin { cluster_id: 1, node_id: NodeId(1), unix_ms: 1 }).unwrap());
     let begun = directory.path().join("copy.tmp");
     fs::create_dir(&begun).unwrap();
-    remove_leftovers(&copy).unwrap();
+    remove_leftover_backup_copy(&copy).unwrap();
     assert!(!copy.exists() && !begun.exists());
-    remove_leftovers(&copy).unwrap();
+    remove_leftover_backup_copy(&copy).unwrap();
 }
 
 #[test]

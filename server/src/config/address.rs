@@ -46,8 +46,8 @@ impl Address {
         self.port == 0
     }
 
-    /// This address, with the port of `other` if its own port is 0.
-    pub(super) fn or_port_of(self, other: &Self) -> Self {
+    /// Returns this address, with the port of `other` if this address has port 0.
+    pub(super) fn with_default_port_from(self, other: &Self) -> Self {
         Self { port: if self.is_ephemeral_port() { other.port } else { self.port }, ..self }
     }
 

@@ -7,14 +7,15 @@ use super::{
 };
 use crate::limits;
 
-/// Raft's timeouts. Validation has checked them against each other.
+/// Raft's timeouts. Validation has checked that they are consistent with each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timings {
     /// How long the leader may serve lease reads after a quorum has acknowledged it.
     pub lease: Duration,
-    /// The shortest time that a voter waits before it campaigns, once it may grant votes again.
+    /// The lower bound of the random wait before a voter campaigns. The wait begins only once the voter has not heard
+    /// from a leader for `election_max`.
     pub election_min: Duration,
-    /// The longest such time. Also how long a voter grants no vote after it has heard from a leader.
+    /// The upper bound of that random wait. A voter also grants no vote for this long after it has heard from a leader.
     pub election_max: Duration,
     /// Time between two heartbeats.
     pub heartbeat: Duration,
@@ -82,8 +83,9 @@ impl RaftConfig {
 }
 
 impl RaftNodeConfig {
-    /// How long a follower waits for a silent leader. Explicit election timeouts or a short lease ask for a specific
-    /// failover time, so the default does not override them.
+    /// How long a follower waits for a silent leader. An operator who sets the election timeouts or a short lease wants
+    /// a specific failover time. In that case the timeout is derived from those settings alone, and is not raised to
+    /// `LEADER_TIMEOUT_MS_DEFAULT`.
     pub(crate) fn effective_leader_timeout(&self) -> Duration {
         let (election, timings) = (&self.raft.election, self.raft.timings());
         let is_tuned = election.timeout_min.or(election.timeout_max).is_some()

@@ -5,11 +5,11 @@ use std::ops::Range;
 use d_engine_common::{secret, text};
 use toml::de::DeTable;
 
-use super::source::as_toml;
+use super::source::parse_toml_value;
 
 /// Extends a parse error with the offending line. Adds a remedy for a look-alike Unicode character or an unquoted
 /// string.
-pub(super) fn describe_error(message: &str, content: &str, span: Option<Range<usize>>) -> String {
+pub(super) fn describe_parse_error(message: &str, content: &str, span: Option<Range<usize>>) -> String {
     let message = redact_and_hint(message);
     let Some((span, rest)) = span.and_then(|span| content.get(span.start..).map(|rest| (span, rest))) else {
         return message;
@@ -33,7 +33,7 @@ pub(super) fn describe_error(message: &str, content: &str, span: Option<Range<us
         };
         return format!("{message}{excerpt}; column {column} has {name} (U+{:04X}): {remedy}", u32::from(character));
     }
-    // Suggests a value only for a syntax error. If the text is valid TOML, the problem is another one.
+    // Suggests a value only for a syntax error. If the text is valid TOML, a key, a type or a value is wrong instead.
     let suggestion = DeTable::parse(content).err().and_then(|_| suggest_value(line, span.start - begin));
     format!("{}{excerpt}", suggestion.unwrap_or(message))
 }
@@ -55,11 +55,11 @@ fn suggest_value(line: &str, at: usize) -> Option<String> {
     let end: &[char] = if is_single_value { &['#'] } else { &['#', ',', ']', '}'] };
     let value = text::trim(line[begin..].split(end).next()?);
     let is_list = value.starts_with(['[', '{']) && !value.contains("]:");
-    if value.is_empty() || is_list || value.starts_with(['"', '\'']) || as_toml(value).is_some() {
+    if value.is_empty() || is_list || value.starts_with(['"', '\'']) || parse_toml_value(value).is_some() {
         return None;
     }
     let lowercase = value.to_lowercase();
-    if as_toml(&lowercase).is_some() {
+    if parse_toml_value(&lowercase).is_some() {
         return Some(format!("write {lowercase}, in lowercase,"));
     }
     if value.starts_with(|first: char| first.is_ascii_digit()) && !value.contains([':', '.', '/']) {

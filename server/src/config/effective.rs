@@ -6,8 +6,8 @@ use serde::{Serialize, Serializer};
 use super::{ENVIRONMENT_PREFIX, ElectionConfig, InitialClusterState, RaftNodeConfig, keys, source};
 use crate::storage::layout::has_log;
 
-/// For each derived key, the keys that it is derived from unless it is set itself. The first row with a set key
-/// applies.
+/// For each derived key, the keys that it is derived from unless it is set itself. If a key has several rows, the first
+/// row that lists an explicitly set key applies.
 const DERIVED_FROM: [(&str, &[&str]); 11] = [
     ("cluster.listen_address", &["cluster.initial_cluster"]),
     ("cluster.advertise_address", &["cluster.initial_cluster"]),
@@ -34,8 +34,8 @@ pub struct Setting {
     /// The value in TOML, with passwords redacted; `None` if it is unset.
     #[serde(serialize_with = "serialize_typed")]
     pub value: Option<String>,
-    /// Where it came from: file and line, variable or flag, another key that it is derived from, or `default`, also
-    /// for a value that the application set.
+    /// The source of the value: a file and line, a variable or flag, another key that it is derived from, or `default`.
+    /// A value that the application assigned to a field is also reported as `default`.
     pub source: String,
 }
 
@@ -55,7 +55,7 @@ impl RaftNodeConfig {
         config.tls.enabled = Some(self.tls.is_on());
         config.tls.client_auth = Some(self.tls.client_auth());
         let setting = |(key, value)| Setting { key, value, source: self.source_of(key) };
-        keys::values(&config).into_iter().map(setting).collect()
+        keys::all_values_as_toml(&config).into_iter().map(setting).collect()
     }
 
     /// One line for the log: the node, its data directory, its addresses and its configuration sources.
@@ -74,7 +74,7 @@ impl RaftNodeConfig {
         };
         let mut sources: Vec<String> = Vec::new();
         for source in self.sources.iter().map(source::Source::name) {
-            let source = format!("{source}{}", source.origin_note());
+            let source = format!("{source}{}", source.config_path_note());
             if !sources.contains(&source) {
                 sources.push(source);
             }
@@ -97,22 +97,22 @@ impl RaftNodeConfig {
         )
     }
 
-    /// A key with the origin of its value, as messages begin: `n1.toml:3: cluster.listen_address`, or
-    /// `cluster.listen_address (default)`.
+    /// Formats a key with the origin of its value, for the beginning of a message: `n1.toml:3: cluster.listen_address`,
+    /// or `cluster.listen_address (default)`.
     #[must_use]
     pub fn origin(&self, key: &str) -> String {
         match self.location_of(key) {
-            Some(place) => format!("{place}{}: {key}", place.origin_note()),
+            Some(location) => format!("{location}{}: {key}", location.config_path_note()),
             None => format!("{key} ({})", self.source_of(key)),
         }
     }
 
     fn source_of(&self, key: &str) -> String {
-        if let Some(place) = self.location_of(key) {
-            return place.to_string();
+        if let Some(location) = self.location_of(key) {
+            return location.to_string();
         }
-        for (_, others) in DERIVED_FROM.iter().filter(|(own, _)| *own == key) {
-            let set: Vec<_> = others.iter().copied().filter(|other| self.location_of(other).is_some()).collect();
+        for (_, source_keys) in DERIVED_FROM.iter().filter(|(derived_key, _)| *derived_key == key) {
+            let set: Vec<_> = source_keys.iter().copied().filter(|other| self.location_of(other).is_some()).collect();
             if !set.is_empty() {
                 return format!("follows from {}", set.join(" and "));
             }
@@ -134,5 +134,5 @@ pub(super) fn suggest_variable(name: &str) -> Option<String> {
 
 /// Serializes a value with its TOML type, such as a number or a list, instead of as a string.
 fn serialize_typed<S: Serializer>(value: &Option<String>, serializer: S) -> Result<S::Ok, S::Error> {
-    value.as_deref().and_then(source::as_toml).serialize(serializer)
+    value.as_deref().and_then(source::parse_toml_value).serialize(serializer)
 }

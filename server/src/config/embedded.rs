@@ -1,5 +1,5 @@
-//! Loads the configuration of an embedded engine from a file. `CONFIG_PATH` is a common variable name, so its value may
-//! be meant for the application.
+//! Loads the configuration of an embedded engine from a file. `CONFIG_PATH` is a common variable name, so it may name
+//! the configuration of the embedding application instead of d-engine's. It is then ignored.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -11,17 +11,17 @@ use super::{CONFIG_PATH_VARIABLE, ConfigError, RaftNodeConfig, keys, source};
 impl RaftNodeConfig {
     /// As [`new`](Self::new) and then [`with_override_config`](Self::with_override_config), but skips a `CONFIG_PATH`
     /// that names the application's own configuration.
-    pub(crate) fn for_embedding(path: &Path) -> Result<Self, ConfigError> {
+    pub(crate) fn load_for_embedded_engine(path: &Path) -> Result<Self, ConfigError> {
         let base = Self::new().or_else(|error| {
-            let named = std::env::var_os(CONFIG_PATH_VARIABLE)
-                .filter(|named| is_application_config(named.as_ref()))
+            let variable_path = std::env::var_os(CONFIG_PATH_VARIABLE)
+                .filter(|variable_path| is_application_config(variable_path.as_ref()))
                 .ok_or(error)?;
             let mut config =
                 Self::from_environment(std::env::vars_os().filter(|(name, _)| name != CONFIG_PATH_VARIABLE))?;
-            let named = text::path(Path::new(&named));
+            let variable_path = text::path(Path::new(&variable_path));
             config
                 .environment_warnings
-                .push(format!("{CONFIG_PATH_VARIABLE} is ignored: {named} is not a d-engine configuration"));
+                .push(format!("{CONFIG_PATH_VARIABLE} is ignored: {variable_path} is not a d-engine configuration"));
             Ok::<_, ConfigError>(config)
         })?;
         base.with_override_config(path)
@@ -31,14 +31,14 @@ impl RaftNodeConfig {
 /// Whether `path` is the application's configuration, not d-engine's. False in case of doubt: a node must not start
 /// without its TLS settings because their file is missing or has a typo.
 fn is_application_config(path: &Path) -> bool {
-    // A pipe cannot be read again.
+    // The caller has already read the file once, and a pipe cannot be read a second time.
     if path.exists() && !path.is_file() && !path.is_dir() {
         return false;
     }
-    match source::read(path) {
+    match source::read_config_file(path) {
         Ok((_, text)) => match text.parse::<toml::Table>() {
-            Ok(table) => !table.keys().any(|name| keys::is_section(name)),
-            Err(_) => !text.lines().filter_map(toml_section).any(keys::is_section),
+            Ok(table) => !table.keys().any(|name| keys::is_top_level_section(name)),
+            Err(_) => !text.lines().filter_map(toml_section).any(keys::is_top_level_section),
         },
         Err(ConfigError::Unreadable { source, .. }) => source.kind() == ErrorKind::IsADirectory,
         Err(_) => false,

@@ -15,7 +15,9 @@ pub enum ConfigError {
     /// There is no such file.
     #[error(
         "there is no configuration file {}{}{}; correct the path, or omit it to start with the defaults",
-        text::path(path), with_extension.as_ref().map_or_else(String::new, |path| format!(" or {}", text::path(path))), origin_note(path)
+        text::path(path),
+        with_extension.as_ref().map_or_else(String::new, |path| format!(" or {}", text::path(path))),
+        config_path_note(path)
     )]
     NotFound {
         /// The path as given.
@@ -27,7 +29,7 @@ pub enum ConfigError {
     #[error(
         "cannot read the configuration file {}{}: {}",
         text::path(path),
-        origin_note(path),
+        config_path_note(path),
         why_unreadable(path, r#source)
     )]
     Unreadable {
@@ -37,7 +39,7 @@ pub enum ConfigError {
         r#source: io::Error,
     },
     /// Not TOML, an unknown key, or a value of the wrong type.
-    #[error("{place}{}: {message}", place.origin_note())]
+    #[error("{place}{}: {message}", place.config_path_note())]
     Malformed {
         /// Where the mistake is.
         place: Place,
@@ -47,7 +49,7 @@ pub enum ConfigError {
     /// A value that is out of range or contradicts another.
     #[error(
         "{}{key}: {problem}; {remedy}",
-        place.as_ref().map_or_else(String::new, |place| format!("{place}{}: ", place.origin_note()))
+        place.as_ref().map_or_else(String::new, |place| format!("{place}{}: ", place.config_path_note()))
     )]
     Invalid {
         /// Where it was set; `None` for a default or a value that the application set.
@@ -69,15 +71,18 @@ fn why_unreadable(path: &Path, source: &io::Error) -> String {
     }
 }
 
-/// A note for messages if `file` comes from `CONFIG_PATH`, and otherwise empty. Users who forgot the variable, or set
-/// it for another application, could not tell where the path comes from. The environment is read when the message is
-/// formatted, because the errors are public and have no field for the note.
-pub(super) fn origin_note(file: &Path) -> &'static str {
-    let Some(named) = std::env::var_os(CONFIG_PATH_VARIABLE).filter(|named| !named.is_empty()) else { return "" };
-    let named = path::trimmed(Path::new(&named)).as_os_str().to_owned();
-    let mut with_extension = named.clone();
+/// Returns a note for error messages if `file` comes from `CONFIG_PATH`, and otherwise an empty string. Without the
+/// note, users who forgot the variable, or set it for another application, could not tell where the path comes from.
+/// The environment is read when the message is formatted, because the errors are public and have no field for the note.
+pub(super) fn config_path_note(file: &Path) -> &'static str {
+    let Some(variable_path) = std::env::var_os(CONFIG_PATH_VARIABLE).filter(|variable_path| !variable_path.is_empty())
+    else {
+        return "";
+    };
+    let variable_path = path::trim_unless_exists(Path::new(&variable_path)).as_os_str().to_owned();
+    let mut with_extension = variable_path.clone();
     with_extension.push(".toml");
-    match [named, with_extension].contains(&file.as_os_str().to_owned()) {
+    match [variable_path, with_extension].contains(&file.as_os_str().to_owned()) {
         true => " (named by the environment variable CONFIG_PATH)",
         false => "",
     }

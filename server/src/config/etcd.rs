@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::address::Address;
-use super::validate::invalid;
+use super::validate::invalid_setting;
 use super::{ConfigError, RaftNodeConfig};
 use crate::limits;
 
@@ -16,16 +16,18 @@ pub(crate) const ETCD_VERSION: &str = "3.7.4";
 /// The peer address of an etcd member for which none is configured.
 pub const ETCD_PEER_ADDRESS_DEFAULT: &str = "localhost:2380";
 
-/// Keys of `[cluster]` about this node as a member: how it is known, as in etcd, and how it is replaced.
+/// The keys of `[cluster]` that identify this member (its name, URLs and ID, as in etcd) and control its replacement.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct MemberConfig {
     /// `name`: the member's name in etcd's member list. Unset: `node-ID`.
     pub name: Option<String>,
-    /// `advertise_urls`: its client URLs in that list; needs a name. Empty: `cluster.advertise_address`.
+    /// `advertise_urls`: the member's client URLs in etcd's member list; requires `name`. Empty:
+    /// `cluster.advertise_address`.
     pub client_urls: Vec<String>,
     /// `auto_node_id`: whether `node_id` and the IDs in `initial_cluster` count only for forming a new cluster. A node
-    /// with data then takes its ID from its data directory, and one that joins an existing cluster asks the members.
+    /// with data then takes its ID from its data directory, and a node that joins an existing cluster asks the members
+    /// for its ID.
     pub auto_id: bool,
     /// `self_replacement`: whether a node that has lost its data, or finds it corrupt, asks the cluster to replace its
     /// member, and whether this node grants such requests as the leader. Cannot be combined with `auto_id`.
@@ -43,7 +45,7 @@ pub struct EtcdConfig {
     /// The longest time between two progress notifications to a watch that asks for them.
     pub progress_interval: Duration,
     /// For this long after its start, a member of a cluster with several voters rejects `MemberAdd` and `MemberRemove`.
-    /// Unless it is zero, `MemberAdd` also needs enough reachable voters for a quorum of the larger cluster.
+    /// Unless the delay is zero, `MemberAdd` also needs enough reachable voters for a quorum of the larger cluster.
     pub member_change_delay: Duration,
     /// Whether `/metrics` on the client port needs no permission.
     pub public_metrics: bool,
@@ -88,8 +90,9 @@ impl Default for EtcdConfig {
 
 /// The name and client URLs of a member, as the membership records them.
 ///
-/// They are stored in the field for the application address, as `etcd:NAME=URL,URL`. Every release replicates and
-/// stores that text unchanged, whereas an older member would drop a new field, and its state would diverge.
+/// They are stored in the membership's existing field for the address of the embedding application, as
+/// `etcd:NAME=URL,URL`. Every release replicates and stores that text unchanged, whereas an older member would drop a
+/// new field, and its state would diverge.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct EtcdMemberInfo<'a> {
     pub(crate) name: &'a str,
@@ -166,21 +169,21 @@ pub(super) fn validate(config: &RaftNodeConfig) -> Result<(), ConfigError> {
     let RaftNodeConfig { member, etcd, .. } = config;
     for url in &member.client_urls {
         MemberUrl::parse(url)
-            .map_err(|problem| invalid(config, URLS, problem, "write http://host:port or https://host:port"))?;
+            .map_err(|problem| invalid_setting(config, URLS, problem, "write http://host:port or https://host:port"))?;
     }
     if member.self_replacement && member.auto_id {
         let problem = "it cannot be combined with cluster.auto_node_id, which `d-engine etcd` sets".to_owned();
         let remedy = "remove the setting, and replace members with `etcdctl member remove` and `etcdctl member add`";
-        return Err(invalid(config, "cluster.self_replacement", problem, remedy));
+        return Err(invalid_setting(config, "cluster.self_replacement", problem, remedy));
     }
     match &member.name {
         Some(name) if name.is_empty() || name.contains(['=', ',']) || name.contains(char::is_control) => {
             let remedy = "choose a name that is not empty and contains no `=`, `,` or control character";
-            return Err(invalid(config, NAME, format!("{name:?} is not a valid name"), remedy));
+            return Err(invalid_setting(config, NAME, format!("{name:?} is not a valid name"), remedy));
         }
         Some(_) if !config.cluster.application_address.is_empty() => {
             let problem = "a member has either a name or cluster.application_address".to_owned();
-            return Err(invalid(config, NAME, problem, "remove one of the two"));
+            return Err(invalid_setting(config, NAME, problem, "remove one of the two"));
         }
         Some(_) => {}
         None => {
@@ -191,11 +194,16 @@ pub(super) fn validate(config: &RaftNodeConfig) -> Result<(), ConfigError> {
                 (REQUEST, is_raised),
             ];
             if let Some((key, _)) = needs_name.into_iter().find(|(_, is_set)| *is_set) {
-                return Err(invalid(config, key, "this value needs cluster.name".into(), "give every member a name"));
+                return Err(invalid_setting(
+                    config,
+                    key,
+                    "this value needs cluster.name".into(),
+                    "give every member a name",
+                ));
             }
         }
     }
-    // The proposal queue reserves a part of its memory for small requests.
+    // The proposal queue reserves a part of its memory for small requests, so one request may take at most half of it.
     let request_bytes_max = limits::ETCD_REQUEST_BYTES_MAX.min(config.raft.backpressure.max_pending_bytes / 2);
     let interval = usize::try_from(etcd.progress_interval.as_millis()).unwrap_or(usize::MAX);
     for (key, value, bounds) in [
@@ -205,7 +213,7 @@ pub(super) fn validate(config: &RaftNodeConfig) -> Result<(), ConfigError> {
     ] {
         if !bounds.contains(&value) {
             let remedy = format!("choose {} to {}", bounds.start(), bounds.end());
-            return Err(invalid(config, key, format!("{value} is out of range"), remedy));
+            return Err(invalid_setting(config, key, format!("{value} is out of range"), remedy));
         }
     }
     Ok(())

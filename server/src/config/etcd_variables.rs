@@ -1,8 +1,9 @@
 //! etcd's `ETCD_*` environment variables, which a server inherits when it replaces etcd in a unit file or a pod.
 //!
-//! Only `d-engine etcd` translates them. For any other server, they set no key, but none is ignored silently. A
-//! variable that requires security or a cluster that the configuration does not provide fails the start. The others are
-//! named in a warning. Values are never shown.
+//! Only the command `d-engine etcd` translates these variables into settings. A server that is started in any other way
+//! does not apply them, but never ignores one silently. Startup fails if a variable asks for a security feature or a
+//! cluster that the configuration does not provide. The other variables are named in a warning. Their values are never
+//! shown.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +34,8 @@ const NOT_FOR_SERVERS: [&str; 16] = [
     "USERNAME",
 ];
 
-/// Both servers and clients, such as Calico, read these. If `ETCD_ENDPOINTS` is set, they are assumed to be a client's.
+/// Both etcd servers and etcd clients, such as Calico, read these variables. If `ETCD_ENDPOINTS` is set, they are
+/// assumed to be a client's.
 const ALSO_FOR_CLIENTS: [&str; 3] = ["CERT_FILE", "KEY_FILE", "DISCOVERY_SRV"];
 
 /// A feature that a variable requests, and that must not be dropped silently.
@@ -51,23 +53,23 @@ enum Requirement {
 
 impl RaftNodeConfig {
     /// Checks the `ETCD_*` variables in the environment against this [validated](Self::validate) configuration, and
-    /// adds a [warning](Self::warnings) that names those that are ignored. Meant for a standalone server: an
+    /// adds a [warning](Self::warnings) that names the ignored variables. Meant for a standalone server: an
     /// application that embeds a node may have such variables for its own purposes.
     ///
     /// # Errors
     /// If a variable asks for TLS, client certificates or a cluster, and the configuration does not provide that.
     pub fn check_etcd_variables(self) -> Result<Self, ConfigError> {
-        check(self, &from_environment())
+        check(self, &server_variables())
     }
 }
 
 /// The `ETCD_*` variables that are meant for a server, sorted, with their values in lower case.
-pub(super) fn from_environment() -> Vec<(String, String)> {
+pub(super) fn server_variables() -> Vec<(String, String)> {
     let lossy = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
-    for_servers(std::env::vars_os().map(|(name, value)| (lossy(name), lossy(value))))
+    filter_server_variables(std::env::vars_os().map(|(name, value)| (lossy(name), lossy(value))))
 }
 
-fn for_servers(variables: impl Iterator<Item = (String, String)>) -> Vec<(String, String)> {
+fn filter_server_variables(variables: impl Iterator<Item = (String, String)>) -> Vec<(String, String)> {
     let variables = variables.map(|(name, value)| (name, text::trim(&value).to_ascii_lowercase()));
     let mut variables: Vec<_> = variables.filter(|(_, value)| !value.is_empty()).collect();
     let has_client = variables.iter().any(|(name, _)| name == "ETCD_ENDPOINTS");
@@ -84,8 +86,8 @@ fn for_servers(variables: impl Iterator<Item = (String, String)>) -> Vec<(String
 
 fn check(mut config: RaftNodeConfig, variables: &[(String, String)]) -> Result<RaftNodeConfig, ConfigError> {
     for (name, value) in variables {
-        if let Some(requirement) =
-            Requirement::of(&name[PREFIX.len()..], value).filter(|requirement| !requirement.is_met_by(&config))
+        if let Some(requirement) = Requirement::from_variable(&name[PREFIX.len()..], value)
+            .filter(|requirement| !requirement.is_met_by(&config))
         {
             let (key, requested, remedy) = requirement.describe();
             return Err(ConfigError::Invalid {
@@ -109,7 +111,7 @@ fn check(mut config: RaftNodeConfig, variables: &[(String, String)]) -> Result<R
 }
 
 impl Requirement {
-    fn of(name: &str, value: &str) -> Option<Self> {
+    fn from_variable(name: &str, value: &str) -> Option<Self> {
         // The false values of Go's `strconv.ParseBool`.
         let is_true = !matches!(value, "0" | "f" | "false");
         let members: BTreeSet<_> = value.split(',').filter_map(|member| Some(member.split_once('=')?.0)).collect();
@@ -188,7 +190,7 @@ mod tests {
             config = config.with_setting("test", key, value).unwrap();
         }
         let variables = variables.split(' ').map(|variable| variable.split_once('=').unwrap());
-        let variables = for_servers(variables.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        let variables = filter_server_variables(variables.map(|(name, value)| (name.to_owned(), value.to_owned())));
         check(config.validate().unwrap(), &variables).map(|config| config.warnings).map_err(|error| error.to_string())
     }
 

@@ -1,7 +1,7 @@
 //! Every key of the configuration: how it is written in a file, and which field of [`RaftNodeConfig`] it sets.
 //!
-//! A key that a source omits keeps its previous value. The syntax of a value depends only on the type of its field: see
-//! [`values`](super::values).
+//! A key that a configuration source (a file, an environment variable or a flag) omits keeps its previous value. The
+//! syntax of a value depends only on the type of its field: see [`values`](super::values).
 
 use std::fmt;
 
@@ -28,7 +28,7 @@ macro_rules! keys {
         }
 
         /// Every key with its value in TOML, in the order of the documentation.
-        pub(super) fn values(config: &RaftNodeConfig) -> Vec<(&'static str, Option<String>)> {
+        pub(super) fn all_values_as_toml(config: &RaftNodeConfig) -> Vec<(&'static str, Option<String>)> {
             vec![$(($key, config.$($field).+.to_toml())),+]
         }
     };
@@ -191,7 +191,7 @@ impl<'de> DeserializeSeed<'de> for Key<'_> {
     }
 }
 
-pub(super) fn is_section(name: &str) -> bool {
+pub(super) fn is_top_level_section(name: &str) -> bool {
     KEYS.iter().any(|key| key.split('.').next() == Some(name))
 }
 

@@ -1,4 +1,4 @@
-//! The configuration of a node: defaults, a file, the environment, an overriding file.
+//! The configuration of a node, which is layered from the defaults, configuration files and environment variables.
 //!
 //! ```text
 //! RaftNodeConfig::new()?               defaults, the file named by CONFIG_PATH, the environment
@@ -79,12 +79,12 @@ pub struct RaftNodeConfig {
     /// `[access]`
     pub access: AccessConfig,
     /// `access.jwt_audience` and `access.jwt_issuer`
-    // Not in `AccessConfig`: applications may list all of its fields in a struct expression.
+    // Not in `AccessConfig`: a new field there would break applications that build it with a struct expression.
     pub jwt: JwtConfig,
     /// `[monitoring]`
     pub monitoring: MonitoringConfig,
     /// `monitoring.etcd_metrics`
-    // Not in `MonitoringConfig`, for the same reason.
+    // Not in `MonitoringConfig`: a new field there would break applications that build it with a struct expression.
     pub metrics: MetricsConfig,
     /// `cluster.name`, `cluster.advertise_urls`, `cluster.auto_node_id` and `cluster.self_replacement`
     pub member: MemberConfig,
@@ -134,7 +134,7 @@ pub struct ClusterConfig {
     /// The members of a new cluster, including this node; the same list on every node. Empty: a single-node
     /// cluster, which [`validate`](RaftNodeConfig::validate) fills in.
     pub initial_cluster: Vec<InitialMember>,
-    /// Whether nodes without data may bootstrap that cluster.
+    /// Whether nodes without data may bootstrap the cluster that `initial_cluster` lists.
     pub initial_cluster_state: InitialClusterState,
     /// The node's data directory.
     pub db_root_dir: PathBuf,
@@ -149,11 +149,11 @@ pub const DEFAULT_LISTEN_ADDRESS: &str = d_engine_proto::DEFAULT_ADDRESS;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum InitialClusterState {
-    /// The cluster does not exist yet, so they bootstrap it.
+    /// The cluster does not exist yet, so nodes without data bootstrap it.
     #[default]
     New,
-    /// The cluster exists, so their data is missing. They bootstrap none, unless the data directory contains the file
-    /// `NEW_CLUSTER`.
+    /// The cluster exists, so a node without data has lost its data or is joining. Such a node bootstraps no cluster,
+    /// unless its data directory contains the file `NEW_CLUSTER`.
     Existing,
 }
 
@@ -320,9 +320,10 @@ pub struct FlushBatch {
 /// Raft's timeouts. Unset ones are derived from the leader lease; [`RaftConfig::timings`] returns the result.
 #[derive(Clone, Debug, Default)]
 pub struct ElectionConfig {
-    /// Shortest random wait before an election, after `timeout_max` without a leader; unset: the lease.
+    /// The lower bound of the random wait before an election. The wait begins after `timeout_max` without a leader.
+    /// Unset: the duration of the leader lease.
     pub timeout_min: Option<Duration>,
-    /// Longest such wait; unset: one and a half times the larger of lease and `timeout_min`.
+    /// The upper bound of that random wait. Unset: one and a half times the larger of lease and `timeout_min`.
     pub timeout_max: Option<Duration>,
     /// Time between two heartbeats; unset: a third of the smaller of lease and `timeout_min`.
     pub heartbeat_interval: Option<Duration>,
@@ -401,8 +402,8 @@ impl TlsConfig {
     /// Whether clients must present a certificate (mutual TLS).
     #[must_use]
     pub fn client_auth(&self) -> ClientAuth {
-        let follows = if self.client_ca_file.is_some() { ClientAuth::Required } else { ClientAuth::None };
-        self.client_auth.unwrap_or(follows)
+        let default = if self.client_ca_file.is_some() { ClientAuth::Required } else { ClientAuth::None };
+        self.client_auth.unwrap_or(default)
     }
 }
 
@@ -618,7 +619,7 @@ impl RaftNodeConfig {
             }
         }
         config.environment.sort();
-        match file.filter(|path| !path::trimmed(path).as_os_str().is_empty()) {
+        match file.filter(|path| !path::trim_unless_exists(path).as_os_str().is_empty()) {
             Some(path) => config.with_override_config(path),
             None => config.with_environment(),
         }
@@ -629,7 +630,7 @@ impl RaftNodeConfig {
     /// # Errors
     /// When the file cannot be read, or a key in it is unknown or malformed.
     pub fn with_override_config(mut self, path: impl AsRef<Path>) -> Result<Self, ConfigError> {
-        let (path, text) = source::read(path.as_ref())?;
+        let (path, text) = source::read_config_file(path.as_ref())?;
         let source = Source::File { path, text };
         source.parse()?.apply_to(&mut self);
         self.sources.push(source);
@@ -666,15 +667,15 @@ impl RaftNodeConfig {
         config
     }
 
-    /// Adds a warning that names the environment variables that the flag `origin` makes this node ignore: those that
-    /// [`new`](Self::new) would have read, and etcd's server variables.
+    /// For a flag, named by `origin`, that makes this node ignore the environment. Adds a warning that names the
+    /// ignored variables: the variables that [`new`](Self::new) would have read, and etcd's server variables.
     #[must_use]
     pub fn without_environment(mut self, origin: &str) -> Self {
         let names =
             std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().filter(|_| !value.is_empty()));
         let mut ignored: Vec<_> = names.filter(|name| name == CONFIG_PATH_VARIABLE || is_key_variable(name)).collect();
         ignored.sort();
-        ignored.extend(etcd_variables::from_environment().iter().map(|(name, _)| d_engine_common::text::visible(name)));
+        ignored.extend(etcd_variables::server_variables().iter().map(|(name, _)| d_engine_common::text::visible(name)));
         if !ignored.is_empty() {
             self.environment_warnings
                 .push(format!("{origin} ignores the environment: {} has no effect", ignored.join(", ")));
@@ -704,8 +705,8 @@ impl RaftNodeConfig {
         cluster.listen_address.take_if(|_| port.is_none());
         if let Some(port) = port {
             let members = cluster.initial_cluster.iter_mut().map(|member| &mut member.address);
-            let own = [&mut cluster.listen_address, &mut cluster.advertise_address].into_iter().flatten();
-            own.chain(members).for_each(|address| address::fill_in_port(address, port));
+            let local_addresses = [&mut cluster.listen_address, &mut cluster.advertise_address].into_iter().flatten();
+            local_addresses.chain(members).for_each(|address| address::fill_in_port(address, port));
         }
         if let (Some(address), Some(port)) = (&mut monitoring.listen_address, monitoring_port) {
             address::fill_in_port(address, port);

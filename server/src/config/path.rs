@@ -7,8 +7,9 @@ use d_engine_common::{secret, text};
 use super::RaftNodeConfig;
 
 impl RaftNodeConfig {
-    /// Makes the paths that a running node uses absolute: its application may change the working directory.
-    pub(crate) fn resolve_paths(&mut self) {
+    /// Makes every path that a running node uses absolute, because the embedding application may change the working
+    /// directory later.
+    pub(crate) fn make_paths_absolute(&mut self) {
         let Self { cluster, tls, tls_policy, peer, access, .. } = self;
         let files = [
             &mut tls.cert_file,
@@ -35,9 +36,9 @@ impl RaftNodeConfig {
     }
 }
 
-/// The path without the white space around it. If there is a file or directory with the name exactly as written, that
-/// is used: earlier versions kept every character, and created directories with such names.
-pub(super) fn trimmed(path: &Path) -> &Path {
+/// The path without the white space around it. If a file or directory exists under the name exactly as written, the
+/// path is not trimmed: earlier versions kept every character, and created directories with such names.
+pub(super) fn trim_unless_exists(path: &Path) -> &Path {
     match path.to_str().map(|written| (written, text::trim(written))) {
         Some((written, trimmed)) if trimmed != written && !path.exists() => Path::new(trimmed),
         _ => path,
@@ -49,10 +50,10 @@ pub(super) fn parse(value: &str) -> Result<PathBuf, String> {
     if secret::is_pem(value) {
         return Err("this is the content of a PEM file, not a path: write it to a file, and name that file".to_owned());
     }
-    let path = trimmed(Path::new(value));
-    let variable =
+    let path = trim_unless_exists(Path::new(value));
+    let has_shell_variable =
         value.split('$').skip(1).any(|rest| rest.starts_with(|c: char| c.is_ascii_alphabetic() || "_({".contains(c)));
-    if (variable || path.starts_with("~")) && !path.exists() {
+    if (has_shell_variable || path.starts_with("~")) && !path.exists() {
         let shown = text::visible(value);
         return Err(format!("`{shown}` contains a ~ or $ that only a shell would expand: write the whole path"));
     }

@@ -1,15 +1,15 @@
-//! Ports besides `cluster.listen_address`: a separate one for peers, with its own TLS, and further client and
-//! monitoring addresses.
+//! Configuration and validation of the listeners besides `cluster.listen_address`: a separate peer port with its own
+//! TLS settings, and additional client and monitoring addresses. Also defines the TLS policy of the client port.
 
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
 use super::address::Address;
-use super::validate::{ADDRESS_REMEDY, invalid};
+use super::validate::{ADDRESS_REMEDY, invalid_setting};
 use super::{ConfigError, RaftNodeConfig};
 
-/// A separate port for peers. Clients are not served on it, and peers on no other.
+/// A separate port for peers. If it is configured, it serves only peers, and no other port serves peers.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct PeerConfig {
@@ -118,7 +118,7 @@ pub const TLS12_CIPHER_SUITES: [&str; 6] = [
 
 impl RaftNodeConfig {
     /// The lists of addresses to listen on, with their keys.
-    pub(crate) fn address_lists(&self) -> [(&'static str, &[String]); 4] {
+    pub(crate) fn extra_listen_address_lists(&self) -> [(&'static str, &[String]); 4] {
         [
             ("cluster.extra_listen_addresses", &self.extra_addresses.client),
             ("cluster.plain_listen_addresses", &self.extra_addresses.plain),
@@ -130,22 +130,28 @@ impl RaftNodeConfig {
 
 /// Checks the addresses, after `cluster.listen_address` has been filled in, and the keys that belong to a peer port.
 pub(super) fn validate(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
-    let first = [&config.cluster.listen_address, &config.monitoring.listen_address].into_iter().flatten();
-    let mut taken: Vec<_> = first.filter_map(|address| Address::parse(address).ok()).collect();
-    for (key, addresses) in config.address_lists() {
+    let main_addresses = [&config.cluster.listen_address, &config.monitoring.listen_address].into_iter().flatten();
+    let mut used_addresses: Vec<_> = main_addresses.filter_map(|address| Address::parse(address).ok()).collect();
+    for (key, addresses) in config.extra_listen_address_lists() {
         for address in addresses {
-            let address = Address::parse(address).map_err(|problem| invalid(config, key, problem, ADDRESS_REMEDY))?;
-            if let Some(other) = taken.iter().find(|other| other.collides_with(&address)) {
+            let address =
+                Address::parse(address).map_err(|problem| invalid_setting(config, key, problem, ADDRESS_REMEDY))?;
+            if let Some(other) = used_addresses.iter().find(|other| other.collides_with(&address)) {
                 let problem = format!("{address} has the same port as {other}, on which this node also listens");
-                return Err(invalid(config, key, problem, "choose a different port"));
+                return Err(invalid_setting(config, key, problem, "choose a different port"));
             }
-            taken.push(address);
+            used_addresses.push(address);
         }
     }
     let mut suites = config.tls_policy.tls12_cipher_suites.iter().flatten();
     if let Some(unknown) = suites.find(|suite| !TLS12_CIPHER_SUITES.contains(&suite.as_str())) {
         let remedy = format!("choose from {}", TLS12_CIPHER_SUITES.join(", "));
-        return Err(invalid(config, "tls.tls12_cipher_suites", format!("{unknown} is not implemented"), remedy));
+        return Err(invalid_setting(
+            config,
+            "tls.tls12_cipher_suites",
+            format!("{unknown} is not implemented"),
+            remedy,
+        ));
     }
     for (key, is_set, risk) in [
         (
@@ -190,23 +196,33 @@ fn check_peer_port(config: &RaftNodeConfig) -> Result<(), ConfigError> {
         let plain = [("cluster.plain_listen_addresses", !config.extra_addresses.plain.is_empty())];
         return tls_key.or(first_set(&plain)).map_or(Ok(()), |key| {
             let problem = "this setting needs a separate port for peers".to_owned();
-            Err(invalid(config, key, problem, "set peer.listen_addresses, or remove the setting"))
+            Err(invalid_setting(config, key, problem, "set peer.listen_addresses, or remove the setting"))
         });
     }
     if let Some(key) =
         first_set(&[("tls.peer_ca_file", tls.peer_ca_file.is_some()), ("tls.peer_name", tls.peer_name.is_some())])
     {
         let problem = "peers have their own port, peer.listen_addresses, to which [tls] does not apply".to_owned();
-        return Err(invalid(config, key, problem, "remove it, and set peer.cert_file, peer.key_file and peer.ca_file"));
+        return Err(invalid_setting(
+            config,
+            key,
+            problem,
+            "remove it, and set peer.cert_file, peer.key_file and peer.ca_file",
+        ));
     }
     if let Some(key) = verification.filter(|_| peer.self_signed) {
         let problem = "peers with self-signed certificates cannot be verified".to_owned();
-        return Err(invalid(config, key, problem, "remove the setting, or give the peers certificates from a CA"));
+        return Err(invalid_setting(
+            config,
+            key,
+            problem,
+            "remove the setting, or give the peers certificates from a CA",
+        ));
     }
     if peer.client_cert_file.is_some() != peer.client_key_file.is_some() {
         let key = if peer.client_cert_file.is_some() { "peer.client_cert_file" } else { "peer.client_key_file" };
         let problem = "a certificate and its private key belong together".to_owned();
-        return Err(invalid(config, key, problem, "set both peer.client_cert_file and peer.client_key_file"));
+        return Err(invalid_setting(config, key, problem, "set both peer.client_cert_file and peer.client_key_file"));
     }
     let missing = first_set(&[
         ("peer.cert_file", peer.cert_file.is_none()),
@@ -216,7 +232,7 @@ fn check_peer_port(config: &RaftNodeConfig) -> Result<(), ConfigError> {
     match (tls_key, missing) {
         (Some(set), Some(missing)) => {
             let remedy = "TLS for peers needs peer.cert_file, peer.key_file and peer.ca_file";
-            Err(invalid(config, set, format!("{missing} is not set"), remedy))
+            Err(invalid_setting(config, set, format!("{missing} is not set"), remedy))
         }
         _ => Ok(()),
     }

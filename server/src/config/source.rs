@@ -1,4 +1,5 @@
-//! Configuration sources, which are files and single settings, and the location of a key in them.
+//! Reads and parses configuration sources, and finds where a source sets a key, for error messages. A source is a TOML
+//! file, or a single setting from an environment variable or a flag.
 
 use std::fmt;
 use std::io::{self, ErrorKind};
@@ -10,11 +11,11 @@ use serde::de::DeserializeOwned;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::error::{ConfigError, origin_note};
+use super::error::{ConfigError, config_path_note};
 use super::keys::Assignments;
 use super::{diagnostics, path};
 
-/// Where a key was set.
+/// The source location at which a key was set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
     /// In a file.
@@ -29,10 +30,10 @@ pub enum Place {
 }
 
 impl Place {
-    /// A note for messages if `CONFIG_PATH` named the file, and otherwise empty.
-    pub(super) fn origin_note(&self) -> &'static str {
+    /// Returns a note for error messages if `CONFIG_PATH` named the file, and otherwise an empty string.
+    pub(super) fn config_path_note(&self) -> &'static str {
         match self {
-            Self::File { path, .. } => origin_note(path),
+            Self::File { path, .. } => config_path_note(path),
             Self::Setting(_) => "",
         }
     }
@@ -82,12 +83,12 @@ impl Source {
                 let offset = offset_of(document.get_ref(), key)?;
                 Some(Place::File { path: path.clone(), line: Some(line_number(text, offset)) })
             }
-            Self::Setting { origin, key: own, value } => {
-                let is_set = match key.strip_prefix(own.as_str()) {
+            Self::Setting { origin, key: setting_key, value } => {
+                let is_set = match key.strip_prefix(setting_key.as_str()) {
                     Some("") => true,
                     // The setting may assign a whole section that contains the key.
                     Some(rest) => rest.strip_prefix('.').is_some_and(|rest| {
-                        let value = as_toml(value);
+                        let value = parse_toml_value(value);
                         value
                             .as_ref()
                             .and_then(|value| rest.split('.').try_fold(value, |at, name| at.get(name)))
@@ -118,8 +119,8 @@ impl Source {
 }
 
 /// Reads a file whose path may omit `.toml`, and returns its actual path and its content. The file may be a pipe.
-pub(super) fn read(path: &Path) -> Result<(PathBuf, String), ConfigError> {
-    let path = path::trimmed(path);
+pub(super) fn read_config_file(path: &Path) -> Result<(PathBuf, String), ConfigError> {
+    let path = path::trim_unless_exists(path);
     let mut candidates = vec![path.to_owned()];
     if path.extension().is_none_or(|extension| extension != "toml") {
         let mut name = path.as_os_str().to_owned();
@@ -152,7 +153,7 @@ pub(crate) fn parse_toml<T: DeserializeOwned>(text: &str) -> Result<T, (Option<u
     toml::from_str(text).map_err(|error| {
         let span = error.span();
         let line = span.as_ref().map(|span| line_number(text, span.start));
-        (line, diagnostics::describe_error(error.message(), text, span))
+        (line, diagnostics::describe_parse_error(error.message(), text, span))
     })
 }
 
@@ -160,8 +161,8 @@ pub(crate) fn parse_toml<T: DeserializeOwned>(text: &str) -> Result<T, (Option<u
 /// that read environment files do not remove.
 fn parse_setting(key: &str, value: &str) -> Result<Assignments, String> {
     let value = text::trim(value);
-    let parsed = as_toml(value);
-    let unquoted = parsed.as_ref().and_then(toml::Value::as_str).and_then(as_toml);
+    let parsed = parse_toml_value(value);
+    let unquoted = parsed.as_ref().and_then(toml::Value::as_str).and_then(parse_toml_value);
     let boolean = value.to_ascii_lowercase().parse::<bool>().ok().map(toml::Value::Boolean);
     let text = toml::Value::String(value.to_owned());
     let mut rejection = None;
@@ -174,7 +175,7 @@ fn parse_setting(key: &str, value: &str) -> Result<Assignments, String> {
     Err(if value.is_empty() { "the value is empty".to_owned() } else { rejection.unwrap_or_default() })
 }
 
-pub(super) fn as_toml(value: &str) -> Option<toml::Value> {
+pub(super) fn parse_toml_value(value: &str) -> Option<toml::Value> {
     toml::from_str::<toml::Table>(&format!("value = {value}")).ok()?.remove("value")
 }
 
@@ -184,9 +185,9 @@ fn nested(key: &str, value: toml::Value) -> toml::Value {
 }
 
 fn offset_of(table: &DeTable<'_>, key: &str) -> Option<usize> {
-    let (first, rest) = key.split_once('.').map_or((key, None), |(first, rest)| (first, Some(rest)));
+    let (first_name, rest) = key.split_once('.').map_or((key, None), |(first_name, rest)| (first_name, Some(rest)));
     let (name, value): (&Spanned<_>, &Spanned<DeValue<'_>>) =
-        table.iter().find(|(name, _)| name.get_ref().as_ref() == first)?;
+        table.iter().find(|(name, _)| name.get_ref().as_ref() == first_name)?;
     match (rest, value.get_ref()) {
         (None, _) => Some(name.span().start),
         (Some(rest), DeValue::Table(table)) => offset_of(table, rest),

@@ -1,4 +1,4 @@
-//! Validates ranges and the rules between keys, and fills in derived values.
+//! Validates a node's configuration (the range of each value, and the rules between keys), and fills in derived values.
 
 use d_engine_common::{secret, text};
 use rustls::pki_types::ServerName;
@@ -40,7 +40,8 @@ pub(super) fn validate(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
     super::etcd::validate(config)
 }
 
-pub(super) fn invalid(
+/// Builds the error for an invalid value of `key`, with the location at which the key was set, and without secrets.
+pub(super) fn invalid_setting(
     config: &RaftNodeConfig,
     key: &'static str,
     problem: String,
@@ -52,15 +53,20 @@ pub(super) fn invalid(
 
 fn check_node(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
     if config.cluster.node_id == 0 {
-        return Err(invalid(config, "cluster.node_id", "0 is not a valid node ID".into(), "number the nodes from 1"));
+        return Err(invalid_setting(
+            config,
+            "cluster.node_id",
+            "0 is not a valid node ID".into(),
+            "number the nodes from 1",
+        ));
     }
     if config.cluster.db_root_dir.as_os_str().is_empty() {
         let remedy = "name this node's data directory";
-        return Err(invalid(config, "cluster.db_root_dir", "the path is empty".into(), remedy));
+        return Err(invalid_setting(config, "cluster.db_root_dir", "the path is empty".into(), remedy));
     }
     if let Some(workers) = config.worker_threads.filter(|workers| !(1..=WORKER_THREADS_MAX).contains(workers)) {
         let remedy = format!("use 1 to {WORKER_THREADS_MAX} threads, or remove the setting");
-        return Err(invalid(config, "runtime.worker_threads", format!("{workers} is out of range"), remedy));
+        return Err(invalid_setting(config, "runtime.worker_threads", format!("{workers} is out of range"), remedy));
     }
     // An empty path must not select the working directory by accident.
     config.cluster.log_dir.take_if(|path| path.as_os_str().is_empty());
@@ -70,31 +76,36 @@ fn check_node(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
 /// Fills in the omitted addresses. An advertised address is never a wildcard.
 fn resolve_addresses(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
     let node_id = config.cluster.node_id;
-    let own = config.cluster.initial_cluster.iter().find(|member| member.id == node_id);
+    let own_member = config.cluster.initial_cluster.iter().find(|member| member.id == node_id);
     if config.peer.is_separate() && config.cluster.initial_cluster.is_empty() {
         let problem = "the address at which peers reach this port is not known".to_owned();
-        return Err(invalid(config, "peer.listen_addresses", problem, "list this node in cluster.initial_cluster"));
+        return Err(invalid_setting(
+            config,
+            "peer.listen_addresses",
+            problem,
+            "list this node in cluster.initial_cluster",
+        ));
     }
     // With a separate port for peers, the list of members says nothing about the port for clients.
-    let own = own.filter(|_| !config.peer.is_separate()).map(|member| member.address.clone());
+    let own_member_address = own_member.filter(|_| !config.peer.is_separate()).map(|member| member.address.clone());
     let listen = config.cluster.listen_address.clone();
-    let listen = listen.or_else(|| own.clone()).unwrap_or_else(|| DEFAULT_LISTEN_ADDRESS.to_owned());
+    let listen = listen.or_else(|| own_member_address.clone()).unwrap_or_else(|| DEFAULT_LISTEN_ADDRESS.to_owned());
     let listen = parse_address(config, "cluster.listen_address", &listen)?;
-    let advertised = match config.cluster.advertise_address.clone().or(own) {
-        Some(address) => parse_address(config, "cluster.advertise_address", &address)?.or_port_of(&listen),
+    let advertised = match config.cluster.advertise_address.clone().or(own_member_address) {
+        Some(address) => parse_address(config, "cluster.advertise_address", &address)?.with_default_port_from(&listen),
         None => listen.clone(),
     };
     if listen.is_ephemeral_port() {
         if config.cluster.initial_cluster.len() > 1 && !config.peer.is_separate() {
-            let key = source_key(config, "cluster.listen_address");
-            return Err(invalid(config, key, PORT_UNKNOWN.into(), PORT_REMEDY));
+            let key = key_for_address_error(config, "cluster.listen_address");
+            return Err(invalid_setting(config, key, PORT_UNKNOWN.into(), PORT_REMEDY));
         }
         if !advertised.is_ephemeral_port() {
-            let key = source_key(config, "cluster.advertise_address");
+            let key = key_for_address_error(config, "cluster.advertise_address");
             let problem = format!(
                 "the node will not listen on {advertised}: cluster.listen_address {listen} leaves the port to the system"
             );
-            return Err(invalid(
+            return Err(invalid_setting(
                 config,
                 key,
                 problem,
@@ -102,12 +113,12 @@ fn resolve_addresses(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
             ));
         }
     }
-    let advertised = advertisable(config, "cluster.advertise_address", advertised);
+    let advertised = advertised_address(config, "cluster.advertise_address", advertised);
     if let Some(monitoring) = config.monitoring.listen_address.clone() {
         let monitoring = parse_address(config, "monitoring.listen_address", &monitoring)?;
         if monitoring.collides_with(&listen) {
             let problem = format!("{monitoring} has the same port as cluster.listen_address {listen}");
-            return Err(invalid(config, "monitoring.listen_address", problem, "choose a different port"));
+            return Err(invalid_setting(config, "monitoring.listen_address", problem, "choose a different port"));
         }
         config.monitoring.listen_address = Some(monitoring.to_string());
     }
@@ -117,17 +128,19 @@ fn resolve_addresses(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
 }
 
 fn parse_address(config: &RaftNodeConfig, key: &'static str, text: &str) -> Result<Address, ConfigError> {
-    Address::parse(text).map_err(|problem| invalid(config, source_key(config, key), problem, ADDRESS_REMEDY))
+    Address::parse(text)
+        .map_err(|problem| invalid_setting(config, key_for_address_error(config, key), problem, ADDRESS_REMEDY))
 }
 
 /// The key to name in an error about an address: `key`, or `cluster.initial_cluster` if the address was taken from
 /// there.
-fn source_key(config: &RaftNodeConfig, key: &'static str) -> &'static str {
+fn key_for_address_error(config: &RaftNodeConfig, key: &'static str) -> &'static str {
     const MEMBERS: &str = "cluster.initial_cluster";
     if config.location_of(key).is_none() && config.location_of(MEMBERS).is_some() { MEMBERS } else { key }
 }
 
-fn advertisable(config: &mut RaftNodeConfig, key: &str, address: Address) -> Address {
+/// Returns the address to advertise: `address` itself, or, with a warning, the loopback address in place of a wildcard.
+fn advertised_address(config: &mut RaftNodeConfig, key: &str, address: Address) -> Address {
     let reachable = address.wildcard_to_loopback();
     if reachable != address {
         config.warnings.push(format!(
@@ -155,21 +168,26 @@ fn resolve_members(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
     for index in 0..members.len() {
         let id = members[index].id;
         if id == 0 {
-            return Err(invalid(config, KEY, "a member has ID 0".into(), "number the nodes from 1"));
+            return Err(invalid_setting(config, KEY, "a member has ID 0".into(), "number the nodes from 1"));
         }
         let address = Address::parse(&members[index].address)
-            .map_err(|problem| invalid(config, KEY, format!("member {id}: {problem}"), ADDRESS_REMEDY))?;
+            .map_err(|problem| invalid_setting(config, KEY, format!("member {id}: {problem}"), ADDRESS_REMEDY))?;
         if members.len() > 1 && address.is_ephemeral_port() {
-            return Err(invalid(config, KEY, format!("member {id}: {PORT_UNKNOWN}"), PORT_REMEDY));
+            return Err(invalid_setting(config, KEY, format!("member {id}: {PORT_UNKNOWN}"), PORT_REMEDY));
         }
-        let address = advertisable(config, KEY, address.or_port_of(&listen)).to_string();
+        let address = advertised_address(config, KEY, address.with_default_port_from(&listen)).to_string();
         let earlier = &members[..index];
         if earlier.iter().any(|member| member.id == id) {
-            return Err(invalid(config, KEY, format!("ID {id} is listed twice"), "give every node a unique ID"));
+            return Err(invalid_setting(
+                config,
+                KEY,
+                format!("ID {id} is listed twice"),
+                "give every node a unique ID",
+            ));
         }
         if let Some(duplicate) = earlier.iter().find(|member| member.address == address) {
             let problem = format!("members {} and {id} share the address {address}", duplicate.id);
-            return Err(invalid(config, KEY, problem, "give every node a unique address"));
+            return Err(invalid_setting(config, KEY, problem, "give every node a unique address"));
         }
         members[index].address = address;
     }
@@ -177,12 +195,17 @@ fn resolve_members(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
     if !members.iter().any(|member| member.id == node_id) {
         let problem = format!("this is node {node_id}, which is not a member");
         let remedy = format!("add it, or set cluster.node_id to one of {}", ids.join(", "));
-        return Err(invalid(config, KEY, problem, remedy));
+        return Err(invalid_setting(config, KEY, problem, remedy));
     }
     if !members.iter().any(|member| member.role == MemberRole::Voter && member.status == MemberStatus::Active) {
         let remedy =
             "make at least one member an active voter, preferably three; a joining node lists an existing member";
-        return Err(invalid(config, KEY, "no active member is a voter, so no leader could be elected".into(), remedy));
+        return Err(invalid_setting(
+            config,
+            KEY,
+            "no active member is a voter, so no leader could be elected".into(),
+            remedy,
+        ));
     }
     config.cluster.initial_cluster = members;
     Ok(())
@@ -201,11 +224,12 @@ fn check_timings(config: &RaftNodeConfig) -> Result<(), ConfigError> {
 
     if !(limits::LEASE_MS_MIN..=limits::RAFT_TIME_MS_MAX).contains(&lease) {
         let remedy = format!("choose {} to {}", limits::LEASE_MS_MIN, limits::RAFT_TIME_MS_MAX);
-        return Err(invalid(config, LEASE, format!("{lease} ms is out of range"), remedy));
+        return Err(invalid_setting(config, LEASE, format!("{lease} ms is out of range"), remedy));
     }
     let (start, end) = (limits::HEARTBEAT_MS_MIN, 2 * limits::RAFT_TIME_MS_MAX);
-    // If the maximum follows from the minimum, the minimum is bounded so that the maximum is valid, too: an error never
-    // names a value that the user did not set.
+    // An unset `election_timeout_max` is derived as 1.5 times `election_timeout_min`. In that case, limit the minimum
+    // to two thirds of the range, so that the derived maximum is valid too. Otherwise the error would name a value that
+    // the user did not set.
     let min_start = start * limits::HEARTBEATS_PER_ELECTION_MIN;
     let min_end = if config.raft.election.timeout_max.is_some() { end } else { end * 2 / 3 };
     for (key, value, start, end) in
@@ -213,7 +237,7 @@ fn check_timings(config: &RaftNodeConfig) -> Result<(), ConfigError> {
     {
         if !(start..=end).contains(&value) {
             let remedy = format!("choose {start} to {end}, or remove it to derive it from the lease");
-            return Err(invalid(config, key, format!("{value} ms is out of range"), remedy));
+            return Err(invalid_setting(config, key, format!("{value} ms is out of range"), remedy));
         }
     }
     let bound = limits::election_timeout_max_ms_above(lease);
@@ -224,19 +248,19 @@ fn check_timings(config: &RaftNodeConfig) -> Result<(), ConfigError> {
             limits::CLOCK_DRIFT_PERCENT_MAX
         );
         let remedy = format!("choose more than {bound}, or a shorter {LEASE}, or remove the election timeouts");
-        return Err(invalid(config, MAX, problem, remedy));
+        return Err(invalid_setting(config, MAX, problem, remedy));
     }
     if min >= max {
         let problem = format!(
             "{min} ms is not below election_timeout_max, {max} ms: all nodes would start elections at the same time"
         );
-        return Err(invalid(config, MIN, problem, format!("choose less than {max}, or remove both")));
+        return Err(invalid_setting(config, MIN, problem, format!("choose less than {max}, or remove both")));
     }
     let (leader_timeout, leader_timeout_max) = (milliseconds(config.effective_leader_timeout()), 2 * end);
     if !(min + max..=leader_timeout_max).contains(&leader_timeout) {
         let remedy =
             format!("choose {}, the sum of the election timeouts, to {leader_timeout_max}, or remove it", min + max);
-        return Err(invalid(
+        return Err(invalid_setting(
             config,
             "raft.election.leader_timeout",
             format!("{leader_timeout} ms is out of range"),
@@ -251,7 +275,7 @@ fn check_timings(config: &RaftNodeConfig) -> Result<(), ConfigError> {
             limits::HEARTBEATS_PER_ELECTION_MIN,
             limits::HEARTBEATS_PER_LEASE_MIN
         );
-        return Err(invalid(
+        return Err(invalid_setting(
             config,
             HEARTBEAT,
             problem,
@@ -266,13 +290,13 @@ fn check_persistence(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
     let FlushPolicy::Batch(batch) = config.raft.persistence.flush_policy else { return Ok(()) };
     if batch.threshold == 0 || batch.interval_ms == 0 {
         let remedy = "choose 1 or more for threshold and interval_ms, or use flush_policy = \"Immediate\"";
-        return Err(invalid(config, KEY, "threshold or interval_ms is 0".into(), remedy));
+        return Err(invalid_setting(config, KEY, "threshold or interval_ms is 0".into(), remedy));
     }
     if batch.threshold > limits::FLUSH_ENTRIES_MAX || batch.interval_ms > limits::FLUSH_INTERVAL_MS_MAX {
         let (threshold, interval_ms) = (limits::FLUSH_ENTRIES_MAX, limits::FLUSH_INTERVAL_MS_MAX);
         let problem = format!("{} entries or {} ms are out of range", batch.threshold, batch.interval_ms);
         let remedy = format!("choose at most {threshold} for threshold and {interval_ms} for interval_ms");
-        return Err(invalid(config, KEY, problem, remedy));
+        return Err(invalid_setting(config, KEY, problem, remedy));
     }
     if config.raft.persistence.strategy == PersistenceStrategy::MemFirst {
         return Ok(());
@@ -284,7 +308,8 @@ fn check_persistence(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Checks which keys go together. The contents of the files are checked at start, and again whenever they change.
+/// Checks that the TLS keys are complete and consistent with each other. The contents of the files are checked at
+/// start, and again whenever they change.
 fn check_tls(config: &RaftNodeConfig) -> Result<(), ConfigError> {
     let tls = &config.tls;
     if !tls.is_on() {
@@ -302,7 +327,7 @@ fn check_tls(config: &RaftNodeConfig) -> Result<(), ConfigError> {
         return match others.into_iter().find(|(_, set)| *set && tls.enabled.is_none()) {
             Some((key, _)) => {
                 let remedy = "set tls.cert_file too, or set tls.enabled = false to run without TLS";
-                Err(invalid(config, key, "tls.cert_file is not set, so TLS would be disabled".into(), remedy))
+                Err(invalid_setting(config, key, "tls.cert_file is not set, so TLS would be disabled".into(), remedy))
             }
             None => Ok(()),
         };
@@ -314,58 +339,67 @@ fn check_tls(config: &RaftNodeConfig) -> Result<(), ConfigError> {
         ("tls.peer_ca_file", &tls.peer_ca_file),
     ] {
         if path.as_ref().is_some_and(|path| path.as_os_str().is_empty()) {
-            return Err(invalid(config, key, "the path is empty".into(), "name a PEM file, or remove the setting"));
+            return Err(invalid_setting(
+                config,
+                key,
+                "the path is empty".into(),
+                "name a PEM file, or remove the setting",
+            ));
         }
     }
     // A missing key has no line in the file, so the error points to its section, if there is one.
-    let needs = |key: &'static str, problem: &str, remedy: &str| {
+    let tls_error = |key: &'static str, problem: &str, remedy: &str| {
         let place = config.location_of(key).or_else(|| config.location_of("tls"));
         Err(ConfigError::Invalid { place, key, problem: problem.to_owned(), remedy: remedy.to_owned() })
     };
     if tls.cert_file.is_none() {
         let remedy = "name the PEM file with this node's certificate";
-        return needs("tls.cert_file", "TLS is enabled, but there is no certificate", remedy);
+        return tls_error("tls.cert_file", "TLS is enabled, but there is no certificate", remedy);
     }
     if tls.key_file.is_none() {
         let remedy = "name the PEM file with the private key of tls.cert_file";
-        return needs("tls.key_file", "tls.cert_file is set, but its private key is not", remedy);
+        return tls_error("tls.key_file", "tls.cert_file is set, but its private key is not", remedy);
     }
     match (tls.client_auth(), &tls.client_ca_file) {
         (ClientAuth::Optional | ClientAuth::Required, None) => {
             let remedy = "set it, or remove tls.client_auth";
-            return needs("tls.client_ca_file", "there is no CA to verify client certificates", remedy);
+            return tls_error("tls.client_ca_file", "there is no CA to verify client certificates", remedy);
         }
         (ClientAuth::None, Some(_)) => {
             let remedy = "choose \"optional\" or \"required\", or remove tls.client_ca_file";
-            return needs("tls.client_auth", "\"none\" leaves tls.client_ca_file without effect", remedy);
+            return tls_error("tls.client_auth", "\"none\" leaves tls.client_ca_file without effect", remedy);
         }
         (ClientAuth::None, None) if tls.access_file.is_some() => {
             let remedy = "set it, or remove tls.access_file";
-            return needs("tls.client_ca_file", "tls.access_file needs a CA to verify client certificates", remedy);
+            return tls_error("tls.client_ca_file", "tls.access_file needs a CA to verify client certificates", remedy);
         }
         _ => {}
     }
     if config.tls_policy.crl_file.is_some() && tls.client_ca_file.is_none() && tls.peer_ca_file.is_none() {
         let remedy = "name the clients' CA, or remove the setting";
-        return needs("tls.crl_file", "without a CA, clients are not asked for a certificate", remedy);
+        return tls_error("tls.crl_file", "without a CA, clients are not asked for a certificate", remedy);
     }
-    let alone = config.cluster.initial_cluster.len() == 1;
+    let is_single_node = config.cluster.initial_cluster.len() == 1;
     match (&tls.peer_ca_file, &tls.peer_name) {
-        (None, None) if alone => {}
+        (None, None) if is_single_node => {}
         // `ports` checks the keys of a separate peer port.
         _ if config.peer.is_separate() => {}
         (None, _) => {
             let remedy = "name the PEM file with the CA that issues peer certificates";
-            return needs("tls.peer_ca_file", "there is no CA to verify peer certificates", remedy);
+            return tls_error("tls.peer_ca_file", "there is no CA to verify peer certificates", remedy);
         }
         (_, None) => {
             let remedy = "choose a DNS name, such as \"peer.d-engine\", that every peer certificate contains";
-            return needs("tls.peer_name", "members recognize each other by this name in their certificates", remedy);
+            return tls_error(
+                "tls.peer_name",
+                "members recognize each other by this name in their certificates",
+                remedy,
+            );
         }
         (Some(_), Some(name)) => {
             if !matches!(ServerName::try_from(name.as_str()), Ok(ServerName::DnsName(_))) {
                 let problem = format!("{name:?} is not a DNS name");
-                return Err(invalid(config, "tls.peer_name", problem, "choose one such as \"peer.d-engine\""));
+                return Err(invalid_setting(config, "tls.peer_name", problem, "choose one such as \"peer.d-engine\""));
             }
         }
     }
@@ -373,7 +407,12 @@ fn check_tls(config: &RaftNodeConfig) -> Result<(), ConfigError> {
     let bounds = limits::TLS_RELOAD_INTERVAL_MS_MIN..=limits::TLS_RELOAD_INTERVAL_MS_MAX;
     if !bounds.contains(&interval) {
         let remedy = format!("choose {} to {}", bounds.start(), bounds.end());
-        return Err(invalid(config, "tls.reload_interval_ms", format!("{interval} ms is out of range"), remedy));
+        return Err(invalid_setting(
+            config,
+            "tls.reload_interval_ms",
+            format!("{interval} ms is out of range"),
+            remedy,
+        ));
     }
     Ok(())
 }
@@ -387,7 +426,7 @@ fn check_jwt(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
         let remedy = format!("set it to the {claim} claim of the tokens for this cluster");
         match (value.as_deref(), config.access.jwt_key_file.is_some()) {
             // Probably an unset variable in a template, which must not disable the check.
-            (Some(""), _) => return Err(invalid(config, key, "the value is empty".into(), remedy)),
+            (Some(""), _) => return Err(invalid_setting(config, key, "the value is empty".into(), remedy)),
             (Some(_), false) => config.warnings.push(format!("{key} has no effect without access.jwt_key_file")),
             (None, true) => config.warnings.push(format!("{key} is not set, so {otherwise}; {remedy}")),
             (Some(_), true) | (None, false) => {}
@@ -402,13 +441,13 @@ fn check_tracing(config: &RaftNodeConfig) -> Result<(), ConfigError> {
         if address.and_then(|address| Address::parse(address).ok()).is_none_or(|address| address.is_ephemeral_port()) {
             let problem = format!("{:?} is not a valid collector URL", secret::hidden(endpoint));
             let remedy = "write http://host:port, such as \"http://127.0.0.1:4317\"";
-            return Err(invalid(config, "monitoring.otlp_endpoint", problem, remedy));
+            return Err(invalid_setting(config, "monitoring.otlp_endpoint", problem, remedy));
         }
     }
     let ratio = config.monitoring.otlp_sample_ratio;
     if !(0.0..=1.0).contains(&ratio) {
         let problem = format!("{ratio} is out of range");
-        return Err(invalid(config, "monitoring.otlp_sample_ratio", problem, "choose 0.0 to 1.0"));
+        return Err(invalid_setting(config, "monitoring.otlp_sample_ratio", problem, "choose 0.0 to 1.0"));
     }
     Ok(())
 }
@@ -418,7 +457,7 @@ fn check_bounds(config: &RaftNodeConfig) -> Result<(), ConfigError> {
     if pending < limits::PENDING_BYTES_MIN {
         let remedy = format!("choose {} or more", limits::PENDING_BYTES_MIN);
         let problem = format!("{pending} bytes are too few to hold several large requests");
-        return Err(invalid(config, "raft.backpressure.max_pending_bytes", problem, remedy));
+        return Err(invalid_setting(config, "raft.backpressure.max_pending_bytes", problem, remedy));
     }
     let retention = milliseconds(config.raft.state_machine.history_retention);
     let bounds = limits::HISTORY_RETENTION_MS_MIN..=limits::HISTORY_RETENTION_MS_MAX;
@@ -426,13 +465,13 @@ fn check_bounds(config: &RaftNodeConfig) -> Result<(), ConfigError> {
         let remedy =
             format!("choose {} to {}, or 0 to keep history until it is compacted", bounds.start(), bounds.end());
         let problem = format!("{retention} ms is out of range");
-        return Err(invalid(config, "raft.state_machine.history.retention_ms", problem, remedy));
+        return Err(invalid_setting(config, "raft.state_machine.history.retention_ms", problem, remedy));
     }
     let interval = milliseconds(config.raft.state_machine.check_interval);
     if interval != 0 && interval < limits::CHECK_INTERVAL_MS_MIN {
         let remedy = format!("choose {} or more, or 0 to disable periodic checks", limits::CHECK_INTERVAL_MS_MIN);
         let problem = format!("{interval} ms is out of range");
-        return Err(invalid(config, "raft.state_machine.check_interval_ms", problem, remedy));
+        return Err(invalid_setting(config, "raft.state_machine.check_interval_ms", problem, remedy));
     }
     for (key, value) in [
         ("raft.snapshot.max_log_entries_before_snapshot", config.raft.snapshot.log_entries_max),
@@ -440,28 +479,33 @@ fn check_bounds(config: &RaftNodeConfig) -> Result<(), ConfigError> {
     ] {
         if value == 0 {
             let remedy = "choose 1 or more, or set raft.snapshot.enable to false";
-            return Err(invalid(config, key, "0 would make the node take one snapshot after another".into(), remedy));
+            return Err(invalid_setting(
+                config,
+                key,
+                "0 would make the node take one snapshot after another".into(),
+                remedy,
+            ));
         }
     }
     let timeout = milliseconds(config.network.call_timeout);
     let timeout_max = milliseconds(limits::CALL_TIMEOUT_MAX);
     if timeout == 0 || timeout > timeout_max {
         let problem = format!("{timeout} ms is out of range");
-        return Err(invalid(config, "network.call_timeout_ms", problem, format!("choose 1 to {timeout_max}")));
+        return Err(invalid_setting(config, "network.call_timeout_ms", problem, format!("choose 1 to {timeout_max}")));
     }
     for (key, zero) in [
         ("network.connections_max", config.network.connections_max == 0),
         ("network.streams_per_connection_max", config.network.streams_per_connection_max == 0),
     ] {
         if zero {
-            return Err(invalid(config, key, "0 would block every client".into(), "choose 1 or more"));
+            return Err(invalid_setting(config, key, "0 would block every client".into(), "choose 1 or more"));
         }
     }
     let streams = config.network.streams_per_connection_max;
     if streams as usize > limits::READS_WAITING_MAX {
         let problem = format!("{streams} is out of range");
         let remedy = format!("choose 1 to {}", limits::READS_WAITING_MAX);
-        return Err(invalid(config, "network.streams_per_connection_max", problem, remedy));
+        return Err(invalid_setting(config, "network.streams_per_connection_max", problem, remedy));
     }
     Ok(())
 }

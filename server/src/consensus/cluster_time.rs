@@ -1,4 +1,4 @@
-//! The cluster's wall clock: the median of its voters' clocks, so that no single machine decides the time.
+//! The cluster's wall clock: the median of its voters' clocks, so that no single host decides the time.
 
 use d_engine_common::quorum::Quorum;
 
@@ -6,7 +6,8 @@ use super::handle::Consensus;
 use crate::clock::{Moment, milliseconds, unix_time};
 
 impl Consensus {
-    /// The median as Unix time in milliseconds; `None` until this node knows the clocks of a quorum.
+    /// The median of the voters' wall clocks, as Unix time in milliseconds; `None` until this node knows the clocks of
+    /// a quorum.
     ///
     /// Another voter's clock is taken from its last response to the periodic hello request, and advanced by the
     /// monotonic clock. So this method sends no request, and a voter that is down still counts.
@@ -28,7 +29,8 @@ impl Consensus {
 fn median_of_quorum(clocks: &[Option<u64>]) -> Option<u64> {
     let mut known: Vec<u64> = clocks.iter().flatten().copied().collect();
     known.sort_unstable();
-    // Of two middle clocks, the earlier counts: a scheduled time that is wrongly rejected does no lasting harm.
+    // With an even number of clocks, the earlier of the two middle clocks is the median. At worst, a scheduled time is
+    // then wrongly rejected, which does no lasting harm.
     Quorum::of(clocks.len()).is_reached_by(known.len()).then(|| known[(known.len() - 1) / 2])
 }
 

@@ -1,4 +1,5 @@
-//! The part of the facade that the engine uses to keep the disks from filling up.
+//! The methods of [`Consensus`] with which the engine keeps the members' disks from filling up: early log compaction,
+//! and the measurements that it depends on.
 
 use std::sync::atomic::Ordering;
 
@@ -12,12 +13,17 @@ impl Consensus {
     /// As [`trigger_snapshot`](Self::trigger_snapshot), but to free disk space: retains no entries for lagging members,
     /// and does nothing unless the snapshot may free `bytes_min`. While a member catches up from a snapshot, this
     /// method acts only if the disk is full or the next snapshot is overdue.
-    pub(crate) async fn reclaim_log(&self, bytes_min: u64, is_disk_full: bool) -> Result<(), SnapshotError> {
-        self.inner.compactor.reclaim(bytes_min, is_disk_full).await
+    pub(crate) async fn compact_log_to_free_space(
+        &self,
+        bytes_min: u64,
+        is_disk_full: bool,
+    ) -> Result<(), SnapshotError> {
+        self.inner.compactor.reclaim_disk_space(bytes_min, is_disk_full).await
     }
 
-    /// Records whether the disk is full. While it is, this node does not get leadership because of its leader priority.
-    pub(crate) fn note_disk_full(&self, is_full: bool) {
+    /// Records whether the disk is full. While the disk is full, this node's leader priority causes no transfer of
+    /// leadership to this node.
+    pub(crate) fn set_disk_full(&self, is_full: bool) {
         self.inner.peers.priorities.is_disk_full.store(is_full, Ordering::Relaxed);
     }
 

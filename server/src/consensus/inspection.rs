@@ -1,4 +1,4 @@
-//! The simulation's access to Raft.
+//! Accessors for Raft's internal state, with which the deterministic simulation checks its invariants.
 
 use std::collections::BTreeSet;
 
@@ -38,7 +38,7 @@ impl Consensus {
 
     /// The entry that a linearizable read would wait for; `None` if no leader confirms the read.
     pub async fn read_index(&self) -> Option<LogIndex> {
-        Some(self.inner.read_index.via_leader().await.ok()?.index)
+        Some(self.inner.read_index.confirm_via_leader().await.ok()?.index)
     }
 
     /// Sets whether this node asks for pre-votes before it campaigns.
@@ -55,7 +55,7 @@ impl Consensus {
     /// The latest membership that this node knows to be committed.
     #[must_use]
     pub fn committed_membership(&self) -> Membership {
-        Membership::of(&self.inner.raft.metrics().borrow_watched().committed_membership_config)
+        Membership::from_stored(&self.inner.raft.metrics().borrow_watched().committed_membership_config)
     }
 
     /// The entries of the latest membership and of the committed one.

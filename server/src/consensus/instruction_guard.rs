@@ -1,13 +1,13 @@
-//! Entry points for the instruction count benchmark in `bench`. They take a batch to a follower through the same
-//! functions that `proposer`, `network`, `peer_service` and `applier` call, and must do nothing else. Not part of the
-//! API.
+//! Entry points for the instruction count benchmark in `bench`. They carry a batch of commands from a leader to a
+//! follower's state machine through the same functions that `proposer`, `network`, `peer_service` and `applier` call,
+//! and must do nothing else. Not part of the API.
 
 use bytes::Bytes;
 use d_engine_proto::{LogIndex, NodeId, Term, v1};
 use openraft::raft::AppendEntriesRequest;
 
 use super::peers::wire::{append_from_wire, append_to_wire};
-use super::types::{Batch, Entry, Payload, entry, from_position, from_vote, to_position};
+use super::types::{Batch, Entry, Payload, entry, from_position, from_storage_vote, to_position};
 use crate::state_machine::{CommittedEntry, StoreTime};
 use crate::storage::{LogPosition, Vote};
 
@@ -18,7 +18,7 @@ pub fn append(index: LogIndex, commands: &[Bytes]) -> v1::AppendRequest {
     let position = LogPosition { term: Term(1), index };
     let entry = Entry { log_id: from_position(position), payload: Payload::Normal(batch) };
     let request = AppendEntriesRequest {
-        vote: from_vote(Vote { term: position.term, node_id: NodeId(1), committed: true }),
+        vote: from_storage_vote(Vote { term: position.term, node_id: NodeId(1), committed: true }),
         prev_log_id: None,
         entries: [entry].into_iter().collect(),
         leader_commit: None,
@@ -31,7 +31,7 @@ pub fn append(index: LogIndex, commands: &[Bytes]) -> v1::AppendRequest {
 pub fn committed(request: v1::AppendRequest) -> Option<Vec<CommittedEntry>> {
     let entries = append_from_wire(request).ok()?.entries;
     let committed = entries.into_iter().map(|entry| {
-        let (_, content) = entry::content(&entry.payload, StoreTime::default()).ok()?;
+        let (_, content) = entry::decode_for_state_machine(&entry.payload, StoreTime::default()).ok()?;
         Some(CommittedEntry { position: to_position(&entry.log_id), content })
     });
     committed.collect()

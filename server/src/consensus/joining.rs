@@ -38,7 +38,11 @@ impl Consensus {
 
     /// As [`has_joined`](Self::has_joined), for a read view of the state, which may be older.
     #[inline(always)] // Every read passes here.
-    pub(crate) fn has_joined_at(&self, applied: Option<LogPosition>, members: Option<&(LogPosition, Bytes)>) -> bool {
+    pub(crate) fn has_joined_in_view(
+        &self,
+        applied: Option<LogPosition>,
+        members: Option<&(LogPosition, Bytes)>,
+    ) -> bool {
         let joined = self.inner.joined.0.load(Ordering::Acquire);
         applied.is_some_and(|applied| applied.index.get() >= joined) || self.is_listed_in(members)
     }
@@ -46,16 +50,17 @@ impl Consensus {
     #[cold]
     fn is_listed_in(&self, membership: Option<&(LogPosition, Bytes)>) -> bool {
         let Some((position, membership)) = membership else { return false };
-        let own = (self.node_id().get(), self.incarnation());
+        let id_and_incarnation = (self.node_id().get(), self.incarnation());
         let members = v1::StoredMembership::decode(membership.clone()).unwrap_or_default().members;
-        let is_listed = members.iter().any(|member| guard!("joined", (member.id, member.incarnation) == own));
+        let is_listed =
+            members.iter().any(|member| guard!("joined", (member.id, member.incarnation) == id_and_incarnation));
         if is_listed {
             self.inner.joined.0.fetch_min(position.index.get(), Ordering::Release);
         }
         is_listed
     }
 
-    pub(crate) async fn until_joined(&self) {
+    pub(crate) async fn wait_until_joined(&self) {
         while !self.has_joined() {
             tokio::time::sleep(FORWARD_RETRY_PAUSE).await;
         }

@@ -1,4 +1,5 @@
-//! The Raft layer, behind a facade: proposes batches of opaque commands, confirms reads, and publishes leadership.
+//! The Raft layer, behind the handle [`Consensus`]: proposes batches of opaque commands, confirms reads, and publishes
+//! leadership.
 //!
 //! This is the only module that uses openraft. It knows nothing of keys and values: commands are bytes for a
 //! [`StateMachine`](crate::state_machine::StateMachine), and log entries are bytes for a
@@ -23,13 +24,13 @@
 //! peers                  connections and outgoing requests to the other members
 //! requests               proposals, ReadIndex and forwarding to the leader
 //! membership             bootstrap and membership changes
-//! handle                 the facade
-//! disk_space             more of the facade: reclaiming disk space
-//! state_check            more of the facade: the consistency check of an application's state machine
-//! joining                more of the facade: whether a new member has the cluster's data
-//! roles                  more of the facade: which members are reported as voters
-//! cluster_time           more of the facade: the median of the voters' wall clocks
-//! inspection             more of the facade, only in the simulation: the state that its invariants check
+//! handle                 `Consensus`, the interface to the rest of the server
+//! disk_space             more of `Consensus`: reclaiming disk space
+//! state_check            more of `Consensus`: the consistency check of an application's state machine
+//! joining                more of `Consensus`: whether a new member has the cluster's data
+//! roles                  more of `Consensus`: which members are reported as voters
+//! cluster_time           more of `Consensus`: the median of the voters' wall clocks
+//! inspection             more of `Consensus`, only in the simulation: the state that its invariants check
 //! peer_service  start    the gRPC service for the peers, and startup
 //! offline                work on the data directory of a stopped node
 //! ```
@@ -61,9 +62,9 @@ mod types;
 pub(crate) use crate::feature_level::FeatureLevel;
 #[doc(hidden)]
 pub use election::Stamp;
-pub(crate) use election::publish_new;
+pub(crate) use election::publish_if_changed;
 pub use election::{LeaderInfo, Role, TransferError};
-pub(crate) use election::{RESTORED_POSITION, term_of_restore};
+pub(crate) use election::{RESTORED_POSITION, restore_term_from_clock};
 #[doc(hidden)]
 pub use failure::Poison;
 pub use failure::{MembershipRefused, StartError};
@@ -74,10 +75,12 @@ pub use log::SnapshotError;
 #[doc(hidden)]
 pub use log::SnapshotPolicy;
 pub use membership::{ChangeError, MemberChange};
-pub(crate) use membership::{FormerCluster, remember_survivor};
+pub(crate) use membership::{FormerCluster, record_recovery_source};
 #[doc(hidden)]
 pub use offline::{Beginning, ReplayError, begin_alone, replay};
-pub(crate) use offline::{begin_cluster, begin_with_snapshot, latest_membership, replay_onto_snapshot};
+pub(crate) use offline::{
+    begin_single_node_cluster_with_snapshot, initial_state_of_new_cluster, latest_membership, replay_onto_snapshot,
+};
 #[doc(hidden)]
 pub use peer_service::Server as PeerServer;
 pub(crate) use peers::{AddressBook, DiscoveryClient};
@@ -85,9 +88,9 @@ pub(crate) use peers::{AddressBook, DiscoveryClient};
 pub use peers::{ForwardError, StateHash};
 #[doc(hidden)]
 pub use requests::{Answer, ForwardHandler, Gathering, ProposeError, ReadIndexError, Ticket};
-pub(crate) use requests::{EntryNeeds, Flow, Load, Proposed};
+pub(crate) use requests::{EntryRequirements, Flow, PendingProposal, ProposalLoad};
 pub(crate) use roles::{ReportedMember, ReportedMembers};
-pub(crate) use snapshots::{newest_intact, was_restored};
+pub(crate) use snapshots::{has_interrupted_snapshot_installation, newest_intact_snapshot};
 #[doc(hidden)]
 pub use start::ConsensusConfig;
 pub(crate) use start::ExtraConfig;

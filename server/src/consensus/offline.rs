@@ -8,11 +8,11 @@ use bytes::Bytes;
 use d_engine_common::{reached, without};
 use d_engine_proto::{LogIndex, NodeId};
 
-use super::election::{RESTORED_POSITION, term_of_restore};
+use super::election::{RESTORED_POSITION, restore_term_from_clock};
 use super::snapshots::{Snapshots, log_contains};
 use super::types::{Member, Membership, Payload, RaftMembership, StoredMembership, entry};
 use crate::state_machine::{AppliedState, CommittedEntry, EntryContent, StateMachine};
-use crate::storage::owner_file::Owner;
+use crate::storage::owner_file::SnapshotOwner;
 use crate::storage::{
     FileAccess, Identity, LogPosition, StorageEngine, StorageError, StorageOperation, StorageState, Vote, io_error,
 };
@@ -36,21 +36,21 @@ pub struct Beginning {
 /// Begins a new cluster after `position`, with this node as its only voter. `member` has the node's incarnation.
 #[must_use]
 pub fn begin_alone(node_id: NodeId, member: Member, position: Option<LogPosition>) -> Beginning {
-    begin_cluster(fastrand::u64(1..), node_id, BTreeMap::from([(node_id, member)]), position)
+    initial_state_of_new_cluster(fastrand::u64(1..), node_id, BTreeMap::from([(node_id, member)]), position)
 }
 
 /// As [`begin_alone`], with all of `voters`, which include this node. All voters must begin with the same state.
-pub(crate) fn begin_cluster(
+pub(crate) fn initial_state_of_new_cluster(
     cluster_id: u64,
     node_id: NodeId,
     voters: BTreeMap<NodeId, Member>,
     position: Option<LogPosition>,
 ) -> Beginning {
     let position = position.unwrap_or(RESTORED_POSITION);
-    // Several voters cannot have a random cluster ID, so the term must distinguish their cluster: see
-    // `election::restored`.
+    // Voters that are restored separately must agree on the cluster ID, so it cannot be random. A new term must then
+    // distinguish their cluster from an earlier cluster with the same ID: see `election::restored`.
     let needs_new_term = voters.len() > 1 && !without!("restore-term");
-    let term = if needs_new_term { position.term.max(term_of_restore()) } else { position.term };
+    let term = if needs_new_term { position.term.max(restore_term_from_clock()) } else { position.term };
     let incarnation = voters.get(&node_id).map_or(0, |member| member.incarnation);
     let identity = Identity { node_id, incarnation, cluster_id: Some(cluster_id) };
     let voters: BTreeMap<u32, Member> = voters.into_iter().map(|(id, member)| (id.get(), member)).collect();
@@ -61,7 +61,7 @@ pub(crate) fn begin_cluster(
         membership: entry::encode_membership(&membership),
         operations: vec![
             StorageOperation::SaveIdentity(identity),
-            // A vote for itself, so that no other node has a promise.
+            // The node votes for itself, so that its vote promises nothing to any other node.
             StorageOperation::SaveVote(Vote { term, node_id, committed: false }),
             StorageOperation::PurgeTo(position),
             StorageOperation::SaveCommitted(position),
@@ -72,7 +72,7 @@ pub(crate) fn begin_cluster(
 /// As [`begin_alone`], for any state machine that has applied the entries up to `last`. Applies the new membership as
 /// the next entry. Members that join later need the state from before the log's first entry, so this function builds a
 /// snapshot in the directory `snapshots`. Blocks.
-pub(crate) fn begin_with_snapshot(
+pub(crate) fn begin_single_node_cluster_with_snapshot(
     node_id: NodeId,
     member: Member,
     last: LogPosition,
@@ -81,7 +81,7 @@ pub(crate) fn begin_with_snapshot(
 ) -> Result<Beginning, StorageError> {
     let position = LogPosition { index: LogIndex(last.index.get().saturating_add(1)), ..last };
     let name = state_machine.state_machine_name().to_owned();
-    let owner = Owner { node_id, incarnation: member.incarnation, state_machine: name };
+    let owner = SnapshotOwner { node_id, incarnation: member.incarnation, state_machine: name };
     let beginning = begin_alone(node_id, member, Some(position));
     state_machine
         .apply(&CommittedEntry { position, content: EntryContent::Membership(beginning.membership.clone()) })?;
@@ -110,7 +110,7 @@ pub(crate) fn latest_membership(
             }
         }
     }
-    Ok(latest.map(|latest| Membership::of(&StoredMembership::new(None, latest))).unwrap_or_default())
+    Ok(latest.map(|latest| Membership::from_stored(&StoredMembership::new(None, latest))).unwrap_or_default())
 }
 
 /// Why a log cannot be replayed.
@@ -153,8 +153,8 @@ pub fn replay(engine: &dyn StorageEngine, state_machine: &dyn StateMachine) -> R
             let position = record.position;
             let unreadable = |message| ReplayError::Entry { index: position.index, message };
             let entry = entry::decode(record).map_err(|error| unreadable(error.to_string()))?;
-            let (store_time, content) =
-                entry::content(&entry.payload, applied.store_time).map_err(|error| unreadable(error.to_string()))?;
+            let (store_time, content) = entry::decode_for_state_machine(&entry.payload, applied.store_time)
+                .map_err(|error| unreadable(error.to_string()))?;
             applied.store_time = store_time;
             state_machine.apply(&CommittedEntry { position, content })?;
             next = LogIndex(position.index.get() + 1);

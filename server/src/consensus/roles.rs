@@ -32,7 +32,7 @@ impl Consensus {
     /// Whether this node may be a clone, which must not direct its clients to the cluster in its log: see
     /// `peers::confinement`.
     pub(crate) fn may_be_clone(&self) -> bool {
-        self.inner.peers.addresses.current().is_confined()
+        self.inner.peers.addresses.current().is_confined_as_possible_clone()
     }
 
     /// The members, as of the last membership change that this node knows to be complete.
@@ -71,7 +71,7 @@ impl Consensus {
             return true;
         }
         let peers = &self.inner.peers;
-        let hello = peers.hello(id.get(), &peers.address_of(id.get(), member), Vec::new(), None).await;
+        let hello = peers.probe_address(id.get(), &peers.address_of(id.get(), member)).await;
         hello.is_ok_and(|hello| (hello.node_id, hello.incarnation) == (id.get(), member.incarnation))
     }
 

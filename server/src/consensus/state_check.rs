@@ -1,20 +1,21 @@
 //! The consistency check of an application's state machine: all members hash their state after the same log entry.
 //!
-//! Every command belongs to the application, so that entry is a batch without commands. No other code proposes an empty
-//! batch, and it changes nothing on a member of an earlier release.
+//! The application defines the format of every command, so no command can mark the check. The check's log entry is
+//! therefore a batch without commands. No other code proposes an empty batch, and an empty batch changes nothing on a
+//! member of an earlier release.
 
 use d_engine_proto::LogIndex;
 use tokio::sync::oneshot;
 
 use super::handle::Consensus;
 use super::peers::StateHash;
-use super::types::{Batch, Callback, WriteResult};
+use super::types::{Batch, ProposalCallback, WriteResult};
 use crate::state_machine::{StateDigest, StoreTime};
 
 impl Consensus {
     /// Proposes the empty batch, and returns its index once it is applied here. `None` unless this node leads until
     /// then.
-    pub(crate) async fn propose_check(&self) -> Option<LogIndex> {
+    pub(crate) async fn propose_consistency_check(&self) -> Option<LogIndex> {
         if !self.is_leader() {
             return None;
         }
@@ -24,12 +25,13 @@ impl Consensus {
             let _ = done.send(result.ok().map(|response| LogIndex(response.log_id.index())));
         });
         let write = self.inner.raft.write(Batch::encode(StoreTime::default(), std::iter::empty()));
-        write.responder(Callback { committed: Vec::new(), completed }).await.ok()?;
+        write.responder(ProposalCallback { committed: Vec::new(), completed }).await.ok()?;
         applied.await.ok()?
     }
 
-    /// Publishes each digest, so that the leader can fetch it. Never returns.
-    pub(crate) async fn publish_digests(self) {
+    /// Publishes the digest of this node's state after each consistency check, so that the leader can fetch it. Never
+    /// returns.
+    pub(crate) async fn publish_state_digests(self) {
         let mut digests = self.inner.state_hashes.digests.subscribe();
         digests.mark_changed();
         while digests.changed().await.is_ok() {

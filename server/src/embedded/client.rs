@@ -10,22 +10,22 @@ use bytes::Bytes;
 use d_engine_proto::v1::{self, Consistency};
 use d_engine_proto::{ErrorCode, TimeToLive};
 
-use super::watch::after_prefix;
+use super::watch::prefix_range_end;
 use super::{EventReceiver, LocalClientError, SnapshotWatch, WatchReceiver, WatchRequest};
 use crate::consensus::{Consensus, Poison, StartError};
 use crate::engine::{CustomEngine, Deadline, Engine, EngineError};
 use crate::node::AnyEngine;
-use crate::work::{read_may_return, return_cooperatively};
+use crate::work::{read_may_skip_yield, return_cooperatively};
 
 /// An alias of [`EmbeddedClient`] for older applications.
 pub type LocalKvClient = EmbeddedClient;
 
-const NOT_THE_STORE: &str = "this engine runs a custom state machine; use propose and query, or its Replica";
-const TYPED: &str = "this engine belongs to a Replica; use Replica::execute and Replica::read";
-const THE_STORE: &str = "this engine runs the key-value store; use put, get and the other key-value methods";
+const USE_CUSTOM_API: &str = "this engine runs a custom state machine; use propose and query, or its Replica";
+const USE_REPLICA_API: &str = "this engine belongs to a Replica; use Replica::execute and Replica::read";
+const USE_KV_API: &str = "this engine runs the key-value store; use put, get and the other key-value methods";
 
 /// The most attempts to read the keys, if their revision is compacted before the watch begins.
-const ATTEMPTS: u32 = 5;
+const SNAPSHOT_WATCH_ATTEMPTS_MAX: u32 = 5;
 
 /// A client for the engine in the same process. It reads from the engine's memory and writes to its Raft log.
 ///
@@ -60,7 +60,8 @@ impl EmbeddedClient {
         }
     }
 
-    /// For the engine of a [`Replica`](super::Replica), where arbitrary bytes in the log would stop every member.
+    /// Rejects `propose` and `query` from now on. Called for the engine of a [`Replica`](super::Replica), whose
+    /// commands are typed: arbitrary bytes in its log would stop every member.
     pub(super) fn reject_untyped_requests(&self) {
         self.is_typed.store(true, Ordering::Relaxed);
     }
@@ -97,8 +98,9 @@ impl EmbeddedClient {
     }
 
     /// As [`is_leader`](Self::is_leader), in this term.
-    pub(super) fn leads_in(&self, term: u64) -> bool {
-        // In this order: a term is published before its lease.
+    pub(super) fn is_leader_in_term(&self, term: u64) -> bool {
+        // The lease is checked before the term: a new term is published before its lease, so a valid lease is never
+        // paired with an earlier term.
         let leads = |consensus: &Consensus| consensus.is_leader() && consensus.term().get() == term;
         !self.poison.has_failed()
             && self.any_engine.load().as_ref().is_some_and(|any_engine| leads(any_engine.consensus()))
@@ -113,7 +115,7 @@ impl EmbeddedClient {
         match &*self.any_engine()? {
             AnyEngine::Kv(engine) => Ok(engine.clone()),
             AnyEngine::Custom(_) => {
-                Err(LocalClientError::Unsupported { operation: "this operation", remedy: NOT_THE_STORE })
+                Err(LocalClientError::Unsupported { operation: "this operation", remedy: USE_CUSTOM_API })
             }
         }
     }
@@ -125,45 +127,45 @@ impl EmbeddedClient {
     }
 
     /// Runs a request on the key-value store.
-    async fn on_store<T>(
+    async fn run_on_kv_store<T>(
         &self,
         operation: &'static str,
-        call: impl AsyncFnOnce(&Engine, Deadline) -> Result<T, EngineError>,
+        request: impl AsyncFnOnce(&Engine, Deadline) -> Result<T, EngineError>,
     ) -> Result<T, LocalClientError> {
         let result = match self.any_engine().as_deref() {
             Ok(any_engine @ AnyEngine::Kv(engine)) => {
-                call(engine, self.deadline()).await.map_err(|error| self.explain(error, any_engine))
+                request(engine, self.deadline()).await.map_err(|error| self.convert_error(error, any_engine))
             }
-            Ok(_) => Err(LocalClientError::Unsupported { operation, remedy: NOT_THE_STORE }),
+            Ok(_) => Err(LocalClientError::Unsupported { operation, remedy: USE_CUSTOM_API }),
             Err(ended) => Err(ended.clone()),
         };
         return_cooperatively(result).await
     }
 
     /// Converts an error. A request during which the engine stopped returns the same error as every later request.
-    pub(super) fn explain(&self, error: EngineError, any_engine: &AnyEngine) -> LocalClientError {
+    pub(super) fn convert_error(&self, error: EngineError, any_engine: &AnyEngine) -> LocalClientError {
         let may_be_due_to_stop =
             matches!(error, EngineError::NotLeader { .. } | EngineError::Unavailable { .. } | EngineError::Storage(_));
         match self.closed.get() {
             Some(reason) if may_be_due_to_stop => reason.clone(),
-            _ => LocalClientError::explain(error, any_engine),
+            _ => LocalClientError::from_engine_error(error, any_engine),
         }
     }
 
     /// Runs a request on a custom state machine.
-    async fn on_custom<T>(
+    async fn run_on_custom_state_machine<T>(
         &self,
         operation: &'static str,
-        call: impl AsyncFnOnce(&CustomEngine, Deadline) -> Result<T, EngineError>,
+        request: impl AsyncFnOnce(&CustomEngine, Deadline) -> Result<T, EngineError>,
     ) -> Result<T, LocalClientError> {
         let result = match self.any_engine().as_deref() {
             Ok(_) if self.is_typed.load(Ordering::Relaxed) => {
-                Err(LocalClientError::Unsupported { operation, remedy: TYPED })
+                Err(LocalClientError::Unsupported { operation, remedy: USE_REPLICA_API })
             }
             Ok(any_engine @ AnyEngine::Custom(engine)) => {
-                call(engine, self.deadline()).await.map_err(|error| self.explain(error, any_engine))
+                request(engine, self.deadline()).await.map_err(|error| self.convert_error(error, any_engine))
             }
-            Ok(_) => Err(LocalClientError::Unsupported { operation, remedy: THE_STORE }),
+            Ok(_) => Err(LocalClientError::Unsupported { operation, remedy: USE_KV_API }),
             Err(ended) => Err(ended.clone()),
         };
         return_cooperatively(result).await
@@ -196,7 +198,7 @@ impl EmbeddedClient {
     async fn put_request(&self, key: &[u8], value: &[u8], ttl_ms: u64) -> Result<(), LocalClientError> {
         let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
         let request = v1::PutRequest { key, value, ttl_ms, ..v1::PutRequest::default() };
-        self.on_store("put", async |engine, deadline| engine.put(request, deadline).await).await.map(drop)
+        self.run_on_kv_store("put", async |engine, deadline| engine.put(request, deadline).await).await.map(drop)
     }
 
     /// Reads a key with the read consistency configured in `raft.read_consistency.default_policy`.
@@ -237,14 +239,16 @@ impl EmbeddedClient {
             if !self.poison.has_failed()
                 && let Some(any_engine @ AnyEngine::Kv(engine)) = self.any_engine.load().as_deref()
             {
-                match engine.value_now(key, consistency) {
-                    Ok(Some(found)) if read_may_return() => return Ok(found),
+                match engine.try_get_value(key, consistency) {
+                    Ok(Some(found)) if read_may_skip_yield() => return Ok(found),
                     Ok(Some(found)) => break 'read Ok(found),
                     Ok(None) => {}
-                    Err(error) => break 'read Err(self.explain(error, any_engine)),
+                    Err(error) => break 'read Err(self.convert_error(error, any_engine)),
                 }
             }
-            return self.on_store("get", async |engine, deadline| engine.value(key, consistency, deadline).await).await;
+            return self
+                .run_on_kv_store("get", async |engine, deadline| engine.get_value(key, consistency, deadline).await)
+                .await;
         };
         return_cooperatively(result).await
     }
@@ -260,8 +264,9 @@ impl EmbeddedClient {
     ) -> Result<Vec<Option<Bytes>>, LocalClientError> {
         let keys: Vec<Bytes> = keys.into_iter().map(|key| Bytes::copy_from_slice(key.as_ref())).collect();
         let request = v1::GetManyRequest { keys: keys.clone(), read: None };
-        let found =
-            self.on_store("get_multi", async |engine, deadline| engine.get_many(request, deadline).await).await?;
+        let found = self
+            .run_on_kv_store("get_multi", async |engine, deadline| engine.get_many(request, deadline).await)
+            .await?;
         Ok(found.into_entries(&keys).map(|entry| entry.map(|kv| kv.value)).collect())
     }
 
@@ -271,9 +276,11 @@ impl EmbeddedClient {
     /// # Errors
     /// As [`get`](Self::get).
     pub async fn scan_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<Vec<(Bytes, Bytes)>, LocalClientError> {
-        let (start, end) = (Bytes::copy_from_slice(prefix.as_ref()), after_prefix(prefix.as_ref()));
-        let scan = async |engine: &Engine, deadline| engine.pairs(start, end, Consistency::Unspecified, deadline).await;
-        Ok(self.on_store("scan_prefix", scan).await?.1)
+        let (start, end) = (Bytes::copy_from_slice(prefix.as_ref()), prefix_range_end(prefix.as_ref()));
+        let scan = async |engine: &Engine, deadline| {
+            engine.get_key_values(start, end, Consistency::Unspecified, deadline).await
+        };
+        Ok(self.run_on_kv_store("scan_prefix", scan).await?.1)
     }
 
     /// Deletes a key. Deleting a missing key succeeds.
@@ -282,7 +289,7 @@ impl EmbeddedClient {
     /// As [`put`](Self::put).
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<(), LocalClientError> {
         let request = v1::DeleteRequest { key: Bytes::copy_from_slice(key.as_ref()), ..v1::DeleteRequest::default() };
-        self.on_store("delete", async |engine, deadline| engine.delete(request, deadline).await).await.map(drop)
+        self.run_on_kv_store("delete", async |engine, deadline| engine.delete(request, deadline).await).await.map(drop)
     }
 
     /// Writes a key if its value is `expected`, or, with `None`, if the key does not exist. Returns whether it was
@@ -302,8 +309,9 @@ impl EmbeddedClient {
             value: Bytes::copy_from_slice(value.as_ref()),
             ..v1::CompareAndSwapRequest::default()
         };
-        let swapped = self
-            .on_store("compare_and_swap", async |engine, deadline| engine.compare_and_swap(request, deadline).await);
+        let swapped = self.run_on_kv_store("compare_and_swap", async |engine, deadline| {
+            engine.compare_and_swap(request, deadline).await
+        });
         Ok(swapped.await?.succeeded)
     }
 
@@ -316,7 +324,8 @@ impl EmbeddedClient {
     pub async fn increment(&self, key: impl AsRef<[u8]>, delta: i64) -> Result<i64, LocalClientError> {
         let key = Bytes::copy_from_slice(key.as_ref());
         let request = v1::IncrementRequest { key, delta, ..v1::IncrementRequest::default() };
-        let response = self.on_store("increment", async |engine, deadline| engine.increment(request, deadline).await);
+        let response =
+            self.run_on_kv_store("increment", async |engine, deadline| engine.increment(request, deadline).await);
         Ok(response.await?.value)
     }
 
@@ -343,7 +352,7 @@ impl EmbeddedClient {
     /// As [`watch`](Self::watch); `Compacted` if the start revision has been compacted.
     pub async fn watch_events(&self, request: impl Into<WatchRequest>) -> Result<EventReceiver, LocalClientError> {
         let WatchRequest(create) = request.into();
-        let watch = self.on_store("watch", async |engine, _| engine.watch(&create)).await?;
+        let watch = self.run_on_kv_store("watch", async |engine, _| engine.watch(&create)).await?;
         Ok(EventReceiver::new(watch))
     }
 
@@ -389,12 +398,15 @@ impl EmbeddedClient {
         let mut attempts = 1;
         loop {
             let v1::KeyRange { start, end } = request.0.range.clone().unwrap_or_default();
-            let list =
-                async |engine: &Engine, deadline| engine.pairs(start, end, Consistency::Unspecified, deadline).await;
-            let (revision, pairs) = self.on_store("watch_from_snapshot", list).await?;
+            let list = async |engine: &Engine, deadline| {
+                engine.get_key_values(start, end, Consistency::Unspecified, deadline).await
+            };
+            let (revision, pairs) = self.run_on_kv_store("watch_from_snapshot", list).await?;
             match self.watch_events(request.clone().from(revision.next())).await {
                 Ok(events) => return Ok(SnapshotWatch { revision, pairs, watch: WatchReceiver(events) }),
-                Err(error) if error.code() == ErrorCode::Compacted && attempts < ATTEMPTS => attempts += 1,
+                Err(error) if error.code() == ErrorCode::Compacted && attempts < SNAPSHOT_WATCH_ATTEMPTS_MAX => {
+                    attempts += 1;
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -406,7 +418,8 @@ impl EmbeddedClient {
     /// As [`put`](Self::put); [`LocalClientError::Unsupported`] on the key-value store.
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<Bytes, LocalClientError> {
         let command = command.into();
-        self.on_custom("propose", async |engine, deadline| engine.propose(command, deadline).await).await
+        self.run_on_custom_state_machine("propose", async |engine, deadline| engine.propose(command, deadline).await)
+            .await
     }
 
     /// Queries a custom state machine, with the consistency of [`get`](Self::get).
@@ -427,7 +440,10 @@ impl EmbeddedClient {
         consistency: Consistency,
     ) -> Result<Bytes, LocalClientError> {
         let query = query.into();
-        self.on_custom("query", async |engine, deadline| engine.query(query, consistency, deadline).await).await
+        self.run_on_custom_state_machine("query", async |engine, deadline| {
+            engine.query(query, consistency, deadline).await
+        })
+        .await
     }
 }
 

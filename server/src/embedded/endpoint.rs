@@ -1,5 +1,6 @@
-//! The node's end of the in-process transport. The `d-engine` crate joins it to the client crate's end, so that neither
-//! crate depends on the other.
+//! The server side of the in-process transport, which carries gRPC requests to an embedded node as function calls. The
+//! `d-engine` crate connects it to the client side, so that the server crate and the client crate do not depend on each
+//! other.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use super::runtime::NodeRuntime;
 use super::{EmbeddedClient, LocalClientError};
 use crate::services::{InProcessRequest, InProcessResponse, InProcessServices};
 
-/// Serves gRPC requests as function calls, with the authority of the application.
+/// Serves gRPC requests as function calls, with the permissions of the embedding application.
 #[derive(Debug)]
 pub struct InProcessEndpoint {
     client: Arc<EmbeddedClient>,

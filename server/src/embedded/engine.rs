@@ -14,7 +14,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::engine_task::{Ended, EngineTask};
+use super::engine_task::{EngineTask, NodeExitResult};
 use super::leader::LeaderPublisher;
 use super::open_engines::OpenEngine;
 use super::runtime::NodeRuntime;
@@ -22,7 +22,7 @@ use super::{EmbeddedClient, EmbeddedError, InProcessEndpoint, LocalClientError};
 use crate::config::RaftNodeConfig;
 use crate::consensus::{Consensus, LeaderInfo, Membership, StartError};
 use crate::node::{NodeBuilder, NodeError, StateMachineHandle, StorageHandle};
-use crate::work::{cooperate, return_cooperatively};
+use crate::work::{cooperative_yield, return_cooperatively};
 
 /// The default of `runtime.worker_threads` in [`EmbeddedEngine::start_machine`].
 const WORKER_THREADS: usize = 2;
@@ -77,7 +77,7 @@ struct Inner {
     stop: watch::Sender<bool>,
     /// Closes the clients of the in-process transport, and the leader channel.
     stopped: CancellationToken,
-    ended: watch::Receiver<Option<Ended>>,
+    ended: watch::Receiver<Option<NodeExitResult>>,
     /// Closed once the node has nothing open.
     released: watch::Receiver<()>,
 }
@@ -90,7 +90,7 @@ impl EmbeddedEngine {
     /// # Errors
     /// [`EmbeddedError::Config`] if the configuration is invalid; [`EmbeddedError::Node`] if the node cannot start.
     pub async fn start() -> Result<Self, EmbeddedError> {
-        Self::launch(RaftNodeConfig::new()?, None, None).await
+        Self::launch_built_in(RaftNodeConfig::new()?).await
     }
 
     /// Starts a single-node cluster that stores its data under `data_dir`, which is created if it does not exist. It
@@ -114,7 +114,7 @@ impl EmbeddedEngine {
     /// # Errors
     /// [`EmbeddedError::Node`] if the node cannot start.
     pub async fn start_in(data_dir: impl AsRef<Path>) -> Result<Self, EmbeddedError> {
-        Self::launch(RaftNodeConfig::dev(data_dir.as_ref()), None, None).await
+        Self::launch_built_in(RaftNodeConfig::dev(data_dir.as_ref())).await
     }
 
     /// Starts a node like [`start`](Self::start), with an additional configuration file. Its settings override those in
@@ -127,7 +127,7 @@ impl EmbeddedEngine {
     /// # Errors
     /// As [`start`](Self::start).
     pub async fn start_with(path: impl AsRef<Path>) -> Result<Self, EmbeddedError> {
-        Self::launch(RaftNodeConfig::for_embedding(path.as_ref())?, None, None).await
+        Self::launch_built_in(RaftNodeConfig::load_for_embedded_engine(path.as_ref())?).await
     }
 
     /// Starts a node with a configuration that the application has built, for example from its own flags. The node
@@ -153,7 +153,7 @@ impl EmbeddedEngine {
     /// # Errors
     /// As [`start`](Self::start).
     pub async fn start_configured(config: RaftNodeConfig) -> Result<Self, EmbeddedError> {
-        Self::launch(config, None, None).await
+        Self::launch_built_in(config).await
     }
 
     /// Starts a node with a custom storage engine and state machine; either may be wrapped in an [`Arc`]. With a path,
@@ -173,7 +173,7 @@ impl EmbeddedEngine {
         path: Option<&str>,
     ) -> Result<Self, EmbeddedError> {
         let config = match path {
-            Some(path) => RaftNodeConfig::for_embedding(path.as_ref())?,
+            Some(path) => RaftNodeConfig::load_for_embedded_engine(path.as_ref())?,
             None => RaftNodeConfig::new()?,
         };
         Self::launch(config, Some(storage.into()), Some(state_machine.into())).await
@@ -192,16 +192,24 @@ impl EmbeddedEngine {
         state_machine: impl Into<StateMachineHandle>,
     ) -> Result<Self, EmbeddedError> {
         config.worker_threads.get_or_insert(WORKER_THREADS);
-        Self::launch(config, None, Some(state_machine.into())).await
+        let built_in_storage = None;
+        Self::launch(config, built_in_storage, Some(state_machine.into())).await
     }
 
+    /// Starts a node with the built-in storage engine and the key-value store.
+    async fn launch_built_in(config: RaftNodeConfig) -> Result<Self, EmbeddedError> {
+        let (storage, state_machine) = (None, None);
+        Self::launch(config, storage, state_machine).await
+    }
+
+    /// Starts a node. For `storage` and `state_machine`, `None` selects the built-in component.
     pub(super) async fn launch(
         config: RaftNodeConfig,
         storage: Option<StorageHandle>,
         state_machine: Option<StateMachineHandle>,
     ) -> Result<Self, EmbeddedError> {
-        let serves = config.embedded_opens_port();
-        let unused = unused_keys(&config, serves, storage.is_some());
+        let opens_grpc_port = config.embedded_opens_port();
+        let unused = unused_keys(&config, opens_grpc_port, storage.is_some());
         let mut config = config.validate()?;
         config.warnings.extend(unused);
         let (node_id, call_timeout) = (config.cluster.node_id, config.network.call_timeout);
@@ -226,13 +234,14 @@ impl EmbeddedEngine {
             ended: ended.clone(),
             released: released.clone(),
         };
-        engine.wait_for_directory().await;
-        // In a task, so that a start whose future is dropped is completed, and the node then stops.
+        engine.register_and_wait_for_directory().await;
+        // The node starts in a task of its own. If the caller drops this future, the start still completes, and the
+        // node then stops.
         let (answer, started) = oneshot::channel();
         let handle = runtime.handle().clone();
         handle.spawn(async move {
             let _open_guard = open_guard;
-            let node = match builder.start_serving(serves).await {
+            let node = match builder.start_serving(opens_grpc_port).await {
                 Ok(node) => node,
                 Err(error) => {
                     // The error itself does not know where the offending setting was made.
@@ -251,12 +260,12 @@ impl EmbeddedEngine {
                     return drop(answer.send(Err(StartError::Raft(format!("cannot start a thread: {error}")).into())));
                 }
             };
-            let following = (leader, consensus.membership_changes());
+            let watchers = (leader, consensus.membership_changes());
             let endpoint =
                 Arc::new(InProcessEndpoint::new(client.clone(), call_timeout, stopped.clone(), runtime.clone()));
             let task = EngineTask::new(client.clone(), stopped.clone(), publisher, ending);
             // If the receiver is gone, the sender of `stop_requested` is gone too, and the node stops.
-            let _ = answer.send(Ok((client, endpoint, stopped, following, addresses)));
+            let _ = answer.send(Ok((client, endpoint, stopped, watchers, addresses)));
             task.run(node, stop_requested).await;
         });
         let (client, endpoint, stopped, (leader, membership), (listen_address, monitoring_address)) =
@@ -289,14 +298,15 @@ impl EmbeddedEngine {
         let (mut leader, mut membership) = (self.leader_change_notifier(), self.watch_membership());
         let mut ended = self.inner.ended.clone();
         let serving = async {
-            // Another task publishes it, which may run later than the one that publishes the leader.
+            // Wait for the membership too: the task that publishes it may run later than the task that publishes the
+            // leader.
             if membership.wait_for(|membership| !membership.members.is_empty()).await.is_err() {
                 // Raft has ended, but the cause may not be recorded yet.
                 self.inner.stopped.cancelled().await;
                 return None;
             }
             if let Ok(consensus) = self.consensus() {
-                consensus.until_joined().await;
+                consensus.wait_until_joined().await;
             }
             *leader.wait_for(Option::is_some).await.ok()?
         };
@@ -377,11 +387,11 @@ impl EmbeddedEngine {
     /// # Errors
     /// [`LocalClientError::Stopped`] or [`LocalClientError::Failed`], if the engine ends before `work` has begun.
     pub async fn while_leader<F: Future>(&self, work: F) -> Result<Option<F::Output>, LocalClientError> {
-        self.while_leader_in(|_| work).await
+        self.while_leader_with_term(|_| work).await
     }
 
     /// As [`while_leader`](Self::while_leader). `work` gets the term.
-    pub(super) async fn while_leader_in<F: Future>(
+    pub(super) async fn while_leader_with_term<F: Future>(
         &self,
         work: impl FnOnce(u64) -> F,
     ) -> Result<Option<F::Output>, LocalClientError> {
@@ -395,11 +405,13 @@ impl EmbeddedEngine {
             if let Some(leadership) = published.filter(|_| published == consensus.leader()) {
                 break leadership;
             }
-            consensus.lease_may_have_changed(false).await;
+            let lease_was_valid = false;
+            consensus.lease_may_have_changed(lease_was_valid).await;
         };
         let (client, term) = (self.client(), leadership.term);
-        let mut work = pin!(exclusive::scope(move || client.leads_in(term), work(term)));
-        let checked = poll_fn(|context| match self.inner.client.leads_in(term) {
+        // Within this scope, every request to the engine first checks that this node still leads in `term`.
+        let mut work = pin!(exclusive::scope(move || client.is_leader_in_term(term), work(term)));
+        let checked = poll_fn(|context| match self.inner.client.is_leader_in_term(term) {
             true => work.as_mut().poll(context).map(Some),
             false => Poll::Ready(None),
         });
@@ -565,7 +577,7 @@ impl EmbeddedEngine {
     /// # Errors
     /// As [`stop`](Self::stop).
     pub async fn ended(&self) -> Result<(), EmbeddedError> {
-        cooperate().await;
+        cooperative_yield().await;
         let mut ended = self.inner.ended.clone();
         match ended.wait_for(Option::is_some).await {
             Ok(ended) => ended.clone().unwrap_or(Ok(())),
@@ -575,7 +587,7 @@ impl EmbeddedEngine {
 
     /// Returns whether the node has stopped: through [`stop`](Self::stop), a failure, or the shutdown of its runtime.
     pub async fn is_stopped(&self) -> bool {
-        cooperate().await;
+        cooperative_yield().await;
         self.inner.ended.borrow().is_some()
     }
 }
@@ -612,7 +624,7 @@ impl Drop for Inner {
 }
 
 /// A warning for each key that is set and has no effect in an embedded engine.
-fn unused_keys(config: &RaftNodeConfig, serves: bool, has_storage: bool) -> Vec<String> {
+fn unused_keys(config: &RaftNodeConfig, opens_grpc_port: bool, has_storage: bool) -> Vec<String> {
     let no_port = "this node does not listen on a port: set cluster.listen_address";
     let unused = [
         (
@@ -620,8 +632,8 @@ fn unused_keys(config: &RaftNodeConfig, serves: bool, has_storage: bool) -> Vec<
             "cluster.log_dir",
             "the application's storage engine decides where the log is stored",
         ),
-        (config.cluster.advertise_address.is_some() && !serves, "cluster.advertise_address", no_port),
-        (config.tls.is_on() && !serves, "[tls]", no_port),
+        (config.cluster.advertise_address.is_some() && !opens_grpc_port, "cluster.advertise_address", no_port),
+        (config.tls.is_on() && !opens_grpc_port, "[tls]", no_port),
         (
             config.raft.persistence.engine.is_some() && has_storage,
             "raft.persistence.engine",

@@ -12,17 +12,17 @@ use crate::limits::ABANDON_TIMEOUT;
 use crate::node::{Node, NodeError};
 
 /// The result with which the node ended.
-pub(super) type Ended = Result<(), EmbeddedError>;
+pub(super) type NodeExitResult = Result<(), EmbeddedError>;
 
-/// Runs a node, and reports its end to the clients and to waiting callers. It also does so when the runtime shuts down,
-/// which drops it.
+/// Runs a node, and reports its end to the clients and to waiting callers. The end is also reported when the Tokio
+/// runtime shuts down and drops this task.
 pub(super) struct EngineTask {
     client: Arc<EmbeddedClient>,
     /// Closes the clients of the in-process transport, and the leader channel.
     stopped: CancellationToken,
     /// `None` once the leader channel is closed.
     leader: Option<LeaderPublisher>,
-    ending: watch::Sender<Option<Ended>>,
+    ending: watch::Sender<Option<NodeExitResult>>,
 }
 
 impl EngineTask {
@@ -30,7 +30,7 @@ impl EngineTask {
         client: Arc<EmbeddedClient>,
         stopped: CancellationToken,
         leader: LeaderPublisher,
-        ending: watch::Sender<Option<Ended>>,
+        ending: watch::Sender<Option<NodeExitResult>>,
     ) -> Self {
         Self { client, stopped, leader: Some(leader), ending }
     }

@@ -127,9 +127,9 @@ impl LocalClientError {
             Self::Engine(EngineError::NotLeader { hint, .. }) => hint.is_none(),
             Self::Engine(error) => {
                 let detail = error.detail();
-                // Only a limit that may soon allow the request comes with a backoff.
-                let is_temporary = detail.code != ErrorCode::ResourceExhausted.number() || detail.backoff_ms > 0;
-                detail.retry_safe && is_temporary
+                // A `ResourceExhausted` error has a backoff only if the exceeded limit is temporary.
+                let is_transient_error = detail.code != ErrorCode::ResourceExhausted.number() || detail.backoff_ms > 0;
+                detail.retry_safe && is_transient_error
             }
         }
     }
@@ -187,7 +187,7 @@ impl LocalClientError {
     }
 
     /// Converts an error of the engine into the error for an embedded client.
-    pub(super) fn explain(error: EngineError, any_engine: &AnyEngine) -> Self {
+    pub(super) fn from_engine_error(error: EngineError, any_engine: &AnyEngine) -> Self {
         let formed = any_engine.consensus().cluster_id().is_some();
         match error {
             EngineError::NotLeader { .. } | EngineError::Unavailable { .. }

@@ -1,17 +1,19 @@
-//! The application's leader channel.
+//! The watch channel that tells an embedding application which node is the leader.
 //!
-//! The node's own channel is written by a task, which does not run while the application blocks the runtime. This one
-//! is written by a thread that follows the leader lease by the clock.
+//! The node's internal leader channel is written by a Tokio task, which does not run while the application blocks the
+//! runtime. The application's channel is therefore written by a dedicated thread, which reads the clock to notice when
+//! the leader lease expires.
 
 use std::io;
 
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::consensus::{Consensus, LeaderInfo, publish_new};
+use crate::consensus::{Consensus, LeaderInfo, publish_if_changed};
 use crate::work::Thread;
 
-/// Writes the channel. Once this is dropped, the channel is closed, and its last value is `None`.
+/// Writes the application's leader channel. Once the publisher is dropped, the channel is closed, and its last value is
+/// `None`.
 pub(super) struct LeaderPublisher {
     stopped: CancellationToken,
     thread: Option<Thread>,
@@ -27,7 +29,7 @@ impl LeaderPublisher {
         let until = stopped.clone();
         let thread = Thread::start("d-engine-leader", async move {
             until.run_until_cancelled(follow(&consensus, &sender)).await;
-            publish_new(&sender, None);
+            publish_if_changed(&sender, None);
         })?;
         Ok((Self { stopped, thread: Some(thread) }, receiver))
     }
@@ -48,9 +50,9 @@ async fn follow(consensus: &Consensus, sender: &watch::Sender<Option<LeaderInfo>
         let names_this_node =
             changes.borrow_and_update().is_some_and(|info| info.leader_id == consensus.node_id().get());
         let leader = consensus.leader();
-        publish_new(sender, leader);
+        publish_if_changed(sender, leader);
         tokio::select! {
-            // `consensus` keeps it open.
+            // `consensus` keeps this channel open, so the wait cannot fail.
             _ = changes.changed() => {}
             () = consensus.lease_may_have_changed(leader.is_some()), if names_this_node => {}
         }

@@ -1,4 +1,5 @@
-//! The registry of this process's engines, with which a start waits for the previous engine to release its directory.
+//! The registry of the embedded engines in this process. A starting engine uses it to wait until a stopping engine has
+//! released the same data directory.
 
 use std::path::{Path, PathBuf};
 
@@ -6,7 +7,7 @@ use d_engine_common::text;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::engine_task::Ended;
+use super::engine_task::NodeExitResult;
 use crate::limits::ABANDON_TIMEOUT;
 
 /// An engine of this process whose directory may still be open.
@@ -14,7 +15,7 @@ use crate::limits::ABANDON_TIMEOUT;
 pub(super) struct OpenEngine {
     pub(super) directory: PathBuf,
     pub(super) stop_requested: watch::Receiver<bool>,
-    pub(super) ended: watch::Receiver<Option<Ended>>,
+    pub(super) ended: watch::Receiver<Option<NodeExitResult>>,
     /// Closed once the engine has nothing open.
     pub(super) released: watch::Receiver<()>,
 }
@@ -25,7 +26,7 @@ impl OpenEngine {
     /// Registers this engine, and waits for every engine of this process that has the same directory open and is
     /// shutting down. It does not wait for an engine that keeps running: the start then fails, because the directory is
     /// locked.
-    pub(super) async fn wait_for_directory(mut self) {
+    pub(super) async fn register_and_wait_for_directory(mut self) {
         self.directory = std::path::absolute(&self.directory).unwrap_or(self.directory);
         let stopping: Vec<_> = {
             let mut engines = OPEN_ENGINES.lock();

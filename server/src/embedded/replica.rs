@@ -70,7 +70,7 @@ impl<M: Machine> Replica<M> {
     /// # Errors
     /// [`EmbeddedError::Config`] if the configuration is invalid; [`EmbeddedError::Node`] if the node cannot start.
     pub async fn start(config: RaftNodeConfig, machine: M) -> Result<Self, EmbeddedError> {
-        Self::start_by(config, machine, EmbeddedEngine::start_machine).await
+        Self::start_with_launcher(config, machine, EmbeddedEngine::start_machine).await
     }
 
     /// Starts a node on the caller's runtime, with its log on a simulated disk.
@@ -83,13 +83,13 @@ impl<M: Machine> Replica<M> {
         log: crate::node::StorageHandle,
         machine: M,
     ) -> Result<Self, EmbeddedError> {
-        Self::start_by(config, machine, |config, adapter| {
+        Self::start_with_launcher(config, machine, |config, adapter| {
             EmbeddedEngine::launch(config, Some(log), Some(adapter.into()))
         })
         .await
     }
 
-    async fn start_by<F: Future<Output = Result<EmbeddedEngine, EmbeddedError>>>(
+    async fn start_with_launcher<F: Future<Output = Result<EmbeddedEngine, EmbeddedError>>>(
         config: RaftNodeConfig,
         machine: M,
         start: impl FnOnce(RaftNodeConfig, Arc<Adapter<M>>) -> F,
@@ -135,10 +135,11 @@ impl<M: Machine> Replica<M> {
     /// command, which is safe only after [`Outcome::NotApplied`]. A command whose [version](Machine::required_version)
     /// some member lacks fails with the code `Unsupported`, and is not applied.
     pub async fn execute(&self, command: M::Command) -> Result<M::Response, LocalClientError> {
-        self.execute_in(None, command).await
+        let any_term = None;
+        self.execute_in_term(any_term, command).await
     }
 
-    pub(super) async fn execute_in(
+    pub(super) async fn execute_in_term(
         &self,
         term: Option<u64>,
         command: M::Command,
@@ -146,11 +147,12 @@ impl<M: Machine> Replica<M> {
         let submission = Submission::of::<M>(&command).map(|submission| Submission { term, ..submission });
         let adapter = self.adapter.clone();
         drop(command);
-        // All commands share the session and the connection that this one may open.
-        let submitted = self.on_node(move |submitter, deadline| async move {
+        // The command runs on the node's runtime, because it may open the session and the connection that all commands
+        // share.
+        let submitted = self.run_on_node_runtime(move |submitter, deadline| async move {
             let reply = submitter.submit(submission?, deadline).await?;
             // The command has succeeded even if this node never applies it.
-            let _ = submitter.wait(adapter.until_applied(reply.index), deadline).await;
+            let _ = submitter.wait_unless_stopped(adapter.until_applied(reply.index), deadline).await;
             Ok(reply.response)
         });
         let response = return_cooperatively(submitted.await).await?;
@@ -163,9 +165,9 @@ impl<M: Machine> Replica<M> {
         })
     }
 
-    /// Runs a request on the node's threads, which have the timers that the caller's may lack. Dropping the future ends
-    /// it.
-    async fn on_node<T: Send + 'static, F: Future<Output = Result<T, EngineError>> + Send>(
+    /// Runs a request on the node's threads, because the caller's executor may have no Tokio timers. Dropping the
+    /// future cancels the request.
+    async fn run_on_node_runtime<T: Send + 'static, F: Future<Output = Result<T, EngineError>> + Send>(
         &self,
         request: impl FnOnce(Arc<Submitter>, Deadline) -> F + Send + 'static,
     ) -> Result<T, LocalClientError> {
@@ -174,7 +176,7 @@ impl<M: Machine> Replica<M> {
         let timing = client.clone();
         task.spawn_on(async move { request(submitter, timing.deadline()).await }, self.engine.runtime());
         let result = task.join_next().await.and_then(Result::ok).unwrap_or(Err(EngineError::Stopped));
-        result.map_err(|error| client.explain(error, &any_engine))
+        result.map_err(|error| client.convert_error(error, &any_engine))
     }
 
     /// Calls `read` with this node's state, on the caller's thread. Commands wait meanwhile, so keep it short.
@@ -199,7 +201,9 @@ impl<M: Machine> Replica<M> {
     ) -> Result<T, LocalClientError> {
         let result = async {
             self.confirm_read(consistency).await?;
-            let timeout = self.on_node(|submitter, deadline| async move { submitter.wait(pending(), deadline).await });
+            let timeout = self.run_on_node_runtime(|submitter, deadline| async move {
+                submitter.wait_unless_stopped(pending(), deadline).await
+            });
             tokio::select! {
                 biased;
                 found = self.adapter.read(read) => Ok(found),
@@ -213,8 +217,10 @@ impl<M: Machine> Replica<M> {
         if self.engine.client().any_engine().is_ok() && self.submitter.is_readable(consistency) {
             return Ok(());
         }
-        self.on_node(move |submitter, deadline| async move { submitter.confirm_read(consistency, deadline).await })
-            .await
+        self.run_on_node_runtime(move |submitter, deadline| async move {
+            submitter.confirm_read(consistency, deadline).await
+        })
+        .await
     }
 
     /// Waits until `condition` returns something for this node's state, and returns that. It has no timeout.
@@ -226,7 +232,8 @@ impl<M: Machine> Replica<M> {
     /// # Errors
     /// If the node stops or fails.
     pub async fn wait_for<T>(&self, condition: impl FnMut(&M) -> Option<T>) -> Result<T, LocalClientError> {
-        return_cooperatively(self.follow(true, condition).await).await
+        let confirms_read_first = true;
+        return_cooperatively(self.wait_for_condition(confirms_read_first, condition).await).await
     }
 
     /// Returns a stream of what `view` returns for this node's state: first the current value, and then each one that
@@ -242,16 +249,21 @@ impl<M: Machine> Replica<M> {
             |(replica, mut view, last): (Self, V, Option<T>)| async move {
                 let is_first = last.is_none();
                 let changed = |machine: &M| Some(view(machine)).filter(|value| last.as_ref() != Some(value));
-                let value = return_cooperatively(replica.follow(is_first, changed).await).await.ok()?;
+                let value = return_cooperatively(replica.wait_for_condition(is_first, changed).await).await.ok()?;
                 Some((value.clone(), (replica, view, Some(value))))
             },
         ))
     }
 
-    async fn follow<T>(&self, catches_up: bool, condition: impl FnMut(&M) -> Option<T>) -> Result<T, LocalClientError> {
+    async fn wait_for_condition<T>(
+        &self,
+        confirms_read_first: bool,
+        condition: impl FnMut(&M) -> Option<T>,
+    ) -> Result<T, LocalClientError> {
         let found = async {
-            while catches_up && self.confirm_read(Consistency::Unspecified).await.is_err() {
-                self.on_node(|_, _| async { tokio::time::sleep(FORWARD_RETRY_PAUSE).map(Ok).await }).await?;
+            while confirms_read_first && self.confirm_read(Consistency::Unspecified).await.is_err() {
+                self.run_on_node_runtime(|_, _| async { tokio::time::sleep(FORWARD_RETRY_PAUSE).map(Ok).await })
+                    .await?;
             }
             Ok(self.adapter.wait_for(condition).await)
         };
@@ -271,7 +283,7 @@ impl<M: Machine> Replica<M> {
         &self,
         work: impl FnOnce(Leader<M>) -> F,
     ) -> Result<Option<F::Output>, LocalClientError> {
-        self.engine.while_leader_in(|term| work(Leader { replica: self.clone(), term })).await
+        self.engine.while_leader_with_term(|term| work(Leader { replica: self.clone(), term })).await
     }
 
     /// Returns the node, to [stop](EmbeddedEngine::stop) it, to learn of its [failure](EmbeddedEngine::ended), or to

@@ -1,4 +1,4 @@
-//! One term of a replica's leadership.
+//! [`Leader`], the handle with which an application executes commands during one term of its replica's leadership.
 
 use std::fmt;
 
@@ -18,7 +18,7 @@ impl<M: Machine> Leader<M> {
     /// # Errors
     /// As [`Replica::execute`]. Once the term has ended, the code is `FailedPrecondition`.
     pub async fn execute(&self, command: M::Command) -> Result<M::Response, LocalClientError> {
-        self.replica.execute_in(Some(self.term), command).await
+        self.replica.execute_in_term(Some(self.term), command).await
     }
 
     /// The Raft term, which `apply` sees as [`Context::term`](crate::state_machine::Context::term). Each later leader

@@ -1,4 +1,5 @@
-//! Watches of an application in the same process: events one by one, from the shared deliveries of the hub.
+//! Key watches for an embedding application. The node's watch hub delivers events in batches that all watchers share,
+//! and the receivers in this module return those events one by one.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -32,7 +33,7 @@ impl WatchRequest {
     #[must_use]
     pub fn prefix(prefix: impl AsRef<[u8]>) -> Self {
         let prefix = prefix.as_ref();
-        Self::range(Bytes::copy_from_slice(prefix), after_prefix(prefix))
+        Self::range(Bytes::copy_from_slice(prefix), prefix_range_end(prefix))
     }
 
     fn range(start: Bytes, end: Bytes) -> Self {
@@ -62,7 +63,7 @@ impl<K: AsRef<[u8]>> From<K> for WatchRequest {
 }
 
 /// The first key after all that begin with `prefix`; empty if there is none.
-pub(super) fn after_prefix(prefix: &[u8]) -> Bytes {
+pub(super) fn prefix_range_end(prefix: &[u8]) -> Bytes {
     // The last byte that is not 0xFF is incremented, and the bytes after it are dropped.
     let keep = prefix.iter().rposition(|&byte| byte != u8::MAX).map_or(0, |last| last + 1);
     let mut end = prefix[..keep].to_vec();
@@ -77,7 +78,7 @@ pub(super) fn after_prefix(prefix: &[u8]) -> Bytes {
 pub struct EventReceiver {
     /// `None` once the watch has ended, so that the receiver keeps nothing of the engine alive.
     watch: Option<Watch>,
-    /// A delivery, and how many of its events have been returned.
+    /// The current batch of events, and how many of its events have been returned.
     delivery: Option<(Arc<Delivery>, usize)>,
     reason: Option<LocalClientError>,
     has_yielded: bool,
@@ -212,7 +213,7 @@ mod tests {
     fn a_prefix_ends_before_the_first_key_without_it() {
         for (prefix, end) in [(&b"a"[..], &b"b"[..]), (b"a\xff", b"b"), (b"\xff\xff", b""), (b"", b""), (b"a/", b"a0")]
         {
-            assert_eq!(after_prefix(prefix), end, "{prefix:?}");
+            assert_eq!(prefix_range_end(prefix), end, "{prefix:?}");
         }
     }
 }

@@ -6,10 +6,10 @@ use super::{Deadline, EngineError, WAITING_FOR_QUORUM, deadline_exceeded};
 use crate::consensus::{Consensus, LeaderInfo, ProposeError, ReadIndexError, Role};
 
 pub(super) fn leader_hint(consensus: &Consensus) -> Option<v1::LeaderHint> {
-    hint_of(consensus, consensus.leader()?)
+    leader_hint_for(consensus, consensus.leader()?)
 }
 
-pub(super) fn hint_of(consensus: &Consensus, leader: LeaderInfo) -> Option<v1::LeaderHint> {
+pub(super) fn leader_hint_for(consensus: &Consensus, leader: LeaderInfo) -> Option<v1::LeaderHint> {
     let membership = consensus.membership();
     let member = membership.get(NodeId(leader.leader_id)).filter(|_| !consensus.may_be_clone())?;
     Some(v1::LeaderHint {
@@ -26,7 +26,7 @@ pub(super) fn not_leader(consensus: &Consensus) -> EngineError {
 }
 
 /// The error for a request that only a confirmed leader can serve.
-pub(super) fn not_leading(consensus: &Consensus) -> EngineError {
+pub(super) fn not_confirmed_leader_error(consensus: &Consensus) -> EngineError {
     match consensus.role() {
         Role::Leader => unavailable(consensus, "its leadership is not confirmed by a quorum"),
         _ => not_leader(consensus),
@@ -36,7 +36,7 @@ pub(super) fn not_leading(consensus: &Consensus) -> EngineError {
 /// Returns once a quorum has confirmed this node as the leader: see [`Consensus::confirm_leadership`].
 pub(super) async fn confirm_leadership(consensus: &Consensus, deadline: Deadline) -> Result<(), EngineError> {
     match tokio::time::timeout_at(deadline, consensus.confirm_leadership()).await {
-        Ok(Err(ReadIndexError::NoLeader)) => Err(not_leading(consensus)),
+        Ok(Err(ReadIndexError::NoLeader)) => Err(not_confirmed_leader_error(consensus)),
         Ok(confirmed) => confirmed.map_err(|error| read_error(consensus, error)),
         Err(_) => Err(deadline_exceeded(WAITING_FOR_QUORUM)),
     }
@@ -47,7 +47,7 @@ pub(super) fn unavailable(consensus: &Consensus, reason: impl Into<String>) -> E
 }
 
 /// The error of a member that has not received the cluster's data yet.
-pub(super) fn no_data_error(consensus: &Consensus) -> EngineError {
+pub(super) fn not_joined_error(consensus: &Consensus) -> EngineError {
     unavailable(consensus, "it has no data yet, or is still receiving it: send the request to another member")
 }
 
@@ -59,7 +59,9 @@ pub(super) async fn until_joined(consensus: &Consensus, deadline: Deadline) -> R
     let mut failure = consensus.failure();
     tokio::select! {
         biased;
-        joined = tokio::time::timeout_at(deadline, consensus.until_joined()) => joined.map_err(|_| no_data_error(consensus)),
+        joined = tokio::time::timeout_at(deadline, consensus.wait_until_joined()) => {
+            joined.map_err(|_| not_joined_error(consensus))
+        }
         _ = failure.wait_for(Option::is_some) => Err(unavailable(consensus, "it is shutting down")),
     }
 }
@@ -67,7 +69,7 @@ pub(super) async fn until_joined(consensus: &Consensus, deadline: Deadline) -> R
 /// Converts a failed proposal into the error that the client gets.
 pub(super) fn propose_error(consensus: &Consensus, error: ProposeError) -> EngineError {
     match error {
-        ProposeError::NotLeader => not_leading(consensus),
+        ProposeError::NotLeader => not_confirmed_leader_error(consensus),
         ProposeError::Overloaded { .. } => {
             EngineError::Overloaded { reason: format!("{error} (raft.backpressure.max_pending_bytes)") }
         }
@@ -87,14 +89,15 @@ pub(super) fn read_error(consensus: &Consensus, error: ReadIndexError) -> Engine
 }
 
 /// The reason why a node is not ready; `None` if it is ready.
-pub(super) fn problem(consensus: &Consensus) -> Option<String> {
+pub(super) fn readiness_problem(consensus: &Consensus) -> Option<String> {
     first_problem(consensus, consensus.replication_problem().or_else(|| consensus.apply_problem()))
         .or_else(|| consensus.connectivity_problem())
 }
 
 /// The reason why this node's state may be stale. The state of a leader that cannot replicate is still current.
-pub(super) fn staleness(consensus: &Consensus) -> Option<String> {
-    first_problem(consensus, None)
+pub(super) fn staleness_reason(consensus: &Consensus) -> Option<String> {
+    let replication_problem = None;
+    first_problem(consensus, replication_problem)
 }
 
 fn first_problem(consensus: &Consensus, replication_problem: Option<String>) -> Option<String> {
@@ -115,8 +118,9 @@ fn first_problem(consensus: &Consensus, replication_problem: Option<String>) -> 
             "no leader is known: the cluster has lost quorum, or the leader cannot reach this node".to_owned(),
         );
     }
-    // A rolling restart must not stop the next member yet, and a load balancer must not send reads here.
-    if !consensus.is_fresh() {
+    // A node that is behind is not ready: a rolling restart must not stop the next member yet, and a load balancer must
+    // not send reads here.
+    if !consensus.is_replica_fresh() {
         return Some("this node is behind: it is catching up with the leader".to_owned());
     }
     consensus.awaits_promotion().then(|| "this node is a learner that is about to be promoted to voter".to_owned())

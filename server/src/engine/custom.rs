@@ -20,7 +20,7 @@ pub struct CustomEngine {
     consensus: Consensus,
     pub(super) state_machine: Arc<dyn StateMachine>,
     read_policy: ReadPolicy,
-    /// Set in every engine that a node has started.
+    /// The admin API. It is `None` only in an engine that was created with [`new`](Self::new) and not by a node.
     pub(crate) admin: Option<Arc<CustomAdmin>>,
 }
 
@@ -47,7 +47,7 @@ impl CustomEngine {
         check_size(command.len())?;
         match tokio::time::timeout_at(deadline, self.consensus.propose(command)).await {
             Ok(answer) => answer.map_err(|error| availability::propose_error(&self.consensus, error)),
-            Err(_) => Err(write::uncommitted()),
+            Err(_) => Err(write::commit_timeout_error()),
         }
     }
 
@@ -70,7 +70,7 @@ impl CustomEngine {
     /// The reason why this node is not ready; `None` if it is ready.
     #[must_use]
     pub fn problem(&self) -> Option<String> {
-        availability::problem(&self.consensus)
+        availability::readiness_problem(&self.consensus)
     }
 }
 

@@ -167,7 +167,7 @@ impl EngineError {
     /// A bug in d-engine. A write may have been applied.
     pub(crate) fn internal(cause: &str) -> Self {
         let message = format!("{cause}; this is a bug in d-engine, please report it");
-        Self::rejected(v1::ErrorDetail::of(ErrorCode::Internal, v1::Outcome::Unknown), message)
+        Self::from_detail(v1::ErrorDetail::of(ErrorCode::Internal, v1::Outcome::Unknown), message)
     }
 
     /// The state machine or the leader has sent a response that does not match the request.
@@ -181,8 +181,8 @@ impl EngineError {
             || matches!(self, Self::Rejected { code: ErrorCode::ResourceExhausted, message, .. } if message.starts_with(QUOTA_EXCEEDED))
     }
 
-    /// An error that another member sent.
-    pub(super) fn rejected(detail: v1::ErrorDetail, message: String) -> Self {
+    /// Builds an error from its wire form, such as the detail and the message that another member sent.
+    pub(super) fn from_detail(detail: v1::ErrorDetail, message: String) -> Self {
         let status = DetailedStatus { message, detail };
         if status.is_permission_denied() {
             return Self::Forbidden { reason: status.message };
@@ -195,8 +195,8 @@ impl EngineError {
 
     /// A command was rejected because the disk or the memory of a member is nearly full. `alarm` begins with
     /// [`DISK_FULL`] or [`MEMORY_FULL`].
-    pub(super) fn disk_full(alarm: String) -> Self {
-        Self::rejected(v1::ErrorDetail::of(ErrorCode::ResourceExhausted, v1::Outcome::NotApplied), alarm)
+    pub(super) fn out_of_space(alarm: String) -> Self {
+        Self::from_detail(v1::ErrorDetail::of(ErrorCode::ResourceExhausted, v1::Outcome::NotApplied), alarm)
     }
 
     /// Whether this node, or the leader that it asked, rejected a command for lack of disk space or memory.

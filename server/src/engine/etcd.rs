@@ -1,5 +1,5 @@
 //! The operations behind etcd's API. A *plan* is a transaction with etcd's semantics, a *selection* is a range read,
-//! and *forget* is a compaction. Any member serves them.
+//! and *forget* is a compaction. Any member serves these operations.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use d_engine_proto::{ErrorCode, LeaseId, Revision};
 use tokio::sync::SemaphorePermit;
 
 use super::auth::audit::is_denial;
-use super::read::responses::{Allowance, WHOLE_POOL};
+use super::read::responses::{MemoryAllowance, WHOLE_POOL_COST};
 use super::read::{RangeRead, read_barrier};
 use super::write::OnFollower;
 use super::{Deadline, Engine, EngineError, WAITING_IN_QUEUE, deadline_exceeded};
@@ -18,7 +18,7 @@ use crate::config::EtcdMemberInfo;
 use crate::consensus::Member;
 use crate::limits::{ACCEPT_PLANS_PAUSE, CALL_TIMEOUT_MAX, REQUEST_BYTES_MAX};
 use crate::state_machine::kv::{self, CollectedRange, KvError, ReadBudget, ReadPoint, Requirement};
-use crate::work::{cooperate, return_cooperatively};
+use crate::work::{cooperative_yield, return_cooperatively};
 
 /// Bytes that a range at a past revision holds before it leaves further values on disk until they are sent.
 const DEFER_AFTER_BYTES: usize = 16 << 20;
@@ -34,15 +34,18 @@ impl Engine {
     /// # Errors
     /// As [`plan`](Self::plan).
     pub async fn have_revision(&self, deadline: Deadline) -> Result<(), EngineError> {
-        cooperate().await;
+        cooperative_yield().await;
         if self.revision() > Revision(0) {
             return Ok(());
         }
         // Boxed, because every request of etcd's API starts here, and its future would otherwise include this one.
         Box::pin(async {
-            match self.recheck_denial(deadline, || ready(self.permit_need(Requirement::Authenticated))).await {
+            match self
+                .retry_denial_after_catch_up(deadline, || ready(self.authorize_requirement(Requirement::Authenticated)))
+                .await
+            {
                 Ok(_) if self.revision() == Revision(0) => {
-                    self.trusted().plan(v1::Plan::default(), deadline).await.map(drop)
+                    self.with_all_permissions().plan(v1::Plan::default(), deadline).await.map(drop)
                 }
                 Err(error) if !is_denial(&error) => Err(error),
                 _ => Ok(()),
@@ -56,15 +59,19 @@ impl Engine {
     /// # Errors
     /// As [`get`](Self::get).
     pub async fn catch_up(&self, deadline: Deadline) -> Result<(), EngineError> {
-        cooperate().await;
+        cooperative_yield().await;
         self.check_running()?;
-        self.retry(deadline, || read_barrier(self.consensus(), policy(true), deadline)).await.map(drop)
+        self.retry_while_not_applied(deadline, || {
+            read_barrier(self.consensus(), v1::Consistency::Linearizable, deadline)
+        })
+        .await
+        .map(drop)
     }
 
     /// Linearizable if the request asks for it, or if the server's fixed policy promises more than a local read: etcd's
     /// API has no way to tell clients about the policy.
-    fn policy_of(&self, linearizable: bool) -> v1::Consistency {
-        policy(linearizable || self.inner.config.read_policy.choose(policy(false)).is_err())
+    fn etcd_read_consistency(&self, linearizable: bool) -> v1::Consistency {
+        consistency_for(linearizable || self.inner.config.read_policy.choose(v1::Consistency::Eventual).is_err())
     }
 
     /// Reads a range of any size, linearizably or from this node's own state. `finish` builds the response on a thread
@@ -79,7 +86,7 @@ impl Engine {
         deadline: Deadline,
         finish: fn(Option<v1::ResponseHeader>, v1::Selected) -> T,
     ) -> Result<T, EngineError> {
-        cooperate().await;
+        cooperative_yield().await;
         let options = v1::ReadOptions { revision: selection.revision, ..v1::ReadOptions::default() };
         let is_small = kv::names_one_key(&selection);
         let read = RangeRead::<v1::Selection, _, _> {
@@ -87,31 +94,33 @@ impl Engine {
             past: |store, selection, _| store.select(selection),
             finish,
             is_small,
-            allowance: Allowance::UNLIMITED,
+            allowance: MemoryAllowance::UNLIMITED,
         };
-        self.read_with_retry(self.policy_of(linearizable), options, deadline, selection, read).await
+        self.read_with_retry(self.etcd_read_consistency(linearizable), options, deadline, selection, read).await
     }
 
     /// As [`select`](Self::select), but gives `finish` references into the store, and may defer values: see
     /// [`read_deferred`](Self::read_deferred).
-    pub(crate) async fn pick<T: Send + 'static>(
+    pub(crate) async fn select_by_reference<T: Send + 'static>(
         &self,
         selection: v1::Selection,
         linearizable: bool,
         deadline: Deadline,
-        mut allowance: Allowance,
+        mut allowance: MemoryAllowance,
         finish: fn(Option<v1::ResponseHeader>, CollectedRange) -> T,
     ) -> Result<T, EngineError> {
         // Old keys, and old values that are sorted, cannot be deferred, and may be far larger than the current store.
-        let is_limited_by_memory = selection.revision != 0 && allowance.bytes_max > WHOLE_POOL.own_bytes;
+        let is_limited_by_memory = selection.revision != 0 && allowance.bytes_max > WHOLE_POOL_COST.own_bytes;
         if is_limited_by_memory {
-            allowance.bytes_max = self.response_capacity().max(WHOLE_POOL.own_bytes);
+            allowance.bytes_max = self.response_capacity().max(WHOLE_POOL_COST.own_bytes);
         }
         let bytes_max = allowance.bytes_max;
         let options = v1::ReadOptions { revision: selection.revision, ..v1::ReadOptions::default() };
         let is_small = kv::names_one_key(&selection);
         let read = RangeRead::<v1::Selection, _, _> {
-            current: |store, selection, allowance| store.collect_range(selection, ReadBudget::of(allowance.bytes_max)),
+            current: |store, selection, allowance| {
+                store.collect_range(selection, ReadBudget::with_bytes_max(allowance.bytes_max))
+            },
             past: |store, selection, allowance| {
                 store.collect_range(
                     selection,
@@ -122,16 +131,16 @@ impl Engine {
             is_small,
             allowance,
         };
-        match self.read_with_retry(self.policy_of(linearizable), options, deadline, selection, read).await {
+        match self.read_with_retry(self.etcd_read_consistency(linearizable), options, deadline, selection, read).await {
             Err(EngineError::Refused(KvError::AnswerTooLarge)) if is_limited_by_memory => {
                 let message = format!(
                     "the range at a past revision needs more than the {} MiB of memory that this node can spare: set a \
                      smaller limit, or read a narrower range",
                     bytes_max >> 20
                 );
-                // Not `ResourceExhausted`, which etcd's clients see as "too many requests".
+                // The code is not `ResourceExhausted`, which etcd's clients see as "too many requests".
                 let detail = v1::ErrorDetail::of(ErrorCode::InvalidArgument, v1::Outcome::NotApplied);
-                Err(EngineError::rejected(detail, message))
+                Err(EngineError::from_detail(detail, message))
             }
             picked => picked,
         }
@@ -147,17 +156,17 @@ impl Engine {
         revision: Revision,
         deadline: Deadline,
     ) -> Result<(Option<v1::ResponseHeader>, u32), EngineError> {
-        cooperate().await;
-        self.permit_admin()?;
+        cooperative_yield().await;
+        self.authorize_admin()?;
         let options = v1::ReadOptions { revision: revision.get(), ..v1::ReadOptions::default() };
         let read = RangeRead::<(), _, _> {
             current: |store, (), _| Ok(store.hash_keys()),
             past: |store, (), _| store.hash_keys(),
-            allowance: Allowance::UNLIMITED,
+            allowance: MemoryAllowance::UNLIMITED,
             finish: |header, hash| (header, hash),
             is_small: false,
         };
-        self.read_with_retry(policy(false), options, deadline, (), read).await
+        self.read_with_retry(v1::Consistency::Eventual, options, deadline, (), read).await
     }
 
     /// Applies a plan.
@@ -182,12 +191,12 @@ impl Engine {
                 let _slot = self.acquire_past_plan_slot(deadline).await?;
                 self.read_past_selections(selections, allowance, deadline).await
             };
-            // The caller charges the whole response.
+            // No memory is charged here, because the caller charges the whole response to the memory pool.
             let (selected, _) =
-                Box::pin(self.responses().read_any_size(deadline, read, |_| None)).await.map_err(|error| {
+                Box::pin(self.response_pools().read_any_size(deadline, read, |_| None)).await.map_err(|error| {
                     // The plan's writes have been applied, and only its response is lost.
                     let detail = v1::ErrorDetail::of(ErrorCode::Unavailable, v1::Outcome::Applied);
-                    EngineError::rejected(detail, error.to_string())
+                    EngineError::from_detail(detail, error.to_string())
                 })?;
             result_slots.into_iter().zip(selected).for_each(|(slot, selected)| *slot = selected);
         }
@@ -195,9 +204,9 @@ impl Engine {
     }
 
     /// Checks the permissions for a plan without applying it. A denial is written to the audit log.
-    pub(crate) async fn permit_plan(&self, plan: &v1::Plan, deadline: Deadline) -> Result<(), EngineError> {
-        let permit = || self.inner.kv.with_store(|store| self.permit_accesses(store, plan)).map(drop);
-        let permitted = self.permit_current(deadline, permit).await;
+    pub(crate) async fn authorize_plan(&self, plan: &v1::Plan, deadline: Deadline) -> Result<(), EngineError> {
+        let permit = || self.inner.kv.with_store(|store| self.authorize_key_access(store, plan)).map(drop);
+        let permitted = self.authorize_linearizably(deadline, permit).await;
         permitted.inspect_err(|error| self.audit_permission_check("Kv/Txn", Some(plan), Err(error)))
     }
 
@@ -211,8 +220,10 @@ impl Engine {
         linearizable: bool,
         deadline: Deadline,
     ) -> Result<(Option<v1::ResponseHeader>, v1::PlanReply), EngineError> {
-        return_cooperatively(self.read_shared_plan(Arc::new(plan), linearizable, deadline, Allowance::UNLIMITED).await)
-            .await
+        return_cooperatively(
+            self.read_shared_plan(Arc::new(plan), linearizable, deadline, MemoryAllowance::UNLIMITED).await,
+        )
+        .await
     }
 
     /// As [`read_plan`](Self::read_plan), for a caller that may read again: no attempt copies the plan.
@@ -221,12 +232,12 @@ impl Engine {
         plan: Arc<v1::Plan>,
         linearizable: bool,
         deadline: Deadline,
-        allowance: Allowance,
+        allowance: MemoryAllowance,
     ) -> Result<(Option<v1::ResponseHeader>, v1::PlanReply), EngineError> {
         self.check_request_size(prost::Message::encoded_len(&*plan))?;
         let plan_copy = reads_past_revision(&plan).then(|| Arc::clone(&plan));
         let read = RangeRead::<Arc<v1::Plan>, _, _> {
-            current: |store, plan, allowance| store.read_plan_within(plan, allowance.bytes_max),
+            current: |store, plan, allowance| store.read_plan_with_memory_limit(plan, allowance.bytes_max),
             past: |_, _, _| Err(KvError::NotReadOnly.into()),
             allowance: allowance.clone(),
             finish: |header, reply| (header, reply),
@@ -234,7 +245,7 @@ impl Engine {
         };
         let _slot = if plan_copy.is_some() { Some(self.acquire_past_plan_slot(deadline).await?) } else { None };
         let options = v1::ReadOptions::default();
-        let policy = self.policy_of(linearizable);
+        let policy = self.etcd_read_consistency(linearizable);
         let (header, mut reply) = self.read_with_retry(policy, options, deadline, plan, read).await?;
         if let Some(plan) = plan_copy {
             let (selections, result_slots) = past_selections(&plan, &mut reply);
@@ -267,29 +278,29 @@ impl Engine {
         &self,
         deadline: Deadline,
     ) -> Result<(Option<v1::ResponseHeader>, Vec<LeaseId>), EngineError> {
-        cooperate().await;
+        cooperative_yield().await;
         self.catch_up(deadline).await?;
-        match self.read_point(policy(false), v1::ReadOptions::default(), deadline).await?.0 {
+        match self.wait_for_read_point(v1::Consistency::Eventual, v1::ReadOptions::default(), deadline).await?.0 {
             ReadPoint::Current(store) => {
                 let leases: Vec<_> = store.leases(LeaseId(0)).map(|lease| lease.id).collect();
-                self.permit_leases(&store, &leases)?;
+                self.authorize_lease_list(&store, &leases)?;
                 Ok((self.header(store.revision()), leases))
             }
             ReadPoint::Past(_) => Err(KvError::PastLeases.into()),
         }
     }
 
-    /// Enables plans on a cluster that this node has just formed, while all members are up. Otherwise the first plan
-    /// would need a response from every member, however late it comes. Returns once plans are enabled, or once that is
-    /// not this node's job.
-    pub(crate) async fn accept_plans(&self) {
+    /// Enables plans on a cluster that this node has just formed, while all members are up. The first plan raises the
+    /// cluster's feature level, which needs a response from every member, and a member may be down by then. Returns
+    /// once plans are enabled, or once that is not this node's job.
+    pub(crate) async fn enable_etcd_commands(&self) {
         // Until there is a leader, this node may not know the members, and would check none of them.
         if self.consensus().leader_changes().wait_for(Option::is_some).await.is_err() {
             return;
         }
         while self.consensus().has_formed_cluster() {
-            let nothing = Command::Forget(v1::Forget { before: 0, raise: true });
-            if self.propose(nothing, OnFollower::ForwardAndRetry, Deadline::now() + CALL_TIMEOUT_MAX).await.is_ok() {
+            let no_op = Command::Forget(v1::Forget { before: 0, raise: true });
+            if self.propose(no_op, OnFollower::ForwardAndRetry, Deadline::now() + CALL_TIMEOUT_MAX).await.is_ok() {
                 if self.consensus().membership().members.len() > 1 {
                     tracing::info!("requests from etcd clients now need only a quorum of the members");
                 }
@@ -321,7 +332,7 @@ impl Engine {
     async fn read_past_selections(
         &self,
         selections: &[v1::Selection],
-        mut allowance: Allowance,
+        mut allowance: MemoryAllowance,
         deadline: Deadline,
     ) -> Result<Vec<v1::Selected>, EngineError> {
         let is_last_attempt = allowance.bytes_max >= PLAN_PAST_BYTES_MAX;
@@ -331,21 +342,22 @@ impl Engine {
             let revision = selection.revision;
             let options = v1::ReadOptions { revision, min_revision: revision, ..v1::ReadOptions::default() };
             let read = RangeRead::<v1::Selection, (v1::Selected, usize), _> {
-                current: |store, selection, &Allowance { bytes_max, .. }| {
+                current: |store, selection, &MemoryAllowance { bytes_max, .. }| {
                     store
-                        .collect_range(selection, ReadBudget::of(bytes_max))?
+                        .collect_range(selection, ReadBudget::with_bytes_max(bytes_max))?
                         .into_selected(selection.keys_only, bytes_max)
                 },
-                past: |store, selection, &Allowance { bytes_max, .. }| {
+                past: |store, selection, &MemoryAllowance { bytes_max, .. }| {
                     Ok(store
-                        .collect_range(selection, ReadBudget::of(bytes_max))?
+                        .collect_range(selection, ReadBudget::with_bytes_max(bytes_max))?
                         .into_selected(selection.keys_only, bytes_max)?)
                 },
                 finish: |_, selected| selected,
                 is_small: kv::names_one_key(selection),
                 allowance: allowance.clone(),
             };
-            let read = self.read_with_retry(policy(false), options, deadline, selection.clone(), read).await;
+            let read =
+                self.read_with_retry(v1::Consistency::Eventual, options, deadline, selection.clone(), read).await;
             let (selected, bytes) = read.map_err(|error| match error {
                 EngineError::Refused(KvError::AnswerTooLarge) if is_last_attempt => KvError::PlanTooLarge.into(),
                 error => error,
@@ -357,7 +369,7 @@ impl Engine {
     }
 }
 
-fn policy(linearizable: bool) -> v1::Consistency {
+fn consistency_for(linearizable: bool) -> v1::Consistency {
     if linearizable { v1::Consistency::Linearizable } else { v1::Consistency::Eventual }
 }
 

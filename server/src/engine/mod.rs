@@ -48,9 +48,9 @@ pub use custom::CustomEngine;
 pub use error::EngineError;
 pub(crate) use lease::streams::KeepAliveApi;
 pub(crate) use machine::{LeaderTasks, Submission, Submitter};
-pub(crate) use operation::{OPERATIONS, decode, encode};
-pub(crate) use pipeline::{Answered, ENVELOPE_BYTES, Message, Pipeline};
-pub(crate) use read::responses::{Cost, Permit, Responses, SMALL_RESPONSE_BYTES_MAX};
+pub(crate) use operation::{OPERATIONS, decode_unary_request, encode_unary_response};
+pub(crate) use pipeline::{AnswerCount, ENVELOPE_BYTES, Message, Pipeline};
+pub(crate) use read::responses::{MemoryPermit, ResponseMemory, ResponsePools, SMALL_RESPONSE_BYTES_MAX};
 
 use crate::consensus::{Consensus, LeaderInfo, Poison, StartError};
 use crate::limits::RANGES_AT_ONCE_MAX;
@@ -63,10 +63,10 @@ use admin::check;
 use admin::check::Checks;
 use admin::revision_times::{Compactor, RevisionTimes};
 use auth::audit::Audit;
-use auth::login::Logins;
+use auth::login::PasswordAuth;
 use headroom::Headroom;
 use lease::expiry::Expirer;
-use lease::holders::Holders;
+use lease::holders::LockHolders;
 use lease::keeper::LeaseKeeper;
 use lease::renewals::Renewals;
 use write::pacing::Pacing;
@@ -149,20 +149,20 @@ struct Inner {
     expirer: Expirer,
     lease_keeper: Arc<LeaseKeeper>,
     renewals: Renewals,
-    holders: Mutex<Holders>,
+    holders: Mutex<LockHolders>,
     /// Limits the concurrent reads whose responses may be large.
     range_slots: Arc<Semaphore>,
     /// Limits the concurrent reads at past revisions, which may wait for the disk.
     past_range_slots: Arc<Semaphore>,
     /// Limits the concurrent plans that read past revisions: they hold a part of their response between two reads.
     past_plan_slots: Semaphore,
-    responses: Responses,
+    responses: ResponsePools,
     pacing: Pacing,
     headroom: Arc<Headroom>,
     revision_times: Arc<RevisionTimes>,
     checks: Checks,
     backups: Backups,
-    logins: Logins,
+    logins: PasswordAuth,
     /// The Unix second in which the authentication dry run last logged a denial.
     dry_run_logged_at: AtomicU64,
     /// Unset: there is no audit log.
@@ -214,7 +214,7 @@ impl Engine {
             }
             let store = Arc::downgrade(&kv);
             let replaced = move || store.upgrade().map_or(0, |kv| kv.replaced_bytes());
-            let responses = Responses::new(replaced, &metrics);
+            let responses = ResponsePools::new(replaced, &metrics);
             tasks.spawn(poison.guard("the response memory pool", responses.clone().run()));
             let headroom =
                 Arc::new(Headroom::new(consensus.clone(), &kv, revision_times.clone(), &config, metrics.clone()));
@@ -252,7 +252,7 @@ impl Engine {
                 revision_times,
                 checks,
                 backups,
-                logins: Logins::new(&tuning),
+                logins: PasswordAuth::new(&tuning),
                 dry_run_logged_at: AtomicU64::new(0),
                 audit: OnceLock::new(),
                 issuer: OnceLock::new(),
@@ -266,7 +266,7 @@ impl Engine {
         };
         let engine = Self { inner: Arc::new_cyclic(inner), caller: None };
         engine.serve_forwarded();
-        engine.start_confirmation_task();
+        engine.start_provisional_token_task();
         engine.publish_alarms();
         engine
     }
@@ -351,8 +351,8 @@ impl Engine {
         availability::not_leader(&self.inner.consensus)
     }
 
-    fn not_leading(&self) -> EngineError {
-        availability::not_leading(&self.inner.consensus)
+    fn not_confirmed_leader_error(&self) -> EngineError {
+        availability::not_confirmed_leader_error(&self.inner.consensus)
     }
 
     pub(crate) fn unavailable(&self, reason: impl Into<String>) -> EngineError {
@@ -398,7 +398,7 @@ async fn free_idle_changes(kv: Weak<KvStateMachine>) {
     loop {
         tokio::time::sleep(PERIOD).await;
         let Some(kv) = kv.upgrade() else { return };
-        kv.free_idle_changes();
+        kv.shrink_change_cache_if_idle();
     }
 }
 
@@ -419,6 +419,6 @@ fn deadline_exceeded(waiting_for: &'static str) -> EngineError {
 }
 
 /// The error of a request that timed out and may still take effect.
-fn timed_out_in_doubt(waiting_for: &'static str) -> EngineError {
+fn timeout_with_unknown_outcome(waiting_for: &'static str) -> EngineError {
     EngineError::DeadlineExceeded { waiting_for, outcome: v1::Outcome::Unknown }
 }

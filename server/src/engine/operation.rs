@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!           ┌─ Command ── propose ─────► the log ─────┐
-//! Request ──┼─ Query ──── read_point ──► the store ───┼─► Reply
+//! Request ──┼─ Query ──── read ────────► the store ───┼─► Reply
 //!           └─ Other ──── a method of the engine ─────┘
 //! ```
 //!
@@ -103,7 +103,7 @@ macro_rules! operations {
                     _ => {
                         let detail = v1::ErrorDetail::of(ErrorCode::Unsupported, Outcome::NotApplied);
                         let message = "this node does not support the operation: upgrade the node".to_owned();
-                        return Err(EngineError::rejected(detail, message));
+                        return Err(EngineError::from_detail(detail, message));
                     }
                 })
             }
@@ -131,7 +131,7 @@ macro_rules! operations {
             }
 
             /// Evaluates the read against `store`. The response has no header yet.
-            pub(super) fn answer(&self, store: &Store) -> Result<Reply, KvError> {
+            pub(super) fn evaluate(&self, store: &Store) -> Result<Reply, KvError> {
                 match self { $(Self::$query(request) => store.$query_call(request).map(Reply::$query),)+ }
             }
 
@@ -144,12 +144,12 @@ macro_rules! operations {
                 match self { $(Self::$query(request) => request,)+ }
             }
 
-            fn answer_past(&self, store: &PastStore) -> Result<Reply, ReadError> {
+            fn evaluate_at_past_revision(&self, store: &PastStore) -> Result<Reply, ReadError> {
                 match self { $(Self::$query(request) => store.$query_call(request).map(Reply::$query),)+ }
             }
 
             /// A copy that owns its memory: a waiting read must not keep alive the buffer in which it arrived.
-            pub(super) fn detached(self) -> Self {
+            pub(super) fn into_owned(self) -> Self {
                 if let Self::Get(request) = self {
                     return Self::Get(v1::GetRequest { key: Bytes::copy_from_slice(&request.key), ..request });
                 }
@@ -159,7 +159,7 @@ macro_rules! operations {
 
         /// Converts the state machine's reply to a command into the response to the operation. Fails if clients cannot
         /// send such a command.
-        pub(super) fn answer_to(
+        pub(super) fn command_reply_to_response(
             header: Option<v1::ResponseHeader>,
             applied: Applied,
         ) -> Result<Reply, EngineError> {
@@ -232,7 +232,7 @@ macro_rules! operations {
         }
 
         /// Decodes the request of a unary method. `None`: there is no such method.
-        pub(crate) fn decode(method: &str, message: Bytes) -> Option<Result<Request, DecodeError>> {
+        pub(crate) fn decode_unary_request(method: &str, message: Bytes) -> Option<Result<Request, DecodeError>> {
             match method {
                 $($method => Some(v1::$request::decode(message).map(Request::$operation)),)+
                 _ => None,
@@ -240,7 +240,7 @@ macro_rules! operations {
         }
 
         /// Encodes the response of a unary method.
-        pub(crate) fn encode(reply: &Reply) -> Vec<u8> {
+        pub(crate) fn encode_unary_response(reply: &Reply) -> Vec<u8> {
             match reply {
                 $(Reply::$operation(response) => response.encode_to_vec(),)+
                 Reply::Error(error) => error.encode_to_vec(),
@@ -322,28 +322,34 @@ impl Engine {
         #[cfg(fault_points)]
         let method = method_of(&request);
         #[cfg(fault_points)]
-        crate::faults::reached(crate::faults::RECEIVED, method).await?;
+        crate::faults::inject_if_armed(crate::faults::RECEIVED, method).await?;
         let reply = match OperationKind::of(request) {
             OperationKind::Command(command) => self.write(command, OnFollower::Redirect, deadline).await,
             OperationKind::Query(query) => self.read(query, deadline).await,
             // Boxed, so that the futures of frequent requests do not include the state of these operations.
-            OperationKind::Other(request) => Box::pin(self.permit_and_run(request, deadline)).await,
+            OperationKind::Other(request) => Box::pin(self.authorize_and_run(request, deadline)).await,
         };
         #[cfg(fault_points)]
-        crate::faults::reached(crate::faults::BEFORE_REPLY, method).await?;
+        crate::faults::inject_if_armed(crate::faults::BEFORE_REPLY, method).await?;
         reply
     }
 
-    async fn permit_and_run(&self, request: Request, deadline: Deadline) -> Result<Reply, EngineError> {
+    async fn authorize_and_run(&self, request: Request, deadline: Deadline) -> Result<Reply, EngineError> {
         let event = self.request_audit_event(&request);
         let permitted = match request {
-            // They need no quorum.
-            Request::Members(_) | Request::Status(_) => self.permit_other(&request).map(drop),
-            Request::ChangeAccess(_) => self.permit_current_admin(deadline).await,
+            // These two requests must work without a quorum, so they are authorized against the local state.
+            Request::Members(_) | Request::Status(_) => self.authorize_keyless_request(&request).map(drop),
+            Request::ChangeAccess(_) => self.authorize_admin_linearizably(deadline).await,
             Request::ChangeMember(_) | Request::TransferLeadership(_) | Request::Compact(_) => {
-                self.recheck_denial(deadline, || self.permit_as_leader(deadline, || self.permit_admin())).await
+                self.retry_denial_after_catch_up(deadline, || {
+                    self.authorize_as_confirmed_leader(deadline, || self.authorize_admin())
+                })
+                .await
             }
-            _ => self.recheck_denial(deadline, || ready(self.permit_other(&request).map(drop))).await,
+            _ => {
+                self.retry_denial_after_catch_up(deadline, || ready(self.authorize_keyless_request(&request).map(drop)))
+                    .await
+            }
         };
         let writes_own_line = matches!(request, Request::Login(_) | Request::ChangeAccess(_) | Request::Compact(_));
         let done = match permitted {
@@ -367,16 +373,16 @@ impl Engine {
     pub(super) async fn read_unaudited(&self, query: Query, deadline: Deadline) -> Result<Reply, EngineError> {
         query.check()?;
         let options = query.options();
-        match self.read_point(self.policy(options.consistency())?, options, deadline).await?.0 {
+        match self.wait_for_read_point(self.effective_consistency(options.consistency())?, options, deadline).await?.0 {
             ReadPoint::Current(store) => {
-                self.permit_accesses(&store, query.keys())?;
-                Ok(with_header(query.answer(&store)?, self.header(store.revision())))
+                self.authorize_key_access(&store, query.keys())?;
+                Ok(with_header(query.evaluate(&store)?, self.header(store.revision())))
             }
             ReadPoint::Past(revision) => {
-                self.inner.kv.with_store(|store| self.permit_accesses(store, query.keys()))?;
+                self.inner.kv.with_store(|store| self.authorize_key_access(store, query.keys()))?;
                 let header = self.header(options.revision.into());
                 let is_one_key = matches!(query, Query::Get(_));
-                let read = move |store: &PastStore| query.answer_past(store);
+                let read = move |store: &PastStore| query.evaluate_at_past_revision(store);
                 Ok(with_header(self.read_past(revision, is_one_key, deadline, read).await?, header))
             }
         }
@@ -384,7 +390,7 @@ impl Engine {
 }
 
 /// The unary methods that read keys, and those that write them. A transaction counts as a write.
-pub(super) fn methods_of_keys() -> (Vec<&'static str>, Vec<&'static str>) {
+pub(super) fn read_and_write_methods() -> (Vec<&'static str>, Vec<&'static str>) {
     let methods = OPERATIONS.iter().filter(|method| method.starts_with("Kv/"));
     methods.partition(|method| QUERIES.contains(method) && **method != "Kv/Txn")
 }
@@ -414,6 +420,6 @@ fn check_txn(request: &v1::TxnRequest) -> Result<(), EngineError> {
 }
 
 fn detached<M: Message + Default>(message: M) -> M {
-    // Never fails: it was encoded a moment ago.
+    // Decoding never fails, because the message was encoded a moment ago.
     M::decode(Bytes::from(message.encode_to_vec())).unwrap_or(message)
 }

@@ -104,7 +104,7 @@ impl Cluster {
             let mut known = follower.engine.consensus().leader_changes();
             within(known.wait_for(|known| known.is_some_and(|known| known.leader_id == id.get()))).await.unwrap();
             until_plans_are_accepted(&follower.kv).await;
-            within(follower.engine.consensus().until_joined()).await;
+            within(follower.engine.consensus().wait_until_joined()).await;
         }
         (leader, followers)
     }

@@ -1,4 +1,4 @@
-//! The metric of the alarms, and the counts from which some alarms follow.
+//! The gauge `d_engine_alarm`, and the measurements that raise the alarms for the connection limit and the watch limit.
 
 use std::time::Duration;
 

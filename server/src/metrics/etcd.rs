@@ -92,7 +92,7 @@ pub(crate) struct GrpcMethod {
 }
 
 impl GrpcMethod {
-    pub(crate) fn at(path: &str) -> Option<Self> {
+    pub(crate) fn from_path(path: &str) -> Option<Self> {
         METHODS.get(path).copied()
     }
 
@@ -176,7 +176,7 @@ impl Metrics {
 impl EtcdMetrics {
     /// Records the term of the leader that this node knows now; `None`: no leader. Hearing from the same leader again
     /// is not a leader change.
-    pub(crate) fn leader_known(&self, term: Option<u64>) {
+    pub(crate) fn set_known_leader_term(&self, term: Option<u64>) {
         self.has_leader.set(i64::from(term.is_some()));
         if term.is_some_and(|term| self.leader_term.fetch_max(term, Ordering::Relaxed) < term) {
             self.leader_changes.inc();
@@ -184,7 +184,7 @@ impl EtcdMetrics {
     }
 
     /// Sets the values that are read at the time of a scrape, and for which the released `Figures` has no field.
-    pub(crate) fn refresh(&self, is_learner: bool, (puts, deletes): (u64, u64)) {
+    pub(crate) fn set_scrape_values(&self, is_learner: bool, (puts, deletes): (u64, u64)) {
         self.is_learner.set(i64::from(is_learner));
         self.puts.inner().fetch_max(puts, Ordering::Relaxed);
         self.deletes.inner().fetch_max(deletes, Ordering::Relaxed);
@@ -232,7 +232,7 @@ mod tests {
     #[test]
     fn the_document_lists_exactly_the_series_that_the_setting_exports() {
         let all = metrics(true, 1 << 30);
-        let method = GrpcMethod::at("etcdserverpb.KV/Put").unwrap();
+        let method = GrpcMethod::from_path("etcdserverpb.KV/Put").unwrap();
         all.etcd().unwrap().call_ended(method, 0, Duration::ZERO);
         let document = std::fs::read_to_string("../docs/reference/etcd-metrics.md").unwrap();
         let exported = document.split("\n## ").find(|section| section.starts_with("Exported")).unwrap();
@@ -247,7 +247,7 @@ mod tests {
         let metrics = metrics(true, 0);
         let etcd = metrics.etcd().unwrap();
         for (term, has_leader, changes) in [(Some(2), 1, 1), (None, 0, 1), (Some(2), 1, 1), (Some(4), 1, 2)] {
-            etcd.leader_known(term);
+            etcd.set_known_leader_term(term);
             assert_eq!((etcd.has_leader.get(), etcd.leader_changes.get()), (has_leader, changes), "{term:?}");
         }
     }

@@ -3,19 +3,19 @@
 use super::{Metrics, saturating};
 
 impl Metrics {
-    /// The disk was measured.
-    pub(crate) fn disk_headroom(&self, bytes: u64) {
+    /// Records how many bytes of disk space writes may still take.
+    pub(crate) fn set_disk_headroom(&self, bytes: u64) {
         self.disk_headroom.set(saturating(bytes));
         self.disk_alarm.set(i64::from(bytes == 0));
     }
 
-    /// The memory was measured.
-    pub(crate) fn memory_headroom(&self, bytes: u64) {
+    /// Records by how many bytes the store may still grow before memory runs out.
+    pub(crate) fn set_memory_headroom(&self, bytes: u64) {
         self.memory_headroom.set(saturating(bytes));
     }
 
     /// As the leader, this node compacted the history before its retention was over.
-    pub(crate) fn compacted_early(&self) {
+    pub(crate) fn count_early_compaction(&self) {
         self.early_compactions.inc();
     }
 

@@ -1,4 +1,5 @@
-//! The metrics of `cluster.self_replacement`.
+//! The metrics of self-replacement (`cluster.self_replacement`), in which a node whose data is lost or corrupt asks the
+//! leader to replace its old membership.
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -43,7 +44,7 @@ struct StepLabels {
     step: &'static str,
 }
 
-/// Clones share their values.
+/// The counters and the gauge of self-replacement. Clones share their values.
 #[derive(Clone, Debug)]
 pub(crate) struct SelfReplacementMetrics {
     steps: Family<StepLabels, Counter>,

@@ -1,4 +1,5 @@
-//! etcd's users and roles: the buckets `authUsers` and `authRoles`, by name, and `authEnabled` in the bucket `auth`.
+//! Converts users and roles between etcd's database and d-engine's store, in both directions. etcd keeps them in the
+//! bbolt buckets `authUsers` and `authRoles`, keyed by name, and keeps the flag `authEnabled` in the bucket `auth`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -56,26 +57,26 @@ impl Auth {
         let is_enabled = match bolt.get("auth", "authEnabled")?.as_deref() {
             None | Some([0]) => false,
             Some([1]) => true,
-            Some(_) => return Err(bolt.corrupt("its authEnabled is invalid")),
+            Some(_) => return Err(bolt.corruption_error("its authEnabled is invalid")),
         };
         let (mut users, mut roles) = (Vec::new(), BTreeMap::new());
         bolt.for_each("authUsers", |name, value, _| {
             let user = User::decode(value).ok().filter(|user| name == user.name);
-            users.push(user.ok_or_else(|| bolt.corrupt("a user is invalid"))?);
+            users.push(user.ok_or_else(|| bolt.corruption_error("a user is invalid"))?);
             Ok(())
         })?;
         bolt.for_each("authRoles", |name, value, _| {
             let role = Role::decode(value).ok().filter(|role| name == role.name);
-            let role = role.ok_or_else(|| bolt.corrupt("a role is invalid"))?;
+            let role = role.ok_or_else(|| bolt.corruption_error("a role is invalid"))?;
             roles.insert(role.name.clone(), role);
             Ok(())
         })?;
         Ok(Self { is_enabled, users, roles })
     }
 
-    /// Converts the store's records, and also returns the auth revision. No user gets a password: the store has only a
-    /// hash of the bcrypt hash that etcd needs.
-    pub(super) fn from_records<'a>(
+    /// Converts d-engine's stored users and roles for an export to etcd, and also returns the auth revision. No user
+    /// gets a password: etcd needs the bcrypt hash, and d-engine stores only a hash of that hash.
+    pub(super) fn from_store_records<'a>(
         records: impl Iterator<Item = &'a Vec<u8>>,
     ) -> Result<(Self, u64), prost::DecodeError> {
         let (mut auth, mut revision) = (Self { is_enabled: false, users: Vec::new(), roles: BTreeMap::new() }, 1);
@@ -89,10 +90,10 @@ impl Auth {
                     auth.users.push(User { name, password: Bytes::new(), roles, options });
                 }
                 Some(Record::Role(v1::RoleAccess { name, grants })) => {
-                    // To etcd, the empty key is greater than all others.
-                    let permissions = grants.into_iter().map(permission).map(|permission| etcd::Permission {
-                        key: permission.key.max(Bytes::from_static(&[0])),
-                        ..permission
+                    // etcd treats the empty key as greater than all others, so a range from the empty key starts at
+                    // `\0` instead.
+                    let permissions = grants.into_iter().map(grant_to_etcd_permission).map(|permission| {
+                        etcd::Permission { key: permission.key.max(Bytes::from_static(&[0])), ..permission }
                     });
                     auth.roles.insert(name.clone(), Role { name, permissions: permissions.collect() });
                 }
@@ -103,7 +104,7 @@ impl Auth {
     }
 
     /// Encodes the buckets that [`read`](Self::read) reads.
-    pub(super) fn buckets(&self, revision: u64) -> Vec<(&'static str, BTreeMap<&str, Vec<u8>>)> {
+    pub(super) fn to_buckets(&self, revision: u64) -> Vec<(&'static str, BTreeMap<&str, Vec<u8>>)> {
         let (enabled, revision) = (vec![u8::from(self.is_enabled)], revision.to_be_bytes().to_vec());
         vec![
             ("auth", [("authEnabled", enabled), ("authRevision", revision)].into()),
@@ -112,8 +113,8 @@ impl Auth {
         ]
     }
 
-    /// A warning about the passwords that [`from_records`](Self::from_records) has left out.
-    pub(super) fn export_warning(&self) -> Option<String> {
+    /// A warning about the passwords that [`from_store_records`](Self::from_store_records) has left out.
+    pub(super) fn passwords_not_exported_warning(&self) -> Option<String> {
         let has_password = |user: &&User| user.options.as_ref().is_some_and(|options| !options.no_password);
         let users = self.users.iter().filter(has_password).count();
         let how = match self.is_enabled {
@@ -128,8 +129,9 @@ impl Auth {
         })
     }
 
-    /// Reports the passwords that [`from_records`](Self::from_records) has left out, and that were not set in etcd.
-    pub(super) fn import_warning(&self) -> Option<String> {
+    /// Reports the passwords that [`from_store_records`](Self::from_store_records) has left out, and that were not set
+    /// in etcd.
+    pub(super) fn missing_passwords_warning(&self) -> Option<String> {
         let needs_password = |user: &&User| user.options.as_ref().is_some_and(|options| !options.no_password);
         let lost: Vec<_> = self.users.iter().filter(needs_password).filter(|user| user.password.is_empty()).collect();
         let remedy = match self.is_enabled && lost.iter().any(|user| user.name == ROOT) {
@@ -145,11 +147,11 @@ impl Auth {
         })
     }
 
-    pub(super) fn users(&self) -> u64 {
+    pub(super) fn user_count(&self) -> u64 {
         self.users.len() as u64
     }
 
-    pub(super) fn roles(&self) -> u64 {
+    pub(super) fn role_count(&self) -> u64 {
         self.roles.len() as u64
     }
 
@@ -157,16 +159,16 @@ impl Auth {
         self.users.iter().any(|user| user.hash().is_some())
     }
 
-    /// Adds everything that [`replay`](Self::replay) depends on to a digest.
-    pub(super) fn digest(&self, digest: &mut digest::Context) {
+    /// Adds everything that [`replay_as_changes`](Self::replay_as_changes) depends on to a digest.
+    pub(super) fn add_to_digest(&self, digest: &mut digest::Context) {
         digest.update(&[u8::from(self.is_enabled)]);
         self.users.iter().for_each(|user| digest.update(&user.encode_length_delimited_to_vec()));
         self.roles.values().for_each(|role| digest.update(&role.encode_length_delimited_to_vec()));
     }
 
-    /// Passes to `apply` the changes that create the users and roles. The salts of their tokens are derived from
-    /// `seed`. The error names the user or role that was rejected, and the reason.
-    pub(super) fn replay(
+    /// Passes to `apply` the changes that create the users and roles. The salts of the users' auth tokens are derived
+    /// from `seed`. The error names the user or role that was rejected, and the reason.
+    pub(super) fn replay_as_changes(
         &self,
         seed: &hmac::Key,
         mut apply: impl FnMut(Change) -> Result<(), AccessError>,
@@ -198,7 +200,8 @@ impl Auth {
 }
 
 impl User {
-    /// etcd accepts no password of a user that was added with `--no-password`, even if one was set later.
+    /// The user's bcrypt hash, if the user can authenticate with a password. etcd accepts no password of a user that
+    /// was added with `--no-password`, even if one was set later.
     fn hash(&self) -> Option<&Bytes> {
         let has_none = self.password.is_empty() || self.options.as_ref().is_some_and(|options| options.no_password);
         (!has_none).then_some(&self.password)
@@ -238,7 +241,7 @@ impl Role {
 }
 
 /// Converts a grant into etcd's permission.
-pub(crate) fn permission(grant: v1::Grant) -> etcd::Permission {
+pub(crate) fn grant_to_etcd_permission(grant: v1::Grant) -> etcd::Permission {
     let perm_type = match (grant.read, grant.write) {
         (true, true) => Type::Readwrite,
         (false, true) => Type::Write,

@@ -1,4 +1,5 @@
-//! Reads a bbolt file, which is a B+tree of buckets, each of them a B+tree of keys. Numbers are little-endian.
+//! Reads a bbolt file, the format of etcd's database and snapshots. The file is a B+tree of buckets, each of them a
+//! B+tree of keys. Numbers are little-endian.
 //!
 //! ```text
 //! page    = id:u64 flags:u16 count:u16 overflow:u32 body          continues over `overflow` further pages
@@ -106,7 +107,7 @@ impl Bolt {
         self.meta.pages * self.meta.page_bytes
     }
 
-    pub(super) fn corrupt(&self, what: impl Into<String>) -> MigrationError {
+    pub(super) fn corruption_error(&self, what: impl Into<String>) -> MigrationError {
         MigrationError::corrupt(&self.path, what.into())
     }
 
@@ -130,7 +131,7 @@ impl Bolt {
     ) -> Result<(), MigrationError> {
         let Some(Bucket(stored)) = self.bucket(bucket)? else { return Ok(()) };
         let mut walk = Walk::new(self, 0, &mut visit);
-        let invalid = || self.corrupt(format!("the header of bucket {bucket} is invalid"));
+        let invalid = || self.corruption_error(format!("the header of bucket {bucket} is invalid"));
         let root = stored.get(..BUCKET_HEADER_BYTES).ok_or_else(invalid)?.get_u64_le();
         if root != 0 {
             return walk.page(root, 0);
@@ -192,21 +193,23 @@ impl<'a> Walk<'a> {
 
     fn page(&mut self, id: u64, depth: usize) -> Result<(), MigrationError> {
         if depth > DEPTH_MAX {
-            return Err(self.bolt.corrupt(format!("the tree above page {id} has more than {DEPTH_MAX} levels")));
+            return Err(self
+                .bolt
+                .corruption_error(format!("the tree above page {id} has more than {DEPTH_MAX} levels")));
         }
         match Node::decode(self.read(id)?) {
             Some(Node::Branch(children)) if !children.is_empty() => {
                 children.into_iter().try_for_each(|child| self.page(child, depth + 1))
             }
             Some(Node::Leaf(elements)) if depth == 0 || !elements.is_empty() => self.leaf(elements),
-            _ => Err(self.bolt.corrupt(format!("page {id} is not a valid branch or leaf"))),
+            _ => Err(self.bolt.corruption_error(format!("page {id} is not a valid branch or leaf"))),
         }
     }
 
     fn leaf(&mut self, elements: Vec<Element>) -> Result<(), MigrationError> {
         for Element { flags, key, value } in elements {
             if flags != self.flags || key <= self.last_key {
-                return Err(self.bolt.corrupt("a key is out of order or has invalid flags"));
+                return Err(self.bolt.corruption_error("a key is out of order or has invalid flags"));
             }
             self.last_key = key.clone();
             (self.visit)(key, value, self.read_bytes)?;
@@ -219,13 +222,13 @@ impl<'a> Walk<'a> {
     fn read(&mut self, id: u64) -> Result<Bytes, MigrationError> {
         let Bolt { file, path, meta: Meta { page_bytes, pages, .. } } = self.bolt;
         if !(2..*pages).contains(&id) {
-            return Err(self.bolt.corrupt(format!("it refers to page {id}, but has {pages} pages")));
+            return Err(self.bolt.corruption_error(format!("it refers to page {id}, but has {pages} pages")));
         }
         let mut node = vec![0; *page_bytes as usize];
         file.read_exact_at(&mut node, id * page_bytes).map_err(io_error("read", path))?;
         let (stored_id, span) = ((&node[..8]).get_u64_le(), u64::from((&node[12..]).get_u32_le()) + 1);
         if stored_id != id || span > pages - id || span * page_bytes > NODE_BYTES_MAX {
-            return Err(self.bolt.corrupt(format!("the header of page {id} is invalid")));
+            return Err(self.bolt.corruption_error(format!("the header of page {id} is invalid")));
         }
         for page in id..id + span {
             let (word, bit) = ((page / 64) as usize, 1 << (page % 64));
@@ -233,7 +236,7 @@ impl<'a> Walk<'a> {
                 self.seen.resize(word + 1, 0);
             }
             if self.seen[word] & bit != 0 {
-                return Err(self.bolt.corrupt(format!("it refers to page {page} twice")));
+                return Err(self.bolt.corruption_error(format!("it refers to page {page} twice")));
             }
             self.seen[word] |= bit;
         }

@@ -1,5 +1,5 @@
-//! Converts a data directory that `etcdutl snapshot restore` has written, and on which no etcd has joined a leader
-//! since.
+//! Converts an etcd data directory that `etcdutl snapshot restore` has written into a d-engine data directory. This is
+//! possible only if no etcd has joined a leader with that directory since the restore.
 //!
 //! All members of such a cluster have the same data, so each can convert its own directory. The WAL identifies this
 //! state: it has one entry for each member, a snapshot record for the last of them, and nothing else.
@@ -46,22 +46,23 @@ pub(crate) struct EtcdutlRestore {
     node_id: NodeId,
     members: BTreeMap<NodeId, String>,
     names: BTreeMap<NodeId, String>,
-    /// When the WAL was written or copied here, in Unix seconds.
+    /// The time at which the WAL was written or copied here, in Unix seconds, as a Raft term.
     pub(crate) restored_at: Term,
-    /// etcdutl derives it from the members and its `--initial-cluster-token`.
+    /// etcd's cluster ID, which etcdutl derives from the members and its `--initial-cluster-token`.
     cluster_id: u64,
 }
 
 impl EtcdutlRestore {
-    /// Reads the WAL of etcd's directory `member`. `None`: etcd has run there. Blocks.
+    /// Reads the WAL of etcd's directory `member`. Returns `None` if etcd has run there since the restore. Blocks.
     ///
     /// # Errors
     /// If the WAL is missing, corrupt or unreadable.
     pub(crate) fn find(member: &Path, wal: Option<&Path>) -> Result<Option<Self>, MigrationError> {
-        let files = wal::files_from(wal.unwrap_or(&member.join("wal")), 0)?;
+        let files = wal::files_with_entries_after(wal.unwrap_or(&member.join("wal")), 0)?;
         let [(0, file)] = &files[..] else { return Ok(None) };
         let (mut metadata, mut members, mut entries, mut snapshot) = (Metadata::default(), BTreeMap::new(), 0, 0);
-        wal::read(file, None, true, |record| {
+        let (previous_checksum, is_last_file) = (None, true);
+        wal::read_records(file, previous_checksum, is_last_file, |record| {
             match record.kind {
                 METADATA_RECORD => metadata = Metadata::decode(record.data)?,
                 SNAPSHOT_RECORD => snapshot = Snapshot::decode(record.data)?.index,
@@ -73,12 +74,12 @@ impl EtcdutlRestore {
             }
             Ok(())
         })?;
-        // Uses ctime, because a copy that is put back a second time would keep its mtime.
+        // Uses ctime, because a copy of the directory that is restored a second time would keep its mtime.
         let changed = file.metadata().map_err(io_error("read", file))?.ctime();
         // Node IDs follow the order of the names, as in `d-engine etcd`.
         let numbered = || (1..).map(NodeId).zip(members.values());
-        let own = numbered().find(|(_, (id, _))| *id == metadata.member_id);
-        Ok(own.filter(|_| entries == snapshot && entries == members.len() as u64).map(|(node_id, _)| Self {
+        let this_member = numbered().find(|(_, (id, _))| *id == metadata.member_id);
+        Ok(this_member.filter(|_| entries == snapshot && entries == members.len() as u64).map(|(node_id, _)| Self {
             database: member.join("snap/db"),
             node_id,
             members: numbered().map(|(id, (_, address))| (id, address.clone())).collect(),
@@ -92,7 +93,8 @@ impl EtcdutlRestore {
     /// where etcd's would.
     pub(crate) fn convert(self, into: &Path, log_engine: LogEngine) -> Result<Migrated, MigrationError> {
         let file = File::open(&self.database).map_err(io_error("open", &self.database))?;
-        let data = EtcdData::open(file, &self.database, true, &mut |_, _, _| {})?;
+        let verify_checksum = true;
+        let data = EtcdData::open(file, &self.database, verify_checksum, &mut |_, _, _| {})?;
         let options = RestoreOptions {
             cluster_token: format!("{:x}", self.cluster_id),
             log_engine,

@@ -1,4 +1,5 @@
-//! Streams a checkpoint in etcd's snapshot format. [`source`](super::source) describes the buckets.
+//! Exports a checkpoint of d-engine's store as a file in etcd's snapshot format. [`source`](super::source) describes
+//! the buckets.
 //!
 //! The file names no version and no members: `etcdutl snapshot restore` adds the members, and etcd rejects a file whose
 //! version is newer than its own.
@@ -13,10 +14,10 @@ use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 
 use super::auth::Auth;
 use super::bolt::writer::{Layout, Writer};
-use super::extension::{self, Extension, Fingerprint};
+use super::extension::{self, BackupExtension, Fingerprint};
 use super::source::Lease;
-use crate::backup::{Archive, Backup, BackupError, Output, io_error};
-use crate::storage::versions::{KeyVersion, OrderedCheckpoint, RecordKey, Sorted, VersionStore};
+use crate::backup::{Archive, Backup, BackupError, BackupOutput, io_error};
+use crate::storage::versions::{CheckpointReader, KeyVersion, RecordKey, SortedRuns, VersionStore};
 
 /// The result of [`convert_to_etcd`].
 #[derive(Clone, Debug)]
@@ -39,28 +40,29 @@ pub fn convert_to_etcd(archive: Archive, scratch: &Path, out: impl Write) -> Res
     // Rejects a format that this version does not know.
     drop(VersionStore::open(scratch)?);
     let mut out = Checksummed { out, digest: Context::new(&SHA256), bytes: 0 };
-    let warnings = export(&OrderedCheckpoint::open(scratch, scratch)?, &manifest, &mut out)?;
+    let warnings = export(&CheckpointReader::open(scratch, scratch)?, &manifest, &mut out)?;
     let Checksummed { mut out, digest, bytes } = out;
     out.write_all(digest.finish().as_ref()).and_then(|()| out.flush()).map_err(write_error)?;
     Ok(Converted { bytes: bytes + SHA256_OUTPUT_LEN as u64, warnings })
 }
 
 /// Writes a backup as etcd's database, without the checksum that makes it a snapshot. Blocks.
-pub(crate) fn write_etcd_database(backup: &Backup, out: &mut dyn Output) -> Result<(), BackupError> {
-    for warning in export(&backup.open_ordered()?, backup.manifest(), out)? {
+pub(crate) fn write_etcd_database(backup: &Backup, out: &mut dyn BackupOutput) -> Result<(), BackupError> {
+    for warning in export(&backup.open_for_export()?, backup.manifest(), out)? {
         tracing::info!("saved a snapshot in etcd's format: {warning}");
     }
     Ok(())
 }
 
 fn export(
-    checkpoint: &OrderedCheckpoint,
+    checkpoint: &CheckpointReader,
     manifest: &v1::ArchiveManifest,
-    out: &mut dyn Output,
+    out: &mut dyn BackupOutput,
 ) -> Result<Vec<String>, BackupError> {
-    let sorted =
-        checkpoint.sort(|version| out.check_open().map(|()| key_value(version).encoded_len()).map_err(write_error))?;
-    let (layout, _) = write(checkpoint, &sorted, manifest, None, io::sink())?;
+    let sorted = checkpoint
+        .sort_by_revision(|version| out.check_open().map(|()| key_value(version).encoded_len()).map_err(write_error))?;
+    let unknown_layout = None;
+    let (layout, _) = write(checkpoint, &sorted, manifest, unknown_layout, io::sink())?;
     out.set_size(layout.bytes());
     let (written, warnings) = write(checkpoint, &sorted, manifest, Some(layout), out)?;
     match written == layout {
@@ -71,8 +73,8 @@ fn export(
 
 /// Writes the database. Without a `layout`, this is the dry run that computes the layout, and reads no values.
 fn write(
-    checkpoint: &OrderedCheckpoint,
-    sorted: &Sorted,
+    checkpoint: &CheckpointReader,
+    sorted: &SortedRuns,
     manifest: &v1::ArchiveManifest,
     layout: Option<Layout>,
     out: impl Write,
@@ -80,25 +82,26 @@ fn write(
     let state = checkpoint.state();
     let mut writer = Writer::begin(out, layout.unwrap_or_default()).map_err(write_error)?;
 
-    let (mut changes, mut last, mut number) = (0, Revision(0), 0);
+    let (mut changes, mut last_revision, mut sub_revision) = (0, Revision(0), 0);
     checkpoint.for_each(sorted, |listed| {
-        number = if listed.revision == last { number + 1 } else { 0 };
-        (changes, last) = (changes + 1, listed.revision);
+        sub_revision = if listed.revision == last_revision { sub_revision + 1 } else { 0 };
+        (changes, last_revision) = (changes + 1, listed.revision);
         let value = match layout {
             Some(_) => key_value(&checkpoint.read(&listed)?).encode_to_vec(),
             None => vec![0; listed.size],
         };
-        writer.put(revision_key(last, number, listed.is_deletion), value).map_err(write_error)
+        writer.put(revision_key(last_revision, sub_revision, listed.is_deletion), value).map_err(write_error)
     })?;
-    // If the revision has jumped past the last change, adds a marker. etcdutl takes the revision from the last entry,
-    // also when it bumps the revision.
-    if state.revision > last.max(Revision(1)) {
-        writer.put(revision_key(state.revision, 0, true), Vec::new()).map_err(write_error)?;
+    // If the revision has jumped past the last change, adds an empty tombstone at the current revision, because etcdutl
+    // reads the revision from the last entry, even when it bumps the revision.
+    if state.revision > last_revision.max(Revision(1)) {
+        let (sub_revision, is_deletion) = (0, true);
+        writer.put(revision_key(state.revision, sub_revision, is_deletion), Vec::new()).map_err(write_error)?;
     }
     writer.end_bucket("key").map_err(write_error)?;
 
     let invalid = |error: prost::DecodeError| write_error(io::Error::other(error));
-    let (mut fingerprint, mut access) = (Fingerprint::new(changes, last), BTreeMap::new());
+    let (mut fingerprint, mut access) = (Fingerprint::new(changes, last_revision), BTreeMap::new());
     checkpoint.for_each_record(|key, record| match key {
         RecordKey::Lease(id) => {
             let v1::StoredLease { ttl_ms, of_one_key, .. } = v1::StoredLease::decode(record).map_err(invalid)?;
@@ -115,10 +118,10 @@ fn write(
     })?;
     writer.end_bucket("lease").map_err(write_error)?;
 
-    let (auth, auth_revision) = Auth::from_records(access.values()).map_err(invalid)?;
-    let mut buckets = auth.buckets(auth_revision);
+    let (auth, auth_revision) = Auth::from_store_records(access.values()).map_err(invalid)?;
+    let mut buckets = auth.to_buckets(auth_revision);
     buckets.iter().flat_map(|(_, entries)| entries).for_each(|(key, value)| fingerprint.add(key.as_bytes(), value));
-    let extension = Extension {
+    let extension = BackupExtension {
         format: extension::FORMAT,
         manifest: v1::ArchiveManifest { files: Vec::new(), ..manifest.clone() },
         fingerprint: fingerprint.finish(),
@@ -128,21 +131,22 @@ fn write(
         access,
     };
     buckets.push((extension::BUCKET, [(extension::KEY, extension.encode_to_vec())].into()));
-    let compactions =
-        ["finishedCompactRev", "scheduledCompactRev"].map(|key| (key, revision_key(state.compacted, 0, false)));
+    let (sub_revision, is_deletion) = (0, false);
+    let compactions = ["finishedCompactRev", "scheduledCompactRev"]
+        .map(|key| (key, revision_key(state.compacted, sub_revision, is_deletion)));
     buckets.push(("meta", compactions.into_iter().filter(|_| state.compacted > Revision(0)).collect()));
     buckets.extend(["alarm", "cluster", "members", "members_removed"].map(|name| (name, BTreeMap::new())));
     for (name, entries) in buckets {
         let written = entries.into_iter().try_for_each(|(key, value)| writer.put(key.into(), value));
         written.and_then(|()| writer.end_bucket(name)).map_err(write_error)?;
     }
-    Ok((writer.finish().map_err(write_error)?, Vec::from_iter(auth.export_warning())))
+    Ok((writer.finish().map_err(write_error)?, Vec::from_iter(auth.passwords_not_exported_warning())))
 }
 
 /// etcd's key for a change in the bucket `key`: the revision, the sub-revision and a tombstone mark.
-fn revision_key(revision: Revision, number: u64, is_deletion: bool) -> Vec<u8> {
+fn revision_key(revision: Revision, sub_revision: u64, is_deletion: bool) -> Vec<u8> {
     let mark: &[u8] = if is_deletion { b"t" } else { b"" };
-    [&revision.get().to_be_bytes()[..], b"_", &number.to_be_bytes(), mark].concat()
+    [&revision.get().to_be_bytes()[..], b"_", &sub_revision.to_be_bytes(), mark].concat()
 }
 
 fn key_value(version: &KeyVersion) -> etcd::KeyValue {
@@ -180,7 +184,7 @@ impl<W: Write> Write for Checksummed<W> {
     }
 }
 
-impl<W: Write> Output for Checksummed<W> {
+impl<W: Write> BackupOutput for Checksummed<W> {
     fn set_size(&mut self, bytes: u64) {
         self.bytes = bytes;
     }

@@ -22,13 +22,14 @@ pub(super) const BUCKET: &str = "d-engine";
 pub(super) const KEY: &str = "backup";
 /// The record's format version. Raise it for any change that an older version must not ignore.
 pub(super) const FORMAT: u32 = 1;
-/// Far above any real epoch or ID, and far enough from an overflow for the restored cluster to keep counting.
+/// The largest valid epoch, lease ID or session ID. It is far above any real value, and far enough from an overflow for
+/// the restored cluster to keep counting.
 const COUNTER_MAX: u64 = 3 << 62;
 
 /// The record. Sessions are left out, because every restore ends them.
 #[derive(Message)]
 #[prost(skip_debug)]
-pub(super) struct Extension {
+pub(super) struct BackupExtension {
     #[prost(uint32, tag = "1")]
     pub(super) format: u32,
     /// The backup's manifest, without its list of files.
@@ -48,19 +49,20 @@ pub(super) struct Extension {
 }
 
 /// Omits the password hashes.
-impl std::fmt::Debug for Extension {
+impl std::fmt::Debug for BackupExtension {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Extension").field("manifest", &self.manifest).finish_non_exhaustive()
     }
 }
 
-impl Extension {
-    /// `None` if the file has no record, or an etcd has recorded its version there.
+impl BackupExtension {
+    /// Reads the record. Returns `None` if the file has no record, or if an etcd has run on the file, which shows in
+    /// the cluster version that etcd writes.
     pub(super) fn read(bolt: &Bolt) -> Result<Option<Self>, MigrationError> {
         let (Some(record), None) = (bolt.get(BUCKET, KEY)?, bolt.get("cluster", "clusterVersion")?) else {
             return Ok(None);
         };
-        let extension = Self::decode(record).map_err(|_| bolt.corrupt("d-engine's record is invalid"))?;
+        let extension = Self::decode(record).map_err(|_| bolt.corruption_error("d-engine's record is invalid"))?;
         if extension.format > FORMAT || extension.feature_level > FeatureLevel::LATEST.number() {
             return Err(MigrationError::Unsupported {
                 path: bolt.path().to_owned(),
@@ -69,13 +71,18 @@ impl Extension {
             });
         }
         if extension.manifest.epoch.max(extension.last_lease).max(extension.last_session) > COUNTER_MAX {
-            return Err(bolt.corrupt("d-engine's record has an invalid epoch or ID"));
+            return Err(bolt.corruption_error("d-engine's record has an invalid epoch or ID"));
         }
         Ok(Some(extension))
     }
 
     /// Whether the file still matches the fingerprint. Its history has this many `changes`, up to the revision `last`.
-    pub(super) fn matches(&self, bolt: &Bolt, changes: u64, last: Revision) -> Result<bool, MigrationError> {
+    pub(super) fn matches_fingerprint(
+        &self,
+        bolt: &Bolt,
+        changes: u64,
+        last: Revision,
+    ) -> Result<bool, MigrationError> {
         let mut fingerprint = Fingerprint::new(changes, last);
         for bucket in ["lease", "auth", "authRoles", "authUsers"] {
             bolt.for_each(bucket, |key, value, _| {
@@ -97,7 +104,7 @@ impl Fingerprint {
         fingerprint
     }
 
-    /// Adds an entry, in the order in which [`Extension::matches`] reads them.
+    /// Adds an entry, in the order in which [`BackupExtension::matches_fingerprint`] reads them.
     pub(super) fn add(&mut self, key: &[u8], value: &[u8]) {
         for part in [key, value] {
             self.0.update(&(part.len() as u64).to_be_bytes());

@@ -1,4 +1,4 @@
-//! The private readers and writers of this module, for the fuzz targets in `tests/fuzz`.
+//! Exposes the private readers and writers of etcd's file formats to the fuzz targets in `tests/fuzz`.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -37,7 +37,7 @@ pub fn fingerprint(buckets: &[Bucket], changes: u64, last: Revision) -> Vec<u8> 
 
 /// Counts the writes after the entry `applied` in the WAL in `directory`.
 pub fn unapplied_writes(directory: &Path, applied: u64) -> Result<u64, MigrationError> {
-    wal::unapplied_writes(directory, applied, &BTreeSet::new())
+    wal::count_unapplied_writes(directory, applied, &BTreeSet::new())
 }
 
 /// Whether the WAL in `directory` is as `etcdutl snapshot restore` leaves it.

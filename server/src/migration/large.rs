@@ -1,4 +1,5 @@
-//! Finds the values that etcd accepted only because its `--max-request-bytes` was raised.
+//! During a restore from etcd, finds the values that exceed d-engine's default request size limit, in order to warn the
+//! operator. etcd accepted such values only because its `--max-request-bytes` was raised.
 
 use std::collections::BTreeMap;
 

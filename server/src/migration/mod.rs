@@ -31,7 +31,7 @@ use std::path::{Path, PathBuf};
 
 use d_engine_common::text;
 
-pub(crate) use auth::permission;
+pub(crate) use auth::grant_to_etcd_permission;
 pub use bolt::{SIGNATURE_BYTES, is_etcd_snapshot};
 pub(crate) use etcdutl::EtcdutlRestore;
 pub(crate) use export::write_etcd_database;

@@ -5,9 +5,10 @@
 //! options. Members that were restored from different data therefore belong to different clusters, and reject each
 //! other. For members that were restored from the same data at different times, see `consensus::election::restored`.
 //!
-//! A file that d-engine has written is a backup. Restored as a single member, it begins a new restore epoch, as any
-//! backup does. That depends on the clock, so a cluster of several members follows etcd's rule instead: the operator
-//! bumps the revision.
+//! A file that d-engine has written is a backup. If such a file is restored as a single member, the member begins a new
+//! restore epoch: its revision jumps ahead, so that revisions issued after the backup are not issued again. The jump
+//! depends on the clock, so several members would not agree on it. A cluster of several members therefore follows
+//! etcd's rule instead: the operator bumps the revision.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -18,13 +19,13 @@ use ring::rand::SystemRandom;
 use ring::{digest, hmac};
 
 use super::large::LargeValues;
-use super::source::{EtcdData, Event, Lease, check_key, for_each_event};
+use super::source::{EtcdData, Event, Lease, check_key_length, for_each_history_event};
 use super::{MigrationError, Pass, Progress};
-use crate::backup::{create_node, io_error};
+use crate::backup::{create_data_directory, io_error};
 use crate::clock::unix_time;
 use crate::config::EtcdMemberInfo;
-use crate::consensus::{Member, begin_cluster};
-use crate::state_machine::kv::{Importer, KvStateMachine, REVISION_GAP, epoch_of_bump};
+use crate::consensus::{Member, initial_state_of_new_cluster};
+use crate::state_machine::kv::{Importer, KvStateMachine, REVISION_GAP, epoch_after_revision_bump};
 use crate::storage::StorageOperation;
 use crate::storage::log_engine::LogEngine;
 use crate::storage::versions::{KeyVersion, VersionNumbers};
@@ -114,7 +115,7 @@ impl EtcdData {
             let what = format!("the revision would be {revision}, but at most {} is allowed", Importer::REVISION_MAX);
             return Err(self.unsupported(what, "choose a smaller --bump-revision, or use another snapshot"));
         }
-        create_node(&options.data_directory, options.log_engine, |state| {
+        create_data_directory(&options.data_directory, options.log_engine, |state| {
             self.import_state(state, revision, options, progress)
         })
     }
@@ -127,14 +128,14 @@ impl EtcdData {
         progress: Progress<'_>,
     ) -> Result<(Vec<StorageOperation>, Migrated), MigrationError> {
         let mut importer = Importer::create(state)?;
-        let (renamed, last_lease) = self.lease_ids();
-        let lease_id = |id: i64| renamed.get(&id).copied().unwrap_or(LeaseId(id.cast_unsigned()));
+        let (renumbered, last_lease) = self.lease_ids();
+        let lease_id = |id: i64| renumbered.get(&id).copied().unwrap_or(LeaseId(id.cast_unsigned()));
         let mut large = LargeValues::default();
-        for_each_event(&self.bolt, Pass::Restore, progress, |revision, event| match event {
+        for_each_history_event(&self.bolt, Pass::Restore, progress, |revision, event| match event {
             Event::Put(kv) => {
-                check_key(&self.bolt, &kv.key)?;
+                check_key_length(&self.bolt, &kv.key)?;
                 large.record(&kv.key, kv.value.len());
-                let is_orphan = self.orphans.get(&kv.key[..]) == Some(&kv.mod_revision);
+                let is_orphan = self.keys_with_missing_lease.get(&kv.key[..]) == Some(&kv.mod_revision);
                 let numbers = VersionNumbers {
                     create_revision: Revision(kv.create_revision.unsigned_abs()),
                     mod_revision: revision,
@@ -144,7 +145,7 @@ impl EtcdData {
                 Ok(importer.put(KeyVersion::new(&kv.key, &kv.value, numbers))?)
             }
             Event::Delete(key) => {
-                check_key(&self.bolt, &key)?;
+                check_key_length(&self.bolt, &key)?;
                 large.record(&key, 0);
                 Ok(importer.delete(&key, revision)?)
             }
@@ -154,18 +155,23 @@ impl EtcdData {
         let begins_epoch = backup.is_some() && options.members.len() == 1 && !is_bumped && !options.is_from_etcdutl;
         let epoch = Epoch(backup.map_or(0, |backup| backup.manifest.epoch));
         let (compacted, epoch) = match is_bumped {
-            true => (revision, epoch_of_bump(revision).max(Epoch(epoch.get().saturating_add(1)))),
+            true => (revision, epoch_after_revision_bump(revision).max(Epoch(epoch.get().saturating_add(1)))),
             false => (self.summary.compacted, epoch),
         };
-        importer.end_history(revision, compacted, epoch)?;
+        importer.set_revisions_and_epoch(revision, compacted, epoch)?;
         if let Some(backup) = backup {
-            // Clients may still use IDs that were assigned after the backup. A new epoch skips those itself. The bump
-            // also skips those that an earlier restore of this backup has assigned.
+            // Clients may still use IDs that were assigned after the backup. So the ID counters skip a gap, unless a
+            // new epoch begins, which skips those IDs itself. The gap grows with the revision bump, so that it also
+            // skips the IDs that an earlier restore of this backup has assigned.
             let gap = REVISION_GAP + revision.get().saturating_sub(backup.manifest.revision);
             let skip = |last: u64| if begins_epoch { last } else { after_gap(last, gap) };
             let leases = self.leases.values().map(|lease| (lease_id(lease.id), lease.ttl_ms, lease.of_one_key));
             importer.add_leases(leases, LeaseId(skip(backup.last_lease)));
-            importer.continue_backup(&backup.access, SessionId(skip(backup.last_session)), backup.feature_level)?;
+            importer.import_backup_metadata(
+                &backup.access,
+                SessionId(skip(backup.last_session)),
+                backup.feature_level,
+            )?;
         } else {
             let ttl_ms = |seconds: i64| {
                 seconds.max(TTL_SECONDS_MIN).unsigned_abs().saturating_mul(1000).min(limits::LEASE_TTL_MS_MAX)
@@ -177,7 +183,7 @@ impl EtcdData {
         let seed = self.seed(importer.hash(), options)?;
         if backup.is_none() && !options.without_users {
             let remedy = "change that in etcd and take a new snapshot, or pass --without-users";
-            let replayed = self.auth.replay(&seed, |change| importer.change_access(change));
+            let replayed = self.auth.replay_as_changes(&seed, |change| importer.change_access(change));
             replayed.map_err(|what| self.unsupported(what, remedy))?;
         }
         let derive = |purpose: &str| hmac::sign(&seed, purpose.as_bytes()).as_ref().get_u64().max(1);
@@ -194,9 +200,15 @@ impl EtcdData {
             };
             (*id, member)
         });
-        let bootstrap = begin_cluster(derive("cluster ID"), options.node_id, members.collect(), None);
+        let default_log_position = None;
+        let bootstrap = initial_state_of_new_cluster(
+            derive("cluster ID"),
+            options.node_id,
+            members.collect(),
+            default_log_position,
+        );
         importer.finish(bootstrap.position, bootstrap.membership.clone())?;
-        let warnings = self.warnings(options, renamed.len());
+        let warnings = self.warnings(options, renumbered.len());
         let mut migrated = Migrated { cluster_id: bootstrap.cluster_id, revision, compacted, epoch, warnings };
         migrated.warnings.extend(large.warning());
         if backup.is_some() && options.without_users {
@@ -220,12 +232,12 @@ impl EtcdData {
     fn lease_ids(&self) -> (BTreeMap<i64, LeaseId>, LeaseId) {
         let free = (1..).filter(|id| !self.leases.contains_key(id)).map(|id: i64| LeaseId(id.unsigned_abs()));
         let negative = self.leases.range(..0).filter(|_| self.extension.is_none());
-        let renamed: BTreeMap<i64, LeaseId> = negative.map(|(id, _)| *id).zip(free).collect();
+        let renumbered: BTreeMap<i64, LeaseId> = negative.map(|(id, _)| *id).zip(free).collect();
         let kept = self.leases.range(1..).map(|(id, _)| id.unsigned_abs());
-        let greatest = kept.chain(renamed.values().map(|id| id.get())).max().unwrap_or(0);
-        // A client may still renew a lease that etcd granted after the snapshot, and must not keep alive a new lease
-        // with the same ID.
-        (renamed, LeaseId(if greatest > 0 { after_gap(greatest, REVISION_GAP) } else { 0 }))
+        let greatest = kept.chain(renumbered.values().map(|id| id.get())).max().unwrap_or(0);
+        // New IDs begin after a gap: a client may still renew a lease that etcd granted after the snapshot, and must
+        // not keep alive a new lease with the same ID.
+        (renumbered, LeaseId(if greatest > 0 { after_gap(greatest, REVISION_GAP) } else { 0 }))
     }
 
     /// The seed for all values that would otherwise be random. It is the same on every member of a multi-member
@@ -243,7 +255,7 @@ impl EtcdData {
         }
         digest.update(format!("{}:{}", options.cluster_token.len(), options.cluster_token).as_bytes());
         if !options.without_users {
-            self.auth.digest(&mut digest);
+            self.auth.add_to_digest(&mut digest);
         }
         Ok(hmac::Key::new(hmac::HMAC_SHA256, digest.finish().as_ref()))
     }
@@ -263,12 +275,12 @@ impl EtcdData {
         if let shortened @ 1.. = self.leases.values().filter(is_too_long).count() {
             warnings.push(format!("leases with a TTL above one year now have a TTL of one year ({shortened} in all)"));
         }
-        if !self.orphans.is_empty() {
-            let keys = self.orphans.len();
+        if !self.keys_with_missing_lease.is_empty() {
+            let keys = self.keys_with_missing_lease.len();
             warnings.push(format!("keys whose lease does not exist in etcd were restored without one ({keys} in all)"));
         }
         if self.extension.is_none() && !options.without_users {
-            warnings.extend(self.auth.import_warning());
+            warnings.extend(self.auth.missing_passwords_warning());
         }
         let has_passwords = !options.without_users && self.auth.has_passwords();
         if has_passwords && options.members.len() > 1 && options.cluster_token.len() < SECRET_BYTES_MIN {

@@ -24,14 +24,14 @@ use rustix::io::Errno;
 
 use super::auth::Auth;
 use super::bolt::Bolt;
-use super::extension::Extension;
+use super::extension::BackupExtension;
 use super::{MigrationError, Pass, Progress, wal};
 use crate::backup::io_error;
-use crate::storage::layout::{STATE_DIRECTORY, etcd_marker, node_directory};
+use crate::storage::layout::{STATE_DIRECTORY, effective_data_directory, etcd_marker};
 
 /// The newest etcd whose format is known, as major and minor version.
 const VERSION_MAX: (u32, u32) = (3, 7);
-/// A database's size is a multiple of this, which is how etcd recognizes an appended checksum.
+/// A database's size is a multiple of this many bytes. etcd recognizes an appended checksum by the remainder.
 const SECTOR_BYTES: u64 = 512;
 const CHECKSUM_BYTES: u64 = SHA256_OUTPUT_LEN as u64;
 
@@ -39,7 +39,8 @@ const CHECKSUM_BYTES: u64 = SHA256_OUTPUT_LEN as u64;
 /// d-engine node also has data there, because that data is newer.
 #[must_use]
 pub fn etcd_member_directory(path: &Path) -> Option<PathBuf> {
-    etcd_marker::etcd_data(path).filter(|_| !node_directory(path).join(STATE_DIRECTORY).exists())
+    etcd_marker::find_etcd_member_directory(path)
+        .filter(|_| !effective_data_directory(path).join(STATE_DIRECTORY).exists())
 }
 
 /// The description of a snapshot that d-engine has written in etcd's format; `None` for any other file, or one that
@@ -47,7 +48,7 @@ pub fn etcd_member_directory(path: &Path) -> Option<PathBuf> {
 #[must_use]
 pub fn backup_manifest(path: &Path) -> Option<v1::ArchiveManifest> {
     let bolt = Bolt::open(File::open(path).ok()?, path, path.metadata().ok()?.len()).ok()?;
-    Some(Extension::read(&bolt).ok()??.manifest)
+    Some(BackupExtension::read(&bolt).ok()??.manifest)
 }
 
 /// An etcd database whose keys, leases, users and roles have all been read and found well-formed.
@@ -57,12 +58,12 @@ pub struct EtcdData {
     pub(super) summary: Summary,
     pub(super) leases: BTreeMap<i64, Lease>,
     /// Set if d-engine has written the file, and no etcd has changed it.
-    pub(super) extension: Option<Extension>,
+    pub(super) extension: Option<BackupExtension>,
     /// Whether `etcdutl` has bumped the revision, and no etcd has run since.
     pub(super) is_bumped: bool,
     pub(super) auth: Auth,
     /// The current keys whose lease does not exist, with their revisions. In etcd, they never expire.
-    pub(super) orphans: HashMap<Box<[u8]>, i64>,
+    pub(super) keys_with_missing_lease: HashMap<Box<[u8]>, i64>,
 }
 
 /// A summary of an etcd database.
@@ -117,7 +118,7 @@ pub(super) struct Lease {
     /// In seconds.
     #[prost(int64, tag = "2")]
     pub(super) ttl: i64,
-    /// This field and the next are d-engine's additions, and are valid only with an [`Extension`].
+    /// This field and the next are d-engine's additions, and are valid only with a [`BackupExtension`].
     #[prost(uint64, tag = "1001")]
     pub(super) ttl_ms: u64,
     #[prost(bool, tag = "1002")]
@@ -147,7 +148,7 @@ impl EtcdData {
             0 => Checksum::Missing,
             _ if !verify => Checksum::Skipped,
             CHECKSUM_BYTES => verify_checksum(&bolt, bytes - CHECKSUM_BYTES, progress)?,
-            _ => return Err(bolt.corrupt("its last bytes are not a complete SHA-256 checksum")),
+            _ => return Err(bolt.corruption_error("its last bytes are not a complete SHA-256 checksum")),
         };
         if bolt.bucket("key")?.is_none() || bolt.bucket("meta")?.is_none() {
             let what = "it is a bbolt database without etcd's buckets".to_owned();
@@ -157,8 +158,8 @@ impl EtcdData {
         let version = version(&bolt)?;
         let (leases, auth) = (leases(&bolt)?, Auth::read(&bolt)?);
         // etcd finishes an interrupted compaction when it starts.
-        let finished = Revision(meta_number(&bolt, "finishedCompactRev")?);
-        let compacted = Revision(meta_number(&bolt, "scheduledCompactRev")?).max(finished);
+        let finished_compaction = Revision(meta_number(&bolt, "finishedCompactRev")?);
+        let compacted = Revision(meta_number(&bolt, "scheduledCompactRev")?).max(finished_compaction);
         let mut summary = Summary {
             version,
             // An empty etcd has revision 1, and a compaction may have removed the last changes.
@@ -166,8 +167,8 @@ impl EtcdData {
             compacted,
             index: meta_number(&bolt, "consistent_index")?,
             leases: leases.len() as u64,
-            users: auth.users(),
-            roles: auth.roles(),
+            users: auth.user_count(),
+            roles: auth.role_count(),
             auth_enabled: auth.is_enabled,
             corruption_alarm: has_corruption_alarm(&bolt)?,
             bytes,
@@ -175,9 +176,9 @@ impl EtcdData {
             ..Summary::default()
         };
         let mut current: HashMap<Box<[u8]>, Option<i64>> = HashMap::new();
-        let mut last = Revision(0);
-        for_each_event(&bolt, Pass::Validation, progress, |revision, event| {
-            last = revision;
+        let mut last_revision = Revision(0);
+        for_each_history_event(&bolt, Pass::Validation, progress, |revision, event| {
+            last_revision = revision;
             summary.changes += 1;
             match event {
                 Event::Put(kv) => {
@@ -189,16 +190,25 @@ impl EtcdData {
             Ok(())
         })?;
         summary.keys = current.len() as u64;
-        let orphans = current.into_iter().filter_map(|(key, revision)| Some((key, revision?))).collect();
-        let extension = match Extension::read(&bolt)? {
-            Some(extension) if extension.matches(&bolt, summary.changes, last)? => Some(extension),
+        let keys_with_missing_lease =
+            current.into_iter().filter_map(|(key, revision)| Some((key, revision?))).collect();
+        let extension = match BackupExtension::read(&bolt)? {
+            Some(extension) if extension.matches_fingerprint(&bolt, summary.changes, last_revision)? => Some(extension),
             _ => None,
         };
-        summary.revision = summary.revision.max(last);
-        if let Some(Extension { manifest, .. }) = &extension {
+        summary.revision = summary.revision.max(last_revision);
+        if let Some(BackupExtension { manifest, .. }) = &extension {
             summary.revision = summary.revision.max(Revision(manifest.revision));
         }
-        Ok(Self { bolt, summary, leases, extension, is_bumped: compacted > finished.max(last), auth, orphans })
+        Ok(Self {
+            bolt,
+            summary,
+            leases,
+            extension,
+            is_bumped: compacted > finished_compaction.max(last_revision),
+            auth,
+            keys_with_missing_lease,
+        })
     }
 
     /// The description of the backup, if d-engine has written the file and no etcd has run on it.
@@ -219,12 +229,12 @@ impl EtcdData {
     /// # Errors
     /// If the WAL is missing, incomplete, corrupt or unreadable.
     pub fn unapplied_writes(&self, directory: &Path) -> Result<u64, MigrationError> {
-        wal::unapplied_writes(directory, self.summary.index, &self.leases.keys().copied().collect())
+        wal::count_unapplied_writes(directory, self.summary.index, &self.leases.keys().copied().collect())
     }
 }
 
 /// Visits the history in the order of revisions.
-pub(super) fn for_each_event(
+pub(super) fn for_each_history_event(
     bolt: &Bolt,
     pass: Pass,
     progress: Progress<'_>,
@@ -239,12 +249,12 @@ pub(super) fn for_each_event(
         let is_deletion = position.get(17..) == Some(b"t");
         let is_valid = (position.len() == 17 || is_deletion) && position[8] == b'_';
         let revision = is_valid.then(|| (&position[..]).get_i64()).filter(|revision| *revision > 0);
-        let revision = revision.ok_or_else(|| bolt.corrupt("the history has an invalid revision"))?;
+        let revision = revision.ok_or_else(|| bolt.corruption_error("the history has an invalid revision"))?;
         // `etcdutl snapshot restore --bump-revision` leaves this mark, and schedules a compaction at its revision.
         if value.is_empty() {
             return Ok(());
         }
-        let invalid = || bolt.corrupt(format!("a change of revision {revision} is invalid"));
+        let invalid = || bolt.corruption_error(format!("a change of revision {revision} is invalid"));
         let kv = etcd::KeyValue::decode(value).ok().filter(|kv| !kv.key.is_empty()).ok_or_else(invalid)?;
         let is_consistent = kv.mod_revision == revision
             && (1..=revision).contains(&kv.create_revision)
@@ -257,7 +267,7 @@ pub(super) fn for_each_event(
 }
 
 /// Rejects a key that etcd allows and d-engine does not.
-pub(super) fn check_key(bolt: &Bolt, key: &[u8]) -> Result<(), MigrationError> {
+pub(super) fn check_key_length(bolt: &Bolt, key: &[u8]) -> Result<(), MigrationError> {
     if key.len() as u64 <= limits::KEY_BYTES_MAX {
         return Ok(());
     }
@@ -283,14 +293,14 @@ fn verify_checksum(bolt: &Bolt, bytes: u64, progress: Progress<'_>) -> Result<Ch
     read(&mut stored, bytes)?;
     match digest.finish().as_ref() == stored {
         true => Ok(Checksum::Verified),
-        false => Err(bolt.corrupt("its SHA-256 checksum does not match")),
+        false => Err(bolt.corruption_error("its SHA-256 checksum does not match")),
     }
 }
 
 /// The number at the start of a value in the bucket `meta`; 0 if there is no such key.
 fn meta_number(bolt: &Bolt, name: &str) -> Result<u64, MigrationError> {
     let Some(mut value) = bolt.get("meta", name)? else { return Ok(0) };
-    value.try_get_u64().map_err(|_| bolt.corrupt(format!("its {name} is invalid")))
+    value.try_get_u64().map_err(|_| bolt.corruption_error(format!("its {name} is invalid")))
 }
 
 fn version(bolt: &Bolt) -> Result<Option<String>, MigrationError> {
@@ -298,10 +308,9 @@ fn version(bolt: &Bolt) -> Result<Option<String>, MigrationError> {
     let Some(stored) = bolt.get("meta", "storageVersion")?.or(bolt.get("cluster", "clusterVersion")?) else {
         return Ok(None);
     };
-    let mut numbers =
-        str::from_utf8(&stored).unwrap_or_default().split('.').map(|meta_number| meta_number.parse::<u32>().ok());
+    let mut numbers = str::from_utf8(&stored).unwrap_or_default().split('.').map(|number| number.parse::<u32>().ok());
     let Some((major, minor)) = numbers.next().flatten().zip(numbers.next().flatten()) else {
-        return Err(bolt.corrupt("its version is invalid"));
+        return Err(bolt.corruption_error("its version is invalid"));
     };
     if (major, minor) > VERSION_MAX {
         let (known_major, known_minor) = VERSION_MAX;
@@ -320,7 +329,7 @@ fn leases(bolt: &Bolt) -> Result<BTreeMap<i64, Lease>, MigrationError> {
     let mut leases = BTreeMap::new();
     bolt.for_each("lease", |key, value, _| {
         let lease = Lease::decode(value).ok().filter(|lease| lease.id != 0 && key[..] == lease.id.to_be_bytes());
-        let lease = lease.ok_or_else(|| bolt.corrupt("a lease is invalid"))?;
+        let lease = lease.ok_or_else(|| bolt.corruption_error("a lease is invalid"))?;
         leases.insert(lease.id, lease);
         Ok(())
     })?;

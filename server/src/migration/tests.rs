@@ -8,7 +8,7 @@ use d_engine_proto::{LeaseId, LogIndex, NodeId, Revision, Term};
 use prost::Message;
 
 use super::bolt::writer::{Layout, Writer};
-use super::extension::Extension;
+use super::extension::BackupExtension;
 use super::*;
 use crate::backup::{Archive, Backup, Origin};
 use crate::engine::Engine;
@@ -57,9 +57,14 @@ fn backup_in_etcds_format_loses_nothing() {
     assert_eq!((data.summary().checksum, data.manifest().unwrap().cluster_id), (Checksum::Verified, 0xabc));
     let contents = |kv: &KvStateMachine| {
         let store = kv.current();
-        let keys = ["leased", "expiring"].map(|key| store.version(key.as_bytes()).unwrap().clone());
-        let leases = keys.clone().map(|key| (store.lease(key.lease).unwrap().ttl, store.has_time_to_live(key.key())));
-        (keys, leases, store.access().show(None, None), store.access().user("app").unwrap().passwords.clone())
+        let keys = ["leased", "expiring"].map(|key| store.current_version(key.as_bytes()).unwrap().clone());
+        let leases = keys.clone().map(|key| (store.lease(key.lease).unwrap().ttl, store.key_has_ttl(key.key())));
+        (
+            keys,
+            leases,
+            store.access().list_users_and_roles(None, None),
+            store.access().user("app").unwrap().passwords.clone(),
+        )
     };
     for voters in [1, 3] {
         let root = directory.path().join(voters.to_string());
@@ -103,9 +108,9 @@ fn extension_is_ignored_once_etcds_part_has_changed() {
 fn backup_whose_counters_would_overflow_is_rejected() {
     let manifest = v1::ArchiveManifest { epoch: u64::MAX, ..Default::default() };
     for record in [
-        Extension { manifest, ..Extension::default() },
-        Extension { last_lease: u64::MAX, ..Extension::default() },
-        Extension { last_session: u64::MAX, ..Extension::default() },
+        BackupExtension { manifest, ..BackupExtension::default() },
+        BackupExtension { last_lease: u64::MAX, ..BackupExtension::default() },
+        BackupExtension { last_session: u64::MAX, ..BackupExtension::default() },
     ] {
         let write = |layout| {
             let file = tempfile::tempfile().unwrap();

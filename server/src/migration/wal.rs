@@ -6,8 +6,8 @@
 //! frame = length:u64 record padding      little-endian; if the top bit is set, the top byte has the padding's length
 //! ```
 //!
-//! A truncated WAL would look like one without such writes. etcd preallocates the last file with zeros, which
-//! distinguishes a torn write from corruption:
+//! A truncated WAL must be detected, because it would look like a WAL without unapplied writes. etcd preallocates the
+//! last file with zeros, which distinguishes a torn write from corruption:
 //!
 //! | found | means |
 //! | --- | --- |
@@ -129,22 +129,26 @@ enum Write {
 
 /// Counts the writes in the WAL in `directory` that may be missing from a database which has applied the entries up to
 /// `applied` and has these `leases`.
-pub(super) fn unapplied_writes(directory: &Path, applied: u64, leases: &BTreeSet<i64>) -> Result<u64, MigrationError> {
-    let files = files_from(directory, applied)?;
-    let first = files.first().map_or(0, |(index, _)| *index);
-    let (mut writes, mut last, mut checksum) = (BTreeMap::new(), first.saturating_sub(1), None);
-    if last > applied {
-        let what = format!("it begins at log entry {first}, but the database ends at entry {applied}");
+pub(super) fn count_unapplied_writes(
+    directory: &Path,
+    applied: u64,
+    leases: &BTreeSet<i64>,
+) -> Result<u64, MigrationError> {
+    let files = files_with_entries_after(directory, applied)?;
+    let first_index = files.first().map_or(0, |(index, _)| *index);
+    let (mut writes, mut last_index, mut checksum) = (BTreeMap::new(), first_index.saturating_sub(1), None);
+    if last_index > applied {
+        let what = format!("it begins at log entry {first_index}, but the database ends at entry {applied}");
         return Err(incomplete(directory, what));
     }
     for (number, (_, path)) in files.iter().enumerate() {
-        let read = read(path, checksum, number + 1 == files.len(), |record| {
+        let read = read_records(path, checksum, number + 1 == files.len(), |record| {
             match record.kind {
                 ENTRY_RECORD => {
                     let entry = Entry::decode(record.data)?;
                     // A new leader's entry replaces those from its index on.
                     drop(writes.split_off(&entry.index));
-                    last = entry.index;
+                    last_index = entry.index;
                     if entry.index > applied && entry.kind == NORMAL_ENTRY {
                         writes.extend(decode_write(entry.data).map(|write| (entry.index, write)));
                     }
@@ -152,7 +156,7 @@ pub(super) fn unapplied_writes(directory: &Path, applied: u64, leases: &BTreeSet
                 // The leader has sent a snapshot that is not installed yet.
                 SNAPSHOT_RECORD => {
                     let index = Snapshot::decode(record.data)?.index;
-                    last = last.max(index);
+                    last_index = last_index.max(index);
                     writes.extend((index > applied).then_some((index, Write::Other)));
                 }
                 _ => {}
@@ -161,18 +165,18 @@ pub(super) fn unapplied_writes(directory: &Path, applied: u64, leases: &BTreeSet
         });
         checksum = Some(read?);
     }
-    if last < applied {
-        let what = format!("it ends at log entry {last}, but the database has applied entry {applied}");
+    if last_index < applied {
+        let what = format!("it ends at log entry {last_index}, but the database has applied entry {applied}");
         return Err(incomplete(directory, what));
     }
-    let (mut others, mut expected) = (0, BTreeMap::new());
+    let (mut non_lease_writes, mut expected) = (0, BTreeMap::new());
     for write in writes.into_values() {
         match write {
             Write::Lease { id, exists } => drop(expected.insert(id, exists)),
-            Write::Other => others += 1,
+            Write::Other => non_lease_writes += 1,
         }
     }
-    Ok(others + expected.iter().filter(|(id, exists)| leases.contains(*id) != **exists).count() as u64)
+    Ok(non_lease_writes + expected.iter().filter(|(id, exists)| leases.contains(*id) != **exists).count() as u64)
 }
 
 fn decode_write(data: Bytes) -> Option<Write> {
@@ -197,7 +201,7 @@ fn may_write(txn: &etcd::TxnRequest) -> bool {
 }
 
 /// The files that can hold entries after `applied`, oldest first, each with the index at which it begins.
-pub(super) fn files_from(directory: &Path, applied: u64) -> Result<Vec<(u64, PathBuf)>, MigrationError> {
+pub(super) fn files_with_entries_after(directory: &Path, applied: u64) -> Result<Vec<(u64, PathBuf)>, MigrationError> {
     let missing = || MigrationError::NoWal { path: directory.to_owned() };
     if !directory.exists() {
         return Err(missing());
@@ -222,7 +226,7 @@ pub(super) fn files_from(directory: &Path, applied: u64) -> Result<Vec<(u64, Pat
 
 /// Visits the records of one file, and returns the rolling checksum at its end. `previous` is the checksum of the
 /// preceding file, if that was read.
-pub(super) fn read(
+pub(super) fn read_records(
     path: &Path,
     previous: Option<u32>,
     is_last: bool,
@@ -233,9 +237,9 @@ pub(super) fn read(
     let corrupt = |offset: usize| MigrationError::CorruptWal { path: path.to_owned(), offset: offset as u64 };
     loop {
         let mut take = |bytes: u64| {
-            let mut taken = Vec::new();
-            input.by_ref().take(bytes).read_to_end(&mut taken).map_err(io_error("read", path))?;
-            Ok::<_, MigrationError>(Bytes::from(taken))
+            let mut buffer = Vec::new();
+            input.by_ref().take(bytes).read_to_end(&mut buffer).map_err(io_error("read", path))?;
+            Ok::<_, MigrationError>(Bytes::from(buffer))
         };
         let truncated = || incomplete(path, format!("it is truncated after its first {offset} valid bytes"));
         let length = match take(8)?.try_get_u64_le() {
@@ -258,7 +262,8 @@ pub(super) fn read(
             return Err(truncated());
         }
         let Some(record) = decode_verified(data.clone(), checksum) else {
-            let has_wrong_length = declared_record(&data).and_then(|own| decode_verified(own, checksum)).is_some();
+            let has_wrong_length =
+                declared_record(&data).and_then(|declared| decode_verified(declared, checksum)).is_some();
             if is_last && !has_wrong_length && has_unwritten_sector(&data, offset + 8) {
                 break;
             }
@@ -287,11 +292,12 @@ fn decode_verified(data: Bytes, checksum: u32) -> Option<Record> {
     is_intact.then_some(record)
 }
 
-/// No checksum covers the kind, and an entry that is mistaken for another record would be an uncounted write.
+/// Whether a record's kind agrees with its data. No checksum covers the kind, and an entry that is mistaken for another
+/// record would be an uncounted write.
 fn has_valid_kind(record: &Record) -> bool {
     match record.kind {
         CHECKSUM_RECORD => record.data.is_empty(),
-        // None of these has a field with the tag of an entry's data.
+        // None of these record kinds has a field with the tag of an entry's data.
         METADATA_RECORD | STATE_RECORD | SNAPSHOT_RECORD => {
             !Entry::decode(record.data.clone()).is_ok_and(|entry| !entry.data.is_empty())
         }
@@ -364,7 +370,7 @@ mod tests {
         for (sequence, (index, bytes)) in files.iter().enumerate() {
             fs::write(directory.path().join(format!("{sequence:016x}-{index:016x}.wal")), bytes).unwrap();
         }
-        unapplied_writes(directory.path(), applied, &BTreeSet::new()).map_err(|error| error.to_string())
+        count_unapplied_writes(directory.path(), applied, &BTreeSet::new()).map_err(|error| error.to_string())
     }
 
     #[track_caller]

@@ -6,10 +6,11 @@
 //! | none | `new` | the configuration | yes |
 //! | none | `existing` | the member that the cluster has at this node's peer address | no |
 //!
-//! If the member at that address has run before, the handshake stops the node. From then on it counts as `existing`.
-//! Otherwise its supervisor would restart it until the operator has removed that member, and it would then form a
-//! second cluster. Only a node that lists other members may start as `new` again, while none of them has a leader: it
-//! forms no cluster unless they are all empty.
+//! If the member at that address has run before, this node has lost that member's data, and the handshake stops the
+//! node. The node then marks its data directory, and later starts treat `new` as `existing`. Without the mark, a
+//! supervisor would keep restarting the node until the operator has removed that member, and the node would then form a
+//! second cluster. A marked node may start as `new` again only if it lists other members and none of them has a leader.
+//! That is safe, because the node forms no cluster unless all listed members are empty.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -35,7 +36,7 @@ const ROUNDS_PER_REPORT: u32 = 20;
 
 /// Sets the IDs in `config`. Waits for as long as the cluster cannot be reached, or has no member at this node's
 /// address.
-pub(super) async fn assign(
+pub(super) async fn assign_node_ids(
     config: &mut RaftNodeConfig,
     log: &StorageState,
     recorded: &Membership,
@@ -51,10 +52,12 @@ pub(super) async fn assign(
     let mut announces_address = true;
     let (id, others) = match stored_id {
         Some(id) if log.last.or(log.purged).is_some() => {
-            // etcd needs its peer address only for the first start. The default must not replace the recorded one.
+            // etcd needs its peer address only for the first start. So etcd's default address must not replace the
+            // address in the membership.
             announces_address = own.address != ETCD_PEER_ADDRESS_DEFAULT
                 || recorded.get(NodeId(id)).is_some_and(|member| member.peer_address == own.address);
-            // A listed node whose name no member has gets an unused ID, and is only asked to which cluster it belongs.
+            // If no member has the name of a listed node, that node gets an unused ID. It is then only asked which
+            // cluster it belongs to.
             let identify = |(other, unused): (InitialMember, u32)| {
                 let name = config.etcd.mode.as_ref().and_then(|mode| mode.peer_names.get(&other.address));
                 let known = name.and_then(|name| id_by_name(recorded, name)).filter(|known| *known != id);
@@ -73,7 +76,10 @@ pub(super) async fn assign(
                     Some("restart this node with the initial cluster state `new` and all members listed".to_owned())
                 }
             };
-            let Some((member, members)) = find(&discovery, &addresses, &own.address, remedy).await else { return };
+            let Some((member, members)) = wait_for_own_member(&discovery, &addresses, &own.address, remedy).await
+            else {
+                return;
+            };
             let voters = members.into_iter().filter(|other| !other.learner && other.id != member.id);
             let (role, status) = (MemberRole::Voter, MemberStatus::Active);
             let voters = voters.map(|voter| InitialMember { id: voter.id, address: voter.address, role, status });
@@ -93,7 +99,7 @@ fn id_by_name(recorded: &Membership, name: &str) -> Option<u32> {
 }
 
 /// Marks the data directory if the node has stopped because its cluster knows it with another data directory.
-pub(super) async fn record_failure(failure: &NodeError, data_directory: PathBuf, access: &FileAccess) {
+pub(super) async fn mark_if_former_member(failure: &NodeError, data_directory: PathBuf, access: &FileAccess) {
     let NodeError::Consensus(StartError::Refused(MembershipRefused::LostDirectory { cluster_id, .. })) = failure else {
         return;
     };
@@ -101,14 +107,14 @@ pub(super) async fn record_failure(failure: &NodeError, data_directory: PathBuf,
     let path = data_directory.join(FORMER_MEMBER_FILE);
     let mark = move || durable_file::overwrite(&path, content);
     let shown = text::path(&data_directory);
-    if let Ok(Ok(Err(error))) = crate::work::spawn_blocking(access.guard(mark)).await {
+    if let Ok(Ok(Err(error))) = crate::work::spawn_blocking(access.unless_closed(mark)).await {
         tracing::error!(%error, "cannot write to {shown}: do not restart this node before it is configured to join");
     }
 }
 
 /// Returns the member at `own_address`, and all members. `remedy` says how the operator can form a new cluster instead.
 /// Without a remedy, this returns `None` as soon as no cluster responds.
-async fn find(
+async fn wait_for_own_member(
     discovery: &DiscoveryClient,
     addresses: &[String],
     own_address: &str,

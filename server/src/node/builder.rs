@@ -86,7 +86,7 @@ impl NodeBuilder {
     /// as `raft.persistence.engine` says, below `cluster.db_root_dir`. Relative paths are resolved here, once.
     #[must_use]
     pub fn new(mut config: RaftNodeConfig) -> Self {
-        config.resolve_paths();
+        config.make_paths_absolute();
         Self { config, components: Components::default(), stop_requested: None }
     }
 
@@ -125,14 +125,17 @@ impl NodeBuilder {
     /// # Errors
     /// As [`Node::start`].
     pub async fn start(self) -> Result<Node, NodeError> {
-        self.start_serving(true).await
+        let opens_grpc_port = true;
+        self.start_serving(opens_grpc_port).await
     }
 
-    /// As [`start`](Self::start). The node binds a gRPC port only if `serves` is set.
-    pub(crate) async fn start_serving(self, serves: bool) -> Result<Node, NodeError> {
+    /// As [`start`](Self::start). The node binds a gRPC port only if `opens_grpc_port` is set.
+    pub(crate) async fn start_serving(self, opens_grpc_port: bool) -> Result<Node, NodeError> {
         let mut node = match self.components.are_built_in() {
-            true => self_replacement::start(self.config, self.components.open_guard, serves).await?,
-            false => Node::assemble(self.config, self.components, serves).await?,
+            true => {
+                self_replacement::start_or_quarantine(self.config, self.components.open_guard, opens_grpc_port).await?
+            }
+            false => Node::assemble(self.config, self.components, opens_grpc_port).await?,
         };
         if let Some(stop_requested) = self.stop_requested {
             node.stop_requested = stop_requested;

@@ -1,4 +1,5 @@
-//! Finds what would stop a node from starting, without starting it and without creating or changing a file.
+//! Preflight checks of a node's configured files, directories and addresses. They find what would stop the node from
+//! starting, without starting it and without creating or changing a file.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -13,32 +14,34 @@ use crate::config::RaftNodeConfig;
 use crate::consensus::StopRecord;
 use crate::engine::Issuer;
 use crate::refusal;
-use crate::storage::layout::{QUARANTINE_DIRECTORY, etcd_marker, has_node_data, nesting, node_directory, replacement};
+use crate::storage::layout::{
+    QUARANTINE_DIRECTORY, effective_data_directory, etcd_marker, has_node_data, nesting, replacement,
+};
 use crate::storage::quarantine;
 
 /// Checks the files and directories that a [validated](RaftNodeConfig::validate) configuration names, and returns
 /// warnings in addition to [those of the configuration](RaftNodeConfig::warnings). Blocks.
 ///
-/// It can run beside the running node, so it neither takes the node's ports nor opens its data. A listen IP address
-/// that this machine lacks, and a data directory that this user cannot write, are only warnings: a configuration is
-/// often checked on another machine or by another user.
+/// The check can run beside the running node, so it neither takes the node's ports nor opens its data. A listen IP
+/// address that this host lacks, and a data directory that this user cannot write, are only warnings: a configuration
+/// is often checked on another host or by another user.
 ///
 /// # Errors
 /// The first error that [`Node::start`](super::Node::start) would return for these files, or that `cluster.log_dir`
 /// cannot be written.
 pub fn check(config: &RaftNodeConfig) -> Result<Vec<String>, NodeError> {
     let config = &mut config.clone();
-    config.resolve_paths();
-    let mut warnings = crate::tls::check_ports(config)?;
+    config.make_paths_absolute();
+    let mut warnings = crate::tls::check_files_of_all_ports(config)?;
     if let Some(directory) = &config.cluster.log_dir {
         let remedy = "name a directory that this user can write, or remove the setting";
         may_use_directory(directory).map_err(|error| unwritable("cluster.log_dir", directory, &error, remedy))?;
     }
-    load_issuer(config)?;
-    audit_file(config)?;
+    load_jwt_issuer(config)?;
+    audit_file_is_writable(config)?;
     let root = &config.cluster.db_root_dir;
-    warnings.extend(if etcd_mode::will_convert(config)? { None } else { data_directory(root)? });
-    warnings.extend(crate::tls::OwnCertificates::check_files(config));
+    warnings.extend(if etcd_mode::will_convert_etcd_data(config)? { None } else { data_directory_is_usable(root)? });
+    warnings.extend(crate::tls::OwnCertificates::describe_missing_hosts_in_files(config));
     let remedy = "name a directory that this user can write";
     match may_use_directory(root) {
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
@@ -52,11 +55,11 @@ pub fn check(config: &RaftNodeConfig) -> Result<Vec<String>, NodeError> {
         )),
         Ok(()) => {}
     }
-    let first = [
+    let main_addresses = [
         ("cluster.listen_address", config.cluster.listen_address.as_slice()),
         ("monitoring.listen_address", config.monitoring.listen_address.as_slice()),
     ];
-    let lists = first.into_iter().chain(config.address_lists());
+    let lists = main_addresses.into_iter().chain(config.extra_listen_address_lists());
     for (key, address) in lists.flat_map(|(key, addresses)| addresses.iter().map(move |address| (key, address))) {
         // Names are not resolved: the check needs no network.
         let Ok(address) = address.parse::<SocketAddr>() else { continue };
@@ -69,7 +72,7 @@ pub fn check(config: &RaftNodeConfig) -> Result<Vec<String>, NodeError> {
 }
 
 /// Reads the JWT keys, if JWT authentication is configured.
-pub(super) fn load_issuer(config: &RaftNodeConfig) -> Result<Option<Issuer>, NodeError> {
+pub(super) fn load_jwt_issuer(config: &RaftNodeConfig) -> Result<Option<Issuer>, NodeError> {
     let Some(path) = &config.access.jwt_key_file else { return Ok(None) };
     let issuer = Issuer::load(path, &config.access.jwt_user_claim, &config.jwt);
     issuer.map(Some).map_err(|problem| NodeError::Access {
@@ -81,7 +84,7 @@ pub(super) fn load_issuer(config: &RaftNodeConfig) -> Result<Option<Issuer>, Nod
 }
 
 /// Checks that the audit log can be written or created.
-pub(super) fn audit_file(config: &RaftNodeConfig) -> Result<(), NodeError> {
+pub(super) fn audit_file_is_writable(config: &RaftNodeConfig) -> Result<(), NodeError> {
     let Some(path) = &config.access.audit_file else { return Ok(()) };
     let may_write = || {
         let file = std::path::absolute(path)?;
@@ -92,10 +95,10 @@ pub(super) fn audit_file(config: &RaftNodeConfig) -> Result<(), NodeError> {
             return Err(io::ErrorKind::IsADirectory.into());
         }
         let directory = file.parent().unwrap_or(&file);
-        match may(&file, Access::WRITE_OK) {
+        match check_access(&file, Access::WRITE_OK) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             Err(_) if will_be_directory(directory) => may_use_directory(directory),
-            Err(_) => may(directory, Access::WRITE_OK | Access::EXEC_OK),
+            Err(_) => check_access(directory, Access::WRITE_OK | Access::EXEC_OK),
             Ok(()) => Ok(()),
         }
     };
@@ -107,8 +110,8 @@ pub(super) fn unwritable_audit_file(path: &Path, error: &io::Error) -> NodeError
 }
 
 /// Checks that a node may start on this data directory, and returns a warning if there is one.
-pub(super) fn data_directory(root: &Path) -> Result<Option<String>, NodeError> {
-    StopRecord::check_state(root)?;
+pub(super) fn data_directory_is_usable(root: &Path) -> Result<Option<String>, NodeError> {
+    StopRecord::check_not_diverged(root)?;
     reject_unfinished_restore(root)?;
     if replacement::is_unfinished(root) {
         return Err(NodeError::Access {
@@ -118,12 +121,12 @@ pub(super) fn data_directory(root: &Path) -> Result<Option<String>, NodeError> {
             remedy: "start `d-engine etcd` on it again",
         });
     }
-    data_location(root, etcd_marker::is_marked_as_nested)?;
-    if etcd_marker::etcd_data(root).is_none() || etcd_marker::is_corrupt(root) {
+    data_location_is_valid(root, etcd_marker::is_marked_as_nested)?;
+    if etcd_marker::find_etcd_member_directory(root).is_none() || etcd_marker::is_corrupt(root) {
         return Ok(None);
     }
     // Earlier releases started on such a directory, and their nodes must keep starting.
-    if has_node_data(&node_directory(root)) {
+    if has_node_data(&effective_data_directory(root)) {
         return Ok(Some(format!(
             "the data directory {} also contains etcd's data, which d-engine does not serve, and on which etcd could \
              start: move etcd's files away{}, and restart the node",
@@ -139,27 +142,28 @@ pub(super) fn data_directory(root: &Path) -> Result<Option<String>, NodeError> {
     })
 }
 
-/// Checks that the node's data is in at most one place, and in one if the marker `promises_data`.
-pub(super) fn data_location(root: &Path, promises_data: fn(&Path) -> bool) -> Result<(), NodeError> {
-    let node = node_directory(root);
+/// Checks that the node's data is not both in `member/d-engine` and beside etcd's directory `member`. Also checks that
+/// the data exists if `promises_data` says so, based on d-engine's marker file in `member/snap/db`.
+pub(super) fn data_location_is_valid(root: &Path, promises_data: fn(&Path) -> bool) -> Result<(), NodeError> {
+    let node = effective_data_directory(root);
     let is_lost = || {
         let was_moved_aside = node.join(QUARANTINE_DIRECTORY).exists() || quarantine::is_unfinished(&node);
-        !has_node_data(&node) && !was_moved_aside && member_is_readable(root).is_ok()
+        !has_node_data(&node) && !was_moved_aside && member_directory_is_readable(root).is_ok()
     };
-    let (problem, remedy) = if etcd_marker::is_marker(root) && !has_node_data(root) {
+    let (problem, remedy) = if etcd_marker::is_marker_directory(root) && !has_node_data(root) {
         ("is a copy of the directory `member`", "move it into an empty data directory, under the name `member`")
     } else if node != root && has_node_data(root) {
         (
             "has data both in member/d-engine and beside `member`",
             "to start with the data in `member`, move everything else away; otherwise move member/d-engine away",
         )
-    } else if node != root && has_node_data(&node) && etcd_marker::is_deleted(root) {
+    } else if node != root && has_node_data(&node) && etcd_marker::is_database_file_missing(root) {
         (
             "still has the member's data, although member/snap/db was deleted",
             "to start without that data, move `member` aside; to keep it, run `mkdir -p member/snap member/wal && \
              touch member/snap/db` there",
         )
-    } else if etcd_marker::is_broken_link(root) && !has_node_data(root) {
+    } else if etcd_marker::is_member_link_dangling(root) && !has_node_data(root) {
         (
             "has a symbolic link `member` whose target does not exist",
             "mount the disk with the member's data; to start without data, delete the link",
@@ -175,10 +179,11 @@ pub(super) fn data_location(root: &Path, promises_data: fn(&Path) -> bool) -> Re
     Err(NodeError::Access { key: "cluster.db_root_dir", path: root.to_owned(), problem: problem.to_owned(), remedy })
 }
 
-/// Checks that a directory does not merely look empty, because another user has copied `member` into it.
-pub(super) fn member_is_readable(root: &Path) -> Result<(), NodeError> {
+/// Checks that etcd's subdirectory `member` is readable. If another user has copied it into the data directory, the
+/// data directory would otherwise look empty.
+pub(super) fn member_directory_is_readable(root: &Path) -> Result<(), NodeError> {
     let is_denied = |path: &Path| path.read_dir().is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied);
-    if !is_denied(&nesting::nested_in(root)) || is_denied(root) || has_node_data(root) {
+    if !is_denied(&nesting::nested_data_path(root)) || is_denied(root) || has_node_data(root) {
         return Ok(());
     }
     Err(NodeError::Access {
@@ -198,12 +203,12 @@ fn may_use_directory(path: &Path) -> io::Result<()> {
     let path = std::path::absolute(path)?;
     let nearest = path.ancestors().find(|path| path.exists()).unwrap_or(&path);
     if nearest.is_dir() {
-        may(nearest, Access::WRITE_OK | Access::EXEC_OK)
+        check_access(nearest, Access::WRITE_OK | Access::EXEC_OK)
     } else {
         Err(io::ErrorKind::NotADirectory.into())
     }
 }
 
-fn may(path: &Path, access: Access) -> io::Result<()> {
+fn check_access(path: &Path, access: Access) -> io::Result<()> {
     Ok(rustix::fs::accessat(CWD, path, access, AtFlags::EACCESS)?)
 }

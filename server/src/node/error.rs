@@ -59,9 +59,10 @@ impl NodeError {
         let key = match self {
             Self::Serve(ServeError::AddressInUse { address } | ServeError::Bind { address, .. }) => {
                 let is_monitoring = config.monitoring.listen_address.as_ref() == Some(address);
-                let list = config.address_lists().into_iter().find(|(_, addresses)| addresses.contains(address));
-                let first = if is_monitoring { "monitoring.listen_address" } else { "cluster.listen_address" };
-                list.map_or(first, |(key, _)| key)
+                let list =
+                    config.extra_listen_address_lists().into_iter().find(|(_, addresses)| addresses.contains(address));
+                let main_key = if is_monitoring { "monitoring.listen_address" } else { "cluster.listen_address" };
+                list.map_or(main_key, |(key, _)| key)
             }
             Self::Storage(_) | Self::Backup(_) => "cluster.db_root_dir",
             Self::Tls(error) => error.key,

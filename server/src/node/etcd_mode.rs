@@ -1,4 +1,7 @@
-//! The startup behaviour that etcd's recovery procedures expect.
+//! Prepares the data directory of a node that runs in place of etcd, so that etcd's recovery procedures keep working.
+//!
+//! `member` is the subdirectory in which etcd keeps its data. The *marker* is a file that d-engine writes in place of
+//! etcd's `member/snap/db`, so that etcd does not start on the directory.
 //!
 //! | found | action |
 //! | --- | --- |
@@ -7,7 +10,8 @@
 //! | the node's data beside `member` | moves it [inside](nesting) |
 //! | `--force-new-cluster`, unless the previous start had it too | recovers a cluster of one from the node's data |
 //!
-//! etcd obeys that flag at every start. Left in a unit file, it splits a cluster that has grown since.
+//! etcd obeys `--force-new-cluster` at every start. If the flag is left in a systemd unit file, it splits a cluster
+//! that has grown since.
 
 use std::fs;
 use std::path::Path;
@@ -19,11 +23,12 @@ use d_engine_proto::{NodeId, Term};
 use super::{NodeError, check, recovered};
 use crate::backup::{NewNode, recover, reject_unfinished_restore};
 use crate::config::{LogEngine, RaftNodeConfig};
-use crate::consensus::{RESTORED_POSITION, StopRecord, term_of_restore};
+use crate::consensus::{RESTORED_POSITION, StopRecord, restore_term_from_clock};
 use crate::migration::{EtcdutlRestore, MigrationError};
-use crate::storage::layout::replacement::{self, REPLACED};
+use crate::storage::layout::replacement::{self, REPLACED_DATA_DIRECTORY};
 use crate::storage::layout::{
-    ETCD_MODE_FILE, FORCED_FILE, LOG_DIRECTORY, RESTORED_AT_FILE, etcd_marker, has_node_data, nesting, node_directory,
+    ETCD_MODE_FILE, FORCED_FILE, LOG_DIRECTORY, RESTORED_AT_FILE, effective_data_directory, etcd_marker, has_node_data,
+    nesting,
 };
 use crate::storage::log_engine::open_log;
 use crate::storage::{
@@ -35,14 +40,15 @@ use crate::tls::Tls;
 /// Precedes the peer address in [`FORCED_FILE`].
 const FORCED_AT: &str = "--force-new-cluster is ignored for this data at ";
 
-/// Whether [`prepare`] would finish or begin a conversion, so that the directory's present contents are no obstacle.
-pub(super) fn will_convert(config: &RaftNodeConfig) -> Result<bool, NodeError> {
+/// Whether [`prepare_data_directory`] would finish or begin a conversion, so that the directory's present contents are
+/// no obstacle.
+pub(super) fn will_convert_etcd_data(config: &RaftNodeConfig) -> Result<bool, NodeError> {
     let is_unfinished = config.etcd.mode.is_some() && replacement::is_unfinished(&config.cluster.db_root_dir);
     Ok(is_unfinished || restored_by_etcdutl(config)?.is_some())
 }
 
 /// Prepares the data directory of a node in etcd mode. Blocks, for as long as a restore takes.
-pub(super) fn prepare(config: &RaftNodeConfig, tls: Option<Arc<Tls>>) -> Result<(), NodeError> {
+pub(super) fn prepare_data_directory(config: &RaftNodeConfig, tls: Option<Arc<Tls>>) -> Result<(), NodeError> {
     let root = &config.cluster.db_root_dir;
     let log_engine = config.raft.persistence.engine.unwrap_or(LogEngine::Segments);
     replacement::resume(root)?;
@@ -55,13 +61,13 @@ pub(super) fn prepare(config: &RaftNodeConfig, tls: Option<Arc<Tls>>) -> Result<
         force_new_cluster(config, log_engine, tls)?;
     }
     // Nothing is moved in a directory on which the node will not start.
-    check::data_directory(root)?;
-    nest(root)?;
+    check::data_directory_is_usable(root)?;
+    try_move_data_into_member(root)?;
     if is_repeated {
         tracing::warn!(
             "ignoring --force-new-cluster, because the previous start had it too: remove the flag; if the cluster has lost \
              its quorum for good, stop all members, run `rm '{}'` and start this member with the flag again",
-            text::path(&node_directory(root).join(FORCED_FILE))
+            text::path(&effective_data_directory(root).join(FORCED_FILE))
         );
     }
     Ok(())
@@ -71,7 +77,7 @@ pub(super) fn prepare(config: &RaftNodeConfig, tls: Option<Arc<Tls>>) -> Result<
 /// Releases up to 0.6.0 recorded that beside `member` and without an address, so their record counts for any data.
 fn was_forced(config: &RaftNodeConfig) -> bool {
     let root = &config.cluster.db_root_dir;
-    let [inside, beside] = [node_directory(root), root.clone()].map(|directory| {
+    let [inside, beside] = [effective_data_directory(root), root.clone()].map(|directory| {
         let file = directory.join(FORCED_FILE);
         file.exists().then(|| fs::read_to_string(file).unwrap_or_default())
     });
@@ -88,9 +94,9 @@ fn force_record(config: &RaftNodeConfig) -> String {
 }
 
 /// Records whether this start has `--force-new-cluster`: also beside `member`, for a move or a downgrade.
-fn note_force_flag(config: &RaftNodeConfig, root: &Path) -> Result<(), StorageError> {
+fn record_force_flag(config: &RaftNodeConfig, root: &Path) -> Result<(), StorageError> {
     let record = force_record(config);
-    for directory in [node_directory(root).as_path(), root] {
+    for directory in [effective_data_directory(root).as_path(), root] {
         let file = directory.join(FORCED_FILE);
         if !has_force_flag(config) {
             if file.exists() {
@@ -99,7 +105,8 @@ fn note_force_flag(config: &RaftNodeConfig, root: &Path) -> Result<(), StorageEr
         } else if !fs::read_to_string(&file).is_ok_and(|found| found == record)
             && let Err(error) = write(directory, FORCED_FILE, &record)
         {
-            // A node must start on a full disk, and the record that `prepare` has found or written still counts.
+            // A node must start on a full disk, and the record that `prepare_data_directory` has found or written still
+            // counts.
             tracing::warn!(%error, "cannot record --force-new-cluster: remove the flag before the next start");
             break;
         }
@@ -107,10 +114,11 @@ fn note_force_flag(config: &RaftNodeConfig, root: &Path) -> Result<(), StorageEr
     Ok(())
 }
 
-/// A node must start even on a full disk, or with its log on another one.
-fn nest(root: &Path) -> Result<(), StorageError> {
-    match nesting::nest(root) {
-        Err(error @ StorageError::Io { .. }) if node_directory(root) == root => {
+/// Moves the node's data into `member`. An I/O error is only logged, because a node must start even on a full disk, or
+/// with its log on another disk.
+fn try_move_data_into_member(root: &Path) -> Result<(), StorageError> {
+    match nesting::move_data_into_member_directory(root) {
+        Err(error @ StorageError::Io { .. }) if effective_data_directory(root) == root => {
             replacement::resume(root)?;
             tracing::warn!(%error, "the node's data stays beside `member`: copy or delete only the whole data directory");
             Ok(())
@@ -121,20 +129,21 @@ fn nest(root: &Path) -> Result<(), StorageError> {
 
 /// Records a start, once the node holds the lock of its data. A second process that fails to get that lock must not
 /// make the running node's `--force-new-cluster` count again.
-pub(super) fn note_start(config: &RaftNodeConfig, root: &Path, log: &dyn StorageEngine) -> Result<(), StorageError> {
-    note_force_flag(config, root)?;
-    let node = node_directory(root);
+pub(super) fn record_start(config: &RaftNodeConfig, root: &Path, log: &dyn StorageEngine) -> Result<(), StorageError> {
+    record_force_flag(config, root)?;
+    let node = effective_data_directory(root);
     // The restored cluster's first term must be later than the restores: see `consensus::election::restored`.
     if let Some(vote) = vote_of_restored(&log.state()?).filter(|_| !node.join(RESTORED_AT_FILE).exists()) {
         write_restore_time(&node, vote.term)?;
-        let now = term_of_restore();
+        let now = restore_term_from_clock();
         if now > vote.term && !vote.committed {
             log.write(&[StorageOperation::SaveVote(Vote { term: now, ..vote })], Durability::Fsync)?;
         }
     }
-    // From now on, whatever replaces or deletes the marker was meant for the member's data.
+    // Record that d-engine has run here in place of etcd. From now on, a procedure that replaces or deletes the marker
+    // is taken to be meant for the member's data.
     if node == root
-        && etcd_marker::is_marked(root)
+        && etcd_marker::has_intact_marker(root)
         && !root.join(ETCD_MODE_FILE).exists()
         && let Err(error) = write(root, ETCD_MODE_FILE, "d-engine has run here in place of etcd.\n")
     {
@@ -147,11 +156,11 @@ fn has_force_flag(config: &RaftNodeConfig) -> bool {
     config.etcd.mode.as_ref().is_some_and(|mode| mode.force_new_cluster)
 }
 
-/// Deleting etcd's files wipes a member of etcd. If the members that a forced cluster has left behind started with
-/// their data after that, they would form the old cluster again. The data is kept, because a downgrade deletes those
-/// files too.
+/// Rejects the start if the marker was deleted but the node's data remains. An operator deletes etcd's files to wipe a
+/// member, for example after `--force-new-cluster` on another member. If such members started with their data, they
+/// would form the old cluster again. The data is not deleted, because a downgrade deletes etcd's files too.
 fn reject_if_partly_deleted(root: &Path) -> Result<(), NodeError> {
-    if !has_node_data(root) || !etcd_marker::is_deleted(root) || !root.join(ETCD_MODE_FILE).exists() {
+    if !has_node_data(root) || !etcd_marker::is_database_file_missing(root) || !root.join(ETCD_MODE_FILE).exists() {
         return Ok(());
     }
     Err(NodeError::Access {
@@ -165,11 +174,12 @@ fn reject_if_partly_deleted(root: &Path) -> Result<(), NodeError> {
 fn restored_by_etcdutl(config: &RaftNodeConfig) -> Result<Option<EtcdutlRestore>, NodeError> {
     let root = &config.cluster.db_root_dir;
     let Some(mode) = &config.etcd.mode else { return Ok(None) };
-    check::data_location(root, etcd_marker::is_marked)?;
+    check::data_location_is_valid(root, etcd_marker::has_intact_marker)?;
     reject_if_partly_deleted(root)?;
-    let member = etcd_marker::etcd_data(root).filter(|member| member != root && !etcd_marker::is_corrupt(root));
+    let member =
+        etcd_marker::find_etcd_member_directory(root).filter(|member| member != root && !etcd_marker::is_corrupt(root));
     let Some(member) = member else { return Ok(None) };
-    // Earlier releases ran beside etcd's data, so the node's own may be newer.
+    // Earlier releases ran beside etcd's data, so the node's own data may be newer.
     if has_node_data(root) && !root.join(ETCD_MODE_FILE).exists() {
         return Ok(None);
     }
@@ -190,8 +200,8 @@ fn restored_by_etcdutl(config: &RaftNodeConfig) -> Result<Option<EtcdutlRestore>
 
 fn convert(root: &Path, restored: EtcdutlRestore, log_engine: LogEngine) -> Result<(), NodeError> {
     tracing::info!("converting the data that etcdutl has restored");
-    let (had_data, replaced) = (has_node_data(&node_directory(root)), root.join(REPLACED));
-    let migrated = replacement::replace(root, |new| {
+    let (had_data, replaced) = (has_node_data(&effective_data_directory(root)), root.join(REPLACED_DATA_DIRECTORY));
+    let migrated = replacement::replace_data(root, |new| {
         let restored_at = restored.restored_at;
         let migrated = restored.convert(new, log_engine)?;
         write_restore_time(new, restored_at)?;
@@ -218,27 +228,27 @@ fn convert(root: &Path, restored: EtcdutlRestore, log_engine: LogEngine) -> Resu
         );
         return Ok(());
     }
-    // Only a copy of the operator's snapshot.
-    Ok(replacement::remove(&replaced)?)
+    // The replaced directory holds only a copy of the operator's snapshot, so it is deleted.
+    Ok(replacement::remove_directory_if_exists(&replaced)?)
 }
 
 fn force_new_cluster(config: &RaftNodeConfig, log_engine: LogEngine, tls: Option<Arc<Tls>>) -> Result<(), NodeError> {
     let (cluster, root) = (&config.cluster, &config.cluster.db_root_dir);
     let record = |root: &Path| write(root, FORCED_FILE, &force_record(config));
-    StopRecord::check_state(root)?;
+    StopRecord::check_not_diverged(root)?;
     let own = cluster.initial_cluster.iter().find(|member| member.id == cluster.node_id);
     let (Some(node_id), Some(own)) = (member_id(root)?, own) else {
         tracing::warn!(
             "ignoring --force-new-cluster, because this member is new or was just restored alone: remove the flag"
         );
-        return Ok(record(&node_directory(root))?);
+        return Ok(record(&effective_data_directory(root))?);
     };
-    let restored = replacement::replace(root, |new| {
+    let restored = replacement::replace_data(root, |new| {
         // The node reports its client address when it starts.
         let (peer_address, client_address) = (own.address.clone(), own.address.clone());
         let node = NewNode { data_directory: new.to_owned(), node_id, peer_address, client_address, log_engine };
         let restored = recover(root, &node)?;
-        let checking = recovered::check_former_cluster(config, new, tls, recovered::Attempt::Force);
+        let checking = recovered::reject_if_former_cluster_runs(config, new, tls, recovered::RecoveryAction::Force);
         tokio::runtime::Handle::current().block_on(checking)?;
         record(new)?;
         Ok::<_, NodeError>(restored)
@@ -248,7 +258,7 @@ fn force_new_cluster(config: &RaftNodeConfig, log_engine: LogEngine, tls: Option
         revision = restored.revision.get(),
         "forced a new cluster with only this member: remove --force-new-cluster, add the other members again with empty \
          data directories, and delete the previous data in {} when you no longer need it",
-        text::path(&root.join(REPLACED))
+        text::path(&root.join(REPLACED_DATA_DIRECTORY))
     );
     Ok(())
 }
@@ -258,7 +268,7 @@ fn member_id(root: &Path) -> Result<Option<NodeId>, StorageError> {
     if !has_log(root) {
         return Ok(None);
     }
-    let log = open_log(None, &node_directory(root).join(LOG_DIRECTORY))?.state()?;
+    let log = open_log(None, &effective_data_directory(root).join(LOG_DIRECTORY))?.state()?;
     let is_member = log.last.is_some() || log.purged > Some(RESTORED_POSITION) || vote_of_restored(&log).is_some();
     Ok(log.identity.filter(|_| is_member).map(|identity| identity.node_id))
 }

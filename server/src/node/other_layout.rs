@@ -1,5 +1,6 @@
-//! Keeps a node from starting empty beside its data. An application chooses where its log and its state are, but a
-//! restore and the other start functions use `log` and `state`:
+//! Keeps a node from starting empty while its data directory holds data in subdirectories that this start does not
+//! open. An application chooses where its log and its state are, but a restore and the other start functions use the
+//! subdirectories `log` and `state`:
 //! ```text
 //! restore into db/log and db/state ── start with db/storage and db/state_machine ── a new, empty cluster serves
 //! ```
@@ -9,29 +10,36 @@ use std::path::{Path, PathBuf};
 use d_engine_common::text;
 
 use super::{Machine, NodeError};
-use crate::state_machine::is_custom;
+use crate::state_machine::is_custom_state_machine;
 use crate::storage::layout::{BACKUP_DIRECTORY, SNAPSHOT_DIRECTORY, STATE_DIRECTORY};
 use crate::storage::log_engine::open_log;
-use crate::storage::owner_file::Owner;
-use crate::storage::versions::{VersionStore, is_history};
-use crate::storage::{StorageEngine, StorageError, StorageState, is_log};
+use crate::storage::owner_file::SnapshotOwner;
+use crate::storage::versions::{VersionStore, is_history_directory};
+use crate::storage::{StorageEngine, StorageError, StorageState, is_log_directory};
 
 /// Checks the components with which a node is about to start in `root`. `None` stands for a built-in component that is
 /// not open yet, which for the log means that it does not exist. Blocks.
-pub(super) fn check(root: &Path, log: Option<&dyn StorageEngine>, machine: Option<&Machine>) -> Result<(), NodeError> {
-    let owner = Owner::read(&root.join(SNAPSHOT_DIRECTORY));
+pub(super) fn reject_overlooked_data(
+    root: &Path,
+    log: Option<&dyn StorageEngine>,
+    machine: Option<&Machine>,
+) -> Result<(), NodeError> {
+    let owner = SnapshotOwner::read(&root.join(SNAPSHOT_DIRECTORY));
     let is_empty = !log.map(StorageEngine::state).transpose()?.as_ref().is_some_and(has_cluster);
-    // The log of a restored store has no owner yet, by which another state machine would be rejected.
+    // A restored key-value store has no owner file yet. That file names the state machine, and would otherwise cause a
+    // start with a custom state machine to be rejected.
     let may_be_restored = owner.is_none() && matches!(machine, Some(Machine::Custom(_)));
     let found = if is_empty {
-        // `state.2` and so on replace `state`.
-        find(root, |path| machine.is_none() && path.with_extension("") == root.join(STATE_DIRECTORY))
+        // The built-in store may be in `state`, or in a successor such as `state.2`, so all of these are skipped.
+        find_unopened_data(root, |path| machine.is_none() && path.with_extension("") == root.join(STATE_DIRECTORY))
     } else {
         Some(root.join(STATE_DIRECTORY)).filter(|state| may_be_restored && has_unopened_data(state))
     };
     let problem = match (found, owner) {
         (Some(found), _) => format!("has a node's data in {}, which this start does not use", text::path(&found)),
-        (None, Some(Owner { state_machine, .. })) if log.is_none() && is_custom(&state_machine) => {
+        (None, Some(SnapshotOwner { state_machine, .. }))
+            if log.is_none() && is_custom_state_machine(&state_machine) =>
+        {
             format!("belongs to a node with the state machine {state_machine:?}, but has no directory `log`")
         }
         (None, _) => return Ok(()),
@@ -46,7 +54,7 @@ pub(super) fn check(root: &Path, log: Option<&dyn StorageEngine>, machine: Optio
 }
 
 /// A log or a store with data, at or directly below `root`, that is neither open nor `skipped`. Blocks.
-pub(super) fn find(root: &Path, skipped: impl Fn(&Path) -> bool) -> Option<PathBuf> {
+pub(super) fn find_unopened_data(root: &Path, skipped: impl Fn(&Path) -> bool) -> Option<PathBuf> {
     let below = root.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
     let mut paths: Vec<_> = below.filter(|path| !path.ends_with(BACKUP_DIRECTORY)).chain([root.to_owned()]).collect();
     paths.sort();
@@ -56,9 +64,9 @@ pub(super) fn find(root: &Path, skipped: impl Fn(&Path) -> bool) -> Option<PathB
 /// A rejected start leaves empty directories behind, so only their content counts. An unreadable directory counts as
 /// having data.
 fn has_unopened_data(path: &Path) -> bool {
-    let has_data = if is_log(path) {
+    let has_data = if is_log_directory(path) {
         open_log(None, path).and_then(|log| log.state()).map(|state| has_cluster(&state))
-    } else if is_history(path) {
+    } else if is_history_directory(path) {
         VersionStore::open(path).map(|store| store.recovered().position.is_some())
     } else {
         Ok(false)

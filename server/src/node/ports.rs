@@ -34,7 +34,7 @@ pub(super) struct Ports {
 }
 
 impl Ports {
-    /// Binds the addresses in `config`. Without a `listen_address`, only those for monitoring.
+    /// Binds the addresses in `config`. Without a `listen_address`, binds only the monitoring addresses.
     pub(super) async fn bind(
         config: &RaftNodeConfig,
         listen_address: Option<&str>,
@@ -96,7 +96,7 @@ impl Ports {
                 services::serve_clients(for_clients, engine, peers, config, metrics, stop_requested).boxed()
             }
             AnyEngine::Custom(engine) => {
-                services::serve_operators(for_clients, engine.admin?, peers, config, metrics, stop_requested).boxed()
+                services::serve_admin_api(for_clients, engine.admin?, peers, config, metrics, stop_requested).boxed()
             }
         });
         serve_all(serving, self.open_guard)

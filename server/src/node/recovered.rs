@@ -1,5 +1,6 @@
-//! Keeps a node that was recovered from a member's data from taking that member's address while its cluster runs. The
-//! other members would keep acknowledging writes, and stop at their next restart: see `consensus::membership::forced`.
+//! A safety check for disaster recovery. A node that was recovered from a member's data into a new cluster must not
+//! take that member's peer address while the old cluster has a quorum. Otherwise the old members would keep
+//! acknowledging writes, and stop at their next restart: see `consensus::membership::forced`.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,19 +10,19 @@ use d_engine_common::{reached, without};
 use super::NodeError;
 use crate::config::RaftNodeConfig;
 use crate::consensus::{AddressBook, DiscoveryClient, FormerCluster};
-use crate::storage::layout::node_directory;
+use crate::storage::layout::effective_data_directory;
 use crate::tls::Tls;
 
 /// The action that a node is about to take.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Attempt {
+pub(super) enum RecoveryAction {
     /// Replace its data, for `--force-new-cluster`.
     Force,
     /// Start on data that is already recovered.
     Start,
 }
 
-impl Attempt {
+impl RecoveryAction {
     fn remedy(self) -> &'static str {
         match self {
             Self::Force => {
@@ -38,23 +39,24 @@ impl Attempt {
 }
 
 /// Checks the recovered data in `directory`, with which a node is about to start.
-pub(super) async fn check_former_cluster(
+pub(super) async fn reject_if_former_cluster_runs(
     config: &RaftNodeConfig,
     directory: &Path,
     tls: Option<Arc<Tls>>,
-    attempt: Attempt,
+    action: RecoveryAction,
 ) -> Result<(), NodeError> {
     let cluster = &config.cluster;
     let own = cluster.initial_cluster.iter().find(|member| member.id == cluster.node_id);
     let Some(own) = own.filter(|_| !without!("former-quorum")) else { return Ok(()) };
     for former in FormerCluster::read_all(directory) {
-        // The flag may be left on a member whose log lacks the address that `etcdctl member update` has given it.
-        if attempt == Attempt::Force || own.address == former.survivor_address {
-            check_address(config, &former, &own.address, tls.clone(), attempt).await?;
+        // `--force-new-cluster` may have been left on a member whose log lacks the new address that `etcdctl member
+        // update` has given it. So with that flag, the configured address is always checked.
+        if action == RecoveryAction::Force || own.address == former.survivor_address {
+            check_address(config, &former, &own.address, tls.clone(), action).await?;
         }
         // etcd's flags may have no peer URL, or an outdated one. The old members find this node wherever it listens.
         if own.address != former.survivor_address && listens_at(config, &former.survivor_address).await {
-            check_address(config, &former, &former.survivor_address, tls.clone(), attempt).await?;
+            check_address(config, &former, &former.survivor_address, tls.clone(), action).await?;
         }
     }
     Ok(())
@@ -66,7 +68,7 @@ async fn listens_at(config: &RaftNodeConfig, address: &str) -> bool {
         true => config.peer.listen_addresses.clone(),
         false => config.cluster.listen_address.iter().chain(&config.extra_addresses.client).cloned().collect(),
     };
-    AddressBook::leads_to(address, &listeners).await
+    AddressBook::resolves_to_listener(address, &listeners).await
 }
 
 /// Fails if `former` has a member at `address`, and a quorum without that member.
@@ -75,10 +77,10 @@ async fn check_address(
     former: &FormerCluster,
     address: &str,
     tls: Option<Arc<Tls>>,
-    attempt: Attempt,
+    action: RecoveryAction,
 ) -> Result<(), NodeError> {
     let cluster = &config.cluster;
-    let discovery = DiscoveryClient::new(AddressBook::load(&node_directory(&cluster.db_root_dir)).await, tls);
+    let discovery = DiscoveryClient::new(AddressBook::load(&effective_data_directory(&cluster.db_root_dir)).await, tls);
     let Some(running) = discovery.running_quorum(former.id, address, &former.peer_addresses).await else {
         return Ok(());
     };
@@ -93,6 +95,6 @@ async fn check_address(
         key: "cluster.db_root_dir",
         path: cluster.db_root_dir.clone(),
         problem,
-        remedy: attempt.remedy(),
+        remedy: action.remedy(),
     })
 }

@@ -7,7 +7,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
 use super::revocable::Revocable;
-use super::{AnyEngine, NodeError, blocking};
+use super::{AnyEngine, NodeError, run_blocking};
 use crate::consensus::StartError;
 use crate::state_machine::StateMachine;
 use crate::state_machine::kv::KvStateMachine;
@@ -45,7 +45,7 @@ impl Resources {
     /// application does not use itself. Blocks.
     fn close(self, any_engine: Option<AnyEngine>, end: CloseReason) -> Result<(), NodeError> {
         let written = any_engine.as_ref().map_or(Ok(()), |any_engine| any_engine.consensus().stop_writing());
-        // After a cancelled or failed start, there is no consensus layer that would close it.
+        // After a cancelled or failed start, there is no consensus layer that would close the file access.
         self.file_access.close();
         let flushed = match (&any_engine, end) {
             (Some(_), CloseReason::Stopped) => self.state_machine.flush_and_revoke(),
@@ -78,13 +78,13 @@ impl OpenResources {
 
     /// Closes everything, however long that takes.
     pub(super) async fn release(mut self) -> Result<(), NodeError> {
-        self.any_engine.iter().for_each(AnyEngine::end);
+        self.any_engine.iter().for_each(AnyEngine::abort_tasks);
         if let Some(AnyEngine::Kv(engine)) = &self.any_engine {
             engine.tasks_ended().await;
         }
         let closing =
             move || self.open.take().map_or(Ok(()), |open| open.close(self.any_engine.take(), CloseReason::Stopped));
-        blocking("closing the data directories", closing).await?
+        run_blocking("closing the data directories", closing).await?
     }
 
     /// Spawns a task that closes everything when [`ReleaseTrigger::release`] is called, or else when the runtime ends.
@@ -107,7 +107,7 @@ impl Drop for OpenResources {
         let (Some(open), any_engine) = (self.open.take(), self.any_engine.take()) else { return };
         if let Some(any_engine) = &any_engine {
             tracing::warn!("the runtime is shutting down while its node is still running; call stop() first");
-            any_engine.end();
+            any_engine.abort_tasks();
         }
         if cfg!(simulation) {
             // This simulates a crash: the storage accepts no more writes from the node.
@@ -131,9 +131,9 @@ pub(super) struct ReleaseTrigger {
 }
 
 impl ReleaseTrigger {
-    /// Fails if the last sync of the log or the flush of the state machine does.
+    /// Closes the resources. Returns an error if the last sync of the log or the flush of the state machine fails.
     pub(super) async fn release(self) -> Result<(), NodeError> {
-        // The task waits for nothing else.
+        // The release task waits for nothing but this message.
         let _ = self.release.send(());
         self.released.await.unwrap_or(Err(StartError::Stopped.into()))
     }

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use d_engine_proto::NodeId;
 
 use super::{Machine, NodeError, StateMachineHandle, StorageHandle, check, lock_data_directory, other_layout};
-use crate::backup::custom::{Target, kv_store_needs_cli, mismatch};
+use crate::backup::custom::{RestoreTarget, kv_store_needs_cli, mismatch_error};
 use crate::backup::{BackupError, NewNode};
 use crate::config::{LogEngine, RaftNodeConfig};
-use crate::state_machine::{Checked, StateMachine};
-use crate::storage::layout::{SNAPSHOT_DIRECTORY, divergence, node_directory};
+use crate::state_machine::{ContractChecked, StateMachine};
+use crate::storage::layout::{SNAPSHOT_DIRECTORY, effective_data_directory, read_divergence_marker};
 use crate::storage::{StorageState, io_error};
 
 /// Creates the data of one node from a backup or a surviving member, as `d-engine snapshot restore` does for the
@@ -61,7 +61,7 @@ impl Restore {
     /// after the state machine has changed, no node starts on the directory: empty both, and restore again.
     pub fn run(self, config: RaftNodeConfig, state_machine: impl Into<StateMachineHandle>) -> Result<(), NodeError> {
         match state_machine.into().0 {
-            Machine::Custom(machine) => self.run_checked(new_node(config)?, &Checked::new(machine)),
+            Machine::Custom(machine) => self.run_checked(new_node(config)?, &ContractChecked::new(machine)),
             Machine::Kv(_) => Err(kv_store_needs_cli(&self.source).into()),
         }
     }
@@ -70,39 +70,41 @@ impl Restore {
         let _lock = lock_data_directory(&node.data_directory)?;
         let snapshots = node.data_directory.join(SNAPSHOT_DIRECTORY);
         self.run_locked(node, machine).inspect_err(|_| {
-            // Only if it is empty. The error may recommend the CLI, which needs an empty data directory.
+            // The snapshot directory is removed only if it is empty. The error may recommend the CLI, which needs an
+            // empty data directory.
             let _ = std::fs::remove_dir(&snapshots);
         })
     }
 
     fn run_locked(self, node: NewNode, machine: &dyn StateMachine) -> Result<(), NodeError> {
         self.check_empty(&node.data_directory, machine)?;
-        let target = Target { node, machine, log: self.storage.as_ref().map(|log| &*log.0) };
+        let target = RestoreTarget { node, state_machine: machine, log: self.storage.as_ref().map(|log| &*log.0) };
         if !self.is_survivor {
             return Ok(target.restore(&self.source)?);
         }
-        if !self.force && divergence(&self.source).is_some() {
+        if !self.force && read_divergence_marker(&self.source).is_some() {
             let problem = "it is marked as diverged: use another member or a backup, or `Restore::force` if this is the \
                            best copy";
-            return Err(mismatch(&self.source, problem).into());
+            return Err(mismatch_error(&self.source, problem).into());
         }
         Ok(target.recover(&self.source, self.survivor_log.as_ref().map(|log| &*log.0))?)
     }
 
-    /// The directory itself need not be empty: the application has opened its components, perhaps in there.
+    /// The directory itself need not be empty: the application has opened its components, perhaps inside that
+    /// directory.
     fn check_empty(&self, root: &Path, machine: &dyn StateMachine) -> Result<(), NodeError> {
-        check::data_directory(root)?;
+        check::data_directory_is_usable(root)?;
         let snapshots = root.join(SNAPSHOT_DIRECTORY);
         let mut entries = snapshots.read_dir().map_err(|error| io_error("list", &snapshots, &error))?.flatten();
         let found = entries.find(|entry| entry.file_name() != "lost+found").map(|entry| entry.path());
-        if let Some(found) = found.or_else(|| other_layout::find(root, |_| false)) {
+        if let Some(found) = found.or_else(|| other_layout::find_unopened_data(root, |_| false)) {
             let found = found.strip_prefix(root).unwrap_or(&found).display().to_string();
             return Err(BackupError::NotEmpty { path: root.to_owned(), found }.into());
         }
         let log = self.storage.as_ref().map(|log| log.0.state()).transpose()?.unwrap_or_default();
         if log != StorageState::default() || machine.applied().position.is_some() {
             let problem = "the new node's log or state machine already has data: move their files away";
-            return Err(mismatch(&self.source, problem).into());
+            return Err(mismatch_error(&self.source, problem).into());
         }
         Ok(())
     }
@@ -110,12 +112,12 @@ impl Restore {
 
 fn new_node(config: RaftNodeConfig) -> Result<NewNode, NodeError> {
     let mut config = config.validate().map_err(Box::new)?;
-    config.resolve_paths();
+    config.make_paths_absolute();
     let cluster = config.cluster;
     let client_address = cluster.advertise_address.unwrap_or_default();
     let own = cluster.initial_cluster.into_iter().find(|member| member.id == cluster.node_id);
     Ok(NewNode {
-        data_directory: node_directory(&cluster.db_root_dir),
+        data_directory: effective_data_directory(&cluster.db_root_dir),
         node_id: NodeId(cluster.node_id),
         peer_address: own.map_or_else(|| client_address.clone(), |own| own.address),
         client_address,

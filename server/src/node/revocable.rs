@@ -1,4 +1,5 @@
-//! The only path from a node into its storage engine and its state machine, which may be the application's code.
+//! Revocable proxies for a node's storage engine and state machine. Every call into these two components, which may be
+//! the application's code, passes through a proxy.
 //!
 //! An application may keep a watch, a client or an unfinished request for as long as it likes, and each of them keeps
 //! the node's memory alive. None of them keeps a file open: they reach both components through a [`Revocable`], which
@@ -18,7 +19,8 @@ use crate::consensus::StartError;
 use crate::state_machine::{AppliedState, CommittedEntry, MachineVersions, StateDigest, StateMachine};
 use crate::storage::{Durability, LogPosition, LogRecord, StorageEngine, StorageError, StorageOperation, StorageState};
 
-/// A proxy for a component of the node, until it is revoked. It has the only reference, unless the application has one.
+/// A proxy for a component of the node, until it is revoked. The proxy holds the only reference to the component,
+/// unless the application has kept a reference.
 pub(super) struct Revocable<T: ?Sized> {
     /// Calls never wait for this lock: while a hung call delays `revoke`, they would block the runtime.
     component: RwLock<Option<Arc<T>>>,
@@ -32,9 +34,9 @@ pub(super) struct Revocable<T: ?Sized> {
 pub(super) struct RootCause(Arc<OnceLock<StorageError>>);
 
 impl RootCause {
-    /// Substitutes the root cause for a failure of openraft, which passes on only the text, or for the panic of a task
-    /// that the root cause has ended.
-    pub(super) fn explain(&self, failure: NodeError) -> NodeError {
+    /// Returns the root cause in place of `failure`, if `failure` is only its consequence: an error of openraft, which
+    /// passes on only the text, or the panic of a task that the root cause has ended.
+    pub(super) fn substitute_for(&self, failure: NodeError) -> NodeError {
         match (failure, self.0.get()) {
             (NodeError::Consensus(StartError::Raft(_)), Some(cause))
             | (
@@ -64,7 +66,7 @@ impl<T: ?Sized> Revocable<T> {
     ) -> Result<R, StorageError> {
         let component = self.component.try_read();
         let component =
-            component.as_ref().and_then(|component| component.as_deref()).ok_or_else(StorageError::stopped)?;
+            component.as_ref().and_then(|component| component.as_deref()).ok_or_else(StorageError::node_stopped)?;
         catch(method, || call(component))?.inspect_err(|error| {
             if matches!(error, StorageError::Corrupt { .. }) {
                 self.cause.0.get_or_init(|| error.clone());
@@ -164,7 +166,8 @@ impl StateMachine for Revocable<dyn StateMachine> {
         self.with_infallible("StateMachine::may_block", |machine| machine.may_block(entry))
     }
 
-    /// Its panic reaches only the caller that proposes the command, so it is not the cause of a later failure.
+    /// A panic in this method reaches only the caller that proposes the command, so it is not the cause of a later
+    /// failure.
     fn extra_cost(&self, command: &[u8]) -> u32 {
         self.component.try_read().and_then(|machine| Some(machine.as_ref()?.extra_cost(command))).unwrap_or(0)
     }

@@ -12,13 +12,13 @@ use d_engine_common::quorum::Quorum;
 use d_engine_proto::v1;
 use futures_util::future::BoxFuture;
 
-use super::{Components, Node, NodeError, OpenGuard, blocking};
+use super::{Components, Node, NodeError, OpenGuard, run_blocking};
 use crate::clock::Moment;
 use crate::config::{MemberStatus, RaftNodeConfig};
 use crate::consensus::{AddressBook, DiscoveryClient, StartError};
 use crate::limits::QUARANTINE_WAIT;
 use crate::metrics::Metrics;
-use crate::storage::layout::{LOG_CONFLICT_FILE, node_directory};
+use crate::storage::layout::{LOG_CONFLICT_FILE, effective_data_directory};
 use crate::storage::{FileAccess, Identity, StorageError, quarantine, read_log_state};
 use crate::tls::PortsTls;
 
@@ -30,48 +30,52 @@ const TASK: &str = "moving corrupt data aside";
 /// started again: see `cluster.self_replacement`. Reads a small file.
 #[must_use]
 pub fn recovers_by_restart(config: &RaftNodeConfig) -> bool {
-    may_quarantine(config) && quarantine::marked(&node_directory(&config.cluster.db_root_dir)).is_some()
+    may_quarantine(config)
+        && quarantine::read_corruption_marker(&effective_data_directory(&config.cluster.db_root_dir)).is_some()
 }
 
-/// A node that knows no other member may have the only copy. One that knows only joining members could form a new
-/// cluster once it is empty.
+/// Whether the configuration allows the node to move corrupt data aside (quarantine). The node must list another member
+/// that is not joining. A node that lists no other member may have the only copy of the data, and a node that lists
+/// only joining members could form a new cluster once it is empty.
 pub(super) fn may_quarantine(config: &RaftNodeConfig) -> bool {
     let mut others = config.cluster.initial_cluster.iter().filter(|member| member.id != config.cluster.node_id);
     config.member.self_replacement && others.any(|member| member.status != MemberStatus::Joining)
 }
 
-/// Starts a node that keeps its log and its state in its data directory. Boxed for the same reason as `Node::assemble`.
-pub(super) fn start(
+/// Starts a node that keeps its log and its state in its data directory. The future is boxed, so that its code is not
+/// compiled again for every application.
+pub(super) fn start_or_quarantine(
     config: RaftNodeConfig,
     open_guard: OpenGuard,
-    serves: bool,
+    opens_grpc_port: bool,
 ) -> BoxFuture<'static, Result<Node, NodeError>> {
     Box::pin(async move {
-        let root = node_directory(&config.cluster.db_root_dir);
+        let root = effective_data_directory(&config.cluster.db_root_dir);
         let components =
             |was_quarantined| Components { was_quarantined, open_guard: open_guard.clone(), ..Components::default() };
-        let assemble = |was_quarantined| Node::assemble(config.clone(), components(was_quarantined), serves);
-        // Even if the setting was disabled since.
+        let assemble = |was_quarantined| Node::assemble(config.clone(), components(was_quarantined), opens_grpc_port);
+        let (start_after_quarantine, start_with_data) = (|| assemble(true), || assemble(false));
+        // An interrupted quarantine is finished even if `cluster.self_replacement` has been disabled since.
         if quarantine::is_unfinished(&root) {
             blocking_with_guard(&open_guard, move || quarantine::resume(&root)).await??;
-            return assemble(true).await;
+            return start_after_quarantine().await;
         }
-        if let Some(reason) = quarantine::marked(&root) {
+        if let Some(reason) = quarantine::read_corruption_marker(&root) {
             if quarantine_if_expendable(&config, &open_guard, reason).await? {
-                return assemble(true).await;
+                return start_after_quarantine().await;
             }
-            quarantine::unmark(&root)?;
-            // If it finds the corruption again, it must exit instead of restarting itself forever.
-            let mut node = assemble(false).await?;
+            quarantine::remove_corruption_marker(&root)?;
+            // If the node finds the corruption again, it must exit instead of restarting itself forever.
+            let mut node = start_with_data().await?;
             node.quarantine_directory = None;
             return Ok(node);
         }
-        match assemble(false).await {
+        match start_with_data().await {
             Err(error)
                 if is_corruption(&error, &root)
                     && quarantine_if_expendable(&config, &open_guard, error.to_string()).await? =>
             {
-                assemble(true).await
+                start_after_quarantine().await
             }
             started => started,
         }
@@ -84,7 +88,7 @@ async fn blocking_with_guard<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, NodeError> {
     let open_guard = open_guard.clone();
-    blocking(TASK, move || {
+    run_blocking(TASK, move || {
         let _open_guard = open_guard;
         work()
     })
@@ -92,12 +96,14 @@ async fn blocking_with_guard<T: Send + 'static>(
 }
 
 /// Marks the data directory if the node has stopped because of its data.
-pub(super) async fn record_failure(failure: &NodeError, root: PathBuf, access: &FileAccess) {
+pub(super) async fn mark_if_corrupt(failure: &NodeError, root: PathBuf, access: &FileAccess) {
     if !is_corruption(failure, &root) {
         return;
     }
     let reason = failure.to_string();
-    if let Ok(Ok(Err(error))) = blocking(TASK, access.guard(move || quarantine::mark(&root, &reason))).await {
+    if let Ok(Ok(Err(error))) =
+        run_blocking(TASK, access.unless_closed(move || quarantine::write_corruption_marker(&root, &reason))).await
+    {
         tracing::error!(%error, "self-replacement: cannot mark the data directory as corrupt");
     }
 }
@@ -105,8 +111,8 @@ pub(super) async fn record_failure(failure: &NodeError, root: PathBuf, access: &
 /// Whether the error says that files in `root` are corrupt, or that their state has diverged.
 ///
 /// A log that is missing, or that contradicts the state or the leader's log, does not count: a volume may not be
-/// mounted, or this node may have the only copy of writes that the other members have lost. Once it has recorded that,
-/// no error counts.
+/// mounted, or this node may have the only copy of writes that the other members have lost. Once the node has recorded
+/// such a log conflict, no error counts as corruption.
 fn is_corruption(error: &NodeError, root: &Path) -> bool {
     if root.join(LOG_CONFLICT_FILE).exists() {
         return false;
@@ -139,13 +145,13 @@ async fn quarantine_if_expendable(
         tracing::error!("self-replacement: the corrupt data stays in place, because {obstacle}");
         return Ok(false);
     }
-    let root = node_directory(&config.cluster.db_root_dir);
+    let root = effective_data_directory(&config.cluster.db_root_dir);
     blocking_with_guard(open_guard, move || quarantine::move_aside(&root, &reason)).await??;
     Ok(true)
 }
 
-/// The inner error says why the cluster cannot do without this node's data. It waits, since the other members may have
-/// to elect a leader first.
+/// Waits until the cluster can do without this node's data. After a timeout, the inner error says why it cannot. The
+/// wait is needed because the other members may have to elect a leader first.
 async fn wait_until_expendable(
     config: &RaftNodeConfig,
     open_guard: &OpenGuard,
@@ -163,7 +169,7 @@ async fn wait_until_expendable(
     })
     .await?;
     let discovery = DiscoveryClient::new(
-        AddressBook::load(&node_directory(&cluster.db_root_dir)).await,
+        AddressBook::load(&effective_data_directory(&cluster.db_root_dir)).await,
         tls?.and_then(|tls| tls.peers),
     );
     let deadline = Moment::now() + QUARANTINE_WAIT;

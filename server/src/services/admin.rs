@@ -1,7 +1,9 @@
-//! The methods of `d_engine.v1` on a node with a custom state machine, which serves only the administrative ones.
+//! The administrative gRPC API (status, membership, leadership transfer, consistency check, backup) of a node that runs
+//! an application's own state machine. Such a node rejects the key-value methods of `d_engine.v1`.
 //!
-//! A backup has all of the application's data, and such a node has no users. So the node serves only callers that could
-//! join the cluster anyway, and those that `tls.access_file` names.
+//! A backup contains all of the application's data, and the node has no user accounts with which to protect it. So the
+//! node serves only callers that could read the data anyway by joining the cluster as a peer, and callers that
+//! `tls.access_file` names.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -20,13 +22,13 @@ use tower::service_fn;
 
 use super::PATH_PREFIX;
 use super::deadline::Deadlines;
-use super::error::{status, to_status};
+use super::error::{detailed_status, to_status};
 use super::methods::METHODS;
 use super::server::Socket;
 use crate::engine::{CustomAdmin, EngineError};
 use crate::limits::UNAUTHENTICATED_BYTES_MAX;
 use crate::state_machine::kv::Requirement;
-use crate::tls::{AccessFile, ConnectionInfo, Forbidden, Permissions};
+use crate::tls::{AccessFile, AccessFilePermissions, ConnectionInfo, Forbidden};
 
 /// Serves the administrative methods.
 #[derive(Clone)]
@@ -47,7 +49,7 @@ enum Method {
 
 impl AdminService {
     /// Adds a route for each method.
-    pub(super) fn add_to(&self, routes: Router) -> Router {
+    pub(super) fn add_routes_to(&self, routes: Router) -> Router {
         METHODS.iter().fold(routes, |routes, name| {
             let unary = |method| {
                 let service = self.clone();
@@ -70,12 +72,12 @@ impl AdminService {
     }
 
     async fn unary(self, method: Method, request: axum::extract::Request) -> http::Response<Body> {
-        let need = if matches!(method, Method::Status | Method::Members) {
+        let requirement = if matches!(method, Method::Status | Method::Members) {
             Requirement::Authenticated
         } else {
             Requirement::Admin
         };
-        match self.access.check(request.extensions().get(), need) {
+        match self.access.check(request.extensions().get(), requirement) {
             Ok(()) => grpc().unary(service_fn(|request| self.run(method, request)), request).await,
             Err(forbidden) => denied(forbidden),
         }
@@ -89,7 +91,7 @@ impl AdminService {
     }
 
     async fn run(&self, method: Method, request: Request<Bytes>) -> Result<Response<Vec<u8>>, Status> {
-        let (admin, deadline) = (&self.admin, self.deadlines.of(&request)?);
+        let (admin, deadline) = (&self.admin, self.deadlines.for_request(&request)?);
         let response = match method {
             Method::Status => encode(admin.status(deadline).await),
             Method::Members => encode(admin.members()),
@@ -114,13 +116,14 @@ pub(super) enum AdminAccess {
     Peers,
     /// Callers with a peer certificate, and those that the access file names.
     File(Arc<AccessFile>),
-    /// No caller: peers have another port, and a firewall may protect only that port.
+    /// No caller is allowed. Peers use another port, and a firewall may protect only the peer port, so a caller that
+    /// reaches this port may be unable to join the cluster.
     Closed,
 }
 
 impl AdminAccess {
-    pub(super) fn of(sockets: &[Socket], serves_peers: bool) -> Self {
-        match sockets.iter().find_map(|socket| socket.tls.as_ref()).map(|tls| tls.access.clone()) {
+    pub(super) fn for_port(sockets: &[Socket], serves_peers: bool) -> Self {
+        match sockets.iter().find_map(|socket| socket.tls.as_ref()).map(|tls| tls.access_file.clone()) {
             Some(Some(file)) => Self::File(file),
             _ if !serves_peers => Self::Closed,
             Some(None) => Self::Peers,
@@ -128,12 +131,12 @@ impl AdminAccess {
         }
     }
 
-    fn check(&self, caller: Option<&ConnectionInfo>, need: Requirement<'_>) -> Result<(), Forbidden> {
+    fn check(&self, caller: Option<&ConnectionInfo>, requirement: Requirement<'_>) -> Result<(), Forbidden> {
         let is_peer = caller.and_then(|caller| caller.identity.as_ref()).is_some_and(|identity| identity.is_member);
         let required = match self {
             Self::Open => return Ok(()),
             Self::Peers if is_peer => return Ok(()),
-            Self::File(file) => return Permissions::new(file.clone(), caller).check(need),
+            Self::File(file) => return AccessFilePermissions::new(file.clone(), caller).check(requirement),
             Self::Peers => "requires the peer certificate, or a certificate that tls.access_file names",
             Self::Closed => "and a separate peer port requires a certificate that tls.access_file names",
         };
@@ -163,5 +166,5 @@ fn denied(Forbidden(reason): Forbidden) -> http::Response<Body> {
 fn no_store() -> http::Response<Body> {
     let message = "this node runs a custom state machine, and has no keys, leases or users: it serves only `d-engine \
                    status`, `member`, `check` and `snapshot save`";
-    status(ErrorCode::FailedPrecondition, Outcome::NotApplied, message.to_owned()).into_http()
+    detailed_status(ErrorCode::FailedPrecondition, Outcome::NotApplied, message.to_owned()).into_http()
 }

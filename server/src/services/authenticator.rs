@@ -8,7 +8,7 @@ use tonic::Request;
 use super::clients::ClientRegistry;
 use super::throttle::ReconnectLimiter;
 use crate::engine::{Caller, Engine, EngineError};
-use crate::tls::{AccessFile, ConnectionInfo, Permissions};
+use crate::tls::{AccessFile, AccessFilePermissions, ConnectionInfo};
 
 /// The header in which etcd's clients send the token.
 const TOKEN: &str = "token";
@@ -20,7 +20,7 @@ pub(super) struct Authenticator {
     /// `None`: there is no `tls.access_file`.
     access_file: Option<Arc<AccessFile>>,
     clients: Arc<ClientRegistry>,
-    announcement_limiter: ReconnectLimiter,
+    leader_announcement_limiter: ReconnectLimiter,
     /// Whether all requests come from the application that embeds the node. Never true for a network port.
     is_in_process: bool,
 }
@@ -32,7 +32,7 @@ pub(super) struct Credentials {
 }
 
 impl Credentials {
-    pub(super) fn of(headers: &HeaderMap, extensions: &Extensions) -> Self {
+    pub(super) fn from_request_parts(headers: &HeaderMap, extensions: &Extensions) -> Self {
         Self { token: token_header(headers).cloned(), connection: extensions.get().cloned() }
     }
 }
@@ -43,7 +43,7 @@ impl Authenticator {
             engine,
             access_file,
             clients: Arc::default(),
-            announcement_limiter: ReconnectLimiter::default(),
+            leader_announcement_limiter: ReconnectLimiter::default(),
             is_in_process: false,
         }
     }
@@ -58,8 +58,8 @@ impl Authenticator {
     }
 
     /// Paces the control streams that announce a leader or membership change.
-    pub(super) fn announcement_limiter(&self) -> &ReconnectLimiter {
-        &self.announcement_limiter
+    pub(super) fn leader_announcement_limiter(&self) -> &ReconnectLimiter {
+        &self.leader_announcement_limiter
     }
 
     /// The client connections that have sent requests to this port.
@@ -68,19 +68,19 @@ impl Authenticator {
     }
 
     /// The engine without permission checks, for the server's own work.
-    pub(super) fn trusted_engine(&self) -> &Engine {
+    pub(super) fn engine_without_permission_checks(&self) -> &Engine {
         &self.engine
     }
 
     /// The engine with the permissions of the request's caller.
-    pub(super) fn engine_for<T>(&self, request: &Request<T>) -> Engine {
-        self.engine_with(request.metadata().as_ref(), request.extensions())
+    pub(super) fn engine_for_caller<T>(&self, request: &Request<T>) -> Engine {
+        self.engine_for_caller_from_parts(request.metadata().as_ref(), request.extensions())
     }
 
-    /// As [`engine_for`](Self::engine_for), from the request's headers and extensions.
-    pub(super) fn engine_with(&self, headers: &HeaderMap, extensions: &Extensions) -> Engine {
+    /// As [`engine_for_caller`](Self::engine_for_caller), from the request's headers and extensions.
+    pub(super) fn engine_for_caller_from_parts(&self, headers: &HeaderMap, extensions: &Extensions) -> Engine {
         if self.is_in_process {
-            return self.engine.trusted();
+            return self.engine.with_all_permissions();
         }
         let connection = extensions.get::<ConnectionInfo>();
         let caller = self.caller(token_header(headers), connection);
@@ -94,7 +94,7 @@ impl Authenticator {
         let connection = credentials.connection.as_ref();
         let caller = self.caller(credentials.token.as_ref(), connection);
         let engine = self.engine.on_behalf_of(caller.clone());
-        let authenticated = engine.audit_denial(method, engine.authenticate().await);
+        let authenticated = engine.audit_if_denied(method, engine.authenticate().await);
         authenticated.inspect_err(|_| self.count_request(connection, caller.as_ref()))
     }
 
@@ -102,8 +102,9 @@ impl Authenticator {
         // The access file does not apply to connections without TLS, which `tls.allow_plain` admits while the cluster
         // migrates to TLS.
         let access_file = self.access_file.clone().filter(|_| connection.is_none_or(|connection| connection.uses_tls));
-        let access_file = access_file.map(|access_file| Permissions::new(access_file, connection));
-        // An expired token is treated like a malformed one, so that the client authenticates again.
+        let access_file = access_file.map(|access_file| AccessFilePermissions::new(access_file, connection));
+        // An expired token is replaced with an empty, and therefore invalid, token, so that the client authenticates
+        // again.
         let token = token_header.map(token).map(|token| if self.engine.has_token_expired(token) { "" } else { token });
         Caller::new(access_file, connection, token, self.engine.issuer())
     }

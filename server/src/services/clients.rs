@@ -1,4 +1,4 @@
-//! `d_engine.v1.Clients`: which clients cause the load on this node.
+//! `d_engine.v1.Clients`, the service behind `d-engine top`: reports which clients cause the load on this node.
 //!
 //! Each connection counts its own [`Traffic`]. A measurement reads the counters of all client connections twice and
 //! reports the difference, so nothing is aggregated until an operator asks.
@@ -20,13 +20,13 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::authenticator::Authenticator;
-use super::error::{status, to_status};
+use super::error::{detailed_status, to_status};
 use crate::engine::{Caller, Engine};
 use crate::limits::CALL_TIMEOUT_MAX;
 use crate::tls::{ConnectionInfo, Traffic};
 
 const DURATION_DEFAULT: Duration = Duration::from_secs(1);
-/// Each measurement holds a copy of all counters.
+/// The most concurrent measurements. They are limited because each holds a copy of all counters.
 const MEASUREMENTS_MAX: usize = 8;
 /// A response has the clients with the most requests and those with the most bytes, this many of each.
 const BUSIEST_MAX: usize = 1000;
@@ -72,10 +72,10 @@ impl ClientRegistry {
         let Some(address) = connection.address.map(|address| address.ip().to_canonical()) else { return };
         connection.traffic.count_requests(1);
         if let Some(caller) = caller.filter(|caller| caller.has_credentials()) {
-            *connection.traffic.sender.lock() = Some(Arc::<Caller>::clone(caller));
+            *connection.traffic.last_caller.lock() = Some(Arc::<Caller>::clone(caller));
         }
         // Only the first request of a connection takes the node-wide lock.
-        if connection.traffic.is_registered.swap(true, Ordering::Relaxed) {
+        if connection.traffic.is_in_client_registry.swap(true, Ordering::Relaxed) {
             return;
         }
         let mut connections = self.connections.lock();
@@ -92,22 +92,22 @@ impl ClientRegistry {
 
     fn read(&self) -> HashMap<usize, (Client, [u64; 3])> {
         let connections = self.connections.lock();
-        connections.by_key.iter().map(|(key, client)| (*key, (client.clone(), client.traffic.read()))).collect()
+        connections.by_key.iter().map(|(key, client)| (*key, (client.clone(), client.traffic.counters()))).collect()
     }
 
-    /// Measures the traffic until `time` completes, by user and address, except on the connection `excluded`.
+    /// Measures the traffic until `period` completes, by user and address, except on the connection `excluded`.
     async fn measure(
         &self,
-        time: impl Future<Output = ()>,
+        period: impl Future<Output = ()>,
         excluded: Option<&ConnectionInfo>,
         user_of: impl Fn(&Caller) -> Option<String>,
     ) -> Result<Vec<v1::ClientTraffic>, Status> {
         let _measuring = self.measurements.try_acquire().map_err(|_| {
             let message = format!("this node already runs {MEASUREMENTS_MAX} measurements: retry when one has ended");
-            status(ErrorCode::ResourceExhausted, Outcome::NotApplied, message)
+            detailed_status(ErrorCode::ResourceExhausted, Outcome::NotApplied, message)
         })?;
         let before = self.read();
-        time.await;
+        period.await;
         let mut after = self.read();
         if let Some(excluded) = excluded {
             after.remove(&key(&excluded.traffic));
@@ -116,21 +116,22 @@ impl ClientRegistry {
         for (key, (client, counted)) in after {
             let earlier = before.get(&key).map_or([0; 3], |(_, counted)| *counted);
             if counted != earlier {
-                let sender = client.traffic.sender.lock().clone();
-                let user = sender.and_then(|sender| user_of(sender.downcast_ref()?)).unwrap_or_default();
+                let last_caller = client.traffic.last_caller.lock().clone();
+                let user = last_caller.and_then(|last_caller| user_of(last_caller.downcast_ref()?)).unwrap_or_default();
                 let sum = clients.entry((user, client.address)).or_default();
+                // The counters are the requests, the bytes received and the bytes sent.
                 sum.connections += 1;
                 sum.requests += counted[0] - earlier[0];
                 sum.received_bytes += counted[1] - earlier[1];
                 sum.sent_bytes += counted[2] - earlier[2];
             }
         }
-        let named = |((user, address), sum): ((String, IpAddr), v1::ClientTraffic)| v1::ClientTraffic {
+        let with_user_and_address = |((user, address), sum): ((String, IpAddr), v1::ClientTraffic)| v1::ClientTraffic {
             user,
             address: address.to_string(),
             ..sum
         };
-        Ok(busiest(clients.into_iter().map(named).collect()))
+        Ok(busiest(clients.into_iter().map(with_user_and_address).collect()))
     }
 }
 
@@ -144,10 +145,13 @@ fn busiest(mut clients: Vec<v1::ClientTraffic>) -> Vec<v1::ClientTraffic> {
 }
 
 /// Serves `Clients/Top`.
-pub(super) async fn top(authenticator: &Authenticator, request: Request<Bytes>) -> Result<Response<Vec<u8>>, Status> {
-    let engine: Engine = authenticator.engine_for(&request);
-    engine.audit("Clients/Top", engine.permit_admin()).map_err(to_status)?;
-    let invalid = |message| status(ErrorCode::InvalidArgument, Outcome::NotApplied, message);
+pub(super) async fn serve_top(
+    authenticator: &Authenticator,
+    request: Request<Bytes>,
+) -> Result<Response<Vec<u8>>, Status> {
+    let engine: Engine = authenticator.engine_for_caller(&request);
+    engine.audit_result("Clients/Top", engine.authorize_admin()).map_err(to_status)?;
+    let invalid = |message| detailed_status(ErrorCode::InvalidArgument, Outcome::NotApplied, message);
     let top_request = v1::TopRequest::decode(request.get_ref().clone()).map_err(|error| invalid(error.to_string()))?;
     let duration = match Duration::from_millis(top_request.duration_ms) {
         Duration::ZERO => DURATION_DEFAULT,
@@ -170,7 +174,7 @@ mod tests {
 
     fn connection(host: u32) -> ConnectionInfo {
         let address = Some((std::net::Ipv4Addr::from(0x7f00_0000 + host), 1).into());
-        ConnectionInfo { address, uses_tls: false, identity: None, peer_seen: None, traffic: Arc::default() }
+        ConnectionInfo { address, uses_tls: false, identity: None, has_peer_request: None, traffic: Arc::default() }
     }
 
     #[tokio::test]

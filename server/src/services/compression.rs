@@ -12,8 +12,8 @@ use d_engine_proto::{EncodedCodec, ErrorCode};
 use tonic::codec::CompressionEncoding;
 use tonic::{Code, Status, Streaming};
 
-use super::error::status;
-use super::pipeline::fill_envelope;
+use super::error::detailed_status;
+use super::pipeline::fill_grpc_envelope;
 use crate::engine::ENVELOPE_BYTES;
 
 const ENCODING: &str = "grpc-encoding";
@@ -25,7 +25,7 @@ pub(super) fn reject_unsupported_encoding(request: &Request) -> Option<Response>
         return None;
     }
     let message = "the request uses an unsupported compression: use gzip or no compression".to_owned();
-    let mut rejection = status(ErrorCode::Unsupported, Outcome::NotApplied, message).into_http();
+    let mut rejection = detailed_status(ErrorCode::Unsupported, Outcome::NotApplied, message).into_http();
     rejection.headers_mut().insert(ACCEPTED.0, ACCEPTED.1);
     Some(rejection)
 }
@@ -44,7 +44,7 @@ pub(super) fn take_gzip_header(headers: &mut HeaderMap) -> bool {
 pub(super) async fn decompress(message: Bytes, bytes_max: usize) -> Result<Bytes, Status> {
     let gzip = Some(CompressionEncoding::Gzip);
     match Streaming::new_request(EncodedCodec, Body::from(message), gzip, Some(bytes_max)).message().await {
-        Ok(Some(message)) => fill_envelope([&[0; ENVELOPE_BYTES][..], &message[..]].concat()),
+        Ok(Some(message)) => fill_grpc_envelope([&[0; ENVELOPE_BYTES][..], &message[..]].concat()),
         Ok(None) => Err(Status::internal("the message is truncated")),
         // tonic uses this code for an uncompressed message that is too large.
         Err(error) if error.code() == Code::ResourceExhausted => Err(Status::out_of_range(error.message())),

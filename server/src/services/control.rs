@@ -27,11 +27,12 @@ pub(super) fn serve(
     dispatcher: &Dispatcher,
     request: Request<Streaming<Bytes>>,
 ) -> Response<impl Stream<Item = Result<Vec<u8>, Status>> + use<>> {
-    let (engine, pinged) = (dispatcher.authenticator.engine_for(&request), Arc::new(Notify::new()));
+    let (engine, pinged) = (dispatcher.authenticator.engine_for_caller(&request), Arc::new(Notify::new()));
     // An unreadable request ends the stream: the client has disconnected, or the request is malformed.
     let read = |request: Result<Bytes, Status>| v1::ControlRequest::decode(request.ok()?).ok();
     let ping = Arc::clone(&pinged);
     let renewals = request.into_inner().scan((), move |(), request| ready(read(request))).flat_map(move |request| {
+        // A request without renewals is a ping, whose response lists the members.
         if request.renewals.is_empty() {
             ping.notify_one();
         }
@@ -40,8 +41,10 @@ pub(super) fn serve(
     let (mut leader, mut members) = (engine.consensus().leader_changes(), engine.consensus().membership_changes());
     leader.mark_unchanged();
     members.mark_unchanged();
-    let results = engine.clone().keep_holders(renewals).ready_chunks(KEEP_ALIVES_TOGETHER_MAX).fuse().boxed();
-    let (draining, limiter) = (dispatcher.draining.clone(), dispatcher.authenticator.announcement_limiter().clone());
+    // Renews each lease, and batches the results that are ready.
+    let results = engine.clone().serve_lock_keep_alives(renewals).ready_chunks(KEEP_ALIVES_TOGETHER_MAX).fuse().boxed();
+    let (draining, limiter) =
+        (dispatcher.draining.clone(), dispatcher.authenticator.leader_announcement_limiter().clone());
     let control = ControlStream { engine, results, pinged, leader, members, draining, limiter };
     Response::new(stream::try_unfold(control, |mut control| async move {
         let response = control.next().await.map_err(to_status)?;
@@ -80,16 +83,19 @@ impl ControlStream {
         if !is_running {
             return Err(self.engine.unavailable("it is shutting down"));
         }
-        // Waits in a separate task: this stream is not polled while its client stops reading, and would keep the
-        // limiter's permit.
+        // Paces the announcement, because all clients are notified at once. The wait runs in a separate task: this
+        // stream is not polled while its client stops reading, so it would keep the limiter's permit and block the
+        // other streams.
         let _ = tokio::spawn(self.limiter.clone().wait()).await;
         announcement(&self.engine).map(Some)
     }
 }
 
+/// The response that tells the client the current members.
 fn announcement(engine: &Engine) -> Result<v1::ControlResponse, EngineError> {
-    engine.audit_denial(METHOD, engine.permit_any_user())?;
-    engine.check_membership()?;
+    engine.audit_if_denied(METHOD, engine.authorize_any_user())?;
+    // Fails if this node has not joined the cluster yet.
+    engine.check_is_member()?;
     let members = engine.members();
     Ok(v1::ControlResponse { header: members.header, results: Vec::new(), members: Some(members) })
 }

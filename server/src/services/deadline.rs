@@ -6,12 +6,12 @@ use d_engine_proto::ErrorCode;
 use d_engine_proto::v1::Outcome;
 use tonic::{Request, Status};
 
-use super::error::status;
+use super::error::detailed_status;
 use crate::engine::Deadline;
 use crate::limits::CALL_TIMEOUT_MAX;
 
-/// The response must be sent shortly before the client times out, and before tonic's own timer fails the request
-/// without error details.
+/// The most time that is subtracted from a client's timeout. The response must be sent shortly before the client times
+/// out, and before tonic's own timer fails the request without error details.
 const MARGIN_MAX: Duration = Duration::from_millis(5);
 
 /// Computes the deadlines of requests.
@@ -26,7 +26,7 @@ impl Deadlines {
     }
 
     /// The time by which the response to `request` must be ready.
-    pub(super) fn of<T>(self, request: &Request<T>) -> Result<Deadline, Status> {
+    pub(super) fn for_request<T>(self, request: &Request<T>) -> Result<Deadline, Status> {
         let timeout = match request.metadata().get("grpc-timeout") {
             None => self.default,
             Some(header) => parse(header.as_bytes()).ok_or_else(|| {
@@ -34,14 +34,14 @@ impl Deadlines {
                     "the grpc-timeout header is {header:?}: it must be up to 8 digits followed by one of the units H, \
                      M, S, m, u, n"
                 );
-                status(ErrorCode::InvalidArgument, Outcome::NotApplied, message)
+                detailed_status(ErrorCode::InvalidArgument, Outcome::NotApplied, message)
             })?,
         };
         Ok(Deadline::now() + minus_margin(timeout))
     }
 
     /// The time allowed for a pipeline operation with this timeout. 0 selects the server's default.
-    pub(super) fn of_operation(self, timeout_us: u64) -> Duration {
+    pub(super) fn operation_timeout(self, timeout_us: u64) -> Duration {
         minus_margin(if timeout_us == 0 { self.default } else { Duration::from_micros(timeout_us) })
     }
 }
@@ -96,7 +96,7 @@ mod tests {
             let mut request = Request::new(());
             if let Ok(value) = header.parse() {
                 request.metadata_mut().insert("grpc-timeout", value);
-                let rejected = Deadlines::new(Duration::from_secs(1)).of(&request).unwrap_err();
+                let rejected = Deadlines::new(Duration::from_secs(1)).for_request(&request).unwrap_err();
                 assert_eq!(rejected.code(), tonic::Code::InvalidArgument);
             }
         }

@@ -3,7 +3,8 @@
 //! A message's encoded size is no such bound: gzip can expand a message a thousandfold, and an empty list entry takes
 //! two bytes on the wire but more than a hundred once decoded. So two rules apply to every message of every method:
 //!
-//! - Unless the caller is authenticated, the message must be [small](Size::is_small). Nothing larger is decompressed.
+//! - Unless the caller is authenticated, the message must be [small](MessageSize::is_allowed_unauthenticated). Nothing
+//!   larger is decompressed.
 //! - Its lists (repeated fields) may have [`LIST_ENTRIES_MAX`] entries in total. The engine checks each method's lower
 //!   limits later.
 //!
@@ -65,13 +66,13 @@ impl MessageSize {
 
     /// Whether the message may be decoded for an unauthenticated caller. This allows requests that need no credentials,
     /// and lets the audit log record the keys of an ordinary request that is denied.
-    pub(super) fn is_small(self) -> bool {
+    pub(super) fn is_allowed_unauthenticated(self) -> bool {
         self.decoded_bytes() <= UNAUTHENTICATED_BYTES_MAX
     }
 }
 
 /// The error for a request of d-engine's own API with more than [`LIST_ENTRIES_MAX`] entries.
-pub(super) fn too_many_entries() -> EngineError {
+pub(super) fn too_many_entries_error() -> EngineError {
     let message = format!(
         "the lists of the request have more than {LIST_ENTRIES_MAX} entries: send at most {} operations in a \
          transaction (txn_operations_max), or {} keys in a get-many (get_many_keys_max)",
@@ -91,7 +92,8 @@ pub(super) struct RequestLimiter {
     /// `None`: the port serves only peers and operators, whose certificates are checked before a body is read.
     authenticator: Option<Authenticator>,
     etcd: etcd::Settings,
-    /// The byte budget of one connection. It is more than the engine would accept at once.
+    /// The most bytes of large unary requests that one connection may have in transit. This is more than the engine
+    /// would accept at once.
     arriving_bytes_max: usize,
 }
 
@@ -109,20 +111,20 @@ impl RequestLimiter {
 
     /// Wraps the request's body, so that it yields decompressed messages and fails at the first message that breaks a
     /// rule.
-    pub(super) fn limit(self: Arc<Self>, mut request: Request) -> Request {
+    pub(super) fn limit_request_body(self: Arc<Self>, mut request: Request) -> Request {
         let path = request.uri().path();
-        if etcd::is_gateway(path) {
+        if etcd::is_gateway_path(path) {
             return request;
         }
         let (method, is_pipeline, is_peer) =
             (SCHEMA.method(path), path == PIPELINE, path.starts_with(PEER_PATH_PREFIX));
-        // Peers never compress, so the peer service rejects compression. It checks their certificates before it reads a
-        // body.
+        // Peer requests are neither decompressed nor authenticated here: peers never compress, and the peer service
+        // checks a peer's certificate before it reads the body.
         let is_compressed = !is_peer && take_gzip_header(request.headers_mut());
         if is_pipeline && !is_compressed {
             return request;
         }
-        let credentials = (!is_peer).then(|| Credentials::of(request.headers(), request.extensions()));
+        let credentials = (!is_peer).then(|| Credentials::from_request_parts(request.headers(), request.extensions()));
         let caller = request.extensions().get::<ConnectionInfo>().filter(|_| method.is_unary && !is_peer);
         let reservation = caller.map(|caller| Reservation { traffic: Arc::clone(&caller.traffic), bytes: 0 });
         request.map(|body| {
@@ -173,7 +175,7 @@ impl BodyReader {
         let data = match self.compressed.take() {
             None => self.receive().await?,
             Some(mut compressed) => {
-                // Boxed, so that this future does not enlarge that of uncompressed requests.
+                // Boxed, so that the decompression future does not enlarge the future of an uncompressed request.
                 let data = Box::pin(self.decompress_next(&mut compressed)).await?;
                 self.compressed = Some(compressed);
                 data
@@ -182,13 +184,15 @@ impl BodyReader {
         let Some(data) = data else { return Ok(None) };
         // tonic uses the same code for a message that it cannot decode.
         let size = self.meter.read(&data).map_err(|malformed| Status::internal(malformed.to_string()))?;
-        if !size.is_small() {
+        if !size.is_allowed_unauthenticated() {
             self.authenticate().await?;
             self.reserve(size.bytes).await?;
         }
         match self.method.is_etcd {
-            true if size.entries > self.limiter.etcd.entries_max() => Err(etcd::too_many_entries(&self.method.name)),
-            false if size.entries > LIST_ENTRIES_MAX => Err(to_status(too_many_entries())),
+            true if size.entries > self.limiter.etcd.entries_max() => {
+                Err(etcd::too_many_entries_error(&self.method.name))
+            }
+            false if size.entries > LIST_ENTRIES_MAX => Err(to_status(too_many_entries_error())),
             _ => Ok(Some(data)),
         }
     }
@@ -317,18 +321,21 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::services::pipeline::fill_envelope;
+    use crate::services::pipeline::fill_grpc_envelope;
 
     #[tokio::test]
     async fn large_requests_of_one_connection_share_a_limit_while_they_arrive() {
-        let limiter =
-            RequestLimiter::new(None, etcd::Settings::of(&crate::config::RaftNodeConfig::default()), 4_000_000);
+        let limiter = RequestLimiter::new(
+            None,
+            etcd::Settings::from_config(&crate::config::RaftNodeConfig::default()),
+            4_000_000,
+        );
         let put = v1::PutRequest { value: vec![0; 1_000_000].into(), ..Default::default() };
-        let message = fill_envelope([vec![0; ENVELOPE_BYTES], put.encode_to_vec()].concat()).unwrap();
+        let message = fill_grpc_envelope([vec![0; ENVELOPE_BYTES], put.encode_to_vec()].concat()).unwrap();
         let begin = async |caller: &ConnectionInfo| {
             let request = http::Request::post("/d_engine.v1.Kv/Put").extension(caller.clone());
             let request = request.body(Body::from(message[..100].to_vec())).unwrap();
-            let mut body = Arc::clone(&limiter).limit(request).into_body().into_data_stream();
+            let mut body = Arc::clone(&limiter).limit_request_body(request).into_body().into_data_stream();
             let first = body.try_next().await;
             first.map(|_| body).map_err(|error| Status::from_error(error.into_inner()).code())
         };
@@ -336,7 +343,7 @@ mod tests {
             address: None,
             uses_tls: false,
             identity: None,
-            peer_seen: None,
+            has_peer_request: None,
             traffic: Arc::default(),
         };
         let (busy, mut bodies) = (connect(), Vec::new());
@@ -352,7 +359,7 @@ mod tests {
     #[test]
     fn each_message_of_a_stream_is_measured_by_itself_wherever_the_stream_is_cut() {
         let message = |keys| v1::GetManyRequest { keys: vec!["key".into(); keys], read: None }.encode_to_vec();
-        let framed = |keys| fill_envelope([vec![0; ENVELOPE_BYTES], message(keys)].concat()).unwrap();
+        let framed = |keys| fill_grpc_envelope([vec![0; ENVELOPE_BYTES], message(keys)].concat()).unwrap();
         let body = [framed(3), framed(0), framed(40), framed(2)].concat();
         for chunk_bytes in 1..=body.len() {
             let mut meter = MessageMeter::new(SCHEMA.method("/d_engine.v1.Kv/GetMany").input);

@@ -1,5 +1,5 @@
-//! Dispatches the gRPC methods of `d_engine.v1`. Nearly all are engine operations, so a new operation needs no change
-//! here.
+//! Dispatches the gRPC methods of `d_engine.v1`. Nearly all methods are unary operations that `Engine::run` executes,
+//! so a new operation needs no change here.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use super::methods::METHODS;
 use super::server::MemoryCharge;
 use super::small_buffers::SmallBuffers;
 use super::{clients, control, pipeline, watch};
-use crate::engine::{Cost, decode, encode};
+use crate::engine::{ResponseMemory, decode_unary_request, encode_unary_response};
 use crate::limits::CLIENT_MESSAGE_BYTES_MAX;
 use crate::metrics::Metrics;
 use crate::state_machine::kv::is_read_only;
@@ -44,7 +44,7 @@ type RpcResult<T> = Result<Response<T>, Status>;
 
 impl Dispatcher {
     /// Adds a route for each method.
-    pub(super) fn add_to(&self, routes: Router) -> Router {
+    pub(super) fn add_routes_to(&self, routes: Router) -> Router {
         METHODS.iter().copied().fold(routes, |routes, method| {
             let dispatcher = self.clone();
             let handler = move |request| async move { dispatcher.dispatch(method, request).await };
@@ -56,7 +56,7 @@ impl Dispatcher {
         let mut grpc = Grpc::new(SmallBuffers(EncodedCodec)).max_decoding_message_size(CLIENT_MESSAGE_BYTES_MAX);
         match method {
             "Clients/Top" => {
-                grpc.unary(service_fn(|request| clients::top(&self.authenticator, request)), request).await
+                grpc.unary(service_fn(|request| clients::serve_top(&self.authenticator, request)), request).await
             }
             "Maintenance/Check" => grpc.unary(service_fn(|request| self.check(request)), request).await,
             "Control/Exchange" => {
@@ -69,9 +69,9 @@ impl Dispatcher {
             }
             "Pipeline/Exchange" => {
                 let mut response = pipeline::serve(self, request);
-                response
-                    .extensions_mut()
-                    .insert(MemoryCharge::EachMessage(self.authenticator.trusted_engine().responses().clone()));
+                response.extensions_mut().insert(MemoryCharge::EachMessage(
+                    self.authenticator.engine_without_permission_checks().response_pools().clone(),
+                ));
                 response
             }
             "Watch/Watch" => watch::serve(&self.authenticator, request).await,
@@ -80,29 +80,34 @@ impl Dispatcher {
     }
 
     async fn run_operation(&self, method: &str, request: Request<Bytes>) -> RpcResult<Vec<u8>> {
-        let deadline = self.deadlines.of(&request)?;
-        let engine = self.authenticator.engine_for(&request);
-        let operation = decode(method, request.into_inner()).ok_or_else(|| Status::unimplemented(""))?;
+        let deadline = self.deadlines.for_request(&request)?;
+        let engine = self.authenticator.engine_for_caller(&request);
+        let operation = decode_unary_request(method, request.into_inner()).ok_or_else(|| Status::unimplemented(""))?;
         let operation = operation.map_err(|error| Status::internal(error.to_string()))?;
-        let cost_of = |message: &Vec<u8>| Cost::of(message.len());
+        // Large responses count against the node's memory budget for responses. A read may wait for that memory. The
+        // response to any other operation is charged without waiting.
+        let cost_of = |message: &Vec<u8>| ResponseMemory::of(message.len());
         let (message, permit) = if reads_keys(&operation) {
             // A clone shares the keys with the request.
-            let read = || engine.run(operation.clone(), deadline).map_ok(|reply| encode(&reply));
-            engine.responses().read(deadline, read, cost_of).await.map_err(to_status)?
+            let read = || engine.run(operation.clone(), deadline).map_ok(|reply| encode_unary_response(&reply));
+            engine.response_pools().read(deadline, read, cost_of).await.map_err(to_status)?
         } else {
-            let message = encode(&engine.run(operation, deadline).await.map_err(to_status)?);
-            let permit = cost_of(&message).map(|cost| engine.responses().charge(cost));
+            let message = encode_unary_response(&engine.run(operation, deadline).await.map_err(to_status)?);
+            let permit = cost_of(&message).map(|cost| engine.response_pools().charge(cost));
             (message, permit)
         };
         let mut response = Response::new(message);
-        MemoryCharge::add(permit, response.extensions_mut());
+        MemoryCharge::attach_permit(permit, response.extensions_mut());
         Ok(response)
     }
 
     async fn check(&self, request: Request<Bytes>) -> RpcResult<Vec<u8>> {
-        let (engine, deadline) = (self.authenticator.engine_for(&request), self.deadlines.of(&request)?);
-        let checked = engine.leave_denial_to_leader(engine.check(deadline).await);
-        let checked = engine.audit("Maintenance/Check", checked).map_err(to_status)?;
+        let (engine, deadline) =
+            (self.authenticator.engine_for_caller(&request), self.deadlines.for_request(&request)?);
+        // A follower redirects to the leader instead of denying the request, because its copy of the permissions may be
+        // stale.
+        let checked = engine.redirect_to_leader_if_denied(engine.check(deadline).await);
+        let checked = engine.audit_result("Maintenance/Check", checked).map_err(to_status)?;
         Ok(Response::new(checked.encode_to_vec()))
     }
 
@@ -112,8 +117,9 @@ impl Dispatcher {
     ) -> RpcResult<impl Stream<Item = Result<Vec<u8>, Status>> + use<>> {
         // An unreadable request ends the stream: the client has disconnected, or the request is malformed.
         let read = |request: Result<Bytes, Status>| v1::LeaseRenewRequest::decode(request.ok()?).ok();
-        let engine = self.authenticator.engine_for(&request);
+        let engine = self.authenticator.engine_for_caller(&request);
         let requests = request.into_inner().scan((), move |(), request| ready(read(request)));
+        // Renews a lease for each request, and yields one response for each.
         let answers = engine.keep_leases(requests);
         Ok(Response::new(answers.map(|answer| answer.map(|answer| answer.encode_to_vec()).map_err(to_status))))
     }
@@ -122,7 +128,7 @@ impl Dispatcher {
         &self,
         request: Request<Bytes>,
     ) -> RpcResult<impl Stream<Item = Result<Vec<u8>, Status>> + use<>> {
-        let chunks = self.authenticator.engine_for(&request).backup().await.map_err(to_status)?;
+        let chunks = self.authenticator.engine_for_caller(&request).backup().await.map_err(to_status)?;
         Ok(Response::new(chunks.map(|chunk| chunk.map(|chunk| chunk.encode_to_vec()).map_err(to_status))))
     }
 }

@@ -1,4 +1,4 @@
-//! Converts request errors into gRPC statuses with details, and defines the errors of the server itself.
+//! Converts request errors into gRPC statuses with details, and defines the errors of binding and serving a port.
 
 use std::io;
 
@@ -45,13 +45,13 @@ pub(super) fn to_status(error: EngineError) -> Status {
 }
 
 /// A status with details, for a request that fails before it reaches the engine.
-pub(super) fn status(code: ErrorCode, outcome: Outcome, message: String) -> Status {
+pub(super) fn detailed_status(code: ErrorCode, outcome: Outcome, message: String) -> Status {
     DetailedStatus { message, detail: ErrorDetail::of(code, outcome) }.into()
 }
 
 /// Adds details to an error that tonic itself returned. Such a request has not reached a service, so nothing was
 /// applied.
-pub(super) fn with_details(rejection: &Status) -> Status {
+pub(super) fn add_details_to_tonic_error(rejection: &Status) -> Status {
     let (code, message) = match rejection.code() {
         Code::OutOfRange => {
             let limit = format!("the request exceeds the limit of {REQUEST_BYTES_MAX} bytes (request_bytes_max)");
@@ -63,5 +63,5 @@ pub(super) fn with_details(rejection: &Status) -> Status {
         Code::Unimplemented => (ErrorCode::Unsupported, rejection.message().to_owned()),
         _ => (ErrorCode::InvalidArgument, format!("the request is malformed: {}", rejection.message())),
     };
-    status(code, Outcome::NotApplied, message)
+    detailed_status(code, Outcome::NotApplied, message)
 }

@@ -1,4 +1,4 @@
-//! The private parsers of this module, for the fuzz targets in `tests/fuzz`.
+//! Exposes the private HTTP/2 and protobuf parsers of `services` to the fuzz targets in `tests/fuzz`.
 
 use bytes::Bytes;
 use d_engine_proto::v1;

@@ -20,7 +20,7 @@ use super::PATH_PREFIX;
 use super::authenticator::Authenticator;
 use super::deadline::Deadlines;
 use super::dispatcher::Dispatcher;
-use super::error::status;
+use super::error::detailed_status;
 use super::methods::METHODS;
 use super::observe::observe;
 use crate::engine::Engine;
@@ -34,7 +34,8 @@ pub(crate) type InProcessResponse = BoxFuture<'static, http::Response<Body>>;
 #[derive(Debug)]
 pub(crate) struct InProcessServices {
     deadlines: Deadlines,
-    /// Never set: these clients have no other node to fail over to, and are closed when this node stops.
+    /// The shutdown signal for streams. It is never set, because in-process clients have no other node to fail over to,
+    /// and are closed when this node stops.
     draining: watch::Sender<bool>,
 }
 
@@ -59,6 +60,6 @@ impl InProcessServices {
 
     /// The response to a request that no engine can serve.
     pub(crate) fn reject(code: ErrorCode, message: String) -> InProcessResponse {
-        ready(status(code, Outcome::NotApplied, message).into_http()).boxed()
+        ready(detailed_status(code, Outcome::NotApplied, message).into_http()).boxed()
     }
 }

@@ -1,4 +1,5 @@
-//! A pipeline without a connection, for the benchmark in `bench` that counts instructions. Not part of the API.
+//! Serves the pipeline stream (`d_engine.v1.Pipeline`) without a network connection, for the benchmark in `bench` that
+//! counts CPU instructions. Not part of the API.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -23,7 +24,8 @@ pub fn pipeline(
     requests: impl Stream<Item = Bytes> + Send + 'static,
 ) -> impl Stream<Item = Bytes> + Send {
     let (serving, draining) = watch::channel(false);
-    let (authenticator, deadlines) = (Authenticator::new(engine, None), Deadlines::new(CALL_TIMEOUT_MAX));
+    let no_access_file = None;
+    let (authenticator, deadlines) = (Authenticator::new(engine, no_access_file), Deadlines::new(CALL_TIMEOUT_MAX));
     let dispatcher = Dispatcher { authenticator, deadlines, metrics: Arc::default(), draining };
     let response = serve(&dispatcher, Request::new(Body::from_stream(requests.map(Ok::<_, Infallible>))));
     Body::new(response.into_body()).into_data_stream().filter_map(move |bytes| {

@@ -8,8 +8,9 @@ use prost_reflect::{DescriptorPool, MethodDescriptor};
 
 use crate::engine::OPERATIONS;
 
-/// The methods of `d_engine.v1` that are not engine operations. They may run for as long as the client stays connected.
-pub(super) const LONG_RUNNING: [&str; 7] = [
+/// The methods of `d_engine.v1` that are not unary operations of `Engine::run`. They may run for as long as the client
+/// stays connected.
+pub(super) const LONG_RUNNING_METHODS: [&str; 7] = [
     "Clients/Top",
     "Control/Exchange",
     "Lease/KeepAlive",
@@ -20,17 +21,17 @@ pub(super) const LONG_RUNNING: [&str; 7] = [
 ];
 
 /// All client methods of `d_engine.v1`, such as `Kv/Put`.
-pub(super) static METHODS: LazyLock<Vec<&'static str>> = LazyLock::new(|| [OPERATIONS, &LONG_RUNNING].concat());
+pub(super) static METHODS: LazyLock<Vec<&'static str>> = LazyLock::new(|| [OPERATIONS, &LONG_RUNNING_METHODS].concat());
 
 /// The protobuf descriptors of etcd's messages and services.
-pub(super) static ETCD: LazyLock<DescriptorPool> = LazyLock::new(|| {
-    // `make generate` writes the descriptor set. A broken one would fail every test.
+pub(super) static ETCD_DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
+    // Decoding cannot fail: `make generate` writes the descriptor set, and a broken set would fail every test.
     DescriptorPool::decode(ETCD_DESCRIPTOR_SET).unwrap_or_default()
 });
 
 /// etcd's methods, with their packages, because some have the same names as ours: `etcdserverpb.KV/Put`.
 pub(super) static ETCD_METHODS: LazyLock<Vec<&'static str>> = LazyLock::new(|| {
-    let methods = ETCD.services().flat_map(|service| service.methods().collect::<Vec<_>>());
+    let methods = ETCD_DESCRIPTORS.services().flat_map(|service| service.methods().collect::<Vec<_>>());
     let name = |method: MethodDescriptor| format!("{}/{}", method.parent_service().full_name(), method.name());
     // Leaks each name once per process.
     methods.map(|method| &*name(method).leak()).collect()

@@ -1,8 +1,8 @@
 //! The gRPC server, and the protocol's services as thin adapters over `Engine`.
 //!
-//! Apart from the peer service, only this module uses tonic's server types. It decides nothing about keys, values or
-//! consensus. It gives every request a deadline and every error its details, and bounds every resource that clients can
-//! use.
+//! Apart from the peer service, only this module uses tonic's server types. This module decides nothing about keys,
+//! values or consensus. It gives every request a deadline and every error its details, and bounds every resource that
+//! clients can use.
 
 mod admin;
 mod authenticator;
@@ -43,7 +43,7 @@ pub use server::{serve, serve_peers};
 pub(crate) use etcd::probes as etcd_probes;
 pub(crate) use in_process::{InProcessRequest, InProcessResponse, InProcessServices};
 pub(crate) use listener::Listener;
-pub(crate) use server::{Socket, serve_clients, serve_only_peers, serve_operators};
+pub(crate) use server::{Socket, serve_admin_api, serve_clients, serve_only_peers};
 
 /// The path prefix of d-engine's own methods.
 const PATH_PREFIX: &str = "/d_engine.v1.";

@@ -18,14 +18,14 @@ use tonic::{Code, Status};
 use tracing::{Instrument, Span};
 
 use super::PATH_PREFIX;
-use super::error::with_details;
+use super::error::add_details_to_tonic_error;
 use super::methods::{ETCD_METHODS, METHODS};
-use super::slow::SlowCalls;
+use super::slow::SlowRequests;
 use crate::limits::SLOW_CALL;
 use crate::metrics::Metrics;
 use crate::tls::ConnectionInfo;
 use crate::trace;
-use etcd_call::EtcdCall;
+use etcd_call::EtcdRequestTracker;
 
 /// The names of gRPC's status codes, indexed by number. They label the metrics of etcd's methods.
 pub(super) const GRPC_CODES: [&str; 17] = [
@@ -59,7 +59,7 @@ pub(super) async fn observe_etcd(State(metrics): State<Arc<Metrics>>, mut reques
     let started = Instant::now();
     let caller = request.extensions().get::<ConnectionInfo>().cloned();
     let span = trace::call(method, trace_parent(&request).as_ref());
-    let call = EtcdCall::start(&metrics, method, &mut request);
+    let tracker = EtcdRequestTracker::start(&metrics, method, &mut request);
     let mut response = next.run(request).instrument(span.clone()).await;
     let mut code = Code::Ok;
     if let Some(status) = Status::from_header_map(response.headers()) {
@@ -75,8 +75,8 @@ pub(super) async fn observe_etcd(State(metrics): State<Arc<Metrics>>, mut reques
         };
     }
     record_completion(&metrics, &span, method, GRPC_CODES[code as usize], started, caller.as_ref());
-    match call {
-        Some(call) => call.respond(response, code),
+    match tracker {
+        Some(tracker) => tracker.track_response(response, code),
         None => response,
     }
 }
@@ -111,7 +111,7 @@ fn record_completion(
     let elapsed = started.elapsed();
     metrics.request(method, code, elapsed);
     if elapsed >= SLOW_CALL {
-        SlowCalls { method, code, elapsed, count: 1 }.log(caller);
+        SlowRequests { method, code, elapsed, count: 1 }.log(caller);
     }
 }
 
@@ -126,7 +126,7 @@ fn add_error_details(response: Response) -> (Response, &'static str) {
     match DetailedStatus::from_status(&status) {
         Some(error) => (response, error.code().map_or("unknown", |code| code.name())),
         None => {
-            let detailed = with_details(&status);
+            let detailed = add_details_to_tonic_error(&status);
             let code = DetailedStatus::from_status(&detailed).and_then(|error| error.code());
             (detailed.into_http(), code.map_or("unknown", |code| code.name()))
         }

@@ -1,10 +1,11 @@
 //! `d_engine.v1.Pipeline`: multiplexes many operations on one stream.
 //!
-//! A message is decoded one operation at a time. Operations beyond the in-flight limit stay encoded, and the keys and
-//! values of the others share the message's memory. Answers are sent from the buffer into which they were encoded.
+//! A message is decoded one operation at a time. Operations beyond the in-flight limit stay encoded. The keys and
+//! values of a decoded operation are not copied, but share the message's memory. Answers are sent from the buffer into
+//! which they were encoded.
 //!
-//! The rules of `decoding` apply to each operation, and an operation that breaks them fails alone. For an
-//! unauthenticated caller, the total size of the operations in flight must be small.
+//! The size limits of the module `decoding` apply to each operation. An operation that exceeds them fails, but the
+//! stream continues. For an unauthenticated caller, the total size of the operations in flight must be small.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -24,11 +25,11 @@ use prost::Message as _;
 use tonic::{Code, Status, Streaming};
 
 use super::deadline::Deadlines;
-use super::decoding::{MessageSize, too_many_entries};
+use super::decoding::{MessageSize, too_many_entries_error};
 use super::dispatcher::Dispatcher;
-use super::error::status;
-use super::slow::SlowCalls;
-use crate::engine::{Answered, Deadline, ENVELOPE_BYTES, Engine, EngineError, Message, Pipeline};
+use super::error::detailed_status;
+use super::slow::SlowRequests;
+use crate::engine::{AnswerCount, Deadline, ENVELOPE_BYTES, Engine, EngineError, Message, Pipeline};
 use crate::limits::{
     CLIENT_MESSAGE_BYTES_MAX, IN_PROCESS_CALLS_MAX, LIST_ENTRIES_MAX, PIPELINE_BATCH_BYTES_MAX,
     PIPELINE_MESSAGES_PER_TURN, REQUEST_BYTES_MAX, SLOW_CALL,
@@ -44,8 +45,10 @@ const OPERATIONS_FIELD: u32 = 1;
 /// Serves a pipeline.
 pub(super) fn serve(dispatcher: &Dispatcher, request: Request) -> Response {
     let caller = request.extensions().get::<ConnectionInfo>().cloned();
-    let engine = dispatcher.authenticator.engine_with(request.headers(), request.extensions());
-    let requests = Streaming::new_request(EncodedCodec, request.into_body(), None, Some(CLIENT_MESSAGE_BYTES_MAX));
+    let engine = dispatcher.authenticator.engine_for_caller_from_parts(request.headers(), request.extensions());
+    let no_compression = None;
+    let requests =
+        Streaming::new_request(EncodedCodec, request.into_body(), no_compression, Some(CLIENT_MESSAGE_BYTES_MAX));
     grpc_response(PipelineStream::new(dispatcher, engine, caller, requests))
 }
 
@@ -93,7 +96,8 @@ impl PipelineStream {
         };
         let mut pipeline = Pipeline::new(engine.clone());
         if dispatcher.authenticator.is_in_process() {
-            pipeline.allow_calls(IN_PROCESS_CALLS_MAX);
+            // In-process clients have their own limit on the operations in flight.
+            pipeline.set_slow_path_concurrency(IN_PROCESS_CALLS_MAX);
         }
         Self {
             engine,
@@ -135,7 +139,8 @@ impl PipelineStream {
                         let engine = self.engine.clone();
                         maybe_done(async move { engine.authenticate().await }.boxed())
                     });
-                    self.pipeline.arrive();
+                    // Records the message's arrival, so that its reads do not rely on an earlier read barrier.
+                    self.pipeline.record_message_arrival();
                 }
                 Poll::Ready(Some(Err(rejection))) => return Err(read_error(&rejection)),
                 Poll::Ready(None) => self.is_input_open = false,
@@ -159,9 +164,10 @@ impl PipelineStream {
         let mut denial = None;
         if let Some(authentication) = &mut self.authentication {
             let bytes = self.pipeline.bytes_in_flight() + length;
-            let is_small = MessageSize { bytes, entries: 0 }.is_small()
-                && MessageSize { bytes, ..MessageSize::of_operation(operation).map_err(malformed)? }.is_small();
-            if !is_small {
+            let is_allowed_unauthenticated = MessageSize { bytes, entries: 0 }.is_allowed_unauthenticated()
+                && MessageSize { bytes, ..MessageSize::of_operation(operation).map_err(malformed)? }
+                    .is_allowed_unauthenticated();
+            if !is_allowed_unauthenticated {
                 ready!(authentication.poll_unpin(context));
                 denial = Pin::new(authentication).output_mut().and_then(|result| result.clone().err());
             }
@@ -169,17 +175,17 @@ impl PipelineStream {
         let started = if let Some(denial) = denial {
             self.pipeline.reject(without_payload(operation)?, denial)
         } else if let Some((id, timeout_us, get)) = fast_decode_get(&self.message, operation) {
-            self.pipeline.get(id, get, length, self.deadlines.of_operation(timeout_us))
+            self.pipeline.get(id, get, length, self.deadlines.operation_timeout(timeout_us))
         } else if let Some(put) = fast_decode_put(&self.message, operation) {
-            let timeout = self.deadlines.of_operation(put.timeout_us);
+            let timeout = self.deadlines.operation_timeout(put.timeout_us);
             self.pipeline.begin(put, length, timeout)
         } else {
             let size = MessageSize::of_operation(operation).map_err(malformed)?;
             if size.entries > LIST_ENTRIES_MAX {
-                self.pipeline.reject(without_payload(operation)?, too_many_entries())
+                self.pipeline.reject(without_payload(operation)?, too_many_entries_error())
             } else {
                 let operation = v1::Operation::decode(self.message.slice_ref(operation)).map_err(malformed)?;
-                let timeout = self.deadlines.of_operation(operation.timeout_us);
+                let timeout = self.deadlines.operation_timeout(operation.timeout_us);
                 self.pipeline.begin(operation, size.decoded_bytes(), timeout)
             }
         };
@@ -191,14 +197,14 @@ impl PipelineStream {
     fn next_answers(&mut self) -> Option<Vec<u8>> {
         let Message { bytes, answered } = self.pipeline.take_answers()?;
         let now = Deadline::now();
-        for Answered { method, code, began, count } in answered {
+        for AnswerCount { method, code, began, count } in answered {
             let elapsed = now.duration_since(began);
             self.metrics.requests(method, code, elapsed, count);
             if let Some(caller) = &self.caller {
                 caller.traffic.count_requests(count);
             }
             if elapsed >= SLOW_CALL {
-                SlowCalls { method, code, elapsed, count }.log(self.caller.as_ref());
+                SlowRequests { method, code, elapsed, count }.log(self.caller.as_ref());
             }
         }
         Some(bytes)
@@ -249,7 +255,7 @@ impl Body for PipelineStream {
             return Poll::Ready(None);
         }
         let frame = match ready!(this.poll_message(context)) {
-            Ok(message) => Frame::data(fill_envelope(message)?),
+            Ok(message) => Frame::data(fill_grpc_envelope(message)?),
             Err(status) => {
                 this.ended = true;
                 let mut trailers = HeaderMap::new();
@@ -262,7 +268,7 @@ impl Body for PipelineStream {
 }
 
 /// Fills in gRPC's envelope at the start of `message`: the compression flag stays 0, and the length is set.
-pub(super) fn fill_envelope(mut message: Vec<u8>) -> Result<Bytes, Status> {
+pub(super) fn fill_grpc_envelope(mut message: Vec<u8>) -> Result<Bytes, Status> {
     let length = u32::try_from(message.len() - ENVELOPE_BYTES).map_err(|error| Status::internal(error.to_string()))?;
     message[1..ENVELOPE_BYTES].copy_from_slice(&length.to_be_bytes());
     Ok(message.into())
@@ -343,7 +349,7 @@ fn read_options(options: &[u8]) -> Option<v1::ReadOptions> {
 
 /// The error that ends a stream after a protocol violation. The outcome of the unanswered operations is unknown.
 fn protocol_error(message: String) -> Status {
-    status(ErrorCode::InvalidArgument, Outcome::Unknown, message)
+    detailed_status(ErrorCode::InvalidArgument, Outcome::Unknown, message)
 }
 
 fn malformed(error: impl std::fmt::Display) -> Status {
@@ -364,7 +370,7 @@ fn read_error(rejection: &Status) -> Status {
                  {PIPELINE_BATCH_BYTES_MAX} bytes of operations per message (pipeline_batch_bytes_max), and no \
                  operation above {REQUEST_BYTES_MAX} bytes (request_bytes_max)"
             );
-            status(ErrorCode::ResourceExhausted, Outcome::Unknown, message)
+            detailed_status(ErrorCode::ResourceExhausted, Outcome::Unknown, message)
         }
         _ => protocol_error(format!("the message cannot be read: {}", rejection.message())),
     }

@@ -12,11 +12,11 @@ use d_engine_common::text;
 use parking_lot::Mutex;
 use tracing::field::display;
 
-use super::methods::LONG_RUNNING;
+use super::methods::LONG_RUNNING_METHODS;
 use crate::limits::SLOW_CALL_LOG_PAUSE;
 use crate::tls::ConnectionInfo;
 
-/// The methods besides [`LONG_RUNNING`] that take long by design.
+/// The methods besides [`LONG_RUNNING_METHODS`] that take long by design.
 const EXPECTED_SLOW: [&str; 13] = [
     "Cluster/ChangeMember",
     "Cluster/TransferLeadership",
@@ -40,7 +40,7 @@ type RateLimits = BTreeMap<&'static str, (Instant, u64)>;
 static RATE_LIMITS: Mutex<RateLimits> = Mutex::new(RateLimits::new());
 
 /// Requests to one method with the same result, each of which took [`SLOW_CALL`](crate::limits::SLOW_CALL) or longer.
-pub(super) struct SlowCalls {
+pub(super) struct SlowRequests {
     pub(super) method: &'static str,
     /// `Ok`, or the name of the error.
     pub(super) code: &'static str,
@@ -49,12 +49,12 @@ pub(super) struct SlowCalls {
     pub(super) count: u64,
 }
 
-impl SlowCalls {
+impl SlowRequests {
     /// Logs a warning, unless the method is rate-limited.
     #[cold]
     pub(super) fn log(self, caller: Option<&ConnectionInfo>) {
         let Self { method, code, elapsed, count } = self;
-        if LONG_RUNNING.contains(&method) || EXPECTED_SLOW.contains(&method) {
+        if LONG_RUNNING_METHODS.contains(&method) || EXPECTED_SLOW.contains(&method) {
             return;
         }
         let Some(left_out) = check_rate_limit(&mut RATE_LIMITS.lock(), method, count, Instant::now()) else { return };

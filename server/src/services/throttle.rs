@@ -2,8 +2,9 @@
 //! reconnecting clients can fill the runtime's task queue.
 //!
 //! Each unary request is a task, and tasks run in the order in which they wake. Every step of another client's write,
-//! and every heartbeat, would wait for a thousand of them. So a busy connection starts only a few requests in each pass
-//! of the scheduler. This is not a rate limit: a pass takes almost no time when there is nothing else to do.
+//! and every heartbeat, would have to wait behind a thousand request tasks. So a busy connection starts only a few
+//! requests in each pass of the scheduler. This is not a rate limit: a pass takes almost no time when there is nothing
+//! else to do.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -40,12 +41,12 @@ impl ReconnectLimiter {
 pub(super) struct RequestPermit(Arc<Traffic>);
 
 impl RequestPermit {
-    /// Waits until a request of this connection may start. Waiters start in FIFO order.
+    /// Waits until a request on the connection that owns `traffic` may start. Waiters start in FIFO order.
     pub(super) async fn acquire(traffic: Arc<Traffic>) -> Self {
-        let earlier = traffic.in_progress.fetch_add(1, Ordering::Relaxed);
+        let already_in_progress = traffic.requests_in_progress.fetch_add(1, Ordering::Relaxed);
         let permit = Self(traffic);
-        if earlier >= BUSY_THRESHOLD {
-            let _starting = permit.0.starts.acquire().await;
+        if already_in_progress >= BUSY_THRESHOLD {
+            let _starting = permit.0.request_starts.acquire().await;
             tokio::task::yield_now().await;
         }
         permit
@@ -54,7 +55,7 @@ impl RequestPermit {
 
 impl Drop for RequestPermit {
     fn drop(&mut self) {
-        self.0.in_progress.fetch_sub(1, Ordering::Relaxed);
+        self.0.requests_in_progress.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

@@ -1,8 +1,8 @@
 //! `d_engine.v1.Watch`: multiplexes many watches on one stream.
 //!
-//! An answer is not encoded once per watch: it is a list of watch IDs followed by bytes that they share. If the client
-//! allows it, watches on the same keys that have reached the same revision are merged into a group with one cursor and
-//! one answer, so that thousands of them cost a few bytes each.
+//! A response (`Answer`) is not encoded once per watch: it is a list of watch IDs, followed by an encoded body that
+//! those watches share. If the client allows it, watches on the same keys that have reached the same revision are
+//! merged into a group with one cursor and one answer, so that thousands of them cost a few bytes each.
 
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -22,7 +22,7 @@ use tonic::{Request, Response, Status, Streaming};
 use tower::service_fn;
 
 use super::authenticator::Authenticator;
-use super::error::{status, to_status, with_details};
+use super::error::{add_details_to_tonic_error, detailed_status, to_status};
 use super::small_buffers::SmallBuffers;
 use crate::engine::{Engine, EngineError};
 use crate::limits::{CLIENT_MESSAGE_BYTES_MAX, WATCHES_PER_STREAM_MAX};
@@ -39,7 +39,7 @@ pub(super) async fn serve(
     request: axum::extract::Request,
 ) -> http::Response<tonic::body::Body> {
     let watch = |request: Request<Streaming<v1::WatchRequest>>| {
-        let engine = authenticator.engine_for(&request);
+        let engine = authenticator.engine_for_caller(&request);
         future::ready(WatchStream::new(engine, request.into_inner()).map(Response::new))
     };
     let mut grpc = Grpc::new(SmallBuffers(WatchCodec)).max_decoding_message_size(CLIENT_MESSAGE_BYTES_MAX);
@@ -116,7 +116,7 @@ impl Decoder for WatchCodec {
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<v1::WatchRequest>, Status> {
         v1::WatchRequest::decode(buffer).map(Some).map_err(|error| {
             let message = format!("the request is malformed: {error}");
-            status(ErrorCode::InvalidArgument, Outcome::NotApplied, message)
+            detailed_status(ErrorCode::InvalidArgument, Outcome::NotApplied, message)
         })
     }
 }
@@ -135,7 +135,7 @@ struct WatchStream {
     /// A queued answer, which is sent before any other.
     next: Option<Answer>,
     /// Limits how many watches of this stream read the history on disk at once.
-    lane: Lane,
+    history_read_limit: Lane,
     /// Resolves when this node can no longer serve any watch.
     terminated: Pin<Box<dyn Future<Output = EngineError> + Send>>,
     /// Resolves when the caller may have lost the permission for some of the watches.
@@ -146,7 +146,8 @@ struct WatchStream {
 impl WatchStream {
     fn new(engine: Engine, requests: Streaming<v1::WatchRequest>) -> Result<Self, Status> {
         let Some(hub) = engine.watches() else { return Err(to_status(WatchError::Disabled.into())) };
-        let (stopped, stale, node) = (hub.stopped(), engine.until_stale(), engine.clone());
+        // `stale` resolves when this node is partitioned from the leader or lags too far behind it.
+        let (stopped, stale, node) = (hub.stopped(), engine.until_too_stale_for_watches(), engine.clone());
         let terminated = Box::pin(async move {
             tokio::select! {
                 () = stopped => EngineError::from(WatchError::Stopping),
@@ -156,7 +157,7 @@ impl WatchStream {
                 },
             }
         });
-        let (ids, groups, lane) = (HashMap::new(), SelectAll::new(), Lane::default());
+        let (ids, groups, history_read_limit) = (HashMap::new(), SelectAll::new(), Lane::default());
         let (is_input_open, merge_candidate, next, ended) = (true, None, None, false);
         let permissions_changed = Box::pin(engine.permissions_changed());
         Ok(Self {
@@ -167,7 +168,7 @@ impl WatchStream {
             groups,
             merge_candidate,
             next,
-            lane,
+            history_read_limit,
             terminated,
             permissions_changed,
             ended,
@@ -206,9 +207,12 @@ impl WatchStream {
             let limit = "watches_per_stream_max";
             return Err(WatchError::TooMany { max: WATCHES_PER_STREAM_MAX, limit }.into());
         }
-        let watch = self.engine.watch_in(create, &self.lane)?;
+        // Starts a watch that shares the limit on history reads with the other watches of this stream.
+        let watch = self.engine.watch_in(create, &self.history_read_limit)?;
+        // `applied` is the revision that the node had applied when the watch began, and `from` is the first revision
+        // that the watch delivers.
         let header = self.engine.header(watch.applied());
-        let is_stale = !self.engine.consensus().is_fresh();
+        let is_stale = !self.engine.consensus().is_replica_fresh();
         let created = v1::WatchCreated { header, from_revision: watch.from().get(), is_stale };
         let (abort, registration) = AbortHandle::new_pair();
         let (range, shared) = (create.range.clone(), create.shared);
@@ -222,7 +226,7 @@ impl WatchStream {
     /// Polls the groups for the next answer. The answers of each watch stay in order.
     fn next_answer(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Answer, Status>>> {
         loop {
-            let last = match self.groups.poll_next_unpin(context) {
+            let latest = match self.groups.poll_next_unpin(context) {
                 Poll::Ready(Some((group, Ok(body)))) => GroupAnswer { group, body },
                 Poll::Ready(Some((_, Err(WatchError::Stopping)))) => {
                     return self.end(to_status(WatchError::Stopping.into()));
@@ -241,11 +245,11 @@ impl WatchStream {
                 Poll::Pending => return Poll::Pending,
             };
             match self.merge_candidate.take() {
-                Some(candidate) if candidate.can_merge(&last) => {
-                    self.merge_candidate = Some(self.merge(candidate, last))
+                Some(candidate) if candidate.can_merge(&latest) => {
+                    self.merge_candidate = Some(self.merge(candidate, latest));
                 }
                 candidate => {
-                    self.merge_candidate = Some(last);
+                    self.merge_candidate = Some(latest);
                     if let Some(candidate) = candidate {
                         return Poll::Ready(Some(Ok(candidate.answer())));
                     }
@@ -256,8 +260,8 @@ impl WatchStream {
 
     /// Merges two groups whose last answers were the same.
     fn merge(&mut self, one: GroupAnswer, other: GroupAnswer) -> GroupAnswer {
-        let larger = one.group.lock().ids.len() >= other.group.lock().ids.len();
-        let (target, source) = if larger { (one, other) } else { (other, one) };
+        let is_one_larger = one.group.lock().ids.len() >= other.group.lock().ids.len();
+        let (target, source) = if is_one_larger { (one, other) } else { (other, one) };
         {
             let (mut group, mut merged) = (target.group.lock(), source.group.lock());
             for id in &merged.ids {
@@ -265,6 +269,7 @@ impl WatchStream {
             }
             group.ids.append(&mut merged.ids);
             group.encoded_ids = None;
+            // From now on, the target group's watch delivers the events for both groups.
             group.watch.join(&mut merged.watch);
             merged.abort.abort();
         }
@@ -274,7 +279,7 @@ impl WatchStream {
     /// Ends one group for which the caller has lost the permission, if there is any, and returns its final answer.
     fn cancel_unauthorized(&mut self) -> Option<Answer> {
         let (group, error) = self.ids.values().find_map(|group| {
-            let rejected = self.engine.permit_watch(group.lock().range.as_ref());
+            let rejected = self.engine.authorize_watch(group.lock().range.as_ref());
             rejected.err().map(|error| (Arc::clone(group), error))
         })?;
         let mut group = group.lock();
@@ -323,11 +328,11 @@ impl Stream for WatchStream {
             match this.requests.poll_next_unpin(context) {
                 Poll::Ready(Some(Ok(request))) => {
                     // The held-back answer may be for the same watch, so it is sent first.
-                    let before = this.merge_candidate.take().map(GroupAnswer::answer);
+                    let held_back = this.merge_candidate.take().map(GroupAnswer::answer);
                     let answer = this.handle(request);
-                    if before.is_some() {
+                    if held_back.is_some() {
                         this.next = answer;
-                        return Poll::Ready(before.map(Ok));
+                        return Poll::Ready(held_back.map(Ok));
                     }
                     if answer.is_some() {
                         return Poll::Ready(answer.map(Ok));
@@ -335,7 +340,7 @@ impl Stream for WatchStream {
                 }
                 Poll::Ready(Some(Err(rejection))) => {
                     let detailed = DetailedStatus::from_status(&rejection).is_some();
-                    return this.end(if detailed { rejection } else { with_details(&rejection) });
+                    return this.end(if detailed { rejection } else { add_details_to_tonic_error(&rejection) });
                 }
                 Poll::Ready(None) => this.is_input_open = false,
                 Poll::Pending => break,
@@ -367,6 +372,7 @@ impl WatchGroup {
     fn remove(&mut self, id: u64) {
         self.ids.retain(|other| *other != id);
         self.encoded_ids = None;
+        // Ends one of the merged watches that `watch` serves.
         self.watch.part();
         if self.ids.is_empty() {
             self.abort.abort();

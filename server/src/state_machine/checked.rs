@@ -1,7 +1,8 @@
-//! Checks the bookkeeping that an application's state machine does for Raft.
+//! Checks that an application's own state machine correctly reports its applied state: the last log position, the
+//! membership and the store time.
 //!
-//! A running node hardly reads this bookkeeping, so a mistake would show only after a restart, when it is already on
-//! disk:
+//! A running node hardly reads the applied state, so a mistake would show only after a restart, when the wrong state is
+//! already on disk:
 //! ```text
 //! `apply` ignores a membership ── the cluster works ── flush ── restart: no voters, even with corrected code
 //! ```
@@ -16,7 +17,7 @@ use super::{AppliedState, CommittedEntry, EntryContent, MachineVersions, StateDi
 use crate::storage::{LogPosition, StorageError};
 
 /// A wrapper whose methods fail with [`StorageError::BrokenContract`] at the state machine's first contract violation.
-pub(crate) struct Checked {
+pub(crate) struct ContractChecked {
     machine: Arc<dyn StateMachine>,
     /// The position of the last snapshot that was restored.
     restored: Mutex<Option<LogPosition>>,
@@ -25,13 +26,13 @@ pub(crate) struct Checked {
     saving: Mutex<()>,
 }
 
-impl Checked {
+impl ContractChecked {
     pub(crate) fn new(machine: Arc<dyn StateMachine>) -> Self {
         Self { machine, restored: Mutex::default(), saving: Mutex::default() }
     }
 }
 
-impl StateMachine for Checked {
+impl StateMachine for ContractChecked {
     fn state_machine_name(&self) -> &'static str {
         self.machine.state_machine_name()
     }
@@ -40,8 +41,9 @@ impl StateMachine for Checked {
         self.machine.applied()
     }
 
-    /// Ignores the position of a restored snapshot. Releases up to 0.6.0 asked even a state machine without files to
-    /// report a restored snapshot as durable, and its log would never be purged beyond that snapshot.
+    /// Returns `None` if the state machine reports just the position of the restored snapshot. Releases up to 0.6.0
+    /// required even an in-memory state machine to report a restored snapshot as durable. Such a state machine never
+    /// reports a later position, so the log would never be purged beyond that snapshot.
     fn durable(&self) -> Option<LogPosition> {
         self.machine.durable().filter(|durable| Some(*durable) != *self.restored.lock())
     }
@@ -60,7 +62,7 @@ impl StateMachine for Checked {
         if [time_before, found.store_time] == [StoreTime::default(); 2] {
             expected.store_time = found.store_time;
         }
-        check_applied("StateMachine::apply", &found, &expected).map(|()| answers)
+        check_applied_state("StateMachine::apply", &found, &expected).map(|()| answers)
     }
 
     fn machine_versions(&self) -> MachineVersions {
@@ -110,7 +112,7 @@ impl StateMachine for Checked {
 }
 
 /// Checks the state that `applied` reports after a call of `method`.
-pub(crate) fn check_applied(
+pub(crate) fn check_applied_state(
     method: &'static str,
     found: &AppliedState,
     expected: &AppliedState,
@@ -129,8 +131,9 @@ pub(crate) fn check_applied(
     Err(StorageError::BrokenContract { method, mistake })
 }
 
-/// Checks a state that was just opened. Every log begins with a membership.
-pub(crate) fn check_opened(applied: &AppliedState) -> Result<(), StorageError> {
+/// Checks the applied state of a state machine that was just opened. Every log begins with a membership entry, so a
+/// state that has a position must also have a membership.
+pub(crate) fn check_applied_state_after_open(applied: &AppliedState) -> Result<(), StorageError> {
     let (Some(position), None) = (applied.position, &applied.membership) else { return Ok(()) };
     let mistake = format!(
         "it reports log entry {} but no membership; store the last `EntryContent::Membership` with the state, then move \

@@ -9,10 +9,10 @@ pub mod kv;
 mod name;
 pub(crate) mod typed;
 
-pub(crate) use checked::{Checked, check_applied, check_opened};
+pub(crate) use checked::{ContractChecked, check_applied_state, check_applied_state_after_open};
 /// The key-value store, under the name of the database that holds its history.
 pub use kv::KvStateMachine as RocksDBStateMachine;
-pub(crate) use name::{KEY_VALUE, are_compatible, is_custom};
+pub(crate) use name::{KV_STORE_NAME, are_state_machines_compatible, is_custom_state_machine};
 #[doc(hidden)]
 pub use typed::MachineVersions;
 pub use typed::{Context, Machine, codec};
@@ -210,7 +210,8 @@ pub trait StateMachine: Send + Sync + 'static {
         None
     }
 
-    /// Only a [`Machine`] has versions.
+    /// The version of the application's state machine that this node supports, and the version that the cluster has
+    /// agreed on. Both are 0 except for a typed state machine (a [`Machine`]).
     #[doc(hidden)]
     fn machine_versions(&self) -> MachineVersions {
         MachineVersions::default()

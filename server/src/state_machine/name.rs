@@ -1,45 +1,46 @@
-//! The [names](super::StateMachine::state_machine_name) by which members tell whether they run the same state machine.
+//! Compares [state machine names](super::StateMachine::state_machine_name), by which members tell whether they run the
+//! same kind of state machine.
 
 use std::cell::Cell;
 
 /// The name of the key-value store.
-pub(crate) const KEY_VALUE: &str = "d-engine-kv";
+pub(crate) const KV_STORE_NAME: &str = "d-engine-kv";
 /// The name of a state machine that does not choose one.
 const UNNAMED: &str = "custom";
 /// The name that releases up to 0.4.0 report.
 const UNKNOWN: &str = "";
 
 thread_local! {
-    static STORE_WAS_CALLED: Cell<bool> = const { Cell::new(false) };
+    static KV_STORE_APPLIED_WAS_CALLED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Whether state machines with these names may share a log and snapshots. An application may introduce its name in a
-/// rolling upgrade.
-pub(crate) fn are_compatible(ours: &str, theirs: &str) -> bool {
+/// Whether state machines with these names may share a log and snapshots. An unnamed custom state machine matches any
+/// other custom one, so that an application can introduce its name in a rolling upgrade.
+pub(crate) fn are_state_machines_compatible(ours: &str, theirs: &str) -> bool {
     let names = [ours, theirs];
-    ours == theirs || names.contains(&UNKNOWN) || (names.contains(&UNNAMED) && !names.contains(&KEY_VALUE))
+    ours == theirs || names.contains(&UNKNOWN) || (names.contains(&UNNAMED) && !names.contains(&KV_STORE_NAME))
 }
 
-/// Whether the name is [`KEY_VALUE`], [`UNNAMED`] or [`UNKNOWN`].
+/// Whether the name is [`KV_STORE_NAME`], [`UNNAMED`] or [`UNKNOWN`].
 pub(super) const fn is_reserved(name: &str) -> bool {
-    name.is_empty() || name.eq_ignore_ascii_case(UNNAMED) || name.eq_ignore_ascii_case(KEY_VALUE)
+    name.is_empty() || name.eq_ignore_ascii_case(UNNAMED) || name.eq_ignore_ascii_case(KV_STORE_NAME)
 }
 
 /// Whether the key-value store cannot use the data of the state machine with this name.
-pub(crate) fn is_custom(name: &str) -> bool {
-    !are_compatible(KEY_VALUE, name)
+pub(crate) fn is_custom_state_machine(name: &str) -> bool {
+    !are_state_machines_compatible(KV_STORE_NAME, name)
 }
 
 /// The name of a state machine that does not set one. A wrapper of the key-value store that predates names may share a
-/// cluster with plain servers, so it gets [`UNKNOWN`]. The only way to detect such a wrapper is that its `applied`
-/// method, which `call_applied` calls, delegates to the store.
+/// cluster with servers that run the unwrapped store, so it gets [`UNKNOWN`]. The only way to detect such a wrapper is
+/// that its `applied` method, which `call_applied` calls, delegates to the store.
 pub(super) fn default_name(call_applied: impl FnOnce()) -> &'static str {
-    STORE_WAS_CALLED.set(false);
+    KV_STORE_APPLIED_WAS_CALLED.set(false);
     call_applied();
-    if STORE_WAS_CALLED.get() { UNKNOWN } else { UNNAMED }
+    if KV_STORE_APPLIED_WAS_CALLED.get() { UNKNOWN } else { UNNAMED }
 }
 
 /// Must be called from the `applied` method of the key-value store; see [`default_name`].
-pub(super) fn record_store_call() {
-    STORE_WAS_CALLED.set(true);
+pub(super) fn mark_kv_store_applied_called() {
+    KV_STORE_APPLIED_WAS_CALLED.set(true);
 }

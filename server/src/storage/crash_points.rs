@@ -13,7 +13,7 @@ use super::StorageError;
 #[cfg_attr(not(any(test, fault_points)), expect(clippy::unnecessary_wraps, reason = "tests have it fail"))]
 pub(crate) fn reach(point: &'static str) -> Result<(), StorageError> {
     #[cfg(fault_points)]
-    crate::faults::die_at(point);
+    crate::faults::kill_process_if_armed(point);
     #[cfg(test)]
     tests::pass(point)?;
     #[cfg(not(any(test, fault_points)))]

@@ -1,5 +1,5 @@
-//! Locks the storage directories and marks their format, so that each has one process at a time, one kind of content,
-//! and a known format version.
+//! Locks the storage directories and marks their format, so that each directory is used by one process at a time, holds
+//! one kind of content, and has a known format version.
 //!
 //! Every directory of the storage module holds a file `FORMAT`, one line of text with a checksum:
 //!
@@ -8,9 +8,10 @@
 //! ```
 //!
 //! `FORMAT` is written last. A new directory first gets the file as `FORMAT.new`, then its content. Once the content is
-//! durable, the directory is [sealed](Directory::seal) by renaming the file. So a directory without `FORMAT` never held
-//! an acknowledged write, and a directory with `FORMAT` but without content has lost data. A directory that does not
-//! belong to d-engine is left unchanged. A d-engine directory whose `FORMAT` is lost or unreadable is corrupt.
+//! durable, the directory is [marked as initialized](Directory::mark_initialized) by renaming the file. So a directory
+//! without `FORMAT` never held an acknowledged write, and a directory with `FORMAT` but without content has lost data.
+//! A directory that does not belong to d-engine is left unchanged. A d-engine directory whose `FORMAT` is lost or
+//! unreadable is corrupt.
 
 use std::fmt::Display;
 use std::fs::{self, DirBuilder, File, TryLockError};
@@ -20,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::layout::{QUARANTINE_DIRECTORY, SNAPSHOT_DIRECTORY};
-use super::owner_file::Owner;
+use super::owner_file::SnapshotOwner;
 use super::{StorageError, crash_points, durable_file};
 use crate::refusal;
 
@@ -30,8 +31,8 @@ const CHECK_THE_DISK: &str = "check the disk's health and free space, then resta
 const MODE: u32 = 0o770;
 
 /// The name of the marker file.
-pub(super) const FORMAT: &str = "FORMAT";
-const FORMAT_NEW: &str = "FORMAT.new";
+pub(super) const FORMAT_FILE: &str = "FORMAT";
+const FORMAT_NEW_FILE: &str = "FORMAT.new";
 const MAGIC: &str = "d-engine";
 
 /// The expected kind and format versions of a directory.
@@ -42,9 +43,9 @@ pub(super) struct DirectoryFormat {
     /// The format version that is written.
     pub(super) version: u32,
     /// The newest format that can be read.
-    pub(super) known: u32,
+    pub(super) newest_readable: u32,
     /// The oldest format that can still be read.
-    pub(super) oldest: u32,
+    pub(super) oldest_readable: u32,
 }
 
 /// A storage directory, locked until this is dropped.
@@ -53,15 +54,15 @@ pub(super) struct Directory {
     path: PathBuf,
     /// Also used to sync the directory.
     lock: DirectoryLock,
-    sealed: bool,
+    is_initialized: bool,
     /// Whether the directory is removed when this is dropped.
-    retired: AtomicBool,
+    removes_on_drop: AtomicBool,
 }
 
 impl Drop for Directory {
     fn drop(&mut self) {
         // Remove it while the lock is held: as soon as the lock is released, another directory may have this name.
-        if *self.retired.get_mut()
+        if *self.removes_on_drop.get_mut()
             && let Err(error) = fs::remove_dir_all(&self.path)
         {
             let error = io_error("remove", &self.path, &error);
@@ -77,26 +78,27 @@ impl Directory {
     /// [`StorageError::Locked`], [`StorageError::Foreign`], [`StorageError::OtherEngine`],
     /// [`StorageError::NewerFormat`], [`StorageError::OlderFormat`], [`StorageError::Corrupt`] or [`StorageError::Io`].
     /// After an error, an existing directory is unchanged.
-    pub(super) fn acquire(path: &Path, format: DirectoryFormat) -> Result<Self, StorageError> {
+    pub(super) fn open_locked(path: &Path, format: DirectoryFormat) -> Result<Self, StorageError> {
         if path.exists() && !path.is_dir() {
             return Err(StorageError::Foreign { path: path.into(), message: "it is a file".into() });
         }
-        // A sealed directory was already created durably.
-        if !path.join(FORMAT).exists() {
+        // An initialized directory was already created durably.
+        if !path.join(FORMAT_FILE).exists() {
             create_durably(path).map_err(|error| io_error("create directory", path, &error))?;
         }
         let lock = lock_directory(path)?;
-        let mut directory = Self { path: path.into(), lock, sealed: true, retired: AtomicBool::new(false) };
-        match directory.read_marker(FORMAT)? {
+        let mut directory =
+            Self { path: path.into(), lock, is_initialized: true, removes_on_drop: AtomicBool::new(false) };
+        match directory.read_marker(FORMAT_FILE)? {
             Some(text) if !text.starts_with(MAGIC) => return Err(directory.missing_marker_error(Some(&text))?),
             Some(text) => {
-                // From now on the content is written in the new format, so older versions must reject it.
+                // From now on the content is written in the new format, so older releases must reject the directory.
                 if check_marker(&text, path, format)? < format.version {
-                    seal_existing(path, format)?;
+                    write_format_marker(path, format)?;
                 }
             }
             None => {
-                directory.sealed = false;
+                directory.is_initialized = false;
                 directory.mark_incomplete(format)?;
             }
         }
@@ -104,13 +106,13 @@ impl Directory {
     }
 
     /// Syncs the directory, which makes the names of its files durable.
-    pub(super) fn sync_names(&self) -> io::Result<()> {
+    pub(super) fn sync_entries(&self) -> io::Result<()> {
         self.lock.0.sync_all()
     }
 
     /// Schedules the directory and its content for removal when this is dropped.
-    pub(super) fn retire(&self) {
-        self.retired.store(true, Ordering::Relaxed);
+    pub(super) fn remove_on_drop(&self) {
+        self.removes_on_drop.store(true, Ordering::Relaxed);
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -118,17 +120,17 @@ impl Directory {
     }
 
     /// Whether the directory was ever completely initialized. If not, its content may be created again.
-    pub(super) fn is_sealed(&self) -> bool {
-        self.sealed
+    pub(super) fn is_initialized(&self) -> bool {
+        self.is_initialized
     }
 
     /// Marks the content as complete. The content must already be durable; the marker is durable on return.
-    pub(super) fn seal(&mut self) -> Result<(), StorageError> {
-        let renamed = fs::rename(self.path.join(FORMAT_NEW), self.path.join(FORMAT));
+    pub(super) fn mark_initialized(&mut self) -> Result<(), StorageError> {
+        let renamed = fs::rename(self.path.join(FORMAT_NEW_FILE), self.path.join(FORMAT_FILE));
         renamed
             .and_then(|()| self.lock.0.sync_all())
             .map_err(|error| io_error("finalize directory", &self.path, &error))?;
-        self.sealed = true;
+        self.is_initialized = true;
         Ok(())
     }
 
@@ -136,33 +138,33 @@ impl Directory {
     fn mark_incomplete(&self, format: DirectoryFormat) -> Result<(), StorageError> {
         if !self.other_names()?.is_empty() {
             let interrupted =
-                self.read_marker(FORMAT_NEW)?.filter(|text| check_marker(text, &self.path, format).is_ok());
+                self.read_marker(FORMAT_NEW_FILE)?.filter(|text| check_marker(text, &self.path, format).is_ok());
             return match interrupted {
                 Some(_) => Ok(()),
                 None => Err(self.missing_marker_error(None)?),
             };
         }
-        durable_file::overwrite(&self.path.join(FORMAT_NEW), marker(format))
+        durable_file::overwrite(&self.path.join(FORMAT_NEW_FILE), marker(format))
             .map_err(|error| io_error("write to", &self.path, &error))
     }
 
     /// The error for a directory whose `FORMAT` is missing, or has a `text` that d-engine did not write.
     ///
-    /// Self-replacement moves corrupt data aside and later deletes it, so familiar file names are not enough to report
-    /// corruption: another application's database has the same names.
+    /// A node that finds corrupt data may move it aside and later delete it (self-replacement), so familiar file names
+    /// are not enough to report corruption: another application's database has the same names.
     fn missing_marker_error(&self, text: Option<&str>) -> Result<StorageError, StorageError> {
         let (path, mut names) = (self.path.clone(), self.other_names()?);
         // A file system repair may leave an empty or zero-filled file.
         let is_blank = text.is_some_and(|text| text.bytes().all(|byte| byte == 0));
-        let has_node_run = || Owner::read(&self.path.with_file_name(SNAPSHOT_DIRECTORY)).is_some();
+        let has_node_run = || SnapshotOwner::read(&self.path.with_file_name(SNAPSHOT_DIRECTORY)).is_some();
         if names.iter().all(|name| is_storage_file(name)) && (is_blank || has_node_run()) {
             let message = if text.is_some() { "its content is lost" } else { "it is missing" };
-            return Ok(StorageError::Corrupt { what: format!("file {FORMAT}"), path, message: message.into() });
+            return Ok(StorageError::Corrupt { what: format!("file {FORMAT_FILE}"), path, message: message.into() });
         }
         names.truncate(3);
         let message = match text {
-            Some(_) => format!("its file {FORMAT} belongs to another application"),
-            None => format!("it contains {} but no file {FORMAT}", names.join(", ")),
+            Some(_) => format!("its file {FORMAT_FILE} belongs to another application"),
+            None => format!("it contains {} but no file {FORMAT_FILE}", names.join(", ")),
         };
         Ok(StorageError::Foreign { path, message })
     }
@@ -174,7 +176,7 @@ impl Directory {
             for entry in fs::read_dir(&self.path)? {
                 let name = entry?.file_name().to_string_lossy().into_owned();
                 // The file system creates `lost+found` at the root of a volume.
-                if name != FORMAT_NEW && name != "lost+found" && name != QUARANTINE_DIRECTORY {
+                if name != FORMAT_NEW_FILE && name != "lost+found" && name != QUARANTINE_DIRECTORY {
                     names.push(name);
                 }
             }
@@ -197,7 +199,7 @@ impl Directory {
 /// Whether the log or the history may have a file of this name.
 fn is_storage_file(name: &str) -> bool {
     const NAMED: [&str; 9] =
-        [FORMAT, "CURRENT", "IDENTITY", "INSTALLED", "LOCK", "LOG", "MANIFEST", "OPTIONS", "unfinished"];
+        [FORMAT_FILE, "CURRENT", "IDENTITY", "INSTALLED", "LOCK", "LOG", "MANIFEST", "OPTIONS", "unfinished"];
     const NUMBERED: [&str; 5] = ["dbtmp", "log", "segment", "segment.new", "sst"];
     let (stem, rest) = name.split_once(['.', '-']).unwrap_or((name, ""));
     NAMED.contains(&stem) || NUMBERED.contains(&rest) && u64::from_str_radix(stem, 16).is_ok()
@@ -216,7 +218,7 @@ impl Drop for DirectoryLock {
 }
 
 /// Resolves a path against the working directory, which the application may change later.
-pub(super) fn resolve(path: &Path) -> Result<PathBuf, StorageError> {
+pub(super) fn absolute_path(path: &Path) -> Result<PathBuf, StorageError> {
     std::path::absolute(path).map_err(|error| io_error("resolve", path, &error))
 }
 
@@ -231,14 +233,14 @@ pub(crate) fn lock_directory(path: &Path) -> Result<DirectoryLock, StorageError>
 
 /// Writes the `FORMAT` marker of a directory that already has its content. The files must already be durable; their
 /// names and the marker are durable on return.
-pub(super) fn seal_existing(path: &Path, format: DirectoryFormat) -> Result<(), StorageError> {
-    let seal = || {
+pub(super) fn write_format_marker(path: &Path, format: DirectoryFormat) -> Result<(), StorageError> {
+    let write_marker = || {
         // Unlike `durable_file::replace`, this syncs the other names in the directory before the rename.
-        durable_file::overwrite(&path.join(FORMAT_NEW), marker(format))?;
-        fs::rename(path.join(FORMAT_NEW), path.join(FORMAT))?;
-        durable_file::sync_parent(&path.join(FORMAT))
+        durable_file::overwrite(&path.join(FORMAT_NEW_FILE), marker(format))?;
+        fs::rename(path.join(FORMAT_NEW_FILE), path.join(FORMAT_FILE))?;
+        durable_file::sync_parent(&path.join(FORMAT_FILE))
     };
-    seal().map_err(|error| io_error("finalize directory", path, &error))
+    write_marker().map_err(|error| io_error("finalize directory", path, &error))
 }
 
 /// Copies the files in `from`, which must not be written to meanwhile, into the new directory `into`. Durable on
@@ -338,13 +340,13 @@ fn engine_of(kind: &str) -> Option<&'static str> {
 }
 
 /// Whether a directory is marked as the log of a built-in storage engine. Does not lock it.
-pub(crate) fn is_log(path: &Path) -> bool {
-    fs::read_to_string(path.join(FORMAT)).is_ok_and(|text| text.split(' ').nth(1).and_then(engine_of).is_some())
+pub(crate) fn is_log_directory(path: &Path) -> bool {
+    fs::read_to_string(path.join(FORMAT_FILE)).is_ok_and(|text| text.split(' ').nth(1).and_then(engine_of).is_some())
 }
 
 /// Whether a directory has a valid marker of this kind, in a readable version. Does not lock it.
-pub(super) fn has_format(path: &Path, format: DirectoryFormat) -> bool {
-    super::descriptors::retry(|| fs::read_to_string(path.join(FORMAT)))
+pub(super) fn has_readable_format(path: &Path, format: DirectoryFormat) -> bool {
+    super::descriptors::retry_on_fd_exhaustion(|| fs::read_to_string(path.join(FORMAT_FILE)))
         .is_ok_and(|text| check_marker(&text, path, format).is_ok())
 }
 
@@ -357,7 +359,7 @@ fn marker(format: DirectoryFormat) -> String {
 fn check_marker(text: &str, path: &Path, format: DirectoryFormat) -> Result<u32, StorageError> {
     let foreign = |message: String| StorageError::Foreign { path: path.into(), message };
     let corrupt = |message: &str| StorageError::Corrupt {
-        what: format!("file {FORMAT}"),
+        what: format!("file {FORMAT_FILE}"),
         path: path.into(),
         message: message.into(),
     };
@@ -376,11 +378,11 @@ fn check_marker(text: &str, path: &Path, format: DirectoryFormat) -> Result<u32,
     if kind != format.kind {
         return Err(foreign(format!("it contains d-engine's {kind}, not its {}", format.kind)));
     }
-    if version > format.known {
-        return Err(StorageError::NewerFormat { path: path.into(), found: version, supported: format.known });
+    if version > format.newest_readable {
+        return Err(StorageError::NewerFormat { path: path.into(), found: version, supported: format.newest_readable });
     }
-    if version < format.oldest {
-        return Err(StorageError::OlderFormat { path: path.into(), found: version, supported: format.oldest });
+    if version < format.oldest_readable {
+        return Err(StorageError::OlderFormat { path: path.into(), found: version, supported: format.oldest_readable });
     }
     Ok(version)
 }
@@ -389,7 +391,8 @@ fn check_marker(text: &str, path: &Path, format: DirectoryFormat) -> Result<u32,
 mod tests {
     use super::*;
 
-    const LOG_FORMAT: DirectoryFormat = DirectoryFormat { kind: "raft-log", version: 2, known: 2, oldest: 1 };
+    const LOG_FORMAT: DirectoryFormat =
+        DirectoryFormat { kind: "raft-log", version: 2, newest_readable: 2, oldest_readable: 1 };
 
     fn names(path: &Path) -> Vec<String> {
         let mut names: Vec<_> =
@@ -400,23 +403,23 @@ mod tests {
 
     fn write_marker(path: &Path, content: &str) {
         let checksum = crc32c::crc32c(content.as_bytes());
-        fs::write(path.join(FORMAT), format!("{content} {checksum:08x}\n")).unwrap();
+        fs::write(path.join(FORMAT_FILE), format!("{content} {checksum:08x}\n")).unwrap();
     }
 
     #[test]
     fn a_directory_is_new_until_sealed() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("a/b/c");
-        assert!(!Directory::acquire(&path, LOG_FORMAT).unwrap().is_sealed());
+        assert!(!Directory::open_locked(&path, LOG_FORMAT).unwrap().is_initialized());
         fs::write(path.join("half"), "made").unwrap();
 
-        let mut again = Directory::acquire(&path, LOG_FORMAT).unwrap();
-        assert!(!again.is_sealed());
-        again.seal().unwrap();
+        let mut again = Directory::open_locked(&path, LOG_FORMAT).unwrap();
+        assert!(!again.is_initialized());
+        again.mark_initialized().unwrap();
         drop(again);
 
-        assert!(Directory::acquire(&path, LOG_FORMAT).unwrap().is_sealed());
-        assert_eq!(names(&path), [FORMAT, "half"]);
+        assert!(Directory::open_locked(&path, LOG_FORMAT).unwrap().is_initialized());
+        assert_eq!(names(&path), [FORMAT_FILE, "half"]);
     }
 
     #[test]
@@ -450,19 +453,19 @@ mod tests {
     #[test]
     fn a_claimed_directory_is_locked_until_dropped() {
         let root = tempfile::tempdir().unwrap();
-        let first = Directory::acquire(root.path(), LOG_FORMAT).unwrap();
-        assert!(matches!(Directory::acquire(root.path(), LOG_FORMAT), Err(StorageError::Locked { .. })));
+        let first = Directory::open_locked(root.path(), LOG_FORMAT).unwrap();
+        assert!(matches!(Directory::open_locked(root.path(), LOG_FORMAT), Err(StorageError::Locked { .. })));
         // A process that is being spawned holds such a copy of the descriptor.
         let _copy = first.lock.0.try_clone().unwrap();
         drop(first);
-        Directory::acquire(root.path(), LOG_FORMAT).unwrap();
+        Directory::open_locked(root.path(), LOG_FORMAT).unwrap();
     }
 
     #[test]
     fn a_foreign_directory_is_refused_and_left_alone() {
         let root = tempfile::tempdir().unwrap();
         fs::write(root.path().join("thesis.tex"), "years of work").unwrap();
-        let rejected = Directory::acquire(root.path(), LOG_FORMAT).unwrap_err();
+        let rejected = Directory::open_locked(root.path(), LOG_FORMAT).unwrap_err();
         assert!(
             matches!(&rejected, StorageError::Foreign { message, .. } if message.contains("thesis.tex")),
             "{rejected}"
@@ -470,9 +473,9 @@ mod tests {
         assert_eq!(names(root.path()), ["thesis.tex"]);
 
         let file = root.path().join("thesis.tex");
-        assert!(matches!(Directory::acquire(&file, LOG_FORMAT), Err(StorageError::Foreign { .. })));
+        assert!(matches!(Directory::open_locked(&file, LOG_FORMAT), Err(StorageError::Foreign { .. })));
         assert!(matches!(
-            Directory::acquire(&file.join("below"), LOG_FORMAT),
+            Directory::open_locked(&file.join("below"), LOG_FORMAT),
             Err(StorageError::Io { action: "create directory", .. })
         ));
     }
@@ -494,13 +497,15 @@ mod tests {
             fs::create_dir(&log).unwrap();
             fs::write(log.join(file), "data").unwrap();
             if let Some(text) = text {
-                fs::write(log.join(FORMAT), text).unwrap();
+                fs::write(log.join(FORMAT_FILE), text).unwrap();
             }
             if has_node_run {
                 fs::create_dir(&snapshots).unwrap();
-                Owner { node_id: 1_u32.into(), incarnation: 1, state_machine: "kv".into() }.write(&snapshots).unwrap();
+                SnapshotOwner { node_id: 1_u32.into(), incarnation: 1, state_machine: "kv".into() }
+                    .write(&snapshots)
+                    .unwrap();
             }
-            let error = Directory::acquire(&log, LOG_FORMAT).unwrap_err();
+            let error = Directory::open_locked(&log, LOG_FORMAT).unwrap_err();
             assert_eq!(matches!(error, StorageError::Corrupt { .. }), is_corrupt, "{text:?}, {file}: {error}");
         }
     }
@@ -508,10 +513,10 @@ mod tests {
     #[test]
     fn a_torn_marker_is_written_again() {
         let root = tempfile::tempdir().unwrap();
-        fs::write(root.path().join(FORMAT_NEW), "d-eng").unwrap();
+        fs::write(root.path().join(FORMAT_NEW_FILE), "d-eng").unwrap();
         fs::create_dir(root.path().join("lost+found")).unwrap();
-        Directory::acquire(root.path(), LOG_FORMAT).unwrap().seal().unwrap();
-        assert!(Directory::acquire(root.path(), LOG_FORMAT).unwrap().is_sealed());
+        Directory::open_locked(root.path(), LOG_FORMAT).unwrap().mark_initialized().unwrap();
+        assert!(Directory::open_locked(root.path(), LOG_FORMAT).unwrap().is_initialized());
     }
 
     #[test]
@@ -519,7 +524,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let claim = |content: &str| {
             write_marker(root.path(), content);
-            Directory::acquire(root.path(), LOG_FORMAT).map(|_| ())
+            Directory::open_locked(root.path(), LOG_FORMAT).map(|_| ())
         };
         assert!(claim("d-engine raft-log 1").is_ok());
         assert!(claim("d-engine raft-log 2").is_ok());
@@ -539,8 +544,8 @@ mod tests {
         for position in 0..good.trim_end().len() {
             let mut bytes = good.clone().into_bytes();
             bytes[position] ^= 1;
-            fs::write(root.path().join(FORMAT), bytes).unwrap();
-            assert!(Directory::acquire(root.path(), LOG_FORMAT).is_err(), "flip at {position} of {good:?}");
+            fs::write(root.path().join(FORMAT_FILE), bytes).unwrap();
+            assert!(Directory::open_locked(root.path(), LOG_FORMAT).is_err(), "flip at {position} of {good:?}");
         }
     }
 

@@ -52,7 +52,8 @@ mod tests {
     use super::*;
     use crate::storage::crash_points::tests::interrupted;
 
-    /// The content of a file after a crash at each step of `write`, and after the last step. Checks that a retry succeeds.
+    /// The content of a file after a crash at each step of `write`, and after the last step. Checks that a retry
+    /// succeeds.
     fn contents_after_crashes(write: impl Fn(&Path) -> io::Result<()>) -> Vec<String> {
         let mut contents = Vec::new();
         for steps in 0.. {

@@ -1,4 +1,5 @@
-//! Fences the background work of a stopped node from files that its successor may have opened.
+//! Keeps the background work of a stopped node away from the data directory, which a node that was started later may
+//! have opened.
 
 use std::sync::Arc;
 
@@ -17,14 +18,17 @@ pub(crate) struct FileAccess {
 
 impl FileAccess {
     /// Returns a guard for which [`close`](Self::close) waits, or an error once `close` was called. Never blocks.
-    pub(crate) fn enter(&self) -> Result<impl Sized + '_, StorageError> {
-        self.is_closed.try_read().filter(|is_closed| !**is_closed).ok_or_else(StorageError::stopped)
+    pub(crate) fn try_acquire(&self) -> Result<impl Sized + '_, StorageError> {
+        self.is_closed.try_read().filter(|is_closed| !**is_closed).ok_or_else(StorageError::node_stopped)
     }
 
-    /// Wraps `work` for another thread, on which it runs only if it can [`enter`](Self::enter).
-    pub(crate) fn guard<T, F: FnOnce() -> T>(&self, work: F) -> impl FnOnce() -> Result<T, StorageError> + use<T, F> {
+    /// Wraps `work` for another thread, on which it runs only if [`try_acquire`](Self::try_acquire) succeeds.
+    pub(crate) fn unless_closed<T, F: FnOnce() -> T>(
+        &self,
+        work: F,
+    ) -> impl FnOnce() -> Result<T, StorageError> + use<T, F> {
         let access = self.clone();
-        move || access.enter().map(|_entered| work())
+        move || access.try_acquire().map(|_entered| work())
     }
 
     /// Waits for the work in progress, and rejects all later work. Blocks.
@@ -35,7 +39,7 @@ impl FileAccess {
 
 impl StorageError {
     /// The error for work that starts after its node has stopped.
-    pub(crate) fn stopped() -> Self {
+    pub(crate) fn node_stopped() -> Self {
         Self::Io { action: "use", path: "the data directory".into(), message: "the node has stopped".to_owned() }
     }
 }

@@ -1,8 +1,9 @@
 //! Saves the length and checksum of a file in an extended attribute of the file.
 //!
-//! A snapshot's manifest has both for each file. The writer of a large immutable file computes them while the file is
-//! still in the page cache, and saves them in the attribute, which all hard links share. A copy of the file has no
-//! attribute, and some file systems do not support attributes: the file is then read when its checksum is needed.
+//! A snapshot's manifest lists the length and the checksum of each file. The writer of a large immutable file computes
+//! them while the file is still in the page cache, and saves them in the attribute, which all hard links share. A copy
+//! of the file has no attribute, and some file systems do not support attributes: the file is then read when its
+//! checksum is needed.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -19,7 +20,7 @@ const PIECE_BYTES: usize = 64 << 10;
 
 /// Reads `file` from its position to its end, and updates the length and the checksum. After an error, they cover the
 /// bytes that were read before it.
-pub(crate) fn extend(file: &mut impl Read, (length, crc32c): &mut (u64, u32)) -> io::Result<()> {
+pub(crate) fn update_from_reader(file: &mut impl Read, (length, crc32c): &mut (u64, u32)) -> io::Result<()> {
     let mut piece = vec![0; PIECE_BYTES];
     loop {
         match file.read(&mut piece)? {
@@ -33,26 +34,26 @@ pub(crate) fn extend(file: &mut impl Read, (length, crc32c): &mut (u64, u32)) ->
 }
 
 /// Saves the length and checksum of an immutable file, if its file system supports extended attributes.
-pub(crate) fn save(file: &File, (length, crc32c): (u64, u32)) {
+pub(crate) fn save_in_xattr(file: &File, (length, crc32c): (u64, u32)) {
     let value = [&length.to_le_bytes()[..], &crc32c.to_le_bytes()].concat();
     // If this fails, the file is read again when its checksum is needed.
     let _ = fsetxattr(file, ATTRIBUTE, &value, XattrFlags::empty());
 }
 
 /// Reads a file that was just written, and saves its length and checksum. A failure only costs time later.
-pub(crate) fn compute_and_save(path: &Path) {
+pub(crate) fn compute_and_save_in_xattr(path: &Path) {
     let mut read = (0, 0);
-    if saved(path).is_none()
+    if load_from_xattr(path).is_none()
         && let Ok(mut file) = File::open(path)
-        && extend(&mut file, &mut read).is_ok()
+        && update_from_reader(&mut file, &mut read).is_ok()
     {
-        save(&file, read);
+        save_in_xattr(&file, read);
     }
 }
 
 /// The saved length and checksum of the file at `path`. `None` if there are none, or if the file has a different
 /// length.
-pub(crate) fn saved(path: &Path) -> Option<(u64, u32)> {
+pub(crate) fn load_from_xattr(path: &Path) -> Option<(u64, u32)> {
     let mut value = [0_u8; ATTRIBUTE_BYTES];
     let read = getxattr(path, ATTRIBUTE, &mut value).ok()?;
     let mut value = &value[..read];

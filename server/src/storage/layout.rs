@@ -1,4 +1,4 @@
-//! The layout of a node's data directory, `cluster.db_root_dir`.
+//! The names of the files and subdirectories in a node's data directory (`cluster.db_root_dir`), and checks for them.
 
 pub(crate) mod etcd_marker;
 pub(crate) mod nesting;
@@ -8,7 +8,7 @@ mod working_copy;
 use std::path::Path;
 use std::{fs, io};
 
-pub(crate) use nesting::node_directory;
+pub(crate) use nesting::effective_data_directory;
 pub(crate) use working_copy::WorkingCopy;
 
 /// The Raft log, the vote and the node's identity.
@@ -40,8 +40,8 @@ pub(crate) const QUARANTINE_DIRECTORY: &str = "quarantine";
 /// The file by which an operator lets nodes form a new cluster although `cluster.initial_cluster_state` says that the
 /// cluster exists. It is on the data volume itself, so a volume that is not mounted cannot have it.
 pub(crate) const NEW_CLUSTER_FILE: &str = "NEW_CLUSTER";
-/// Names the member that bootstraps the cluster, on which [`NEW_CLUSTER_FILE`] has an effect, unless it is this member.
-/// Optional.
+/// The file that names the member that bootstraps the cluster, if that is another member. [`NEW_CLUSTER_FILE`] has an
+/// effect only on the bootstrapping member. This file is optional.
 const FOUNDER_FILE: &str = "FOUNDER";
 /// The file that keeps a node with `cluster.auto_node_id` from forming a cluster, after it has learned that it was a
 /// member of one.
@@ -61,7 +61,7 @@ pub(crate) const RESTORED_AT_FILE: &str = "RESTORED_AT";
 /// Whether a node has started on this data directory, or a backup was restored into it.
 #[must_use]
 pub fn has_log(data_directory: &Path) -> bool {
-    node_directory(data_directory).join(LOG_DIRECTORY).exists()
+    effective_data_directory(data_directory).join(LOG_DIRECTORY).exists()
 }
 
 /// As [`has_log`], and also if the directory has etcd's data, or its data is being replaced.
@@ -69,7 +69,7 @@ pub fn has_log(data_directory: &Path) -> bool {
 pub fn has_member_data(data_directory: &Path) -> bool {
     has_log(data_directory)
         || replacement::is_unfinished(data_directory)
-        || etcd_marker::etcd_data(data_directory).is_some()
+        || etcd_marker::find_etcd_member_directory(data_directory).is_some()
 }
 
 /// Whether a node keeps its log or its state in this directory. An embedding application may keep both elsewhere.
@@ -83,7 +83,7 @@ pub(crate) fn has_node_data(data_directory: &Path) -> bool {
 /// If the directory does not exist or is not writable. `InvalidInput`, with the name of the right member, if a node
 /// with another ID has started on the directory.
 pub fn allow_new_cluster(data_directory: &Path) -> io::Result<()> {
-    let directory = node_directory(data_directory);
+    let directory = effective_data_directory(data_directory);
     if let Ok(founder) = fs::read_to_string(directory.join(FOUNDER_FILE)) {
         let problem = format!("only {} can bootstrap the cluster: run this command on its machine", founder.trim_end());
         return Err(io::Error::new(io::ErrorKind::InvalidInput, problem));
@@ -102,7 +102,7 @@ pub(crate) fn record_bootstrap_member(directory: &Path, other: Option<String>) {
 }
 
 /// The description of the divergence, if `data_directory` is marked as diverged.
-pub(crate) fn divergence(data_directory: &Path) -> Option<String> {
-    let found = fs::read_to_string(node_directory(data_directory).join(DIVERGED_FILE)).ok()?;
+pub(crate) fn read_divergence_marker(data_directory: &Path) -> Option<String> {
+    let found = fs::read_to_string(effective_data_directory(data_directory).join(DIVERGED_FILE)).ok()?;
     Some(found.trim_end().to_owned())
 }

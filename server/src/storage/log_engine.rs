@@ -6,7 +6,7 @@ use std::sync::Arc;
 use d_engine_common::text;
 use serde::{Deserialize, Serialize};
 
-use super::layout::{LOG_DIRECTORY, has_log, node_directory};
+use super::layout::{LOG_DIRECTORY, effective_data_directory, has_log};
 use super::{RocksDBStorageEngine, SegmentStorageEngine, StorageEngine, StorageError, StorageState, quarantine};
 
 /// The storage engine of a Raft log. An existing log never changes its engine.
@@ -29,17 +29,22 @@ impl LogEngine {
 }
 
 /// The identity, the vote and the positions in the log of a data directory whose node is not running. `None` if there
-/// is no log, or none that can be opened; the start of the node reports why. Blocks.
+/// is no log, or if the log cannot be opened; starting the node then reports the reason. Blocks.
 #[must_use]
 pub fn read_log_state(data_directory: &Path) -> Option<StorageState> {
-    let data_directory = &node_directory(data_directory);
+    let data_directory = &effective_data_directory(data_directory);
     // Opening the remains of a log that is being quarantined could create files in it.
-    let is_there = has_log(data_directory) && !quarantine::is_unfinished(data_directory);
-    is_there.then(|| open_log(None, &data_directory.join(LOG_DIRECTORY)))?.ok()?.state().ok()
+    let has_openable_log = has_log(data_directory) && !quarantine::is_unfinished(data_directory);
+    has_openable_log.then(|| open_existing_log(&data_directory.join(LOG_DIRECTORY)))?.ok()?.state().ok()
+}
+
+/// Opens the log in `directory` with the engine that created it, for a caller that has no configured engine.
+pub(crate) fn open_existing_log(directory: &Path) -> Result<Arc<dyn StorageEngine>, StorageError> {
+    open_log(None, directory)
 }
 
 /// Opens the log in `directory` with the engine that created it, and warns if that is not the configured one. A new log
-/// gets the configured engine, or segments if there is none.
+/// gets the configured engine, or [`LogEngine::Segments`] if none is configured.
 pub(crate) fn open_log(
     configured: Option<LogEngine>,
     directory: &Path,

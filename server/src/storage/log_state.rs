@@ -20,7 +20,7 @@ pub(super) struct LogState {
 }
 
 /// Indices of entries to drop.
-pub(super) type Dropped = RangeInclusive<u64>;
+pub(super) type DroppedIndexes = RangeInclusive<u64>;
 
 impl LogState {
     /// The index range of the stored entries.
@@ -48,7 +48,7 @@ impl LogState {
         operation: &StorageOperation,
         path: &Path,
         position_of: impl FnOnce(LogIndex) -> Result<LogPosition, StorageError>,
-    ) -> Result<Option<Dropped>, StorageError> {
+    ) -> Result<Option<DroppedIndexes>, StorageError> {
         let mut dropped = None;
         match operation {
             StorageOperation::Append(record) => self.append(record.position, path)?,
@@ -82,7 +82,7 @@ impl LogState {
         &mut self,
         index: Option<LogIndex>,
         position_of: impl FnOnce(LogIndex) -> Result<LogPosition, StorageError>,
-    ) -> Result<Option<Dropped>, StorageError> {
+    ) -> Result<Option<DroppedIndexes>, StorageError> {
         let Some(stored_indexes) = self.stored_range() else { return Ok(None) };
         match index {
             Some(index) if index.get() >= *stored_indexes.end() => Ok(None),
@@ -98,7 +98,7 @@ impl LogState {
     }
 
     /// The purged position never decreases.
-    fn purge_to(&mut self, position: LogPosition) -> Option<Dropped> {
+    fn purge_to(&mut self, position: LogPosition) -> Option<DroppedIndexes> {
         if self.state.purged.is_some_and(|purged| position.index <= purged.index) {
             return None;
         }

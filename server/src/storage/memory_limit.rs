@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::StorageError;
 
 const MIB: u64 = 1 << 20;
-/// The fixed part of the reserve, for responses in flight.
+/// The fixed part of the memory reserve, for responses in flight.
 const RESERVE_BYTES: u64 = 128 * MIB;
 /// The memory that a node needs after loading its store, to replay the log and to serve deletes.
 const START_BYTES: u64 = 64 * MIB;
@@ -67,33 +67,34 @@ impl MemoryLimit {
 
     fn measure_with(self, read: &dyn Fn(&Path) -> String) -> Vec<MemoryUsage> {
         let status = read(Path::new("/proc/self/status"));
-        let of_process = |source, limit_bytes: Option<u64>, used: &str| {
+        let process_usage = |source, limit_bytes: Option<u64>, used: &str| {
             Some(MemoryUsage {
                 source,
                 is_virtual: used.starts_with("Vm"),
                 limit_bytes: limit_bytes?,
-                used_bytes: number(&status, used)? << 10,
+                used_bytes: number_after(&status, used)? << 10,
             })
         };
         if self.0.is_some() {
-            return of_process("store.memory_limit_bytes", self.0, "RssAnon:").into_iter().collect();
+            return process_usage("store.memory_limit_bytes", self.0, "RssAnon:").into_iter().collect();
         }
         let limits = read(Path::new("/proc/self/limits"));
         let found = [
-            of_machine(&read(Path::new("/proc/meminfo")), &read(Path::new("/proc/spl/kstat/zfs/arcstats"))),
-            of_process("ulimit -d", number(&limits, "Max data size"), "VmData:"),
-            of_process("ulimit -v", number(&limits, "Max address space"), "VmSize:"),
+            machine_usage(&read(Path::new("/proc/meminfo")), &read(Path::new("/proc/spl/kstat/zfs/arcstats"))),
+            process_usage("ulimit -d", number_after(&limits, "Max data size"), "VmData:"),
+            process_usage("ulimit -v", number_after(&limits, "Max address space"), "VmSize:"),
         ];
-        found.into_iter().flatten().chain(of_cgroups(read)).collect()
+        found.into_iter().flatten().chain(cgroup_usages(read)).collect()
     }
 }
 
-fn of_machine(meminfo: &str, zfs: &str) -> Option<MemoryUsage> {
+fn machine_usage(meminfo: &str, zfs: &str) -> Option<MemoryUsage> {
     // ZFS shrinks its cache on demand, but the kernel does not count it as available. A line has a name, a type and a
     // value.
-    let of_zfs = |name| zfs.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().nth(1)?.parse().ok());
-    let cache_bytes = u64::saturating_sub(of_zfs("size ").unwrap_or(0), of_zfs("c_min ").unwrap_or(0));
-    let bytes = |usage, swap| Some((number(meminfo, usage)? + number(meminfo, swap).unwrap_or(0)) << 10);
+    let zfs_statistic =
+        |name| zfs.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().nth(1)?.parse().ok());
+    let cache_bytes = u64::saturating_sub(zfs_statistic("size ").unwrap_or(0), zfs_statistic("c_min ").unwrap_or(0));
+    let bytes = |usage, swap| Some((number_after(meminfo, usage)? + number_after(meminfo, swap).unwrap_or(0)) << 10);
     let (limit_bytes, free_bytes) = (bytes("MemTotal:", "SwapTotal:")?, bytes("MemAvailable:", "SwapFree:")?);
     Some(MemoryUsage {
         source: "the machine's RAM and swap",
@@ -104,26 +105,26 @@ fn of_machine(meminfo: &str, zfs: &str) -> Option<MemoryUsage> {
 }
 
 /// The limits of the process's cgroup and of its ancestors. A container may see its own cgroup as the root.
-fn of_cgroups(read: &dyn Fn(&Path) -> String) -> Vec<MemoryUsage> {
+fn cgroup_usages(read: &dyn Fn(&Path) -> String) -> Vec<MemoryUsage> {
     let mut found = Vec::new();
     for line in read(Path::new("/proc/self/cgroup")).lines() {
-        let (own, root, limit, used) = match (line.strip_prefix("0::/"), line.split_once(":memory:/")) {
-            (Some(own), _) => (own, "/sys/fs/cgroup", "memory.max", ["anon ", "shmem "]),
-            (_, Some((_, own))) => {
-                (own, "/sys/fs/cgroup/memory", "memory.limit_in_bytes", ["total_rss ", "total_shmem "])
+        let (cgroup_path, root, limit, used) = match (line.strip_prefix("0::/"), line.split_once(":memory:/")) {
+            (Some(cgroup_path), _) => (cgroup_path, "/sys/fs/cgroup", "memory.max", ["anon ", "shmem "]),
+            (_, Some((_, cgroup_path))) => {
+                (cgroup_path, "/sys/fs/cgroup/memory", "memory.limit_in_bytes", ["total_rss ", "total_shmem "])
             }
             _ => continue,
         };
-        found.extend(Path::new(own).ancestors().filter_map(|cgroup| {
+        found.extend(Path::new(cgroup_path).ancestors().filter_map(|cgroup| {
             let directory = Path::new(root).join(cgroup);
             // Above `memory.high`, the kernel throttles the node until it no longer responds.
             let limits = [(limit, "the cgroup's memory limit"), ("memory.high", "the cgroup's memory.high")];
             let limits = limits
                 .into_iter()
-                .filter_map(|(file, source)| Some((number(&read(&directory.join(file)), "")?, source)));
+                .filter_map(|(file, source)| Some((number_after(&read(&directory.join(file)), "")?, source)));
             let (limit_bytes, source) = limits.min().filter(|(bytes, _)| *bytes < CGROUP_BYTES_MAX)?;
             let stat = read(&directory.join("memory.stat"));
-            let used_bytes = used.iter().filter_map(|name| number(&stat, name)).sum();
+            let used_bytes = used.iter().filter_map(|name| number_after(&stat, name)).sum();
             Some(MemoryUsage { source, is_virtual: false, limit_bytes, used_bytes })
         }));
     }
@@ -131,7 +132,7 @@ fn of_cgroups(read: &dyn Fn(&Path) -> String) -> Vec<MemoryUsage> {
 }
 
 /// The number that follows `name` at the start of a line. `None` also for a word such as `unlimited`.
-fn number(text: &str, name: &str) -> Option<u64> {
+fn number_after(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
 }
 
@@ -168,8 +169,8 @@ impl MemoryUsage {
         if self.is_virtual { quarter } else { quarter.min(RESERVE_BYTES + self.limit_bytes / 32) }
     }
 
-    /// A store up to this size is not the cause of a memory shortage, and deleting it would not help. It may always
-    /// grow and load.
+    /// A store up to this size is not the cause of a memory shortage, and deleting it would not help. Such a store may
+    /// always be loaded, and may always grow to this size.
     fn store_bytes_min(self) -> u64 {
         self.limit_bytes / 8
     }
@@ -183,7 +184,8 @@ impl MemoryUsage {
             || self.free_bytes() >= (reserve / 4).clamp(CODE_BYTES, START_BYTES).min(reserve)
     }
 
-    /// Watches may use the half of the reserve that is not for deletions.
+    /// Whether a watch has enough memory to read past changes from disk. Half of the reserve is kept for deletions, and
+    /// watches may use the other half.
     pub(crate) fn can_read_history(self, deletion_bytes: u64) -> bool {
         self.free_bytes() >= deletion_bytes.max(self.reserve_bytes() / 2)
     }
@@ -197,10 +199,10 @@ impl MemoryUsage {
     /// The size up to which a store may grow until the next measurement.
     pub(crate) fn store_capacity(self, store: StoreUsage, was_full: bool) -> u64 {
         let reserve = self.reserve_bytes();
-        // Half of the reserve is for deletions. A store of many small keys needs more.
+        // Half of the reserve is for deletions, but deleting a store of many small keys needs more than that half.
         let wanted = reserve.max(reserve / 2 + store.deletion_bytes);
         // The allocator keeps the memory of deleted keys, so that memory still appears used. New keys of another size
-        // may not fit into it, so it never counts for the whole reserve.
+        // may not fit into it, so freed memory never replaces the whole reserve.
         let kept_free = wanted.saturating_sub(store.freed_bytes).max(reserve / 4 + store.deletion_bytes);
         let spare = self.free_bytes().saturating_sub(kept_free);
         // Hysteresis: otherwise the alarm would flap with each buffer.
@@ -212,14 +214,14 @@ impl MemoryUsage {
 }
 
 /// Stops loading a store before memory runs out, and keeps counting the size of the whole store.
-pub(crate) struct LoadGuard {
+pub(crate) struct LoadMemoryGuard {
     limit: MemoryLimit,
     read_bytes: AtomicU64,
     /// The limit that was reached, and how much of the store had been read by then.
     reached: OnceLock<(MemoryUsage, u64)>,
 }
 
-impl LoadGuard {
+impl LoadMemoryGuard {
     pub(crate) fn new(limit: MemoryLimit) -> Self {
         Self { limit, read_bytes: AtomicU64::new(0), reached: OnceLock::new() }
     }

@@ -39,7 +39,9 @@ use d_engine_proto::{LogIndex, NodeId, Term};
 
 #[doc(hidden)]
 pub use directory::disk_bytes;
-pub(crate) use directory::{DirectoryLock, DiskSpace, create_durably, disk_space, io_error, is_log, lock_directory};
+pub(crate) use directory::{
+    DirectoryLock, DiskSpace, create_durably, disk_space, io_error, is_log_directory, lock_directory,
+};
 pub(crate) use file_access::FileAccess;
 #[doc(hidden)]
 pub use layout::{allow_new_cluster, has_log, has_member_data};

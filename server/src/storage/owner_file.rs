@@ -14,16 +14,17 @@ use crate::storage::durable_file;
 /// Name of the file.
 pub(crate) const OWNER_FILE: &str = "OWNER";
 
-/// The content of the file.
+/// The node and the state machine that a snapshot directory belongs to.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Owner {
+pub(crate) struct SnapshotOwner {
     pub(crate) node_id: NodeId,
     pub(crate) incarnation: u64,
     pub(crate) state_machine: String,
 }
 
-impl Owner {
-    /// `None` if the file is missing, as in releases up to 0.4.0, or was not written completely. Blocks.
+impl SnapshotOwner {
+    /// Reads the owner of a snapshot directory. `None` if the file is missing, as in releases up to 0.4.0, or was not
+    /// written completely. Blocks.
     pub(crate) fn read(directory: &Path) -> Option<Self> {
         let text = fs::read_to_string(directory.join(OWNER_FILE)).ok()?;
         let mut words = text.strip_suffix('\n')?.splitn(4, ' ').skip(1);

@@ -1,5 +1,5 @@
-//! A file in which a member records log positions that must survive a restart, such as those that a disk rollback has
-//! lost.
+//! A file in which a member records log positions that must survive a restart, such as the positions of entries that
+//! the member lost when its disk was rolled back.
 //!
 //! It has one line: the incarnation of the data directory in hexadecimal, and the term and index of each position.
 
@@ -48,7 +48,8 @@ impl<const N: usize> PositionFile<N> {
         match positions {
             _ if positions == self.positions => {}
             Some(positions) => {
-                descriptors::retry(|| self.write(positions)).map_err(|error| io_error("write", &self.path, &error))?;
+                descriptors::retry_on_fd_exhaustion(|| self.write(positions))
+                    .map_err(|error| io_error("write", &self.path, &error))?;
             }
             None => fs::remove_file(&self.path).map_err(|error| io_error("remove", &self.path, &error))?,
         }

@@ -20,7 +20,7 @@ use super::layout::{
     LOG_CONFLICT_FILE, LOG_DIRECTORY, NEW_CLUSTER_FILE, PEER_LEVELS_FILE, QUARANTINE_DIRECTORY, RESTORED_AT_FILE,
     ROLLED_BACK_FILE, SNAPSHOT_DIRECTORY, STATE_DIRECTORY, etcd_marker,
 };
-use super::versions::is_installed;
+use super::versions::is_installed_generation;
 use super::{StorageError, crash_points};
 
 const PARTIAL: &str = "quarantine.partial";
@@ -29,17 +29,17 @@ const REASON_FILE: &str = "REASON";
 const RELOCATABLE: [&str; 2] = [LOG_DIRECTORY, SNAPSHOT_DIRECTORY];
 
 /// Records, for the next start, that the running node has found corrupt data. Blocks.
-pub(crate) fn mark(root: &Path, reason: &str) -> Result<(), StorageError> {
-    write(&root.join(CORRUPT_FILE), reason).and_then(|()| sync(root))
+pub(crate) fn write_corruption_marker(root: &Path, reason: &str) -> Result<(), StorageError> {
+    write_line_and_sync(&root.join(CORRUPT_FILE), reason).and_then(|()| sync_directory(root))
 }
 
-/// The reason that [`mark`] has recorded, if any.
-pub(crate) fn marked(root: &Path) -> Option<String> {
+/// The reason that [`write_corruption_marker`] has recorded, if any.
+pub(crate) fn read_corruption_marker(root: &Path) -> Option<String> {
     fs::read_to_string(root.join(CORRUPT_FILE)).ok().map(|reason| reason.trim_end().to_owned())
 }
 
-/// Removes the record that [`mark`] wrote.
-pub(crate) fn unmark(root: &Path) -> Result<(), StorageError> {
+/// Removes the record that [`write_corruption_marker`] wrote.
+pub(crate) fn remove_corruption_marker(root: &Path) -> Result<(), StorageError> {
     let path = root.join(CORRUPT_FILE);
     fs::remove_file(&path).map_err(|error| io_error("remove", &path, &error))
 }
@@ -52,7 +52,7 @@ pub(crate) fn move_aside(root: &Path, reason: &str) -> Result<(), StorageError> 
     let _locks = lock(root)?;
     // Without the node's data beside it, a corrupt marker would be mistaken for etcd's data.
     if etcd_marker::is_corrupt(root) {
-        etcd_marker::write(root)?;
+        etcd_marker::ensure_exists(root)?;
     }
     for parent in RELOCATABLE.map(|name| root.join(name)).into_iter().chain([root.to_owned()]) {
         let earlier = parent.join(QUARANTINE_DIRECTORY);
@@ -62,13 +62,13 @@ pub(crate) fn move_aside(root: &Path, reason: &str) -> Result<(), StorageError> 
                 "self-replacement: deleting the corrupt data that was moved aside earlier, because only one copy is kept"
             );
             fs::remove_dir_all(&earlier).map_err(|error| io_error("remove", &earlier, &error))?;
-            sync(&parent)?;
+            sync_directory(&parent)?;
         }
     }
     crash_points::reach("quarantine/cleared")?;
     let partial = root.join(PARTIAL);
     create(&partial)?;
-    write(&partial.join(REASON_FILE), reason)?;
+    write_line_and_sync(&partial.join(REASON_FILE), reason)?;
     finish(root)
 }
 
@@ -90,18 +90,20 @@ fn lock(root: &Path) -> Result<Vec<DirectoryLock>, StorageError> {
 
 fn finish(root: &Path) -> Result<(), StorageError> {
     let partial = root.join(PARTIAL);
-    for name in names(root)?.into_iter().filter(|name| name.to_str().is_some_and(is_node_data)) {
+    for name in list_names(root)?.into_iter().filter(|name| name.to_str().is_some_and(is_node_data)) {
         crash_points::reach("quarantine/moving")?;
         let path = root.join(&name);
-        // An operator's copy must not be deleted with the quarantine. It must not keep its name either, because the
-        // node would open it once `state` is gone.
-        if name.to_str().and_then(generation).is_some_and(|number| !is_installed(number, &path)) {
+        // A `state.NUMBER` directory that the node did not install is an operator's copy, which must not be deleted
+        // with the quarantine. The copy must not keep its name either, because the node would open it once `state` is
+        // gone.
+        if name.to_str().and_then(state_generation_number).is_some_and(|number| !is_installed_generation(number, &path))
+        {
             let kept = path.with_added_extension("kept");
             fs::rename(&path, kept).map_err(|error| io_error("rename", &path, &error))?;
             continue;
         }
         let is_relocatable = RELOCATABLE.iter().any(|relocatable| name == *relocatable);
-        // Without the link, the new directory would be created on the wrong disk.
+        // Keep the symbolic link: without it, the node would create the new directory on the wrong disk.
         if is_relocatable && path.is_symlink() {
             move_contents(&path)?;
             continue;
@@ -111,12 +113,12 @@ fn finish(root: &Path) -> Result<(), StorageError> {
             renamed => renamed.map_err(|error| io_error("move aside", &path, &error))?,
         }
     }
-    sync(&partial)?;
-    sync(root)?;
+    sync_directory(&partial)?;
+    sync_directory(root)?;
     crash_points::reach("quarantine/moved")?;
     let complete = root.join(QUARANTINE_DIRECTORY);
     fs::rename(&partial, &complete).map_err(|error| io_error("rename", &partial, &error))?;
-    sync(root)?;
+    sync_directory(root)?;
     tracing::warn!(
         directory = %text::path(&complete),
         "self-replacement: moved this node's corrupt data aside; delete that directory when you no longer need it"
@@ -131,7 +133,7 @@ fn is_mount_point(error: &io::Error) -> bool {
 /// Whether an entry of the data directory is moved with the node's data. Other files, such as an audit log or the
 /// peers' addresses, stay in use.
 pub(super) fn is_node_data(name: &str) -> bool {
-    generation(name).is_some()
+    state_generation_number(name).is_some()
         || RELOCATABLE.contains(&name)
         || [
             STATE_DIRECTORY,
@@ -151,7 +153,7 @@ pub(super) fn is_node_data(name: &str) -> bool {
 }
 
 /// The number in `state.NUMBER`. The state may be opened from any such directory: see `versions::generations`.
-fn generation(name: &str) -> Option<u64> {
+fn state_generation_number(name: &str) -> Option<u64> {
     name.strip_prefix(STATE_DIRECTORY)?.strip_prefix('.')?.parse().ok()
 }
 
@@ -159,15 +161,15 @@ fn generation(name: &str) -> Option<u64> {
 fn move_contents(directory: &Path) -> Result<(), StorageError> {
     let aside = directory.join(QUARANTINE_DIRECTORY);
     create(&aside)?;
-    for name in names(directory)?.into_iter().filter(|name| name != QUARANTINE_DIRECTORY && name != "lost+found") {
+    for name in list_names(directory)?.into_iter().filter(|name| name != QUARANTINE_DIRECTORY && name != "lost+found") {
         crash_points::reach("quarantine/moving-contents")?;
         let path = directory.join(&name);
         fs::rename(&path, aside.join(&name)).map_err(|error| io_error("move aside", &path, &error))?;
     }
-    sync(&aside).and_then(|()| sync(directory))
+    sync_directory(&aside).and_then(|()| sync_directory(directory))
 }
 
-fn names(directory: &Path) -> Result<Vec<OsString>, StorageError> {
+fn list_names(directory: &Path) -> Result<Vec<OsString>, StorageError> {
     let names = fs::read_dir(directory).and_then(|entries| entries.map(|entry| Ok(entry?.file_name())).collect());
     names.map_err(|error| io_error("list", directory, &error))
 }
@@ -176,12 +178,12 @@ fn create(directory: &Path) -> Result<(), StorageError> {
     create_durably(directory).map_err(|error| io_error("create directory", directory, &error))
 }
 
-fn write(path: &Path, line: &str) -> Result<(), StorageError> {
+fn write_line_and_sync(path: &Path, line: &str) -> Result<(), StorageError> {
     let written = File::create(path).and_then(|mut file| writeln!(file, "{line}").and_then(|()| file.sync_all()));
     written.map_err(|error| io_error("write to", path, &error))
 }
 
-fn sync(directory: &Path) -> Result<(), StorageError> {
+fn sync_directory(directory: &Path) -> Result<(), StorageError> {
     File::open(directory).and_then(|file| file.sync_all()).map_err(|error| io_error("sync", directory, &error))
 }
 

@@ -1,5 +1,6 @@
-//! The encoding of records in the log's RocksDB. It is handwritten, so that changing a type never changes the format by
-//! accident. Numbers are little-endian, except in keys.
+//! The on-disk encoding of Raft log entries and of the log's metadata (the *state*) in RocksDB. The encoding is
+//! explicit, not derived, so that changing a type never changes the format by accident. Numbers are little-endian,
+//! except in keys.
 //!
 //! ```text
 //! every value      crc32c of the key and all that follows: u32 · version: u8 = 1 · body
@@ -70,10 +71,10 @@ pub(super) fn entry_index(key: &[u8]) -> Result<LogIndex, RecordError> {
 
 /// Encodes an entry's value into `buffer`, replacing the buffer's content.
 pub(super) fn encode_entry(record: &LogRecord, buffer: &mut Vec<u8>) {
-    begin(buffer);
+    begin_value(buffer);
     buffer.put_u64_le(record.position.term.get());
     buffer.put_slice(&record.payload);
-    finish(&entry_key(record.position.index.get()), buffer);
+    fill_checksum(&entry_key(record.position.index.get()), buffer);
 }
 
 /// Decodes an entry.
@@ -88,7 +89,7 @@ pub(super) fn decode_entry_position(key: &[u8], value: &[u8]) -> Result<LogPosit
 }
 
 fn decode_entry_parts<'a>(key: &[u8], value: &'a [u8]) -> Result<(LogPosition, &'a [u8]), RecordError> {
-    let mut body = open(key, value)?;
+    let mut body = verified_body(key, value)?;
     let term = Term(body.try_get_u64_le()?);
     Ok((LogPosition { term, index: entry_index(key)? }, body))
 }
@@ -96,19 +97,19 @@ fn decode_entry_parts<'a>(key: &[u8], value: &'a [u8]) -> Result<(LogPosition, &
 /// Encodes the state's value into `buffer`, replacing the buffer's content.
 pub(super) fn encode_state(log: &LogState, buffer: &mut Vec<u8>) {
     let state = &log.state;
-    begin(buffer);
+    begin_value(buffer);
     put_option(buffer, state.identity, put_identity);
     put_option(buffer, state.vote, put_vote);
     put_option(buffer, state.committed, put_position);
     put_option(buffer, state.purged, put_position);
     put_option(buffer, state.last, put_position);
     put_option(buffer, log.first, |buffer, index| buffer.put_u64_le(index.get()));
-    finish(STATE_KEY, buffer);
+    fill_checksum(STATE_KEY, buffer);
 }
 
 /// Decodes the state.
 pub(super) fn decode_state(value: &[u8]) -> Result<LogState, RecordError> {
-    let body = &mut open(STATE_KEY, value)?;
+    let body = &mut verified_body(STATE_KEY, value)?;
     let identity = get_option(body, get_identity)?;
     let vote = get_option(body, get_vote)?;
     let committed = get_option(body, get_position)?;
@@ -119,20 +120,20 @@ pub(super) fn decode_state(value: &[u8]) -> Result<LogState, RecordError> {
     if body.is_empty() && log.is_valid() { Ok(log) } else { Err(RecordError::Malformed) }
 }
 
-fn begin(buffer: &mut Vec<u8>) {
+fn begin_value(buffer: &mut Vec<u8>) {
     buffer.clear();
     buffer.put_bytes(0, CHECKSUM_BYTES);
     buffer.put_u8(VERSION);
 }
 
-/// Fills in the checksum, for which [`begin`] reserved space.
-fn finish(key: &[u8], buffer: &mut [u8]) {
+/// Fills in the checksum, for which [`begin_value`] reserved space.
+fn fill_checksum(key: &[u8], buffer: &mut [u8]) {
     let (mut checksum_field, covered) = buffer.split_at_mut(CHECKSUM_BYTES);
     checksum_field.put_u32_le(crc32c::crc32c_append(crc32c::crc32c(key), covered));
 }
 
 /// Verifies the checksum and the version of a value, and returns its body.
-fn open<'a>(key: &[u8], value: &'a [u8]) -> Result<&'a [u8], RecordError> {
+fn verified_body<'a>(key: &[u8], value: &'a [u8]) -> Result<&'a [u8], RecordError> {
     let (checksum, covered) = value.split_at_checked(CHECKSUM_BYTES).ok_or(RecordError::Checksum)?;
     if checksum != crc32c::crc32c_append(crc32c::crc32c(key), covered).to_le_bytes() {
         return Err(RecordError::Checksum);
@@ -267,9 +268,9 @@ mod tests {
     #[test]
     fn a_sound_record_of_an_unknown_version_is_named() {
         let mut buffer = Vec::new();
-        begin(&mut buffer);
+        begin_value(&mut buffer);
         buffer[CHECKSUM_BYTES] = 2;
-        finish(STATE_KEY, &mut buffer);
+        fill_checksum(STATE_KEY, &mut buffer);
         assert_eq!(decode_state(&buffer), Err(RecordError::Version(2)));
     }
 

@@ -40,7 +40,8 @@ use super::{
     rocksdb_records,
 };
 
-const LOG_FORMAT: DirectoryFormat = DirectoryFormat { kind: "raft-log", version: 1, known: 1, oldest: 1 };
+const LOG_FORMAT: DirectoryFormat =
+    DirectoryFormat { kind: "raft-log", version: 1, newest_readable: 1, oldest_readable: 1 };
 const STATE_FAMILY: &str = "default";
 const ENTRY_FAMILY: &str = "entries";
 
@@ -98,16 +99,16 @@ impl RocksDBStorageEngine {
     /// # Errors
     /// Any [`StorageError`]. The directory's content is preserved, so it can be examined or copied.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, StorageError> {
-        Self::open_sized(&super::directory::resolve(path.as_ref())?, SIZES)
+        Self::open_sized(&super::directory::absolute_path(path.as_ref())?, SIZES)
     }
 
     fn open_sized(path: &Path, sizes: Sizes) -> Result<Self, StorageError> {
-        let mut directory = Directory::acquire(path, LOG_FORMAT)?;
-        let is_new = !directory.is_sealed();
+        let mut directory = Directory::open_locked(path, LOG_FORMAT)?;
+        let is_new = !directory.is_initialized();
         if !is_new {
-            rocksdb_records::check_types(directory.path())?;
-            rocksdb_records::check_tails(directory.path())?;
-            rocksdb_records::check_gaps(directory.path(), &database_options(is_new, sizes))?;
+            rocksdb_records::check_record_types(directory.path())?;
+            rocksdb_records::check_last_blocks(directory.path())?;
+            rocksdb_records::check_wal_continuity(directory.path(), &database_options(is_new, sizes))?;
         }
         let mut state_options = family_options(STATE_MEMTABLE_BYTES);
         rocksdb_options::fail_when_disk_is_full(&mut state_options, path).map_err(|error| open_error(path, &error))?;
@@ -126,7 +127,7 @@ impl RocksDBStorageEngine {
         db.write_opt(batch, &write_options(durability))
             .map_err(|error| storage_error("write log in", directory.path(), &error))?;
         if is_new {
-            directory.seal()?;
+            directory.mark_initialized()?;
         }
         Ok(Self { db, writer: Mutex::new(writer), directory })
     }
@@ -164,13 +165,13 @@ impl StorageEngine for RocksDBStorageEngine {
         for index in start..end {
             let Some((key, value)) = iterator.item() else {
                 iterator.status().map_err(|error| read_error(self.path(), &error))?;
-                return Err(missing(index, self.path()));
+                return Err(missing_error(index, self.path()));
             };
             if key != record::entry_key(index) {
-                return Err(missing(index, self.path()));
+                return Err(missing_error(index, self.path()));
             }
-            let record =
-                record::decode_entry(key, value).map_err(|error| record_error(entry(index), self.path(), &error))?;
+            let record = record::decode_entry(key, value)
+                .map_err(|error| record_error(describe_entry(index), self.path(), &error))?;
             bytes = bytes.saturating_add(record.payload.len());
             records.push(record);
             if bytes >= bytes_max {
@@ -183,7 +184,8 @@ impl StorageEngine for RocksDBStorageEngine {
 
     fn sync(&self) -> Result<(), StorageError> {
         self.writer.lock().check_poison(self.path())?;
-        let synced = self.db.flush_wal(true).map_err(|error| storage_error("sync log in", self.path(), &error));
+        let fsync = true;
+        let synced = self.db.flush_wal(fsync).map_err(|error| storage_error("sync log in", self.path(), &error));
         if let Err(error) = &synced {
             self.writer.lock().poison.get_or_insert_with(|| error.to_string());
         }
@@ -203,8 +205,8 @@ impl StorageEngine for RocksDBStorageEngine {
 
 impl Writer {
     fn check_poison(&self, path: &Path) -> Result<(), StorageError> {
-        let Some(first) = &self.poison else { return Ok(()) };
-        let message = format!("an earlier write failed: {first}");
+        let Some(first_error) = &self.poison else { return Ok(()) };
+        let message = format!("an earlier write failed: {first_error}");
         Err(StorageError::Io { action: "write log in", path: path.into(), message })
     }
 
@@ -259,8 +261,8 @@ fn position_of(
     }
     let key = record::entry_key(index.get());
     let value = db.get_pinned_cf(entries, key).map_err(|error| read_error(path, &error))?;
-    let value = value.ok_or_else(|| missing(index.get(), path))?;
-    record::decode_entry_position(&key, &value).map_err(|error| record_error(entry(index.get()), path, &error))
+    let value = value.ok_or_else(|| missing_error(index.get(), path))?;
+    record::decode_entry_position(&key, &value).map_err(|error| record_error(describe_entry(index.get()), path, &error))
 }
 
 /// Reads the state, and checks it against the first and the last stored entry.
@@ -310,7 +312,7 @@ fn entry_family<'a>(db: &'a DB, path: &Path) -> Result<&'a ColumnFamily, Storage
 
 fn database_options(is_new: bool, sizes: Sizes) -> Options {
     let mut options = Options::default();
-    // A sealed directory without a database has lost its data: never create an empty database there.
+    // An initialized directory without a database has lost its data: never create an empty database there.
     options.create_if_missing(is_new);
     options.create_missing_column_families(is_new);
     options.set_paranoid_checks(true);
@@ -321,7 +323,7 @@ fn database_options(is_new: bool, sizes: Sizes) -> Options {
     options.set_bytes_per_sync(MIB as u64);
     options.set_max_background_jobs(2);
     options.set_max_open_files(OPEN_FILES_MAX);
-    rocksdb_options::bound_log_and_manifest(&mut options);
+    rocksdb_options::limit_info_log_and_manifest_size(&mut options);
     options
 }
 
@@ -383,12 +385,12 @@ fn record_error(what: String, path: &Path, error: &RecordError) -> StorageError 
     }
 }
 
-fn entry(index: u64) -> String {
+fn describe_entry(index: u64) -> String {
     format!("log entry {index}")
 }
 
-fn missing(index: u64, path: &Path) -> StorageError {
-    StorageError::Corrupt { what: entry(index), path: path.into(), message: "it is missing".into() }
+fn missing_error(index: u64, path: &Path) -> StorageError {
+    StorageError::Corrupt { what: describe_entry(index), path: path.into(), message: "it is missing".into() }
 }
 
 #[cfg(test)]

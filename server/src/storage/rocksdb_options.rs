@@ -50,7 +50,7 @@ pub(super) fn defaults() -> Options {
 }
 
 /// Limits the size of RocksDB's own files: the info log, `LOG`, and `MANIFEST`.
-pub(super) fn bound_log_and_manifest(options: &mut Options) {
+pub(super) fn limit_info_log_and_manifest_size(options: &mut Options) {
     options.set_log_level(LogLevel::Warn);
     options.set_max_log_file_size(INFO_LOG_BYTES_MAX);
     options.set_keep_log_file_num(INFO_LOGS_MAX);

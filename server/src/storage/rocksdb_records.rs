@@ -9,15 +9,15 @@
 //! In the last block, RocksDB treats a record as the end of the log if its length reaches past the end of the file, or
 //! if its header is all zeros. That is correct after a torn write, when nothing follows. But one flipped bit in a
 //! length looks the same, and would silently drop the rest of the block: up to 32 KiB of acknowledged writes.
-//! [`check_tails`] looks for a valid record after such an end.
+//! [`check_last_blocks`] looks for a valid record after such an end.
 //!
 //! RocksDB also acts on the type of a record before it verifies the checksum. If one flipped bit turns it into a type
 //! for recycled files, `log::Reader::ReadPhysicalRecord` returns without advancing, and its caller loops forever.
-//! [`check_types`] looks for such records.
+//! [`check_record_types`] looks for such records.
 //!
 //! Finally, RocksDB tolerates a truncated tail in every write-ahead log, not only in the last one. It would apply the
-//! writes after such a gap to the state before it. [`check_gaps`] compares the writes' sequence numbers. All checks are
-//! read-only.
+//! writes after such a gap to the state before it. [`check_wal_continuity`] compares the writes' sequence numbers. All
+//! checks are read-only.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -44,7 +44,7 @@ const RECYCLABLE_TYPES: [u8; 6] = [5, 6, 7, 8, 11, 131];
 ///
 /// # Errors
 /// [`StorageError::Corrupt`] naming the file, or [`StorageError::Io`].
-pub(super) fn check_types(directory: &Path) -> Result<(), StorageError> {
+pub(super) fn check_record_types(directory: &Path) -> Result<(), StorageError> {
     for path in record_files(directory)? {
         if let Some(offset) = first_recyclable(&path).map_err(|error| io_error("read", &path, &error))? {
             return Err(corrupt(path, format!("the record at byte {offset} is corrupt")));
@@ -63,7 +63,7 @@ pub(super) fn check_types(directory: &Path) -> Result<(), StorageError> {
 ///
 /// # Errors
 /// [`StorageError::Corrupt`] naming the file, or [`StorageError::Io`].
-pub(super) fn check_tails(directory: &Path) -> Result<(), StorageError> {
+pub(super) fn check_last_blocks(directory: &Path) -> Result<(), StorageError> {
     for path in record_files(directory)? {
         let block = last_block(&path).map_err(|error| io_error("read", &path, &error))?;
         if let Some(offset) = premature_end(&block) {
@@ -78,7 +78,7 @@ pub(super) fn check_tails(directory: &Path) -> Result<(), StorageError> {
 ///
 /// # Errors
 /// [`StorageError::Corrupt`] naming the file, or [`StorageError::Io`].
-pub(super) fn check_gaps(directory: &Path, options: &Options) -> Result<(), StorageError> {
+pub(super) fn check_wal_continuity(directory: &Path, options: &Options) -> Result<(), StorageError> {
     let number = |path: &Path| path.file_name()?.to_str()?.strip_suffix(".log")?.parse::<u64>().ok();
     let mut logs: Vec<_> =
         record_files(directory)?.into_iter().filter_map(|path| Some((number(&path)?, path))).collect();
@@ -97,7 +97,8 @@ pub(super) fn check_gaps(directory: &Path, options: &Options) -> Result<(), Stor
 /// Whether all writes of a write-ahead log have been flushed to tables. A crash can leave any such obsolete file
 /// behind.
 fn is_obsolete(directory: &Path, options: &Options, number: u64) -> bool {
-    let oldest = DB::open_for_read_only(options, directory, false)
+    let error_if_wal_exists = false;
+    let oldest = DB::open_for_read_only(options, directory, error_if_wal_exists)
         .and_then(|db| db.property_int_value(properties::MIN_LOG_NUMBER_TO_KEEP));
     matches!(oldest, Ok(Some(oldest)) if number < oldest)
 }

@@ -1,4 +1,5 @@
-//! The [`StorageEngine`] on plain files: an append-only journal of operations, split into segments.
+//! The [`StorageEngine`] that keeps the Raft log in plain files: an append-only journal of operations, split into
+//! segments.
 //!
 //! ```text
 //! 0000000000000007.segment   header with the state so far · frame · frame · … · declared end · whatever a crash left
@@ -55,11 +56,12 @@ use super::{
     Durability, LogPosition, LogRecord, StorageEngine, StorageError, StorageOperation, StorageState, descriptors,
 };
 use disk::{PAGE_BYTES, SegmentFile};
-use frame::{FIRST_FRAME, ParsedFrame, SegmentHeader};
-use recovery::Recovered;
+use frame::{FIRST_FRAME_OFFSET, ParsedFrame, SegmentHeader};
+use recovery::RecoveredLog;
 use sparse_index::{IndexPoint, ReadSpan, SparseIndex};
 
-const LOG_FORMAT: DirectoryFormat = DirectoryFormat { kind: "raft-log-segments", version: 1, known: 1, oldest: 1 };
+const LOG_FORMAT: DirectoryFormat =
+    DirectoryFormat { kind: "raft-log-segments", version: 1, newest_readable: 1, oldest_readable: 1 };
 /// Bytes that are read at once, unless a frame is longer.
 const READ_BYTES: usize = 256 << 10;
 
@@ -113,7 +115,7 @@ struct Writer {
     /// The offset up to which the file is filled with frames and zeros.
     filled: u64,
     /// Bytes of the segment that came in small writes. The next segment is preallocated to that size.
-    in_small_writes: u64,
+    small_write_bytes: u64,
     next_sequence: u64,
     /// Every frame with a smaller sequence number is synced.
     synced: u64,
@@ -150,20 +152,21 @@ impl SegmentStorageEngine {
     /// # Errors
     /// Any [`StorageError`]. The directory's content is preserved, so it can be examined or copied.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, StorageError> {
-        Self::open_sized(&super::directory::resolve(path.as_ref())?, SIZES)
+        Self::open_sized(&super::directory::absolute_path(path.as_ref())?, SIZES)
     }
 
     fn open_sized(path: &Path, sizes: Sizes) -> Result<Self, StorageError> {
-        let mut directory = Directory::acquire(path, LOG_FORMAT)?;
-        recovery::clear_unfinished(directory.path(), !directory.is_sealed())?;
+        let mut directory = Directory::open_locked(path, LOG_FORMAT)?;
+        let also_complete = !directory.is_initialized();
+        recovery::remove_unfinished_segments(directory.path(), also_complete)?;
         let mut recovered =
-            if directory.is_sealed() { recovery::recover(directory.path())? } else { Recovered::none() };
+            if directory.is_initialized() { recovery::recover(directory.path())? } else { RecoveredLog::empty() };
         // The last writes of a killed process may be only in the page cache. Sync them, because they count as durable
         // from now on.
         if let Some(segment) = recovered.contents.segments.get(&recovered.number) {
             segment.file.sync()?;
         }
-        if recovered.needs_segment {
+        if recovered.needs_new_segment {
             let header = SegmentHeader {
                 number: recovered.number + 1,
                 salt: fastrand::u64(..),
@@ -171,24 +174,25 @@ impl SegmentStorageEngine {
                 first_sequence: recovered.next_sequence,
                 log: recovered.contents.log.clone(),
             };
-            let file = SegmentFile::create(&recovery::unfinished(directory.path(), header.number))?;
+            let file = SegmentFile::create(&recovery::temporary_segment_path(directory.path(), header.number))?;
             let segment = create_segment(&directory, file, &header)?;
             recovered.contents.segments.insert(header.number, segment);
             recovered.number = header.number;
-            recovered.end = FIRST_FRAME;
+            recovered.end = FIRST_FRAME_OFFSET;
         }
-        if !directory.is_sealed() {
-            directory.seal()?;
+        if !directory.is_initialized() {
+            directory.mark_initialized()?;
         }
-        let Recovered { contents, number, end, next_sequence, .. } = recovered;
-        let segment = contents.segments.get(&number).cloned().ok_or_else(|| recovery::no_segments(directory.path()))?;
+        let RecoveredLog { contents, number, end, next_sequence, .. } = recovered;
+        let segment =
+            contents.segments.get(&number).cloned().ok_or_else(|| recovery::no_segments_error(directory.path()))?;
         let filled = segment.file.length()?;
         let writer = Writer {
             number,
             segment,
             end,
             filled,
-            in_small_writes: FIRST_FRAME,
+            small_write_bytes: FIRST_FRAME_OFFSET,
             next_sequence,
             synced: next_sequence,
             poison: None,
@@ -209,8 +213,8 @@ impl SegmentStorageEngine {
         operations: &[StorageOperation],
         durability: Durability,
     ) -> Result<(), StorageError> {
-        let bytes_max: u64 = operations.iter().map(frame::bytes_max).sum();
-        if writer.end + bytes_max > self.sizes.segment_bytes && writer.end > FIRST_FRAME {
+        let bytes_max: u64 = operations.iter().map(frame::encoded_bytes_max).sum();
+        if writer.end + bytes_max > self.sizes.segment_bytes && writer.end > FIRST_FRAME_OFFSET {
             self.begin_segment(writer)?;
         }
         let mut log = self.contents.read().log.clone();
@@ -231,7 +235,7 @@ impl SegmentStorageEngine {
         }
         writer.write_buffer(self.sizes)?;
         writer.next_sequence = sequence;
-        self.prepare_next(writer);
+        self.advance_preallocation(writer);
         {
             let mut contents = self.contents.write();
             contents.log = log;
@@ -245,7 +249,7 @@ impl SegmentStorageEngine {
         if durability == Durability::Fsync {
             writer.segment.file.sync()?;
             writer.synced = writer.next_sequence;
-            self.remove_unneeded(writer);
+            self.remove_purged_segments(writer);
         }
         Ok(())
     }
@@ -262,31 +266,33 @@ impl SegmentStorageEngine {
             first_sequence: writer.next_sequence,
             log: self.contents.read().log.clone(),
         };
-        let file = match writer.next.take().map(NextSegment::end) {
+        let file = match writer.next.take().map(NextSegment::finish) {
             Some(Ok(Ok(filled))) => filled,
             // If the thread has failed, perhaps because the disk was full, creating the file here reports the error,
             // unless its cause is gone.
-            _ => descriptors::retry(|| SegmentFile::create(&recovery::unfinished(self.path(), header.number)))?,
+            _ => descriptors::retry_on_fd_exhaustion(|| {
+                SegmentFile::create(&recovery::temporary_segment_path(self.path(), header.number))
+            })?,
         };
         let segment = create_segment(&self.directory, file, &header)?;
         self.contents.write().segments.insert(header.number, segment.clone());
         writer.number = header.number;
-        writer.end = FIRST_FRAME;
-        writer.filled = segment.file.length()?.max(FIRST_FRAME);
-        writer.in_small_writes = FIRST_FRAME;
+        writer.end = FIRST_FRAME_OFFSET;
+        writer.filled = segment.file.length()?.max(FIRST_FRAME_OFFSET);
+        writer.small_write_bytes = FIRST_FRAME_OFFSET;
         writer.segment = segment;
         // Under continuous writes, `sync` never finds everything synced, and so never removes segments. Here everything
         // is synced.
-        self.remove_unneeded(writer);
+        self.remove_purged_segments(writer);
         Ok(())
     }
 
     /// Lets the next segment be preallocated as far as small writes have filled the active one.
-    fn prepare_next(&self, writer: &mut Writer) {
-        let steps = writer.in_small_writes.min(self.sizes.segment_bytes - 1) / self.sizes.step_bytes as u64;
+    fn advance_preallocation(&self, writer: &mut Writer) {
+        let steps = writer.small_write_bytes.min(self.sizes.segment_bytes - 1) / self.sizes.step_bytes as u64;
         if writer.next.is_none() && steps > 0 {
             // If this fails, the file is created when the segment begins, and an error is reported then.
-            writer.next = self.fill_next(writer.number + 1).ok();
+            writer.next = self.start_preallocation(writer.number + 1).ok();
         }
         let Some(next) = &mut writer.next else { return };
         // One extra step, because the active segment ends a little before it is full.
@@ -299,8 +305,8 @@ impl SegmentStorageEngine {
 
     /// Starts to preallocate the file of a future segment. If a crash leaves the file behind, the next opening removes
     /// it.
-    fn fill_next(&self, number: u64) -> Result<NextSegment, StorageError> {
-        let file = SegmentFile::create(&recovery::unfinished(self.path(), number))?;
+    fn start_preallocation(&self, number: u64) -> Result<NextSegment, StorageError> {
+        let file = SegmentFile::create(&recovery::temporary_segment_path(self.path(), number))?;
         let step_bytes = self.sizes.step_bytes;
         let steps = usize::try_from(self.sizes.segment_bytes).unwrap_or_default() / step_bytes;
         // The channel holds every permit, so that sending one never blocks.
@@ -308,10 +314,10 @@ impl SegmentStorageEngine {
         #[cfg(test)]
         if disk::record::is_recording() {
             // Only the operations of one thread are recorded.
-            let filled = file.fill(step_bytes, std::iter::repeat_n((), steps));
+            let filled = file.fill_with_zeros(step_bytes, std::iter::repeat_n((), steps));
             return Ok(NextSegment { permits, steps: 0, file: thread::spawn(|| filled) });
         }
-        let fill = move || file.fill(step_bytes, steps_to_fill);
+        let fill = move || file.fill_with_zeros(step_bytes, steps_to_fill);
         let spawned = thread::Builder::new().name("d-engine-zeros".to_owned()).spawn(fill);
         let file = spawned.map_err(|error| io_error("start a thread for", self.path(), &error))?;
         Ok(NextSegment { permits, steps: 0, file })
@@ -319,7 +325,7 @@ impl SegmentStorageEngine {
 
     /// Deletes the oldest segments as long as they hold no live entry. Must be called only when all writes, including
     /// purges, are synced. If a segment cannot be deleted, the next call tries again.
-    fn remove_unneeded(&self, writer: &mut Writer) {
+    fn remove_purged_segments(&self, writer: &mut Writer) {
         let mut contents = self.contents.write();
         let needed = contents.index.first_segment().unwrap_or(writer.number).min(writer.number);
         let mut removed = Vec::new();
@@ -407,7 +413,7 @@ impl StorageEngine for SegmentStorageEngine {
             Ok(()) => {
                 writer.synced = writer.synced.max(written);
                 if writer.synced == writer.next_sequence {
-                    self.remove_unneeded(&mut writer);
+                    self.remove_purged_segments(&mut writer);
                 }
             }
             Err(error) => drop(writer.poison.get_or_insert_with(|| error.to_string())),
@@ -420,7 +426,7 @@ impl Drop for SegmentStorageEngine {
     /// Waits for the threads, which must have no file open once another engine has opened the directory.
     fn drop(&mut self) {
         let writer = self.writer.get_mut();
-        let _ = writer.next.take().map(NextSegment::end);
+        let _ = writer.next.take().map(NextSegment::finish);
         for thread in writer.closing.drain(..) {
             let _ = thread.join();
         }
@@ -429,7 +435,7 @@ impl Drop for SegmentStorageEngine {
 
 impl NextSegment {
     /// Waits until the permitted steps are filled, and returns the file.
-    fn end(self) -> thread::Result<Result<SegmentFile, StorageError>> {
+    fn finish(self) -> thread::Result<Result<SegmentFile, StorageError>> {
         // This ends the thread.
         drop(self.permits);
         self.file.join()
@@ -438,8 +444,8 @@ impl NextSegment {
 
 impl Writer {
     fn check_poison(&self, path: &Path) -> Result<(), StorageError> {
-        let Some(first) = &self.poison else { return Ok(()) };
-        let message = format!("an earlier write failed: {first}");
+        let Some(first_error) = &self.poison else { return Ok(()) };
+        let message = format!("an earlier write failed: {first_error}");
         Err(StorageError::Io { action: "write log in", path: path.into(), message })
     }
 
@@ -447,19 +453,19 @@ impl Writer {
     /// written, because otherwise the kernel might have to read the rest of a page from disk first.
     fn write_buffer(&mut self, sizes: Sizes) -> Result<(), StorageError> {
         let end = self.end + self.buffer.len() as u64;
-        let whole = end.next_multiple_of(PAGE_BYTES as u64);
+        let page_aligned_end = end.next_multiple_of(PAGE_BYTES as u64);
         if self.buffer.len() < sizes.large_write_bytes {
-            self.in_small_writes += self.buffer.len() as u64;
-            if whole > self.filled {
-                let filled = whole.next_multiple_of(sizes.step_bytes as u64);
+            self.small_write_bytes += self.buffer.len() as u64;
+            if page_aligned_end > self.filled {
+                let filled = page_aligned_end.next_multiple_of(sizes.step_bytes as u64);
                 let zeros = vec![0; usize::try_from(filled - self.filled).unwrap_or(usize::MAX)];
                 self.segment.file.write(&zeros, self.filled)?;
                 self.filled = filled;
             }
         }
-        self.buffer.resize(usize::try_from(whole - self.end).unwrap_or(usize::MAX), 0);
+        self.buffer.resize(usize::try_from(page_aligned_end - self.end).unwrap_or(usize::MAX), 0);
         self.segment.file.write(&self.buffer, self.end)?;
-        self.filled = self.filled.max(whole);
+        self.filled = self.filled.max(page_aligned_end);
         self.end = end;
         Ok(())
     }
@@ -488,7 +494,7 @@ impl Segment {
                     ParsedFrame::Frame(header, body) => {
                         offset += header.frame_bytes() as u64;
                         rest = &rest[header.frame_bytes()..];
-                        let Some((position, payload)) = frame::entry(&header, body) else { continue };
+                        let Some((position, payload)) = frame::log_entry(&header, body) else { continue };
                         if position.index.get() != next {
                             let message = format!("found entry {} instead", position.index);
                             return Err(corrupt_entry(next, self.file.path(), message));
@@ -531,7 +537,7 @@ fn create_segment(
     file.write(&header.encode(), 0)?;
     file.sync()?;
     file.rename(&segment_path(directory.path(), header.number))?;
-    directory.sync_names().map_err(|error| io_error("sync", directory.path(), &error))?;
+    directory.sync_entries().map_err(|error| io_error("sync", directory.path(), &error))?;
     #[cfg(test)]
     disk::record::note(disk::record::Step::SyncDirectory);
     Ok(Segment { file: Arc::new(file), salt: header.salt })

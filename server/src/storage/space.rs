@@ -1,5 +1,6 @@
-//! Computes how much disk space the node may still use. Only arithmetic: `engine::headroom` measures and acts. A
-//! *merge* is a RocksDB compaction of the history's SST files.
+//! Computes how much disk space the node may still use. This module only calculates: `engine::headroom` measures the
+//! disk and acts on the result. The *history* is the MVCC store on disk, a *table* is one of its SST files, and a
+//! *merge* is a RocksDB compaction of those files.
 //!
 //! ```text
 //! │ used │ unwritten history │ headroom ··· │ margin │ space for a merge │ reserve │
@@ -35,7 +36,7 @@ pub(crate) struct HistoryUsage {
 impl HistoryUsage {
     /// Includes the space needed to delete `count` keys of this total length. Each key is written to the index and as a
     /// tombstone, and again to remove its version and that tombstone.
-    pub(crate) fn with_keys(self, count: u64, key_bytes: u64) -> Self {
+    pub(crate) fn with_deletion_cost(self, count: u64, key_bytes: u64) -> Self {
         const RECORD_OVERHEAD_BYTES: u64 = 24;
         Self { deletion_bytes: 4 * (key_bytes + RECORD_OVERHEAD_BYTES * count), ..self }
     }
@@ -46,9 +47,9 @@ impl HistoryUsage {
     }
 }
 
-/// The state of one disk.
+/// How the free space of one disk may be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Space {
+pub(crate) struct SpaceBudget {
     /// Bytes that the file system reports as free.
     pub(crate) free_bytes: u64,
     /// Bytes that writes may still take.
@@ -63,9 +64,10 @@ pub(crate) struct Space {
     pub(crate) reclaim_bytes_min: u64,
 }
 
-impl Space {
-    /// A disk that `was_full` stays full until it has some headroom, so that the alarm does not flap.
-    pub(crate) fn of(disk: &DiskSpace, history: HistoryUsage, was_full: bool) -> Self {
+impl SpaceBudget {
+    /// Computes the budget of a disk. A disk that `was_full` stays full until it has some headroom, so that the alarm
+    /// does not flap.
+    pub(crate) fn for_disk(disk: &DiskSpace, history: HistoryUsage, was_full: bool) -> Self {
         let reserve = reserve_bytes(disk);
         let merge_bytes = history.bytes().min(MERGE_BYTES_MAX);
         let pending_bytes = (history.unwritten_bytes + merge_bytes).saturating_sub(history.temporary_bytes);
@@ -92,8 +94,8 @@ impl Space {
         self.headroom_bytes == 0
     }
 
-    /// Combines the states of two disks that a node uses.
-    pub(crate) fn and(self, other: Self) -> Self {
+    /// Combines the budgets of two disks that a node uses, keeping the tighter value of each limit.
+    pub(crate) fn worst_of(self, other: Self) -> Self {
         Self {
             spare_bytes: self.spare_bytes.min(other.spare_bytes),
             is_low: self.is_low || other.is_low,
@@ -126,8 +128,8 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    fn space(size: u64, free: u64, history: HistoryUsage, was_full: bool) -> Space {
-        Space::of(&DiskSpace { size_bytes: size * MIB, free_bytes: free * MIB }, history, was_full)
+    fn space(size: u64, free: u64, history: HistoryUsage, was_full: bool) -> SpaceBudget {
+        SpaceBudget::for_disk(&DiskSpace { size_bytes: size * MIB, free_bytes: free * MIB }, history, was_full)
     }
 
     fn tables(mebibytes: u64) -> HistoryUsage {

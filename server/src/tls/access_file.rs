@@ -1,6 +1,6 @@
 //! Authorization by the names in client certificates. `tls.access_file` has a TOML table of permissions for each name,
-//! and is reloaded when it changes. It is reloaded separately from the certificates, so that an error in it does not
-//! block a new certificate.
+//! and is reloaded when it changes. The file is reloaded separately from the certificates, so that an error in the file
+//! does not block a new certificate.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -49,7 +49,7 @@ pub(crate) struct Forbidden(pub(crate) String);
 
 /// One caller's permissions. Each check uses the current version of the file.
 #[derive(Clone)]
-pub(crate) struct Permissions {
+pub(crate) struct AccessFilePermissions {
     file: Arc<AccessFile>,
     identity: Option<Arc<Identity>>,
 }
@@ -115,10 +115,10 @@ fn read(path: &Path) -> Result<Acl, TlsError> {
 }
 
 impl AclEntry {
-    fn allows(&self, need: Requirement<'_>) -> bool {
+    fn allows(&self, requirement: Requirement<'_>) -> bool {
         let covers = |prefixes: &[String], keys: Keys<'_>| prefixes.iter().any(|prefix| is_within_prefix(keys, prefix));
         self.admin
-            || match need {
+            || match requirement {
                 Requirement::Authenticated => true,
                 Requirement::Keys(KeyPermission::Read, keys) => covers(&self.read, keys) || covers(&self.write, keys),
                 Requirement::Keys(KeyPermission::Write, keys) => covers(&self.write, keys),
@@ -150,7 +150,7 @@ fn is_prefix_end(end: &[u8], prefix: &[u8]) -> bool {
     }
 }
 
-impl Permissions {
+impl AccessFilePermissions {
     pub(crate) fn new(file: Arc<AccessFile>, caller: Option<&ConnectionInfo>) -> Self {
         Self { file, identity: caller.and_then(|caller| caller.identity.clone()) }
     }
@@ -161,20 +161,20 @@ impl Permissions {
     }
 
     /// Whether any name in the caller's certificate has the permission. Peers have every permission.
-    pub(crate) fn allow(&self, need: Requirement<'_>) -> bool {
+    pub(crate) fn allows(&self, requirement: Requirement<'_>) -> bool {
         let Some(identity) = self.identity.as_deref() else { return false };
         let acl = self.file.current.load();
         let mut names = identity.common_name.iter().chain(&identity.names);
-        identity.is_member || names.any(|name| acl.get(name).is_some_and(|entry| entry.allows(need)))
+        identity.is_member || names.any(|name| acl.get(name).is_some_and(|entry| entry.allows(requirement)))
     }
 
-    pub(crate) fn check(&self, need: Requirement<'_>) -> Result<(), Forbidden> {
-        if self.allow(need) {
+    pub(crate) fn check(&self, requirement: Requirement<'_>) -> Result<(), Forbidden> {
+        if self.allows(requirement) {
             return Ok(());
         }
         let caller = self.identity.as_ref().map(|identity| identity.to_string());
         let caller = caller.unwrap_or_else(|| "a client without a certificate".to_owned());
-        Err(Forbidden(match need {
+        Err(Forbidden(match requirement {
             Requirement::Authenticated => {
                 format!("{caller} may not make this request: tls.access_file has no table for it")
             }
@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     /// The permissions that a file with this text grants to the holder of a certificate.
-    fn permissions(text: &str, common_name: &str, names: &[&str]) -> Result<Permissions, TlsError> {
+    fn permissions(text: &str, common_name: &str, names: &[&str]) -> Result<AccessFilePermissions, TlsError> {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("access.toml");
         std::fs::write(&path, text).unwrap();
@@ -207,7 +207,7 @@ mod tests {
             names: names.iter().map(|name| (*name).to_owned()).collect(),
             is_member: false,
         };
-        Ok(Permissions { file, identity: Some(Arc::new(identity)) })
+        Ok(AccessFilePermissions { file, identity: Some(Arc::new(identity)) })
     }
 
     #[test]
@@ -225,14 +225,14 @@ mod tests {
         ] {
             let range = v1::KeyRange { start: start.into(), end: end.into() };
             assert_eq!(
-                team.allow(Requirement::Keys(KeyPermission::Write, Keys::Range(&range))),
+                team.allows(Requirement::Keys(KeyPermission::Write, Keys::Range(&range))),
                 is_allowed,
                 "{start:?} to {end:?}"
             );
         }
         let reader = permissions("[reader]\nread = [\"\"]", "reader", &[]).unwrap();
         let all = |right| Requirement::Keys(right, Keys::range(None));
-        assert!(reader.allow(all(KeyPermission::Read)) && !reader.allow(all(KeyPermission::Write)));
+        assert!(reader.allows(all(KeyPermission::Read)) && !reader.allows(all(KeyPermission::Write)));
     }
 
     #[test]
@@ -247,21 +247,21 @@ mod tests {
             (KeyPermission::Read, "app/a", true),
             (KeyPermission::Read, "a", false),
         ] {
-            assert_eq!(team.allow(Requirement::Keys(right, Keys::One(key.as_bytes()))), is_allowed, "{key}");
+            assert_eq!(team.allows(Requirement::Keys(right, Keys::One(key.as_bytes()))), is_allowed, "{key}");
         }
         let rejection = team.check(Requirement::Keys(KeyPermission::Write, Keys::One(b"shared/a"))).unwrap_err().0;
         for word in ["CN=team", "app.example.org", "\"shared/a\"", "write", "tls.access_file"] {
             assert!(rejection.contains(word), "{word} is missing in: {rejection}");
         }
-        assert!(team.allow(Requirement::Authenticated) && !team.allow(Requirement::Admin));
-        assert!(permissions(text, "operator", &[]).unwrap().allow(Requirement::Admin));
-        assert!(!permissions(text, "TEAM", &["example.org"]).unwrap().allow(Requirement::Authenticated));
+        assert!(team.allows(Requirement::Authenticated) && !team.allows(Requirement::Admin));
+        assert!(permissions(text, "operator", &[]).unwrap().allows(Requirement::Admin));
+        assert!(!permissions(text, "TEAM", &["example.org"]).unwrap().allows(Requirement::Authenticated));
     }
 
     #[test]
     fn a_file_is_read_as_editors_save_it_and_a_mistake_is_told_with_its_line() {
         let marked = permissions("\u{feff}[team]\r\nwrite = [\"team/\"]\r\n", "team", &[]).unwrap();
-        assert!(marked.allow(Requirement::Keys(KeyPermission::Write, Keys::One(b"team/a"))));
+        assert!(marked.allows(Requirement::Keys(KeyPermission::Write, Keys::One(b"team/a"))));
         for (text, words) in [
             ("[team]\n\nreads = [\"a\"]", ["line 3", "`reads`", "`read`"]),
             ("[team]\nread = \"a\"", ["line 2", "a sequence", "read = [\"shared/\"]"]),

@@ -18,8 +18,9 @@ pub(crate) struct ConnectionInfo {
     pub(crate) uses_tls: bool,
     /// The identity in the client's certificate. `None` without TLS, or without a certificate.
     pub(crate) identity: Option<Arc<Identity>>,
-    /// Set for a connection in a slot that is reserved for peers: whether a peer request has arrived on it.
-    pub(crate) peer_seen: Option<Arc<AtomicBool>>,
+    /// Whether a peer request has arrived on this connection. `None` unless the connection is in one of the slots above
+    /// the connection limit that are reserved for peers.
+    pub(crate) has_peer_request: Option<Arc<AtomicBool>>,
     /// The connection's load and counters.
     pub(crate) traffic: Arc<Traffic>,
 }
@@ -31,18 +32,18 @@ const STARTS_PER_PASS: usize = 16;
 #[derive(Debug)]
 pub(crate) struct Traffic {
     /// Requests whose response has not begun.
-    pub(crate) in_progress: AtomicUsize,
+    pub(crate) requests_in_progress: AtomicUsize,
     /// The announced bytes of the large unary requests that are still arriving.
     pub(crate) arriving_bytes: AtomicUsize,
     /// Throttles the start of requests while the connection is busy. Has [`STARTS_PER_PASS`] permits.
-    pub(crate) starts: Semaphore,
+    pub(crate) request_starts: Semaphore,
     /// Whether the connection is in the registry for `d-engine top`.
-    pub(crate) is_registered: AtomicBool,
+    pub(crate) is_in_client_registry: AtomicBool,
     /// Whether small writes are buffered, to be sent together.
     pub(crate) is_corked: AtomicBool,
-    /// The caller of the latest request that had credentials. It is the engine's `ConnectionInfo`, which this layer
-    /// cannot name.
-    pub(crate) sender: parking_lot::Mutex<Option<Arc<dyn Any + Send + Sync>>>,
+    /// The caller of the latest request that had credentials. Its type is the engine's `Caller`, which is erased here
+    /// because `tls` may not depend on `engine`.
+    pub(crate) last_caller: parking_lot::Mutex<Option<Arc<dyn Any + Send + Sync>>>,
     requests: AtomicU64,
     received_bytes: AtomicU64,
     sent_bytes: AtomicU64,
@@ -52,12 +53,12 @@ impl Default for Traffic {
     fn default() -> Self {
         let (requests, received_bytes, sent_bytes) = Default::default();
         Self {
-            in_progress: AtomicUsize::new(0),
+            requests_in_progress: AtomicUsize::new(0),
             arriving_bytes: AtomicUsize::new(0),
-            starts: Semaphore::new(STARTS_PER_PASS),
+            request_starts: Semaphore::new(STARTS_PER_PASS),
             is_corked: AtomicBool::new(false),
-            is_registered: AtomicBool::new(false),
-            sender: parking_lot::Mutex::default(),
+            is_in_client_registry: AtomicBool::new(false),
+            last_caller: parking_lot::Mutex::default(),
             requests,
             received_bytes,
             sent_bytes,
@@ -79,7 +80,7 @@ impl Traffic {
     }
 
     /// Requests, bytes received and bytes sent.
-    pub(crate) fn read(&self) -> [u64; 3] {
+    pub(crate) fn counters(&self) -> [u64; 3] {
         [&self.requests, &self.received_bytes, &self.sent_bytes].map(|counter| counter.load(Ordering::Relaxed))
     }
 }

@@ -7,7 +7,7 @@ use x509_cert::Certificate;
 use x509_cert::der::{Decode, Encode};
 use x509_cert::time::Time;
 
-use super::provider::PROVIDER;
+use super::provider::CRYPTO_PROVIDER;
 
 /// The time at which a certificate stops being accepted.
 #[derive(Clone, Debug)]
@@ -20,7 +20,7 @@ pub(super) struct Expiry {
 impl Expiry {
     /// The expiry of the first certificate in `chain`. Its issuers may be in `chain` or in `ca_files`, all in PEM.
     /// Other certificates there do not count, such as the old CA during a rotation.
-    pub(super) fn of<'a>(chain: &'a [u8], ca_files: impl IntoIterator<Item = &'a [u8]>) -> Option<Self> {
+    pub(super) fn of_chain<'a>(chain: &'a [u8], ca_files: impl IntoIterator<Item = &'a [u8]>) -> Option<Self> {
         let pems = std::iter::once(chain).chain(ca_files).flat_map(|pem| CertificateDer::pem_slice_iter(pem).flatten());
         let mut certificates = pems.map(|der| Certificate::from_der(&der).ok());
         let leaf = certificates.next()??;
@@ -28,23 +28,26 @@ impl Expiry {
     }
 
     /// In seconds since 1970.
-    pub(super) fn seconds(&self) -> u64 {
+    pub(super) fn unix_seconds(&self) -> u64 {
         self.time.to_unix_duration().as_secs()
     }
 
     /// A renewed or cross-signed CA has several certificates, of which a verifier needs only one, so the longest-lived
     /// path counts. A path uses each of the `unused` certificates at most once, so cycles terminate.
     fn of_best_path(certificate: &Certificate, unused: &mut Vec<Certificate>) -> Self {
-        let own = Self { time: certificate.tbs_certificate.validity.not_after, ca: None };
+        let own_expiry = Self { time: certificate.tbs_certificate.validity.not_after, ca: None };
         if has_issued(certificate, certificate) {
-            return own;
+            return own_expiry;
         }
         let issuers: Vec<_> = unused.extract_if(.., |issuer| has_issued(issuer, certificate)).collect();
         let paths = issuers.iter().map(|issuer| {
             let path = Self::of_best_path(issuer, &mut unused.clone());
             Self { ca: path.ca.or_else(|| Some(text::visible(&issuer.tbs_certificate.subject.to_string()))), ..path }
         });
-        paths.max_by_key(Self::seconds).filter(|path| path.seconds() < own.seconds()).unwrap_or(own)
+        paths
+            .max_by_key(Self::unix_seconds)
+            .filter(|path| path.unix_seconds() < own_expiry.unix_seconds())
+            .unwrap_or(own_expiry)
     }
 }
 
@@ -53,7 +56,7 @@ impl Expiry {
 fn has_issued(issuer: &Certificate, certificate: &Certificate) -> bool {
     let key = issuer.tbs_certificate.subject_public_key_info.subject_public_key.raw_bytes();
     let is_signed = |message: Vec<u8>| {
-        let mut algorithms = PROVIDER.signature_verification_algorithms.all.iter();
+        let mut algorithms = CRYPTO_PROVIDER.signature_verification_algorithms.all.iter();
         algorithms.any(|algorithm| algorithm.verify_signature(key, &message, certificate.signature.raw_bytes()).is_ok())
     };
     issuer.tbs_certificate.subject == certificate.tbs_certificate.issuer
@@ -88,7 +91,7 @@ mod tests {
     }
 
     fn expiry(chain: &[&str], ca_file: &[&str]) -> (u16, Option<String>) {
-        let found = Expiry::of(chain.concat().as_bytes(), [ca_file.concat().as_bytes()]).unwrap();
+        let found = Expiry::of_chain(chain.concat().as_bytes(), [ca_file.concat().as_bytes()]).unwrap();
         (found.time.to_date_time().year(), found.ca)
     }
 

@@ -27,7 +27,7 @@ pub(crate) struct Identity {
 
 impl Identity {
     /// Parses a certificate without verifying it. `None` if it is malformed.
-    pub(super) fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
+    pub(super) fn from_certificate(certificate: &CertificateDer<'_>) -> Option<Self> {
         let certificate = Certificate::from_der(certificate).ok()?.tbs_certificate;
         let alternative = certificate.get::<SubjectAltName>().ok()?.map(|(_, SubjectAltName(names))| names);
         let names = alternative.unwrap_or_default().into_iter().filter_map(|name| match name {
@@ -43,7 +43,7 @@ impl Identity {
 
     /// Whether the alternative names contain exactly `name`. Wildcards do not match.
     pub(super) fn has_name(&self, name: &str) -> bool {
-        self.names.iter().any(|own| own.eq_ignore_ascii_case(name))
+        self.names.iter().any(|alternative_name| alternative_name.eq_ignore_ascii_case(name))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Finds out whether clients and peers would reject the certificates that this node presents.
 //!
-//! A certificate that lacks an advertised host is still loaded: clients may expect another name, and the previous
-//! certificate may be about to expire.
+//! The results are only warnings and alarms. A certificate that lacks an advertised host is still loaded, because
+//! clients may expect another name, and the previous certificate may be about to expire.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,22 +21,22 @@ pub(crate) struct OwnCertificates(Vec<(CertificateRequirements, Arc<Tls>)>);
 
 impl OwnCertificates {
     pub(crate) fn new(config: &RaftNodeConfig, tls: &PortsTls) -> Self {
-        let port = |tls: &Tls| {
+        let requirements = |tls: &Tls| {
             if tls.rules.peer_port.is_some() {
                 CertificateRequirements::peers(config)
             } else {
                 CertificateRequirements::clients(config)
             }
         };
-        Self(tls.distinct().map(|tls| (port(tls), Arc::clone(tls))).collect())
+        Self(tls.distinct_ports().map(|tls| (requirements(tls), Arc::clone(tls))).collect())
     }
 
     /// Describes the first certificate that has expired.
-    pub(crate) fn expired(&self) -> Option<String> {
+    pub(crate) fn describe_expired(&self) -> Option<String> {
         self.0.iter().find_map(|(CertificateRequirements { key, callers, .. }, tls)| {
-            let (expiry, other_key) = &tls.current.load().expiry;
-            let (key, time) = (other_key.unwrap_or(key), expiry.time);
-            (expiry.seconds() < UnixTime::now().as_secs()).then(|| match &expiry.ca {
+            let (expiry, expiring_setting) = &tls.current.load().expiry;
+            let (key, time) = (expiring_setting.unwrap_or(key), expiry.time);
+            (expiry.unix_seconds() < UnixTime::now().as_secs()).then(|| match &expiry.ca {
                 None => format!("the certificate from {key} expired at {time}, so {callers} cannot connect: renew it"),
                 Some(ca) => format!(
                     "the CA `{ca}` of the certificate from {key} expired at {time}, so {callers} that check it cannot \
@@ -47,21 +47,24 @@ impl OwnCertificates {
     }
 
     /// Describes the certificates that lack a host which the node advertises.
-    pub(crate) fn missing_hosts(&self) -> Option<String> {
-        let found = self.0.iter().filter_map(|(port, tls)| port.check(&tls.current.load().contents.certificate));
+    pub(crate) fn describe_missing_hosts(&self) -> Option<String> {
+        let found = self
+            .0
+            .iter()
+            .filter_map(|(requirements, tls)| requirements.check(&tls.current.load().contents.certificate));
         found.reduce(|first, second| format!("{first}; {second}"))
     }
 
-    /// As [`missing_hosts`](Self::missing_hosts), for the files of a node that is not running. Blocks.
-    pub(crate) fn check_files(config: &RaftNodeConfig) -> Vec<String> {
+    /// As [`describe_missing_hosts`](Self::describe_missing_hosts), for the files of a stopped node. Blocks.
+    pub(crate) fn describe_missing_hosts_in_files(config: &RaftNodeConfig) -> Vec<String> {
         let ports = [
             (CertificateRequirements::clients(config), &config.tls.cert_file),
             (CertificateRequirements::peers(config), &config.peer.cert_file),
         ];
-        let warnings = ports.into_iter().filter_map(|(port, path)| {
+        let warnings = ports.into_iter().filter_map(|(requirements, path)| {
             // A pipe cannot be read a second time.
             let path = path.as_ref().filter(|path| path.is_file())?;
-            port.check(&std::fs::read(path).map(text::pem).ok()?)
+            requirements.check(&std::fs::read(path).map(text::pem).ok()?)
         });
         warnings.collect()
     }
@@ -86,9 +89,11 @@ impl CertificateRequirements {
     }
 
     fn peers(config: &RaftNodeConfig) -> Self {
-        let own = config.cluster.initial_cluster.iter().filter(|member| member.id == config.cluster.node_id);
-        let hosts =
-            own.filter(|_| !config.peer.self_signed).map(|member| host_of(&member.address).to_owned()).collect();
+        let this_member = config.cluster.initial_cluster.iter().filter(|member| member.id == config.cluster.node_id);
+        let hosts = this_member
+            .filter(|_| !config.peer.self_signed)
+            .map(|member| host_of(&member.address).to_owned())
+            .collect();
         Self { key: "peer.cert_file", callers: "peers", hosts }
     }
 

@@ -1,10 +1,11 @@
 //! Peer authentication on a separate peer port.
 //!
-//! On such a port, the members' certificates share no name. As in etcd, each member has a certificate for its own host,
-//! often from the CA that also issues client certificates. So the CA alone does not prove that a caller is a peer:
+//! On such a port, the members' certificates have no name in common by which a peer could be recognized. As in etcd,
+//! each member has a certificate for its own host, often from the CA that also issues client certificates. So the CA
+//! alone does not prove that a caller is a peer:
 //!
 //! - The certificate must also be valid for a server, as every member's is. Client certificates usually are not. This
-//!   cannot be required if members connect with a separate client certificate.
+//!   rule is skipped if members connect with a separate client certificate.
 //! - It must have one of the allowed names, if any are configured.
 //! - It must be valid for a host in `cluster.initial_cluster`, or for the host that it connects from.
 
@@ -42,7 +43,7 @@ pub(super) struct PeerRules {
 }
 
 impl PeerRules {
-    pub(super) fn of(config: &RaftNodeConfig) -> Self {
+    pub(super) fn from_config(config: &RaftNodeConfig) -> Self {
         let hosts = config.cluster.initial_cluster.iter().map(|member| host_of(&member.address).to_owned());
         Self {
             allowed_common_names: config.peer.allowed_common_names.clone(),
@@ -54,7 +55,7 @@ impl PeerRules {
     }
 
     /// Checks a certificate with its intermediates. The error names the violated rule.
-    pub(super) fn check(
+    pub(super) fn check_server_chain_and_names(
         &self,
         chain: &[CertificateDer<'_>],
         roots: &RootCertStore,
@@ -65,12 +66,12 @@ impl PeerRules {
         let algorithms = provider.signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, UnixTime::now(), algorithms)
             .map_err(|error| format!("it is not a server certificate from peer.ca_file: {}", describe(&error)))?;
-        self.check_names(leaf)
+        self.check_allowed_names(leaf)
     }
 
     /// Checks only that a certificate has one of the allowed names.
-    pub(super) fn check_names(&self, leaf: &CertificateDer<'_>) -> Result<(), String> {
-        let common_name = Identity::of(leaf).and_then(|identity| identity.common_name);
+    pub(super) fn check_allowed_names(&self, leaf: &CertificateDer<'_>) -> Result<(), String> {
+        let common_name = Identity::from_certificate(leaf).and_then(|identity| identity.common_name);
         if !self.allowed_common_names.is_empty()
             && !common_name.is_some_and(|name| self.allowed_common_names.contains(&name))
         {
@@ -84,7 +85,7 @@ impl PeerRules {
 
     /// Checks that a certificate is valid for the connection's source address or for an initial member. Uses DNS only
     /// as a last resort.
-    pub(super) async fn check_source(
+    pub(super) async fn check_source_address(
         &self,
         leaf: &CertificateDer<'_>,
         from: Option<SocketAddr>,
@@ -99,7 +100,7 @@ impl PeerRules {
         if last_seen_there.iter().any(|address| is_valid_for(leaf, host_of(address))) {
             return Ok(());
         }
-        let names = Identity::of(leaf).map(|identity| identity.names).unwrap_or_default();
+        let names = Identity::from_certificate(leaf).map(|identity| identity.names).unwrap_or_default();
         let hosts =
             names.iter().filter(|name| matches!(ServerName::try_from(name.as_str()), Ok(ServerName::DnsName(_))));
         if join_all(hosts.take(LOOKUPS_MAX).map(|host| resolves_to(host, source))).await.contains(&true) {

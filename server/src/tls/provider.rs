@@ -17,7 +17,7 @@ static P521: [&dyn SignatureVerificationAlgorithm; 3] = [
     &EcdsaP521 { digest: &SHA256, id: alg_id::ECDSA_SHA256 },
 ];
 
-pub(super) static PROVIDER: LazyLock<CryptoProvider> = LazyLock::new(|| {
+pub(super) static CRYPTO_PROVIDER: LazyLock<CryptoProvider> = LazyLock::new(|| {
     #[allow(deprecated, reason = "rustls 0.23.48 advises against ring, which a program builds without further tools")]
     let ring = rustls::crypto::ring::default_provider();
     let WebPkiSupportedAlgorithms { all, mapping } = ring.signature_verification_algorithms;

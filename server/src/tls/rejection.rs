@@ -1,5 +1,5 @@
-//! Explains why a client's certificate is rejected: its subject, the reason and the remedy. It does not decide whether
-//! a handshake succeeds.
+//! Explains why a client's certificate is rejected: its subject, the reason and the remedy. This module does not decide
+//! whether a handshake succeeds.
 
 use std::cell::Cell;
 use std::ops::RangeInclusive;
@@ -16,7 +16,7 @@ use x509_cert::name::Name;
 use x509_cert::{Certificate, TbsCertificate, Version};
 
 use super::material::describe_certificate_error;
-use super::provider::PROVIDER;
+use super::provider::CRYPTO_PROVIDER;
 
 /// The sizes of an RSA modulus that `ring` verifies.
 const RSA_BYTES: RangeInclusive<usize> = 256..=1024;
@@ -34,8 +34,10 @@ tokio::task_local! {
     static PRESENTED: Cell<Option<CertificateDer<'static>>>;
 }
 
-/// Runs a handshake, and also returns the certificate that a [`RecordingVerifier`] verifier saw in it.
-pub(super) async fn with_presented<T>(handshake: impl Future<Output = T>) -> (T, Option<CertificateDer<'static>>) {
+/// Runs a handshake, and also returns the certificate that a [`RecordingVerifier`] saw during the handshake.
+pub(super) async fn capture_client_certificate<T>(
+    handshake: impl Future<Output = T>,
+) -> (T, Option<CertificateDer<'static>>) {
     PRESENTED.scope(Cell::new(None), async { (handshake.await, PRESENTED.with(Cell::take)) }).await
 }
 
@@ -47,7 +49,7 @@ pub(super) struct Rejection {
 
 impl Rejection {
     /// Explains an error of rustls.
-    pub(super) fn of(leaf: &CertificateDer<'_>, error: &Error) -> Self {
+    pub(super) fn explain(leaf: &CertificateDer<'_>, error: &Error) -> Self {
         let Ok(Certificate { tbs_certificate: leaf, .. }) = Certificate::from_der(leaf) else {
             return Self { problem: "it is not a well-formed X.509 certificate".to_owned(), remedy: REMEDY_REISSUE };
         };
@@ -63,7 +65,7 @@ impl Rejection {
             explain_unsupported(&Certificate::from_der(leaf).ok()?.tbs_certificate)?;
             Some(CertificateError::BadSignature.into())
         })?;
-        Some(Self::of(leaf, &error))
+        Some(Self::explain(leaf, &error))
     }
 }
 
@@ -82,7 +84,7 @@ fn explain_unsupported(leaf: &TbsCertificate) -> Option<(String, &'static str)> 
         let bytes = numbers.first()?.as_bytes().len();
         return (!RSA_BYTES.contains(&bytes)).then(|| (format!("its RSA key has {} bits", 8 * bytes), REMEDY_NEW_KEY));
     }
-    let known = PROVIDER.signature_verification_algorithms.all;
+    let known = CRYPTO_PROVIDER.signature_verification_algorithms.all;
     let is_known = known.iter().any(|known| algorithm.value() == &*known.public_key_alg_id());
     (!is_known).then(|| ("the type of its key is not supported".to_owned(), REMEDY_NEW_KEY))
 }
@@ -119,7 +121,7 @@ fn display_name(name: &Name) -> String {
     format!("`{}`", d_engine_common::text::visible(&name))
 }
 
-/// Delegates every decision to another verifier, and records the certificate for [`with_presented`].
+/// Delegates every decision to another verifier, and records the certificate for [`capture_client_certificate`].
 #[derive(Debug)]
 pub(super) struct RecordingVerifier(pub(super) Arc<dyn ClientCertVerifier>);
 

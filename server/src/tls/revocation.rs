@@ -1,9 +1,10 @@
 //! Rejects the certificates on a port's certificate revocation lists (CRLs).
 //!
-//! rustls applies a list only if its issuer's name is byte for byte that of the certificate's issuer. It would ignore
-//! the list that cfssl writes for a CA from OpenSSL, and reject every certificate of a new CA with the name of the old
-//! one. So, as in etcd, the serial number decides, and the file is trusted like the CA file: a list needs no valid
-//! signature, and does not expire.
+//! rustls applies a list only if its issuer's name is byte for byte that of the certificate's issuer. So rustls would
+//! ignore the list that cfssl writes for a CA created with OpenSSL. It would also reject every certificate of a new CA
+//! that has the name of the old CA. This module therefore checks the lists itself. As in etcd, it matches certificates
+//! by serial number, and trusts the CRL file as it trusts the CA file: a list needs no valid signature, and does not
+//! expire.
 
 use std::collections::BTreeSet;
 use std::iter;

@@ -15,7 +15,7 @@ use x509_cert::Certificate;
 use x509_cert::der::Decode;
 
 use super::peer_port::host_of;
-use super::provider::PROVIDER;
+use super::provider::CRYPTO_PROVIDER;
 use crate::config::{MemberUrl, RaftNodeConfig};
 use crate::storage::create_durably;
 use crate::storage::durable_file;
@@ -54,7 +54,7 @@ impl SelfSigned {
 
 /// Whether etcd's auto-TLS has generated this certificate. Its key is on the curve P-521, with which a node cannot
 /// sign.
-pub(super) fn is_from_etcd(cert_file: &Path) -> bool {
+pub(super) fn is_generated_by_etcd(cert_file: &Path) -> bool {
     let certificate = CertificateDer::from_pem_file(cert_file).ok().and_then(|der| Certificate::from_der(&der).ok());
     certificate.map(|certificate| certificate.tbs_certificate).is_some_and(|certificate| {
         let key = certificate.subject_public_key_info.subject_public_key.raw_bytes();
@@ -63,7 +63,7 @@ pub(super) fn is_from_etcd(cert_file: &Path) -> bool {
 }
 
 /// Renames etcd's files. The certificate is renamed last, so that the next start still recognizes it after a crash.
-pub(super) fn move_aside(cert_file: &Path, key_file: &Path) -> io::Result<()> {
+pub(super) fn rename_etcd_files(cert_file: &Path, key_file: &Path) -> io::Result<()> {
     for file in [key_file, cert_file].into_iter().filter(|file| file.exists()) {
         fs::rename(file, file.with_added_extension("etcd"))?;
         durable_file::sync_parent(file)?;
@@ -85,10 +85,11 @@ fn create(path: &Path, content: &str, mode: u32) -> io::Result<()> {
 }
 
 /// The hosts by which a node may be reached, so that a client can trust the generated certificate itself.
-pub(super) fn hosts(node: &RaftNodeConfig) -> Vec<String> {
+pub(super) fn own_hosts(node: &RaftNodeConfig) -> Vec<String> {
     let cluster = &node.cluster;
-    let own = cluster.initial_cluster.iter().filter(|member| member.id == cluster.node_id).map(|own| &own.address);
-    let addresses = own.chain(&cluster.listen_address).chain(&cluster.advertise_address);
+    let peer_address =
+        cluster.initial_cluster.iter().filter(|member| member.id == cluster.node_id).map(|member| &member.address);
+    let addresses = peer_address.chain(&cluster.listen_address).chain(&cluster.advertise_address);
     let urls = node.member.client_urls.iter().filter_map(|url| Some(MemberUrl::parse(url).ok()?.address));
     let addresses = addresses.chain(&node.extra_addresses.client).cloned().chain(urls);
     let mut hosts: Vec<String> = addresses.map(|address| host_of(&address).to_owned()).collect();
@@ -120,7 +121,7 @@ impl ServerCertVerifier for AcceptAnyServer {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, &PROVIDER.signature_verification_algorithms)
+        verify_tls12_signature(message, certificate, signature, &CRYPTO_PROVIDER.signature_verification_algorithms)
     }
 
     fn verify_tls13_signature(
@@ -129,10 +130,10 @@ impl ServerCertVerifier for AcceptAnyServer {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &PROVIDER.signature_verification_algorithms)
+        verify_tls13_signature(message, certificate, signature, &CRYPTO_PROVIDER.signature_verification_algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        PROVIDER.signature_verification_algorithms.supported_schemes()
+        CRYPTO_PROVIDER.signature_verification_algorithms.supported_schemes()
     }
 }

@@ -1,8 +1,10 @@
-//! Runs work that grows with the changes of a revision: the deletion of a range may have a million.
+//! Keeps the processing of very large revisions from blocking the async runtime. A single range deletion may change a
+//! million keys.
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-/// Processing or encoding more changes than this takes more than a few milliseconds. Tests exceed it all the time.
+/// Processing or encoding more changes than this takes more than a few milliseconds. Tests use a low value, so that
+/// they exercise the blocking path.
 pub(super) const CHANGES_AT_ONCE_MAX: usize = if cfg!(test) { 8 } else { 10_000 };
 
 /// Runs work whose duration grows with the number of changes. If there are many, another thread takes over this
@@ -10,7 +12,7 @@ pub(super) const CHANGES_AT_ONCE_MAX: usize = if cfg!(test) { 8 } else { 10_000 
 /// leadership.
 ///
 /// Only for tasks of the server: an application's tasks may run in a `LocalSet`, where this would panic.
-pub(crate) fn block_if_many<T>(changes: usize, work: impl FnOnce() -> T) -> T {
+pub(crate) fn block_in_place_if_many<T>(changes: usize, work: impl FnOnce() -> T) -> T {
     let has_workers = || Handle::try_current().is_ok_and(|on| on.runtime_flavor() == RuntimeFlavor::MultiThread);
     if changes > CHANGES_AT_ONCE_MAX && has_workers() { tokio::task::block_in_place(work) } else { work() }
 }
@@ -27,13 +29,13 @@ mod tests {
         let (sender, receiver) = mpsc::sync_channel(1);
         let looking = tokio::spawn(async move {
             tokio::spawn(async move { sender.send(()) });
-            block_if_many(CHANGES_AT_ONCE_MAX + 1, || receiver.recv_timeout(Duration::from_secs(60)))
+            block_in_place_if_many(CHANGES_AT_ONCE_MAX + 1, || receiver.recv_timeout(Duration::from_secs(60)))
         });
         assert_eq!(looking.await.unwrap(), Ok(()));
     }
 
     #[tokio::test]
     async fn where_there_is_no_other_thread_the_work_is_done_all_the_same() {
-        assert_eq!(block_if_many(CHANGES_AT_ONCE_MAX + 1, || 1), 1);
+        assert_eq!(block_in_place_if_many(CHANGES_AT_ONCE_MAX + 1, || 1), 1);
     }
 }

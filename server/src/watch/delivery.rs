@@ -1,4 +1,5 @@
-//! Events for watches: created once, encoded once, and shared by all watches of a group.
+//! A *delivery* is a batch of watch events. It is created once, encoded once, and shared by all watches with the same
+//! keys and options (a *group*).
 
 use std::iter;
 use std::ops::Range;
@@ -8,8 +9,8 @@ use bytes::{Buf, BufMut, Bytes};
 use d_engine_proto::{Revision, v1};
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len, message};
 
-use super::blocking::block_if_many;
-use super::interest::Options;
+use super::blocking::block_in_place_if_many;
+use super::filter::Options;
 use super::selection::SelectedChanges;
 use crate::limits::WATCH_FRAME_BYTES_MAX;
 use crate::state_machine::kv::{key_only, key_value};
@@ -41,13 +42,13 @@ pub struct Delivery {
 }
 
 impl Delivery {
-    /// For all watches of a group. `None` without changes.
+    /// Creates a delivery for all watches of a group. Returns `None` if there are no changes.
     pub(super) fn new(changes: Vec<Change>, options: Options) -> Option<Self> {
-        Some(Self { is_for_group: true, ..Self::for_one(SelectedChanges::Copied(changes), options)? })
+        Some(Self { is_for_group: true, ..Self::for_one_watch(SelectedChanges::Copied(changes), options)? })
     }
 
-    /// For one watch that catches up. `None` without changes.
-    pub(super) fn for_one(changes: SelectedChanges, options: Options) -> Option<Self> {
+    /// Creates a delivery for one watch that catches up. Returns `None` if there are no changes.
+    pub(super) fn for_one_watch(changes: SelectedChanges, options: Options) -> Option<Self> {
         let (first, last) = (changes.get(0)?.revision(), changes.get(changes.len() - 1)?.revision());
         let bytes = changes.iter().map(|change| cost(change, options)).sum();
         Some(Self { changes, options, first, last, bytes, is_for_group: false, frames: OnceLock::new() })
@@ -90,7 +91,7 @@ impl Delivery {
             return frames;
         }
         let encode = || encode(&self.changes, self.options, WATCH_FRAME_BYTES_MAX);
-        block_if_many(self.changes.len(), || self.frames.get_or_init(encode))
+        block_in_place_if_many(self.changes.len(), || self.frames.get_or_init(encode))
     }
 
     /// The next of the [`frames`](Self::frames), without encoding the later ones for a single watch. `position` is 0 at
@@ -102,7 +103,7 @@ impl Delivery {
             return self.frames().get(*position - 1).cloned();
         }
         let left = self.changes.len() - *position;
-        block_if_many(left, || encode_frame(&self.changes, position, self.options, WATCH_FRAME_BYTES_MAX))
+        block_in_place_if_many(left, || encode_frame(&self.changes, position, self.options, WATCH_FRAME_BYTES_MAX))
     }
 
     /// The memory that its events take at most, encoded form included.
@@ -197,7 +198,7 @@ fn event(change: &Change, options: Options) -> v1::WatchEvent {
     v1::WatchEvent { kind: kind as i32, kv: Some(kv), previous }
 }
 
-/// Keys and values count twice: as they are, and encoded.
+/// The memory that the event of a change takes. Keys and values count twice: as they are, and encoded.
 fn cost(change: &Change, options: Options) -> usize {
     let key = change.key().len();
     let before = change.before.as_ref().filter(|_| options.previous).map_or(0, |before| key + before.value().len());

@@ -1,5 +1,5 @@
-//! A group of watches with the same keys and options: they read the same deliveries, each at its own pace. The group's
-//! *window* buffers the most recent deliveries.
+//! A group of watches with the same keys and options: they read the same *deliveries* (batches of events), each at its
+//! own pace. The group's *window* buffers the most recent deliveries.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -9,14 +9,14 @@ use d_engine_proto::Revision;
 use parking_lot::Mutex;
 
 use super::delivery::Delivery;
-use super::interest::Interest;
+use super::filter::WatchFilter;
 
 /// Identifies a watch within its hub.
 pub(super) type WatchNumber = u64;
 
-/// All watches with one interest.
+/// All watches with one filter.
 pub(super) struct Group {
-    pub(super) interest: Interest,
+    pub(super) filter: WatchFilter,
     window: Mutex<Window>,
 }
 
@@ -31,20 +31,20 @@ struct Window {
 }
 
 /// The result of looking up a watch's cursor in the window.
-pub(super) enum Next {
+pub(super) enum WindowLookup {
     /// The next delivery, which may begin before the cursor.
     Delivery(Arc<Delivery>),
     /// The window begins after the cursor.
     Behind,
-    /// Nothing yet.
+    /// The window has no delivery after the cursor yet.
     Nothing,
 }
 
 impl Group {
     /// A group without members, whose window holds the changes that are dispatched from now on.
-    pub(super) fn new(interest: Interest, dispatched: Revision) -> Self {
+    pub(super) fn new(filter: WatchFilter, dispatched: Revision) -> Self {
         let (deliveries, waiting) = (VecDeque::new(), HashMap::new());
-        Self { interest, window: Mutex::new(Window { after: dispatched, deliveries, waiting, members: 0 }) }
+        Self { filter, window: Mutex::new(Window { after: dispatched, deliveries, waiting, members: 0 }) }
     }
 
     pub(super) fn join(&self) {
@@ -79,7 +79,7 @@ impl Group {
     }
 
     /// Leaves changes up to a revision out of the window, so that the watches catch up on them.
-    pub(super) fn skip(&self, revision: Revision, woken: &mut Vec<Waker>) {
+    pub(super) fn skip_through(&self, revision: Revision, woken: &mut Vec<Waker>) {
         let mut window = self.window.lock();
         window.after = window.after.max(revision);
         woken.extend(window.waiting.drain().map(|(_, waker)| waker));
@@ -100,18 +100,23 @@ impl Group {
 
     /// Returns the delivery after a cursor. If there is none, `idle` decides whether to wait. It runs under the
     /// window's lock, so that no wake-up is missed.
-    pub(super) fn next(&self, cursor: Revision, watch: WatchNumber, idle: impl FnOnce() -> Option<Waker>) -> Next {
+    pub(super) fn next_delivery_after(
+        &self,
+        cursor: Revision,
+        watch: WatchNumber,
+        idle: impl FnOnce() -> Option<Waker>,
+    ) -> WindowLookup {
         let mut window = self.window.lock();
         if cursor < window.after {
-            return Next::Behind;
+            return WindowLookup::Behind;
         }
         let next = window.deliveries.partition_point(|delivery| delivery.last_revision() <= cursor);
         if let Some(delivery) = window.deliveries.get(next) {
-            return Next::Delivery(Arc::clone(delivery));
+            return WindowLookup::Delivery(Arc::clone(delivery));
         }
         if let Some(waker) = idle() {
             window.waiting.insert(watch, waker);
         }
-        Next::Nothing
+        WindowLookup::Nothing
     }
 }

@@ -1,5 +1,8 @@
 //! Dispatches the changes of the state machine to the watches that they match.
 //!
+//! A *group* is a set of watches with the same keys and options, a *delivery* is a batch of events, and a group's
+//! *window* buffers its recent deliveries.
+//!
 //! One task follows the store. For each log entry, it finds the groups that watch a changed key, adds one shared
 //! delivery to the window of each, and wakes the watches that wait. It never waits for a watch: the windows of all
 //! groups together are bounded in bytes, and the oldest delivery is dropped first.
@@ -17,12 +20,12 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::MissedTickBehavior;
 
 use super::WatchError;
-use super::blocking::{CHANGES_AT_ONCE_MAX, block_if_many};
+use super::blocking::{CHANGES_AT_ONCE_MAX, block_in_place_if_many};
 use super::catch_up::Lane;
 use super::delivery::Delivery;
+use super::filter::WatchFilter;
 use super::group::{Group, WatchNumber};
 use super::index::Index;
-use super::interest::Interest;
 use super::stream::Watch;
 use crate::consensus::Poison;
 use crate::limits;
@@ -39,7 +42,7 @@ const MASS_DELETION_GRACE: Duration = Duration::from_secs(2);
 /// Keeps a mass deletion in memory for [`MASS_DELETION_GRACE`].
 async fn keep_for_watches(changes: Arc<Vec<Change>>) {
     tokio::time::sleep(MASS_DELETION_GRACE).await;
-    block_if_many(changes.len(), || drop(changes));
+    block_in_place_if_many(changes.len(), || drop(changes));
 }
 
 /// The limits of a hub.
@@ -69,11 +72,11 @@ impl Default for HubSettings {
 /// All watches of a node. Clones share the hub, which ends when the last clone and the last watch are gone.
 #[derive(Clone)]
 pub struct Hub {
-    shared: Arc<Shared>,
+    shared: Arc<HubShared>,
 }
 
 /// The state that the watches and the dispatching task share.
-pub(super) struct Shared {
+pub(super) struct HubShared {
     pub(super) kv: Arc<KvStateMachine>,
     pub(super) settings: HubSettings,
     pub(super) metrics: Arc<Metrics>,
@@ -83,7 +86,7 @@ pub(super) struct Shared {
     /// Follows `state.dispatched`: once a revision is visible here, the windows hold everything up to it.
     dispatched: AtomicU64,
     /// Counts the rounds in which idle watches get bookmarks.
-    bookmarks: AtomicU64,
+    bookmark_round: AtomicU64,
     /// Whether a waiting watch has progress that its consumer has not been told about.
     wants_bookmark: AtomicBool,
     stopping: watch::Sender<bool>,
@@ -118,14 +121,14 @@ impl Hub {
         let state =
             HubState { index: Arc::default(), dispatched, watches: 0, next_number: 0, windows: Windows::default() };
         let period = settings.bookmark_period;
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(HubShared {
             kv,
             settings,
             metrics,
             readers: Arc::new(Semaphore::new(limits::WATCH_READERS_MAX)),
             state: Mutex::new(state),
             dispatched: AtomicU64::new(dispatched.get()),
-            bookmarks: AtomicU64::new(0),
+            bookmark_round: AtomicU64::new(0),
             wants_bookmark: AtomicBool::new(false),
             stopping: watch::channel(false).0,
         });
@@ -134,12 +137,12 @@ impl Hub {
         Self { shared }
     }
 
-    /// Begins a watch. Watches that have one consumer share a lane.
+    /// Begins a watch. The watches of one consumer share `lane`, which limits their concurrent reads of the history.
     ///
     /// # Errors
     /// [`WatchError`], if the request is invalid, starts at a compacted revision, or exceeds the limit on watches.
     pub fn watch(&self, create: &v1::WatchCreate, lane: &Lane) -> Result<Watch, WatchError> {
-        let interest = Interest::of(create)?;
+        let filter = WatchFilter::of(create)?;
         if self.shared.is_stopping() {
             return Err(WatchError::Stopping);
         }
@@ -148,14 +151,14 @@ impl Hub {
             let from = if create.from_revision == 0 { applied.next() } else { Revision(create.from_revision) };
             if from >= minimum {
                 Ok((applied, from, Revision(from.get() - 1)))
-            } else if interest.is_unchanged_from(from, store) {
+            } else if filter.is_unchanged_from(from, store) {
                 // A client that waits for a lock resumes where the wait began, perhaps days ago.
                 Ok((applied, from, applied))
             } else {
                 Err(KvError::Compacted { requested: from, minimum })
             }
         })?;
-        let (group, number) = self.shared.join(interest)?;
+        let (group, number) = self.shared.join(filter)?;
         self.shared.metrics.watch_opened();
         Ok(Watch::new(Arc::clone(&self.shared), group, number, applied, from, cursor, lane.clone()))
     }
@@ -207,16 +210,16 @@ impl fmt::Debug for Hub {
     }
 }
 
-impl Shared {
-    fn join(&self, interest: Interest) -> Result<(Arc<Group>, WatchNumber), WatchError> {
+impl HubShared {
+    fn join(&self, filter: WatchFilter) -> Result<(Arc<Group>, WatchNumber), WatchError> {
         let mut state = self.state.lock();
         if state.watches >= self.settings.watches_max {
             return Err(WatchError::TooMany { max: self.settings.watches_max, limit: "watches_max" });
         }
-        let group = match state.index.find(&interest) {
+        let group = match state.index.find(&filter) {
             Some(group) => Arc::clone(group),
             None => {
-                let group = Arc::new(Group::new(interest, state.dispatched));
+                let group = Arc::new(Group::new(filter, state.dispatched));
                 Arc::make_mut(&mut state.index).insert(Arc::clone(&group));
                 group
             }
@@ -242,8 +245,8 @@ impl Shared {
         Revision(self.dispatched.load(Ordering::Acquire))
     }
 
-    pub(super) fn bookmarks(&self) -> u64 {
-        self.bookmarks.load(Ordering::Acquire)
+    pub(super) fn bookmark_round(&self) -> u64 {
+        self.bookmark_round.load(Ordering::Acquire)
     }
 
     /// Requests another round of bookmarks: a waiting watch has progress that its consumer has not been told about.
@@ -286,13 +289,13 @@ impl Shared {
         wake(woken);
         // Dropping large deliveries takes time.
         let events: usize = dropped.iter().map(|delivery| delivery.event_count()).sum();
-        block_if_many(events, || drop(dropped));
+        block_in_place_if_many(events, || drop(dropped));
         any
     }
 
     /// Begins a round of bookmarks for idle watches.
     fn bookmark(&self) {
-        self.bookmarks.fetch_add(1, Ordering::Release);
+        self.bookmark_round.fetch_add(1, Ordering::Release);
         self.wake_all();
     }
 
@@ -323,7 +326,7 @@ impl HubState {
         }
         let mut windows = std::mem::take(&mut state.windows);
         let windows = MutexGuard::unlocked(state, move || {
-            block_if_many(changes.len(), move || {
+            block_in_place_if_many(changes.len(), move || {
                 windows.add(&index, after, &changes, woken);
                 windows
             })
@@ -344,13 +347,13 @@ impl Windows {
         // Only the watches of single keys get copies from a mass deletion. The slots of the others are skipped.
         let mut skipped = is_mass_deletion(changes).then(BTreeSet::new);
         let is_interval =
-            |slot: &mut usize| index.groups_of(*slot).iter().any(|group| group.interest.interval.one_key().is_none());
+            |slot: &mut usize| index.groups_of(*slot).iter().any(|group| group.filter.interval.one_key().is_none());
         let mut slots = Vec::new();
         // Which change concerns which slot, in the order of slots and then of changes.
         let mut hits = Vec::new();
         for (position, change) in changes.iter().enumerate() {
             if change.revision() > after {
-                index.slots_with(change.key(), &mut slots);
+                index.find_slots_containing(change.key(), &mut slots);
                 if let Some(skipped) = &mut skipped {
                     skipped.extend(slots.extract_if(.., is_interval));
                 }
@@ -361,13 +364,13 @@ impl Windows {
             skipped
                 .into_iter()
                 .flat_map(|slot| index.groups_of(slot))
-                .for_each(|group| group.skip(last.revision(), woken));
+                .for_each(|group| group.skip_through(last.revision(), woken));
             tokio::spawn(keep_for_watches(Arc::clone(changes)));
         }
         hits.sort_unstable();
         for hits in hits.chunk_by(|a, b| a.0 == b.0) {
             for group in index.groups_of(hits[0].0) {
-                let options = group.interest.options;
+                let options = group.filter.options;
                 let wanted = options.select(hits.iter().map(|(_, position)| &changes[*position]));
                 if let Some(delivery) = Delivery::new(wanted, options) {
                     self.bytes += delivery.bytes();
@@ -396,11 +399,11 @@ fn wake(woken: Vec<Waker>) {
 
 /// The dispatching task's reference to the hub. It is weak, so that the hub can end while the task waits. When the task
 /// ends, so do all watches.
-struct StopOnDrop(Weak<Shared>);
+struct StopOnDrop(Weak<HubShared>);
 
 impl StopOnDrop {
     /// `None` once the hub is gone or stopping.
-    fn upgrade_if_running(&self) -> Option<Arc<Shared>> {
+    fn upgrade_if_running(&self) -> Option<Arc<HubShared>> {
         self.0.upgrade().filter(|shared| !shared.is_stopping())
     }
 }

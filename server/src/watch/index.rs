@@ -1,4 +1,5 @@
-//! Finds the groups that watch a key without a search through all groups: single keys by a map, intervals by a tree.
+//! The index from a changed key to the groups of watches that match it. A *group* is a set of watches with the same
+//! keys and options. Watches of single keys are in a hash map, and watches of ranges are in an interval tree.
 
 use std::cmp::Ordering;
 use std::collections::HashMap;
@@ -6,8 +7,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::filter::WatchFilter;
 use super::group::Group;
-use super::interest::Interest;
 use crate::state_machine::kv::Interval;
 
 /// All groups, by the keys they watch.
@@ -22,13 +23,13 @@ pub(super) struct Index {
 }
 
 impl Index {
-    pub(super) fn find(&self, interest: &Interest) -> Option<&Arc<Group>> {
-        let slot = self.slot_of(&interest.interval)?;
-        self.slots[slot].iter().find(|group| group.interest.options == interest.options)
+    pub(super) fn find(&self, filter: &WatchFilter) -> Option<&Arc<Group>> {
+        let slot = self.slot_of(&filter.interval)?;
+        self.slots[slot].iter().find(|group| group.filter.options == filter.options)
     }
 
     pub(super) fn insert(&mut self, group: Arc<Group>) {
-        let interval = &group.interest.interval;
+        let interval = &group.filter.interval;
         let slot = self.slot_of(interval).unwrap_or_else(|| {
             let slot = self.free.pop().unwrap_or_else(|| {
                 self.slots.push(Vec::new());
@@ -45,7 +46,7 @@ impl Index {
     }
 
     pub(super) fn remove(&mut self, group: &Arc<Group>) {
-        let interval = &group.interest.interval;
+        let interval = &group.filter.interval;
         let Some(slot) = self.slot_of(interval) else { return };
         self.slots[slot].retain(|member| !Arc::ptr_eq(member, group));
         if self.slots[slot].is_empty() {
@@ -60,7 +61,7 @@ impl Index {
     }
 
     /// Adds the slots whose interval contains a key.
-    pub(super) fn slots_with(&self, key: &[u8], found: &mut Vec<usize>) {
+    pub(super) fn find_slots_containing(&self, key: &[u8], found: &mut Vec<usize>) {
         found.extend(self.keys.get(key));
         self.intervals.containing(key, found);
     }
@@ -219,7 +220,7 @@ mod tests {
     use d_engine_proto::Revision;
 
     use super::*;
-    use crate::watch::interest::Options;
+    use crate::watch::filter::Options;
     use crate::watch::tests::seeded;
 
     fn depth(link: &Link) -> usize {
@@ -246,22 +247,22 @@ mod tests {
         for _ in 0..4000 {
             if random.u32(..5) < 3 {
                 let options = Options { previous: random.bool(), puts: true, deletes: true, keys_only: false };
-                let interest = Interest { interval: random_interval(&mut random), options };
-                if index.find(&interest).is_none() {
-                    let group = Arc::new(Group::new(interest, Revision(0)));
+                let filter = WatchFilter { interval: random_interval(&mut random), options };
+                if index.find(&filter).is_none() {
+                    let group = Arc::new(Group::new(filter, Revision(0)));
                     index.insert(Arc::clone(&group));
                     present.push(group);
                 }
             } else if !present.is_empty() {
                 let gone = present.swap_remove(random.usize(..present.len()));
                 index.remove(&gone);
-                assert!(index.find(&gone.interest).is_none());
+                assert!(index.find(&gone.filter).is_none());
             }
             let key: Vec<u8> = (0..random.usize(..4)).map(|_| random.u8(..3)).collect();
             let mut slots = Vec::new();
-            index.slots_with(&key, &mut slots);
+            index.find_slots_containing(&key, &mut slots);
             let mut found: Vec<_> = slots.iter().flat_map(|slot| index.groups_of(*slot)).map(Arc::as_ptr).collect();
-            let holds = |group: &&Arc<Group>| group.interest.interval.contains(&key);
+            let holds = |group: &&Arc<Group>| group.filter.interval.contains(&key);
             let mut expected: Vec<_> = present.iter().filter(holds).map(Arc::as_ptr).collect();
             found.sort();
             expected.sort();

@@ -21,10 +21,10 @@
 mod blocking;
 mod catch_up;
 mod delivery;
+mod filter;
 mod group;
 mod hub;
 mod index;
-mod interest;
 mod selection;
 mod stream;
 #[cfg(test)]
@@ -34,7 +34,7 @@ use std::sync::Arc;
 
 use d_engine_proto::{ErrorCode, Revision};
 
-pub(crate) use blocking::block_if_many;
+pub(crate) use blocking::block_in_place_if_many;
 pub use catch_up::Lane;
 pub use delivery::Delivery;
 pub use hub::{Hub, HubSettings};

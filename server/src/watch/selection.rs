@@ -1,11 +1,12 @@
-//! The changes of a delivery: copies, or positions in a mass deletion, which all its watches share.
+//! The changes in one batch of watch events (a *delivery*). They are normally copies. For a mass deletion, which may be
+//! as large as the store, they are positions in the log entry's list of changes, which all watches share.
 
 use std::sync::Arc;
 
 use d_engine_proto::Revision;
 
-use super::interest::Interest;
-use crate::storage::versions::{Change, by_revision};
+use super::filter::WatchFilter;
+use crate::storage::versions::{Change, split_by_revision};
 
 /// Up to this many changes of a mass deletion are copied, so that a slow watch of a few keys does not keep all other
 /// changes in memory.
@@ -29,11 +30,11 @@ pub(super) struct Run {
 
 impl SelectedChanges {
     /// The changes of a mass deletion that match and were made after a revision.
-    pub(super) fn of(entry: &Arc<Vec<Change>>, interest: &Interest, after: Revision) -> Self {
-        let Interest { interval, options } = interest;
+    pub(super) fn of(entry: &Arc<Vec<Change>>, filter: &WatchFilter, after: Revision) -> Self {
+        let WatchFilter { interval, options } = filter;
         let (mut runs, mut selected) = (Vec::<Run>::new(), 0);
         let mut offset = entry.partition_point(|change| change.revision() <= after);
-        for changes in by_revision(&entry[offset..]) {
+        for changes in split_by_revision(&entry[offset..]) {
             let position_of = |key: &[u8]| offset + changes.partition_point(|change| change.key() < key);
             let within =
                 position_of(&interval.start)..interval.end.as_deref().map_or(offset + changes.len(), position_of);

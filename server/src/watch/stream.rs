@@ -1,4 +1,6 @@
-//! One watch, as its consumer sees it: an endless stream of deliveries and bookmarks.
+//! One watch, as its consumer sees it: an endless stream of deliveries (batches of events) and bookmarks (progress
+//! notifications). Watches with the same keys and options form a *group*, whose *window* buffers the most recent
+//! deliveries.
 //!
 //! ```text
 //!               ┌── the window of its group reaches back to the cursor ──▶ shared deliveries
@@ -19,10 +21,10 @@ use d_engine_proto::Revision;
 
 use super::WatchError;
 use super::blocking::CHANGES_AT_ONCE_MAX;
-use super::catch_up::{self, Chunk, Lane, Reading};
+use super::catch_up::{self, CatchUpChunk, Lane, PendingChunk};
 use super::delivery::Delivery;
-use super::group::{Group, Next, WatchNumber};
-use super::hub::Shared;
+use super::group::{Group, WatchNumber, WindowLookup};
+use super::hub::HubShared;
 
 /// An item of a watch's stream.
 #[derive(Clone, Debug)]
@@ -35,18 +37,19 @@ pub enum Update {
 
 /// A watch. Dropping it ends it.
 pub struct Watch {
-    hub: Arc<Shared>,
+    hub: Arc<HubShared>,
     group: Arc<Group>,
     number: WatchNumber,
     /// The number of watches that this one represents: itself, and those that joined it.
     count: usize,
+    /// Limits how many watches of this consumer read the history at the same time.
     lane: Lane,
     applied: Revision,
     from: Revision,
     /// Every matching event from `from` up to this revision was delivered.
     cursor: Revision,
     /// The greatest revision that the consumer was told about. Never after `cursor`, once something was delivered.
-    known: Revision,
+    last_reported: Revision,
     /// The last round of bookmarks that this watch took part in.
     bookmark_round: u64,
     state: State,
@@ -60,13 +63,13 @@ enum State {
     /// Fell behind its group's window.
     Behind,
     /// Waits for a part of the history.
-    Reading(Reading),
+    Reading(PendingChunk),
     Ended,
 }
 
 impl Watch {
     pub(super) fn new(
-        hub: Arc<Shared>,
+        hub: Arc<HubShared>,
         group: Arc<Group>,
         number: WatchNumber,
         applied: Revision,
@@ -74,9 +77,9 @@ impl Watch {
         cursor: Revision,
         lane: Lane,
     ) -> Self {
-        let bookmark_round = hub.bookmarks();
-        let (count, known, state) = (1, Revision(from.get().saturating_sub(1)), State::Beginning);
-        Self { hub, group, number, count, lane, applied, from, cursor, known, bookmark_round, state }
+        let bookmark_round = hub.bookmark_round();
+        let (count, last_reported, state) = (1, Revision(from.get().saturating_sub(1)), State::Beginning);
+        Self { hub, group, number, count, lane, applied, from, cursor, last_reported, bookmark_round, state }
     }
 
     /// Merges another watch of the same keys, which has delivered the same events, into this one. From now on this
@@ -125,7 +128,7 @@ impl Watch {
         if matches!(self.state, State::Beginning | State::Following) {
             // Read under the window's lock. Every matching change that was dispatched so far is in the window, and the
             // window has nothing after the cursor.
-            self.group.next(self.cursor, self.number, || {
+            self.group.next_delivery_after(self.cursor, self.number, || {
                 progress = progress.max(self.hub.dispatched());
                 None
             });
@@ -173,31 +176,31 @@ impl Watch {
     /// Takes the next update from the group's window or, if the window begins after the cursor, from memory. If this is
     /// ready with `None`, it has to be called again.
     fn poll_window(&mut self, context: &mut Context<'_>) -> Poll<Option<Update>> {
-        let (hub, round, known) = (&self.hub, self.bookmark_round, self.known);
+        let (hub, round, last_reported) = (&self.hub, self.bookmark_round, self.last_reported);
         let mut cursor = self.cursor;
         let mut waits = false;
-        let next = self.group.next(self.cursor, self.number, || {
+        let next = self.group.next_delivery_after(self.cursor, self.number, || {
             // All of this is read under the window's lock, so that any later change wakes this watch. Every matching
             // change that was dispatched so far is in the window, and the window has nothing after the cursor.
             cursor = cursor.max(hub.dispatched());
-            waits = !hub.is_stopping() && (hub.bookmarks() == round || cursor <= known);
+            waits = !hub.is_stopping() && (hub.bookmark_round() == round || cursor <= last_reported);
             waits.then(|| context.waker().clone())
         });
         match next {
-            Next::Delivery(delivery) => {
+            WindowLookup::Delivery(delivery) => {
                 self.state = State::Following;
                 let last = delivery.last_revision();
                 Poll::Ready(self.advance(delivery.after(self.cursor), last))
             }
-            Next::Nothing => {
+            WindowLookup::Nothing => {
                 self.state = State::Following;
                 self.cursor = cursor;
-                if waits && cursor > known {
+                if waits && cursor > last_reported {
                     hub.request_bookmark();
                 }
                 if waits { Poll::Pending } else { Poll::Ready(self.bookmark()) }
             }
-            Next::Behind => self.catch_up(context),
+            WindowLookup::Behind => self.catch_up(context),
         }
     }
 
@@ -212,12 +215,13 @@ impl Watch {
         let entries = self.hub.kv.shared_changes_after(self.cursor, self.hub.settings.chunk_bytes);
         let entries = entries.unwrap_or_default();
         let are_few = entries.iter().map(|changes| changes.len()).sum::<usize>() <= CHANGES_AT_ONCE_MAX;
-        let recent = if are_few { Chunk::recent(&entries, &self.group.interest, self.cursor) } else { None };
-        let Some(Chunk { delivery, through }) = recent else {
+        let recent = if are_few { CatchUpChunk::from_memory(&entries, &self.group.filter, self.cursor) } else { None };
+        let Some(CatchUpChunk { delivery, through }) = recent else {
             if entries.is_empty() {
                 self.hub.metrics.watch_history_read();
             }
-            self.state = State::Reading(catch_up::read(&self.hub, &self.group, self.cursor, entries, &self.lane));
+            self.state =
+                State::Reading(catch_up::read_next_chunk(&self.hub, &self.group, self.cursor, entries, &self.lane));
             return Poll::Ready(None);
         };
         match self.advance(delivery, through) {
@@ -234,26 +238,26 @@ impl Watch {
     /// watches may resume at once, and each would have to look through the changes of all other keys.
     fn unchanged_until(&self) -> Option<Revision> {
         let first = self.cursor.next();
-        self.hub.kv.with_store(|store| self.group.interest.is_unchanged_from(first, store).then(|| store.revision()))
+        self.hub.kv.with_store(|store| self.group.filter.is_unchanged_from(first, store).then(|| store.revision()))
     }
 
     /// Advances the cursor, and returns the events up to it.
     fn advance(&mut self, delivery: Option<Arc<Delivery>>, through: Revision) -> Option<Update> {
         self.cursor = self.cursor.max(through);
         let Some(delivery) = delivery else { return self.bookmark() };
-        self.known = self.known.max(delivery.last_revision());
+        self.last_reported = self.last_reported.max(delivery.last_revision());
         self.hub.metrics.watch_events(delivery.event_count() * self.count);
         Some(Update::Events(delivery))
     }
 
     /// A bookmark, if there is a new round of them and the consumer does not know the cursor yet.
     fn bookmark(&mut self) -> Option<Update> {
-        let round = self.hub.bookmarks();
-        if round == self.bookmark_round || self.cursor <= self.known {
+        let round = self.hub.bookmark_round();
+        if round == self.bookmark_round || self.cursor <= self.last_reported {
             return None;
         }
         self.bookmark_round = round;
-        self.known = self.cursor;
+        self.last_reported = self.cursor;
         (0..self.count).for_each(|_| self.hub.metrics.watch_bookmark());
         Some(Update::Bookmark(self.cursor))
     }

@@ -1,5 +1,6 @@
-//! Keeps an application's loop over requests that are ready at once from starving other tasks, and from outlasting its
-//! leadership. Every public async method of a running node passes through here.
+//! Cooperative scheduling for requests that complete without waiting. An application that loops over such requests
+//! would never yield to Tokio. It would starve other tasks, and leader-only ([`exclusive`]) work would keep running
+//! after leadership has ended. So every public async method of a running node passes a yield point in this module.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -9,16 +10,17 @@ use std::task::{Context, Poll, Waker};
 use d_engine_common::exclusive;
 use tokio::task::coop;
 
-/// This many reads from memory share a unit of Tokio's budget. Taking one for each would add 3 % to their instructions.
+/// This many reads from memory share a unit of Tokio's budget. Taking a unit for each read would add 3 % to its
+/// instructions.
 const READS_PER_UNIT: u8 = 8;
 
 thread_local! {
     static READS: Cell<u8> = const { Cell::new(0) };
 }
 
-/// Counts a read from memory. Returns false if the caller has to [`cooperate`].
+/// Counts a read from memory. Returns false if the caller has to [`cooperative_yield`].
 #[inline(always)]
-pub(crate) fn read_may_return() -> bool {
+pub(crate) fn read_may_skip_yield() -> bool {
     let reads = READS.get().wrapping_add(1);
     READS.set(reads);
     !exclusive::must_stop() && (!reads.is_multiple_of(READS_PER_UNIT) || take_budget())
@@ -33,9 +35,9 @@ fn take_budget() -> bool {
 
 /// Yields if the task has used up its budget, and does not return to [`exclusive`] work that must stop.
 ///
-/// Synchronous code reads with `now_or_never` or another crate's `block_on`, also within a task. Tokio's own way to
-/// yield would fail the first and hang the second.
-pub(crate) async fn cooperate() {
+/// This function does not use Tokio's own yield. Synchronous code may poll a read with `now_or_never` or with another
+/// crate's `block_on`, even within a task. Tokio's yield would make `now_or_never` fail and `block_on` hang.
+pub(crate) async fn cooperative_yield() {
     if !exclusive::must_stop() && take_budget() {
         return;
     }
@@ -50,8 +52,9 @@ pub(crate) async fn cooperate() {
     .await;
 }
 
-/// Returns the result of a request after [`cooperate`]. Yielding before a write would reorder concurrent writes.
+/// Returns the result of a request after [`cooperative_yield`]. The yield comes after the request, because yielding
+/// before a write would reorder concurrent writes.
 pub(crate) async fn return_cooperatively<T>(result: T) -> T {
-    cooperate().await;
+    cooperative_yield().await;
     result
 }

@@ -1,4 +1,5 @@
-//! Tasks that stand in for threads, so that a simulation decides their order.
+//! The deterministic simulation's replacement for threads: blocking work runs in Tokio tasks, so that the simulation
+//! decides its order and its delays.
 
 use std::future::poll_fn;
 use std::io;
@@ -31,21 +32,21 @@ pub(crate) fn preemptible<F: Future>(task: &'static str, future: F) -> impl Futu
 }
 
 /// Runs `work` to completion while everything else is paused, so the channel must hold any number of messages.
-pub(crate) fn spawn_producer<T: Send + 'static>(
+pub(crate) fn spawn_producer_thread<T: Send + 'static>(
     name: &str,
     _waiting_max: usize,
     work: impl FnOnce(mpsc::Sender<T>) + Send + 'static,
 ) -> io::Result<mpsc::Receiver<T>> {
     let (sender, receiver) = mpsc::channel(Semaphore::MAX_PERMITS);
-    // If it panicked, that was reported then.
+    // If the thread panicked, the panic hook has already reported it.
     let _ = std::thread::Builder::new().name(name.into()).spawn(move || work(sender))?.join();
     Ok(receiver)
 }
 
-/// The simulation sets this before it starts a node.
+/// The simulation's hooks, which it sets before it starts a node.
 pub static HOST: OnceLock<Host> = OnceLock::new();
 
-/// The hooks through which a node queries the simulation about its machine.
+/// The hooks through which a node queries the simulation about its simulated host.
 #[derive(Debug)]
 pub struct Host {
     /// How long the next write to the log's disk takes.
@@ -67,19 +68,19 @@ pub struct Host {
 }
 
 /// A write to the disk takes time, in which the node may crash.
-pub(crate) async fn disk_takes_time() {
+pub(crate) async fn simulate_disk_latency() {
     tokio::time::sleep(HOST.get().map_or(Duration::ZERO, |host| (host.disk_time)())).await;
 }
 
 /// Waits while the state machine hangs.
-pub(crate) async fn apply_takes_time() {
+pub(crate) async fn simulate_apply_stall() {
     if let Some(time) = HOST.get().map(|host| (host.apply_time)()).filter(|time| !time.is_zero()) {
         tokio::time::sleep(time).await;
     }
 }
 
 /// Waits for as long as a large store would take to load a snapshot.
-pub(crate) async fn install_takes_time() {
+pub(crate) async fn simulate_install_latency() {
     if let Some(time) = HOST.get().map(|host| (host.install_time)()).filter(|time| !time.is_zero()) {
         tokio::time::sleep(time).await;
     }
@@ -94,7 +95,7 @@ impl Thread {
         Ok(Self(tokio::spawn(work)))
     }
 
-    /// Does not wait: nothing else would run.
+    /// Returns at once: the simulation has one thread, so the task could not run while this call blocked.
     pub(crate) fn join(self) {}
 
     pub(crate) async fn ended(self) {

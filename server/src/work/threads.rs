@@ -1,4 +1,4 @@
-//! Threads of the operating system.
+//! Dedicated operating system threads for blocking work. The simulation replaces this module with `simulated`.
 
 use std::io;
 use std::thread::JoinHandle;
@@ -6,9 +6,9 @@ use std::thread::JoinHandle;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
 
-/// Starts a thread without a runtime, and returns what `work` sends from there. It blocks while `waiting_max` messages
-/// wait.
-pub(crate) fn spawn_producer<T: Send + 'static>(
+/// Starts a thread without a runtime, and returns the receiver of the messages that `work` sends. The thread blocks
+/// while `waiting_max` messages are queued.
+pub(crate) fn spawn_producer_thread<T: Send + 'static>(
     name: &str,
     waiting_max: usize,
     work: impl FnOnce(mpsc::Sender<T>) + Send + 'static,
@@ -33,12 +33,12 @@ impl Thread {
         Ok(Self(std::thread::Builder::new().name(name.into()).spawn(run)?))
     }
 
-    /// Waits until the thread has ended, and blocks. If it panicked, that was reported then.
+    /// Blocks until the thread has ended. If the thread panicked, the panic hook has already reported it.
     pub(crate) fn join(self) {
         let _ = self.0.join();
     }
 
-    /// As [`join`](Self::join), for the work of another thread.
+    /// As [`join`](Self::join), to be awaited by the work of another [`Thread`], which may block.
     pub(crate) async fn ended(self) {
         self.join();
     }

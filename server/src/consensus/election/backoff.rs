@@ -7,9 +7,9 @@
 //! times out, campaigns for term 6          times out, campaigns for term 6
 //! ```
 //! So after a node has stored a vote, it requests no pre-vote until it knows a leader or a pause has passed. The pause
-//! allows for the latencies that the node has measured. It doubles with each failed election, to allow for what the
-//! node cannot measure, such as the other members' disks. The first election after a leader failure never waits, and
-//! the backoff makes no node grant a vote sooner.
+//! allows for the latencies that the node has measured. The pause doubles with each failed election, to allow for
+//! delays that the node cannot measure, such as the other members' disks. The first election after a leader failure
+//! never waits, and the backoff makes no node grant a vote sooner.
 
 use std::time::Duration;
 
@@ -33,6 +33,7 @@ const WARNING_ELECTIONS: u32 = 3;
 pub(super) struct ElectionBackoff {
     /// The vote for which the pause was chosen, and the end of that pause.
     pause: Option<(StoredVote, Moment)>,
+    /// The number of consecutive elections that have produced no leader that this node knows.
     elections: u32,
     /// The last term in which this node has let another candidate go first, and until when.
     deferred: (u64, Moment),
@@ -41,7 +42,7 @@ pub(super) struct ElectionBackoff {
 impl ElectionBackoff {
     /// The earliest time at which this node may campaign for `term`. `vote` is its last stored vote, and
     /// `last_leader_term` is the last term in which it knew a leader.
-    pub(super) fn ends(
+    pub(super) fn earliest_campaign(
         &mut self,
         term: u64,
         vote: Option<StoredVote>,
@@ -81,16 +82,17 @@ impl ElectionBackoff {
     }
 }
 
-/// The pause after the vote in the last of this many consecutive elections.
+/// The pause after the vote in the last of `elections` consecutive elections. `sync` is the time that the fsync of that
+/// vote took.
 fn pause(elections: u32, sync: Duration, round_trip: Duration, timings: Timings) -> Duration {
     let doubled = timings.election_max.saturating_mul(2_u32.saturating_pow(elections.saturating_sub(1)));
     let unmeasured = if elections > 1 { doubled / 2 } else { Duration::ZERO };
     if sync + round_trip < timings.election_min / 2 {
         return unmeasured.min(PAUSE_MAX);
     }
-    // The winner has to store its election too, and to open its streams.
+    // The winner also has to store the result of the election, and to open its replication streams.
     let measured = sync + 2 * round_trip + 4 * timings.election_max;
-    // A disk that hung once may be fast by now.
+    // The measured time is capped, because a disk that hung once may be fast by now.
     measured.min(doubled.saturating_mul(12)).max(unmeasured).min(PAUSE_MAX)
 }
 
@@ -118,7 +120,10 @@ mod tests {
 
     fn pause_after(backoff: &mut ElectionBackoff, term: u64, last_leader_term: u64, sync_ms: u64) -> u128 {
         let vote = StoredVote { term, at: Moment::default(), took: ms(sync_ms) };
-        backoff.ends(term + 1, Some(vote), last_leader_term, Duration::ZERO, TIMINGS).since(vote.at).as_millis()
+        backoff
+            .earliest_campaign(term + 1, Some(vote), last_leader_term, Duration::ZERO, TIMINGS)
+            .since(vote.at)
+            .as_millis()
     }
 
     #[test]
@@ -147,6 +152,9 @@ mod tests {
         let (mut backoff, start) = (ElectionBackoff::default(), Moment::default());
         backoff.defer(5, start + ms(100));
         backoff.defer(5, start + ms(200));
-        assert_eq!([5, 6].map(|term| backoff.ends(term, None, 4, ms(0), TIMINGS)), [start + ms(100), start]);
+        assert_eq!(
+            [5, 6].map(|term| backoff.earliest_campaign(term, None, 4, ms(0), TIMINGS)),
+            [start + ms(100), start]
+        );
     }
 }

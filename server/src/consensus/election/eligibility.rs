@@ -1,9 +1,9 @@
-//! Decides which voters are eligible to lead, from what each node reports about itself and what the leader checks.
-//! Reads no clock and sends nothing.
+//! Chooses the target of a leadership transfer. Whether a voter is eligible depends on the health that it reports, and
+//! on its replication progress. This module reads no clock and sends no requests.
 //!
-//! A leader with an [`Obstacle`] prefers an eligible successor. A healthy leader transfers leadership only to an
-//! eligible voter of higher priority, and only after [`ELIGIBLE_FOR`], because a failed transfer pauses writes for a
-//! whole election.
+//! A leader with a health problem (an [`Obstacle`]) prefers an eligible successor. A healthy leader transfers
+//! leadership only to an eligible voter of higher priority, and only after that voter has been eligible for
+//! [`ELIGIBLE_FOR`], because a failed transfer pauses writes for a whole election.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use d_engine_proto::v1;
 
-use super::transfer_backoff::{Reason, TransferBackoff};
+use super::transfer_backoff::{TransferBackoff, TransferReason};
 use crate::clock::Moment;
 use crate::limits::LEARNER_LAG_ENTRIES_MAX;
 
@@ -63,9 +63,9 @@ pub(crate) enum Ineligible {
 
 /// The conditions that a leader's successor must meet.
 #[derive(Clone, Debug)]
-pub(crate) struct Requirements {
-    /// The leader's last index and commit index a short while ago: as long ago as a transfer would wait for the
-    /// successor to store the last entry.
+pub(crate) struct SuccessorRequirements {
+    /// The successor must have stored `last_index` and applied `committed_index`. Both are earlier values of the
+    /// leader's indexes, so that the successor has had as much time to catch up as a transfer would give it.
     pub(crate) last_index: u64,
     pub(crate) committed_index: u64,
     /// The voters that respond to the leader, including the leader. A transfer must not leave any of them without a
@@ -77,7 +77,7 @@ pub(crate) struct Requirements {
 
 /// A voter, as its leader sees it in one check.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Candidate {
+pub(crate) struct SuccessorCandidate {
     pub(crate) id: u32,
     /// The voter's process ID, which changes when it restarts.
     pub(crate) process: u64,
@@ -86,9 +86,9 @@ pub(crate) struct Candidate {
     pub(crate) log: Option<(u64, u64)>,
 }
 
-impl Candidate {
+impl SuccessorCandidate {
     /// A sort key. The candidate with the greatest key is the best successor.
-    pub(crate) fn rank(&self, required: &Requirements) -> impl Ord + use<> {
+    pub(crate) fn rank(&self, required: &SuccessorRequirements) -> impl Ord + use<> {
         let has_caught_up = self.log.is_some_and(|(_, behind)| behind <= LEARNER_LAG_ENTRIES_MAX);
         (has_caught_up, self.check(required).is_ok(), self.report.priority, self.report.applied_index)
     }
@@ -97,7 +97,7 @@ impl Candidate {
         self.report.obstacle == Obstacle::StalledDisk.to_string()
     }
 
-    fn check(&self, required: &Requirements) -> Result<(), Ineligible> {
+    fn check(&self, required: &SuccessorRequirements) -> Result<(), Ineligible> {
         let (matched, behind) = self.log.ok_or(Ineligible::Unresponsive)?;
         let is_allowed = required.allows_slow_disk && self.has_stalled_disk();
         if !self.report.obstacle.is_empty() && !is_allowed {
@@ -127,26 +127,26 @@ pub(crate) struct PrioritySelector {
 }
 
 impl PrioritySelector {
-    /// Chooses the eligible candidate with the highest priority, once it has been eligible for long enough. A candidate
-    /// of lower priority does not get leadership meanwhile, because that would take two transfers.
+    /// Chooses the eligible candidate with the highest priority, once it has been eligible for long enough. During that
+    /// wait, no other candidate is chosen, because leadership would then have to be transferred twice.
     pub(crate) fn decide(
         &mut self,
         now: Moment,
-        required: &Requirements,
-        candidates: &[Candidate],
+        required: &SuccessorRequirements,
+        candidates: &[SuccessorCandidate],
         backoff: &TransferBackoff,
     ) -> Decision {
         let before = std::mem::take(&mut self.eligible);
         let (mut ineligible, mut ranked) = (BTreeMap::new(), Vec::new());
         for candidate in candidates {
-            let Candidate { id, process, .. } = *candidate;
+            let SuccessorCandidate { id, process, .. } = *candidate;
             if let Err(reason) = candidate.check(required) {
                 ineligible.insert(id, reason);
                 continue;
             }
             let since = before.get(&id).filter(|(known, _)| *known == process).map_or(now, |(_, since)| *since);
             self.eligible.insert(id, (process, since));
-            match backoff.pause(now, Reason::Priority(id)) {
+            match backoff.current_pause(now, TransferReason::Priority(id)) {
                 Some(pause) => drop(ineligible.insert(id, Ineligible::Backoff(pause))),
                 None => ranked.push((Reverse(candidate.report.priority), since, id)),
             }
@@ -155,7 +155,7 @@ impl PrioritySelector {
         Decision { successor: best.map(|(.., id)| id), ineligible }
     }
 
-    /// Makes every voter wait for the whole delay again.
+    /// Restarts the [`ELIGIBLE_FOR`] delay for every voter.
     pub(crate) fn reset(&mut self) {
         self.eligible.clear();
     }
@@ -166,29 +166,34 @@ mod tests {
     use super::*;
 
     /// The requirements of leader 1.
-    fn required() -> Requirements {
-        Requirements { last_index: 500, committed_index: 490, voters: [1, 2, 3].into(), allows_slow_disk: false }
+    fn required() -> SuccessorRequirements {
+        SuccessorRequirements {
+            last_index: 500,
+            committed_index: 490,
+            voters: [1, 2, 3].into(),
+            allows_slow_disk: false,
+        }
     }
 
-    fn healthy(id: u32, priority: u32) -> Candidate {
+    fn healthy(id: u32, priority: u32) -> SuccessorCandidate {
         let reachable = [1, 2, 3].into_iter().filter(|other| *other != id).collect();
         let report = v1::Candidacy { priority, obstacle: String::new(), applied_index: 490, reachable };
-        Candidate { id, process: 7, report, log: Some((500, 3)) }
+        SuccessorCandidate { id, process: 7, report, log: Some((500, 3)) }
     }
 
-    fn silent(id: u32, priority: u32) -> Candidate {
-        Candidate { log: None, ..healthy(id, priority) }
+    fn silent(id: u32, priority: u32) -> SuccessorCandidate {
+        SuccessorCandidate { log: None, ..healthy(id, priority) }
     }
 
     /// Checks once a second, and returns the second and the successor of each transfer. The leader stays the same, as
     /// if every transfer failed or was undone.
-    fn transfers(seconds: u64, candidates: impl Fn(u64) -> Vec<Candidate>) -> Vec<(u64, u32)> {
+    fn transfers(seconds: u64, candidates: impl Fn(u64) -> Vec<SuccessorCandidate>) -> Vec<(u64, u32)> {
         let (mut selector, mut backoff) = (PrioritySelector::default(), TransferBackoff::default());
         let check = |second| {
             let now = Moment::default() + Duration::from_secs(second);
             let successor = selector.decide(now, &required(), &candidates(second), &backoff).successor?;
             selector.reset();
-            backoff.note_transfer(now, Reason::Priority(successor));
+            backoff.note_transfer(now, TransferReason::Priority(successor));
             Some((second, successor))
         };
         (0..seconds).filter_map(check).collect()
@@ -196,7 +201,7 @@ mod tests {
 
     #[test]
     fn only_a_healthy_caught_up_and_connected_voter_is_eligible() {
-        type Change = fn(&mut Candidate);
+        type Change = fn(&mut SuccessorCandidate);
         let cases: [(Change, Result<(), Ineligible>); 8] = [
             (|_| {}, Ok(())),
             (|voter| voter.log = None, Err(Ineligible::Unresponsive)),
@@ -219,20 +224,20 @@ mod tests {
     fn voter_that_is_down_for_all_does_not_prevent_a_transfer() {
         let mut voter = healthy(2, 1);
         voter.report.reachable = vec![1];
-        assert_eq!(voter.check(&Requirements { voters: [1, 2].into(), ..required() }), Ok(()));
+        assert_eq!(voter.check(&SuccessorRequirements { voters: [1, 2].into(), ..required() }), Ok(()));
     }
 
     #[test]
     fn highest_priority_gets_leadership_after_an_uninterrupted_delay() {
         /// A name, the candidates at each second, and the second and the target of the transfer.
-        type Case = (&'static str, fn(u64) -> Vec<Candidate>, Option<(u64, u32)>);
+        type Case = (&'static str, fn(u64) -> Vec<SuccessorCandidate>, Option<(u64, u32)>);
         let up_if = |is_up, id, priority| if is_up { healthy(id, priority) } else { silent(id, priority) };
         let cases: [Case; 5] = [
             ("no candidate", |_| vec![], None),
             ("highest", |_| vec![healthy(2, 1), healthy(3, 2)], Some((10, 3))),
             ("tie", |_| vec![healthy(2, 1), healthy(3, 1)], Some((10, 2))),
             ("highest is down", |_| vec![healthy(2, 1), silent(3, 2)], Some((10, 2))),
-            ("crash loop", |second| vec![Candidate { process: second / 8, ..healthy(2, 1) }], None),
+            ("crash loop", |second| vec![SuccessorCandidate { process: second / 8, ..healthy(2, 1) }], None),
         ];
         for (name, timeline, first) in cases {
             assert_eq!(transfers(100, timeline).first().copied(), first, "{name}");

@@ -8,15 +8,17 @@
 //! leader 1 is killed ─── promise ──┬─ 2 campaigns ─ a heartbeat later ─ 3 campaigns ─ ...
 //! leader 1 hangs ───────────────── leader timeout ──────────────────┬─ 2 campaigns ─ ...
 //! ```
-//! A follower's own pause does not count: the leader's heartbeats may be waiting in its socket.
+//! Time during which the follower's own process was paused does not count towards the timeout, because the leader's
+//! heartbeats may be waiting in its socket.
 //!
 //! The voters campaign in turn, so that they do not split the vote. If that elects no leader, openraft's randomized
-//! election timer takes over. That timer cannot be delayed, so its pre-vote requests are blocked in the network layer.
+//! election timer takes over. That timer cannot be delayed, so the network layer blocks any pre-vote request that the
+//! timer causes too early.
 //!
-//! A leader that reaches only a minority, or can only send, would keep those followers from voting. So once a quorum
-//! has stopped responding to its heartbeats, the leader goes *silent*: it sends nothing for as long as an election
-//! takes, and then tries again. A late response from a quorum ends the silence. A leader that was paused has sent no
-//! heartbeats meanwhile, so it does not go silent.
+//! A leader that reaches only a minority, or that can send but not receive, would keep the followers that still hear it
+//! from voting. So once a quorum has stopped responding to its heartbeats, the leader goes *silent*: it sends nothing
+//! for as long as an election takes, and then tries again. A late response from a quorum ends the silence. A leader
+//! that was paused has sent no heartbeats meanwhile, so it does not go silent.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -39,15 +41,16 @@ use crate::config::consensus::Timings;
 use crate::consensus::log::Raft;
 use crate::consensus::types::{Types, server_state};
 
-/// How often in a heartbeat interval a follower of a silent leader checks whether it was paused itself. In its turn,
-/// the follower requests pre-votes at the same rate, because the other voters time out at slightly different moments.
+/// How often per heartbeat interval a follower that hears nothing from its leader checks whether its own process was
+/// paused. When it is the follower's turn to campaign, the follower requests pre-votes at the same rate, because the
+/// other voters time out at slightly different moments.
 const CHECKS_PER_HEARTBEAT: u32 = 4;
 
 /// A timer that fires at most this late does not indicate a pause.
 const TIMER_JITTER: Duration = Duration::from_millis(20);
 
-/// How long a leader keeps sending without a lease although a quorum responds, as when no member extends the lease on
-/// slow links.
+/// How long a leader keeps sending while a quorum responds, but too late to renew the lease. That happens on slow links
+/// if no member extends the lease.
 const LEASELESS_MAX: Duration = Duration::from_secs(10);
 
 /// Decides when this node may campaign, grant a pre-vote, and send as a leader.
@@ -126,7 +129,7 @@ impl Failover {
     /// Records that the leader of `term` transfers leadership. It has given up its lease, so this node does not wait
     /// for it.
     pub(crate) fn note_transfer(&self, term: u64) {
-        self.leadership.promise.release(term);
+        self.leadership.vote_promise.release(term);
         self.change_streams(term, |streams| streams.is_transferring = true);
     }
 
@@ -145,15 +148,16 @@ impl Failover {
     /// Campaigns whenever it is this node's turn. Runs until openraft stops.
     pub(crate) async fn run(self: Arc<Self>, raft: Raft) {
         let Timings { election_min, election_max, heartbeat, .. } = self.latency.timings;
-        let (mut node, mut streams) = (server_state(&raft), self.streams.subscribe());
+        let (mut raft_state, mut streams) = (server_state(&raft), self.streams.subscribe());
         loop {
             let (now, step) = (Moment::now(), heartbeat / CHECKS_PER_HEARTBEAT);
-            let pause = match self.wait().and_then(|wait| Some((wait.heard + election_max, wait.turn?))) {
-                // openraft's lease ends after that moment.
+            let pause = match self.leader_wait().and_then(|wait| Some((wait.heard + election_max, wait.turn?))) {
+                // openraft's own vote lease ends just after `promised`, so this node cannot campaign before then.
                 Some((promised, _)) if now <= promised => promised.since(now) + Duration::from_millis(1),
                 Some((_, turn)) if now < turn => turn.since(now).min(step),
                 Some((_, turn)) if now < turn + election_min => {
-                    if self.may_campaign() && raft.trigger().elect(true).await.is_err() {
+                    let with_pre_vote = true;
+                    if self.may_campaign() && raft.trigger().elect(with_pre_vote).await.is_err() {
                         return;
                     }
                     step
@@ -166,15 +170,15 @@ impl Failover {
                 () = tokio::time::sleep(pause) => {}
                 // The sender lives as long as this task.
                 _ = streams.changed() => {}
-                changed = WatchReceiver::changed(&mut node) => if changed.is_err() {
+                changed = WatchReceiver::changed(&mut raft_state) => if changed.is_err() {
                     return;
                 },
             }
         }
     }
 
-    /// `None` unless this node follows a leader.
-    fn wait(&self) -> Option<LeaderWait> {
+    /// The timeout for the current leader. `None` unless this node follows a leader.
+    fn leader_wait(&self) -> Option<LeaderWait> {
         let (me, leader, heard, membership) = self.latency.with_metrics(|metrics| {
             let heard = metrics.last_leader_contact?.into_inner().0;
             Some((metrics.id, *metrics.vote.leader_id(), heard, Arc::clone(&metrics.membership_config)))
@@ -188,29 +192,34 @@ impl Failover {
         };
         // Bounded, so that a node that stalls all the time still campaigns.
         let paused = self.pauses.lock().since(heard, Moment::now()).min(self.latency.leader_timeout);
-        let ends = (heard + timeout + paused).max(self.leadership.promise.ends());
-        let before = voters_before(leader.voted_for, me, membership.voter_ids(), |id| self.priorities.of(id));
+        let ends = (heard + timeout + paused).max(self.leadership.vote_promise.ends());
+        let before = voters_before(leader.voted_for, me, membership.voter_ids(), |id| self.priorities.priority_of(id));
         Some(LeaderWait { term: leader.term, heard, ends, turn: before.map(|before| ends + heartbeat * before) })
     }
 
     /// Whether this node must neither send this pre-vote request now, nor count a granted response.
     pub(crate) fn must_delay_campaign(&self, request: &VoteRequest<Types>) -> bool {
         let (now, term) = (Moment::now(), request.vote.leader_id().term);
-        if self.leadership.promise.forbids(now, request)
-            || self.wait().is_some_and(|wait| now < wait.turn.unwrap_or(wait.ends))
+        if self.leadership.vote_promise.forbids_vote(now, request)
+            || self.leader_wait().is_some_and(|wait| now < wait.turn.unwrap_or(wait.ends))
         {
             return true;
         }
         let (vote, round_trip) = (self.latency.writes.lock().vote, self.latency.quorum_round_trip());
-        let ends =
-            self.backoff.lock().ends(term, vote, self.leadership.last_leader_term(), round_trip, self.latency.timings);
+        let ends = self.backoff.lock().earliest_campaign(
+            term,
+            vote,
+            self.leadership.last_leader_term(),
+            round_trip,
+            self.latency.timings,
+        );
         now < ends && !without!("election-backoff")
     }
 
     /// Whether this node denies a pre-vote because its leader has not timed out, or because it still leads itself.
     pub(crate) fn still_trusts_leader(&self, request: &VoteRequest<Types>) -> bool {
         let (now, own_term) = (Moment::now(), self.leadership.term().get());
-        let term = match self.wait() {
+        let term = match self.leader_wait() {
             Some(wait) => (now < wait.ends).then_some(wait.term),
             None if self.leadership.role() != Role::Leader || self.leadership.is_lease_suspended(own_term) => None,
             None => self.silence_begins().is_none_or(|begins| now < begins).then_some(own_term),
@@ -228,7 +237,7 @@ impl Failover {
     }
 
     /// Whether this leader must send nothing now, so that the others can elect its successor.
-    pub(crate) fn is_silent(&self) -> bool {
+    pub(crate) fn must_stop_sending(&self) -> bool {
         let now = Moment::now();
         let Some(began) = self.silence_begins().filter(|begins| *begins <= now) else { return false };
         let election = self.latency.leader_timeout + 2 * self.latency.timings.election_max;

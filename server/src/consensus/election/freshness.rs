@@ -1,8 +1,9 @@
 //! Decides whether a member's data is recent enough for it to be ready, and to serve watches.
 //!
-//! The age of the data is the time since the leader reported a commit index that is applied here. The age is a time and
-//! not a number of entries, so that a burst of writes does not count as lag. It also grows while no leader is in
-//! contact, so a member that returns from a partition counts as behind until it has shown otherwise.
+//! The leader reports its commit index with every message. The age of the data is the time since the latest report
+//! whose commit index this member has applied. The age is a time and not a number of entries, so that a burst of writes
+//! does not count as lag. It also grows while no leader is in contact, so a member that returns from a partition counts
+//! as behind until it has shown otherwise.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -14,14 +15,15 @@ use crate::clock::Moment;
 const CAUGHT_UP_AGE: Duration = Duration::from_secs(2);
 /// A member stays ready until its data is this old, or two election timeouts if that is longer.
 const STALE_AGE: Duration = Duration::from_secs(5);
-/// For this long after a silence, messages may have been buffered in a socket, and have a stale commit index.
+/// When contact with the leader resumes, reports are ignored for this long. They may have been buffered in a socket,
+/// and so have a stale commit index.
 const BACKLOG_TIME: Duration = Duration::from_millis(500);
 /// The minimum time between two stored reports.
 const RESOLUTION: Duration = Duration::from_millis(50);
 
 /// The leader's commit index, and when this member received it.
 #[derive(Clone, Copy)]
-pub(super) struct Report {
+pub(super) struct CommitReport {
     pub(super) heard: Moment,
     pub(super) term: u64,
     pub(super) committed: u64,
@@ -30,11 +32,11 @@ pub(super) struct Report {
 /// The age of one member's data.
 #[derive(Default)]
 pub(super) struct Freshness {
-    last: Option<Report>,
-    /// Earlier reports are ignored.
+    last: Option<CommitReport>,
+    /// Reports that arrive before this time are ignored.
     trusted_from: Moment,
     /// Reports that are not applied yet, oldest first. Reports are dropped once their data would be stale.
-    unapplied: VecDeque<Report>,
+    unapplied: VecDeque<CommitReport>,
     /// `None` until the member has caught up for the first time.
     fresh_until: Option<Moment>,
 }
@@ -49,18 +51,18 @@ impl Freshness {
     }
 
     /// The time until the data is stale without further reports. Never zero, so that a caller's loop does not spin.
-    pub(super) fn check_pause(&self, now: Moment) -> Duration {
+    pub(super) fn time_until_stale(&self, now: Moment) -> Duration {
         self.fresh_until.unwrap_or(now).since(now).max(RESOLUTION)
     }
 
     /// Records that this member leads, so no other member has newer data.
-    pub(super) fn lead(&mut self, now: Moment, election_timeout: Duration) {
+    pub(super) fn note_leading(&mut self, now: Moment, election_timeout: Duration) {
         self.fresh_until = Some(now + stale_age(election_timeout));
     }
 
     /// Compares the index that this follower has applied with the leader's reports.
-    pub(super) fn follow(&mut self, report: Report, applied: u64, election_timeout: Duration) {
-        let age = |earlier: &Report| report.heard.since(earlier.heard);
+    pub(super) fn note_leader_report(&mut self, report: CommitReport, applied: u64, election_timeout: Duration) {
+        let age = |earlier: &CommitReport| report.heard.since(earlier.heard);
         let silence = CAUGHT_UP_AGE.max(election_timeout);
         if self.last.replace(report).is_some_and(|last| last.term == report.term && age(&last) > silence) {
             self.trusted_from = report.heard + BACKLOG_TIME;
@@ -96,7 +98,7 @@ mod tests {
         let mut freshness = Freshness::default();
         move |ms, term, committed, applied| {
             let heard = Moment::default() + Duration::from_millis(ms);
-            freshness.follow(Report { heard, term, committed }, applied, Duration::from_millis(375));
+            freshness.note_leader_report(CommitReport { heard, term, committed }, applied, Duration::from_millis(375));
             freshness.is_fresh(heard)
         }
     }

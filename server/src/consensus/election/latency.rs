@@ -1,9 +1,9 @@
-//! Latency estimates: one for each peer, and one for this node's disk. Timeouts grow with these estimates, and only
-//! liveness depends on them.
+//! Latency estimates: one for each peer, and one for this node's disk. Timeouts grow with these estimates. A wrong
+//! estimate can harm liveness, but not safety.
 //!
-//! A pause must not look like a slow link. A request that waited for a paused peer is followed by a fast request. So a
-//! round trip counts only if it began after the previous one had ended, and a link is slow only after several slow
-//! round trips in a row.
+//! A paused process must not look like a slow link. After a request that waited for a paused peer, the next request is
+//! fast again, while on a slow link every request is slow. So a round trip counts only if it began after the previous
+//! one had ended, and a link is slow only after several slow round trips in a row.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};
@@ -22,13 +22,13 @@ use crate::consensus::log::{Raft, WriteTimes};
 use crate::consensus::types::Types;
 
 /// The maximum factor by which a timeout grows.
-pub(crate) const GROWTH_MAX: u32 = 16;
+pub(crate) const TIMEOUT_GROWTH_MAX: u32 = 16;
 
 /// A link counts as slow after this many slow round trips in a row.
 const SLOW_IN_A_ROW: usize = 3;
 /// How many round trips are kept. A link counts as fast again once all of them were fast.
 const SAMPLES_MAX: usize = 8;
-/// A busy machine delays responses by this much, so such a round trip never counts as slow, however short the lease is.
+/// A busy host delays responses by this much, so such a round trip never counts as slow, however short the lease is.
 const SLOW_ROUND_TRIP_MIN: Duration = Duration::from_millis(50);
 /// The lease extension for a link whose round trip is not known yet. It suffices for round trips of a second.
 const FIRST_EXTENSION: Duration = Duration::from_secs(2);
@@ -51,7 +51,7 @@ impl Latency {
         Self { timings, leader_timeout, writes, peers: Mutex::default(), metrics: OnceLock::new() }
     }
 
-    pub(crate) fn follow(&self, raft: &Raft) {
+    pub(crate) fn attach_raft_metrics(&self, raft: &Raft) {
         self.metrics.get_or_init(|| raft.metrics());
     }
 
@@ -67,26 +67,26 @@ impl Latency {
 
     /// Records the round trip of a request that ends now, and that involved no disk.
     pub(crate) fn note_round_trip(&self, id: u32, sent: Moment) {
-        self.estimate(id, |peer| peer.note_round_trip(sent, Moment::now(), self.fast_round_trip_max()));
+        self.with_estimate(id, |peer| peer.note_round_trip(sent, Moment::now(), self.fast_round_trip_max()));
     }
 
     pub(crate) fn note_failure(&self, id: u32) {
-        self.estimate(id, |peer| peer.responds = false);
+        self.with_estimate(id, |peer| peer.responds = false);
     }
 
     pub(crate) fn note_heartbeat(&self, id: u32, sent: Moment) {
-        self.estimate(id, |peer| peer.waiting_since = peer.waiting_since.or(Some(sent)));
+        self.with_estimate(id, |peer| peer.waiting_since = peer.waiting_since.or(Some(sent)));
     }
 
     /// Clears the pending heartbeats of an earlier term or membership, which will get no response.
     pub(crate) fn clear_heartbeats(&self, id: u32) {
-        self.estimate(id, |peer| (peer.waiting_since, peer.fast_quorum_reports) = (None, 0));
+        self.with_estimate(id, |peer| (peer.waiting_since, peer.fast_quorum_reports) = (None, 0));
     }
 
     /// Records the response to a heartbeat. `awaits_more`: later heartbeats are still without a response.
     pub(crate) fn note_acknowledgement(&self, id: u32, sent: Moment, awaits_more: bool) {
         let now = Moment::now();
-        self.estimate(id, |peer| {
+        self.with_estimate(id, |peer| {
             (peer.responds, peer.acknowledged) = (true, Some((now, now.since(sent))));
             peer.waiting_since = awaits_more.then_some(now);
             if !self.exceeds_lease(peer) {
@@ -97,15 +97,15 @@ impl Latency {
 
     /// Records that the member's last acknowledgement reports fast links to a quorum that excludes this leader.
     pub(crate) fn note_fast_quorum(&self, id: u32) {
-        self.estimate(id, |peer| peer.fast_quorum_reports = peer.fast_quorum_reports.saturating_add(1));
+        self.with_estimate(id, |peer| peer.fast_quorum_reports = peer.fast_quorum_reports.saturating_add(1));
     }
 
     /// Records that an append stream with `timeout` has failed.
     pub(crate) fn note_append_failure(&self, id: u32, opened: Moment, timeout: Duration) {
-        self.estimate(id, |peer| peer.note_append_failure(Moment::now(), opened, timeout));
+        self.with_estimate(id, |peer| peer.note_append_failure(Moment::now(), opened, timeout));
     }
 
-    pub(crate) fn keep_only(&self, keep: impl Fn(u32) -> bool) {
+    pub(crate) fn retain_members(&self, keep: impl Fn(u32) -> bool) {
         self.peers.lock().retain(|id, _| keep(*id));
     }
 
@@ -115,46 +115,53 @@ impl Latency {
     }
 
     /// When the last response to a heartbeat arrived.
-    pub(super) fn acknowledged(&self, id: u32) -> Option<Moment> {
+    pub(super) fn last_acknowledged_at(&self, id: u32) -> Option<Moment> {
         self.peers.lock().get(&id)?.acknowledged.map(|(arrived, _)| arrived)
     }
 
-    /// The timeout for appends to a member, which also wait for its disk.
-    pub(crate) fn append_timeout(&self, id: u32, of_link: Duration) -> Duration {
-        self.peers.lock().get(&id).map_or(of_link, |peer| peer.append_timeout(Moment::now(), of_link))
+    /// The timeout for appends to a member. It may exceed `link_timeout`, because appends also wait for the member's
+    /// disk.
+    pub(crate) fn append_timeout(&self, id: u32, link_timeout: Duration) -> Duration {
+        self.peers.lock().get(&id).map_or(link_timeout, |peer| peer.append_timeout(Moment::now(), link_timeout))
     }
 
     /// The round trip to a member, if it is too slow for the leader lease.
     pub(crate) fn slow_round_trip(&self, id: u32) -> Option<Duration> {
-        self.peers.lock().get(&id)?.slow()
+        self.peers.lock().get(&id)?.round_trip_if_slow()
     }
 
     /// The round trip within which a quorum responds; zero if the quorum needs no slow link, or if no quorum responds.
     pub(crate) fn quorum_round_trip(&self) -> Duration {
-        let slow: Vec<Duration> = self.peers.lock().values().filter_map(Estimate::slow).collect();
-        let suffices = |limit: &Duration| self.is_quorum(|_, peer| peer.responds && peer.slow() <= Some(*limit));
+        let slow: Vec<Duration> = self.peers.lock().values().filter_map(Estimate::round_trip_if_slow).collect();
+        let suffices =
+            |limit: &Duration| self.is_quorum(|_, peer| peer.responds && peer.round_trip_if_slow() <= Some(*limit));
         if slow.is_empty() || suffices(&Duration::ZERO) {
             return Duration::ZERO;
         }
         slow.into_iter().filter(suffices).min().unwrap_or_default()
     }
 
-    /// Since when so many voters have not responded to this leader's heartbeats that the remaining voters are not a
-    /// quorum.
+    /// The time since which this leader has been waiting for heartbeat responses from so many voters that the remaining
+    /// voters are not a quorum.
     pub(super) fn quorum_overdue_since(&self) -> Option<Moment> {
         let waits: Vec<Moment> = self.peers.lock().values().filter_map(|peer| peer.waiting_since).collect();
-        waits.into_iter().filter(|at| !self.is_quorum(|_, peer| peer.waiting_since.is_none_or(|own| own > *at))).min()
+        waits
+            .into_iter()
+            .filter(|at| !self.is_quorum(|_, peer| peer.waiting_since.is_none_or(|since| since > *at)))
+            .min()
     }
 
     /// The lease extension to request from a member. An extension can delay a failover, so it is zero unless the quorum
     /// needs that member.
-    pub(crate) fn extension(&self, id: u32) -> Duration {
+    pub(crate) fn lease_extension_to_request(&self, id: u32) -> Duration {
         let (now, heartbeat) = (Moment::now(), self.timings.heartbeat);
         let is_late = |peer: &Estimate| peer.is_late(now, heartbeat, self.fast_round_trip_max());
         // A member whose disk hangs responds to hellos at once, but perhaps to no heartbeat.
-        let is_prompt =
-            |peer: &Estimate| peer.responds && peer.slow().is_none() && guard!("prompt-quorum", !is_late(peer));
-        let (late, slow, latest) = self.estimate(id, |peer| (is_late(peer), peer.slow(), peer.latest()));
+        let is_prompt = |peer: &Estimate| {
+            peer.responds && peer.round_trip_if_slow().is_none() && guard!("prompt-quorum", !is_late(peer))
+        };
+        let (late, slow, latest) =
+            self.with_estimate(id, |peer| (is_late(peer), peer.round_trip_if_slow(), peer.last_heartbeat_round_trip()));
         // The extension has to last until the next response arrives. The rest is for jitter.
         let covering = |round_trip: Duration| 3 * round_trip + heartbeat;
         let extension = match slow {
@@ -168,12 +175,13 @@ impl Latency {
 
     /// Whether a quorum responds, but only over slow links.
     pub(crate) fn quorum_is_slow(&self) -> bool {
-        self.has_quorum_only_with(|peer| peer.slow_in_a_row >= SLOW_IN_A_ROW) || !self.faster_voters().is_empty()
+        self.has_quorum_only_with(|peer| peer.slow_in_a_row >= SLOW_IN_A_ROW)
+            || !self.voters_with_faster_quorum().is_empty()
     }
 
-    /// If round trips to a quorum take longer than this leader's lease: the members that have a fast quorum without
-    /// this leader.
-    pub(crate) fn faster_voters(&self) -> Vec<u32> {
+    /// The members that have fast links to a quorum without this leader. Empty unless this leader's round trips to a
+    /// quorum take longer than its lease.
+    pub(crate) fn voters_with_faster_quorum(&self) -> Vec<u32> {
         // A single report may have been delayed by a pause.
         let faster = self.peers_that(|peer| peer.responds && peer.fast_quorum_reports >= 2 && self.exceeds_lease(peer));
         if faster.is_empty() || self.has_quorum_only_with(|peer| self.exceeds_lease(peer)) {
@@ -189,7 +197,7 @@ impl Latency {
     }
 
     /// Whether this node is known to have no fast links to a quorum without the member `excluded`.
-    pub(crate) fn is_slow_without(&self, excluded: u32) -> bool {
+    pub(crate) fn lacks_fast_quorum_without(&self, excluded: u32) -> bool {
         !self.is_quorum(|id, peer| id != excluded && peer.may_be_fast())
     }
 
@@ -199,7 +207,7 @@ impl Latency {
     }
 
     /// Whether the links to a quorum without the member `excluded` are fast, and have been for a while.
-    pub(crate) fn has_steady_quorum_without(&self, excluded: u32) -> bool {
+    pub(crate) fn has_steady_fast_quorum_without(&self, excluded: u32) -> bool {
         self.is_quorum(|id, peer| id != excluded && peer.is_fast_now() && !peer.is_slow)
     }
 
@@ -210,7 +218,7 @@ impl Latency {
     }
 
     fn exceeds_lease(&self, peer: &Estimate) -> bool {
-        peer.latest() > self.timings.lease
+        peer.last_heartbeat_round_trip() > self.timings.lease
     }
 
     fn peers_that(&self, holds: impl Fn(&Estimate) -> bool) -> Vec<u32> {
@@ -236,7 +244,7 @@ impl Latency {
         Quorum::is_reached_in(membership.get_joint_config(), counts)
     }
 
-    fn estimate<T>(&self, id: u32, access: impl FnOnce(&mut Estimate) -> T) -> T {
+    fn with_estimate<T>(&self, id: u32, access: impl FnOnce(&mut Estimate) -> T) -> T {
         access(self.peers.lock().entry(id).or_default())
     }
 }
@@ -276,7 +284,7 @@ impl Estimate {
 
     /// The round trip of a slow link: the third longest sample, because longer samples may include a pause or a
     /// connection setup.
-    fn slow(&self) -> Option<Duration> {
+    fn round_trip_if_slow(&self) -> Option<Duration> {
         let mut samples: Vec<_> = self.is_slow.then(|| self.samples.iter().copied().collect())?;
         samples.sort_unstable();
         samples.into_iter().nth_back(SLOW_IN_A_ROW - 1)
@@ -286,26 +294,27 @@ impl Estimate {
         self.responds && self.slow_in_a_row == 0
     }
 
-    /// A single slow round trip may have been a pause.
+    /// Whether the link is not known to be slow. A single slow round trip may have been caused by a paused process.
     fn may_be_fast(&self) -> bool {
         self.is_fast_now() || (self.responds && !self.is_slow && self.slow_in_a_row == 1)
     }
 
-    fn latest(&self) -> Duration {
+    fn last_heartbeat_round_trip(&self) -> Duration {
         self.acknowledged.map_or(Duration::ZERO, |(_, round_trip)| round_trip)
     }
 
     /// Whether heartbeats take much longer than this estimate says: the peer is paused or down, or its link has just
     /// become slower.
     fn is_late(&self, now: Moment, heartbeat: Duration, fast_max: Duration) -> bool {
-        let expected = self.slow().unwrap_or_default();
+        let expected = self.round_trip_if_slow().unwrap_or_default();
         self.waiting_since.is_some_and(|since| now.since(since) > expected + heartbeat / 2)
-            || self.latest() > 2 * expected + fast_max
+            || self.last_heartbeat_round_trip() > 2 * expected + fast_max
     }
 
-    fn append_timeout(&self, now: Moment, of_link: Duration) -> Duration {
+    fn append_timeout(&self, now: Moment, link_timeout: Duration) -> Duration {
         let exceeded = self.exceeded.filter(|(_, at)| now.since(*at) < APPENDS_QUIET && !without!("append-timeout"));
-        exceeded.map_or(of_link, |(timeout, _)| (2 * timeout).clamp(of_link, GROWTH_MAX * of_link))
+        exceeded
+            .map_or(link_timeout, |(timeout, _)| (2 * timeout).clamp(link_timeout, TIMEOUT_GROWTH_MAX * link_timeout))
     }
 
     /// The timeout stays short for a member that is down or partitioned, so that its return is noticed soon.
@@ -336,7 +345,7 @@ mod tests {
             peer.note_round_trip(at(now), at(now + ms), FAST_MAX);
             now += ms;
         }
-        peer.slow().map(|round_trip| round_trip.as_millis())
+        peer.round_trip_if_slow().map(|round_trip| round_trip.as_millis())
     }
 
     #[test]
@@ -362,7 +371,7 @@ mod tests {
     fn heartbeats_that_wait_for_one_pause_count_once() {
         let mut peer = Estimate::default();
         (0..8).for_each(|beat| peer.note_round_trip(at(83 * beat), at(800), FAST_MAX));
-        assert_eq!((peer.slow_in_a_row, peer.slow()), (1, None));
+        assert_eq!((peer.slow_in_a_row, peer.round_trip_if_slow()), (1, None));
     }
 
     #[test]

@@ -1,8 +1,9 @@
-//! Decides whether a leader keeps lagging behind its own quorum: see `peers::transfer_monitor`.
+//! Detects a slow leader: a leader that keeps applying entries later than its followers do. `peers::transfer_monitor`
+//! then transfers leadership.
 //!
 //! The leader lags while it takes several times as long as another voter to get an entry from append to apply. Equally
 //! slow members differ by a factor of two at most, when an entry has just missed an fsync. Lag accumulates, and each
-//! entry without lag reduces it, so the brief stalls of a busy machine have no lasting effect.
+//! entry without lag reduces it, so the brief stalls of a busy host have no lasting effect.
 //!
 //! Time is counted in sampling rounds, so that a pause of the whole process does not count.
 
@@ -28,6 +29,7 @@ const SAMPLES_MAX: usize = 1024;
 pub(crate) struct LeaderLag {
     /// How long a single entry may lag.
     stall_max: Duration,
+    /// The time, counted as one [`LAG_SAMPLE_INTERVAL`] for each round.
     now: Duration,
     /// The last entry of each round, until it is applied here; the oldest first.
     samples: VecDeque<Sample>,
@@ -44,7 +46,7 @@ struct Sample {
     index: u64,
     appended: Duration,
     /// How long the fastest other voter took to apply the entry.
-    elsewhere: Option<Duration>,
+    apply_time_elsewhere: Option<Duration>,
 }
 
 impl Sample {
@@ -55,12 +57,13 @@ impl Sample {
     fn lags(&self, now: Duration) -> bool {
         // Bounded, because all disks may have hung for long before the others recovered.
         let tolerated = |elsewhere: Duration| (LAG_FACTOR * elsewhere).clamp(SLOW_ENTRY, elsewhere + 2 * LOG_STALL_MAX);
-        self.elsewhere.is_some_and(|elsewhere| self.age(now) > tolerated(elsewhere))
+        self.apply_time_elsewhere.is_some_and(|elsewhere| self.age(now) > tolerated(elsewhere))
     }
 }
 
 impl LeaderLag {
-    /// Clients wait no longer for a leader's disk than they would for a leader whose whole process hangs.
+    /// A single entry may lag for about `leader_timeout`, so that clients wait no longer for a leader's hung disk than
+    /// they would for a leader whose whole process hangs.
     pub(crate) fn new(leader_timeout: Duration) -> Self {
         Self { stall_max: leader_timeout.clamp(STALL_MIN, LOG_STALL_MAX), ..Self::default() }
     }
@@ -71,7 +74,7 @@ impl LeaderLag {
         self.samples.retain(|sample| sample.index <= last_index);
         if last_index > self.last_index {
             self.samples.drain(..self.samples.len().saturating_sub(SAMPLES_MAX - 1));
-            self.samples.push_back(Sample { index: last_index, appended: self.now, elsewhere: None });
+            self.samples.push_back(Sample { index: last_index, appended: self.now, apply_time_elsewhere: None });
         }
         self.last_index = last_index;
         let (mut any_applied, mut any_lagged) = (false, false);
@@ -95,7 +98,7 @@ impl LeaderLag {
     pub(crate) fn needs_reports(&self, committed: u64) -> bool {
         let is_late = self.last_entry_was_slow
             || self.samples.front().is_some_and(|oldest| oldest.age(self.now) > LAG_SAMPLE_INTERVAL);
-        is_late && self.samples.iter().any(|sample| sample.index <= committed && sample.elsewhere.is_none())
+        is_late && self.samples.iter().any(|sample| sample.index <= committed && sample.apply_time_elsewhere.is_none())
     }
 
     /// Records that another voter has applied the log up to `applied`. Two round trips to that voter are subtracted:
@@ -103,7 +106,8 @@ impl LeaderLag {
     /// neither.
     pub(crate) fn note_report(&mut self, applied: u64, round_trip: Duration) {
         for sample in self.samples.iter_mut().take_while(|sample| sample.index <= applied) {
-            sample.elsewhere = sample.elsewhere.or(Some(sample.age(self.now).saturating_sub(2 * round_trip)));
+            sample.apply_time_elsewhere =
+                sample.apply_time_elsewhere.or(Some(sample.age(self.now).saturating_sub(2 * round_trip)));
         }
     }
 
@@ -123,12 +127,12 @@ impl LeaderLag {
         self.overdue_entry().is_some() || (self.was_ever_overdue && self.last_entry_was_slow)
     }
 
-    /// The oldest entry that lags. An even older one may have waited for a quorum, and so have been slow everywhere.
+    /// The oldest entry that lags. An even older entry may have waited for a quorum, and so have been slow everywhere.
     fn lagging(&self) -> Option<&Sample> {
         self.samples.iter().find(|sample| sample.lags(self.now))
     }
 
-    pub(crate) fn hangs(&self) -> bool {
+    pub(crate) fn is_hung(&self) -> bool {
         self.lagging().is_some_and(|oldest| oldest.age(self.now) >= LOG_STALL_MAX)
     }
 }

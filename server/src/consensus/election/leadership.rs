@@ -1,4 +1,4 @@
-//! The current leader, the leader lease, and the store clock.
+//! Tracks the current leader, this node's leader lease, and the clock that measures store time.
 //!
 //! The leader lease runs from the *send* time of the last append that a quorum acknowledged. A voter that acknowledges
 //! an append promises to grant no vote for `election_timeout_max`. The configuration keeps the lease shorter than that,
@@ -25,8 +25,8 @@
 //!                                 acknowledges a write in T+1    stale
 //! ```
 //!
-//! No other node can be elected beside a sole voter, so its lease does not expire. The lease gets an expiry before any
-//! membership change is proposed.
+//! While the leader is the only voter, no other node can be elected, so the leader's lease does not expire. The lease
+//! gets an expiry before any membership change is proposed.
 //!
 //! *Store time* is the clock by which clients' leases expire. It runs only while this node leads and has applied the
 //! first entry of its term. It starts from the last applied store time, and advances by this node's own clock. Nothing
@@ -53,7 +53,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use super::freshness::{Freshness, Report};
+use super::freshness::{CommitReport, Freshness};
 use super::promise::VotePromise;
 use crate::clock::Moment;
 use crate::config::consensus::Timings;
@@ -115,7 +115,7 @@ pub(crate) struct Leadership {
     heard: AtomicU64,
     /// When this leader lost its quorum, as nanoseconds of [`Moment`]; 0: it has not.
     quorum_lost_at: AtomicU64,
-    pub(crate) promise: Arc<VotePromise>,
+    pub(crate) vote_promise: Arc<VotePromise>,
     /// The last term in which a leader was published.
     last_leader_term: AtomicU64,
     freshness: Mutex<Freshness>,
@@ -171,7 +171,7 @@ impl Leadership {
             leader_term: Mutex::default(),
             heard: AtomicU64::new(0),
             quorum_lost_at: AtomicU64::new(0),
-            promise: Arc::default(),
+            vote_promise: Arc::default(),
             last_leader_term: AtomicU64::new(0),
             freshness: Mutex::default(),
         }
@@ -181,7 +181,7 @@ impl Leadership {
         self.info.subscribe()
     }
 
-    pub(crate) fn info(&self) -> Option<LeaderInfo> {
+    pub(crate) fn known_leader(&self) -> Option<LeaderInfo> {
         *self.info.borrow()
     }
 
@@ -253,7 +253,7 @@ impl Leadership {
     /// Gives a sole voter's lease an expiry, until a membership after the log index `current` shows that the node is
     /// still the sole voter. This cannot be left to the monitor, which may not run again before another voter is
     /// elected.
-    pub(crate) fn before_membership_change(&self, current: Option<u64>) {
+    pub(crate) fn limit_sole_voter_lease(&self, current: Option<u64>) {
         let mut leader_term = self.leader_term.lock();
         leader_term.changed_membership = leader_term.changed_membership.max(current);
         if let Some(SoleVoter { lease, .. }) = leader_term.sole_voter.take() {
@@ -274,12 +274,12 @@ impl Leadership {
         self.leader_term.lock().suspended_term == Some(term)
     }
 
-    /// The time since this node last heard from a leader, or since the machine's boot if it never has. A lease
+    /// The time since this node last heard from a leader, or since the host's boot if it never has. A lease
     /// extension that the leader requested for a slow link is subtracted.
     pub(crate) fn leader_silent_for(&self) -> Duration {
         let now = Moment::now();
         let silence = Duration::from_nanos(nanoseconds(now).saturating_sub(self.heard.load(Ordering::Relaxed)));
-        silence.saturating_sub(self.promise.extension(now))
+        silence.saturating_sub(self.vote_promise.extension(now))
     }
 
     /// Whether this node leads, but no quorum has responded for an election timeout. Such a leader still probes the
@@ -295,7 +295,7 @@ impl Leadership {
     }
 
     /// Records that an append was accepted from a leader that has not lost its quorum.
-    pub(crate) fn leader_was_heard(&self) {
+    pub(crate) fn note_leader_contact(&self) {
         self.heard.fetch_max(nanoseconds(Moment::now()), Ordering::Relaxed);
     }
 
@@ -306,13 +306,13 @@ impl Leadership {
     }
 
     /// Whether this node's data is [recent](super::freshness). Reads the clock on every call.
-    pub(crate) fn is_fresh(&self) -> bool {
+    pub(crate) fn has_fresh_data(&self) -> bool {
         self.lease_is_valid() || self.freshness.lock().is_fresh(Moment::now())
     }
 
-    /// How long to wait before [`is_fresh`](Self::is_fresh) may have become false.
-    pub(crate) fn freshness_check_pause(&self) -> Duration {
-        self.freshness.lock().check_pause(Moment::now())
+    /// How long to wait before [`has_fresh_data`](Self::has_fresh_data) may have become false.
+    pub(crate) fn time_until_stale(&self) -> Duration {
+        self.freshness.lock().time_until_stale(Moment::now())
     }
 
     /// The current store time; `None` unless this node leads and has applied the first entry of its term. Within a
@@ -413,8 +413,8 @@ impl PromiseDurations {
         }
     }
 
-    /// `lease`, or less if any of these members promises less. A member that has not responded is assumed to have this
-    /// node's timeouts.
+    /// Returns `lease`, shortened to fit the shortest promise among `members`. A member that has not responded is
+    /// assumed to have this node's timeouts.
     fn bound(&self, lease: Duration, members: impl Iterator<Item = u32>) -> Duration {
         let promise_durations = self.0.borrow();
         let shortest = members.filter_map(|member| promise_durations.get(&member).copied()).min();
@@ -461,20 +461,20 @@ impl LeadershipMonitor {
     /// Runs until openraft stops.
     pub(crate) async fn run(mut self) {
         let mut changes = server_state(&self.raft);
-        let mut all = self.raft.metrics();
+        let mut all_metrics = self.raft.metrics();
         let mut promise_changes = self.promise_durations.0.subscribe();
         let mut last_tick = Instant::now();
         loop {
             // openraft announces a change before it publishes the metrics that `observe` reads.
             let announced = changes.borrow_watched().clone();
             let is_published = {
-                let metrics = all.borrow_watched();
+                let metrics = all_metrics.borrow_watched();
                 (metrics.state, metrics.vote, metrics.membership_config.log_id())
                     == (announced.state, announced.vote, announced.membership_config.log_id())
             };
             let Some(lease) = self.observe() else { break };
             // Watching the metrics also detects at once that this node has caught up.
-            let awaits_metrics = !is_published || !self.leadership.is_fresh();
+            let awaits_metrics = !is_published || !self.leadership.has_fresh_data();
             let lease_left = self.leadership.lease_left();
             // The lease expires by the clock, whatever this task does. The period only bounds how soon the expiry is
             // published, and how much of a renewed lease is used.
@@ -484,10 +484,10 @@ impl LeadershipMonitor {
                     break;
                 },
                 // Publishes a new leader as soon as the first entry of its term is applied.
-                changed = self.applied.changed(), if self.leadership.info().is_none() => if changed.is_err() {
+                changed = self.applied.changed(), if self.leadership.known_leader().is_none() => if changed.is_err() {
                     break;
                 },
-                changed = WatchReceiver::changed(&mut all), if awaits_metrics => if changed.is_err() {
+                changed = WatchReceiver::changed(&mut all_metrics), if awaits_metrics => if changed.is_err() {
                     break;
                 },
                 // A lease that was published may be longer than a member promises now.
@@ -545,7 +545,7 @@ impl LeadershipMonitor {
         self.leadership.term.store(observed.term, Ordering::Relaxed);
         let acknowledged = if observed.sole_voter { Some(now) } else { observed.quorum_acknowledged };
         let heard = self.leadership.heard.load(Ordering::Relaxed);
-        let silence_max = self.timings.election_max + self.leadership.promise.extension(now);
+        let silence_max = self.timings.election_max + self.leadership.vote_promise.extension(now);
         let (info, lease_end) = if observed.role == Role::Leader {
             let end = acknowledged.map(|at| if without!("lease-end") { now } else { at } + observed.lease);
             let valid = end.filter(|end| guard!("first-entry", first_entry_is_applied) && *end > now);
@@ -557,18 +557,23 @@ impl LeadershipMonitor {
         let info = info.map(|leader_id| LeaderInfo { leader_id: *leader_id, term: observed.term });
         let is_leading = observed.role == Role::Leader && guard!("first-entry", first_entry_is_applied);
         let acknowledged = if without!("quorum-clock") { Some(now) } else { acknowledged };
-        // Before the lease is published: a read by lease needs a store time.
+        // The clock is updated before the lease is published, because a lease read needs a store time.
         let runs_until = acknowledged.map(|acknowledged| acknowledged + self.timings.election_max).unwrap_or_default();
         self.leadership.update_store_clock(is_leading.then_some(observed.term), applied.store_time, runs_until);
-        // Before the leader is published: a caller that waits for it may ask next whether this node is ready.
+        // Freshness is updated before the leader is published: a caller that waits for a leader may ask next whether
+        // this node is ready.
         let index = applied.position.map_or(0, |position| position.index.get());
         if info.is_some() {
             let mut freshness = self.leadership.freshness.lock();
             if is_leading {
-                freshness.lead(now, self.timings.election_max);
+                freshness.note_leading(now, self.timings.election_max);
             } else if let Some(committed) = observed.committed {
                 let heard = Moment::default() + Duration::from_nanos(heard);
-                freshness.follow(Report { heard, term: observed.term, committed }, index, silence_max);
+                freshness.note_leader_report(
+                    CommitReport { heard, term: observed.term, committed },
+                    index,
+                    silence_max,
+                );
             }
         }
         let sole_voter = SoleVoter { membership: observed.membership, lease: observed.lease };
@@ -591,7 +596,7 @@ impl LeadershipMonitor {
         let me = *self.raft.node_id();
         let info = self.leadership.update_lease(me, info, lease_end, sole_voter);
         self.metrics.raft_role(self.leadership.term().get(), info.is_some_and(|info| info.leader_id == me));
-        if publish_new(&self.leadership.info, info) {
+        if publish_if_changed(&self.leadership.info, info) {
             self.leadership.last_leader_term.fetch_max(info.map_or(0, |info| info.term), Ordering::Relaxed);
             match info {
                 Some(info) => tracing::info!(leader = info.leader_id, term = info.term, "leader known"),
@@ -599,7 +604,7 @@ impl LeadershipMonitor {
             }
             self.metrics.leader_changed();
             if let Some(etcd) = self.metrics.etcd() {
-                etcd.leader_known(info.map(|info| info.term));
+                etcd.set_known_leader_term(info.map(|info| info.term));
             }
         }
     }
@@ -616,7 +621,7 @@ impl Drop for LeadershipMonitor {
 
 /// Publishes a value if it differs from the last value, and returns whether it did. An unchanged value is not written:
 /// a write waits until every `borrow` has ended, and new readers wait behind the write.
-pub(crate) fn publish_new<T: PartialEq>(published: &watch::Sender<T>, value: T) -> bool {
+pub(crate) fn publish_if_changed<T: PartialEq>(published: &watch::Sender<T>, value: T) -> bool {
     let is_new = *published.borrow() != value;
     if is_new {
         published.send_replace(value);
@@ -719,12 +724,12 @@ mod tests {
     #[test]
     fn publishing_an_unchanged_value_does_not_wait_for_readers() {
         let published = Arc::new(watch::Sender::new(1));
-        assert!(publish_new(&published, 2));
+        assert!(publish_if_changed(&published, 2));
         let receiver = published.subscribe();
         let borrowed = receiver.borrow();
         let (answer, answered) = sync_channel(1);
         let publisher = Arc::clone(&published);
-        std::thread::spawn(move || answer.send(publish_new(&publisher, 2)));
+        std::thread::spawn(move || answer.send(publish_if_changed(&publisher, 2)));
         assert_eq!(answered.recv_timeout(Duration::from_secs(60)), Ok(false));
         assert_eq!(*borrowed, 2);
     }
@@ -743,7 +748,7 @@ mod tests {
             leadership.lease_left() > lease
         };
         assert!(is_endless_in(0));
-        leadership.before_membership_change(Some(0));
+        leadership.limit_sole_voter_lease(Some(0));
         assert!(leadership.lease_is_valid() && leadership.lease_left() <= lease, "even if the monitor does not run");
         assert!(!is_endless_in(0), "the monitor has not seen the change yet");
         assert!(is_endless_in(7), "the change has added only a learner");

@@ -21,13 +21,14 @@ pub(crate) fn responsive_members(metrics: &RaftMetrics<Types>, latency: &Latency
     Some(members.chain([(metrics.id, 0)]).collect())
 }
 
-/// When this leader last heard from each other member in this term. openraft knows only when the request was sent,
-/// which on a slow link is always long ago. So a recent response counts from its arrival.
+/// When this leader last heard from each other member in this term. openraft records only when an acknowledged request
+/// was sent. On a slow link, that is long ago even if the member has just responded. So a recent response counts from
+/// its arrival.
 fn last_heard(metrics: &RaftMetrics<Types>, latency: &Latency) -> Option<impl Iterator<Item = (u32, Option<Moment>)>> {
     let others = metrics.heartbeat.as_ref()?.iter().filter(|(id, _)| **id != metrics.id);
     let is_recent = |arrived: &Moment| Moment::now().since(*arrived) < latency.timings.liveness_timeout();
     Some(others.map(move |(id, sent)| {
-        (*id, sent.and_then(|sent| latency.acknowledged(*id).filter(is_recent).max(Some(sent.into_inner().0))))
+        (*id, sent.and_then(|sent| latency.last_acknowledged_at(*id).filter(is_recent).max(Some(sent.into_inner().0))))
     }))
 }
 
@@ -76,8 +77,8 @@ impl UnresponsiveMembers {
     }
 }
 
-/// Describes a member that lacks this many log entries; `None`: it does not respond.
-pub(crate) fn lag(behind: Option<u64>) -> String {
+/// Describes, for an error message, a member that lacks `behind` log entries. `None` means that it does not respond.
+pub(crate) fn describe_lag(behind: Option<u64>) -> String {
     behind.map_or_else(|| "does not respond".to_owned(), |behind| format!("is {behind} log entries behind"))
 }
 

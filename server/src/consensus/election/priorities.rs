@@ -1,4 +1,5 @@
-//! The leader priorities of the members, as far as this node knows them.
+//! The members' leader priorities, as far as this node knows them. Leadership moves to the healthy voter with the
+//! highest priority.
 //!
 //! A priority is a preference, and safety never depends on it. It is neither stored nor replicated: each member reports
 //! its own priority in its responses to the periodic hello requests, so a restart can change it. Up to 0.7.0, a member
@@ -20,7 +21,7 @@ pub(crate) const MANUAL_TRANSFER_HOLD: Duration = Duration::from_secs(300);
 /// The members' leader priorities, and which members are healthy enough to lead.
 #[derive(Debug, Default)]
 pub(crate) struct Priorities {
-    /// Includes this node. A member that is down keeps its last priority.
+    /// The priority of each member, including this node. A member that is down keeps its last priority.
     priorities: Mutex<BTreeMap<u32, u32>>,
     /// The other members that responded to their last hello, each with whether it reported no obstacle to leading.
     responding: Mutex<BTreeMap<u32, bool>>,
@@ -33,18 +34,18 @@ pub(crate) struct Priorities {
 }
 
 impl Priorities {
-    pub(crate) fn set(&self, id: u32, priority: u32) {
+    pub(crate) fn set_priority(&self, id: u32, priority: u32) {
         self.priorities.lock().insert(id, priority);
     }
 
     /// A member's priority; 0 if it has reported none.
-    pub(crate) fn of(&self, id: u32) -> u32 {
+    pub(crate) fn priority_of(&self, id: u32) -> u32 {
         self.priorities.lock().get(&id).copied().unwrap_or(0)
     }
 
     /// Records a member's response to a hello request.
     pub(crate) fn note_response(&self, id: u32, candidacy: Option<&v1::Candidacy>) {
-        self.set(id, candidacy.map_or(0, |candidacy| candidacy.priority));
+        self.set_priority(id, candidacy.map_or(0, |candidacy| candidacy.priority));
         self.responding.lock().insert(id, candidacy.is_none_or(|candidacy| candidacy.obstacle.is_empty()));
     }
 
@@ -53,7 +54,7 @@ impl Priorities {
     }
 
     /// Removes the nodes that are no longer members. Keeps this node, `me`, which may not be a member yet.
-    pub(crate) fn keep_only(&self, me: u32, is_member: impl Fn(u32) -> bool) {
+    pub(crate) fn retain_members(&self, me: u32, is_member: impl Fn(u32) -> bool) {
         self.responding.lock().retain(|id, _| is_member(*id));
         self.priorities.lock().retain(|id, _| *id == me || is_member(*id));
     }
@@ -64,9 +65,9 @@ impl Priorities {
     }
 
     /// The priority of a member, if it has reported no obstacle to leading.
-    pub(crate) fn of_healthy(&self, id: u32) -> Option<u32> {
+    pub(crate) fn priority_if_healthy(&self, id: u32) -> Option<u32> {
         let is_healthy = self.responding.lock().get(&id) == Some(&true);
-        is_healthy.then(|| self.of(id))
+        is_healthy.then(|| self.priority_of(id))
     }
 
     /// Why this node should not become the leader, as far as other parts of the node have reported it.
@@ -86,12 +87,12 @@ impl Priorities {
     }
 
     /// Records that an operator has chosen this node to lead in `term`.
-    pub(crate) fn note_chosen(&self, term: u64, now: Moment) {
+    pub(crate) fn note_chosen_by_operator(&self, term: u64, now: Moment) {
         *self.chosen.lock() = Some((term, now));
     }
 
     /// Whether this node, as the leader of `term`, still ignores priorities because an operator chose it.
-    pub(crate) fn is_chosen(&self, term: u64, now: Moment) -> bool {
+    pub(crate) fn is_chosen_by_operator(&self, term: u64, now: Moment) -> bool {
         self.chosen.lock().is_some_and(|(chosen, since)| chosen == term && now.since(since) < MANUAL_TRANSFER_HOLD)
     }
 }
@@ -106,22 +107,22 @@ mod tests {
         let after_report = |obstacle: &str| {
             let candidacy = v1::Candidacy { priority: 5, obstacle: obstacle.to_owned(), ..v1::Candidacy::default() };
             priorities.note_response(2, Some(&candidacy));
-            priorities.of_healthy(2)
+            priorities.priority_if_healthy(2)
         };
         assert_eq!([after_report("its disk is full"), after_report("")], [None, Some(5)]);
         priorities.note_no_response(2);
-        assert_eq!((priorities.of_healthy(2), priorities.of(2)), (None, 5));
+        assert_eq!((priorities.priority_if_healthy(2), priorities.priority_of(2)), (None, 5));
         priorities.note_response(2, None);
-        assert_eq!(priorities.of_healthy(2), Some(0), "it has restarted");
+        assert_eq!(priorities.priority_if_healthy(2), Some(0), "it has restarted");
     }
 
     #[test]
     fn operators_choice_holds_for_one_term_and_a_limited_time() {
         let (priorities, start) = (Priorities::default(), Moment::default());
-        assert!(!priorities.is_chosen(7, start));
-        priorities.note_chosen(7, start);
-        assert!(priorities.is_chosen(7, start + MANUAL_TRANSFER_HOLD / 2));
-        assert!(!priorities.is_chosen(8, start));
-        assert!(!priorities.is_chosen(7, start + MANUAL_TRANSFER_HOLD));
+        assert!(!priorities.is_chosen_by_operator(7, start));
+        priorities.note_chosen_by_operator(7, start);
+        assert!(priorities.is_chosen_by_operator(7, start + MANUAL_TRANSFER_HOLD / 2));
+        assert!(!priorities.is_chosen_by_operator(8, start));
+        assert!(!priorities.is_chosen_by_operator(7, start + MANUAL_TRANSFER_HOLD));
     }
 }

@@ -16,9 +16,10 @@
 //! timeouts.
 //!
 //! On a slow link, a heartbeat may request an extension of the promise: see `peers::lease_heartbeats`. The extension is
-//! made before openraft sees the heartbeat, and checked after openraft has cast a vote. So a vote either makes openraft
-//! reject the heartbeat, or is withheld. The follower confirms an extension only up to the length recorded in a file in
-//! its data directory, which its next start reads.
+//! made before openraft sees the heartbeat, and checked after openraft has cast a vote. So if a vote and a heartbeat
+//! race, either the vote comes first and openraft rejects the heartbeat, or the extension comes first and the vote is
+//! withheld. The extension has to survive a restart. So the follower records its length in a file in the data
+//! directory, and confirms to the leader no more than the file records.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -62,13 +63,17 @@ struct State {
     inherited_until: Moment,
     /// The extension that is known to be on disk. Never more than the file records.
     recorded: Duration,
-    /// Also set after a failed write.
+    /// Whether the file may exist. This is also set after a failed write.
     has_file: bool,
 }
 
 impl VotePromise {
     /// Whether this node can have given a promise before it restarted, according to its stored state.
-    pub(crate) fn may_be_inherited(identity: &Identity, state: &StorageState, membership: &StoredMembership) -> bool {
+    pub(crate) fn may_exist_from_before_restart(
+        identity: &Identity,
+        state: &StorageState,
+        membership: &StoredMembership,
+    ) -> bool {
         let is_unused = state.vote.is_none() && state.last.is_none() && state.purged.is_none();
         // The recorded voter may have this node's ID but another incarnation. Then its directory was lost, and it is a
         // different node.
@@ -80,7 +85,7 @@ impl VotePromise {
     }
 
     /// Resumes the promise from before the restart. Call it before this node can vote.
-    pub(crate) async fn inherit(&self, path: PathBuf, election_max: Duration) {
+    pub(crate) async fn resume_after_restart(&self, path: PathBuf, election_max: Duration) {
         let recorded = spawn_blocking(move || read(&path)).await.unwrap_or(EXTENSION_MAX);
         let extension = if without!("extended-promise") { Duration::ZERO } else { recorded };
         if !extension.is_zero() {
@@ -91,7 +96,7 @@ impl VotePromise {
     }
 
     /// The remaining time of the promise from before the restart.
-    pub(crate) fn inherited(&self) -> Duration {
+    pub(crate) fn remaining_from_before_restart(&self) -> Duration {
         self.state.lock().inherited_until.since(Moment::now())
     }
 
@@ -143,7 +148,7 @@ impl VotePromise {
 
     /// Whether this node must neither send nor grant `request`. A leadership transfer is exempt, because the leader has
     /// given up its lease.
-    pub(crate) fn forbids(&self, now: Moment, request: &VoteRequest<Types>) -> bool {
+    pub(crate) fn forbids_vote(&self, now: Moment, request: &VoteRequest<Types>) -> bool {
         let forbids = now < self.ends() && request.leadership_transfer_from.is_none();
         if forbids {
             reached!("vote/withheld");
@@ -152,13 +157,13 @@ impl VotePromise {
     }
 
     /// Keeps the file up to date, until nothing else uses the promise or the node stops.
-    pub(crate) async fn keep_recorded(self: Arc<Self>, path: PathBuf, access: FileAccess) {
+    pub(crate) async fn keep_extension_persisted(self: Arc<Self>, path: PathBuf, access: FileAccess) {
         let mut is_logged = false;
         while Arc::strong_count(&self) > 1 {
             let due = self.state.lock().due_record(Moment::now());
             if let Some(extension) = due {
                 let file = path.clone();
-                match spawn_blocking(access.guard(move || write(&file, extension))).await {
+                match spawn_blocking(access.unless_closed(move || write(&file, extension))).await {
                     Ok(Ok(Ok(()))) => self.state.lock().recorded = extension,
                     Ok(Ok(Err(error))) if !is_logged => {
                         is_logged = true;
@@ -234,15 +239,15 @@ mod tests {
             promise.extend(at(0), term, requested * SECOND, Duration::MAX, SECOND);
         }
         promise.release(4);
-        assert!(promise.forbids(at(4), &campaign()) && !promise.forbids(at(5), &campaign()));
+        assert!(promise.forbids_vote(at(4), &campaign()) && !promise.forbids_vote(at(5), &campaign()));
         let transfer = VoteRequest { leadership_transfer_from: Some(RaftVote::new_committed(5, 1)), ..campaign() };
-        assert!(!promise.forbids(at(4), &transfer));
+        assert!(!promise.forbids_vote(at(4), &transfer));
         promise.extend(at(1), 6, Duration::ZERO, Duration::MAX, SECOND);
-        assert!(!promise.forbids(at(1), &campaign()), "a later leader");
+        assert!(!promise.forbids_vote(at(1), &campaign()), "a later leader");
         promise.extend(at(1), 6, Duration::MAX, Duration::MAX, SECOND);
-        assert!(promise.forbids(at(11), &campaign()) && !promise.forbids(at(12), &campaign()));
+        assert!(promise.forbids_vote(at(11), &campaign()) && !promise.forbids_vote(at(12), &campaign()));
         promise.release(6);
-        assert!(!promise.forbids(at(1), &campaign()));
+        assert!(!promise.forbids_vote(at(1), &campaign()));
     }
 
     #[test]
@@ -276,13 +281,13 @@ mod tests {
     async fn promise_outlasts_a_restart() {
         let directory = tempfile::tempdir().unwrap();
         let (path, promise, start) = (directory.path().join("FILE"), VotePromise::default(), Moment::now());
-        promise.inherit(path.clone(), SECOND).await;
-        assert!(promise.forbids(start, &campaign()) && promise.inherited() <= SECOND);
+        promise.resume_after_restart(path.clone(), SECOND).await;
+        assert!(promise.forbids_vote(start, &campaign()) && promise.remaining_from_before_restart() <= SECOND);
         write(&path, 4 * SECOND).unwrap();
         assert_eq!(read(&path), 4 * SECOND);
-        promise.inherit(path.clone(), SECOND).await;
+        promise.resume_after_restart(path.clone(), SECOND).await;
         promise.extend(start, 5, Duration::ZERO, Duration::MAX, SECOND);
-        assert!(promise.forbids(start + 4 * SECOND, &campaign()));
+        assert!(promise.forbids_vote(start + 4 * SECOND, &campaign()));
         fs::write(&path, "40").unwrap();
         assert_eq!(read(&path), EXTENSION_MAX, "a torn file");
     }

@@ -1,7 +1,8 @@
-//! Keeps a member left over from an earlier restore from leading the members of a later restore.
+//! A vote restriction for clusters that are restored from etcd's data. It keeps a member that is left over from an
+//! earlier restore from becoming the leader of the newly restored members.
 //!
-//! Members that restore etcd's data separately derive their cluster ID and incarnations from the data and the token. If
-//! the token is used twice, nothing in a message tells the two clusters apart:
+//! Members that restore etcd's data separately derive their cluster ID and incarnations from the data and the initial
+//! cluster token. If the token is used twice, nothing in a message tells the two clusters apart:
 //! ```text
 //! members 1 and 2, restored again             member 3, left from the first restore
 //! log ends at (1,1)         ◄──────────────── vote for me: my log ends at (4,90)
@@ -37,7 +38,7 @@ use crate::storage::layout::RESTORED_AT_FILE;
 pub(crate) const RESTORED_POSITION: LogPosition = LogPosition { term: Term(1), index: LogIndex(1) };
 
 /// The term of a member that is restored now: Unix time in seconds, which grows faster than the terms of a cluster.
-pub(crate) fn term_of_restore() -> Term {
+pub(crate) fn restore_term_from_clock() -> Term {
     Term(unix_time().as_secs())
 }
 

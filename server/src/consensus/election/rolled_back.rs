@@ -1,4 +1,5 @@
-//! Keeps a voter whose disk was rolled back from electing a leader that lacks the entries that the voter has lost.
+//! A vote restriction for a voter whose disk was rolled back to an older copy. The voter must not help to elect a
+//! leader that lacks the entries that the voter has lost.
 //!
 //! The voter's log lacks entries that it has acknowledged, so its vote could elect a leader without them:
 //! ```text
@@ -12,7 +13,8 @@
 //! the entry detects its loss at the first heartbeat, and records the loss on disk. If that leader is gone, or is
 //! itself the member that was rolled back, no member knows of the loss. `log::conflict` may then detect it.
 //!
-//! With `MemFirst`, a power failure may lose the end of every log, and an acknowledgement does not guarantee otherwise.
+//! No loss is recorded with the persistence strategy `MemFirst`. It acknowledges entries before the fsync, so any
+//! member may lose the end of its log in a power failure.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -49,7 +51,7 @@ impl RollbackTracker {
         access: &FileAccess,
     ) -> Result<Arc<Self>, StartError> {
         let path = data_directory.join(ROLLED_BACK_FILE);
-        let opened = spawn_blocking(access.guard(move || {
+        let opened = spawn_blocking(access.unless_closed(move || {
             let mut file = PositionFile::open(path, incarnation)?;
             let lost = file.positions().filter(|[lost]| Some(*lost) > log_end && !without!("rollback-record"));
             file.save(lost).map(|()| file)
@@ -117,7 +119,7 @@ impl RollbackTracker {
 
     /// Reads `lost` under the file's lock, so that the last call leaves the latest value. Blocks.
     fn save(&self) -> Result<(), StorageError> {
-        let _access = self.access.enter()?;
+        let _access = self.access.try_acquire()?;
         let mut file = self.file.lock();
         let lost = self.lost.borrow().map(|lost| [to_position(&lost)]);
         file.save(lost)

@@ -2,8 +2,8 @@
 //!
 //! The leader gives up its lease before it asks the successor, and gets no lease for the rest of the term, even if the
 //! transfer fails: the leader cannot tell whether the successor is still campaigning. openraft accepts no writes for
-//! the rest of that term either, so a leader whose transfer failed has to [retry](Transfer::retry): see
-//! `membership::manager`.
+//! the rest of that term either, so a leader whose transfer failed has to
+//! [retry](LeadershipTransfer::retry_or_step_down): see `membership::manager`.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +17,7 @@ use openraft::raft::VoteRequest;
 
 use super::latency::Latency;
 use super::leadership::{LeaderInfo, Leadership};
-use super::liveness::{lag, responsive_members};
+use super::liveness::{describe_lag, responsive_members};
 use super::priorities::Priorities;
 use crate::clock::Moment;
 use crate::config::consensus::Timings;
@@ -26,8 +26,9 @@ use crate::consensus::types::{NO_NODE, RaftVote};
 use crate::limits::LEARNER_LAG_ENTRIES_MAX;
 use crate::metrics::Metrics;
 
-/// The most time that a transfer allows for one fsync and one round trip: a disk that hung once may be fast by now.
-const STEP_MAX: Duration = Duration::from_secs(2);
+/// The most time that a transfer allows for one fsync and one round trip. The measured time is capped, because a disk
+/// that hung once may be fast by now.
+const SYNC_AND_ROUND_TRIP_MAX: Duration = Duration::from_secs(2);
 
 /// Why leadership was not transferred.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -48,7 +49,7 @@ pub enum TransferError {
     )]
     Nobody,
     /// The requested successor does not respond, or lags.
-    #[error("node {id} cannot become the leader now: it {}", lag(*behind))]
+    #[error("node {id} cannot become the leader now: it {}", describe_lag(*behind))]
     NotReady {
         /// The node.
         id: NodeId,
@@ -104,7 +105,7 @@ impl Voters {
 
 /// Performs leadership transfers.
 #[derive(Clone)]
-pub(crate) struct Transfer {
+pub(crate) struct LeadershipTransfer {
     pub(crate) raft: Raft,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) priorities: Arc<Priorities>,
@@ -120,7 +121,7 @@ enum Origin {
     Operator,
 }
 
-impl Transfer {
+impl LeadershipTransfer {
     /// Transfers leadership to `to`, and waits, for a bounded time, until any voter has won. Without `to`, chooses
     /// among the caught-up voters: by leader priority first, and then the most up-to-date.
     pub(crate) async fn run(&self, to: Option<u32>) -> Result<LeaderInfo, TransferError> {
@@ -128,13 +129,14 @@ impl Transfer {
     }
 
     /// As [`run`](Self::run), for an operator: the successor ignores leader priorities for a while.
-    pub(crate) async fn run_manually(&self, to: Option<u32>) -> Result<LeaderInfo, TransferError> {
+    pub(crate) async fn run_for_operator(&self, to: Option<u32>) -> Result<LeaderInfo, TransferError> {
         self.run_for(Origin::Operator, to).await
     }
 
     /// After a failed transfer, ends the term that this node leads with `vote`. Returns whether the term has ended.
-    pub(crate) async fn retry(&self, vote: RaftVote) -> bool {
-        match self.run(None).await {
+    pub(crate) async fn retry_or_step_down(&self, vote: RaftVote) -> bool {
+        let any_successor = None;
+        match self.run(any_successor).await {
             Err(TransferError::Nobody) => self.resign(vote).await,
             transferred => transferred.is_ok(),
         }
@@ -155,7 +157,10 @@ impl Transfer {
     async fn run_for(&self, origin: Origin, to: Option<u32>) -> Result<LeaderInfo, TransferError> {
         let result = self.transfer(origin, to).await;
         match &result {
-            Ok(info) if to.is_some_and(|to| to != info.leader_id) => self.metrics.leadership_transfer(false),
+            Ok(info) if to.is_some_and(|to| to != info.leader_id) => {
+                let has_succeeded = false;
+                self.metrics.leadership_transfer(has_succeeded);
+            }
             // No transfer was needed.
             Err(TransferError::NotLeader) => {}
             Ok(info) if info.leader_id == *self.raft.node_id() => {}
@@ -179,7 +184,7 @@ impl Transfer {
         };
         if successor == me {
             if origin == Origin::Operator {
-                self.priorities.note_chosen(term, Moment::now());
+                self.priorities.note_chosen_by_operator(term, Moment::now());
             }
             return Ok(LeaderInfo { leader_id: me, term });
         }
@@ -188,7 +193,7 @@ impl Transfer {
         }
         tracing::info!(successor, "transferring leadership");
         let _no_lease_meanwhile = (!without!("transfer")).then(|| self.leadership.suspend_lease(term));
-        self.drain(term, successor).await?;
+        self.wait_for_successor_to_catch_up(term, successor).await?;
         let mut leaders = self.leadership.subscribe();
         self.raft.trigger().transfer_leader(successor).await.map_err(|_| TransferError::Stopped)?;
         let timeout = self.timeout();
@@ -202,15 +207,15 @@ impl Transfer {
 
     /// How long a voter with a disk like this node's needs to store an entry that has just missed an fsync. `None` if
     /// the minimum election timeout suffices.
-    pub(crate) fn slow_store_time(&self) -> Option<Duration> {
-        let time = 2 * self.latency.writes.lock().last.min(STEP_MAX);
+    pub(crate) fn slow_disk_append_time(&self) -> Option<Duration> {
+        let time = 2 * self.latency.writes.lock().last.min(SYNC_AND_ROUND_TRIP_MAX);
         (time > self.timings.election_min && !without!("slow-successor")).then_some(time)
     }
 
     /// On slow disks, waits for the successor to store the log, because openraft allows only the minimum election
     /// timeout for that.
-    async fn drain(&self, term: u64, successor: u32) -> Result<(), TransferError> {
-        let Some(time) = self.slow_store_time().filter(|_| !without!("transfer-drain")) else { return Ok(()) };
+    async fn wait_for_successor_to_catch_up(&self, term: u64, successor: u32) -> Result<(), TransferError> {
+        let Some(time) = self.slow_disk_append_time().filter(|_| !without!("transfer-drain")) else { return Ok(()) };
         let until = Moment::now() + time;
         loop {
             // Only the lease of `term` was given up.
@@ -226,10 +231,10 @@ impl Transfer {
     fn timeout(&self) -> Duration {
         let sync = self.latency.writes.lock().last;
         // The successor and a voter each store two votes and that entry, and an fsync may be in progress.
-        4 * self.timings.election_max + 7 * (sync + self.latency.quorum_round_trip()).min(STEP_MAX)
+        4 * self.timings.election_max + 7 * (sync + self.latency.quorum_round_trip()).min(SYNC_AND_ROUND_TRIP_MAX)
     }
 
-    /// `None` unless this node leads.
+    /// The current view of the voters. `None` unless this node leads.
     fn voters(&self) -> Option<Voters> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -244,7 +249,9 @@ impl Transfer {
         // After a failed transfer, writes are paused until any voter takes over.
         let priorities = match self.leadership.transfer_has_failed(term) {
             true => BTreeMap::new(),
-            false => ready.iter().filter_map(|(_, id)| Some((*id, self.priorities.of_healthy(*id)?))).collect(),
+            false => {
+                ready.iter().filter_map(|(_, id)| Some((*id, self.priorities.priority_if_healthy(*id)?))).collect()
+            }
         };
         Some(Voters { term, ids, ready, priorities })
     }

@@ -1,4 +1,4 @@
-//! The fatal errors of a node, and the one place that records them. Uses no other part of consensus.
+//! The fatal errors of a node, and the one place that records them. This module uses no other module of `consensus`.
 
 mod membership_refused;
 mod poison;

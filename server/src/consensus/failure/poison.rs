@@ -1,4 +1,5 @@
-//! Holds the fatal error that stops a node. The first error is kept.
+//! Holds the fatal error that stops a node. Like a poisoned mutex, a node that has failed stays failed, and only its
+//! first error is kept.
 //!
 //! A task or thread that the whole node relies on runs under a guard. If the task panicked unguarded, the node would
 //! keep responding without it. So the guard makes the panic the node's fatal error. A single client's request has no
@@ -39,15 +40,15 @@ impl Poison {
     /// but stops the same tasks.
     pub fn fail(&self, reason: StartError) {
         self.shared.failure.send_if_modified(|failure| {
-            let first = failure.is_none();
-            if first {
+            let is_first_failure = failure.is_none();
+            if is_first_failure {
                 if !matches!(reason, StartError::Stopped) {
                     tracing::error!(%reason, "the node is stopping after a fatal error");
                     self.shared.failed.store(true, Ordering::Release);
                 }
                 *failure = Some(reason);
             }
-            first
+            is_first_failure
         });
     }
 
@@ -91,12 +92,12 @@ impl Poison {
     }
 
     /// Runs `future`, and guards every openraft task that it starts, directly or not.
-    pub(crate) fn guard_openraft<F: Future>(self, future: F) -> impl Future<Output = F::Output> {
+    pub(crate) fn guard_openraft_tasks<F: Future>(self, future: F) -> impl Future<Output = F::Output> {
         OF_THIS_TASK.scope(self, future)
     }
 
     /// The [`Poison`] of the current task's node, if the task was spawned under
-    /// [`guard_openraft`](Self::guard_openraft).
+    /// [`guard_openraft_tasks`](Self::guard_openraft_tasks).
     pub(crate) fn of_this_task() -> Option<Self> {
         OF_THIS_TASK.try_with(Self::clone).ok()
     }
@@ -126,7 +127,7 @@ impl Drop for ThreadGuard {
 #[cfg_attr(not(fault_points), expect(unused_variables, reason = "only a test has it panic"))]
 fn fault_point(task: &'static str) {
     #[cfg(fault_points)]
-    crate::faults::in_task(task);
+    crate::faults::panic_if_armed(task);
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Records on disk why a member must stay stopped, even if its supervisor restarts it.
 //!
-//! The record is a file that is named after the reason, because earlier releases read those names after a downgrade.
-//! With one name for all reasons, they would either start, or treat intact data as corrupt and replace it.
+//! The record is a file that is named after the reason, because an earlier release looks for those file names after a
+//! downgrade. With one file name for all reasons, that release would either start the member, or treat intact data as
+//! corrupt and replace it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use std::sync::Arc;
 use d_engine_common::{text, without};
 
 use super::{MembershipRefused, StartError};
-use crate::storage::layout::{CLUSTER_REPLACED_FILE, DIVERGED_FILE, LOG_CONFLICT_FILE, divergence};
+use crate::storage::layout::{CLUSTER_REPLACED_FILE, DIVERGED_FILE, LOG_CONFLICT_FILE, read_divergence_marker};
 use crate::storage::position_file::PositionFile;
 use crate::storage::{FileAccess, LogPosition, StorageError, durable_file, io_error};
 use crate::work::spawn_blocking;
@@ -18,7 +19,8 @@ use crate::work::spawn_blocking;
 pub(crate) enum StopReason {
     /// Its state has diverged. Holds a description of the mismatch.
     Diverged(String),
-    /// The other members have lost committed entries: see `log::conflict`.
+    /// The other members have lost committed entries. `committed` is the position that is committed on this node, and
+    /// `leaders` is the position in the leader's log that conflicts with it: see `log::conflict`.
     LogConflict { committed: LogPosition, leaders: LogPosition },
     /// Another member was forced into a new cluster: see `membership::forced`.
     ClusterReplaced,
@@ -34,36 +36,36 @@ pub(crate) struct StopRecord {
 }
 
 impl StopRecord {
-    /// Fails with the reason that an earlier run has recorded. Blocks.
+    /// Fails if an earlier run has recorded a reason to stay stopped. Does blocking I/O.
     pub(crate) fn check(&self, cluster_id: Option<u64>) -> Result<(), StartError> {
-        Self::check_state(&self.directory)?;
+        Self::check_not_diverged(&self.directory)?;
         let conflict = self.file(LOG_CONFLICT_FILE).map_err(Arc::new)?.positions();
         if let Some([committed, leaders]) = conflict.filter(|_| !without!("conflict-record")) {
             return Err(Arc::new(StorageError::LostByOthers { committed, leaders }).into());
         }
         match self.file::<0>(CLUSTER_REPLACED_FILE).map_err(Arc::new)?.positions() {
-            Some([]) => Err(self.report_replaced(cluster_id).into()),
+            Some([]) => Err(self.report_cluster_replaced(cluster_id).into()),
             None => Ok(()),
         }
     }
 
     /// The part of [`check`](Self::check) that needs no open log. A failure here also rules out recovery from the data.
-    pub(crate) fn check_state(directory: &Path) -> Result<(), StartError> {
-        divergence(directory).map_or(Ok(()), |found| Err(StartError::MarkedDiverged { found }))
+    pub(crate) fn check_not_diverged(directory: &Path) -> Result<(), StartError> {
+        read_divergence_marker(directory).map_or(Ok(()), |found| Err(StartError::MarkedDiverged { found }))
     }
 
     /// Records the reason durably, or logs that it cannot.
     pub(crate) async fn save(&self, reason: StopReason) {
         let record = self.clone();
         if let Ok(Err(error)) =
-            spawn_blocking(self.access.guard(move || record.write(reason))).await.map(Result::flatten)
+            spawn_blocking(self.access.unless_closed(move || record.write(reason))).await.map(Result::flatten)
         {
             tracing::error!(%error, "cannot record why this node stops: keep it from restarting, and keep its data");
         }
     }
 
     /// Logs how to recover from a replaced cluster, because the released error type has no variant for that case.
-    pub(crate) fn report_replaced(&self, cluster_id: Option<u64>) -> MembershipRefused {
+    pub(crate) fn report_cluster_replaced(&self, cluster_id: Option<u64>) -> MembershipRefused {
         tracing::error!(
             "another member was forced into a new cluster, which replaces this one; this node stays stopped; keep its \
              data, which may have writes that the new cluster lacks; to run the old cluster instead, stop the new one, \

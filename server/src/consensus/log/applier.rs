@@ -3,7 +3,7 @@
 //! An entry is applied only once it is durable in the local log. A quorum may commit it sooner, but a state machine
 //! that is ahead of its own log after a crash could not be replayed. Under `MemFirst`, durable means written to the
 //! operating system, which survives a killed process. After a power failure the state machine may still be ahead, and
-//! `start` handles that case.
+//! `consensus::start` handles that case.
 
 use std::io;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use crate::metrics::Metrics;
 use crate::state_machine::{CommittedEntry, EntryContent, StateDigest, StateMachine, StoreTime};
 use crate::storage::{LogPosition, StorageError, crash_points};
 
-/// openraft over the log and the state machine of this node.
+/// The openraft instance that runs on this node's log and state machine.
 pub(crate) type Raft = openraft::Raft<Types, Applier>;
 pub(crate) type RaftSnapshot = openraft::alias::SnapshotOf<Types, Arc<Snapshot>>;
 
@@ -47,7 +47,8 @@ pub(crate) struct Applier {
     snapshots: Arc<Snapshots>,
     metrics: Arc<Metrics>,
     poison: Poison,
-    /// The end of the log at startup. No leader waits for the consistency checks up to that entry.
+    /// The end of the log at startup. Consistency checks up to that entry are only being replayed, and no leader waits
+    /// for their result, so no digest is computed for them.
     replayed_to: Option<LogPosition>,
     /// The digest after the last consistency check of an application's state machine.
     pub(crate) digests: watch::Sender<Option<(LogIndex, StateDigest)>>,
@@ -63,7 +64,7 @@ impl Applier {
         metrics: Arc<Metrics>,
         poison: Poison,
     ) -> Self {
-        let durable = log.durable();
+        let durable = log.watch_durable_position();
         let (replayed_to, digests) = (*durable.borrow(), watch::Sender::default());
         Self { state_machine, log, durable, applied, snapshots, metrics, poison, replayed_to, digests }
     }
@@ -78,20 +79,20 @@ impl Applier {
     /// Runs a step of the installation of a snapshot on a blocking thread.
     async fn install_step(&self, step: impl FnOnce() -> Result<(), StorageError> + Send + 'static) -> io::Result<()> {
         let access = self.snapshots.access.clone();
-        let done = crate::work::spawn_blocking(move || access.enter().and_then(|_access| step())).await;
+        let done = crate::work::spawn_blocking(move || access.try_acquire().and_then(|_access| step())).await;
         done.map_err(io::Error::other)?.map_err(|error| self.fail(error))
     }
 
-    fn builder(&self) -> Builder {
-        Builder(self.snapshots.clone())
+    fn builder(&self) -> CurrentSnapshotProvider {
+        CurrentSnapshotProvider(self.snapshots.clone())
     }
 
     async fn apply_entry(&self, position: LogPosition, payload: &Payload) -> io::Result<(StoreTime, Answers)> {
         if let Payload::Normal(batch) = payload {
-            self.snapshots.note_applied(batch.bytes());
+            self.snapshots.count_applied_bytes(batch.bytes());
         }
         let before = self.applied.borrow().store_time;
-        let (store_time, content) = entry::content(payload, before).map_err(io::Error::other)?;
+        let (store_time, content) = entry::decode_for_state_machine(payload, before).map_err(io::Error::other)?;
         let commands = if let EntryContent::Commands { commands, .. } = &content { commands.len() } else { 0 };
         let entry = CommittedEntry { position, content };
         let answers = if self.state_machine.may_block(&entry) {
@@ -118,6 +119,7 @@ impl Applier {
                 "StateMachine::apply must return one answer per command"
             );
         }
+        // A batch without commands is a consistency check: every member hashes its state after that entry.
         if commands == 0 && matches!(payload, Payload::Normal(_)) && Some(position) > self.replayed_to {
             let state_machine = self.state_machine.clone();
             let digest = crate::work::spawn_blocking(move || state_machine.state_digest()).await;
@@ -129,7 +131,7 @@ impl Applier {
 
 impl RaftStateMachine<Types> for Applier {
     type SnapshotData = Arc<Snapshot>;
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = CurrentSnapshotProvider;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
         let applied = self.state_machine.applied();
@@ -148,7 +150,7 @@ impl RaftStateMachine<Types> for Applier {
             let is_durable = |durable: &Option<_>| guard!("own-disk", *durable >= Some(position));
             self.durable.wait_for(is_durable).await.map_err(io::Error::other)?;
             #[cfg(simulation)]
-            crate::work::apply_takes_time().await;
+            crate::work::simulate_apply_stall().await;
             let (store_time, answers) = self.apply_entry(position, &entry.payload).await?;
             // Readers that wait for this entry are woken before the writer gets its response, so that a client that has
             // the response to a write finds the write applied.
@@ -160,21 +162,22 @@ impl RaftStateMachine<Types> for Applier {
         Ok(())
     }
 
-    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder> {
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<CurrentSnapshotProvider> {
         (force || self.snapshots.current().is_some()).then(|| self.builder())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
+    async fn get_snapshot_builder(&mut self) -> CurrentSnapshotProvider {
         self.builder()
     }
 
     async fn install_snapshot(&mut self, _meta: &SnapshotMeta, snapshot: Arc<Snapshot>) -> Result<(), io::Error> {
         reached!("snapshot/received");
         #[cfg(simulation)]
-        crate::work::install_takes_time().await;
+        crate::work::simulate_install_latency().await;
         let started = Instant::now();
         let position = snapshot.position();
-        // For the order, see `snapshots::recovery`.
+        // The state is restored before the log is purged, so that the next start can finish the installation after a
+        // crash: see `snapshots::recovery`.
         let (state_machine, restored, installed) = (self.state_machine.clone(), snapshot.clone(), snapshot.clone());
         self.install_step(move || restored.restore_into(&*state_machine)).await?;
         crash_points::reach("install/restored").map_err(io::Error::other)?;
@@ -185,7 +188,7 @@ impl RaftStateMachine<Types> for Applier {
         let elapsed = started.elapsed();
         self.metrics.snapshot_installed(elapsed);
         tracing::info!(index = position.index.get(), ?elapsed, "installed a snapshot");
-        self.snapshots.replace(snapshot);
+        self.snapshots.set_current(snapshot);
         let store_time = self.state_machine.applied().store_time;
         self.applied.send_replace(Applied { position: Some(position), store_time });
         Ok(())
@@ -198,9 +201,9 @@ impl RaftStateMachine<Types> for Applier {
 
 /// Gives openraft the current snapshot, and builds none. `compaction` builds snapshots, and so does startup if the log
 /// is purged and no snapshot exists.
-pub(crate) struct Builder(Arc<Snapshots>);
+pub(crate) struct CurrentSnapshotProvider(Arc<Snapshots>);
 
-impl RaftSnapshotBuilder<Types> for Builder {
+impl RaftSnapshotBuilder<Types> for CurrentSnapshotProvider {
     type SnapshotData = Arc<Snapshot>;
 
     async fn build_snapshot(&mut self) -> Result<RaftSnapshot, io::Error> {

@@ -8,7 +8,7 @@
 //! members.
 //!
 //! While a member [catches up](CatchUps) from a snapshot, the next snapshot is postponed, because the member would need
-//! that one too. The log may then use half of the free disk space. If space is low, the log grows only to
+//! the next snapshot too. The log may then use half of the free disk space. If space is low, the log grows only to
 //! [`SNAPSHOT_OVERDUE_FACTOR`] times its usual size, and if the disk is full, it does not grow at all.
 //!
 //! The log is purged at most up to the snapshot, minus the entries retained for slightly lagging members. It is never
@@ -64,7 +64,7 @@ pub struct SnapshotPolicy {
 
 impl SnapshotPolicy {
     /// Whether the entries or bytes applied between two points reach `factor` times the threshold for a snapshot.
-    fn is_reached(&self, from: SnapshotPoint, to: SnapshotPoint, factor: u64) -> bool {
+    fn threshold_is_reached(&self, from: SnapshotPoint, to: SnapshotPoint, factor: u64) -> bool {
         let reached = |value: u64, max: u64| value >= max.saturating_mul(factor);
         reached(to.index.saturating_sub(from.index), self.log_entries_max)
             || reached(to.bytes.saturating_sub(from.bytes), self.log_bytes_max)
@@ -133,7 +133,7 @@ impl Compactor {
 
     /// Builds a snapshot now and purges the whole log before it, if that may free `bytes_min` of disk space. Does
     /// nothing while a member catches up from a snapshot, unless the disk is full or the next snapshot is overdue.
-    pub(crate) async fn reclaim(&self, bytes_min: u64, is_disk_full: bool) -> Result<(), SnapshotError> {
+    pub(crate) async fn reclaim_disk_space(&self, bytes_min: u64, is_disk_full: bool) -> Result<(), SnapshotError> {
         match self.send(Some(Reclaim { bytes_min, is_disk_full })).await {
             Ok(_) | Err(SnapshotError::Empty) => Ok(()),
             Err(error) => Err(error),
@@ -157,7 +157,7 @@ impl Compactor {
 
     /// Waits until the task has ended, which happens after the node has stopped. The task must not still be writing
     /// when the next node opens this directory.
-    pub(crate) async fn end(&self) {
+    pub(crate) async fn wait_until_ended(&self) {
         let task = self.task.lock().take();
         if let Some(task) = task
             && tokio::time::timeout(DRAIN_TIMEOUT, task).await.is_err()
@@ -178,8 +178,9 @@ pub(crate) struct CompactionTask {
     /// A peer whose match index is below this index gets a snapshot instead of the log.
     pub(crate) snapshot_below: Arc<AtomicU64>,
     pub(crate) metrics: Arc<Metrics>,
-    /// Whether the other members let this member build a snapshot now. `None`: the members do not take turns.
-    pub(crate) is_own_turn: Option<Box<dyn Fn() -> BoxFuture<'static, bool> + Send + Sync>>,
+    /// Whether the other members let this member build a snapshot now. `None`: the members do not take turns at
+    /// building snapshots.
+    pub(crate) may_build_now: Option<Box<dyn Fn() -> BoxFuture<'static, bool> + Send + Sync>>,
 }
 
 /// The point at which a snapshot was built: its last entry, the bytes applied by then, and the time.
@@ -206,7 +207,7 @@ impl PurgeProgress {
         if purged >= self.upto {
             self.done = now;
         }
-        let is_overdue = policy.is_reached(self.done, now, HELD_LOG_FACTOR);
+        let is_overdue = policy.threshold_is_reached(self.done, now, HELD_LOG_FACTOR);
         (is_overdue && now.at.since(self.done.at) >= HELD_LOG_TIME_MIN).then_some(self.upto)
     }
 }
@@ -241,13 +242,14 @@ impl CompactionTask {
                 _ = ticks.tick() => None,
             };
             if let Some(current) = self.snapshots.current() {
-                // A snapshot that was installed counts too.
+                // A snapshot that was received from the leader also counts as the last snapshot.
                 last.index = last.index.max(current.position().index.get());
             }
-            let is_needed = self.review_catch_ups();
+            let member_needs_log = self.any_member_catches_up();
             let may_be_due = request.is_none() && Moment::now() >= not_before;
             let is_due = may_be_due
-                && (self.is_due(last, is_needed).await || (!is_needed && self.is_stale(&mut reviewed).await));
+                && (self.is_due(last, member_needs_log).await
+                    || (!member_needs_log && self.pins_freed_space(&mut reviewed).await));
             phase.send_replace(if is_due { SnapshotPhase::Due } else { SnapshotPhase::Unspecified });
             if request.is_none() && (!is_due || self.waits_for_turn(last).await) {
                 self.remove_unused().await;
@@ -255,7 +257,7 @@ impl CompactionTask {
             }
             let reclaim = request.as_ref().and_then(|request| request.reclaim);
             if let Some(reclaim) = reclaim
-                && !self.may_free(reclaim, last, purging.upto, is_needed).await
+                && !self.may_free(reclaim, last, purging.upto, member_needs_log).await
             {
                 if let Some(request) = request {
                     let _ = request.done.send(Ok(LogIndex(last.index)));
@@ -292,22 +294,22 @@ impl CompactionTask {
         }
     }
 
-    /// Whether to wait for another member's snapshot. Only a snapshot that is due by the policy waits, and only until
-    /// it is overdue.
+    /// Whether to postpone this snapshot until another member has built its own. Only a snapshot that is due by the
+    /// policy waits, and only until it is overdue.
     async fn waits_for_turn(&self, last: SnapshotPoint) -> bool {
-        let may_wait = self.policy.is_reached(last, self.applied_point(), 1) && !self.is_overdue(last);
-        match &self.is_own_turn {
-            Some(is_own_turn) if may_wait => !is_own_turn().await,
+        let may_wait = self.policy.threshold_is_reached(last, self.applied_point(), 1) && !self.is_overdue(last);
+        match &self.may_build_now {
+            Some(may_build_now) if may_wait => !may_build_now().await,
             _ => false,
         }
     }
 
     /// Whether a member still needs the last snapshot, or the log after it.
-    fn review_catch_ups(&self) -> bool {
+    fn any_member_catches_up(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let matched = |id| Some(metrics.replication.as_ref()?.get(&id)?.as_ref().map_or(0, LogId::index));
-        self.catch_ups.review(Moment::now(), metrics.last_log_index.unwrap_or(0), matched)
+        self.catch_ups.prune_and_check_any_left(Moment::now(), metrics.last_log_index.unwrap_or(0), matched)
     }
 
     fn applied_point(&self) -> SnapshotPoint {
@@ -316,24 +318,25 @@ impl CompactionTask {
     }
 
     fn is_overdue(&self, last: SnapshotPoint) -> bool {
-        self.policy.enabled && self.policy.is_reached(last, self.applied_point(), SNAPSHOT_OVERDUE_FACTOR)
+        self.policy.enabled && self.policy.threshold_is_reached(last, self.applied_point(), SNAPSHOT_OVERDUE_FACTOR)
     }
 
-    async fn is_due(&self, last: SnapshotPoint, is_needed: bool) -> bool {
+    async fn is_due(&self, last: SnapshotPoint, member_needs_log: bool) -> bool {
         // Due whatever the policy says: members may need the snapshot in place of purged entries.
         if self.snapshots.is_current_corrupt() {
             return true;
         }
         let now = self.applied_point();
-        let is_due = self.policy.enabled && now.index > last.index && self.policy.is_reached(last, now, 1);
-        if is_due && is_needed && (!self.is_overdue(last) || self.has_disk_space(now.bytes - last.bytes).await) {
+        let is_due = self.policy.enabled && now.index > last.index && self.policy.threshold_is_reached(last, now, 1);
+        if is_due && member_needs_log && (!self.is_overdue(last) || self.has_disk_space(now.bytes - last.bytes).await) {
             reached!("snapshot/log-kept");
             return false;
         }
         is_due
     }
 
-    /// Whether the log is smaller than the free disk space. Not every node has `engine::headroom` to bound the log.
+    /// Whether the log is smaller than the free disk space. This is checked here because not every node runs the disk
+    /// space monitor (`engine::headroom`), which otherwise bounds the log.
     async fn has_disk_space(&self, log_bytes: u64) -> bool {
         let snapshots = self.snapshots.clone();
         let free = crate::work::spawn_blocking(move || snapshots.free_log_bytes()).await;
@@ -341,20 +344,21 @@ impl CompactionTask {
     }
 
     /// Whether a snapshot after `last` may free enough space, given that purging was requested up to `purged_upto`.
-    async fn may_free(&self, reclaim: Reclaim, last: SnapshotPoint, purged_upto: u64, is_needed: bool) -> bool {
+    async fn may_free(&self, reclaim: Reclaim, last: SnapshotPoint, purged_upto: u64, member_needs_log: bool) -> bool {
         let Reclaim { bytes_min, is_disk_full } = reclaim;
-        if is_needed && !is_disk_full && !self.is_overdue(last) {
+        if member_needs_log && !is_disk_full && !self.is_overdue(last) {
             return false;
         }
-        // The size of entries that were retained, or applied before this process started, is unknown.
+        // The size of entries that were retained, or applied before this process started, is unknown, so purging them
+        // is assumed to free enough.
         let has_old_entries = last.index == 0 || purged_upto < last.index;
         has_old_entries
             || self.snapshots.applied_bytes().saturating_sub(last.bytes) >= bytes_min
-            || (!is_needed && self.holds_stale_bytes(bytes_min).await)
+            || (!member_needs_log && self.holds_stale_bytes(bytes_min).await)
     }
 
     /// Whether the last snapshot pins much disk space that the state machine has freed. Checked only periodically.
-    async fn is_stale(&self, reviewed: &mut Moment) -> bool {
+    async fn pins_freed_space(&self, reviewed: &mut Moment) -> bool {
         if !self.policy.enabled || Moment::now().since(*reviewed) < SNAPSHOT_REVIEW_PERIOD {
             return false;
         }
@@ -374,7 +378,7 @@ impl CompactionTask {
             return;
         }
         let snapshots = self.snapshots.clone();
-        let remove_unused = self.snapshots.access.guard(move || snapshots.remove_unused());
+        let remove_unused = self.snapshots.access.unless_closed(move || snapshots.remove_unused());
         if let Ok(Ok(Err(error))) = crate::work::spawn_blocking(remove_unused).await {
             tracing::warn!(%error, "cannot remove an obsolete snapshot; the next start tries again");
         }
@@ -466,7 +470,7 @@ mod tests {
         let from = SnapshotPoint { index: 50, bytes: 300, ..SnapshotPoint::default() };
         let is_due = |entries, bytes, factor| {
             let to = SnapshotPoint { index: from.index + entries, bytes: from.bytes + bytes, ..from };
-            policy.is_reached(from, to, factor)
+            policy.threshold_is_reached(from, to, factor)
         };
         assert_eq!([is_due(99, 999, 1), is_due(100, 0, 1), is_due(1, 1000, 1)], [false, true, true]);
         assert_eq!([is_due(199, 1999, 2), is_due(200, 0, 2), is_due(1, 2000, 2)], [false, true, true]);

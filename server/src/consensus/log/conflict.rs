@@ -29,7 +29,10 @@ pub(crate) fn conflicts(committed: LogPosition, entry: LogPosition) -> bool {
 
 /// Returns an error if one of these entries of the leader's log conflicts with `committed`, this node's last committed
 /// entry.
-pub(crate) fn find(committed: LogPosition, mut leaders: impl Iterator<Item = LogPosition>) -> Option<StorageError> {
+pub(crate) fn find_conflicting_entry(
+    committed: LogPosition,
+    mut leaders: impl Iterator<Item = LogPosition>,
+) -> Option<StorageError> {
     let leaders = leaders.find(|entry| conflicts(committed, *entry))?;
     Some(StorageError::LostByOthers { committed, leaders })
 }

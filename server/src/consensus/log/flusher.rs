@@ -51,9 +51,9 @@ impl Flusher {
         guard: ThreadGuard,
     ) -> io::Result<Self> {
         let shared = Arc::new(Shared { unsynced: Mutex::default(), changed: Notify::new(), entries, interval });
-        let own = shared.clone();
+        let thread_shared = shared.clone();
         let run = async move {
-            while own.wait_until_due().await {
+            while thread_shared.wait_until_due().await {
                 guard.fault_point();
                 if let Err(error) = engine.sync() {
                     tracing::error!(%error, "cannot sync the log to disk; the node no longer acknowledges writes");
@@ -69,8 +69,8 @@ impl Flusher {
         Ok(Self { shared, thread })
     }
 
-    /// Reports that this many more entries were written.
-    pub(super) fn written(&self, entries: u64) {
+    /// Records that this many more entries were written without an fsync.
+    pub(super) fn record_unsynced(&self, entries: u64) {
         let mut unsynced = self.shared.unsynced.lock();
         unsynced.entries = unsynced.entries.saturating_add(entries);
         let is_oldest = unsynced.since.is_none();

@@ -1,5 +1,6 @@
-//! Reports that this node's disk or state machine is hung, whatever the node's role. If that happens to a single node
-//! or to a quorum, no other member can take over, and nothing else would say why no client is served.
+//! Reports that this node's disk or state machine is hung, whatever the node's role. If the only node of a cluster
+//! hangs, or a quorum does, no other member can take over, and only this report tells the operator why no client is
+//! served.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +31,7 @@ pub(crate) struct StallMonitor {
 
 impl StallMonitor {
     pub(crate) fn new(log: &Log, applied: watch::Receiver<Applied>) -> Self {
-        let (durable, writes) = (log.durable(), Arc::clone(&log.write_times));
+        let (durable, writes) = (log.watch_durable_position(), Arc::clone(&log.write_times));
         Self { applied, durable, writes, hung: Arc::default() }
     }
 
@@ -56,7 +57,7 @@ impl StallMonitor {
         // Time is counted in check intervals, so that a pause of the whole process does not count.
         let (mut last, mut waited, mut disk_was_hung) = (None, Duration::ZERO, false);
         while self.durable.has_changed().is_ok() {
-            let disk_is_hung = self.writes.lock().pending_for() >= LOG_STALL_MAX;
+            let disk_is_hung = self.writes.lock().pending_write_duration() >= LOG_STALL_MAX;
             if disk_is_hung && !disk_was_hung {
                 tracing::warn!(
                     "the disk of the Raft log is hung: a write has been pending for {LOG_STALL_MAX:?}, and this node \

@@ -28,13 +28,13 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::flusher::{DiskErrorSender, Flusher};
-use super::window::{READ_BYTES_MAX, Window};
+use super::window::{READ_BYTES_MAX, RecentEntries};
 use super::write_times::{StoredVote, WriteTimes};
 use crate::clock::Moment;
 use crate::config::consensus::Persistence;
 use crate::consensus::failure::{Poison, ThreadGuard};
 use crate::consensus::types::{
-    Entry, LogId, Payload, RaftVote, Types, entry, from_position, from_vote, to_position, to_vote,
+    Entry, LogId, Payload, RaftVote, Types, entry, from_position, from_storage_vote, to_position, to_storage_vote,
 };
 use crate::metrics::Metrics;
 use crate::storage::{
@@ -60,9 +60,10 @@ pub(crate) struct Log {
 
 struct Shared {
     engine: Arc<dyn StorageEngine>,
-    window: RwLock<Window>,
+    recent: RwLock<RecentEntries>,
     vote: Mutex<Option<RaftVote>>,
-    /// Written with the next group. If this position is lost, a restarted node only has to wait a little longer.
+    /// The commit position, which is written with the next group commit. If this position is lost, a restarted node
+    /// only has to wait a little longer.
     committed: Mutex<Option<LogPosition>>,
     jobs: mpsc::Sender<WriteJob>,
     durable: watch::Receiver<Option<LogPosition>>,
@@ -98,13 +99,14 @@ impl Log {
                 Some(Flusher::start(engine.clone(), disk_error.clone(), entries, interval, guard)?)
             }
         };
-        let vote = state.vote.map(from_vote);
-        // After a restart, openraft keeps its promise to an elected leader, which would hide that the guard is missing.
+        let vote = state.vote.map(from_storage_vote);
+        // After a restart with a committed vote, openraft itself withholds its vote for a while. That would hide the
+        // bug that the simulation expects when it disables the guard `vote-withholding`.
         #[cfg(simulation)]
         let vote = vote.map(|vote| RaftVote { committed: vote.committed && !without!("vote-withholding"), ..vote });
         let shared = Arc::new(Shared {
             engine: engine.clone(),
-            window: RwLock::new(Window::new(state.last, state.purged)),
+            recent: RwLock::new(RecentEntries::new(state.last, state.purged)),
             vote: Mutex::new(vote),
             committed: Mutex::new(None),
             jobs,
@@ -125,7 +127,7 @@ impl Log {
 
     /// Ends the writer after everything that is queued. Later writes fail.
     pub(crate) async fn stop(&self) {
-        // It fails only when the writer is gone already.
+        // Sending fails only when the writer has ended already.
         let _ = self.shared.jobs.send(WriteJob::Stop).await;
         self.shared.jobs.closed().await;
     }
@@ -143,15 +145,15 @@ impl Log {
 
     /// Watches the last durable entry: fsynced, or under `MemFirst` written to the operating system. All earlier
     /// entries are durable too.
-    pub(crate) fn durable(&self) -> watch::Receiver<Option<LogPosition>> {
+    pub(crate) fn watch_durable_position(&self) -> watch::Receiver<Option<LogPosition>> {
         self.shared.durable.clone()
     }
 
     /// The last purged entry, and the last entry of the log.
     pub(crate) fn bounds(&self) -> LogState<Types> {
-        let window = self.shared.window.read();
-        let purged = window.purged.map(from_position);
-        LogState { last_purged_log_id: purged, last_log_id: window.last.map(from_position).or(purged) }
+        let recent = self.shared.recent.read();
+        let purged = recent.purged.map(from_position);
+        LogState { last_purged_log_id: purged, last_log_id: recent.last.map(from_position).or(purged) }
     }
 
     /// Watches the first disk error, after which nothing is acknowledged.
@@ -203,10 +205,10 @@ impl Log {
     /// Entries of `[start, end)`, at most [`READ_BYTES_MAX`] payload bytes but at least one entry if there is one.
     async fn read_some(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let end = {
-            let window = self.shared.window.read();
-            let end = end.min(window.last.map_or(0, |last| last.index.get() + 1));
-            match window.first_index() {
-                Some(first) if start >= first => return Ok(window.read(start, end)),
+            let recent = self.shared.recent.read();
+            let end = end.min(recent.last.map_or(0, |last| last.index.get() + 1));
+            match recent.first_index() {
+                Some(first) if start >= first => return Ok(recent.read(start, end)),
                 Some(first) => end.min(first),
                 None => end,
             }
@@ -220,7 +222,8 @@ impl Log {
         records.into_iter().map(|record| entry::decode(record).map_err(io::Error::other)).collect()
     }
 
-    /// Reads an entry from `entries_stream` again if its payload may have been omitted.
+    /// Returns the entry with its payload. `entries_stream` replaces a large payload with a blank one to save memory,
+    /// so a blank entry is read from the log again.
     pub(super) async fn restore_payload(&self, entry: Entry) -> io::Result<Entry> {
         if !matches!(entry.payload, Payload::Blank) {
             return Ok(entry);
@@ -296,7 +299,7 @@ impl RaftLogStorage<Types> for Log {
     async fn save_vote(&mut self, vote: &RaftVote) -> Result<(), io::Error> {
         *self.shared.vote.lock() = Some(*vote);
         let began = Moment::now();
-        self.save(StorageOperation::SaveVote(to_vote(vote))).await?;
+        self.save(StorageOperation::SaveVote(to_storage_vote(vote))).await?;
         let at = Moment::now();
         self.write_times.lock().vote = Some(StoredVote { term: vote.leader_id().term, at, took: at.since(began) });
         Ok(())
@@ -319,14 +322,14 @@ impl RaftLogStorage<Types> for Log {
         let mut records = Vec::new();
         let mut has_membership = false;
         {
-            let mut window = self.shared.window.write();
+            let mut recent = self.shared.recent.write();
             for entry in entries {
                 let record = entry::encode(&entry);
                 has_membership |= matches!(entry.payload, Payload::Membership(_));
-                window.push(entry, record.payload.len() + ENTRY_OVERHEAD_BYTES);
+                recent.push(entry, record.payload.len() + ENTRY_OVERHEAD_BYTES);
                 records.push(record);
             }
-            window.trim(*self.shared.durable.borrow());
+            recent.trim(*self.shared.durable.borrow());
         }
         self.submit(WriteJob::Append { records, has_membership, callback }).await
     }
@@ -334,13 +337,13 @@ impl RaftLogStorage<Types> for Log {
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let last = last.as_ref().map(to_position);
         reached!("log/truncated");
-        self.shared.window.write().truncate_after(last);
+        self.shared.recent.write().truncate_after(last);
         self.submit_and_wait(|done| WriteJob::Truncate { last, done }).await
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         let upto = to_position(&upto);
-        self.shared.window.write().purge(upto);
+        self.shared.recent.write().purge(upto);
         self.submit(WriteJob::Purge(upto)).await
     }
 }
@@ -407,7 +410,7 @@ impl Writer {
             }
             self.times.lock().began = Some(Moment::now());
             #[cfg(simulation)]
-            crate::work::disk_takes_time().await;
+            crate::work::simulate_disk_latency().await;
             self.commit(group);
         }
         if let Some(flusher) = self.flusher {
@@ -436,7 +439,7 @@ impl Writer {
         match result {
             Ok(()) => {
                 if let (Some(flusher), Durability::OperatingSystem) = (&self.flusher, durability) {
-                    flusher.written(group.entries);
+                    flusher.record_unsynced(group.entries);
                 }
                 if let Some(last) = group.last {
                     self.durable.send_replace(last);
@@ -615,7 +618,7 @@ mod tests {
         log.truncate_after(Some(LogId::new_term_index(1, 3))).await.unwrap();
         assert_eq!(indexes(&log.try_get_log_entries(2..10).await.unwrap()), [(1, 2), (1, 3)]);
         append(&mut log, vec![blank(2, 4)]).await.unwrap();
-        assert_eq!(*log.durable().borrow(), Some(LogPosition { term: 2.into(), index: 4.into() }));
+        assert_eq!(*log.watch_durable_position().borrow(), Some(LogPosition { term: 2.into(), index: 4.into() }));
         log.stop().await;
         assert_eq!(indexes(&start(&engine).try_get_log_entries(2..10).await.unwrap()), [(1, 2), (1, 3), (2, 4)]);
     }
@@ -676,7 +679,7 @@ mod tests {
         allow.send(()).unwrap();
         allow.send(()).unwrap();
         truncating.await.unwrap();
-        assert_eq!(*log.durable().borrow(), Some(LogPosition { term: 1.into(), index: 5.into() }));
+        assert_eq!(*log.watch_durable_position().borrow(), Some(LogPosition { term: 1.into(), index: 5.into() }));
         assert_eq!(engine.state().unwrap().last, Some(LogPosition { term: 1.into(), index: 5.into() }));
     }
 
@@ -718,7 +721,7 @@ mod tests {
         append(&mut log, vec![membership(0)]).await.unwrap();
         append(&mut log, vec![blank(1, 1)]).await.unwrap();
         append(&mut log, vec![blank(1, 2)]).await.unwrap();
-        assert_eq!(*log.durable().borrow(), Some(LogPosition { term: 1.into(), index: 2.into() }));
+        assert_eq!(*log.watch_durable_position().borrow(), Some(LogPosition { term: 1.into(), index: 2.into() }));
         assert_eq!(*engine.1.lock(), [FSYNC, FSYNC, WRITTEN, WRITTEN]);
         append(&mut log, vec![blank(1, 3)]).await.unwrap();
         has_synced(&engine).await;

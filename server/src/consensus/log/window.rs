@@ -11,12 +11,13 @@ pub(super) const READ_BYTES_MAX: usize = 1 << 20;
 /// Bytes of entries that are cached. Older entries are read from disk, but a follower that keeps up needs none of them,
 /// and every server uses this memory all the time.
 const WINDOW_BYTES: usize = 4 << 20;
-/// The limit while the window holds no more entries than may be in flight, since all of those entries are still needed.
+/// The higher limit that applies while the cache holds no more entries than may be in flight, since all of those
+/// entries are still needed.
 const WINDOW_BYTES_MAX: usize = 16 << 20;
 
 /// The most recent entries, and the bounds of the log.
 #[derive(Default)]
-pub(super) struct Window {
+pub(super) struct RecentEntries {
     /// Consecutive entries, each with its size. Together with the entries on disk, they are the whole log.
     entries: VecDeque<(Entry, usize)>,
     /// The memory that `entries` use.
@@ -27,8 +28,8 @@ pub(super) struct Window {
     pub(super) purged: Option<LogPosition>,
 }
 
-impl Window {
-    /// An empty window over a log that is on the disk.
+impl RecentEntries {
+    /// An empty cache for a log that is on the disk.
     pub(super) fn new(last: Option<LogPosition>, purged: Option<LogPosition>) -> Self {
         Self { last, purged, ..Self::default() }
     }
@@ -38,7 +39,7 @@ impl Window {
     }
 
     /// Entries of `[start, end)`, at most [`READ_BYTES_MAX`] but at least one if there is one. `start` is not before
-    /// the window.
+    /// the first cached entry.
     pub(super) fn read(&self, start: u64, end: u64) -> Vec<Entry> {
         let Some(first) = self.first_index() else { return Vec::new() };
         let skip = usize::try_from(start.saturating_sub(first)).unwrap_or(usize::MAX);
@@ -62,7 +63,7 @@ impl Window {
         self.entries.push_back((entry, bytes));
     }
 
-    /// Evicts the oldest durable entries, until the window is within its limits.
+    /// Evicts the oldest durable entries, until the cache is within its limits.
     pub(super) fn trim(&mut self, durable: Option<LogPosition>) {
         while self.bytes > WINDOW_BYTES_MAX || (self.bytes > WINDOW_BYTES && self.entries.len() > ENTRIES_IN_FLIGHT_MAX)
         {
@@ -108,7 +109,7 @@ mod tests {
     #[test]
     fn the_window_is_small_but_holds_what_may_be_in_flight() {
         for (entry_bytes, kept) in [(WINDOW_BYTES / 100, 100), (1 << 19, ENTRIES_IN_FLIGHT_MAX), (4 << 20, 4)] {
-            let mut window = Window::default();
+            let mut window = RecentEntries::default();
             for index in 0..200 {
                 let log_id = LogId::new_term_index(1, index);
                 window.push(Entry { log_id, payload: Payload::Blank }, entry_bytes);

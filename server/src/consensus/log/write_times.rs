@@ -1,4 +1,4 @@
-//! The write latency of the log's disk, for the timeouts that have to allow for it.
+//! The write latency of the log's disk, which is measured so that timeouts can allow for a slow disk.
 
 use std::time::Duration;
 
@@ -17,13 +17,13 @@ pub(crate) struct WriteTimes {
 
 impl WriteTimes {
     /// For how long a write has been in progress; zero if there is none.
-    pub(crate) fn pending_for(&self) -> Duration {
+    pub(crate) fn pending_write_duration(&self) -> Duration {
         self.began.map_or(Duration::ZERO, |began| Moment::now().since(began))
     }
 
     /// Returns how long the write took.
     pub(super) fn end_write(&mut self) -> Duration {
-        (self.last, self.began) = (self.pending_for(), None);
+        (self.last, self.began) = (self.pending_write_duration(), None);
         self.last
     }
 }

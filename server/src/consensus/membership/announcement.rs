@@ -5,10 +5,10 @@ use d_engine_proto::v1;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 
-use super::bootstrap::{CLONE_FOUND, has_addresses, may_abort_move};
+use super::bootstrap::{CLONE_FOUND, may_return_to_former_address, membership_records_addresses};
 use super::manager::MembershipTask;
 use crate::config::EtcdMemberInfo;
-use crate::consensus::peers::RepeatedWarning;
+use crate::consensus::peers::RateLimitedWarning;
 use crate::consensus::types::Member;
 
 /// The advice for a move that too few other voters can confirm.
@@ -23,46 +23,48 @@ pub(crate) struct Announcement {
     pub(super) incarnation: u64,
     pub(super) addresses: v1::Addresses,
     /// If the node asks to be added, whether it is to become a voter; `None`: it does not ask.
-    pub(super) joins: Option<bool>,
+    pub(super) joins_as_voter: Option<bool>,
 }
 
 impl Announcement {
     /// `None` if the hello announces nothing.
-    pub(crate) fn of(request: v1::HelloRequest) -> Option<Self> {
+    pub(crate) fn from_hello(request: v1::HelloRequest) -> Option<Self> {
         let (route, addresses) = (request.route?, request.addresses?);
         let own = request.initial_cluster.into_iter().find(|member| member.id == route.from)?;
-        let joins = (own.joining || own.learner).then_some(own.joining);
-        Some(Self { id: route.from, incarnation: route.from_incarnation, addresses, joins })
+        let joins_as_voter = (own.joining || own.learner).then_some(own.joining);
+        Some(Self { id: route.from, incarnation: route.from_incarnation, addresses, joins_as_voter })
     }
 }
 
 impl MembershipTask {
     /// Verifies an announcement, and returns it if the membership has to record it. Uses a member's new address at once
-    /// if this node may decide the move, because a leader may need that address to reach a quorum.
+    /// if this node may accept the move on its own, because a leader may need that address to reach a quorum.
     pub(super) async fn verify_announcement(
         &self,
         announced: Announcement,
-        unreachable_warning: &RepeatedWarning,
+        unreachable_warning: &RateLimitedWarning,
     ) -> Option<Announcement> {
         let recorded =
             self.raft.metrics().borrow_watched().membership_config.membership().get_node(&announced.id).cloned();
         let known = recorded.as_ref().filter(|member| member.incarnation == announced.incarnation);
         let leads = self.raft.metrics().borrow_watched().state == ServerState::Leader;
-        // This node may have accepted a move that no leader has recorded, and that is now undone.
-        let is_back = |member: &Member| {
+        // The member may be back at its recorded address, after a move that this node accepted and no leader recorded.
+        let has_moved_back = |member: &Member| {
             member.peer_address == announced.addresses.peer
                 && self.peers.address_of(announced.id, member) != member.peer_address
         };
-        let moved = known.filter(|member| !has_addresses(member, &announced.addresses) || is_back(member));
-        let arrives = recorded.is_none() && leads && announced.joins.is_some();
-        let starts = leads && recorded.as_ref().is_some_and(|member| is_waiting_for(member, &announced.addresses));
-        if moved.is_none() && !arrives && !starts {
+        let moved = known
+            .filter(|member| !membership_records_addresses(member, &announced.addresses) || has_moved_back(member));
+        let asks_to_join = recorded.is_none() && leads && announced.joins_as_voter.is_some();
+        let is_first_start =
+            leads && recorded.as_ref().is_some_and(|member| is_unstarted_member_at(member, &announced.addresses));
+        if moved.is_none() && !asks_to_join && !is_first_start {
             return None;
         }
         // The announcement counts only if that same node responds at the address. This hello announces nothing in turn,
         // or two members that have both moved would exchange hellos forever.
         let address = &announced.addresses.peer;
-        let hello = self.peers.hello(announced.id, address, Vec::new(), None).await.and_then(|hello| {
+        let hello = self.peers.probe_address(announced.id, address).await.and_then(|hello| {
             let is_sender = (hello.node_id, hello.incarnation) == (announced.id, announced.incarnation);
             if is_sender { Ok(hello) } else { Err("another node responds there".to_owned()) }
         });
@@ -78,8 +80,11 @@ impl MembershipTask {
             );
         }
         let hello = hello.ok()?;
-        let is_left_behind = self.peers.addresses.current().is_left_behind(address, &hello);
-        if is_left_behind && !may_abort_move(&self.raft.metrics().borrow_watched().membership_config, announced.id) {
+        let is_left_behind = self.peers.addresses.current().is_stale_copy_at_old_address(address, &hello);
+        // `is_left_behind`: the process is a stale copy that kept running at the member's old address after a move.
+        if is_left_behind
+            && !may_return_to_former_address(&self.raft.metrics().borrow_watched().membership_config, announced.id)
+        {
             reached!("clone/left-behind");
             tracing::warn!(
                 member = announced.id,
@@ -92,16 +97,16 @@ impl MembershipTask {
         if let Some(member) = moved {
             let before = self.peers.address_of(announced.id, member);
             if before != *address {
-                let others = self.peers.hello(announced.id, &before, Vec::new(), None).await;
+                let hello_at_old_address = self.peers.probe_address(announced.id, &before).await;
                 let is_member = |other: &v1::HelloResponse| {
                     (other.node_id, other.incarnation) == (announced.id, announced.incarnation)
                 };
-                if others.is_ok_and(|other| is_member(&other) && other.process != hello.process) {
+                if hello_at_old_address.is_ok_and(|other| is_member(&other) && other.process != hello.process) {
                     reached!("clone/introduces-itself");
                     tracing::warn!(member = announced.id, at = before, copy = address, "{CLONE_FOUND}");
                     return None;
                 }
-                let is_accepted = !is_left_behind && self.peers.accept_move(announced.id, member, address);
+                let is_accepted = !is_left_behind && self.peers.accept_new_address(announced.id, member, address);
                 let is_leaderless =
                     !leads && self.leadership.leader_silent_for() > self.transfer.timings.liveness_timeout();
                 if !is_accepted && is_leaderless {
@@ -114,7 +119,7 @@ impl MembershipTask {
                     );
                 }
             }
-        } else if hello.was_added && !starts {
+        } else if hello.was_added && !is_first_start {
             // The node was removed and is still running for a moment. Its request must not add it again.
             return None;
         } else if let Err(unfit) = self.check_compatibility(address, &hello) {
@@ -126,10 +131,11 @@ impl MembershipTask {
 }
 
 /// Whether the member was added before it started, at this peer address: see `placement`.
-pub(super) fn is_waiting_for(member: &Member, addresses: &v1::Addresses) -> bool {
+pub(super) fn is_unstarted_member_at(member: &Member, addresses: &v1::Addresses) -> bool {
     !member.has_started() && member.peer_address == addresses.peer
 }
 
+/// The member's record, updated with the addresses that the member announces.
 pub(super) fn with_addresses(member: &Member, addresses: v1::Addresses) -> Member {
     // A member that still announces the peer address that an operator has replaced keeps the new address.
     if let (Some(recorded), Some(own)) =

@@ -9,9 +9,9 @@
 //! has lost. But they may also be started only once the cluster runs, so the founder waits for them only briefly.
 //!
 //! A restarted node sends hellos too, to learn whether the cluster still knows its data directory, and whether another
-//! process runs on a clone of it (`peers::identity`). So does a node that waits to be added, and a member that hears
-//! from no leader or leads without a quorum: that member may have been removed or replaced, or addresses may have
-//! changed (`membership::manager`). `handshake` interprets the responses.
+//! process runs on a clone of it (`peers::identity`). Hellos are also sent by a node that waits to be added, and by a
+//! member that hears from no leader or leads without a quorum: that member may have been removed or replaced, or
+//! addresses may have changed (`membership::manager`). `handshake` interprets the responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -26,8 +26,8 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::handshake::{
-    Hellos, LocalMembership, MemberStatus, Probe, Round, Stage, Step, Verdict, are_all_empty, check_directory,
-    next_step,
+    HandshakeStage, HelloResponses, HelloResult, HelloRound, LocalMembership, MemberStatus, NextStep, Verdict,
+    are_all_empty, check_incarnation_is_known, next_step,
 };
 use super::replacement::SelfReplacement;
 use crate::config::EtcdMemberInfo;
@@ -36,10 +36,10 @@ use crate::consensus::election::{Leadership, Role};
 use crate::consensus::failure::{MembershipRefused, StopReason, StopRecord};
 use crate::consensus::log::{Log, Raft};
 use crate::consensus::peers::wire::log_id_to_wire;
-use crate::consensus::peers::{LocalIdentity, Peers, RepeatedWarning};
+use crate::consensus::peers::{LocalIdentity, Peers, RateLimitedWarning};
 use crate::consensus::types::{Member, StoredMembership};
 use crate::feature_level::FeatureLevel;
-use crate::state_machine::are_compatible;
+use crate::state_machine::are_state_machines_compatible;
 use crate::storage::{FileAccess, Identity};
 
 /// Pause between two rounds of hellos of a node that waits to be a member.
@@ -51,7 +51,8 @@ const ROUNDS_PER_REPORT: u32 = 50;
 /// Rounds in which a founder waits for joining members that do not respond: three seconds if they refuse connections,
 /// and much longer if the hellos time out.
 const JOINING_ROUNDS: u32 = 30;
-/// The number of rounds, about a second, after which a node that is still confined logs a warning.
+/// The number of rounds, about a second, after which a node that is still *confined* logs a warning. A confined node
+/// may be a clone, so it stays out of the cluster that its log records.
 const CONFINED_ROUNDS: u32 = 3;
 
 const CONFINED: &str = "this node may be a copy, and stays out of the cluster in its data: its configuration has the \
@@ -78,12 +79,12 @@ pub(crate) struct Bootstrap {
     pub(crate) has_no_clone: watch::Sender<bool>,
     /// The route of the first message from a cluster whose member at this node's address has another data directory.
     pub(crate) misdirected_route: OnceLock<v1::Route>,
-    /// The incarnations from which this data directory was recovered: see `forced`.
+    /// The incarnations from which this data directory was recovered, as by `--force-new-cluster`: see `forced`.
     pub(crate) former_incarnations: Vec<u64>,
     pub(crate) stop_record: StopRecord,
     /// The recorded peer address, while this process responds there and not at its configured address.
-    pub(crate) kept_address: Mutex<Option<String>>,
-    pub(crate) address_warning: RepeatedWarning,
+    pub(crate) retained_peer_address: Mutex<Option<String>>,
+    pub(crate) address_warning: RateLimitedWarning,
     pub(crate) self_replacement: Arc<SelfReplacement>,
     /// Why this node was not a member after the last round of hellos in which it had to wait.
     pub(crate) waiting: Mutex<Option<String>>,
@@ -149,10 +150,10 @@ impl Bootstrap {
                 .get_node(&route.from)
                 .filter(|member| of_sender(member))
                 .map_or_else(String::new, |member| member.peer_address.clone()),
-            replaces: self.self_replacement.replaces(),
+            replaces: self.self_replacement.incarnation_to_replace(),
             allows_self_replacement: self.self_replacement.is_enabled,
             replaced_too_often: self.self_replacement.replaced_too_often(),
-            replacement_rejection: self.self_replacement.rejection(route.from),
+            replacement_rejection: self.self_replacement.last_rejection_reason(route.from),
             state_machine: self.local.state_machine.to_owned(),
             applied_index: Some(metrics.last_applied.as_ref().map_or(0, |id| id.index())),
             unix_time_ms: crate::clock::milliseconds(crate::clock::unix_time()),
@@ -164,7 +165,9 @@ impl Bootstrap {
             committed_address: committed
                 .get_node(&route.from)
                 .filter(|member| {
-                    of_sender(member) && member.moved_from().is_none() && !may_abort_move(committed, route.from)
+                    of_sender(member)
+                        && member.moved_from().is_none()
+                        && !may_return_to_former_address(committed, route.from)
                 })
                 .map_or_else(String::new, |member| member.peer_address.clone()),
             former_incarnations: self.former_incarnations.clone(),
@@ -177,7 +180,7 @@ impl Bootstrap {
     pub(crate) fn addresses(&self) -> Option<v1::Addresses> {
         let own = self.initial_cluster.iter().find(|member| member.id == self.local.node_id)?;
         Some(v1::Addresses {
-            peer: self.kept_address.lock().clone().unwrap_or_else(|| own.address.clone()),
+            peer: self.retained_peer_address.lock().clone().unwrap_or_else(|| own.address.clone()),
             client: self.client_address.clone(),
             application: self.application_address.clone(),
         })
@@ -202,12 +205,12 @@ impl Bootstrap {
         peers: Peers,
         leadership: Arc<Leadership>,
     ) -> Result<(), MembershipRefused> {
-        let mut hellos = Hellos::new();
+        let mut hellos = HelloResponses::new();
         let mut rounds = 0;
         let mut period = HELLO_PERIOD;
-        let mut stage = Stage::Starting;
+        let mut stage = HandshakeStage::Starting;
         let mut has_met_cluster = false;
-        let missing_warning = RepeatedWarning::default();
+        let missing_warning = RateLimitedWarning::default();
         loop {
             let Some(local_membership) = self.local_membership(&raft).await else { return Ok(()) };
             if local_membership.is_member && local_membership.may_be_successor {
@@ -231,7 +234,9 @@ impl Bootstrap {
             self.self_replacement.update_request(self.local.incarnation, local_membership.may_be_successor, &hellos);
             if local_membership.is_member {
                 self.check_for_clone(&peers, &local_membership, &hellos).await?;
-                if rounds % ROUNDS_PER_REPORT == CONFINED_ROUNDS && peers.addresses.current().is_confined() {
+                if rounds % ROUNDS_PER_REPORT == CONFINED_ROUNDS
+                    && peers.addresses.current().is_confined_as_possible_clone()
+                {
                     reached!("clone/confined");
                     tracing::warn!("{CONFINED}");
                 }
@@ -242,31 +247,32 @@ impl Bootstrap {
             let awaited = missing.keys().filter(|id| awaits_joining || !self.is_joining(**id));
             let step = next_step(self.status(&local_membership), &hellos, awaited.count());
             let is_isolated = local_membership.is_member && self.is_isolated(&leadership);
-            // Unless this node has accepted a move, a leader at an unknown address may lead a cluster of clones.
-            let has_missed_move = is_isolated && peers.addresses.current().has_moves();
-            if step == Step::Announce || has_missed_move {
+            // An isolated node contacts a leader at an unknown address only if it has accepted another member's move.
+            // Otherwise that leader may lead a cluster of clones.
+            let has_missed_move = is_isolated && peers.addresses.current().has_unrecorded_moves();
+            if step == NextStep::Announce || has_missed_move {
                 self.announce_to_leader(&peers, &local_membership, &hellos).await;
             }
             match step {
                 // Until its membership entry is committed, this node may have to renew or withdraw its replacement
                 // request.
-                Step::Confirm if local_membership.may_be_successor => hellos.clear(),
-                Step::Confirm => {
-                    if stage == Stage::Starting && local_membership.members.len() == 1 {
+                NextStep::Confirm if local_membership.may_be_successor => hellos.clear(),
+                NextStep::Confirm => {
+                    if stage == HandshakeStage::Starting && local_membership.members.len() == 1 {
                         self.warn_of_other_clusters(&peers).await;
                     }
-                    stage = Stage::Confirmed;
+                    stage = HandshakeStage::Confirmed;
                     hellos.clear();
                     if !self.wait_until_hello_is_due(&raft, &leadership).await {
                         return Ok(());
                     }
                     period = HELLO_PERIOD;
                 }
-                Step::Announce => {
+                NextStep::Announce => {
                     hellos.clear();
                     period = (2 * period).min(HELLO_PERIOD_MAX);
                 }
-                Step::Retry => {
+                NextStep::Retry => {
                     // A member that is down must not keep this node from asking the others again.
                     if period == HELLO_PERIOD_MAX && is_isolated {
                         hellos.clear();
@@ -276,11 +282,11 @@ impl Bootstrap {
                     }
                     period = (2 * period).min(HELLO_PERIOD_MAX);
                 }
-                Step::FormCluster if self.may_form_cluster().await => {
+                NextStep::FormCluster if self.may_form_cluster().await => {
                     self.listen_for_former_cluster().await?;
                     self.form_cluster(&raft, &log, &hellos).await;
                 }
-                Step::FormCluster | Step::Wait => {
+                NextStep::FormCluster | NextStep::Wait => {
                     self.report_waiting(&missing, are_all_empty(&hellos), rounds);
                 }
             }
@@ -289,10 +295,10 @@ impl Bootstrap {
         }
     }
 
-    /// Sends this node's addresses to the leader, because only the leader records an address: a new address, or one
-    /// that `cluster_move` has erased. The leader may have joined or moved since this node's last entry, and so may
-    /// every member that knows the leader.
-    async fn announce_to_leader(&self, peers: &Peers, local_membership: &LocalMembership, hellos: &Hellos) {
+    /// Sends this node's addresses to the leader, because only the leader records an address: a new address, or an
+    /// address that the leader erased because this node was absent when the cluster moved (`cluster_move`). The leader
+    /// may have joined or moved since this node's last entry, and so may every member that knows the leader.
+    async fn announce_to_leader(&self, peers: &Peers, local_membership: &LocalMembership, hellos: &HelloResponses) {
         let newcomers = self.initial_cluster.iter().filter(|listed| !local_membership.members.contains_key(&listed.id));
         let newcomers = join_all(newcomers.map(|listed| self.hello(peers, listed.id, &listed.address))).await;
         let newcomers = newcomers.iter().flatten().filter(|hello| Some(hello.cluster_id) == self.local.cluster_id());
@@ -325,7 +331,7 @@ impl Bootstrap {
             tokio::time::sleep(HELLO_PERIOD).await;
         }
         self.misdirected_route.get().map_or(Ok(()), |route| {
-            check_directory(route.to, self.local.incarnation, route.cluster_id, route.to_incarnation)
+            check_incarnation_is_known(route.to, self.local.incarnation, route.cluster_id, route.to_incarnation)
         })
     }
 
@@ -337,13 +343,15 @@ impl Bootstrap {
     }
 
     /// Records why this node is not a member yet, and logs the reason periodically.
-    fn report_waiting(&self, missing: &Missing, alone: bool, round: u32) {
+    fn report_waiting(&self, missing: &Missing, all_are_empty: bool, round: u32) {
         let founder = self.founder().unwrap_or_default();
         let is_joining = self.is_joining(self.local.node_id);
         let mut reason = match &self.new_cluster_file {
-            _ if !alone => "waiting for the cluster's leader to contact this node: unless it is configured to join, \
+            _ if !all_are_empty => {
+                "waiting for the cluster's leader to contact this node: unless it is configured to join, \
                             add it with `d-engine member add`"
-                .to_owned(),
+                    .to_owned()
+            }
             _ if is_joining => {
                 "this node has no data and is configured to join: start a member that has data".to_owned()
             }
@@ -362,8 +370,8 @@ impl Bootstrap {
                 .to_owned(),
         };
         reason.push_str(&describe_missing(missing));
-        if round % ROUNDS_PER_REPORT == ROUNDS_PER_REPORT - 1 && self.self_replacement.replaces() == 0 {
-            if alone && (is_joining || self.new_cluster_file.is_some()) {
+        if round % ROUNDS_PER_REPORT == ROUNDS_PER_REPORT - 1 && self.self_replacement.incarnation_to_replace() == 0 {
+            if all_are_empty && (is_joining || self.new_cluster_file.is_some()) {
                 tracing::warn!("{reason}");
             } else {
                 tracing::info!("{reason}");
@@ -373,13 +381,13 @@ impl Bootstrap {
     }
 
     /// Checks for another process on a clone of this node's data directory: see `peers::identity`. Also finds out
-    /// whether the configured address is outdated, as it may be for years in etcd, which reads it only at the first
-    /// start.
+    /// whether the configured peer address is outdated. In a deployment that came from etcd, it may have been outdated
+    /// for years, because etcd reads that address only at the first start.
     async fn check_for_clone(
         &self,
         peers: &Peers,
         local_membership: &LocalMembership,
-        hellos: &Hellos,
+        hellos: &HelloResponses,
     ) -> Result<(), MembershipRefused> {
         // A node that listens on no port has no address to check.
         let own = self.initial_cluster.iter().find(|member| member.id == self.local.node_id);
@@ -394,7 +402,7 @@ impl Bootstrap {
             let is_here =
                 |address: &String| found.get(address).is_some_and(|hello| hello.process == self.local.process);
             if is_here(configured) {
-                self.kept_address.lock().take();
+                self.retained_peer_address.lock().take();
             } else if let Some(recorded) = recorded.filter(|recorded| is_here(recorded)) {
                 self.keep_address(recorded, configured);
                 // A clone at the configured address is no reason for the member to stop.
@@ -412,7 +420,7 @@ impl Bootstrap {
     }
 
     fn keep_address(&self, recorded: &str, configured: &str) {
-        if self.kept_address.lock().replace(recorded.to_owned()).is_none() {
+        if self.retained_peer_address.lock().replace(recorded.to_owned()).is_none() {
             tracing::warn!(
                 "this node keeps its peer address {recorded}, because it does not respond at the configured one, \
                  {configured}: correct cluster.initial_cluster (--initial-cluster and --initial-advertise-peer-urls); \
@@ -459,11 +467,13 @@ impl Bootstrap {
 
     /// Whether this node's addresses differ from its record in the membership.
     fn has_unrecorded_addresses(&self, recorded: Option<&Member>) -> bool {
-        recorded.zip(self.addresses()).is_some_and(|(recorded, addresses)| !has_addresses(recorded, &addresses))
+        recorded
+            .zip(self.addresses())
+            .is_some_and(|(recorded, addresses)| !membership_records_addresses(recorded, &addresses))
     }
 
     /// Whether this node's configured peer address is `address`.
-    pub(super) fn is_configured_at(&self, address: &str) -> bool {
+    pub(super) fn is_own_peer_address(&self, address: &str) -> bool {
         self.addresses().is_none_or(|own| own.peer == address)
     }
 
@@ -509,22 +519,22 @@ impl Bootstrap {
         &self,
         peers: &Peers,
         local_membership: &LocalMembership,
-        hellos: &mut Hellos,
-        stage: Stage,
+        hellos: &mut HelloResponses,
+        stage: HandshakeStage,
     ) -> Result<Missing, MembershipRefused> {
         let addresses = self.addresses_to_ask(peers, local_membership, hellos);
         if !local_membership.is_member {
             hellos.clear();
         }
         let calls = addresses.iter().flat_map(|(id, addresses)| addresses.iter().map(move |address| (*id, address)));
-        let probe = async |(id, address): (u32, &String)| Probe {
+        let probe = async |(id, address): (u32, &String)| HelloResult {
             id,
             address: address.clone(),
             response: self.hello(peers, id, address).await,
         };
         let probes = join_all(calls.map(probe)).await;
         let members = local_membership.members.iter();
-        let round = Round {
+        let round = HelloRound {
             node_id: self.local.node_id,
             incarnation: self.local.incarnation,
             cluster_id: self.local.cluster_id(),
@@ -536,12 +546,12 @@ impl Bootstrap {
             stage,
             probes: &probes,
         };
-        if round.finds_forced_member() {
+        if round.finds_force_recovered_member() {
             self.stop_record.save(StopReason::ClusterReplaced).await;
-            return Err(self.stop_record.report_replaced(self.local.cluster_id()));
+            return Err(self.stop_record.report_cluster_replaced(self.local.cluster_id()));
         }
         let mut missing = Missing::new();
-        for Probe { id, address, response } in &probes {
+        for HelloResult { id, address, response } in &probes {
             let problem = match response {
                 Ok(hello) => apply_verdict(&round, peers, &self.address_warning, *id, address, hello)?,
                 Err(reason) => Some(reason.as_str()),
@@ -562,7 +572,7 @@ impl Bootstrap {
         &self,
         peers: &Peers,
         local_membership: &LocalMembership,
-        hellos: &Hellos,
+        hellos: &HelloResponses,
     ) -> BTreeMap<u32, Vec<String>> {
         let mut addresses: BTreeMap<u32, Vec<String>> = BTreeMap::new();
         if local_membership.is_member {
@@ -617,7 +627,7 @@ impl Bootstrap {
         }
     }
 
-    pub(super) fn is_configured(&self, id: u32, address: &str) -> bool {
+    pub(super) fn initial_cluster_lists(&self, id: u32, address: &str) -> bool {
         self.initial_cluster.iter().any(|member| member.id == id && member.address == *address)
     }
 
@@ -633,7 +643,7 @@ impl Bootstrap {
 
     /// Saves the cluster ID and writes the first membership. After a crash in between, the next start uses the same
     /// cluster ID.
-    async fn form_cluster(&self, raft: &Raft, log: &Log, hellos: &Hellos) {
+    async fn form_cluster(&self, raft: &Raft, log: &Log, hellos: &HelloResponses) {
         let cluster_id = self.local.cluster_id().unwrap_or_else(|| fastrand::u64(1..));
         let identity = Identity {
             node_id: self.local.node_id.into(),
@@ -644,7 +654,7 @@ impl Bootstrap {
             tracing::error!(%error, "the cluster cannot be formed: the identity of this node cannot be saved");
             return;
         }
-        self.local.form(cluster_id);
+        self.local.set_formed_cluster_id(cluster_id);
         let voters = self.initial_cluster.iter().filter(|member| !member.learner && !member.joining);
         let voters: BTreeMap<u32, Member> =
             voters.map(|member| (member.id, self.member_of(member, hellos.get(&member.id)))).collect();
@@ -664,7 +674,8 @@ impl Bootstrap {
         }
         if let Some(file) = self.new_cluster_file.clone() {
             // If the removal fails, the file has no effect, because the node has data from now on.
-            let _ = crate::work::spawn_blocking(self.file_access.guard(move || std::fs::remove_file(file))).await;
+            let _ =
+                crate::work::spawn_blocking(self.file_access.unless_closed(move || std::fs::remove_file(file))).await;
         }
     }
 
@@ -682,21 +693,21 @@ impl Bootstrap {
 
 /// Acts on the verdict about one response. Returns why the response does not count, if it does not.
 fn apply_verdict(
-    round: &Round<'_>,
+    round: &HelloRound<'_>,
     peers: &Peers,
-    address_warning: &RepeatedWarning,
+    address_warning: &RateLimitedWarning,
     id: u32,
     address: &str,
     hello: &v1::HelloResponse,
 ) -> Result<Option<&'static str>, MembershipRefused> {
-    if hello.node_id == id && peers.addresses.current().is_left_behind(address, hello) {
+    if hello.node_id == id && peers.addresses.current().is_stale_copy_at_old_address(address, hello) {
         return Ok(Some("the member has moved, and left a copy behind"));
     }
     match round.decide(id, address, hello)? {
         Verdict::Expected => {}
         Verdict::Moved => {
             if let Some(member) = round.local_membership.members.get(&id) {
-                peers.accept_move(id, member, address);
+                peers.accept_new_address(id, member, address);
             }
         }
         Verdict::OtherIncarnation => return Ok(Some("it has a different data directory")),
@@ -717,7 +728,7 @@ fn apply_verdict(
         }
     }
     // Releases up to 0.4.0 admitted such members. Neither side can tell which state machine is the wrong one.
-    if round.local_membership.is_member && !are_compatible(round.state_machine, &hello.state_machine) {
+    if round.local_membership.is_member && !are_state_machines_compatible(round.state_machine, &hello.state_machine) {
         tracing::error!(
             member = id,
             theirs = hello.state_machine,
@@ -730,7 +741,7 @@ fn apply_verdict(
 
 /// Whether the membership records these addresses of the member, or did until an operator replaced the peer address:
 /// see `placement`.
-pub(super) fn has_addresses(member: &Member, addresses: &v1::Addresses) -> bool {
+pub(super) fn membership_records_addresses(member: &Member, addresses: &v1::Addresses) -> bool {
     let is_recorded = member.peer_address == addresses.peer && member.application_address == addresses.application;
     let was_replaced = || {
         let moved = EtcdMemberInfo::parse(&addresses.application)
@@ -743,7 +754,7 @@ pub(super) fn has_addresses(member: &Member, addresses: &v1::Addresses) -> bool 
 /// Whether a member may return to its former address without the entry that records its move. That is so while a moved
 /// member has not been promoted again, and while a member that was absent when its cluster moved has not reported its
 /// addresses (`cluster_move`).
-pub(super) fn may_abort_move(membership: &StoredMembership, id: u32) -> bool {
+pub(super) fn may_return_to_former_address(membership: &StoredMembership, id: u32) -> bool {
     let Some(member) = membership.get_node(&id).filter(|member| member.moved_from().is_none()) else { return false };
     let is_learner = membership.get_joint_config().last().is_some_and(|voters| !voters.contains(&id));
     (member.promotable && is_learner) || member.client_address.is_empty()

@@ -1,4 +1,4 @@
-//! Makes one change of the membership, as the leader: adds, promotes, demotes, moves or removes a member.
+//! The leader's steps for one membership change. The leader adds, promotes, demotes, moves or removes a member.
 //!
 //! Removing a voter takes three log entries: one into joint consensus, one out of it, after which the member is a
 //! learner that is not promotable, and one that removes the learner. If the leader fails in between, the learner
@@ -15,11 +15,11 @@ use openraft::{ChangeMembers, Precondition};
 use super::announcement::with_addresses;
 use super::manager::MembershipTask;
 use super::request::{ChangeError, ChangeRequest, MemberChange};
-use super::view::View;
+use super::view::LeaderView;
 use crate::clock::Moment;
-use crate::consensus::peers::reported_level;
+use crate::consensus::peers::reported_feature_level;
 use crate::consensus::types::{LogId, Member, Types, change_membership};
-use crate::state_machine::are_compatible;
+use crate::state_machine::are_state_machines_compatible;
 
 impl MembershipTask {
     /// As [`change_now`](Self::change_now), but retries while too few members respond: a newly elected leader has not
@@ -31,7 +31,7 @@ impl MembershipTask {
             match self.change_now(change.clone(), force).await {
                 Err(ChangeError::QuorumAtRisk { .. } | ChangeError::NotCaughtUp { behind: None, .. })
                     if Moment::now() < until => {}
-                made => return made,
+                result => return result,
             }
             tokio::time::sleep(timings.heartbeat).await;
         }
@@ -39,7 +39,7 @@ impl MembershipTask {
 
     /// Makes a requested change.
     async fn change_now(&self, request: ChangeRequest, force: bool) -> Result<(), ChangeError> {
-        let view = self.view().await.ok_or(ChangeError::NotLeader)?;
+        let view = self.leader_view().await.ok_or(ChangeError::NotLeader)?;
         // During a transfer, openraft would reject the change in a way that leaves its outcome unknown.
         if self.leadership.is_lease_suspended(view.vote.leader_id().term) {
             return Err(ChangeError::NotLeader);
@@ -47,7 +47,7 @@ impl MembershipTask {
         // Every result below depends on the latest membership, including "nothing to do" and "no such member", which a
         // caller that retries a change treats as success.
         if !without!("change-complete") {
-            view.check_complete()?;
+            view.check_no_change_in_progress()?;
         }
         // Without its lease, this node may have a successor that has changed the membership.
         if !guard!("change-lease", self.leadership.lease_is_valid()) {
@@ -60,9 +60,10 @@ impl MembershipTask {
         };
         match change {
             MemberChange::Add { peer_address, promotable } => {
+                let any_node_id = 0;
                 let hello = self
                     .bootstrap
-                    .hello(&self.peers, 0, &peer_address)
+                    .hello(&self.peers, any_node_id, &peer_address)
                     .await
                     .map_err(|reason| ChangeError::Unreachable { address: peer_address.clone(), reason })?;
                 let id = hello.node_id;
@@ -77,14 +78,14 @@ impl MembershipTask {
                     None => self.check_compatibility(&addresses.peer, &hello)?,
                 }
                 let member = Member { incarnation: hello.incarnation, promotable, ..Member::default() };
-                self.add(id, with_addresses(&member, addresses)).await
+                self.add_learner(id, with_addresses(&member, addresses)).await
             }
             MemberChange::Promote(NodeId(id)) => self.promote(&view, id, force).await,
             MemberChange::Demote(NodeId(id)) => self.demote(&view, id, force).await,
             MemberChange::Remove(NodeId(id)) => {
                 self.demote(&view, id, force).await?;
                 tracing::info!(node = id, "removing a member");
-                self.commit(ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await
+                self.commit_change(ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await
             }
         }
     }
@@ -101,11 +102,11 @@ impl MembershipTask {
                     d_engine_proto::PEER_PROTOCOL_VERSION
                 )
             }
-            _ if !are_compatible(self.bootstrap.local.state_machine, &hello.state_machine) => format!(
+            _ if !are_state_machines_compatible(self.bootstrap.local.state_machine, &hello.state_machine) => format!(
                 "it runs the state machine {:?}, but this cluster runs {:?}: run the same application on every member",
                 hello.state_machine, self.bootstrap.local.state_machine
             ),
-            _ if reported_level(hello) < self.forwarding.level().number() => {
+            _ if reported_feature_level(hello) < self.forwarding.cluster_feature_level().number() => {
                 "it runs an older version that cannot apply this cluster's log: upgrade it first".to_owned()
             }
             _ if hello.machine_version < agreed => format!(
@@ -123,56 +124,58 @@ impl MembershipTask {
     }
 
     /// Records the new address of a voter, and demotes the voter to a learner until it has caught up.
-    pub(super) async fn move_voter(&self, view: &View, id: u32, member: Member) -> Result<(), ChangeError> {
+    pub(super) async fn move_voter(&self, view: &LeaderView, id: u32, member: Member) -> Result<(), ChangeError> {
         let others = view.voters.iter().copied().filter(|voter| *voter != id).collect();
-        view.check_quorum(&others, false)?;
+        let force = false;
+        view.check_quorum(&others, force)?;
         reached!("membership/voter-moved");
         tracing::info!(
             node = id,
             peer = member.peer_address,
             "a voter has a new address, and will vote again once it has caught up"
         );
-        self.commit(ChangeMembers::Batch(vec![
+        self.commit_change(ChangeMembers::Batch(vec![
             ChangeMembers::SetNodes(BTreeMap::from([(id, Member { promotable: true, ..member })])),
             ChangeMembers::RemoveVoters(BTreeSet::from([id])),
         ]))
         .await
     }
 
-    pub(super) async fn add(&self, id: u32, member: Member) -> Result<(), ChangeError> {
+    pub(super) async fn add_learner(&self, id: u32, member: Member) -> Result<(), ChangeError> {
         tracing::info!(node = id, address = member.peer_address, promotable = member.promotable, "adding a learner");
-        self.commit(ChangeMembers::AddNodes(BTreeMap::from([(id, member)]))).await
+        self.commit_change(ChangeMembers::AddNodes(BTreeMap::from([(id, member)]))).await
     }
 
-    pub(super) async fn promote(&self, view: &View, id: u32, force: bool) -> Result<(), ChangeError> {
+    pub(super) async fn promote(&self, view: &LeaderView, id: u32, force: bool) -> Result<(), ChangeError> {
         if !view.members.contains_key(&id) {
             return Err(ChangeError::NoMember { id: NodeId(id) });
         }
         if view.voters.contains(&id) {
             return Ok(());
         }
-        view.caught_up(id)?;
+        view.check_caught_up(id)?;
         if !self.runs_at_recorded_address(view, id).await {
             return Err(ChangeError::NotCaughtUp { id: NodeId(id), behind: None });
         }
         let voters = view.voters.iter().copied().chain([id]).collect();
         view.check_quorum(&voters, force)?;
-        // The other voter's move must be recorded first, or this node would forget its address and lose the quorum.
-        if !self.peers.addresses.current().keeps_moves(std::slice::from_ref(&voters)) {
+        // If this node has accepted another voter's move that would not remain valid under the new voters, that move
+        // must be recorded first. Otherwise this node would forget the new address and lose the quorum.
+        if !self.peers.addresses.current().accepted_moves_stay_valid_under(std::slice::from_ref(&voters)) {
             return Err(ChangeError::InProgress);
         }
         tracing::info!(node = id, "promoting a learner");
-        self.commit(ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await
+        self.commit_change(ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await
     }
 
     /// Makes a voter a learner that is not promotable. If that voter is this node, transfers leadership instead and
     /// returns `NotLeader`.
-    async fn demote(&self, view: &View, id: u32, force: bool) -> Result<(), ChangeError> {
+    async fn demote(&self, view: &LeaderView, id: u32, force: bool) -> Result<(), ChangeError> {
         let member = view.members.get(&id).ok_or(ChangeError::NoMember { id: NodeId(id) })?;
         let learner = Member { promotable: false, ..member.clone() };
         if !view.voters.contains(&id) {
             return match member.promotable {
-                true => self.commit(ChangeMembers::SetNodes(BTreeMap::from([(id, learner)]))).await,
+                true => self.commit_change(ChangeMembers::SetNodes(BTreeMap::from([(id, learner)]))).await,
                 false => Ok(()),
             };
         }
@@ -183,11 +186,12 @@ impl MembershipTask {
         view.check_quorum(&voters, force)?;
         if id == self.bootstrap.local.node_id {
             reached!("membership/leader-demoted");
-            self.transfer.run(None).await.map_err(ChangeError::HandOver)?;
+            let any_successor = None;
+            self.transfer.run(any_successor).await.map_err(ChangeError::HandOver)?;
             return Err(ChangeError::NotLeader);
         }
         tracing::info!(node = id, "demoting a voter to a learner");
-        self.commit(ChangeMembers::Batch(vec![
+        self.commit_change(ChangeMembers::Batch(vec![
             ChangeMembers::SetNodes(BTreeMap::from([(id, learner)])),
             ChangeMembers::RemoveVoters(BTreeSet::from([id])),
         ]))
@@ -195,12 +199,13 @@ impl MembershipTask {
     }
 
     /// Returns once the change is committed and visible in this node's membership.
-    pub(super) async fn commit(&self, change: ChangeMembers<u32, Member>) -> Result<(), ChangeError> {
-        self.commit_if(change, None).await.map(drop)
+    pub(super) async fn commit_change(&self, change: ChangeMembers<u32, Member>) -> Result<(), ChangeError> {
+        let precondition = None;
+        self.commit_change_if(change, precondition).await.map(drop)
     }
 
-    /// As [`commit`](Self::commit), if the precondition holds. Returns the position of the new membership.
-    pub(super) async fn commit_if(
+    /// As [`commit_change`](Self::commit_change), if the precondition holds. Returns the position of the new membership.
+    pub(super) async fn commit_change_if(
         &self,
         change: ChangeMembers<u32, Member>,
         precondition: Option<Precondition<Types>>,
@@ -208,7 +213,7 @@ impl MembershipTask {
         let interrupted = |reason: String| ChangeError::Interrupted { reason };
         let timeout = self.transfer.timings.liveness_timeout();
         let current = *self.raft.metrics().borrow_watched().membership_config.log_id();
-        self.leadership.before_membership_change(current.map(|id| id.index()));
+        self.leadership.limit_sole_voter_lease(current.map(|id| id.index()));
         let position = match change_membership(&self.raft, change, precondition, timeout).await {
             Ok(response) => response.log_id,
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(

@@ -1,8 +1,8 @@
-//! Records the move of a whole cluster in one entry.
+//! Records the new addresses of all members in one log entry, after the whole cluster has moved.
 //!
-//! Nodes that elect a leader while they are confined (`peers::confinement`) have all moved, or are clones whose
-//! originals are down. If their log kept the address of an absent member, they would replicate to that member's
-//! original once it returns.
+//! A node is *confined* (`peers::confinement`) to the addresses in its configuration while it may be a clone. Confined
+//! nodes that elect a leader have all moved, or are clones whose originals are down. If their log kept the address of
+//! an absent member, they would replicate to that member's original once it returns.
 
 use std::collections::BTreeMap;
 
@@ -12,14 +12,14 @@ use futures_util::future::join_all;
 
 use super::announcement::with_addresses;
 use super::manager::MembershipTask;
-use super::view::View;
+use super::view::LeaderView;
 use crate::config::EtcdMemberInfo;
 use crate::consensus::types::Member;
 
 impl MembershipTask {
     /// The records of the other members that this leader has to commit together with its own new address.
-    pub(super) async fn moved_members(&self, view: &View) -> BTreeMap<u32, Member> {
-        if !self.peers.addresses.current().is_confined() {
+    pub(super) async fn records_for_cluster_move(&self, view: &LeaderView) -> BTreeMap<u32, Member> {
+        if !self.peers.addresses.current().is_confined_as_possible_clone() {
             return BTreeMap::new();
         }
         reached!("membership/cluster-moved");
@@ -28,10 +28,11 @@ impl MembershipTask {
         join_all(others.map(|(id, member)| self.locate(*id, member))).await.into_iter().collect()
     }
 
+    /// The member's record with its new addresses. If the member does not respond, its old addresses are erased.
     async fn locate(&self, id: u32, member: &Member) -> (u32, Member) {
-        let new_address = self.peers.addresses.current().new_address(id).map(str::to_owned);
+        let new_address = self.peers.addresses.current().unrecorded_new_address(id).map(str::to_owned);
         let peer = new_address.as_ref().unwrap_or(&member.peer_address).clone();
-        let addresses = match self.peers.hello(id, &peer, Vec::new(), None).await {
+        let addresses = match self.peers.probe_address(id, &peer).await {
             Ok(hello) if (hello.node_id, hello.incarnation) == (id, member.incarnation) => {
                 v1::Addresses { peer, client: hello.client_address, application: hello.application_address }
             }
@@ -41,11 +42,11 @@ impl MembershipTask {
                      addresses in cluster.initial_cluster (--initial-cluster), or remove it",
                     member.peer_address
                 );
-                let profile =
+                let etcd_info =
                     EtcdMemberInfo::parse(&member.application_address).map(|EtcdMemberInfo { name, .. }| {
                         EtcdMemberInfo { name, client_urls: Vec::new(), moved_from: None }.to_string()
                     });
-                let (peer, application) = (new_address.unwrap_or_default(), profile.unwrap_or_default());
+                let (peer, application) = (new_address.unwrap_or_default(), etcd_info.unwrap_or_default());
                 v1::Addresses { peer, client: String::new(), application }
             }
         };

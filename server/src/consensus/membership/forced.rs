@@ -1,12 +1,14 @@
-//! Stops the old members of a cluster that was recovered from one of them, as by `--force-new-cluster`.
+//! Disaster recovery: after a new cluster was created from the data of one surviving member, as by
+//! `--force-new-cluster`, the other members of the old cluster must stop.
 //!
 //! The recovered node has a new cluster ID, so the old members would treat it as an unrelated node, and a quorum of
 //! them would keep serving beside it. The recovered node therefore remembers the incarnation of the surviving member,
 //! and reports it in its hello responses. An old member that finds the recovered node at the survivor's address stops.
-//! It also stays stopped, because its supervisor may restart it while the recovered node is down.
+//! The old member also stays stopped, because its supervisor may restart it while the recovered node is down.
 //!
-//! A copy that is recovered for a disaster recovery drill must not stop the cluster. So no other address counts, and
-//! the recovered node does not start at that address while a quorum of the old members runs (`node::recovered`).
+//! A copy that is recovered for a disaster recovery drill must not stop the cluster. So an old member stops only if it
+//! finds the recovered node at the survivor's address, and the recovered node does not start at that address while a
+//! quorum of the old members runs (`node::recovered`).
 
 use std::fs;
 use std::io::{self, Write};
@@ -20,8 +22,8 @@ use crate::storage::layout::FORMER_INCARNATIONS_FILE;
 /// How many successive recoveries a node remembers.
 const FORMER_INCARNATIONS_MAX: usize = 16;
 
-/// A cluster from which a data directory was recovered. Its line in the file is `cluster ID SURVIVOR PEER...`, which
-/// 0.6.0 ignores.
+/// A cluster from which a data directory was recovered. Its line in [`FORMER_INCARNATIONS_FILE`] is `cluster ID
+/// SURVIVOR PEER...`, which release 0.6.0 ignores.
 pub(crate) struct FormerCluster {
     pub(crate) id: u64,
     pub(crate) survivor_address: String,
@@ -43,7 +45,7 @@ impl FormerCluster {
 
 /// Records in the directory `recovered` that it was recovered from `survivor`, which had this identity and membership.
 /// Durable on return. Blocks.
-pub(crate) fn remember_survivor(
+pub(crate) fn record_recovery_source(
     recovered: &Path,
     survivor: &Path,
     identity: Identity,

@@ -1,5 +1,6 @@
-//! Interprets a round of hello responses: which responses count, whether this node must stop, and what it does next.
-//! This module is pure: `bootstrap` sends the hello requests and acts on the decisions.
+//! The membership handshake. Interprets a round of hello responses: which responses are accepted, whether this node
+//! must stop, and what it does next. This module is pure: `bootstrap` sends the hello requests and acts on the
+//! decisions.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +10,10 @@ use d_engine_proto::{PEER_PROTOCOL_VERSION, v1};
 use crate::consensus::failure::MembershipRefused;
 use crate::consensus::peers::wire::log_id_from_wire;
 use crate::consensus::types::{LogId, Member};
-use crate::state_machine::are_compatible;
+use crate::state_machine::are_state_machines_compatible;
 
-/// The responses that count, by node ID.
-pub(super) type Hellos = BTreeMap<u32, v1::HelloResponse>;
+/// The accepted hello responses, by node ID.
+pub(super) type HelloResponses = BTreeMap<u32, v1::HelloResponse>;
 
 /// The last membership in this node's log, committed or not.
 #[derive(Default)]
@@ -40,7 +41,7 @@ impl LocalMembership {
 
 /// The progress of this process's handshake with the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(super) enum HandshakeStage {
     /// An incompatible node at a configured address is a configuration error.
     Starting,
     /// All other members have confirmed this node once. Since then, an address may have been reassigned to another
@@ -49,7 +50,7 @@ pub(super) enum Stage {
 }
 
 /// The result of one hello.
-pub(super) struct Probe {
+pub(super) struct HelloResult {
     /// The node that was expected.
     pub(super) id: u32,
     pub(super) address: String,
@@ -58,7 +59,7 @@ pub(super) struct Probe {
 }
 
 /// The inputs for evaluating the responses of one round.
-pub(super) struct Round<'a> {
+pub(super) struct HelloRound<'a> {
     pub(super) node_id: u32,
     pub(super) incarnation: u64,
     pub(super) cluster_id: Option<u64>,
@@ -69,8 +70,8 @@ pub(super) struct Round<'a> {
     pub(super) local_membership: &'a LocalMembership,
     /// The last known address of each member of `local_membership`.
     pub(super) known_addresses: BTreeMap<u32, String>,
-    pub(super) stage: Stage,
-    pub(super) probes: &'a [Probe],
+    pub(super) stage: HandshakeStage,
+    pub(super) probes: &'a [HelloResult],
 }
 
 /// The meaning of a response that does not stop this node.
@@ -78,8 +79,8 @@ pub(super) struct Round<'a> {
 pub(super) enum Verdict {
     /// The expected node responds.
     Expected,
-    /// The expected member responds at this address and not at its known address. `Peers::accept_move` decides which to
-    /// use.
+    /// The expected member responds at this address and not at its known address. `Peers::accept_new_address` decides which
+    /// address to use.
     Moved,
     /// The node has the member's ID, but another data directory.
     OtherIncarnation,
@@ -91,7 +92,7 @@ pub(super) enum Verdict {
 
 /// A node's next step after a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum NextStep {
     /// All members have responded, and the membership records this node's addresses.
     Confirm,
     /// Announce this node's addresses to all members again: only a member that leads at that moment records them.
@@ -118,27 +119,32 @@ pub(super) enum MemberStatus {
 }
 
 /// Decides the next step from the responses that count, and the number of nodes that gave no such response.
-pub(super) fn next_step(status: MemberStatus, hellos: &Hellos, missing: usize) -> Step {
+pub(super) fn next_step(status: MemberStatus, hellos: &HelloResponses, missing: usize) -> NextStep {
     match (status, missing) {
-        (MemberStatus::Recorded, 0) => Step::Confirm,
-        (MemberStatus::Recorded, _) => Step::Retry,
-        (MemberStatus::Unrecorded, _) => Step::Announce,
+        (MemberStatus::Recorded, 0) => NextStep::Confirm,
+        (MemberStatus::Recorded, _) => NextStep::Retry,
+        (MemberStatus::Unrecorded, _) => NextStep::Announce,
         (MemberStatus::Founder, _)
             if guard!("all-respond", missing == 0) && guard!("empty-majority", are_all_empty(hellos)) =>
         {
-            Step::FormCluster
+            NextStep::FormCluster
         }
-        (MemberStatus::Founder | MemberStatus::NonMember, _) => Step::Wait,
+        (MemberStatus::Founder | MemberStatus::NonMember, _) => NextStep::Wait,
     }
 }
 
 /// Whether none of these nodes belongs to a cluster.
-pub(super) fn are_all_empty(hellos: &Hellos) -> bool {
+pub(super) fn are_all_empty(hellos: &HelloResponses) -> bool {
     hellos.values().all(|hello| hello.cluster_id == 0)
 }
 
 /// Checks that this node has not lost the data directory by which a cluster knows it.
-pub(super) fn check_directory(node_id: u32, ours: u64, cluster_id: u64, known: u64) -> Result<(), MembershipRefused> {
+pub(super) fn check_incarnation_is_known(
+    node_id: u32,
+    ours: u64,
+    cluster_id: u64,
+    known: u64,
+) -> Result<(), MembershipRefused> {
     if guard!("wiped-member", known == ours) {
         return Ok(());
     }
@@ -146,7 +152,7 @@ pub(super) fn check_directory(node_id: u32, ours: u64, cluster_id: u64, known: u
     Err(MembershipRefused::LostDirectory { node_id, cluster_id, known, ours })
 }
 
-impl Round<'_> {
+impl HelloRound<'_> {
     /// Evaluates the response of the node at `address`, which is expected to be `id`. An error means that this node
     /// must not run.
     pub(super) fn decide(
@@ -172,7 +178,7 @@ impl Round<'_> {
         match self.process_at_known_address(id) {
             None => Ok(Verdict::Moved),
             Some((process, _)) if process == hello.process => Ok(Verdict::Expected),
-            // This node is not at its recorded address either, so it is one of the clones.
+            // This node is not at its recorded address either, so this node and the responder are both clones.
             Some((_, original)) if self.has_moved() => {
                 Err(MembershipRefused::InUse { node_id: id, here: address.to_owned(), there: original.to_owned() })
             }
@@ -180,9 +186,10 @@ impl Round<'_> {
         }
     }
 
-    /// Whether a member was forced into a new cluster, and responds at its known address: see `forced`.
-    pub(super) fn finds_forced_member(&self) -> bool {
-        self.probes.iter().any(|Probe { id, address, response }| {
+    /// Whether a member's data was recovered into a new cluster, as by `--force-new-cluster`, and the recovered node
+    /// responds at the member's known address: see `forced`.
+    pub(super) fn finds_force_recovered_member(&self) -> bool {
+        self.probes.iter().any(|HelloResult { id, address, response }| {
             let (Ok(hello), Some(member)) = (response, self.local_membership.members.get(id)) else { return false };
             self.known_addresses.get(id) == Some(address)
                 && self.cluster_id.is_some_and(|ours| ![0, ours].contains(&hello.cluster_id))
@@ -211,11 +218,12 @@ impl Round<'_> {
         let is_binding = |listed: &v1::InitialMember| !(listed.joining && self.local_membership.is_member);
         let is_configured =
             self.initial_cluster.iter().any(|it| it.id == id && it.address == address && is_binding(it));
-        // Addresses are reused, and the node's own peers may start at any time.
+        // A node that belongs to a cluster keeps running: the address may have been reused by another node, and this
+        // node's own peers may start at any time.
         let has_data = self.cluster_id.is_some() && !matches!(mismatch, MembershipRefused::OtherProtocol { .. });
         let is_outdated = self.local_membership.is_at_recorded_address
             && self.known_addresses.get(&id).is_none_or(|known| known != address);
-        if has_data || is_outdated || self.stage == Stage::Confirmed || !is_configured {
+        if has_data || is_outdated || self.stage == HandshakeStage::Confirmed || !is_configured {
             return Ok(Verdict::UnexpectedNode(mismatch));
         }
         Err(mismatch)
@@ -225,7 +233,10 @@ impl Round<'_> {
     /// join must not stop this node.
     fn check_state_machine(&self, id: u32, address: &str, hello: &v1::HelloResponse) -> Result<(), MembershipRefused> {
         let peer_joins = hello.cluster_id == 0 && joins(&hello.initial_cluster, id);
-        if self.local_membership.is_member || peer_joins || are_compatible(self.state_machine, &hello.state_machine) {
+        if self.local_membership.is_member
+            || peer_joins
+            || are_state_machines_compatible(self.state_machine, &hello.state_machine)
+        {
             return Ok(());
         }
         let (ours, theirs) = (self.state_machine.to_owned(), hello.state_machine.clone());
@@ -250,7 +261,7 @@ impl Round<'_> {
         let catches_up = self.cluster_id.is_some() && !self.local_membership.is_member;
         let is_current = position >= self.newest_membership() && (!catches_up || hello.leader_id == hello.node_id);
         if is_current && hello.known_incarnation != 0 {
-            check_directory(node_id, self.incarnation, cluster_id, hello.known_incarnation)?;
+            check_incarnation_is_known(node_id, self.incarnation, cluster_id, hello.known_incarnation)?;
         }
         Ok(())
     }

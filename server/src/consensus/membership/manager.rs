@@ -27,15 +27,15 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::announcement::{Announcement, is_waiting_for, with_addresses};
-use super::bootstrap::{Bootstrap, has_addresses};
-use super::replacement::Requests;
+use super::announcement::{Announcement, is_unstarted_member_at, with_addresses};
+use super::bootstrap::{Bootstrap, membership_records_addresses};
+use super::replacement::ReplacementQueue;
 use super::request::{ChangeError, ChangeRequest};
-use super::view::View;
-use crate::consensus::election::{Leadership, RollbackTracker, Transfer, UnresponsiveMembers};
+use super::view::LeaderView;
+use crate::consensus::election::{Leadership, LeadershipTransfer, RollbackTracker, UnresponsiveMembers};
 use crate::consensus::failure::Poison;
 use crate::consensus::log::Raft;
-use crate::consensus::peers::{Peers, RepeatedWarning};
+use crate::consensus::peers::{Peers, RateLimitedWarning};
 use crate::consensus::requests::Forwarding;
 use crate::consensus::types::{Member, server_state};
 use crate::limits::MEMBER_CHANGES_WAITING_MAX;
@@ -85,7 +85,7 @@ pub(crate) struct MembershipTask {
     pub(crate) bootstrap: Arc<Bootstrap>,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) rollback: Arc<RollbackTracker>,
-    pub(crate) transfer: Transfer,
+    pub(crate) transfer: LeadershipTransfer,
     pub(crate) forwarding: Arc<Forwarding>,
     pub(crate) state_machine: Arc<dyn StateMachine>,
     pub(crate) metrics: Arc<Metrics>,
@@ -101,7 +101,7 @@ enum Action {
     Move(u32, Member),
     Add(Member, u32),
     Promote(u32),
-    /// With the time for which this node has led.
+    /// Decide whether the announced node replaces a member. The duration is how long the leader has led.
     ConsiderReplacement(Announcement, Duration),
 }
 
@@ -131,16 +131,17 @@ impl MembershipTask {
             let members: BTreeMap<u32, Member> = membership.nodes().map(|(id, member)| (*id, member.clone())).collect();
             let own = members.get(&local.node_id).filter(|member| member.incarnation == local.incarnation);
             let is_member =
-                own.is_some_and(|own| self.bootstrap.is_configured_at(&own.peer_address) || *has_no_clone.borrow());
+                own.is_some_and(|own| self.bootstrap.is_own_peer_address(&own.peer_address) || *has_no_clone.borrow());
             if members != known {
-                self.peers.keep_only(&members);
+                self.peers.retain_members(&members);
                 known = members;
             }
-            let promised = self.leadership.promise.inherited();
-            // Revoked if the entry that named this node is truncated. That is early enough: this node has just heard
-            // from the leader that truncates the entry, so no campaign is due.
+            // Before a restart, this node may have promised a leader not to vote for a while.
+            let promise_time_left = self.leadership.vote_promise.remaining_from_before_restart();
+            // The permission to campaign is revoked if the entry that made this node a member is truncated. That is
+            // early enough: this node has just heard from the leader that truncates the entry, so no campaign is due.
             let may_campaign =
-                is_member && promised.is_zero() && guard!("rollback-campaign", self.rollback.has_caught_up());
+                is_member && promise_time_left.is_zero() && guard!("rollback-campaign", self.rollback.has_caught_up());
             self.peers.failover.set_may_campaign(&self.raft, may_campaign);
             tokio::select! {
                 changed = WatchReceiver::changed(&mut metrics) => if changed.is_err() {
@@ -149,7 +150,7 @@ impl MembershipTask {
                 // Their senders live as long as this task.
                 _ = has_no_clone.changed() => {}
                 _ = rollback.changed() => {}
-                () = tokio::time::sleep(promised), if !promised.is_zero() => {}
+                () = tokio::time::sleep(promise_time_left), if !promise_time_left.is_zero() => {}
             }
         }
     }
@@ -167,9 +168,9 @@ impl MembershipTask {
         let mut verified: VecDeque<Announcement> = VecDeque::new();
         // The queued announcements were checked against at least this version of the state machine.
         let mut checked_version = 0;
-        let mut successors = Requests::default();
+        let mut successors = ReplacementQueue::default();
         let mut unresponsive = UnresponsiveMembers::default();
-        let unreachable_warning = RepeatedWarning::default();
+        let unreachable_warning = RateLimitedWarning::default();
         let mut in_progress: Option<tokio::task::JoinHandle<bool>> = None;
         let mut backoff_until = Instant::now();
         loop {
@@ -193,14 +194,14 @@ impl MembershipTask {
                     in_progress = Some(tokio::spawn(poison.guard(CHANGE, async move {
                         let _change_lock = change_lock.lock().await;
                         let changed = membership_task.change_with_retry(&change, force).await;
-                        membership_task.count(change.name(), &changed);
+                        membership_task.record_change_metric(change.name(), &changed);
                         // The caller may have stopped waiting.
                         let _ = answer.send(changed);
                         true
                     })));
                 }
                 Some(announcement) = incoming_announcements.recv() => {
-                    if self.may_be_successor(&announcement) {
+                    if self.may_request_replacement(&announcement) {
                         successors.push(announcement);
                     } else if let Some(accepted) = self.verify_announcement(announcement, &unreachable_warning).await
                         && verified.len() < MEMBER_CHANGES_WAITING_MAX
@@ -222,7 +223,7 @@ impl MembershipTask {
                     // The nodes will announce themselves again.
                     verified.clear();
                 }
-                let Some(view) = self.view().await else {
+                let Some(view) = self.leader_view().await else {
                     verified.clear();
                     continue;
                 };
@@ -261,7 +262,7 @@ impl MembershipTask {
     }
 
     /// The most urgent action.
-    fn next_action(&self, view: &View, verified: &mut VecDeque<Announcement>) -> Option<Action> {
+    fn next_action(&self, view: &LeaderView, verified: &mut VecDeque<Announcement>) -> Option<Action> {
         let me = self.bootstrap.local.node_id;
         if self.leadership.transfer_has_failed(view.vote.leader_id().term) {
             reached!("transfer/retried");
@@ -278,16 +279,22 @@ impl MembershipTask {
             reached!("membership/inherited-joint");
             return Some(Action::LeaveJoint);
         }
-        if let Some(member) = view.own_update.clone() {
+        if let Some(member) = view.unrecorded_own_move.clone() {
             return Some(Action::UpdateAddresses(me, member));
         }
-        while let Some(Announcement { id, incarnation, addresses, joins }) = verified.pop_front() {
-            match (view.members.get(&id), joins) {
-                (Some(member), _) if member.incarnation == incarnation && !has_addresses(member, &addresses) => {
+        while let Some(Announcement { id, incarnation, addresses, joins_as_voter }) = verified.pop_front() {
+            match (view.members.get(&id), joins_as_voter) {
+                (Some(member), _)
+                    if member.incarnation == incarnation && !membership_records_addresses(member, &addresses) =>
+                {
                     let is_at_recorded_address = member.peer_address == addresses.peer;
                     let may_decide = is_at_recorded_address
                         || !view.voters.contains(&id)
-                        || self.peers.addresses.current().may_decide_move(from_ref(&view.voters), id, &addresses.peer);
+                        || self.peers.addresses.current().may_accept_move_alone(
+                            from_ref(&view.voters),
+                            id,
+                            &addresses.peer,
+                        );
                     let member = with_addresses(member, addresses);
                     return Some(if may_decide {
                         Action::UpdateAddresses(id, member)
@@ -295,7 +302,7 @@ impl MembershipTask {
                         Action::Move(id, member)
                     });
                 }
-                (Some(member), _) if is_waiting_for(member, &addresses) => {
+                (Some(member), _) if is_unstarted_member_at(member, &addresses) => {
                     let member = Member { incarnation, ..with_addresses(member, addresses) };
                     return Some(Action::UpdateAddresses(id, member));
                 }
@@ -308,18 +315,19 @@ impl MembershipTask {
             }
         }
         let learners = view.members.iter().filter(|(id, member)| member.promotable && !view.voters.contains(id));
-        let ready = learners.filter(|(id, _)| view.caught_up(**id).is_ok());
+        let ready = learners.filter(|(id, _)| view.check_caught_up(**id).is_ok());
         ready.min_by_key(|(_, member)| member.moved_from().is_some()).map(|(id, _)| Action::Promote(*id))
     }
 
     /// Performs an action, and returns whether it succeeded.
-    async fn perform(&self, action: Action, view: View) -> bool {
+    async fn perform(&self, action: Action, view: LeaderView) -> bool {
         let (name, done) = match action {
-            Action::RetryTransfer => return self.transfer.retry(view.vote).await,
+            Action::RetryTransfer => return self.transfer.retry_or_step_down(view.vote).await,
             Action::ConsiderReplacement(node, led_for) => return self.consider_replacement(&view, node, led_for).await,
             Action::StepDown => {
                 tracing::info!("the leader is no longer a voter: transferring leadership");
-                let transferred = self.transfer.run(None).await.is_ok();
+                let any_successor = None;
+                let transferred = self.transfer.run(any_successor).await.is_ok();
                 // In a joint configuration this node still has a vote, and the others may need it.
                 if !transferred && !view.joint {
                     let _ = self.raft.trigger().refresh_server_state(Some(view.vote), view.position).await;
@@ -328,7 +336,7 @@ impl MembershipTask {
             }
             Action::LeaveJoint => {
                 tracing::info!("finishing the membership change that an earlier leader began");
-                ("finish", self.commit(ChangeMembers::AddVoterIds(BTreeSet::new())).await)
+                ("finish", self.commit_change(ChangeMembers::AddVoterIds(BTreeSet::new())).await)
             }
             Action::UpdateAddresses(id, member) if !self.may_record_address(&view, id, &member.peer_address).await => {
                 return false;
@@ -340,26 +348,29 @@ impl MembershipTask {
                     client = member.client_address,
                     "a member has new addresses"
                 );
-                let mut moved = self.moved_members(&view).await;
+                let mut moved = self.records_for_cluster_move(&view).await;
                 moved.insert(id, member);
-                ("move", self.commit(ChangeMembers::SetNodes(moved)).await)
+                ("move", self.commit_change(ChangeMembers::SetNodes(moved)).await)
             }
             Action::Move(id, member) => ("move", self.move_voter(&view, id, member).await),
-            Action::Add(member, id) => ("add", self.add(id, member).await),
+            Action::Add(member, id) => ("add", self.add_learner(id, member).await),
             Action::Promote(id) if !self.runs_at_recorded_address(&view, id).await => return false,
-            Action::Promote(id) => ("promote", self.promote(&view, id, false).await),
+            Action::Promote(id) => {
+                let force = false;
+                ("promote", self.promote(&view, id, force).await)
+            }
         };
-        self.count(name, &done);
+        self.record_change_metric(name, &done);
         if let Err(error) = &done {
             tracing::warn!(change = name, %error, "a membership change failed; the leader will retry it");
         }
         done.is_ok()
     }
 
-    fn count(&self, name: &'static str, made: &Result<(), ChangeError>) {
+    fn record_change_metric(&self, name: &'static str, made: &Result<(), ChangeError>) {
         let outcome = match made {
             Ok(()) => ChangeOutcome::Done,
-            // Another node has to make the change, and counts it.
+            // Another node has to make the change, and counts it in its own metrics.
             Err(ChangeError::NotLeader) => return,
             Err(ChangeError::Interrupted { .. }) => ChangeOutcome::Interrupted,
             Err(_) => ChangeOutcome::Refused,

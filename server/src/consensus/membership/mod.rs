@@ -16,9 +16,9 @@ mod view;
 
 pub(crate) use announcement::{Announcement, MOVE_WITHOUT_QUORUM};
 pub(crate) use bootstrap::Bootstrap;
-pub(crate) use forced::{FormerCluster, former_incarnations, remember_survivor};
+pub(crate) use forced::{FormerCluster, former_incarnations, record_recovery_source};
 pub(crate) use manager::{MembershipManager, MembershipTask};
-pub(crate) use publication::publish;
+pub(crate) use publication::publish_committed_membership;
 pub(crate) use replacement::SelfReplacement;
 pub(crate) use request::ChangeRequest;
 pub use request::{ChangeError, MemberChange};

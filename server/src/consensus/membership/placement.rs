@@ -17,19 +17,23 @@ use openraft::ChangeMembers;
 
 use super::manager::MembershipTask;
 use super::request::ChangeError;
-use super::view::View;
+use super::view::LeaderView;
 use crate::config::EtcdMemberInfo;
 use crate::consensus::types::Member;
 use crate::limits::UNSTARTED_MEMBERS_MAX;
 
 impl MembershipTask {
     /// Adds or moves a member. Idempotent.
-    pub(super) async fn apply_placement(&self, view: &View, placement: v1::MemberPlacement) -> Result<(), ChangeError> {
+    pub(super) async fn apply_placement(
+        &self,
+        view: &LeaderView,
+        placement: v1::MemberPlacement,
+    ) -> Result<(), ChangeError> {
         let v1::MemberPlacement { id, peer_address, is_new, promotable } = placement;
         let unfit = |reason: String| ChangeError::Unfit { address: peer_address.clone(), reason };
         match view.members.iter().find(|(_, member)| member.peer_address == peer_address) {
-            Some((there, _)) if *there == id => return Ok(()),
-            Some((there, _)) => return Err(unfit(format!("member {there} has that address"))),
+            Some((owner, _)) if *owner == id => return Ok(()),
+            Some((owner, _)) => return Err(unfit(format!("member {owner} has that address"))),
             None => {}
         }
         match (view.members.get(&id), is_new) {
@@ -42,18 +46,20 @@ impl MembershipTask {
                         "{UNSTARTED_MEMBERS_MAX} members have not started: start or remove them"
                     )));
                 }
-                self.add(id, Member { peer_address, promotable, ..Member::default() }).await
+                self.add_learner(id, Member { peer_address, promotable, ..Member::default() }).await
             }
         }
     }
 
     /// Whether a member runs at its recorded address, and has the entry that records that address. openraft's match
-    /// index proves neither. After a move, it belongs to the process at the old address for a while. After a
-    /// self-replacement, it belongs to the lost data directory until the successor has rejected an append.
-    pub(super) async fn runs_at_recorded_address(&self, view: &View, id: u32) -> bool {
+    /// index proves neither. After a move, the match index belongs to the process at the old address for a while. After
+    /// a self-replacement, the match index belongs to the lost data directory until the successor has rejected an
+    /// append.
+    pub(super) async fn runs_at_recorded_address(&self, view: &LeaderView, id: u32) -> bool {
         let Some(member) = view.members.get(&id) else { return true };
-        let Ok(hello) = self.peers.hello(id, &member.peer_address, Vec::new(), None).await else { return false };
-        // An earlier release does not report `in_place_at`, and a node without a configured address cannot.
+        let Ok(hello) = self.peers.probe_address(id, &member.peer_address).await else { return false };
+        // An earlier release does not report `in_place_at`, which says that the node runs at its recorded address, and
+        // a node without a configured address cannot.
         let reports_address = !hello.connected.is_empty() && hello.initial_cluster.iter().any(|listed| listed.id == id);
         (hello.node_id, hello.incarnation) == (id, member.incarnation)
             && hello.was_added
@@ -62,14 +68,18 @@ impl MembershipTask {
 
     /// Whether this leader may record `address` for a member. Another member's address was verified when it was
     /// announced. The leader verifies its own address by connecting to it. Not every node can reach itself, so the
-    /// leader also trusts a configuration by which it has found a moved member.
-    pub(super) async fn may_record_address(&self, view: &View, id: u32, address: &str) -> bool {
+    /// leader also trusts its configured address if its configuration has led it to another member that has moved.
+    pub(super) async fn may_record_address(&self, view: &LeaderView, id: u32, address: &str) -> bool {
         let local = &self.bootstrap.local;
         let is_new = view.members.get(&id).is_some_and(|member| member.peer_address != address);
-        if id != local.node_id || !is_new || view.members.len() == 1 || self.peers.addresses.current().has_moves() {
+        if id != local.node_id
+            || !is_new
+            || view.members.len() == 1
+            || self.peers.addresses.current().has_unrecorded_moves()
+        {
             return true;
         }
-        let is_here = self.peers.hello(id, address, Vec::new(), None).await.is_ok_and(|it| it.process == local.process);
+        let is_here = self.peers.probe_address(id, address).await.is_ok_and(|it| it.process == local.process);
         if !is_here && self.bootstrap.address_warning.is_due() {
             tracing::warn!(
                 "the leader does not record its new peer address, {address}, because it cannot reach itself there: \
@@ -79,30 +89,35 @@ impl MembershipTask {
         is_here
     }
 
-    async fn relocate(&self, view: &View, id: u32, member: &Member, address: &str) -> Result<(), ChangeError> {
+    async fn relocate(&self, view: &LeaderView, id: u32, member: &Member, address: &str) -> Result<(), ChangeError> {
         let set = |member: &Member| ChangeMembers::SetNodes(BTreeMap::from([(id, member.clone())]));
         let mut member = member.clone();
         let others: BTreeSet<u32> = view.voters.iter().copied().filter(|voter| *voter != id).collect();
         if view.voters.contains(&id) && !others.is_empty() {
-            view.check_quorum(&others, false)?;
+            let force = false;
+            view.check_quorum(&others, force)?;
             if id == self.bootstrap.local.node_id {
-                self.transfer.run(None).await.map_err(ChangeError::HandOver)?;
+                let any_successor = None;
+                self.transfer.run(any_successor).await.map_err(ChangeError::HandOver)?;
                 return Err(ChangeError::NotLeader);
             }
             // The demotion keeps the old address, because one of only two voters has to acknowledge its own demotion.
             member.promotable = true;
-            self.commit(ChangeMembers::Batch(vec![set(&member), ChangeMembers::RemoveVoters(BTreeSet::from([id]))]))
-                .await?;
+            self.commit_change(ChangeMembers::Batch(vec![
+                set(&member),
+                ChangeMembers::RemoveVoters(BTreeSet::from([id])),
+            ]))
+            .await?;
         }
-        // Until it restarts, the member announces its old address. With `moved_from`, `has_addresses` does not treat
-        // that as a move.
-        if let Some(profile) = EtcdMemberInfo::parse(&member.application_address) {
-            let configured = profile.moved_from.unwrap_or(&member.peer_address);
+        // Until it restarts, the member announces its old address. With `moved_from`, `membership_records_addresses`
+        // does not treat that as a move.
+        if let Some(etcd_info) = EtcdMemberInfo::parse(&member.application_address) {
+            let configured = etcd_info.moved_from.unwrap_or(&member.peer_address);
             let moved_from = Some(configured).filter(|configured| *configured != address);
-            member.application_address = EtcdMemberInfo { moved_from, ..profile }.to_string();
+            member.application_address = EtcdMemberInfo { moved_from, ..etcd_info }.to_string();
         }
         tracing::info!(node = id, from = member.peer_address, to = address, "updating a member's peer address");
         address.clone_into(&mut member.peer_address);
-        self.commit(set(&member)).await
+        self.commit_change(set(&member)).await
     }
 }

@@ -3,17 +3,17 @@
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
 
-use crate::consensus::election::publish_new;
+use crate::consensus::election::publish_if_changed;
 use crate::consensus::log::Raft;
 use crate::consensus::types::{Membership, server_state};
 
 /// Publishes every membership once it is committed, and so can no longer be discarded. Runs until openraft stops.
-pub(crate) async fn publish(raft: Raft, published: watch::Sender<Membership>) {
+pub(crate) async fn publish_committed_membership(raft: Raft, published: watch::Sender<Membership>) {
     let mut metrics = server_state(&raft);
     loop {
         let stored = metrics.borrow_watched().committed_membership_config.clone();
-        let membership = Membership::of(&stored);
-        publish_new(&published, membership);
+        let membership = Membership::from_stored(&stored);
+        publish_if_changed(&published, membership);
         if WatchReceiver::changed(&mut metrics).await.is_err() {
             return;
         }

@@ -2,7 +2,7 @@
 
 use d_engine_proto::{NodeId, v1};
 
-use crate::consensus::election::{TransferError, lag};
+use crate::consensus::election::{TransferError, describe_lag};
 use crate::limits::MEMBER_CHANGES_WAITING_MAX;
 
 /// A membership change.
@@ -81,7 +81,7 @@ pub enum ChangeError {
         id: NodeId,
     },
     /// The learner lags, or does not respond.
-    #[error("node {id} has not caught up: it {}; try again once it has caught up", lag(*behind))]
+    #[error("node {id} has not caught up: it {}; try again once it has caught up", describe_lag(*behind))]
     NotCaughtUp {
         /// The learner.
         id: NodeId,

@@ -8,7 +8,7 @@ use d_engine_proto::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use super::announcement::with_addresses;
-use super::bootstrap::has_addresses;
+use super::bootstrap::membership_records_addresses;
 use super::manager::MembershipTask;
 use super::request::ChangeError;
 use crate::consensus::election::responsive_members;
@@ -16,7 +16,7 @@ use crate::consensus::types::{LogId, Member, RaftVote};
 use crate::limits::LEARNER_LAG_ENTRIES_MAX;
 
 /// The cluster as its leader sees it.
-pub(super) struct View {
+pub(super) struct LeaderView {
     pub(super) vote: RaftVote,
     pub(super) position: Option<LogId>,
     pub(super) members: BTreeMap<u32, Member>,
@@ -27,14 +27,14 @@ pub(super) struct View {
     /// The record that the leader has to commit for itself, if it has moved. Until then, the leader must not change the
     /// voters: the new voters could commit with this process, and also elect a leader with a clone at the recorded
     /// address.
-    pub(super) own_update: Option<Member>,
+    pub(super) unrecorded_own_move: Option<Member>,
     /// The members that respond, each with how many log entries it lacks.
-    pub(super) live: BTreeMap<u32, u64>,
+    pub(super) responsive_lags: BTreeMap<u32, u64>,
 }
 
-impl View {
+impl LeaderView {
     pub(super) fn check_quorum(&self, voters: &BTreeSet<u32>, force: bool) -> Result<(), ChangeError> {
-        let live = voters.iter().filter(|id| self.live.contains_key(id)).count();
+        let live = voters.iter().filter(|id| self.responsive_lags.contains_key(id)).count();
         let needed = Quorum::of(voters.len()).size();
         if live >= needed || force {
             return Ok(());
@@ -45,17 +45,17 @@ impl View {
 
     /// Fails while the latest change may still be lost, the cluster still needs a quorum of the previous voters, or the
     /// leader's own move is not recorded.
-    pub(super) fn check_complete(&self) -> Result<(), ChangeError> {
+    pub(super) fn check_no_change_in_progress(&self) -> Result<(), ChangeError> {
         let is_complete = !self.joint && self.committed && self.may_change_voters();
         if is_complete { Ok(()) } else { Err(ChangeError::InProgress) }
     }
 
     pub(super) fn may_change_voters(&self) -> bool {
-        guard!("own-address", self.own_update.is_none())
+        guard!("own-address", self.unrecorded_own_move.is_none())
     }
 
-    pub(super) fn caught_up(&self, id: u32) -> Result<(), ChangeError> {
-        let behind = self.live.get(&id).copied();
+    pub(super) fn check_caught_up(&self, id: u32) -> Result<(), ChangeError> {
+        let behind = self.responsive_lags.get(&id).copied();
         match behind {
             Some(behind) if behind <= LEARNER_LAG_ENTRIES_MAX => Ok(()),
             _ => Err(ChangeError::NotCaughtUp { id: NodeId(id), behind }),
@@ -64,8 +64,8 @@ impl View {
 }
 
 impl MembershipTask {
-    /// `None` unless this node leads.
-    pub(super) async fn view(&self) -> Option<View> {
+    /// The current view of the cluster; `None` unless this node leads.
+    pub(super) async fn leader_view(&self) -> Option<LeaderView> {
         let (vote, effective, committed) = self
             .raft
             .with_raft_state(|state| {
@@ -77,20 +77,20 @@ impl MembershipTask {
             .ok()?;
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let live = responsive_members(&metrics, &self.transfer.latency)?;
+        let responsive_lags = responsive_members(&metrics, &self.transfer.latency)?;
         let members: BTreeMap<u32, Member> = effective.nodes().map(|(id, member)| (*id, member.clone())).collect();
         let configs = effective.membership().get_joint_config();
         let own = members.get(&self.bootstrap.local.node_id).zip(self.bootstrap.addresses());
-        let moved = own.filter(|(member, addresses)| !has_addresses(member, addresses));
-        Some(View {
+        let moved = own.filter(|(member, addresses)| !membership_records_addresses(member, addresses));
+        Some(LeaderView {
             vote,
             position: *effective.log_id(),
             voters: configs.last().cloned().unwrap_or_default(),
             joint: configs.len() > 1,
             committed,
-            own_update: moved.map(|(member, addresses)| with_addresses(member, addresses)),
+            unrecorded_own_move: moved.map(|(member, addresses)| with_addresses(member, addresses)),
             members,
-            live,
+            responsive_lags,
         })
     }
 }
@@ -99,22 +99,32 @@ impl MembershipTask {
 mod tests {
     use super::*;
 
-    fn complete() -> View {
-        let (members, voters, live) = Default::default();
+    fn complete() -> LeaderView {
+        let (members, voters, responsive_lags) = Default::default();
         let vote = RaftVote::new_committed(1, 1);
-        View { vote, position: None, members, voters, joint: false, committed: true, own_update: None, live }
+        LeaderView {
+            vote,
+            position: None,
+            members,
+            voters,
+            joint: false,
+            committed: true,
+            unrecorded_own_move: None,
+            responsive_lags,
+        }
     }
 
     #[test]
     fn a_change_is_complete_only_once_its_final_configuration_is_committed() {
-        let is_complete = |(joint, committed)| View { joint, committed, ..complete() }.check_complete().is_ok();
+        let is_complete =
+            |(joint, committed)| LeaderView { joint, committed, ..complete() }.check_no_change_in_progress().is_ok();
         let steps = [(true, false), (true, true), (false, false), (false, true)];
         assert_eq!(steps.map(is_complete), [false, false, false, true]);
     }
 
     #[test]
     fn a_leader_whose_move_is_not_recorded_makes_no_other_change() {
-        let moved = View { own_update: Some(Member::default()), ..complete() };
-        assert_eq!(moved.check_complete(), Err(ChangeError::InProgress));
+        let moved = LeaderView { unrecorded_own_move: Some(Member::default()), ..complete() };
+        assert_eq!(moved.check_no_change_in_progress(), Err(ChangeError::InProgress));
     }
 }

@@ -9,18 +9,18 @@ use openraft::raft::{AppendEntriesRequest, AppendError};
 use tokio::sync::mpsc;
 use tonic::{Code, Status, Streaming};
 
-use super::{PeerService, stopped};
+use super::{PeerService, unavailable_status};
 use crate::consensus::log::to_raft_snapshot;
-use crate::consensus::peers::predecessor::snapshot_result;
+use crate::consensus::peers::predecessor::snapshot_response_vote;
 use crate::consensus::peers::wire::vote_from_wire;
 use crate::consensus::snapshots::{Manifest, ReceiveError};
 use crate::consensus::types::RaftVote;
 use crate::limits::SNAPSHOT_CHUNKS_IN_FLIGHT_MAX;
-use crate::state_machine::are_compatible;
+use crate::state_machine::are_state_machines_compatible;
 
 impl PeerService {
     /// Receives a snapshot and installs it. Ends early if the leader disconnects, and keeps the data received so far.
-    pub(super) async fn receive(
+    pub(super) async fn receive_snapshot(
         &self,
         mut requests: Streaming<v1::SnapshotRequest>,
         answers: &mpsc::Sender<Result<v1::SnapshotResponse, Status>>,
@@ -35,9 +35,9 @@ impl PeerService {
         };
         self.admit(begin.route.as_ref(), begin.vote.map(|vote| vote.term)).await?;
         let vote = vote_from_wire(begin.vote)?;
-        self.check_vote(&vote)?;
+        self.reject_vote_for_own_id(&vote)?;
         let (ours, theirs) = (self.node.local.state_machine, &begin.state_machine);
-        if !are_compatible(ours, theirs) {
+        if !are_state_machines_compatible(ours, theirs) {
             return Err(Status::unimplemented(format!(
                 "the snapshot is of the state machine {theirs:?}, but its receiver runs {ours:?}: remove the wrong \
                  member from the cluster"
@@ -48,37 +48,37 @@ impl PeerService {
             return Err(Status::data_loss("the snapshot manifest was corrupted in transit"));
         }
         let manifest = Manifest::decode(&begin.manifest).map_err(Status::invalid_argument)?;
-        self.check_agreement(&vote, std::iter::once(manifest.position()))?;
+        self.stop_on_log_conflict(&vote, std::iter::once(manifest.position()))?;
         if own_vote > vote {
             reached!("snapshot/from-deposed-leader");
-            return Ok(snapshot_result(vote, own_vote));
+            return Ok(snapshot_response_vote(vote, own_vote));
         }
         if self.node.applied.borrow().position >= Some(manifest.position()) {
             reached!("snapshot/already-applied");
-            return Ok(snapshot_result(vote, self.renew_promise(vote).await?));
+            return Ok(snapshot_response_vote(vote, self.renew_promise(vote).await?));
         }
         let snapshots = self.snapshots.clone();
-        let (transfer, resume) = blocking(move || snapshots.begin(manifest)).await?;
+        let (transfer, resume) = run_blocking(move || snapshots.begin_transfer(manifest)).await?;
         let index = self.node.applied.borrow().position.map_or(0, |position| position.index.get());
         tracing::info!(applied = index, file = resume.file, offset = resume.offset, "receiving a snapshot");
         answers.send(answer(Answer::Resume(resume))).await.map_err(gone)?;
         self.store_chunks(transfer, requests, answers).await?;
         let snapshots = self.snapshots.clone();
-        let snapshot = blocking(move || snapshots.complete_transfer(transfer)).await?;
+        let snapshot = run_blocking(move || snapshots.complete_transfer(transfer)).await?;
         let raft_snapshot = to_raft_snapshot(snapshot.clone()).map_err(|error| Status::data_loss(error.to_string()))?;
-        let response = self.node.raft.install_full_snapshot(vote, raft_snapshot).await.map_err(stopped)?;
+        let response = self.node.raft.install_full_snapshot(vote, raft_snapshot).await.map_err(unavailable_status)?;
         let snapshots = self.snapshots.clone();
         // Removes the snapshot if openraft did not install it.
-        blocking(move || {
+        run_blocking(move || {
             if snapshots.current().is_none_or(|current| !Arc::ptr_eq(&current, &snapshot)) {
                 reached!("snapshot/unused");
-                snapshots.discard(snapshot);
+                snapshots.mark_for_removal(snapshot);
             }
-            let _access = snapshots.access.enter()?;
+            let _access = snapshots.access.try_acquire()?;
             Ok(snapshots.remove_unused()?)
         })
         .await?;
-        Ok(snapshot_result(vote, response.vote))
+        Ok(snapshot_response_vote(vote, response.vote))
     }
 
     /// Writes the chunks of a transfer until the snapshot is complete. Chunks keep arriving while the disk is busy.
@@ -101,7 +101,7 @@ impl PeerService {
             std::future::pending().await
         };
         let writing = async {
-            while !self.snapshots.is_received(transfer) {
+            while !self.snapshots.is_transfer_complete(transfer) {
                 let mut chunks = Vec::new();
                 // Takes half of the chunks in flight, so that the leader sends more while the other half is written.
                 let count = waiting.recv_many(&mut chunks, SNAPSHOT_CHUNKS_IN_FLIGHT_MAX / 2).await;
@@ -110,7 +110,8 @@ impl PeerService {
                     return Err(Status::aborted("the snapshot transfer ended early"));
                 }
                 let (snapshots, bytes) = (self.snapshots.clone(), chunks.iter().map(|chunk| chunk.data.len()).sum());
-                blocking(move || chunks.iter().try_for_each(|chunk| snapshots.write_chunk(transfer, chunk))).await?;
+                run_blocking(move || chunks.iter().try_for_each(|chunk| snapshots.write_chunk(transfer, chunk)))
+                    .await?;
                 self.metrics.snapshot_received(bytes);
                 for _ in 0..count {
                     // The leader may be gone.
@@ -127,7 +128,7 @@ impl PeerService {
     }
 
     /// Logs why this node cannot accept a snapshot, once per reason: the leader retries several times a second.
-    pub(super) fn log_failure(&self, received: &Result<RaftVote, Status>) {
+    pub(super) fn log_snapshot_failure(&self, received: &Result<RaftVote, Status>) {
         let failure = match received {
             Ok(_) => None,
             Err(error) if matches!(error.code(), Code::ResourceExhausted | Code::Unimplemented) => {
@@ -147,18 +148,18 @@ impl PeerService {
         *logged = failure;
     }
 
-    /// Passes an empty append to openraft, so that this node grants no other vote for a while: a leader takes every
-    /// response as that promise. Returns this node's vote.
+    /// Passes an empty append to openraft, so that this node grants no other vote for a while: the leader counts every
+    /// response towards its lease, as a promise not to vote. Returns this node's vote.
     async fn renew_promise(&self, vote: RaftVote) -> Result<RaftVote, Status> {
-        let nothing = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
-        match self.node.raft.append_entries(nothing).await.map_err(stopped)? {
+        let empty_append = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+        match self.node.raft.append_entries(empty_append).await.map_err(unavailable_status)? {
             Err(AppendError::HigherVote(higher)) => Ok(higher),
             _ => Ok(vote),
         }
     }
 }
 
-async fn blocking<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, ReceiveError> + Send + 'static,
 ) -> Result<T, Status> {
     let done = crate::work::spawn_blocking(work).await.map_err(|error| Status::internal(error.to_string()))?;

@@ -1,7 +1,8 @@
 //! The last entry that each member has acknowledged to this leader. Heartbeats name that entry, so that a member whose
 //! disk was rolled back detects its loss: see `election::rolled_back`.
 //!
-//! openraft's heartbeats name the entry too, but only until an append has hit the conflict first:
+//! openraft's heartbeats name the entry too, but openraft forgets the entry as soon as the member rejects an append. If
+//! an append arrives before the first heartbeat, the member never detects its loss:
 //! ```text
 //! leader                               member, restored from an older image
 //! entries after X ───────────────────► lacks X
@@ -20,25 +21,25 @@ use crate::consensus::types::{LogId, RaftVote};
 /// A member's data directory, and the vote of the leader to which it responds. The vote is included because a later
 /// leader may replace uncommitted entries.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Follower {
+pub(super) struct FollowerSession {
     pub(super) id: u32,
     pub(super) incarnation: u64,
     pub(super) leader: RaftVote,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct AcknowledgedEntries(Mutex<HashMap<u32, (Follower, LogId)>>);
+pub(super) struct AcknowledgedEntries(Mutex<HashMap<u32, (FollowerSession, LogId)>>);
 
 impl AcknowledgedEntries {
     /// Records a response. Call it for every response to an append.
-    pub(super) fn note(&self, follower: Follower, answer: &v1::AppendResponse) {
+    pub(super) fn note(&self, follower: FollowerSession, answer: &v1::AppendResponse) {
         let Some(Answer::Matched(v1::append_response::Matched { last: Some(last) })) = answer.result else { return };
-        let last = self.last(follower).max(Some(log_id_from_wire(last)));
+        let last = self.last_log_id(follower).max(Some(log_id_from_wire(last)));
         self.0.lock().extend(last.map(|last| (follower.id, (follower, last))));
     }
 
     /// The last entry that the follower has acknowledged.
-    pub(super) fn last(&self, follower: Follower) -> Option<LogId> {
+    pub(super) fn last_log_id(&self, follower: FollowerSession) -> Option<LogId> {
         self.0.lock().get(&follower.id).filter(|(known, _)| *known == follower).map(|(_, last)| *last)
     }
 }
@@ -51,19 +52,19 @@ mod tests {
     #[test]
     fn a_leader_remembers_the_last_entry_that_a_data_directory_has_acknowledged_to_it() {
         let acknowledged = AcknowledgedEntries::default();
-        let follower = Follower { id: 2, incarnation: 7, leader: RaftVote::new_committed(3, 1) };
+        let follower = FollowerSession { id: 2, incarnation: 7, leader: RaftVote::new_committed(3, 1) };
         let entry = |index| Some(LogId::new_term_index(3, index));
         for index in [5, 9, 6] {
             acknowledged.note(follower, &append_result_to_wire(&Ok(entry(index))));
         }
         acknowledged.note(follower, &append_result_to_wire(&Ok(None)));
-        assert_eq!(acknowledged.last(follower), entry(9));
+        assert_eq!(acknowledged.last_log_id(follower), entry(9));
         for other in [
-            Follower { id: 3, ..follower },
-            Follower { incarnation: 8, ..follower },
-            Follower { leader: RaftVote::new_committed(4, 1), ..follower },
+            FollowerSession { id: 3, ..follower },
+            FollowerSession { incarnation: 8, ..follower },
+            FollowerSession { leader: RaftVote::new_committed(4, 1), ..follower },
         ] {
-            assert_eq!(acknowledged.last(other), None, "{other:?}");
+            assert_eq!(acknowledged.last_log_id(other), None, "{other:?}");
         }
     }
 }

@@ -3,8 +3,8 @@
 //!
 //! The file is only a hint. An address is used until DNS lists another address, the node at the other end is still
 //! verified, and unreadable lines are ignored. Each line has a member's `host:port`, the socket address that it
-//! resolved to, and the IP address from which this node connected. A line is used only on a machine that would connect
-//! from that IP address again:
+//! resolved to, and the IP address from which this node connected. A line is used only on a host that would connect
+//! from that IP address again, so that a copy of the disk on another host does not reach the original cluster:
 //! ```text
 //! production  d-engine-0, d-engine-1, d-engine-2
 //! staging     the same names, on copies of the disks, and not in DNS yet: must not find production
@@ -73,9 +73,9 @@ impl AddressBook {
         last.to_string()
     }
 
-    /// Whether connections to `address` arrive at one of these listen addresses of this machine. Does not see through
+    /// Whether connections to `address` arrive at one of these listen addresses of this host. Does not see through
     /// NAT.
-    pub(crate) async fn leads_to(address: &str, listeners: &[String]) -> bool {
+    pub(crate) async fn resolves_to_listener(address: &str, listeners: &[String]) -> bool {
         let mut bound: Vec<SocketAddr> = Vec::new();
         for listener in listeners {
             bound.extend(resolve(listener).await);
@@ -100,7 +100,7 @@ impl AddressBook {
 
     /// Records where the member with this `host:port` has responded, unless its host is an IP address.
     pub(super) fn record(&self, address: &str, endpoints: Endpoints) {
-        // A simulation has no DNS, and its IP addresses are not this machine's.
+        // A simulation has no DNS, and its IP addresses are not this host's.
         if !cfg!(simulation) && address.parse::<SocketAddr>().is_err() {
             self.entries.lock().insert(address.to_owned(), endpoints);
         }
@@ -124,7 +124,7 @@ impl AddressBook {
             return;
         }
         let path = self.path.clone();
-        let saving = access.guard(move || write(&path, &entries));
+        let saving = access.unless_closed(move || write(&path, &entries));
         if let Ok(Ok(Err(error))) = crate::work::spawn_blocking(saving).await {
             let file = text::path(&self.path);
             tracing::warn!(%file, %error, "cannot save the members' IP addresses; a restart will depend on DNS");
@@ -155,7 +155,7 @@ fn read(path: &Path) -> io::Result<Entries> {
     Ok(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').lines().filter_map(entry).collect())
 }
 
-/// The IP address from which this machine would connect to `remote`. Sends nothing. Binding an address would not prove
+/// The IP address from which this host would connect to `remote`. Sends nothing. Binding an address would not prove
 /// that it is local: with `ip_nonlocal_bind`, every address can be bound.
 fn source_address(remote: SocketAddr) -> io::Result<IpAddr> {
     let any: IpAddr = if remote.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };

@@ -1,5 +1,6 @@
-//! The peer address of each member: the address in this node's log, unless the node has accepted a move that the log
-//! does not record yet. `docs/internals/clones-and-moves.md` says when a node may accept a move.
+//! Looks up the peer address of each member. That is the address in the membership in this node's log, unless the
+//! member has *moved* (restarted at a new address) and this node has accepted the move before the log records it.
+//! `docs/internals/clones-and-moves.md` says when a node may accept a move.
 //!
 //! Every lookup first reads the latest membership. If a background task updated the addresses instead, a node could
 //! count a member's clone towards a quorum for as long as that task is paused.
@@ -36,7 +37,7 @@ impl Addresses {
 
     /// Starts following the membership in this node's log. A separate step, because openraft needs the network before
     /// it starts. Must finish before a leader can reach the node.
-    pub(crate) async fn follow(&self, raft: &Raft) {
+    pub(crate) async fn track_membership(&self, raft: &Raft) {
         let memberships = raft.with_raft_state(|state| {
             (state.membership_state.effective().clone(), state.membership_state.committed().clone())
         });
@@ -46,8 +47,9 @@ impl Addresses {
             known.update(&latest, &committed);
             known.review_confinement();
         }
-        // Without the guard, a lagging source is used too. Otherwise streams would rarely lead to a former address, and
-        // the simulation would not notice the missing guard.
+        // When the simulation disables the guard `stream-address`, it also reads the membership from a channel that
+        // lags. Otherwise streams would rarely lead to a former address, and the simulation would not notice the
+        // missing guard.
         #[expect(clippy::disallowed_methods, reason = "`server_state` lags behind by a task")]
         self.source.get_or_init(|| if without!("stream-address") { server_state(raft) } else { raft.server_metrics() });
     }
@@ -80,13 +82,13 @@ pub(crate) struct KnownAddresses {
 
 impl KnownAddresses {
     /// The address of a member. `member` may be an outdated record, and is used only if the log has no such member.
-    pub(crate) fn of<'a>(&'a self, id: u32, member: &'a Member) -> &'a str {
-        let latest = self.record(id).filter(|latest| latest.incarnation == member.incarnation);
+    pub(crate) fn address_of<'a>(&'a self, id: u32, member: &'a Member) -> &'a str {
+        let latest = self.member_record(id).filter(|latest| latest.incarnation == member.incarnation);
         latest.map_or(&member.peer_address, |latest| self.moves.get(&id).unwrap_or(&latest.peer_address))
     }
 
     /// Whether this node may be a clone that must stay out of the cluster in its log: see `confinement`.
-    pub(crate) fn is_confined(&self) -> bool {
+    pub(crate) fn is_confined_as_possible_clone(&self) -> bool {
         self.confinement.is_some()
     }
 
@@ -106,7 +108,7 @@ impl KnownAddresses {
     }
 
     /// Whether this node reaches any member at an address that the log does not record.
-    pub(crate) fn has_moves(&self) -> bool {
+    pub(crate) fn has_unrecorded_moves(&self) -> bool {
         !self.moves.is_empty()
     }
 
@@ -115,53 +117,54 @@ impl KnownAddresses {
     }
 
     /// The member with this ID in the latest membership.
-    pub(super) fn record(&self, id: u32) -> Option<&Member> {
+    pub(super) fn member_record(&self, id: u32) -> Option<&Member> {
         self.membership.membership().get_node(&id)
     }
 
-    /// The address to which the operator has moved a member, if the configuration can still mean a move. Once the log
-    /// has recorded a configured address, only the log counts: after the member's next move, a clone may run at that
-    /// address.
-    pub(crate) fn configured_move(&self, id: u32) -> Option<&str> {
+    /// A member's address in `initial_cluster`, as long as that address may be a new one that the log has yet to
+    /// record. Once the log has recorded a configured address, only the log counts: after the member's next move, a
+    /// clone may run at that address.
+    pub(crate) fn configured_new_address(&self, id: u32) -> Option<&str> {
         self.configured.get(&id).map(String::as_str)
     }
 
     /// Where a member has moved, or is configured to move, if the log does not record that.
-    pub(crate) fn new_address(&self, id: u32) -> Option<&str> {
-        self.moves.get(&id).map(String::as_str).or_else(|| self.configured_move(id))
+    pub(crate) fn unrecorded_new_address(&self, id: u32) -> Option<&str> {
+        self.moves.get(&id).map(String::as_str).or_else(|| self.configured_new_address(id))
     }
 
     /// Whether the process that responds at `address` is a stale copy that was left there when its member moved away.
-    pub(crate) fn is_left_behind(&self, address: &str, hello: &v1::HelloResponse) -> bool {
+    pub(crate) fn is_stale_copy_at_old_address(&self, address: &str, hello: &v1::HelloResponse) -> bool {
         let (id, latest) = (hello.node_id, *self.membership.log_id());
         let is_elsewhere = |member: &Member| member.incarnation == hello.incarnation && member.peer_address != address;
         // If one of two voters abandons its move, the other voter can neither commit nor undo that move alone.
-        let may_return = latest != self.committed && is_pair(self.membership.get_joint_config(), self.node_id, id);
+        let may_return =
+            latest != self.committed && are_the_only_two_voters(self.membership.get_joint_config(), self.node_id, id);
         // The cluster has moved without this member (`cluster_move`), and the configuration says that it has stayed.
-        let has_stayed = self.record(id).is_some_and(|member| member.client_address.is_empty())
-            && self.configured_move(id) == Some(address);
-        self.record(id).is_some_and(is_elsewhere)
+        let has_stayed = self.member_record(id).is_some_and(|member| member.client_address.is_empty())
+            && self.configured_new_address(id) == Some(address);
+        self.member_record(id).is_some_and(is_elsewhere)
             && hello.in_place_at.is_some_and(|position| Some(log_id_from_wire(position)) < latest)
             && !may_return
             && !has_stayed
             && !without!("left-behind")
     }
 
-    /// Uses `address` for a member until the member's record changes, if that is the recorded address or this node may
-    /// decide the move. Returns whether the address was accepted. The caller has found that the member does not respond
-    /// at its known address, according to the record `member`. The move is rejected if the log has moved the member
-    /// since, because a clone may run at `address`.
-    pub(super) fn accept_move(&mut self, id: u32, member: &Member, address: &str) -> bool {
+    /// Uses `address` for a member until the member's record changes. The address is accepted if it is the recorded
+    /// address, or if this node may accept the move without the leader. Returns whether the address was accepted. The
+    /// caller has found that the member does not respond at its known address, according to the record `member`. The
+    /// move is rejected if the log has moved the member since, because a clone may run at `address`.
+    pub(super) fn accept_new_address(&mut self, id: u32, member: &Member, address: &str) -> bool {
         let is_same =
             |latest: &Member| latest.incarnation == member.incarnation && latest.peer_address == member.peer_address;
-        if !self.record(id).is_some_and(is_same) {
+        if !self.member_record(id).is_some_and(is_same) {
             return false;
         }
         if address == member.peer_address {
             self.moves.remove(&id);
             return true;
         }
-        let may_decide = self.may_decide_move(self.membership.get_joint_config(), id, address);
+        let may_decide = self.may_accept_move_alone(self.membership.get_joint_config(), id, address);
         if may_decide {
             self.moves.insert(id, address.to_owned());
         }
@@ -170,13 +173,16 @@ impl KnownAddresses {
 
     /// Whether this node may decide alone that a member that no longer responds at its old address has moved to
     /// `address`. The rule also applies if either node is a learner, since a learner may be a voter in a newer log.
-    pub(crate) fn may_decide_move(&self, voter_sets: &[BTreeSet<u32>], id: u32, address: &str) -> bool {
-        guard!("move-quorum", self.configured_move(id) == Some(address) || is_pair(voter_sets, self.node_id, id))
+    pub(crate) fn may_accept_move_alone(&self, voter_sets: &[BTreeSet<u32>], id: u32, address: &str) -> bool {
+        guard!(
+            "move-quorum",
+            self.configured_new_address(id) == Some(address) || are_the_only_two_voters(voter_sets, self.node_id, id)
+        )
     }
 
     /// Whether every accepted move would remain valid under these sets of voters.
-    pub(crate) fn keeps_moves(&self, voter_sets: &[BTreeSet<u32>]) -> bool {
-        self.moves.iter().all(|(id, address)| self.may_decide_move(voter_sets, *id, address))
+    pub(crate) fn accepted_moves_stay_valid_under(&self, voter_sets: &[BTreeSet<u32>]) -> bool {
+        self.moves.iter().all(|(id, address)| self.may_accept_move_alone(voter_sets, *id, address))
     }
 
     fn update(&mut self, latest: &Arc<StoredMembership>, committed: &StoredMembership) {
@@ -184,15 +190,16 @@ impl KnownAddresses {
             return;
         }
         self.committed = *committed.log_id();
-        // A node that catches up may pass a membership without seeing it committed.
-        let passed = Some(&*self.membership).filter(|before| before.log_id() < latest.log_id());
-        for (id, member) in passed.into_iter().chain([committed]).flat_map(StoredMembership::nodes) {
+        // Configured addresses that the log has recorded are dropped. The previous membership counts too, because a
+        // node that catches up may replace a membership without seeing it committed.
+        let superseded = Some(&*self.membership).filter(|before| before.log_id() < latest.log_id());
+        for (id, member) in superseded.into_iter().chain([committed]).flat_map(StoredMembership::nodes) {
             self.configured.retain(|configured, address| (configured, &*address) != (id, &member.peer_address));
         }
         let mut moves = std::mem::take(&mut self.moves);
         moves.retain(|id, address| {
-            latest.membership().get_node(id) == self.record(*id)
-                && self.may_decide_move(latest.get_joint_config(), *id, address)
+            latest.membership().get_node(id) == self.member_record(*id)
+                && self.may_accept_move_alone(latest.get_joint_config(), *id, address)
         });
         (self.membership, self.moves) = (Arc::clone(latest), moves);
         // openraft's metrics are still empty right after the start.
@@ -204,7 +211,7 @@ impl KnownAddresses {
 
 /// Whether these are the only two voters, and `other` can commit nothing without `me`. In joint consensus, `other` may
 /// already have switched to the last set.
-fn is_pair(voter_sets: &[BTreeSet<u32>], me: u32, other: u32) -> bool {
+fn are_the_only_two_voters(voter_sets: &[BTreeSet<u32>], me: u32, other: u32) -> bool {
     let voters: BTreeSet<u32> = voter_sets.iter().flatten().copied().collect();
     voters == BTreeSet::from([me, other]) && voter_sets.last().is_some_and(|last| last.contains(&me))
 }
@@ -239,25 +246,25 @@ mod tests {
     fn a_recorded_move_overrules_an_outdated_record_and_a_decision_by_it() {
         let mut known = known();
         commit(&mut known, &[1, 2], "first");
-        assert!(known.accept_move(1, &at("first"), "accepted"));
+        assert!(known.accept_new_address(1, &at("first"), "accepted"));
         commit(&mut known, &[1, 2], "recorded");
-        assert!(!known.accept_move(1, &at("first"), "first"));
-        assert!(!known.accept_move(1, &at("first"), "accepted"));
-        assert_eq!(known.of(1, &at("first")), "recorded");
+        assert!(!known.accept_new_address(1, &at("first"), "first"));
+        assert!(!known.accept_new_address(1, &at("first"), "accepted"));
+        assert_eq!(known.address_of(1, &at("first")), "recorded");
     }
 
     #[test]
     fn a_configured_address_authorizes_a_move_until_it_has_been_committed() {
         let mut known = known();
         commit(&mut known, &[1, 2, 3], "first");
-        assert!(!known.accept_move(1, &at("first"), "elsewhere"));
-        assert!(known.accept_move(1, &at("first"), "configured"));
-        assert_eq!(known.of(1, &at("first")), "configured");
+        assert!(!known.accept_new_address(1, &at("first"), "elsewhere"));
+        assert!(known.accept_new_address(1, &at("first"), "configured"));
+        assert_eq!(known.address_of(1, &at("first")), "configured");
 
         commit(&mut known, &[1, 2, 3], "configured");
         commit(&mut known, &[1, 2, 3], "elsewhere");
-        assert!(!known.accept_move(1, &at("elsewhere"), "configured"));
-        assert_eq!(known.of(1, &at("elsewhere")), "elsewhere");
+        assert!(!known.accept_new_address(1, &at("elsewhere"), "configured"));
+        assert_eq!(known.address_of(1, &at("elsewhere")), "elsewhere");
     }
 
     #[test]
@@ -268,7 +275,7 @@ mod tests {
             let mut known = known();
             known.update(&configured, &first);
             known.update(next, next);
-            assert_eq!(known.configured_move(1), expected);
+            assert_eq!(known.configured_new_address(1), expected);
         }
     }
 
@@ -278,7 +285,10 @@ mod tests {
             let mut known = known();
             known.update(&entry(5, voters, "new"), &entry(committed, voters, "new"));
             let in_place_at = in_place_at.map(|index| v1::LogId { term: 1, index });
-            known.is_left_behind(address, &v1::HelloResponse { node_id: 1, in_place_at, ..Default::default() })
+            known.is_stale_copy_at_old_address(
+                address,
+                &v1::HelloResponse { node_id: 1, in_place_at, ..Default::default() },
+            )
         };
         assert!(is_left_behind(&[1, 2, 3], 4, "old", Some(1)));
         assert!(is_left_behind(&[1, 2], 5, "old", Some(1)));
@@ -291,11 +301,11 @@ mod tests {
 
     #[test]
     fn one_of_two_voters_decides_a_move_only_while_every_quorum_needs_it() {
-        assert!(is_pair(&[[1, 2].into()], 2, 1));
-        assert!(is_pair(&[[1].into(), [1, 2].into()], 2, 1));
-        assert!(is_pair(&[[1, 2].into(), [2].into()], 2, 1));
-        assert!(!is_pair(&[[1, 2].into(), [1].into()], 2, 1));
-        assert!(!is_pair(&[[1, 2].into(), [1, 2, 3].into()], 2, 1));
-        assert!(!is_pair(&[[1, 2, 3].into(), [1, 2].into()], 2, 1));
+        assert!(are_the_only_two_voters(&[[1, 2].into()], 2, 1));
+        assert!(are_the_only_two_voters(&[[1].into(), [1, 2].into()], 2, 1));
+        assert!(are_the_only_two_voters(&[[1, 2].into(), [2].into()], 2, 1));
+        assert!(!are_the_only_two_voters(&[[1, 2].into(), [1].into()], 2, 1));
+        assert!(!are_the_only_two_voters(&[[1, 2].into(), [1, 2, 3].into()], 2, 1));
+        assert!(!are_the_only_two_voters(&[[1, 2, 3].into(), [1, 2].into()], 2, 1));
     }
 }

@@ -1,8 +1,8 @@
 //! One pipelined stream of `AppendEntries` requests to one peer. The responses arrive in the order of the requests.
 //!
-//! openraft produces a request for every new commit position, and watches and reads on the peer wait for it. The
-//! response to such a request would only repeat the previous match, so the peer is asked to omit it. Older peers still
-//! send it.
+//! openraft produces a request without entries for every new commit position. Watches and reads on the peer wait for
+//! that position. The response to such a request would only repeat the previous match index, so the peer is asked to
+//! omit the response. Peers that run an older release still send it.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -20,8 +20,8 @@ use tokio::time::{Instant, Sleep};
 use tokio_util::sync::PollSender;
 use tonic::Status;
 
-use super::links::shared_transfer;
-use super::wire::{append_result_from_wire, append_to_wire, unreachable};
+use super::links::max_transfer_time;
+use super::wire::{append_result_from_wire, append_to_wire, unreachable_error};
 use crate::consensus::types::{LogId, Payload, Types};
 
 /// Up to this many bytes in flight extend a stream's timeout, even if its oldest request is smaller. On a congested
@@ -55,7 +55,7 @@ impl AnnouncedCommit {
 
 /// Yields to the other ready tasks before a request with only a commit position is sent, so that the writers of the
 /// committed entries get their responses first.
-pub(super) async fn after_writers(request: v1::AppendRequest) -> v1::AppendRequest {
+pub(super) async fn yield_if_commit_only(request: v1::AppendRequest) -> v1::AppendRequest {
     if request.entries.is_empty() {
         tokio::task::yield_now().await;
     }
@@ -77,12 +77,12 @@ pub(super) struct PeerStream<R> {
     pub(super) peer_count: usize,
     /// A peer whose match index is below this index is too slow: the entries that it needs are to be purged. See
     /// `log::compaction`.
-    pub(super) snapshot_below: Arc<AtomicU64>,
+    pub(super) force_snapshot_below: Arc<AtomicU64>,
 }
 
 /// The stream of responses that openraft expects. Polling this stream also sends the requests.
-pub(super) struct Appends<S, R> {
-    /// Taken from `input` before the stream was opened.
+pub(super) struct AppendPipeline<S, R> {
+    /// The first request, which was taken from `input` before the stream was opened.
     first: Option<AppendEntriesRequest<Types>>,
     /// openraft's requests, and where to send them. `None` once either has ended.
     input: Option<(S, PollSender<v1::AppendRequest>)>,
@@ -100,14 +100,14 @@ pub(super) struct Appends<S, R> {
     timer: Pin<Box<Sleep>>,
     response_timeout: Duration,
     peer_count: usize,
-    snapshot_below: Arc<AtomicU64>,
-    /// The value of `snapshot_below` when the stream began. Only a later value ends the stream: a new stream sends only
-    /// what the log still has, or the commit position to a peer that is getting a snapshot.
-    snapshot_below_at_start: u64,
+    force_snapshot_below: Arc<AtomicU64>,
+    /// The value of `force_snapshot_below` when the stream began. Only a later value ends the stream: a new stream
+    /// sends only what the log still has, or the commit position to a peer that is getting a snapshot.
+    force_snapshot_below_at_start: u64,
     ended: bool,
 }
 
-impl<S, R> Appends<S, R>
+impl<S, R> AppendPipeline<S, R>
 where
     S: Stream<Item = AppendEntriesRequest<Types>> + Unpin,
     R: Stream<Item = Result<v1::AppendResponse, Status>> + Unpin,
@@ -119,7 +119,7 @@ where
         announced_commit: Arc<AnnouncedCommit>,
         peer_stream: PeerStream<R>,
     ) -> Self {
-        let PeerStream { peer, requests, responses, response_timeout, peer_count, snapshot_below } = peer_stream;
+        let PeerStream { peer, requests, responses, response_timeout, peer_count, force_snapshot_below } = peer_stream;
         Self {
             leader: first.vote.leader_id().voted_for,
             first: Some(first),
@@ -133,8 +133,8 @@ where
             timer: Box::pin(tokio::time::sleep(response_timeout)),
             response_timeout,
             peer_count,
-            snapshot_below_at_start: snapshot_below.load(Ordering::Relaxed),
-            snapshot_below,
+            force_snapshot_below_at_start: force_snapshot_below.load(Ordering::Relaxed),
+            force_snapshot_below,
             ended: false,
         }
     }
@@ -179,8 +179,8 @@ where
 
     /// Whether a peer that matches up to `matched` needs entries that are to be purged.
     fn needs_snapshot(&self, matched: Option<&LogId>) -> bool {
-        let index = self.snapshot_below.load(Ordering::Relaxed);
-        index > self.snapshot_below_at_start && matched.map_or(0, LogId::index) < index
+        let index = self.force_snapshot_below.load(Ordering::Relaxed);
+        index > self.force_snapshot_below_at_start && matched.map_or(0, LogId::index) < index
     }
 
     /// Ready once the peer has been silent for too long.
@@ -188,7 +188,7 @@ where
         ready!(self.timer.as_mut().poll(context));
         let oldest = self.unanswered.front().map_or(0, |(_, bytes)| *bytes);
         let all: usize = self.unanswered.iter().map(|(_, bytes)| bytes).sum();
-        let transfer = shared_transfer(oldest.max(all.min(CONGESTED_BYTES)), self.peer_count);
+        let transfer = max_transfer_time(oldest.max(all.min(CONGESTED_BYTES)), self.peer_count);
         let deadline = self.silent_since + self.response_timeout + transfer;
         self.timer.as_mut().reset(deadline);
         self.timer.as_mut().poll(context)
@@ -198,7 +198,8 @@ where
         let Some(response) = ready!(self.responses.poll_next_unpin(context)) else { return Poll::Ready(None) };
         self.silent_since = Instant::now();
         self.timer.as_mut().reset(self.silent_since + self.response_timeout);
-        let answer = response.map_err(unreachable).and_then(|answer| append_result_from_wire(answer, self.leader));
+        let answer =
+            response.map_err(unreachable_error).and_then(|answer| append_result_from_wire(answer, self.leader));
         let Ok(Ok(matched)) = answer else { return Poll::Ready(Some(answer)) };
         self.unanswered.drain(..self.unanswered.partition_point(|(last, _)| *last <= matched));
         if self.needs_snapshot(matched.as_ref()) {
@@ -207,13 +208,13 @@ where
                 "a member accepts log entries more slowly than they are written; sending it a snapshot instead"
             );
             let status = Status::aborted("the peer is too slow to catch up from the retained log");
-            return Poll::Ready(Some(Err(unreachable(status))));
+            return Poll::Ready(Some(Err(unreachable_error(status))));
         }
         Poll::Ready(Some(answer))
     }
 }
 
-impl<S, R> Stream for Appends<S, R>
+impl<S, R> Stream for AppendPipeline<S, R>
 where
     S: Stream<Item = AppendEntriesRequest<Types>> + Unpin,
     R: Stream<Item = Result<v1::AppendResponse, Status>> + Unpin,
@@ -231,7 +232,7 @@ where
             Poll::Pending if this.unanswered.is_empty() => return Poll::Pending,
             Poll::Pending => {
                 ready!(this.poll_timeout(context));
-                Some(Err(unreachable(Status::deadline_exceeded("the peer stopped responding to appends"))))
+                Some(Err(unreachable_error(Status::deadline_exceeded("the peer stopped responding to appends"))))
             }
         };
         // Any response other than a match ends the stream. openraft then opens a new stream.
@@ -278,7 +279,7 @@ mod tests {
         requests: mpsc::Sender<AppendEntriesRequest<Types>>,
         sent: mpsc::Receiver<v1::AppendRequest>,
         answers: mpsc::Sender<Result<v1::AppendResponse, Status>>,
-        snapshot_below: Arc<AtomicU64>,
+        force_snapshot_below: Arc<AtomicU64>,
     }
 
     impl Peer {
@@ -292,16 +293,16 @@ mod tests {
         open_after(0, first)
     }
 
-    /// As [`open`], after the streams to peers that match less than `snapshot_below` were closed.
+    /// As [`open`], after the streams to peers that match less than `force_snapshot_below` were closed.
     fn open_after(
-        snapshot_below: u64,
+        force_snapshot_below: u64,
         first: AppendEntriesRequest<Types>,
     ) -> (impl Stream<Item = Answer> + Unpin, Peer) {
         let (requests, input) = mpsc::channel(16);
         let (outgoing, sent) = mpsc::channel(16);
         let (answers, responses) = mpsc::channel(16);
         let (input, responses) = (ReceiverStream::new(input), ReceiverStream::new(responses));
-        let snapshot_below = Arc::new(AtomicU64::new(snapshot_below));
+        let force_snapshot_below = Arc::new(AtomicU64::new(force_snapshot_below));
         let response_timeout = Duration::from_secs(5);
         let peer_stream = PeerStream {
             peer: PEER,
@@ -309,10 +310,10 @@ mod tests {
             responses,
             response_timeout,
             peer_count: 4,
-            snapshot_below: snapshot_below.clone(),
+            force_snapshot_below: force_snapshot_below.clone(),
         };
-        let appends = Appends::new(first, input, None, Arc::default(), peer_stream);
-        (appends, Peer { requests, sent, answers, snapshot_below })
+        let appends = AppendPipeline::new(first, input, None, Arc::default(), peer_stream);
+        (appends, Peer { requests, sent, answers, force_snapshot_below })
     }
 
     #[tokio::test]
@@ -395,10 +396,10 @@ mod tests {
         let (mut appends, peer) = open(request(0, 2));
         peer.requests.send(request(2, 4)).await.unwrap();
         assert!(poll!(appends.next()).is_pending());
-        peer.snapshot_below.store(2, Ordering::Relaxed);
+        peer.force_snapshot_below.store(2, Ordering::Relaxed);
         peer.matches(2).await;
         assert_eq!(appends.next().await.unwrap().unwrap(), Ok(Some(id(2))), "it has what is to be purged");
-        peer.snapshot_below.store(5, Ordering::Relaxed);
+        peer.force_snapshot_below.store(5, Ordering::Relaxed);
         peer.matches(4).await;
         assert!(matches!(appends.next().await, Some(Err(RPCError::Unreachable(_)))));
         assert!(appends.next().await.is_none());

@@ -5,10 +5,11 @@
 //! 1 reboots ──► 1' tells 2 and 3, which its log names, that member 1 has moved ──► they accept the move
 //! ```
 //! So a node that starts at another address than its log records is *confined* to the addresses in its configuration,
-//! until that configuration turns out to describe the cluster in the log. To other addresses, the node sends only hello
-//! requests that do not announce its own address. Those requests change nothing at the receiver, and keep the clones
-//! from electing a leader while their originals run. A confined node reports neither the members nor the leader to its
-//! clients, which would then write to the originals.
+//! until that configuration turns out to describe the cluster in the log, which shows that the node has only moved. To
+//! other addresses, the node sends only hello requests that do not announce its own address. Such a hello changes
+//! nothing at the receiver. But it finds the original members, which keeps the clones from electing a leader while
+//! their originals run. A confined node reports neither the members nor the leader to its clients, which would then
+//! write to the originals.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -20,8 +21,9 @@ use crate::consensus::types::StoredMembership;
 
 /// The addresses that a confined node may contact.
 pub(super) struct Confinement {
-    /// `None` in etcd mode without a peer URL.
-    own: Option<String>,
+    /// This node's address in its configuration. `None` in etcd mode without a peer URL.
+    own_address: Option<String>,
+    /// The addresses that this node's `initial_cluster` lists.
     listed: Vec<String>,
     /// For each configured address, the address of the leader that the member there has last reported.
     leaders: BTreeMap<String, String>,
@@ -29,9 +31,9 @@ pub(super) struct Confinement {
 
 impl Confinement {
     pub(super) fn new(node_id: u32, initial_cluster: &[v1::InitialMember]) -> Option<Self> {
-        let own = initial_cluster.iter().find(|member| member.id == node_id).map(|own| own.address.clone());
+        let own_address = initial_cluster.iter().find(|member| member.id == node_id).map(|own| own.address.clone());
         let listed = initial_cluster.iter().map(|member| member.address.clone()).collect();
-        Some(Self { own, listed, leaders: BTreeMap::new() }).filter(|_| !without!("confinement"))
+        Some(Self { own_address, listed, leaders: BTreeMap::new() }).filter(|_| !without!("confinement"))
     }
 
     pub(super) fn allows(&self, address: &str) -> bool {
@@ -45,9 +47,9 @@ impl Confinement {
     /// Whether the node must be confined: there are other members, and the configuration has no member's recorded
     /// address, not even this node's.
     pub(super) fn applies_under(&self, node_id: u32, membership: &StoredMembership) -> bool {
-        let Some(own) = membership.get_node(&node_id) else { return false };
+        let Some(own_record) = membership.get_node(&node_id) else { return false };
         membership.nodes().count() > 1
-            && !own.moved_from().is_some_and(|address| self.lists(address))
+            && !own_record.moved_from().is_some_and(|address| self.lists(address))
             && !membership.nodes().any(|(_, member)| self.lists(&member.peer_address))
     }
 
@@ -67,6 +69,6 @@ impl Confinement {
     /// Whether an incoming hello ends the confinement. A node without a configured address is in no clone's
     /// configuration, so requests reach it only at the member's address.
     pub(super) fn ends_on_incoming_hello(&self) -> bool {
-        self.own.is_none()
+        self.own_address.is_none()
     }
 }

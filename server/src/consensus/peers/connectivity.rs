@@ -1,4 +1,5 @@
-//! Keeps a node that has just started from being ready until it and the other voters reach each other.
+//! A readiness check for rolling restarts: a node that has just started is not ready until it and the other voters can
+//! reach each other.
 //!
 //! A pod restarts with a new IP address, and each DNS cache picks up that address at a different time:
 //! ```text
@@ -21,35 +22,37 @@ use tokio::sync::Notify;
 use crate::clock::Moment;
 use crate::consensus::types::Membership;
 
-/// Longer than a cluster's DNS caches keep an address. A link that is still broken then will not heal by itself.
+/// How long readiness waits for the connections. This is longer than a cluster's DNS caches keep an address. A link
+/// that is still broken then will not heal by itself.
 const WAIT_MAX: Duration = Duration::from_secs(120);
 
 /// Which members this node is connected to, and which they are connected to.
 pub(crate) struct Connectivity {
-    own: v1::MemberProcess,
+    own_process: v1::MemberProcess,
     started: Moment,
     /// The last response of each member that has responded on all persistent connections.
     reached: Mutex<BTreeMap<u32, v1::HelloResponse>>,
     /// The members in `reached` that have sent a request to this node.
     callers: Mutex<BTreeSet<u32>>,
-    /// Once set, it stays set: a link that breaks later must not take both of its ends out of service.
+    /// Whether the check has passed. Once set, the flag stays set: a link that breaks later must not take both of its
+    /// ends out of service.
     has_connected: AtomicBool,
-    was_called: AtomicBool,
+    has_received_hello: AtomicBool,
     /// Notified when a request arrives from a process that this node is not connected to.
-    pub(super) new_caller: Notify,
+    pub(super) hello_from_unconnected_peer: Notify,
 }
 
 impl Connectivity {
     pub(super) fn new(id: u32, process: u64) -> Self {
-        let (reached, callers, has_connected, was_called, new_caller) = Default::default();
+        let (reached, callers, has_connected, has_received_hello, hello_from_unconnected_peer) = Default::default();
         Self {
-            own: v1::MemberProcess { id, process },
+            own_process: v1::MemberProcess { id, process },
             started: Moment::now(),
             reached,
             callers,
             has_connected,
-            was_called,
-            new_caller,
+            has_received_hello,
+            hello_from_unconnected_peer,
         }
     }
 
@@ -61,39 +64,39 @@ impl Connectivity {
         };
     }
 
-    pub(super) fn keep_only(&self, is_member: impl Fn(u32) -> bool) {
+    pub(super) fn retain_members(&self, is_member: impl Fn(u32) -> bool) {
         self.reached.lock().retain(|id, _| is_member(*id));
         self.callers.lock().retain(|id| is_member(*id));
     }
 
     /// The processes to which this process is connected, including itself, for the response to a hello.
-    pub(crate) fn report_to(&self, caller: &v1::Route) -> Vec<v1::MemberProcess> {
-        self.was_called.fetch_or(caller.from != self.own.id, Ordering::Relaxed);
+    pub(crate) fn note_hello_and_list_connections(&self, caller: &v1::Route) -> Vec<v1::MemberProcess> {
+        self.has_received_hello.fetch_or(caller.from != self.own_process.id, Ordering::Relaxed);
         let reached = self.reached.lock();
         self.callers.lock().extend(reached.contains_key(&caller.from).then_some(caller.from));
         let others = reached.iter().map(|(id, hello)| v1::MemberProcess { id: *id, process: hello.process });
-        let report: Vec<_> = others.chain([self.own]).collect();
+        let report: Vec<_> = others.chain([self.own_process]).collect();
         if caller.cluster_id != 0 && report.iter().all(|known| known.process != caller.from_process) {
-            self.new_caller.notify_one();
+            self.hello_from_unconnected_peer.notify_one();
         }
         report
     }
 
     /// Whether a hello from another node has arrived since this method was last called.
-    pub(super) fn take_was_called(&self) -> bool {
-        self.was_called.swap(false, Ordering::Relaxed)
+    pub(super) fn take_has_received_hello(&self) -> bool {
+        self.has_received_hello.swap(false, Ordering::Relaxed)
     }
 
     /// Why a rolling restart must not stop the next member yet.
-    pub(crate) fn problem(&self, membership: &Membership) -> Option<String> {
-        if self.has_connected.load(Ordering::Relaxed) || membership.get(NodeId(self.own.id)).is_none() {
+    pub(crate) fn readiness_problem(&self, membership: &Membership) -> Option<String> {
+        if self.has_connected.load(Ordering::Relaxed) || membership.get(NodeId(self.own_process.id)).is_none() {
             return None;
         }
-        let has_names =
+        let uses_host_names =
             membership.members.values().any(|(member, _)| member.peer_address.parse::<SocketAddr>().is_err());
         let voters: Vec<u32> = membership.voters().map(NodeId::get).collect();
         let Some(link) =
-            self.missing_link(&voters).filter(|_| has_names && Moment::now().since(self.started) < WAIT_MAX)
+            self.missing_link(&voters).filter(|_| uses_host_names && Moment::now().since(self.started) < WAIT_MAX)
         else {
             self.has_connected.store(true, Ordering::Relaxed);
             return None;
@@ -103,21 +106,22 @@ impl Connectivity {
 
     fn is_reached_by(&self, id: u32, hello: &v1::HelloResponse) -> bool {
         if hello.connected.is_empty() {
-            // 0.5.0 reports nothing, but sends hellos regularly. A release without feature levels may do neither.
+            // Release 0.5.0 does not report its connections, but sends hellos regularly. A release without feature
+            // levels may do neither.
             return hello.feature_level == 0 || self.callers.lock().contains(&id);
         }
-        hello.connected.contains(&self.own)
+        hello.connected.contains(&self.own_process)
     }
 
     fn missing_link(&self, voters: &[u32]) -> Option<String> {
         let reached = self.reached.lock();
-        let known = voters.iter().filter(|id| **id == self.own.id || reached.contains_key(id)).count();
+        let known = voters.iter().filter(|id| **id == self.own_process.id || reached.contains_key(id)).count();
         // Fewer voters than a quorum cannot tell that the others are down.
         let is_down = |id: u32| {
             Quorum::of(voters.len()).is_reached_by(known)
                 && reached.values().flat_map(|hello| &hello.connected).all(|other| other.id != id)
         };
-        voters.iter().filter(|id| **id != self.own.id).find_map(|id| match reached.get(id) {
+        voters.iter().filter(|id| **id != self.own_process.id).find_map(|id| match reached.get(id) {
             Some(hello) if self.is_reached_by(*id, hello) => None,
             // That member reaches no other member, and must not keep them all from being ready after a cluster restart.
             Some(hello) if hello.connected.len() == 1 => None,

@@ -9,7 +9,7 @@ use d_engine_proto::{PEER_PROTOCOL_VERSION, v1};
 use futures_util::future::join_all;
 
 use super::address_book::AddressBook;
-use super::links::{ConnectionClass, Links, reason};
+use super::links::{ConnectionClass, Links, root_cause_text};
 use super::wire::log_id_from_wire;
 use crate::tls::Tls;
 
@@ -57,10 +57,10 @@ impl DiscoveryClient {
         let hellos = join_all(addresses.iter().map(|address| self.hello(address))).await;
         let hellos = hellos.into_iter().flatten().filter(|hello| hello.cluster_id == cluster_id);
         let members = hellos.max_by_key(|hello| hello.membership.map(log_id_from_wire))?.members;
-        let own = members.iter().find(|member| member.address == own_address)?.id;
+        let own_id = members.iter().find(|member| member.address == own_address)?.id;
         let mut voters: Vec<_> = members.into_iter().filter(|member| !member.learner).collect();
         let quorum = Quorum::of(voters.len());
-        voters.retain(|voter| voter.id != own);
+        voters.retain(|voter| voter.id != own_id);
         let hellos = join_all(voters.iter().map(|voter| self.hello(&voter.address))).await;
         let running: BTreeSet<u32> =
             hellos.iter().flatten().filter(|hello| hello.cluster_id == cluster_id).map(|hello| hello.node_id).collect();
@@ -77,7 +77,7 @@ impl DiscoveryClient {
     }
 
     async fn hello(&self, address: &str) -> Result<v1::HelloResponse, String> {
-        let link = self.0.get(address, ConnectionClass::Control).map_err(|status| reason(&status))?;
+        let link = self.0.get(address, ConnectionClass::Control).map_err(|status| root_cause_text(&status))?;
         let route = Some(v1::Route::default());
         let request = v1::HelloRequest { protocol_version: PEER_PROTOCOL_VERSION, route, ..Default::default() };
         self.0.hello(address, &link, request).await

@@ -1,5 +1,5 @@
-//! Detects members whose process has exited. Their machines refuse TCP connections, unlike those of slow or paused
-//! members.
+//! Detects members whose process has exited. The host of such a member refuses TCP connections, while the host of a
+//! slow or paused member does not.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -11,15 +11,15 @@ use super::links::ConnectionClass;
 use super::network::Peers;
 use crate::consensus::types::{Member, Membership};
 
-const PAUSE: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns once so many voters have exited that the rest cannot elect a leader. Cancel-safe.
 pub(crate) async fn until_quorum_has_exited(peers: &Peers, membership: Membership) {
     loop {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         let mut checks = Vec::new();
-        for (id, (member, votes)) in &membership.members {
-            if *votes && id.get() != peers.local.node_id {
+        for (id, (member, is_voter)) in &membership.members {
+            if *is_voter && id.get() != peers.local.node_id {
                 checks.push(has_exited(peers, id.get(), member));
             }
         }

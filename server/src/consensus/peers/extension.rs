@@ -1,9 +1,10 @@
-//! Decides by how much a voter extends its promise not to vote when the leader requests an extension: see
-//! `lease_heartbeats`.
+//! The follower's side of a leader lease extension. A follower that acknowledges a heartbeat promises not to vote for
+//! another candidate for an election timeout. Over a slow link, the leader requests a longer promise (see
+//! `lease_heartbeats`), and this module decides how much to grant.
 //!
 //! An extension beyond the leader timeout delays a failover, so it needs evidence that no faster quorum could take
-//! over. A leader also requests an extension when this node was merely paused. Its heartbeats then arrive in a burst,
-//! while heartbeats on a slow link keep their interval.
+//! over. A leader also requests an extension when this node was merely paused. The two cases differ in timing: after a
+//! pause the heartbeats arrive in a burst, while on a slow link they keep their interval.
 
 use std::time::Duration;
 
@@ -23,18 +24,24 @@ pub(crate) struct Extension {
 }
 
 impl Peers {
-    /// Extends this node's promise. Call it for every heartbeat, before openraft sees the heartbeat. `gap` is the time
-    /// since the previous heartbeat arrived.
-    pub(crate) async fn extend_promise(&self, leader: &RaftVote, requested: Duration, gap: Duration) -> Extension {
+    /// Extends this node's promise. Call it for every heartbeat, before openraft sees the heartbeat.
+    /// `since_last_heartbeat` is the time since the previous heartbeat arrived.
+    pub(crate) async fn extend_promise(
+        &self,
+        leader: &RaftVote,
+        requested: Duration,
+        since_last_heartbeat: Duration,
+    ) -> Extension {
         let (Timings { election_max, heartbeat, .. }, leader) = (self.latency.timings, leader.leader_id());
-        let extend = |limit| self.leadership.promise.extend(Moment::now(), leader.term, requested, limit, election_max);
-        let harmless = self.latency.leader_timeout.saturating_sub(election_max);
-        let limited = Extension { confirmed: extend(harmless), has_fast_quorum: false };
-        if requested <= harmless {
+        let extend =
+            |limit| self.leadership.vote_promise.extend(Moment::now(), leader.term, requested, limit, election_max);
+        let within_leader_timeout = self.latency.leader_timeout.saturating_sub(election_max);
+        let limited = Extension { confirmed: extend(within_leader_timeout), has_fast_quorum: false };
+        if requested <= within_leader_timeout {
             return limited;
         }
-        if !self.latency.is_slow_without(leader.voted_for) && !without!("extension-limit") {
-            let is_regular = (heartbeat / 2..2 * heartbeat).contains(&gap);
+        if !self.latency.lacks_fast_quorum_without(leader.voted_for) && !without!("extension-limit") {
+            let is_regular = (heartbeat / 2..2 * heartbeat).contains(&since_last_heartbeat);
             // Boxed, so that the future of an ordinary heartbeat stays small.
             if !is_regular || !Box::pin(self.measure_links(leader.voted_for)).await {
                 return limited;

@@ -43,7 +43,7 @@ pub(crate) struct Forwarder {
 /// The requests that wait for their responses, by request number.
 #[derive(Debug, Default)]
 struct Waiting {
-    last: u64,
+    last_number: u64,
     callers: HashMap<u64, oneshot::Sender<Answer>>,
     has_ended: bool,
 }
@@ -57,7 +57,7 @@ impl Forwarder {
     ) -> Self {
         let (calls, outgoing) = mpsc::channel(FORWARDED_WAITING_MAX);
         let waiting = Arc::default();
-        tokio::spawn(run(client, coalesced(until_deposed(route, outgoing, leader)), Arc::clone(&waiting)));
+        tokio::spawn(run(client, coalesce_packets(until_deposed(route, outgoing, leader)), Arc::clone(&waiting)));
         Self { calls, waiting }
     }
 
@@ -75,8 +75,8 @@ impl Forwarder {
             slot.send(v1::ForwardRequest { route: None, timeout_us, call, number });
             answer.await.unwrap_or_else(|_| Err(not_sent()))
         };
-        let late = || ForwardError::Unanswered(format!("the request timed out after {timeout:?}"));
-        tokio::time::timeout(timeout, answered).await.unwrap_or_else(|_| Err(late()))
+        let timed_out = || ForwardError::Unanswered(format!("the request timed out after {timeout:?}"));
+        tokio::time::timeout(timeout, answered).await.unwrap_or_else(|_| Err(timed_out()))
     }
 }
 
@@ -89,9 +89,9 @@ impl Waiting {
         if self.has_ended {
             return None;
         }
-        self.last += 1;
-        self.callers.insert(self.last, caller);
-        Some(self.last)
+        self.last_number += 1;
+        self.callers.insert(self.last_number, caller);
+        Some(self.last_number)
     }
 }
 
@@ -102,7 +102,7 @@ fn until_deposed(
     calls: mpsc::Receiver<v1::ForwardRequest>,
     leader: watch::Receiver<Option<LeaderInfo>>,
 ) -> impl Stream<Item = v1::ForwardRequest> {
-    let begin = v1::ForwardRequest { route: Some(route), ..v1::ForwardRequest::default() };
+    let header = v1::ForwardRequest { route: Some(route), ..v1::ForwardRequest::default() };
     let rest = stream::unfold((calls, leader), |(mut calls, mut leader)| async move {
         let next = tokio::select! {
             biased;
@@ -114,12 +114,12 @@ fn until_deposed(
         };
         next.map(|call| (call, (calls, leader)))
     });
-    stream::once(std::future::ready(begin)).chain(rest)
+    stream::once(std::future::ready(header)).chain(rest)
 }
 
 /// Yields to the other ready tasks before a message is sent, so that their messages share its packet. Otherwise Tokio
 /// runs the connection's task first, and each message costs both members a system call.
-pub(crate) fn coalesced<S: Stream>(messages: S) -> impl Stream<Item = S::Item> {
+pub(crate) fn coalesce_packets<S: Stream>(messages: S) -> impl Stream<Item = S::Item> {
     stream::unfold(Box::pin(messages), |mut messages| async move {
         if let Some(ready) = poll_immediate(messages.next()).await {
             return Some((ready?, messages));
@@ -155,12 +155,12 @@ async fn run(
         Err(status) if was_rejected(&status) => ForwardError::NotTaken(status.message().to_owned()),
         Err(status) => ForwardError::Unanswered(status.message().to_owned()),
     };
-    let left = {
+    let unanswered = {
         let mut waiting = waiting.lock();
         waiting.has_ended = true;
         std::mem::take(&mut waiting.callers)
     };
-    for caller in left.into_values() {
+    for caller in unanswered.into_values() {
         let _ = caller.send(Err(end.clone()));
     }
 }
@@ -194,7 +194,7 @@ mod tests {
                 let sender = sender.clone();
                 tokio::spawn(async move { sender.send(number).await });
             }
-            std::pin::pin!(coalesced(ReceiverStream::new(receiver)).ready_chunks(100)).next().await
+            std::pin::pin!(coalesce_packets(ReceiverStream::new(receiver)).ready_chunks(100)).next().await
         });
         assert_eq!(connection.await.unwrap().unwrap().len(), 20);
     }

@@ -1,5 +1,5 @@
-//! The health problems ([`Obstacle`]s) that make this node a poor leader. The same list makes a leader transfer
-//! leadership, and tells the leader which followers to avoid as successors.
+//! The health problems ([`Obstacle`]s) that make this node a poor leader. A leader that has such a problem transfers
+//! leadership. A follower reports its problem to the leader, which then avoids that follower as a successor.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -34,7 +34,7 @@ impl Health {
     pub(super) fn obstacles(&self) -> impl Iterator<Item = Obstacle> + use<> {
         let Peers { latency, priorities, failover, replication, .. } = &self.peers;
         let lags = self.lag.lock().is_slow();
-        let is_stalled = latency.writes.lock().pending_for() >= latency.timings.election_max;
+        let is_stalled = latency.writes.lock().pending_write_duration() >= latency.timings.election_max;
         let obstacles = [
             self.stalls.apply_problem().map(|_| Obstacle::HungStateMachine),
             lags.then_some(Obstacle::Lag),
@@ -52,7 +52,7 @@ impl Health {
     /// This node's fitness to lead, for the response to a hello.
     pub(crate) fn candidacy(&self) -> v1::Candidacy {
         v1::Candidacy {
-            priority: self.peers.priorities.of(self.peers.local.node_id),
+            priority: self.peers.priorities.priority_of(self.peers.local.node_id),
             obstacle: self.obstacles().next().map(|obstacle| obstacle.to_string()).unwrap_or_default(),
             applied_index: self.stalls.applied_index(),
             reachable: self.peers.priorities.reachable(),

@@ -4,8 +4,8 @@
 //! wait for two round trips. These heartbeats are pipelined instead, on one stream per voter. They do not renew the
 //! leader lease, because openraft does not see the responses.
 //!
-//! While one quorum responds quickly, the other voters get no such heartbeats. Across zones no quorum is that quick, so
-//! all voters always get them.
+//! While one quorum responds quickly, the other voters get no such heartbeats. In a cluster that spans availability
+//! zones, no quorum responds quickly enough, so all voters always get these heartbeats.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -35,13 +35,13 @@ const PREFERENCE_TIME: Duration = Duration::from_millis(100);
 type Round = mpsc::Sender<u32>;
 
 /// The streams to the other voters, for one term and one membership. Dropping this value closes them.
-pub(crate) struct Heartbeats {
+pub(crate) struct ReadIndexHeartbeats {
     voters: Vec<(u32, mpsc::Sender<Round>)>,
     /// The voters to ask first, and until when.
     preferred: Mutex<Option<(Vec<u32>, Instant)>>,
 }
 
-impl Heartbeats {
+impl ReadIndexHeartbeats {
     pub(crate) fn start(
         peers: &Peers,
         vote: RaftVote,
@@ -120,7 +120,7 @@ impl Voter {
     async fn serve_stream(&self, first: Round, queued: &mut mpsc::Receiver<Round>) -> Option<()> {
         let (beats, outgoing) = mpsc::channel(READ_ROUNDS_MAX);
         let mut responses =
-            pin!(self.peers.heartbeats(self.id, &self.member, self.vote, outgoing).try_flatten_stream());
+            pin!(self.peers.open_heartbeat_stream(self.id, &self.member, self.vote, outgoing).try_flatten_stream());
         beats.try_send(()).ok()?;
         let mut unanswered = VecDeque::from([first]);
         loop {
@@ -154,12 +154,12 @@ mod tests {
     use super::*;
 
     /// The leader of three voters, and what it sends to voters 2 and 3.
-    struct Leader(Heartbeats, Vec<mpsc::Receiver<Round>>);
+    struct Leader(ReadIndexHeartbeats, Vec<mpsc::Receiver<Round>>);
 
     impl Leader {
         fn new() -> Self {
             let (senders, queues): (Vec<_>, _) = (0..2).map(|_| mpsc::channel(1)).unzip();
-            Self(Heartbeats { voters: (2..).zip(senders).collect(), preferred: Mutex::default() }, queues)
+            Self(ReadIndexHeartbeats { voters: (2..).zip(senders).collect(), preferred: Mutex::default() }, queues)
         }
 
         /// Confirms a read that only `voter` acknowledges, after `delay`. Returns the voters that were asked at once.

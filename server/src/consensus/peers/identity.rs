@@ -55,14 +55,14 @@ impl LocalIdentity {
     }
 
     /// Sets the cluster ID. Call it once the ID is durable.
-    pub(crate) fn join(&self, cluster_id: u64) {
+    pub(crate) fn set_cluster_id(&self, cluster_id: u64) {
         self.cluster_id.store(cluster_id, Ordering::Release);
     }
 
-    /// As [`join`](Self::join), for a cluster that this node forms.
-    pub(crate) fn form(&self, cluster_id: u64) {
+    /// As [`set_cluster_id`](Self::set_cluster_id), for a cluster that this node forms.
+    pub(crate) fn set_formed_cluster_id(&self, cluster_id: u64) {
         self.has_formed_cluster.store(true, Ordering::Release);
-        self.join(cluster_id);
+        self.set_cluster_id(cluster_id);
     }
 
     /// Whether this process has formed the cluster.
@@ -72,13 +72,13 @@ impl LocalIdentity {
 }
 
 /// The process ID of each candidate that has requested this node's vote in the latest term. openraft identifies
-/// candidates by node ID alone, and grants the same ID its vote repeatedly: also to a process that was rolled back to
-/// before its election.
+/// candidates by node ID alone, and grants its vote to the same ID repeatedly within a term. It would even grant the
+/// vote again to a process whose disk was rolled back to a state from before that election.
 #[derive(Debug)]
-pub(crate) struct CandidateProcesses(Mutex<Considered>);
+pub(crate) struct CandidateProcesses(Mutex<TermCandidates>);
 
 #[derive(Debug)]
-struct Considered {
+struct TermCandidates {
     term: u64,
     /// By node ID. `None`: this node voted for that ID before it restarted, so the process is unknown.
     processes: BTreeMap<u32, Option<u64>>,
@@ -86,24 +86,24 @@ struct Considered {
 
 impl CandidateProcesses {
     /// Starts from the node's stored vote.
-    pub(crate) fn after(vote: Option<Vote>) -> Self {
+    pub(crate) fn from_stored_vote(vote: Option<Vote>) -> Self {
         let term = vote.map_or(0, |vote| vote.term.get());
         let processes = vote.map(|vote| (vote.node_id.get(), None)).into_iter().collect();
-        Self(Mutex::new(Considered { term, processes }))
+        Self(Mutex::new(TermCandidates { term, processes }))
     }
 
     /// Whether this node may have voted for another process with the candidate's node ID, in the term of `request`.
     pub(crate) fn has_conflicting_process(&self, request: &VoteRequest<Types>, process: u64) -> bool {
         let candidate = request.vote.leader_id();
-        let considered = &mut *self.0.lock();
-        if candidate.term < considered.term {
+        let candidates = &mut *self.0.lock();
+        if candidate.term < candidates.term {
             // The processes of earlier terms are no longer known.
             return true;
         }
-        if candidate.term > considered.term {
-            *considered = Considered { term: candidate.term, processes: BTreeMap::new() };
+        if candidate.term > candidates.term {
+            *candidates = TermCandidates { term: candidate.term, processes: BTreeMap::new() };
         }
-        *considered.processes.entry(candidate.voted_for).or_insert(Some(process)) != Some(process)
+        *candidates.processes.entry(candidate.voted_for).or_insert(Some(process)) != Some(process)
     }
 }
 
@@ -117,7 +117,7 @@ mod tests {
     #[test]
     fn a_vote_is_for_one_process_and_not_for_all_that_use_its_name() {
         let request = |term, id| VoteRequest::new(RaftVote::new(term, id), None);
-        let candidates = CandidateProcesses::after(None);
+        let candidates = CandidateProcesses::from_stored_vote(None);
         assert!(!candidates.has_conflicting_process(&request(5, 1), 10));
         assert!(!candidates.has_conflicting_process(&request(5, 1), 10), "it asks again");
         assert!(!candidates.has_conflicting_process(&request(5, 2), 20), "openraft compares ids");
@@ -125,7 +125,7 @@ mod tests {
         assert!(!candidates.has_conflicting_process(&request(6, 1), 11), "another term is another vote");
         assert!(candidates.has_conflicting_process(&request(5, 1), 11));
         let vote = Vote { term: Term(5), node_id: NodeId(1), committed: false };
-        let restarted = CandidateProcesses::after(Some(vote));
+        let restarted = CandidateProcesses::from_stored_vote(Some(vote));
         assert!(restarted.has_conflicting_process(&request(5, 1), 10));
         assert!(!restarted.has_conflicting_process(&request(5, 2), 20));
         assert!(!restarted.has_conflicting_process(&request(6, 1), 10));

@@ -13,7 +13,7 @@
 //! member         └──► received ─────────────── extension ─────────────────────────┤ election timeout ┤ may vote
 //! ```
 //! Such an acknowledgement relies on clocks, as the lease does. It must not confirm a linearizable read: see
-//! [`LeaseExtensions::was_used_since`].
+//! [`LeaseExtensions::has_acknowledged_for_member_since`].
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -30,10 +30,10 @@ use tokio::time::{Instant, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status};
 
-use super::acknowledged::Follower;
+use super::acknowledged::FollowerSession;
 use super::links::ConnectionClass;
 use super::network::Peers;
-use super::wire::{append_result_from_wire, append_to_wire, unreachable};
+use super::wire::{append_result_from_wire, append_to_wire, unreachable_error};
 use crate::clock::{Moment, milliseconds};
 use crate::config::consensus::Timings;
 use crate::consensus::types::{Member, Types};
@@ -45,19 +45,19 @@ type Answer = Result<AppendResult<Types>, RPCError<Types>>;
 /// replaces.
 #[derive(Debug, Default)]
 pub(crate) struct LeaseExtensions {
-    ends: Mutex<BTreeMap<u32, (Follower, Moment)>>,
+    ends: Mutex<BTreeMap<u32, (FollowerSession, Moment)>>,
     last_used: Mutex<Option<Moment>>,
 }
 
 impl LeaseExtensions {
     /// Whether the leader has acknowledged a heartbeat on a member's behalf since `moment`.
-    pub(crate) fn was_used_since(&self, moment: Moment) -> bool {
+    pub(crate) fn has_acknowledged_for_member_since(&self, moment: Moment) -> bool {
         *self.last_used.lock() >= Some(moment)
     }
 
     /// Records a confirmed extension. A member never shortens its promise, so a shorter extension does not end an
     /// earlier one.
-    fn note(&self, follower: Follower, sent: Moment, extension_ms: u64) {
+    fn note(&self, follower: FollowerSession, sent: Moment, extension_ms: u64) {
         let end = sent + Duration::from_millis(lease_ms_below(extension_ms));
         if extension_ms > 0 && !self.covers(follower, end) {
             self.ends.lock().insert(follower.id, (follower, end));
@@ -68,7 +68,7 @@ impl LeaseExtensions {
         self.ends.lock().remove(&id);
     }
 
-    fn covers(&self, follower: Follower, now: Moment) -> bool {
+    fn covers(&self, follower: FollowerSession, now: Moment) -> bool {
         self.ends.lock().get(&follower.id).is_some_and(|(known, end)| *known == follower && now < *end)
     }
 }
@@ -85,7 +85,7 @@ impl LeaseHeartbeats {
         member: &Member,
         request: AppendEntriesRequest<Types>,
     ) -> Answer {
-        let follower = Follower { id, incarnation: member.incarnation, leader: request.vote };
+        let follower = FollowerSession { id, incarnation: member.incarnation, leader: request.vote };
         let answered = async {
             let mut stream = match self.0.get_mut().take().and_then(HeartbeatStream::if_open) {
                 Some(open) => open,
@@ -98,8 +98,8 @@ impl LeaseHeartbeats {
         answered.await.unwrap_or_else(|status| {
             peers.latency.note_heartbeat(id, Moment::now());
             peers.latency.note_failure(id);
-            peers.extensions.end(id);
-            Err(peers.unreachable(id, status))
+            peers.lease_extensions.end(id);
+            Err(peers.unreachable_error(id, status))
         })
     }
 }
@@ -129,7 +129,7 @@ impl HeartbeatStream {
     fn open(peers: &Peers, id: u32, member: &Member) -> Result<Self, Status> {
         let (requests, outgoing) = mpsc::channel(HEARTBEATS_IN_FLIGHT_MAX);
         let (mut client, outgoing) =
-            peers.stream_to(id, member, ConnectionClass::Control, ReceiverStream::new(outgoing))?;
+            peers.prepare_append_stream(id, member, ConnectionClass::Control, ReceiverStream::new(outgoing))?;
         let opened = async move { client.heartbeat(outgoing).await.map(Response::into_inner) };
         let (responses, now) = (opened.try_flatten_stream().boxed(), Moment::now());
         Ok(Self { requests, responses, unanswered: VecDeque::new(), waited: Duration::ZERO, polled: now, resumed: now })
@@ -145,34 +145,35 @@ impl HeartbeatStream {
     async fn exchange(
         &mut self,
         peers: &Peers,
-        follower: Follower,
+        follower: FollowerSession,
         request: &AppendEntriesRequest<Types>,
         timeout: Duration,
     ) -> Result<Answer, Status> {
         // A sole voter elects itself without a vote request, so its promise could not stop it.
         let is_covered =
-            || peers.extensions.covers(follower, Moment::now()) && !peers.latency.is_sole_voter(follower.id);
+            || peers.lease_extensions.covers(follower, Moment::now()) && !peers.latency.is_sole_voter(follower.id);
         let timings @ Timings { heartbeat: interval, .. } = peers.latency.timings;
-        let mut earlier = self.unanswered.len();
+        let mut older_unanswered = self.unanswered.len();
         loop {
             // During a transfer, openraft stops its heartbeats, so that the others can elect a leader.
-            let is_repeat = self.unanswered.len() > earlier;
+            let is_repeat = self.unanswered.len() > older_unanswered;
             let is_transferring = is_repeat && peers.leadership.is_lease_suspended(follower.leader.leader_id().term);
-            if !peers.failover.is_silent() && !is_transferring {
+            if !peers.failover.must_stop_sending() && !is_transferring {
                 self.send(peers, follower, request.clone());
             } else if self.unanswered.is_empty() {
-                return Ok(Err(unreachable(Status::unavailable("this leader has no quorum"))));
+                return Ok(Err(unreachable_error(Status::unavailable("this leader has no quorum"))));
             }
             // With an extension, the wait only collects responses, and ends before openraft's next heartbeat is due.
             let was_covered = is_covered();
-            let pause = if was_covered { peers.promises.heartbeat_interval(timings) * 3 / 4 } else { interval };
+            let pause =
+                if was_covered { peers.promise_durations.heartbeat_interval(timings) * 3 / 4 } else { interval };
             let until = Instant::now() + pause;
             self.waited += pause;
             while let Some(answer) = self.receive(peers, follower, until).await? {
-                if earlier == 0 || matches!(answer, Ok(Err(AppendError::HigherVote(_)))) {
+                if older_unanswered == 0 || matches!(answer, Ok(Err(AppendError::HigherVote(_)))) {
                     return Ok(answer);
                 }
-                earlier -= 1;
+                older_unanswered -= 1;
                 if !was_covered && is_covered() {
                     break;
                 }
@@ -183,21 +184,21 @@ impl HeartbeatStream {
             if is_covered() {
                 reached!("lease/extended");
                 // The clock is read under the lock, so that the value never decreases.
-                peers.extensions.last_used.lock().replace(Moment::now());
+                peers.lease_extensions.last_used.lock().replace(Moment::now());
                 return Ok(Ok(Ok(None)));
             }
         }
     }
 
-    fn send(&mut self, peers: &Peers, follower: Follower, mut request: AppendEntriesRequest<Types>) {
+    fn send(&mut self, peers: &Peers, follower: FollowerSession, mut request: AppendEntriesRequest<Types>) {
         if self.unanswered.len() >= HEARTBEATS_IN_FLIGHT_MAX {
             return;
         }
         peers.announced_commit.announce(request.leader_commit.as_ref());
         let openraft_prev_log_id = request.prev_log_id;
-        request.prev_log_id = peers.acknowledged.last(follower).max(openraft_prev_log_id);
+        request.prev_log_id = peers.acknowledged.last_log_id(follower).max(openraft_prev_log_id);
         let has_later_prev_log_id = request.prev_log_id > openraft_prev_log_id;
-        let (extension_ms, sent) = (milliseconds(peers.latency.extension(follower.id)), Moment::now());
+        let (extension_ms, sent) = (milliseconds(peers.latency.lease_extension_to_request(follower.id)), Moment::now());
         let route = Some(peers.route(follower.id, follower.incarnation));
         // The channel has capacity, and the response stream reports a closed stream.
         let _ = self.requests.try_send(v1::AppendRequest { extension_ms, ..append_to_wire(route, request) });
@@ -209,7 +210,12 @@ impl HeartbeatStream {
     }
 
     /// The next response, if it arrives in time.
-    async fn receive(&mut self, peers: &Peers, follower: Follower, until: Instant) -> Result<Option<Answer>, Status> {
+    async fn receive(
+        &mut self,
+        peers: &Peers,
+        follower: FollowerSession,
+        until: Instant,
+    ) -> Result<Option<Answer>, Status> {
         let (id, response) = (follower.id, timeout_at(until, self.responses.next()).await);
         let now = Moment::now();
         if now.since(std::mem::replace(&mut self.polled, now)) > 2 * peers.latency.timings.heartbeat {
@@ -234,9 +240,9 @@ impl HeartbeatStream {
             answer => answer,
         };
         match answer {
-            Ok(Ok(_)) => peers.extensions.note(follower, sent, response.extension_ms.min(extension_ms)),
+            Ok(Ok(_)) => peers.lease_extensions.note(follower, sent, response.extension_ms.min(extension_ms)),
             // The extension ends, so that openraft gets the member's real response to a later heartbeat.
-            _ => peers.extensions.end(id),
+            _ => peers.lease_extensions.end(id),
         }
         Ok(Some(answer))
     }
@@ -250,13 +256,13 @@ mod tests {
     #[test]
     fn extension_counts_for_one_term_and_data_directory_and_allows_for_clock_drift() {
         let (extensions, at) = (LeaseExtensions::default(), |ms| Moment::default() + Duration::from_millis(ms));
-        let follower = Follower { id: 2, incarnation: 7, leader: RaftVote::new_committed(3, 1) };
+        let follower = FollowerSession { id: 2, incarnation: 7, leader: RaftVote::new_committed(3, 1) };
         extensions.note(follower, at(0), 0);
         assert!(!extensions.covers(follower, at(0)), "as from a release that knows no extensions");
         extensions.note(follower, at(0), 1050);
         extensions.note(follower, at(1), 100);
         assert!(extensions.covers(follower, at(990)) && !extensions.covers(follower, at(1000)));
-        assert!(!extensions.covers(Follower { incarnation: 8, ..follower }, at(1)));
-        assert!(!extensions.covers(Follower { leader: RaftVote::new_committed(4, 1), ..follower }, at(1)));
+        assert!(!extensions.covers(FollowerSession { incarnation: 8, ..follower }, at(1)));
+        assert!(!extensions.covers(FollowerSession { leader: RaftVote::new_committed(4, 1), ..follower }, at(1)));
     }
 }

@@ -1,5 +1,6 @@
-//! The [feature level](crate::feature_level) that each member last reported, saved so that the first use of a feature
-//! needs only a quorum, also after a restart.
+//! The [feature level](crate::feature_level) that each member last reported, saved in a file. A feature may be used
+//! only if every member supports it. With the saved levels, the first use of a feature does not need a response from a
+//! member that is down, even after this node has restarted.
 //!
 //! The levels are in a separate file, which older releases ignore. A record in the log or the store would itself
 //! prevent a downgrade. Each line has a member's ID, its incarnation in hexadecimal, and its level. A member without a
@@ -29,14 +30,14 @@ type Entries = BTreeMap<u32, (u64, u32)>;
 
 /// The levels of the other members.
 #[derive(Default)]
-pub(crate) struct PeerLevels {
+pub(crate) struct PeerFeatureLevels {
     entries: Mutex<Entries>,
     has_changed: AtomicBool,
     /// `None` until it is loaded. Locked while the file is written.
     path: Mutex<Option<PathBuf>>,
 }
 
-impl PeerLevels {
+impl PeerFeatureLevels {
     /// Reads the file in a data directory, if there is one.
     pub(crate) async fn load(&self, data_directory: &Path) {
         let path = data_directory.join(PEER_LEVELS_FILE);
@@ -51,7 +52,7 @@ impl PeerLevels {
 
     /// Records a member's response. Its level is lower than before if the member was downgraded.
     pub(crate) fn note(&self, hello: &v1::HelloResponse) {
-        let entry = (hello.incarnation, reported_level(hello));
+        let entry = (hello.incarnation, reported_feature_level(hello));
         if self.entries.lock().insert(hello.node_id, entry) != Some(entry) {
             self.has_changed.store(true, Ordering::Release);
         }
@@ -70,7 +71,7 @@ impl PeerLevels {
         }
         self.entries.lock().retain(|id, _| is_member(*id));
         let levels = Arc::clone(self);
-        let saving = access.guard(move || {
+        let saving = access.unless_closed(move || {
             let path = levels.path.lock();
             let entries = levels.entries.lock().clone();
             if let Some(path) = &*path
@@ -92,7 +93,7 @@ impl PeerLevels {
 }
 
 /// The highest level that a node supports. Versions up to 0.4.0 advertise a flag for each level instead of a number.
-pub(crate) fn reported_level(node: &v1::HelloResponse) -> u32 {
+pub(crate) fn reported_feature_level(node: &v1::HelloResponse) -> u32 {
     let flagged = match node {
         v1::HelloResponse { knows_counters: true, .. } => FeatureLevel::Counters,
         v1::HelloResponse { knows_bcrypt: true, .. } => FeatureLevel::Bcrypt,
@@ -122,8 +123,8 @@ fn write(path: &Path, entries: &Entries) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    async fn load(directory: &Path) -> Arc<PeerLevels> {
-        let levels = Arc::<PeerLevels>::default();
+    async fn load(directory: &Path) -> Arc<PeerFeatureLevels> {
+        let levels = Arc::<PeerFeatureLevels>::default();
         levels.load(directory).await;
         levels
     }

@@ -2,8 +2,8 @@
 //! never wait behind data. This module knows nothing of members or of the requests.
 //!
 //! A connection that carries log entries, a snapshot or forwarded requests is broken when it makes no progress, not
-//! when it is slow. An HTTP/2 ping cannot tell the two apart, since it waits behind the data. TCP can, since it sees
-//! each acknowledgement.
+//! when it is slow. An HTTP/2 ping cannot tell a stuck connection from a slow connection, since the ping waits behind
+//! the data. So these connections rely on `TCP_USER_TIMEOUT`, which sees each TCP acknowledgement.
 
 use std::collections::BTreeMap;
 use std::error::Error as _;
@@ -29,8 +29,10 @@ use super::address_book::{AddressBook, Endpoints};
 use super::addresses::Addresses;
 use super::timeouts::LinkTimeout;
 use crate::clock::Moment;
-use crate::consensus::election::GROWTH_MAX;
-use crate::limits::{CONNECTION_WINDOW_BYTES, PEER_MESSAGE_BYTES_MAX, STREAM_WINDOW_BYTES, slowest_transfer};
+use crate::consensus::election::TIMEOUT_GROWTH_MAX;
+use crate::limits::{
+    CONNECTION_WINDOW_BYTES, PEER_MESSAGE_BYTES_MAX, STREAM_WINDOW_BYTES, transfer_time_on_slowest_link,
+};
 use crate::tls::Tls;
 
 /// Flow-control window for the responses of one stream. Responses to forwarded requests can be large.
@@ -40,8 +42,8 @@ const RESPONSE_WINDOW_BYTES: u32 = 8 << 20;
 /// few retransmissions in a row are normal.
 const UNACKNOWLEDGED_TIMEOUT_FACTOR: u32 = 5;
 
-/// By how much a link's timeout exceeds the leader timeout, so that no pause that the members tolerate breaks a
-/// connection. With the default settings, a round trip that jumps to a second breaks no connection either.
+/// By how much a link's timeout exceeds the leader timeout. A process pause that is too short to cause an election must
+/// not break a connection. With the default settings, a round trip that jumps to a second breaks no connection either.
 const TIMEOUT_MARGIN: Duration = Duration::from_millis(500);
 
 /// The kind of traffic on a connection.
@@ -101,13 +103,15 @@ impl Link {
         request: v1::HelloRequest,
         timeout: Duration,
     ) -> Result<v1::HelloResponse, String> {
-        let response = within(timeout, self.client().hello(request)).await;
-        response.map(tonic::Response::into_inner).map_err(|status| self.unresolved().unwrap_or_else(|| reason(&status)))
+        let response = with_timeout(timeout, self.client().hello(request)).await;
+        response
+            .map(tonic::Response::into_inner)
+            .map_err(|status| self.dns_error().unwrap_or_else(|| root_cause_text(&status)))
     }
 
     /// The DNS error, if there is no IP address to connect to. Requests time out before a slow lookup does, and their
     /// errors do not mention DNS.
-    pub(super) fn unresolved(&self) -> Option<String> {
+    pub(super) fn dns_error(&self) -> Option<String> {
         self.dialer.dns_problem().filter(|_| !self.dialer.has_address())
     }
 
@@ -116,18 +120,18 @@ impl Link {
     }
 
     /// Makes new connections of all classes use this connection's IP address.
-    pub(super) fn pin(&self) {
+    pub(super) fn pin_ip_address(&self) {
         // A simulation has no DNS.
         *self.pinned.lock() = self.endpoints().map(|endpoints| endpoints.remote).filter(|_| !cfg!(simulation));
     }
 
     /// Makes new connections follow DNS again.
-    pub(super) fn unpin(&self) {
+    pub(super) fn unpin_ip_address(&self) {
         *self.pinned.lock() = None;
     }
 
     /// Whether the connection uses a last known address that DNS had not confirmed.
-    pub(super) fn is_unconfirmed(&self) -> bool {
+    pub(super) fn uses_unconfirmed_address(&self) -> bool {
         self.latest.lock().is_some_and(|(_, is_unconfirmed)| is_unconfirmed)
     }
 }
@@ -169,11 +173,12 @@ impl Links {
         }
     }
 
-    pub(crate) fn outlasting(self, leader_timeout: Duration) -> Self {
+    /// Raises the request timeout above `leader_timeout`: see [`TIMEOUT_MARGIN`].
+    pub(crate) fn with_timeout_above(self, leader_timeout: Duration) -> Self {
         Self { shortest_timeout: self.base_timeout.max(leader_timeout + TIMEOUT_MARGIN), ..self }
     }
 
-    pub(super) fn confined_by(self, addresses: Arc<Addresses>) -> Self {
+    pub(super) fn restricted_to_allowed_addresses(self, addresses: Arc<Addresses>) -> Self {
         Self { addresses: Some(addresses), ..self }
     }
 
@@ -252,7 +257,7 @@ impl Links {
 
     /// Starts a measurement for a [`LinkTimeout`].
     fn measure(&self, address: &str, destination: &mut Destination, request: v1::HelloRequest) {
-        let longest = GROWTH_MAX * self.shortest_timeout;
+        let longest = TIMEOUT_GROWTH_MAX * self.shortest_timeout;
         let [first, second] = [request.clone(), request].map(|request| {
             let pinned = Arc::new(Mutex::new(*destination.pinned.lock()));
             let link = self.open(address, ConnectionClass::Control, destination.dialer.clone(), pinned, longest);
@@ -271,13 +276,13 @@ impl Links {
     }
 
     /// A connection to `address` that is not shared, and closes when it is dropped.
-    pub(super) fn separate(&self, address: &str, class: ConnectionClass) -> Result<Link, Status> {
+    pub(super) fn open_dedicated(&self, address: &str, class: ConnectionClass) -> Result<Link, Status> {
         let Link { dialer, pinned, timeout, .. } = self.get(address, ConnectionClass::Control)?;
         self.open(address, class, dialer, pinned, timeout)
     }
 
-    /// As [`separate`](Self::separate), to the IP address that DNS lists now.
-    pub(super) fn unpinned(&self, address: &str) -> Result<Link, Status> {
+    /// As [`open_dedicated`](Self::open_dedicated), to the IP address that DNS lists now.
+    pub(super) fn open_to_current_dns_address(&self, address: &str) -> Result<Link, Status> {
         let class = ConnectionClass::Control;
         self.open(address, class, self.get(address, class)?.dialer, Pinned::default(), self.timeout(address))
     }
@@ -305,13 +310,13 @@ impl Links {
         // A simulated network has no bandwidth limit, and no TCP to notice a partition.
         let is_bulk = class != ConnectionClass::Control && !cfg!(simulation);
         let queued_bytes = if is_bulk { STREAM_WINDOW_BYTES as usize } else { 0 };
-        let ping_timeout = timeout + shared_transfer(queued_bytes, self.peer_count());
+        let ping_timeout = timeout + max_transfer_time(queued_bytes, self.peer_count());
         let aborted = CancellationToken::new();
         let scheme = if self.tls.is_some() { "https" } else { "http" };
         let endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))
             .map_err(|error| Status::invalid_argument(format!("peer address {address}: {error}")))?
             .executor(Tasks(aborted.clone()))
-            // Each IP address gets `timeout`. The rest is for DNS and TLS.
+            // The TCP connect to each IP address may take `timeout`. The remaining time is for DNS and TLS.
             .connect_timeout(2 * timeout)
             .http2_keep_alive_interval(timeout)
             .keep_alive_timeout(ping_timeout)
@@ -343,14 +348,14 @@ impl Links {
 
 /// How long this many bytes may take to reach one of `peer_count` members, if all of them receive as much over the
 /// slowest supported link.
-pub(super) fn shared_transfer(bytes: usize, peer_count: usize) -> Duration {
-    // `slowest_transfer` allows for two peers. Another 50% is for headers, retransmissions and uneven shares.
-    slowest_transfer(bytes.saturating_mul(peer_count.max(2)).saturating_mul(3) / 4)
+pub(super) fn max_transfer_time(bytes: usize, peer_count: usize) -> Duration {
+    // `transfer_time_on_slowest_link` allows for two peers. Another 50% is for headers, retransmissions and uneven shares.
+    transfer_time_on_slowest_link(bytes.saturating_mul(peer_count.max(2)).saturating_mul(3) / 4)
 }
 
 /// A human-readable reason: the innermost cause, such as `Connection rejected`. The outer errors only say "transport
 /// error".
-pub(super) fn reason(status: &Status) -> String {
+pub(super) fn root_cause_text(status: &Status) -> String {
     let Some(mut cause) = status.source() else { return status.message().to_owned() };
     while let Some(source) = cause.source() {
         cause = source;
@@ -358,7 +363,10 @@ pub(super) fn reason(status: &Status) -> String {
     cause.to_string()
 }
 
-pub(super) async fn within<T>(limit: Duration, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+pub(super) async fn with_timeout<T>(
+    limit: Duration,
+    call: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
     match tokio::time::timeout(limit, call).await {
         Ok(result) => result,
         Err(_) => Err(Status::deadline_exceeded(format!("the peer did not respond within {limit:?}"))),

@@ -1,5 +1,5 @@
 //! Connections and outgoing requests to the other members, and how members identify each other. `peer_service` handles
-//! their incoming requests. May use `election` and its dependencies.
+//! their incoming requests. Within `consensus`, this module may use `election` and the modules that `election` uses.
 //!
 //! The *hello* is the peer protocol's handshake and status request. Its response has the node's identity, addresses,
 //! health and progress.
@@ -38,15 +38,15 @@ pub(crate) use addresses::Addresses;
 pub(crate) use discovery::DiscoveryClient;
 pub(crate) use exited::until_quorum_has_exited;
 pub use forwarder::ForwardError;
-pub(crate) use forwarder::{Forwarder, coalesced};
+pub(crate) use forwarder::{Forwarder, coalesce_packets};
 pub(crate) use health::Health;
-pub(crate) use heartbeats::Heartbeats;
+pub(crate) use heartbeats::ReadIndexHeartbeats;
 pub(crate) use identity::{CandidateProcesses, LocalIdentity};
-pub(crate) use levels::reported_level;
+pub(crate) use levels::reported_feature_level;
 pub(crate) use links::Links;
-pub(crate) use network::{Confirmation, Peers};
-pub(crate) use persistent_connections::keep_connected;
-pub(crate) use repeated_warning::RepeatedWarning;
+pub(crate) use network::{ConfirmedReadIndex, Peers};
+pub(crate) use persistent_connections::maintain_peer_connections;
+pub(crate) use repeated_warning::RateLimitedWarning;
 pub(crate) use replication_monitor::ReplicationMonitor;
 pub use state_hash::StateHash;
 pub(crate) use state_hash::StateHashes;

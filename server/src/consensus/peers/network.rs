@@ -30,21 +30,21 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status, Streaming};
 
-use super::acknowledged::{AcknowledgedEntries, Follower};
+use super::acknowledged::{AcknowledgedEntries, FollowerSession};
 use super::addresses::Addresses;
-use super::appends::{AnnouncedCommit, Appends, PeerStream, after_writers, entry_bytes};
+use super::appends::{AnnouncedCommit, AppendPipeline, PeerStream, entry_bytes, yield_if_commit_only};
 use super::connectivity::Connectivity;
 use super::forwarder::{ForwardError, Forwarder};
 use super::identity::LocalIdentity;
 use super::lease_heartbeats::{LeaseExtensions, LeaseHeartbeats};
-use super::levels::PeerLevels;
-use super::links::{ConnectionClass, Link, Links, reason, within};
+use super::levels::PeerFeatureLevels;
+use super::links::{ConnectionClass, Link, Links, root_cause_text, with_timeout};
 use super::replication_monitor::ReplicationHealth;
 use super::silent_leader::SilentLeaderCheck;
 use super::snapshot_sender::send_snapshot;
 use super::state_hash::StateHash;
 use super::wire::{
-    append_result_from_wire, append_to_wire, log_id_to_wire, unreachable, vote_request_to_wire,
+    append_result_from_wire, append_to_wire, log_id_to_wire, unreachable_error, vote_request_to_wire,
     vote_response_from_wire, vote_to_wire,
 };
 use crate::clock::Moment;
@@ -59,10 +59,11 @@ use crate::metrics::Metrics;
 use crate::state_machine::StoreTime;
 use crate::storage::FileAccess;
 
-/// From this many bytes of entries, it pays to probe first whether a member needs them.
+/// If the first request of a stream has at least this many bytes of entries, an empty append first checks whether the
+/// member already has the entries.
 const PROBE_FIRST_BYTES: usize = 64 << 10;
 
-/// From this many bytes of entries, a request with its headers may be lost on a link with a wrong MTU.
+/// A request with at least this many bytes of entries may, with its headers, be lost on a link with a wrong MTU.
 const LARGE_PACKET_BYTES: usize = 512;
 
 /// How many reasons for failed snapshot transfers are remembered, so that they are not logged again.
@@ -70,7 +71,7 @@ const SNAPSHOT_FAILURES_MAX: usize = 8;
 
 /// The result of a `ReadIndex` round, which a quorum has confirmed to the current leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Confirmation {
+pub(crate) struct ConfirmedReadIndex {
     /// The log has to be applied up to this index before the read is served.
     pub(crate) index: LogIndex,
     /// The leader's store time after the confirmation, and so after the arrival of every read that shares the
@@ -92,19 +93,19 @@ pub(crate) struct Peers {
     /// Each member's last response to the periodic hello, and when it arrived. The response gives the member's clock
     /// even while the member is down.
     pub(crate) last_hellos: Arc<Mutex<HashMap<u32, (v1::HelloResponse, Moment)>>>,
-    pub(crate) levels: Arc<PeerLevels>,
+    pub(crate) feature_levels: Arc<PeerFeatureLevels>,
     pub(crate) catch_ups: Arc<CatchUps>,
     pub(crate) connectivity: Arc<Connectivity>,
     pub(crate) announced_commit: Arc<AnnouncedCommit>,
     pub(crate) promise_durations: Arc<PromiseDurations>,
     pub(crate) priorities: Arc<Priorities>,
     pub(crate) latency: Arc<Latency>,
-    pub(crate) extensions: Arc<LeaseExtensions>,
+    pub(crate) lease_extensions: Arc<LeaseExtensions>,
     pub(crate) failover: Arc<Failover>,
     pub(super) acknowledged: Arc<AcknowledgedEntries>,
     /// Up to this index, the log is purged even if a peer still needs it. A peer with a lower match index gets a
     /// snapshot instead.
-    pub(crate) snapshot_below: Arc<AtomicU64>,
+    pub(crate) force_snapshot_below: Arc<AtomicU64>,
     pub(crate) replication: Arc<ReplicationHealth>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) file_access: FileAccess,
@@ -126,30 +127,30 @@ impl Peers {
             failover: Arc::new(Failover::new(Arc::clone(&latency), Arc::clone(&leadership), Arc::clone(&priorities))),
             local,
             latency,
-            extensions: Arc::default(),
-            links: Arc::new(links.confined_by(Arc::clone(&addresses))),
+            lease_extensions: Arc::default(),
+            links: Arc::new(links.restricted_to_allowed_addresses(Arc::clone(&addresses))),
             leadership,
             addresses,
             processes: Arc::default(),
             last_hellos: Arc::default(),
-            levels: Arc::default(),
+            feature_levels: Arc::default(),
             catch_ups: Arc::default(),
             failures: Arc::default(),
             announced_commit: Arc::default(),
             promise_durations: Arc::default(),
             priorities,
             acknowledged: Arc::default(),
-            snapshot_below: Arc::default(),
+            force_snapshot_below: Arc::default(),
             replication: Arc::default(),
             metrics,
             file_access,
         }
     }
 
-    /// Accepts a member's move, if [this node may](super::addresses::KnownAddresses::accept_move).
-    pub(crate) fn accept_move(&self, id: u32, member: &Member, address: &str) -> bool {
+    /// Accepts a member's new address, if [this node may](super::addresses::KnownAddresses::accept_new_address).
+    pub(crate) fn accept_new_address(&self, id: u32, member: &Member, address: &str) -> bool {
         let before = self.address_of(id, member);
-        let is_accepted = self.addresses.current().accept_move(id, member, address);
+        let is_accepted = self.addresses.current().accept_new_address(id, member, address);
         if is_accepted && before != address {
             tracing::debug!(peer = id, from = before, to = address, "a peer has a new address");
             self.links.retain(|used| used != before);
@@ -158,24 +159,28 @@ impl Peers {
     }
 
     /// Drops the state for nodes that are not among these members, and the connections to former addresses.
-    pub(crate) fn keep_only(&self, members: &BTreeMap<u32, Member>) {
+    pub(crate) fn retain_members(&self, members: &BTreeMap<u32, Member>) {
         let used: Vec<String> = members.iter().map(|(id, member)| self.address_of(*id, member)).collect();
         self.links.retain(|address| used.iter().any(|used| used == address));
         self.processes.lock().retain(|id, (address, _)| members.contains_key(id) && used.contains(address));
         self.failures.lock().retain(|id, _| members.contains_key(id));
-        self.latency.keep_only(|id| members.contains_key(&id));
-        self.connectivity.keep_only(|id| members.contains_key(&id));
-        self.priorities.keep_only(self.local.node_id, |id| members.contains_key(&id));
+        self.latency.retain_members(|id| members.contains_key(&id));
+        self.connectivity.retain_members(|id| members.contains_key(&id));
+        self.priorities.retain_members(self.local.node_id, |id| members.contains_key(&id));
     }
 
     /// The current address of a member, even if `member` is an outdated record.
     pub(crate) fn address_of(&self, id: u32, member: &Member) -> String {
-        self.addresses.current().of(id, member).to_owned()
+        self.addresses.current().address_of(id, member).to_owned()
     }
 
     /// The address that the membership records for this node; empty if it records none.
     fn own_address(&self) -> String {
-        self.addresses.current().record(self.local.node_id).map(|own| own.peer_address.clone()).unwrap_or_default()
+        self.addresses
+            .current()
+            .member_record(self.local.node_id)
+            .map(|own| own.peer_address.clone())
+            .unwrap_or_default()
     }
 
     /// Whether `process` is the process that responds as this member at `address`. An error says why the member does
@@ -190,7 +195,7 @@ impl Peers {
         if self.processes.lock().get(&id).is_some_and(|(at, found)| at == address && *found == process) {
             return Ok(true);
         }
-        let hello = self.hello(id, address, Vec::new(), None).await?;
+        let hello = self.probe_address(id, address).await?;
         if (hello.node_id, hello.incarnation) != (id, incarnation) {
             return Err(format!("node {} responds at that address with another data directory", hello.node_id));
         }
@@ -202,19 +207,19 @@ impl Peers {
     }
 
     /// Invalidates the cache of [`is_process_at`](Self::is_process_at), unless it holds `process`.
-    pub(super) fn invalidate_other_process(&self, id: u32, process: Option<u64>) {
+    pub(super) fn drop_cached_process_unless(&self, id: u32, process: Option<u64>) {
         self.processes.lock().retain(|member, (_, found)| *member != id || Some(*found) == process);
     }
 
     pub(super) fn address_of_id(&self, id: u32) -> Option<String> {
         let addresses = self.addresses.current();
-        addresses.record(id).map(|member| addresses.of(id, member).to_owned())
+        addresses.member_record(id).map(|member| addresses.address_of(id, member).to_owned())
     }
 
     /// The reason for the last failed request to a member.
     pub(crate) fn last_failure(&self, id: u32) -> Option<String> {
         let link = self.address_of_id(id).and_then(|address| self.links.get(&address, ConnectionClass::Control).ok());
-        let lookup = link.as_ref().and_then(Link::unresolved);
+        let lookup = link.as_ref().and_then(Link::dns_error);
         lookup.or_else(|| self.failures.lock().get(&id).cloned())
     }
 
@@ -223,10 +228,10 @@ impl Peers {
         self.failures.lock().remove(&id);
     }
 
-    /// As the function [`unreachable`], but also keeps the reason for logging.
-    pub(super) fn unreachable(&self, id: u32, status: Status) -> RPCError<Types> {
-        self.failures.lock().insert(id, reason(&status));
-        unreachable(status)
+    /// As the function [`unreachable_error`], but also keeps the reason for logging.
+    pub(super) fn unreachable_error(&self, id: u32, status: Status) -> RPCError<Types> {
+        self.failures.lock().insert(id, root_cause_text(&status));
+        unreachable_error(status)
     }
 
     /// How long a small request to a member may go without a response.
@@ -236,8 +241,8 @@ impl Peers {
 
     /// Sends a hello request to a member. `None` unless that member responds.
     pub(super) async fn probe_member(&self, id: u32) -> Option<v1::HelloResponse> {
-        let member = self.addresses.current().record(id)?.clone();
-        let hello = self.hello(id, &self.address_of(id, &member), Vec::new(), None).await.ok()?;
+        let member = self.addresses.current().member_record(id)?.clone();
+        let hello = self.probe_address(id, &self.address_of(id, &member)).await.ok()?;
         ((hello.node_id, hello.incarnation) == (id, member.incarnation)).then_some(hello)
     }
 
@@ -259,7 +264,7 @@ impl Peers {
     /// Prepares a stream of this leader's requests to a member. Each request says, at the moment it is sent, whether
     /// the leader has lost its quorum. The stream ends once the member has another address, because the process at the
     /// former address is a clone, whose acknowledgements must not count.
-    pub(super) fn stream_to<S>(
+    pub(super) fn prepare_append_stream<S>(
         &self,
         id: u32,
         member: &Member,
@@ -274,12 +279,15 @@ impl Peers {
         let (addresses, leadership, member) =
             (Arc::clone(&self.addresses), Arc::clone(&self.leadership), member.clone());
         let requests = requests
-            .take_while(move |_| ready(guard!("stream-address", addresses.current().of(id, &member) == address)))
+            .take_while(move |_| {
+                ready(guard!("stream-address", addresses.current().address_of(id, &member) == address))
+            })
             .map(move |request| v1::AppendRequest { has_lost_quorum: leadership.has_lost_quorum(), ..request });
         Ok((client, requests))
     }
 
-    /// Sends a hello request to the node at `address`, which is expected to have the ID `to`; 0: any node.
+    /// Sends a hello request to the node at `address`, which is expected to have the ID `to`, or any ID if `to` is 0.
+    /// `initial_cluster` and `addresses` announce this node's configuration and its own addresses.
     pub(crate) async fn hello(
         &self,
         to: u32,
@@ -289,11 +297,13 @@ impl Peers {
     ) -> Result<v1::HelloResponse, String> {
         let addresses = addresses.filter(|_| self.addresses.current().may_contact(address));
         let request = v1::HelloRequest { initial_cluster, addresses, ..self.hello_request(to) };
-        let link = self.links.get_unconfined(address, ConnectionClass::Control).map_err(|status| reason(&status))?;
+        let link =
+            self.links.get_unconfined(address, ConnectionClass::Control).map_err(|status| root_cause_text(&status))?;
         let answer = self.links.hello(address, &link, request).await;
         // Callers treat an unexpected node as a configuration error, but a last known address may simply be stale.
-        let is_stale = link.is_unconfirmed() && answer.as_ref().is_ok_and(|hello| self.is_unexpected_node(to, hello));
-        // A node that checks for its own clone needs the connection for nothing else.
+        let is_stale =
+            link.uses_unconfirmed_address() && answer.as_ref().is_ok_and(|hello| self.is_unexpected_node(to, hello));
+        // A node sends a hello to its own ID only to check for a clone, and needs that connection for nothing else.
         if is_stale || to == self.local.node_id {
             self.links.close(address, ConnectionClass::Control);
         }
@@ -303,15 +313,21 @@ impl Peers {
         answer
     }
 
+    /// As [`hello`](Self::hello), but announces nothing: it only asks for the identity and status of the node.
+    pub(crate) async fn probe_address(&self, to: u32, address: &str) -> Result<v1::HelloResponse, String> {
+        let (initial_cluster, own_addresses) = (Vec::new(), None);
+        self.hello(to, address, initial_cluster, own_addresses).await
+    }
+
     /// Sends a hello request to a member. Fails if a different node responds.
-    pub(crate) async fn hello_to_member(
+    pub(crate) async fn probe_member_within(
         &self,
         id: u32,
         member: &Member,
         timeout: Duration,
     ) -> Result<v1::HelloResponse, String> {
         let address = self.address_of(id, member);
-        let hello = tokio::time::timeout(timeout, self.hello(id, &address, Vec::new(), None)).await;
+        let hello = tokio::time::timeout(timeout, self.probe_address(id, &address)).await;
         let hello = hello.map_err(|_| "the request timed out")??;
         let is_member = (hello.node_id, hello.incarnation) == (id, member.incarnation);
         if is_member { Ok(hello) } else { Err("another node responds at its address".to_owned()) }
@@ -325,15 +341,21 @@ impl Peers {
 
     /// A hello request that carries only the sender's identity.
     pub(super) fn hello_request(&self, to: u32) -> v1::HelloRequest {
+        let any_incarnation = 0;
         v1::HelloRequest {
             protocol_version: d_engine_proto::PEER_PROTOCOL_VERSION,
-            route: Some(self.route(to, 0)),
+            route: Some(self.route(to, any_incarnation)),
             ..v1::HelloRequest::default()
         }
     }
 
     /// Asks the leader for the read index of a linearizable read. `vote` must have been read after that read began.
-    pub(crate) async fn read_index(&self, to: u32, member: &Member, vote: &RaftVote) -> Result<Confirmation, Status> {
+    pub(crate) async fn read_index(
+        &self,
+        to: u32,
+        member: &Member,
+        vote: &RaftVote,
+    ) -> Result<ConfirmedReadIndex, Status> {
         let route = Some(self.route(to, member.incarnation));
         let request = v1::ReadIndexRequest { route, vote: Some(vote_to_wire(vote)) };
         let link = self.links.get(&self.address_of(to, member), ConnectionClass::Control)?;
@@ -344,15 +366,15 @@ impl Peers {
             |leader: &Option<LeaderInfo>| leader.is_some_and(|leader| leader.term > vote.leader_id().term);
         let response = tokio::select! {
             biased;
-            response = within(timeout, client.read_index(request)) => response?.into_inner(),
+            response = with_timeout(timeout, client.read_index(request)) => response?.into_inner(),
             true = leaders.wait_for(is_replaced).map(|it| it.is_ok()) => return Err(Status::unavailable("it was replaced")),
         };
         let store_time = StoreTime(Duration::from_nanos(response.store_time_ns));
-        Ok(Confirmation { index: LogIndex(response.index), store_time })
+        Ok(ConfirmedReadIndex { index: LogIndex(response.index), store_time })
     }
 
     /// Sends a heartbeat for each item of `beats`, without waiting for the responses, which arrive in the same order.
-    pub(super) async fn heartbeats(
+    pub(super) async fn open_heartbeat_stream(
         &self,
         to: u32,
         member: &Member,
@@ -360,19 +382,19 @@ impl Peers {
         beats: mpsc::Receiver<()>,
     ) -> Result<Streaming<v1::AppendResponse>, Status> {
         let (route, acknowledged) = (self.route(to, member.incarnation), Arc::clone(&self.acknowledged));
-        let follower = Follower { id: to, incarnation: member.incarnation, leader: vote };
+        let follower = FollowerSession { id: to, incarnation: member.incarnation, leader: vote };
         let heartbeat = move |()| {
-            let prev_log_id = acknowledged.last(follower);
+            let prev_log_id = acknowledged.last_log_id(follower);
             let empty = AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
             append_to_wire(Some(route), empty)
         };
         let requests = ReceiverStream::new(beats).map(heartbeat);
-        let (mut client, requests) = self.stream_to(to, member, ConnectionClass::Control, requests)?;
+        let (mut client, requests) = self.prepare_append_stream(to, member, ConnectionClass::Control, requests)?;
         Ok(client.heartbeat(requests).await?.into_inner())
     }
 
     /// Opens the stream on which requests are forwarded to a leader.
-    pub(crate) fn forwarder(
+    pub(crate) fn open_forwarder(
         &self,
         to: u32,
         member: &Member,
@@ -394,7 +416,7 @@ impl Peers {
     }
 
     /// Asks a member for the hash of its state after an entry.
-    pub(crate) async fn state_hash(
+    pub(crate) async fn fetch_state_hash(
         &self,
         to: u32,
         member: &Member,
@@ -403,17 +425,18 @@ impl Peers {
     ) -> Result<Option<StateHash>, Status> {
         let request = v1::StateHashRequest { route: Some(self.route(to, member.incarnation)), index: index.get() };
         let mut client = self.client(&member.peer_address, ConnectionClass::Control)?;
-        let v1::StateHashResponse { hash, kind } = within(timeout, client.state_hash(request)).await?.into_inner();
+        let v1::StateHashResponse { hash, kind } =
+            with_timeout(timeout, client.state_hash(request)).await?.into_inner();
         Ok(hash.map(|hash| StateHash { index, kind, hash }))
     }
 
     /// Tells a member that its state has diverged from the cluster's.
-    pub(crate) async fn diverged(&self, to: u32, member: &Member, expected: StateHash) -> Result<(), Status> {
+    pub(crate) async fn notify_diverged(&self, to: u32, member: &Member, expected: StateHash) -> Result<(), Status> {
         let StateHash { index, kind, hash } = expected;
         let route = Some(self.route(to, member.incarnation));
         let request = v1::DivergedRequest { route, index: index.get(), hash, kind };
         let mut client = self.client(&member.peer_address, ConnectionClass::Control)?;
-        within(self.timeout(to, member), client.diverged(request)).await.map(drop)
+        with_timeout(self.timeout(to, member), client.diverged(request)).await.map(drop)
     }
 }
 
@@ -455,15 +478,15 @@ impl Connection {
 
     fn control_client(&self) -> Result<PeerClient<Channel>, RPCError<Types>> {
         let address = self.peers.address_of(self.target, &self.member);
-        self.peers.client(&address, ConnectionClass::Control).map_err(unreachable)
+        self.peers.client(&address, ConnectionClass::Control).map_err(unreachable_error)
     }
 
     fn route(&self) -> v1::Route {
         self.peers.route(self.target, self.member.incarnation)
     }
 
-    fn follower(&self, leader: RaftVote) -> Follower {
-        Follower { id: self.target, incarnation: self.member.incarnation, leader }
+    fn follower(&self, leader: RaftVote) -> FollowerSession {
+        FollowerSession { id: self.target, incarnation: self.member.incarnation, leader }
     }
 
     fn timeout(&self) -> Duration {
@@ -475,8 +498,8 @@ impl Connection {
     }
 
     /// Fails while this leader must send nothing. openraft tries again soon.
-    fn check_silence(&self) -> Result<(), Unreachable<Types>> {
-        if self.peers.failover.is_silent() {
+    fn check_may_send(&self) -> Result<(), Unreachable<Types>> {
+        if self.peers.failover.must_stop_sending() {
             Err(Unreachable::from_string("this leader has no quorum"))
         } else {
             Ok(())
@@ -484,7 +507,7 @@ impl Connection {
     }
 
     /// Fails while this node must not campaign. openraft tries again after its election timeout.
-    fn check_campaign(&self, request: &VoteRequest<Types>) -> Result<(), Unreachable<Types>> {
+    fn check_may_campaign(&self, request: &VoteRequest<Types>) -> Result<(), Unreachable<Types>> {
         if self.peers.failover.must_delay_campaign(request) {
             Err(Unreachable::from_string("it is too early to campaign"))
         } else {
@@ -509,14 +532,14 @@ impl Connection {
         // The last entry of an earlier term is the last entry that the member can have received from another leader.
         let mut latest_first = request.entries.iter().rev().map(|entry| entry.log_id);
         let last = latest_first.clone().next().filter(|_| bytes >= PROBE_FIRST_BYTES);
-        let inherited = latest_first.find(|id| to_position(id).term.get() < request.vote.leader_id().term);
-        if let Some(entry) = inherited.or(last) {
+        let last_of_earlier_term = latest_first.find(|id| to_position(id).term.get() < request.vote.leader_id().term);
+        if let Some(entry) = last_of_earlier_term.or(last) {
             let answer = self.probe_entry(request.vote, entry).await?;
             if !matches!(answer, Err(AppendError::Conflict { .. })) {
                 return Ok(Some(answer));
             }
         }
-        let acknowledged = self.peers.acknowledged.last(self.follower(request.vote));
+        let acknowledged = self.peers.acknowledged.last_log_id(self.follower(request.vote));
         let Some(previous) = request.prev_log_id.filter(|previous| Some(*previous) != acknowledged) else {
             return Ok(None);
         };
@@ -529,13 +552,15 @@ impl Connection {
     async fn probe_entry(&mut self, vote: RaftVote, entry: LogId) -> Result<AppendResult<Types>, RPCError<Types>> {
         let empty = AppendEntriesRequest { vote, prev_log_id: Some(entry), entries: Vec::new(), leader_commit: None };
         let requests = stream::iter([append_to_wire(Some(self.route()), empty)]);
-        let (mut client, requests) =
-            self.peers.stream_to(self.target, &self.member, self.class, requests).map_err(unreachable)?;
-        let answered = within(self.append_timeout(), async move {
+        let (mut client, requests) = self
+            .peers
+            .prepare_append_stream(self.target, &self.member, self.class, requests)
+            .map_err(unreachable_error)?;
+        let answered = with_timeout(self.append_timeout(), async move {
             let answer = client.append(requests).await?.into_inner().message().await?;
             answer.ok_or_else(|| Status::unavailable("the peer closed the append stream"))
         });
-        let answer = answered.await.map_err(|status| self.peers.unreachable(self.target, status))?;
+        let answer = answered.await.map_err(|status| self.peers.unreachable_error(self.target, status))?;
         self.peers.promise_durations.note(self.target, &answer);
         self.peers.acknowledged.note(self.follower(vote), &answer);
         append_result_from_wire(answer, self.peers.local.node_id)
@@ -567,8 +592,8 @@ impl NetStreamAppend<Types> for Connection {
         }
         Box::pin(async move {
             let Some(first) = input.next().await else { return Ok(stream::empty().boxed()) };
-            // An open stream is not affected. Without a quorum, it gets no new entries.
-            self.check_silence()?;
+            // Only new streams are checked. A stream that is already open gets no new entries while there is no quorum.
+            self.check_may_send()?;
             let (peer, replication) = (self.target, Arc::clone(&self.peers.replication));
             let (response_timeout, began) = (self.append_timeout(), Moment::now());
             let latency = Arc::clone(&self.peers.latency);
@@ -582,12 +607,17 @@ impl NetStreamAppend<Types> for Connection {
             let (requests, outgoing) = mpsc::channel(APPENDS_IN_FLIGHT_MAX);
             let (mut client, outgoing) = self
                 .peers
-                .stream_to(peer, &self.member, self.class, ReceiverStream::new(outgoing).then(after_writers))
-                .map_err(unreachable)?;
+                .prepare_append_stream(
+                    peer,
+                    &self.member,
+                    self.class,
+                    ReceiverStream::new(outgoing).then(yield_if_commit_only),
+                )
+                .map_err(unreachable_error)?;
             // The stream is opened on the first poll for a response, so that the first request is sent along: a new
             // leader opens one stream after another until it has found where its log and the peer's diverge.
             let opened = async move { client.append(outgoing).await.map(Response::into_inner) };
-            let Peers { announced_commit, promise_durations, acknowledged, snapshot_below, failures, .. } =
+            let Peers { announced_commit, promise_durations, acknowledged, force_snapshot_below, failures, .. } =
                 self.peers.clone();
             let follower = self.follower(first.vote);
             let responses = opened
@@ -596,11 +626,12 @@ impl NetStreamAppend<Types> for Connection {
                     promise_durations.note(peer, answer);
                     acknowledged.note(follower, answer);
                 })
-                .inspect_err(move |status| drop(failures.lock().insert(peer, reason(status))))
+                .inspect_err(move |status| drop(failures.lock().insert(peer, root_cause_text(status))))
                 .boxed();
             let peer_count = self.peers.links.peer_count();
-            let peer_stream = PeerStream { peer, requests, responses, response_timeout, peer_count, snapshot_below };
-            Ok(Appends::new(first, input, Some(self.route()), announced_commit, peer_stream)
+            let peer_stream =
+                PeerStream { peer, requests, responses, response_timeout, peer_count, force_snapshot_below };
+            Ok(AppendPipeline::new(first, input, Some(self.route()), announced_commit, peer_stream)
                 .inspect_err(note_failure)
                 .boxed())
         })
@@ -613,13 +644,13 @@ impl NetVote<Types> for Connection {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        if self.peers.leadership.promise.forbids(Moment::now(), &rpc) {
-            return Err(unreachable(Status::failed_precondition("the leader may still hold its lease")));
+        if self.peers.leadership.vote_promise.forbids_vote(Moment::now(), &rpc) {
+            return Err(unreachable_error(Status::failed_precondition("the leader may still hold its lease")));
         }
         let timeout = if without!("election-backoff") { option.soft_ttl() } else { VOTE_TIMEOUT.max(self.timeout()) };
         let mut client = self.control_client()?;
         let call = client.vote(vote_request_to_wire(self.route(), &rpc, &self.peers.own_address()));
-        let response = within(timeout, call).await.map_err(unreachable)?.into_inner();
+        let response = with_timeout(timeout, call).await.map_err(unreachable_error)?.into_inner();
         vote_response_from_wire(response, self.peers.local.node_id)
     }
 
@@ -628,14 +659,14 @@ impl NetVote<Types> for Connection {
         rpc: VoteRequest<Types>,
         _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.check_campaign(&rpc)?;
+        self.check_may_campaign(&rpc)?;
         let mut client = self.control_client()?;
         let call = client.pre_vote(vote_request_to_wire(self.route(), &rpc, &self.peers.own_address()));
         // The voter may first have to verify this node at its address.
-        let response = within(2 * self.timeout(), call).await.map_err(unreachable)?.into_inner();
+        let response = with_timeout(2 * self.timeout(), call).await.map_err(unreachable_error)?.into_inner();
         if response.granted {
             // Meanwhile, this node may have heard from its leader, or have deferred to another candidate.
-            self.check_campaign(&rpc)?;
+            self.check_may_campaign(&rpc)?;
         }
         vote_response_from_wire(response, self.peers.local.node_id)
     }
@@ -655,7 +686,7 @@ impl NetTransferLeader<Types> for Connection {
             is_manual: self.peers.priorities.is_manual_transfer(req.from_leader().leader_id().term, *req.to_node_id()),
         };
         let mut client = self.control_client()?;
-        within(self.timeout(), client.transfer_leader(request)).await.map_err(unreachable)?;
+        with_timeout(self.timeout(), client.transfer_leader(request)).await.map_err(unreachable_error)?;
         Ok(Ok(()))
     }
 }
@@ -670,11 +701,11 @@ impl NetSnapshot<Types> for Connection {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        self.check_silence()?;
+        self.check_may_send()?;
         let index = snapshot.snapshot.position().index.get();
         // Looked up for every attempt: openraft retries with the member as it was at the first one.
         let address = self.peers.address_of(self.target, &self.member);
-        let transfer = self.peers.replication.snapshot_transfer(self.target);
+        let transfer = self.peers.replication.begin_snapshot_transfer(self.target);
         let sent = tokio::select! {
             closed = cancel => Err(closed),
             sent = send_snapshot(&self.peers, self.route(), &address, vote, snapshot.snapshot) => Ok(sent),
@@ -688,7 +719,7 @@ impl NetSnapshot<Types> for Connection {
             }
             Err(status) => {
                 self.peers.replication.note_failure(self.target);
-                let reason = reason(&status);
+                let reason = root_cause_text(&status);
                 // Logged once per reason: openraft retries several times a second, and behind a proxy the reasons
                 // alternate.
                 if !self.snapshot_failures.contains(&reason) {

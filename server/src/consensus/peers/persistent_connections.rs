@@ -4,8 +4,8 @@
 //! depend on DNS, and forwarding would depend on a leader that still accepts connections. So every member periodically
 //! sends a hello request on each connection that it may need at short notice.
 //!
-//! DNS caches disagree for a while after a host name has moved. So a member leaves an IP address that DNS no longer
-//! lists only once its peer responds at the listed address.
+//! DNS caches disagree for a while after a host name has moved. So when DNS stops listing the IP address of a
+//! connection, a member keeps that connection until the peer responds at the newly listed address.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -28,8 +28,9 @@ const SHORT_PAUSE: Duration = Duration::from_millis(200);
 const PERSISTENT_CLASSES: [ConnectionClass; 3] =
     [ConnectionClass::Control, ConnectionClass::Data, ConnectionClass::Forwarding];
 
-/// Runs until `membership` is closed.
-pub(crate) async fn keep_connected(peers: Peers, membership: watch::Receiver<Membership>) {
+/// Checks the connections in rounds, and saves the members' IP addresses and feature levels. Runs until `membership` is
+/// closed.
+pub(crate) async fn maintain_peer_connections(peers: Peers, membership: watch::Receiver<Membership>) {
     let round_ended = Notify::new();
     // Runs separately from the rounds, which must not wait for a hung disk.
     let keep_saving = async {
@@ -51,7 +52,7 @@ async fn save(peers: &Peers, membership: &Membership) {
     if !members.is_empty() {
         let addresses: Vec<_> = members.iter().map(|(id, (member, _))| peers.address_of(id.get(), member)).collect();
         peers.links.address_book.save(&peers.file_access, |saved| addresses.iter().any(|it| it == saved)).await;
-        peers.levels.save(&peers.file_access, |saved| members.contains_key(&NodeId(saved))).await;
+        peers.feature_levels.save(&peers.file_access, |saved| members.contains_key(&NodeId(saved))).await;
     }
 }
 
@@ -65,17 +66,23 @@ async fn run_rounds(peers: &Peers, mut membership: watch::Receiver<Membership>, 
             .map(|(id, (member, _))| (id.get(), peers.address_of(id.get(), member), member))
             .collect();
         let round = async {
-            let (own, others): (Vec<_>, Vec<_>) = members.iter().partition(|(id, ..)| *id == peers.local.node_id);
+            let (this_node, others): (Vec<_>, Vec<_>) = members.iter().partition(|(id, ..)| *id == peers.local.node_id);
             peers.links.set_peer_count(others.len());
-            join_all(others.iter().map(|(id, address, member)| check_all(peers, *id, address, member.incarnation)))
-                .await;
+            join_all(
+                others
+                    .iter()
+                    .map(|(id, address, member)| check_all_connections(peers, *id, address, member.incarnation)),
+            )
+            .await;
             for (id, address, _) in &others {
                 log_dns_failure(peers, *id, address, &mut unresolved);
             }
             // A node listens on its own host name by default, so a restart needs that IP address too.
-            if let Some((id, address, member)) = own.first().filter(|_| !has_resolved_itself && !others.is_empty()) {
+            if let Some((id, address, member)) =
+                this_node.first().filter(|_| !has_resolved_itself && !others.is_empty())
+            {
                 has_resolved_itself =
-                    check(peers, *id, address, member.incarnation, ConnectionClass::Data).await.is_some();
+                    check_connection(peers, *id, address, member.incarnation, ConnectionClass::Data).await.is_some();
                 peers.links.close(address, ConnectionClass::Data);
             }
             if without!("background-save") {
@@ -83,9 +90,9 @@ async fn run_rounds(peers: &Peers, mut membership: watch::Receiver<Membership>, 
             }
             round_ended.notify_one();
             tokio::time::sleep(SHORT_PAUSE).await;
-            if peers.connectivity.problem(&current).is_none() {
+            if peers.connectivity.readiness_problem(&current).is_none() {
                 let rest = (ROUND_PAUSE_FACTOR * peers.links.base_timeout).saturating_sub(SHORT_PAUSE);
-                let _ = tokio::time::timeout(rest, peers.connectivity.new_caller.notified()).await;
+                let _ = tokio::time::timeout(rest, peers.connectivity.hello_from_unconnected_peer.notified()).await;
             }
         };
         tokio::select! {
@@ -97,14 +104,15 @@ async fn run_rounds(peers: &Peers, mut membership: watch::Receiver<Membership>, 
     }
 }
 
-async fn check_all(peers: &Peers, id: u32, address: &str, incarnation: u64) {
-    let hellos = join_all(PERSISTENT_CLASSES.map(|class| check(peers, id, address, incarnation, class))).await;
+async fn check_all_connections(peers: &Peers, id: u32, address: &str, incarnation: u64) {
+    let hellos =
+        join_all(PERSISTENT_CLASSES.map(|class| check_connection(peers, id, address, incarnation, class))).await;
     peers.connectivity.note(id, hellos.into_iter().reduce(Option::and).flatten());
 }
 
 /// Opens a connection if it is closed, and replaces it if it is unusable. Returns the member's response on the
 /// connection.
-async fn check(
+async fn check_connection(
     peers: &Peers,
     id: u32,
     address: &str,
@@ -125,9 +133,10 @@ async fn check(
         }
     }
     if let Some(moved) = find_at_new_address(peers, id, address, &link).await {
-        link.unpin();
+        link.unpin_ip_address();
         peers.links.close(address, class);
-        peers.invalidate_other_process(id, None);
+        let current_process = None;
+        peers.drop_cached_process_unless(id, current_process);
         // The member is the process at its address: see `identity`. If the process is the same, its streams may
         // continue.
         if response.is_ok_and(|old| old.process != moved.process) {
@@ -138,19 +147,19 @@ async fn check(
     match response {
         Ok(hello) if (hello.node_id, hello.incarnation) == (id, incarnation) => {
             peers.clear_failure(id);
-            peers.invalidate_other_process(id, Some(hello.process));
-            peers.levels.note(&hello);
+            peers.drop_cached_process_unless(id, Some(hello.process));
+            peers.feature_levels.note(&hello);
             peers.last_hellos.lock().insert(id, (hello.clone(), Moment::now()));
             // Only one connection counts, or a name with several addresses would change the file in every round.
             if let Some(endpoints) = link.endpoints().filter(|_| class == ConnectionClass::Data) {
-                link.pin();
+                link.pin_ip_address();
                 peers.links.address_book.record(address, endpoints);
             }
             return Some(hello);
         }
         // A different node responds: the host name may have moved since the connection was opened.
         Ok(_) => {
-            link.unpin();
+            link.unpin_ip_address();
             peers.links.close(address, class);
         }
         // Pings on such a connection have a long timeout, so they are slow to detect that it is dead. If it is only
@@ -165,7 +174,7 @@ async fn check(
 /// The response of node `id` at the IP address that DNS lists, if `link` is connected to a different address.
 async fn find_at_new_address(peers: &Peers, id: u32, address: &str, link: &Link) -> Option<v1::HelloResponse> {
     let old = link.endpoints().filter(|endpoints| link.dialer.is_outdated(endpoints.remote))?;
-    let listed = peers.links.unpinned(address).ok()?;
+    let listed = peers.links.open_to_current_dns_address(address).ok()?;
     let hello = listed.hello(peers.hello_request(id), listed.timeout).await.ok()?;
     // The lookup for the new connection may have hit another DNS cache.
     (listed.endpoints()?.remote != old.remote && !peers.is_unexpected_node(id, &hello)).then_some(hello)
@@ -175,7 +184,7 @@ async fn find_at_new_address(peers: &Peers, id: u32, address: &str, link: &Link)
 /// were logged.
 fn log_dns_failure(peers: &Peers, id: u32, address: &str, unresolved: &mut BTreeSet<u32>) {
     let Ok(link) = peers.links.get(address, ConnectionClass::Control) else { return };
-    match link.dialer.dns_problem().zip(link.endpoints()).filter(|_| link.is_unconfirmed()) {
+    match link.dialer.dns_problem().zip(link.endpoints()).filter(|_| link.uses_unconfirmed_address()) {
         Some((reason, endpoints)) if unresolved.insert(id) => {
             let last = endpoints.remote;
             tracing::warn!(reason, "cannot resolve member {id} at {address}: using its last known address, {last}");

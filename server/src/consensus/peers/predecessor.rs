@@ -9,15 +9,15 @@
 //! leads in term 3, too ◄─────────╯
 //! ```
 //! A clone of the data directory has the same incarnation, so no check of incarnations can prevent this. Instead, a
-//! node learns of votes for itself only by casting them. It rejects a request whose vote has its own ID, and from a
-//! rejection with such a vote it takes only the term. Both ends [remove the ID](without_node_id), because either may
-//! run an earlier release.
+//! node learns of votes for itself only by casting them. The node rejects a request whose vote has its own ID. If a
+//! peer's rejection carries such a vote, the node adopts only the term of that vote. The sender and the receiver of a
+//! rejection both [remove the ID](clear_vote_if_for), because either may run an earlier release.
 //!
-//! A plain error could not replace that term. A leader that was rolled back and then elected in an earlier term would
-//! keep leading without the rejecting member, whose log would win a later election and replace everything written
-//! since.
+//! The rejection must still carry the term, so a plain error would not do. Without the term, a leader that was rolled
+//! back and then elected in an earlier term would not step down. It would keep leading without the rejecting member,
+//! whose log would win a later election and replace everything written since.
 //!
-//! A member also rejects every request from a data directory that it knows to be [superseded](is_superseded). The
+//! A member also rejects every request from a data directory that it knows to be [superseded](is_sender_replaced). The
 //! predecessor then hears from no leader or loses its quorum, asks the members why, and stops
 //! (`membership::bootstrap`).
 
@@ -31,9 +31,9 @@ pub(crate) fn is_vote_for(vote: &RaftVote, id: u32) -> bool {
     vote.leader_id().voted_for == id
 }
 
-/// `vote`, or only its term if the vote is for `id`. A node that adopts the result follows no leader, and votes for no
-/// candidate in that term.
-pub(crate) fn without_node_id(vote: RaftVote, id: u32) -> RaftVote {
+/// Returns `vote` unchanged, unless it is for node `id`. Then returns a vote of the same term for no node. A node that
+/// adopts the result follows no leader, and votes for no candidate in that term.
+pub(crate) fn clear_vote_if_for(vote: RaftVote, id: u32) -> RaftVote {
     if is_vote_for(&vote, id) && !without!("own-vote") {
         reached!("vote/name-removed");
         RaftVote::new(vote.leader_id().term, NO_NODE)
@@ -43,17 +43,17 @@ pub(crate) fn without_node_id(vote: RaftVote, id: u32) -> RaftVote {
 }
 
 /// The vote to return to a leader that sent a snapshot with the vote `sent`. The same vote means success.
-pub(crate) fn snapshot_result(sent: RaftVote, receiver_vote: RaftVote) -> RaftVote {
-    if receiver_vote == sent { sent } else { without_node_id(receiver_vote, sent.leader_id().voted_for) }
+pub(crate) fn snapshot_response_vote(sent: RaftVote, receiver_vote: RaftVote) -> RaftVote {
+    if receiver_vote == sent { sent } else { clear_vote_if_for(receiver_vote, sent.leader_id().voted_for) }
 }
 
 /// Whether the sender's ID has passed to another data directory.
 ///
 /// Incarnations have no order, so to a lagging member, a successor looks like a predecessor. `term` tells them apart:
 /// it is the sender's term if the sender leads, and the last term in its log if it campaigns. A successor has every
-/// committed entry, so its term is at least the term of the `committed` membership. Requests without such a term are of
-/// no use to a lagging member.
-pub(crate) fn is_superseded(
+/// committed entry, so its term is at least the term of the `committed` membership. A request without such a term is
+/// treated as coming from a predecessor. That is harmless, because such requests are of no use to a lagging member.
+pub(crate) fn is_sender_replaced(
     route: &v1::Route,
     term: Option<u64>,
     committed: &StoredMembership,
@@ -84,7 +84,12 @@ mod tests {
     fn only_a_directory_from_before_the_committed_membership_is_superseded() {
         let (committed, uncommitted) = (with_incarnation(20), with_incarnation(30));
         let superseded = |from, from_incarnation, term| {
-            is_superseded(&v1::Route { from, from_incarnation, ..v1::Route::default() }, term, &committed, &uncommitted)
+            is_sender_replaced(
+                &v1::Route { from, from_incarnation, ..v1::Route::default() },
+                term,
+                &committed,
+                &uncommitted,
+            )
         };
         assert!(superseded(1, 10, Some(4)) && superseded(1, 10, None));
         assert!(!superseded(1, 20, None), "its replacement may still be undone");

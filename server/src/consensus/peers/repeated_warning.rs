@@ -7,9 +7,9 @@ use crate::limits::OTHER_CLUSTER_LOG_PAUSE;
 
 /// When one such warning may be logged next.
 #[derive(Default)]
-pub(crate) struct RepeatedWarning(Mutex<Moment>);
+pub(crate) struct RateLimitedWarning(Mutex<Moment>);
 
-impl RepeatedWarning {
+impl RateLimitedWarning {
     /// Whether to log the warning now. If so, it is due again after [`OTHER_CLUSTER_LOG_PAUSE`].
     pub(crate) fn is_due(&self) -> bool {
         let (now, mut next) = (Moment::now(), self.0.lock());

@@ -10,7 +10,8 @@
 //! connection. A leadership transfer helps only if the network is the cause, and the other voters are a quorum. A
 //! quorum with hung disks could elect no leader, and this leader at least serves reads.
 //!
-//! The former leader still gets no large entries, and as a follower it reports that it is not ready.
+//! After such a transfer, the former leader's network still loses large packets. So this module also detects a follower
+//! that receives heartbeats but no entries, and reports that follower as not ready.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -73,7 +74,7 @@ impl ReplicationHealth {
     }
 
     /// Records a snapshot transfer to a member, which ends when the returned guard is dropped.
-    pub(super) fn snapshot_transfer(&self, id: u32) -> SnapshotTransfer<'_> {
+    pub(super) fn begin_snapshot_transfer(&self, id: u32) -> SnapshotTransfer<'_> {
         // Recorded at the start, because the member may install the snapshot even if its response is lost.
         self.snapshot_recipients.lock().insert(id);
         SnapshotTransfer { health: self, id }
@@ -85,7 +86,7 @@ impl ReplicationHealth {
     }
 
     /// Whether this leader's entries reach no quorum, and the other voters could elect a leader.
-    pub(super) fn others_could_replicate(&self) -> bool {
+    pub(super) fn transfer_would_help(&self) -> bool {
         matches!(*self.problem.lock(), Some((_, true)))
     }
 
@@ -143,7 +144,7 @@ struct Lag {
 }
 
 /// The cluster as its leader sees it.
-struct View {
+struct LeaderView {
     me: u32,
     last_index: u64,
     /// The members that respond to heartbeats, with how many entries each lacks.
@@ -161,7 +162,7 @@ enum Verdict {
     Transfer,
 }
 
-impl View {
+impl LeaderView {
     fn is_quorum(&self, counts: impl Fn(u32) -> bool) -> bool {
         Quorum::is_reached_in(&self.configurations, |id| self.responsive.contains_key(&id) && counts(id))
     }
@@ -199,7 +200,9 @@ impl ReplicationMonitor {
                     lags.clear();
                     self.peers.replication.failed.lock().clear();
                     let is_starved = self.is_starved(&mut waiting);
-                    *self.peers.replication.problem.lock() = is_starved.then(|| (STARVED.to_owned(), false));
+                    let transfer_would_help = false;
+                    *self.peers.replication.problem.lock() =
+                        is_starved.then(|| (STARVED.to_owned(), transfer_would_help));
                 }
             }
             tokio::time::sleep(CHECK_INTERVAL).await;
@@ -227,12 +230,12 @@ impl ReplicationMonitor {
         now.since(since) >= STARVED_AFTER_TIMEOUTS * self.peers.links.base_timeout
     }
 
-    /// `None` unless this node leads.
-    fn view(&self) -> Option<View> {
+    /// The current view of the cluster. `None` unless this node leads.
+    fn view(&self) -> Option<LeaderView> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
-        Some(View {
+        Some(LeaderView {
             responsive: responsive_members(&metrics, &self.peers.latency)?,
             me: metrics.id,
             last_index: metrics.last_log_index.unwrap_or(0),
@@ -241,7 +244,7 @@ impl ReplicationMonitor {
         })
     }
 
-    fn publish(&self, view: &View, lags: &BTreeMap<u32, Lag>) {
+    fn publish(&self, view: &LeaderView, lags: &BTreeMap<u32, Lag>) {
         let stalled: BTreeMap<u32, &Cause> =
             lags.iter().filter_map(|(id, lag)| Some((*id, &lag.cause.as_ref()?.0))).collect();
         let verdict = view.verdict(&stalled);
@@ -261,7 +264,7 @@ impl ReplicationMonitor {
     }
 
     /// Finds out why members are stalled, and logs each new cause.
-    async fn diagnose_stalled(&self, view: &View, lags: &mut BTreeMap<u32, Lag>) {
+    async fn diagnose_stalled(&self, view: &LeaderView, lags: &mut BTreeMap<u32, Lag>) {
         let (now, base_timeout) = (Moment::now(), self.peers.links.base_timeout);
         let due = lags.iter_mut().filter(|(id, lag)| {
             now.since(lag.since) >= STALLED_AFTER_TIMEOUTS * base_timeout
@@ -275,11 +278,11 @@ impl ReplicationMonitor {
         join_all(diagnoses).await;
     }
 
-    async fn diagnose(&self, view: &View, id: u32, lag: &mut Lag) {
+    async fn diagnose(&self, view: &LeaderView, id: u32, lag: &mut Lag) {
         let Some(member) = view.members.get(&id) else { return };
         let address = self.peers.address_of(id, member);
         let Some(first) = self.probe(id, &address).await else { return };
-        // One timeout may be due to a busy machine.
+        // One timeout may be due to a busy host, so a second probe has to find the same cause.
         let second = self.probe(id, &address).await;
         let Some(cause) = second.filter(|second| discriminant(second) == discriminant(&first)) else { return };
         // A member that has died or recovered meanwhile says nothing about packets or disks.
@@ -302,7 +305,7 @@ impl ReplicationMonitor {
     }
 
     async fn probe_new_connection(&self, id: u32, address: &str) -> Cause {
-        let link = match self.peers.links.separate(address, ConnectionClass::Data) {
+        let link = match self.peers.links.open_dedicated(address, ConnectionClass::Data) {
             Ok(link) => link,
             Err(status) => return Cause::NoConnection(status.message().to_owned()),
         };
@@ -321,12 +324,12 @@ impl ReplicationMonitor {
 }
 
 /// A member's match index, if it responds to heartbeats and lacks entries.
-fn matched(view: &View, id: u32) -> Option<u64> {
+fn matched(view: &LeaderView, id: u32) -> Option<u64> {
     view.responsive.get(&id).filter(|behind| **behind > 0).map(|behind| view.last_index.saturating_sub(*behind))
 }
 
 /// Restarts the tracking of every member that has accepted entries or has stopped responding.
-fn update(lags: &mut BTreeMap<u32, Lag>, view: &View) {
+fn update(lags: &mut BTreeMap<u32, Lag>, view: &LeaderView) {
     lags.retain(|id, lag| matched(view, *id) == Some(lag.matched));
     for (id, matched) in view.responsive.keys().filter_map(|id| Some((*id, matched(view, *id)?))) {
         lags.entry(id).or_insert_with(|| Lag { matched, since: Moment::now(), cause: None });
@@ -340,7 +343,7 @@ mod tests {
 
     /// The verdict of leader 1.
     fn verdict(voters: u32, responsive: &[u32], stalled: &[(u32, Cause)]) -> Verdict {
-        let view = View {
+        let view = LeaderView {
             me: 1,
             last_index: 9,
             responsive: responsive.iter().map(|id| (*id, 1)).collect(),

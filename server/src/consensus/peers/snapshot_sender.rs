@@ -10,11 +10,11 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::links::{ConnectionClass, shared_transfer, within};
+use super::links::{ConnectionClass, max_transfer_time, with_timeout};
 use super::network::Peers;
-use super::predecessor::snapshot_result;
+use super::predecessor::snapshot_response_vote;
 use super::wire::{vote_from_wire, vote_to_wire};
-use crate::consensus::snapshots::{Outgoing, Snapshot};
+use crate::consensus::snapshots::{OutgoingSnapshot, Snapshot};
 use crate::consensus::types::RaftVote;
 use crate::limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNKS_IN_FLIGHT_MAX};
 
@@ -43,19 +43,20 @@ pub(super) async fn send_snapshot(
         state_machine: peers.local.state_machine.to_owned(),
     };
     let (requests, outgoing) = mpsc::channel(1 + SNAPSHOT_CHUNKS_IN_FLIGHT_MAX);
-    let done = |found| vote_from_wire(Some(found)).map(|found| snapshot_result(vote, found));
+    let done = |found| vote_from_wire(Some(found)).map(|found| snapshot_response_vote(vote, found));
     let ended = || Status::unavailable("the peer ended the snapshot transfer");
     requests.send(v1::SnapshotRequest { part: Some(Part::Begin(begin)) }).await.map_err(|_| ended())?;
     // A separate connection, which closes with the transfer: an idle connection would be pinged forever.
-    let mut client = peers.links.separate(address, ConnectionClass::Snapshot)?.client();
-    let mut answers =
-        within(OPEN_TIMEOUT_FACTOR * base_timeout, client.snapshot(ReceiverStream::new(outgoing))).await?.into_inner();
-    let mut progress = peers.catch_ups.begin(route.to, snapshot.position().index.get());
+    let mut client = peers.links.open_dedicated(address, ConnectionClass::Snapshot)?.client();
+    let mut answers = with_timeout(OPEN_TIMEOUT_FACTOR * base_timeout, client.snapshot(ReceiverStream::new(outgoing)))
+        .await?
+        .into_inner();
+    let mut progress = peers.catch_ups.begin_transfer(route.to, snapshot.position().index.get());
     // No timeout: the receiver may have to checksum the files that it already has.
     let resume = match answers.message().await?.and_then(|answer| answer.result) {
         Some(Answer::Resume(resume)) => resume,
         Some(Answer::Done(vote)) => {
-            progress.note_installed();
+            progress.record_installed();
             return done(vote);
         }
         _ => {
@@ -63,15 +64,16 @@ pub(super) async fn send_snapshot(
         }
     };
     tracing::info!(to = route.to, file = resume.file, offset = resume.offset, "sending a snapshot");
-    let mut unsent = Some(Outgoing::new(Arc::clone(&snapshot), resume));
-    progress.note_received(resume.file, resume.offset);
+    let mut unsent = Some(OutgoingSnapshot::new(Arc::clone(&snapshot), resume));
+    progress.record_received_up_to(resume.file, resume.offset);
     // Where each unacknowledged chunk ends.
     let mut in_flight = VecDeque::new();
     loop {
         while in_flight.len() < SNAPSHOT_CHUNKS_IN_FLIGHT_MAX
             && let Some(mut outgoing) = unsent.take()
         {
-            let read = crate::work::spawn_blocking(peers.file_access.guard(move || (outgoing.next(), outgoing)));
+            let read =
+                crate::work::spawn_blocking(peers.file_access.unless_closed(move || (outgoing.next_chunk(), outgoing)));
             let read = read.await.map_err(|error| Status::internal(error.to_string()))?;
             let (chunk, outgoing) = read.map_err(|stopped| Status::unavailable(stopped.to_string()))?;
             let unreadable =
@@ -85,8 +87,8 @@ pub(super) async fn send_snapshot(
             }
         }
         let answer = if !in_flight.is_empty() {
-            let transfer = shared_transfer(SNAPSHOT_CHUNK_BYTES, peers.links.peer_count());
-            within(WRITE_TIMEOUT_FACTOR * base_timeout + transfer, answers.message()).await?
+            let transfer = max_transfer_time(SNAPSHOT_CHUNK_BYTES, peers.links.peer_count());
+            with_timeout(WRITE_TIMEOUT_FACTOR * base_timeout + transfer, answers.message()).await?
         } else {
             // The receiver is installing the snapshot. If the receiver is gone, the connection's pings detect that.
             answers.message().await?
@@ -94,12 +96,12 @@ pub(super) async fn send_snapshot(
         match answer.and_then(|answer| answer.result) {
             Some(Answer::Written(_)) => {
                 if let Some((file, offset)) = in_flight.pop_front() {
-                    progress.note_received(file, offset);
+                    progress.record_received_up_to(file, offset);
                 }
                 peers.replication.note_snapshot_progress(route.to);
             }
             Some(Answer::Done(vote)) => {
-                progress.note_installed();
+                progress.record_installed();
                 return done(vote);
             }
             _ => return Err(ended()),

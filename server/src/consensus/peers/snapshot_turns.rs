@@ -1,5 +1,6 @@
-//! Staggers the snapshots of an application's state machine, whose commands may have to wait while it is saved. All
-//! members apply the same entries, so their snapshots would otherwise be due at the same moment.
+//! Makes the members take turns in building snapshots of a custom state machine. Such a state machine may apply no
+//! commands while it is saved. All members apply the same entries, so they would otherwise all pause for a snapshot at
+//! the same moment.
 //!
 //! Correctness does not depend on mutual exclusion, so a member that does not respond blocks no other member.
 
@@ -17,12 +18,12 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 impl Peers {
     /// Whether no other member is building a snapshot, and no member with a lower ID is waiting to build one.
     pub(crate) async fn may_build_snapshot(self, membership: Membership) -> bool {
-        let (peers, own) = (&self, self.local.node_id);
-        let others = membership.members.iter().filter(|(id, _)| id.get() != own);
+        let (peers, own_id) = (&self, self.local.node_id);
+        let others = membership.members.iter().filter(|(id, _)| id.get() != own_id);
         let goes_first = others.map(|(id, (member, _))| async move {
-            match peers.hello_to_member(id.get(), member, REPORT_TIMEOUT).await.map(|it| it.snapshot_phase()) {
+            match peers.probe_member_within(id.get(), member, REPORT_TIMEOUT).await.map(|it| it.snapshot_phase()) {
                 Ok(SnapshotPhase::Building) => true,
-                Ok(SnapshotPhase::Due) => id.get() < own,
+                Ok(SnapshotPhase::Due) => id.get() < own_id,
                 Ok(SnapshotPhase::Unspecified) | Err(_) => false,
             }
         });

@@ -1,5 +1,6 @@
-//! Members exchange hashes of their states after a given log entry, and tell a member if its hash is wrong.
-//! `engine::admin::check` decides what is hashed, and which hash is correct.
+//! State hashes for the consistency check. Members exchange hashes of their state machines after a given log entry, and
+//! the leader tells a member if its hash is wrong. `engine::admin::check` decides what is hashed, and which hash is
+//! correct.
 
 use std::time::Duration;
 
@@ -38,7 +39,7 @@ pub(crate) struct StateHashes {
 
 impl StateHashes {
     /// Waits for the hash after this entry; `None` if there will be no such hash, or none within `timeout`.
-    pub(crate) async fn after(&self, index: LogIndex, timeout: Duration) -> Option<StateHash> {
+    pub(crate) async fn wait_for_hash_at(&self, index: LogIndex, timeout: Duration) -> Option<StateHash> {
         let mut own = self.own.subscribe();
         let reached = own.wait_for(|own| own.is_some_and(|own| own.index >= index));
         let own = *tokio::time::timeout(timeout, reached).await.ok()?.ok()?;
@@ -67,8 +68,8 @@ mod tests {
         let timeout = Duration::from_secs(60);
         assert!(!state_hashes.report_mismatch(StateHash { hash: 8, ..own }), "nothing is known yet");
         state_hashes.own.send_replace(Some(own));
-        assert_eq!(state_hashes.after(LogIndex(5), timeout).await, Some(own));
-        assert_eq!(state_hashes.after(LogIndex(4), timeout).await, None, "gone by");
+        assert_eq!(state_hashes.wait_for_hash_at(LogIndex(5), timeout).await, Some(own));
+        assert_eq!(state_hashes.wait_for_hash_at(LogIndex(4), timeout).await, None, "gone by");
         for other in [own, StateHash { index: LogIndex(4), hash: 8, ..own }, StateHash { kind: 2, hash: 8, ..own }] {
             assert!(!state_hashes.report_mismatch(other), "{other:?}");
         }

@@ -1,18 +1,18 @@
-//! An adaptive timeout. It grows for a slow address, and stays short for an address that is down or partitioned, so
-//! that its recovery is detected soon.
+//! An adaptive timeout for requests to one peer address. The timeout grows for a slow address, and stays short for an
+//! address that is down or partitioned, so that its recovery is detected soon.
 
 use std::time::Duration;
 
 use d_engine_common::{reached, without};
 
 use crate::clock::Moment;
-use crate::consensus::election::GROWTH_MAX;
+use crate::consensus::election::TIMEOUT_GROWTH_MAX;
 
 /// The pause between two measurements of a link.
 const MEASUREMENT_PAUSE: Duration = Duration::from_secs(2);
 
-/// The timeout for connection setup, pings and small requests to one address. A request that times out does not tell
-/// slow from dead. So separate connections with the longest timeout measure the link.
+/// The timeout for connection setup, pings and small requests to one address. A request that times out does not show
+/// whether the peer is slow or dead. So the link is measured on separate connections, which use the longest timeout.
 #[derive(Debug)]
 pub(super) struct LinkTimeout {
     shortest: Duration,
@@ -26,9 +26,11 @@ impl LinkTimeout {
         Self { shortest, current: shortest, next_measurement: Some(Moment::default()) }
     }
 
-    /// Whether to measure the link, after a hello took this long. Some requests need two round trips.
-    pub(super) fn begin_measurement(&mut self, now: Moment, hello: Duration) -> bool {
-        let is_in_doubt = (3 * hello > self.current || self.current > self.shortest) && !without!("link-timeout");
+    /// Returns whether to measure the link now, after a hello request took the time `hello_round_trip`. A third of the
+    /// timeout is reason enough, because some requests need two round trips.
+    pub(super) fn begin_measurement(&mut self, now: Moment, hello_round_trip: Duration) -> bool {
+        let is_in_doubt =
+            (3 * hello_round_trip > self.current || self.current > self.shortest) && !without!("link-timeout");
         self.next_measurement.take_if(|next| is_in_doubt && now >= *next).is_some()
     }
 
@@ -40,7 +42,7 @@ impl LinkTimeout {
         let (first, second) = took.unwrap_or_default();
         if 2 * first.min(second) > self.current {
             reached!("peer/link-timeout-grown");
-            self.current = (3 * first.min(second)).min(GROWTH_MAX * self.shortest);
+            self.current = (3 * first.min(second)).min(TIMEOUT_GROWTH_MAX * self.shortest);
         } else if 8 * first.max(second) < self.current {
             self.current = (3 * first.max(second)).max(self.shortest);
         }

@@ -8,8 +8,8 @@
 //! has yet to store and apply X: responds to no write, and to no read that has to show it
 //! ```
 //! So a leader with an [obstacle](super::health), a health problem, transfers leadership to a voter without that
-//! problem. A healthy leader transfers leadership to a voter of higher priority. While there is neither reason, this
-//! task sends no requests.
+//! problem. A healthy leader transfers leadership to a voter of higher priority. While the leader is healthy and no
+//! voter has a higher priority, this task sends no requests.
 //!
 //! openraft blocks once it waits for the disk to store the vote for the successor. By then this node has given up its
 //! lease, and rejects leader-only requests without asking openraft: see `Leadership::is_lease_suspended`.
@@ -27,8 +27,8 @@ use openraft::async_runtime::watch::WatchReceiver;
 use super::health::Health;
 use crate::clock::Moment;
 use crate::consensus::election::{
-    Candidate, Ineligible, LAG_SAMPLE_INTERVAL, MANUAL_TRANSFER_HOLD, Obstacle, PrioritySelector, Reason, Requirements,
-    Transfer, TransferBackoff, TransferError, responsive_members,
+    Ineligible, LAG_SAMPLE_INTERVAL, LeadershipTransfer, MANUAL_TRANSFER_HOLD, Obstacle, PrioritySelector,
+    SuccessorCandidate, SuccessorRequirements, TransferBackoff, TransferError, TransferReason, responsive_members,
 };
 use crate::consensus::types::{LogId, StoredMembership};
 use crate::limits::LEARNER_LAG_ENTRIES_MAX;
@@ -41,7 +41,7 @@ const NETWORK_PROBLEM_MIN: Duration = Duration::from_secs(10);
 const SEARCH_PAUSE: Duration = Duration::from_secs(1);
 
 /// The cluster as its leader sees it.
-struct View {
+struct LeaderView {
     me: u32,
     term: u64,
     membership: Arc<StoredMembership>,
@@ -54,7 +54,7 @@ struct View {
     responsive: BTreeMap<u32, u64>,
 }
 
-impl View {
+impl LeaderView {
     /// The other voters; during joint consensus, those of the new configuration.
     fn voters(&self) -> impl Iterator<Item = u32> {
         self.membership.get_joint_config().last().into_iter().flatten().copied().filter(|id| *id != self.me)
@@ -94,13 +94,13 @@ struct MonitorState {
 /// The task that transfers leadership.
 pub(crate) struct TransferMonitor {
     health: Health,
-    transfer: Transfer,
+    transfer: LeadershipTransfer,
     backoff: TransferBackoff,
     state: MonitorState,
 }
 
 impl TransferMonitor {
-    pub(crate) fn new(health: Health, transfer: Transfer) -> Self {
+    pub(crate) fn new(health: Health, transfer: LeadershipTransfer) -> Self {
         Self { health, transfer, backoff: TransferBackoff::default(), state: MonitorState::default() }
     }
 
@@ -120,13 +120,14 @@ impl TransferMonitor {
         }
     }
 
-    /// `None` unless this node leads. After a failed transfer, the membership manager tries again.
-    fn view(&self) -> Option<View> {
+    /// The current view of the cluster. `None` unless this node leads, and also once a transfer has begun in this term:
+    /// the membership manager retries a failed transfer.
+    fn view(&self) -> Option<LeaderView> {
         let view = {
             let metrics = self.transfer.raft.metrics();
             let metrics = metrics.borrow_watched();
             let (membership, last_index) = (&metrics.membership_config, metrics.last_log_index.unwrap_or(0));
-            View {
+            LeaderView {
                 responsive: responsive_members(&metrics, &self.transfer.latency)?,
                 me: metrics.id,
                 term: metrics.current_term,
@@ -142,7 +143,7 @@ impl TransferMonitor {
     }
 
     /// Transfers leadership if an obstacle calls for it. Returns whether a transfer was attempted.
-    async fn check_obstacles(&mut self, view: &View) -> bool {
+    async fn check_obstacles(&mut self, view: &LeaderView) -> bool {
         let obstacles = self.health.obstacles().chain(self.is_unreachable(view).then_some(Obstacle::Unreachable));
         let before = std::mem::take(&mut self.state.obstacles);
         self.state.obstacles =
@@ -153,9 +154,9 @@ impl TransferMonitor {
             return false;
         }
         // These voters have already reported a fast quorum, and asking again would take another slow round trip.
-        let faster = self.transfer.latency.faster_voters();
+        let faster = self.transfer.latency.voters_with_faster_quorum();
         let faster = view.responsive_voters().filter(|id| faster.contains(id) && due.contains(&Obstacle::SlowLinks));
-        if let Some(successor) = faster.max_by_key(|id| self.transfer.priorities.of_healthy(*id)) {
+        if let Some(successor) = faster.max_by_key(|id| self.transfer.priorities.priority_if_healthy(*id)) {
             self.transfer_for_obstacle(view, Obstacle::SlowLinks, successor).await;
             return true;
         }
@@ -164,9 +165,11 @@ impl TransferMonitor {
         // The obstacle may have gone meanwhile.
         let Some(view) = self.view().filter(|now| now.term == view.term) else { return false };
         // The periodic hellos are rare if the lease is long, so their responses may be out of date.
-        let is_reachable = candidates.iter().any(|(_, hello)| connects(hello, view.me));
+        let is_reachable = candidates.iter().any(|(_, hello)| reports_connection_to(hello, view.me));
         due.retain(|obstacle| *obstacle != Obstacle::Unreachable || !is_reachable);
-        let required = self.requirements(&view, 0, 0);
+        // The requirements only rank the candidates here, and demand no minimum index.
+        let (last_index, committed_index) = (0, 0);
+        let required = self.requirements(&view, last_index, committed_index);
         for obstacle in due {
             let better =
                 candidates.iter().filter(|(voter, hello)| self.is_better_leader(&view, obstacle, voter, hello));
@@ -185,19 +188,19 @@ impl TransferMonitor {
     }
 
     /// Whether an obstacle calls for a transfer now. The backoff does not apply while this leader serves no requests.
-    fn is_due(&self, view: &View, obstacle: Obstacle, lasted: Duration) -> bool {
+    fn is_due(&self, view: &LeaderView, obstacle: Obstacle, lasted: Duration) -> bool {
         let peers = &self.health.peers;
         let (is_due, is_urgent) = match obstacle {
             Obstacle::Lag => {
                 let lag = self.health.lag.lock();
-                (lag.overdue_entry().is_some() && !without!("slow-leader"), lag.hangs())
+                (lag.overdue_entry().is_some() && !without!("slow-leader"), lag.is_hung())
             }
             Obstacle::SlowLinks => (
-                lasted >= NETWORK_PROBLEM_MIN || !peers.latency.faster_voters().is_empty(),
+                lasted >= NETWORK_PROBLEM_MIN || !peers.latency.voters_with_faster_quorum().is_empty(),
                 self.transfer.leadership.has_lost_quorum(),
             ),
             Obstacle::Unreachable => (lasted >= NETWORK_PROBLEM_MIN && !without!("unreachable-leader"), false),
-            Obstacle::Replication => (peers.replication.others_could_replicate(), false),
+            Obstacle::Replication => (peers.replication.transfer_would_help(), false),
             Obstacle::CorruptSnapshot => (view.needs_snapshot().is_some(), false),
             // These obstacles cause lag, or other parts of the node handle them.
             Obstacle::HungStateMachine
@@ -207,47 +210,58 @@ impl TransferMonitor {
             | Obstacle::Stopping
             | Obstacle::FullDisk => (false, false),
         };
-        is_due && (is_urgent || self.backoff.pause(Moment::now(), Reason::Obstacle(obstacle)).is_none())
+        is_due && (is_urgent || self.backoff.current_pause(Moment::now(), TransferReason::Obstacle(obstacle)).is_none())
     }
 
     /// Whether a voter would lead without this obstacle.
-    fn is_better_leader(&self, view: &View, obstacle: Obstacle, voter: &Candidate, hello: &v1::HelloResponse) -> bool {
+    fn is_better_leader(
+        &self,
+        view: &LeaderView,
+        obstacle: Obstacle,
+        voter: &SuccessorCandidate,
+        hello: &v1::HelloResponse,
+    ) -> bool {
         match obstacle {
-            // If this node's disk lacks the entry, that also proves that the others are a quorum.
+            // The voter must have applied the overdue entry. If this node's disk lacks that entry, it was committed
+            // without this node, which also proves that the other voters are a quorum.
             Obstacle::Lag => {
                 let lag = self.health.lag.lock();
                 let applied = hello.applied_index.unwrap_or(view.committed_index);
-                lag.overdue_entry().is_some_and(|index| applied >= index) && (lag.hangs() || !voter.has_stalled_disk())
+                lag.overdue_entry().is_some_and(|index| applied >= index)
+                    && (lag.is_hung() || !voter.has_stalled_disk())
             }
             Obstacle::SlowLinks => hello.has_fast_quorum && self.transfer.latency.quorum_is_slow(),
-            // This node reaches that voter, so the same rule does not move leadership again.
+            // The voter must have connections to a quorum. This node reaches the voter, so the voter will not count as
+            // unreachable and transfer leadership again.
             Obstacle::Unreachable => {
-                Quorum::is_reached_in(view.membership.get_joint_config(), |id| connects(hello, id))
+                Quorum::is_reached_in(view.membership.get_joint_config(), |id| reports_connection_to(hello, id))
             }
             // The voter lacks entries, so it cannot take over at once. But openraft sends no more heartbeats after a
             // transfer has begun, and so the other voters elect a leader among themselves.
-            Obstacle::Replication => self.health.peers.replication.others_could_replicate(),
+            Obstacle::Replication => self.health.peers.replication.transfer_would_help(),
             Obstacle::CorruptSnapshot => voter.log.is_some_and(|(_, behind)| view.can_catch_up(behind)),
             _ => false,
         }
     }
 
     /// Whether no voter can connect to this node, as behind a firewall.
-    fn is_unreachable(&self, view: &View) -> bool {
+    fn is_unreachable(&self, view: &LeaderView) -> bool {
         // A voter also reports no connection if only one of its connections is congested.
-        if self.health.peers.connectivity.take_was_called() || view.responsive_voters().next().is_none() {
+        if self.health.peers.connectivity.take_has_received_hello() || view.responsive_voters().next().is_none() {
             return false;
         }
         let hellos = self.health.peers.last_hellos.lock();
-        !view.responsive_voters().any(|id| hellos.get(&id).is_some_and(|(hello, _)| connects(hello, view.me)))
+        !view
+            .responsive_voters()
+            .any(|id| hellos.get(&id).is_some_and(|(hello, _)| reports_connection_to(hello, view.me)))
     }
 
-    async fn transfer_for_obstacle(&mut self, view: &View, obstacle: Obstacle, successor: u32) {
+    async fn transfer_for_obstacle(&mut self, view: &LeaderView, obstacle: Obstacle, successor: u32) {
         self.warn(self.explain(view, obstacle, successor));
-        self.transfer_to(successor, Reason::Obstacle(obstacle)).await;
+        self.transfer_to(successor, TransferReason::Obstacle(obstacle)).await;
     }
 
-    fn explain(&self, view: &View, obstacle: Obstacle, successor: u32) -> String {
+    fn explain(&self, view: &LeaderView, obstacle: Obstacle, successor: u32) -> String {
         let part = match obstacle {
             Obstacle::Lag if Some(self.health.stalls.durable_index()) < self.health.lag.lock().overdue_entry() => {
                 "Raft log's disk"
@@ -272,13 +286,13 @@ impl TransferMonitor {
         format!("this leader lags behind its quorum: its {part} is slow or hung; member {successor} takes over")
     }
 
-    async fn check_priorities(&mut self, view: &View) {
+    async fn check_priorities(&mut self, view: &LeaderView) {
         let (priorities, now) = (Arc::clone(&self.transfer.priorities), Moment::now());
-        let is_preferred = |id: &u32| priorities.of(*id) > priorities.of(view.me);
+        let is_preferred = |id: &u32| priorities.priority_of(*id) > priorities.priority_of(view.me);
         if !view.voters().any(|id| is_preferred(&id)) {
             return self.state.selector.reset();
         }
-        if priorities.is_chosen(view.term, now) {
+        if priorities.is_chosen_by_operator(view.term, now) {
             if !std::mem::replace(&mut self.state.has_logged_hold, true) {
                 tracing::info!(
                     "leader priorities are ignored for {MANUAL_TRANSFER_HOLD:?} after a manual leadership transfer"
@@ -287,16 +301,16 @@ impl TransferMonitor {
             return self.state.selector.reset();
         }
         // A voter gets as much time to store and apply an entry as a transfer would give it.
-        let allowed = self.transfer.timings.election_min + self.transfer.slow_store_time().unwrap_or_default();
-        let mark = (now, view.last_index, view.committed_index);
-        let (checked, last_index, committed_index) = *self.state.priority_check.get_or_insert(mark);
+        let allowed = self.transfer.timings.election_min + self.transfer.slow_disk_append_time().unwrap_or_default();
+        let current_indexes = (now, view.last_index, view.committed_index);
+        let (checked, last_index, committed_index) = *self.state.priority_check.get_or_insert(current_indexes);
         if now.since(checked) < allowed {
             return;
         }
-        self.state.priority_check = Some(mark);
+        self.state.priority_check = Some(current_indexes);
         let reports = self.fetch_reports(view, view.voters().filter(is_preferred)).await;
         // A response may have brought a new priority.
-        let candidates: Vec<Candidate> =
+        let candidates: Vec<SuccessorCandidate> =
             reports.into_iter().map(|(it, _)| it).filter(|it| is_preferred(&it.id)).collect();
         let required = self.requirements(view, last_index, committed_index);
         let decision = self.state.selector.decide(Moment::now(), &required, &candidates, &self.backoff);
@@ -310,13 +324,13 @@ impl TransferMonitor {
         // Without a lease, this leader has no quorum or is transferring leadership already.
         let may_transfer = self.transfer.leadership.lease_is_valid()
             && self.view().is_some_and(|now| now.term == view.term && !now.is_membership_changing)
-            && !priorities.is_chosen(view.term, Moment::now());
+            && !priorities.is_chosen_by_operator(view.term, Moment::now());
         let Some(successor) = decision.successor.filter(|_| may_transfer) else { return };
-        let (priority, own_priority) = (priorities.of(successor), priorities.of(view.me));
+        let (priority, own_priority) = (priorities.priority_of(successor), priorities.priority_of(view.me));
         reached!("transfer/priority");
         tracing::info!(priority, own_priority, "member {successor} has a higher leader priority and is ready to lead");
         self.state.selector.reset();
-        if let Some(has_taken_over) = self.transfer_to(successor, Reason::Priority(successor)).await {
+        if let Some(has_taken_over) = self.transfer_to(successor, TransferReason::Priority(successor)).await {
             self.transfer.metrics.priority_transfer(has_taken_over);
             if !has_taken_over {
                 reached!("transfer/priority-failed");
@@ -325,35 +339,41 @@ impl TransferMonitor {
         }
     }
 
-    fn requirements(&self, view: &View, last_index: u64, committed_index: u64) -> Requirements {
+    fn requirements(&self, view: &LeaderView, last_index: u64, committed_index: u64) -> SuccessorRequirements {
         let voters = view.responsive_voters().chain([view.me]).collect();
-        Requirements {
+        SuccessorRequirements {
             last_index,
             committed_index,
             voters,
-            allows_slow_disk: self.transfer.slow_store_time().is_some(),
+            allows_slow_disk: self.transfer.slow_disk_append_time().is_some(),
         }
     }
 
     /// Fetches the health reports of these voters. Skips a voter that does not respond to heartbeats.
-    async fn fetch_reports(&self, view: &View, ids: impl Iterator<Item = u32>) -> Vec<(Candidate, v1::HelloResponse)> {
+    async fn fetch_reports(
+        &self,
+        view: &LeaderView,
+        ids: impl Iterator<Item = u32>,
+    ) -> Vec<(SuccessorCandidate, v1::HelloResponse)> {
         let fetch_report = async |id: u32| {
             let behind = *view.responsive.get(&id)?;
             let hello = self.health.peers.probe_member(id).await?;
             self.transfer.priorities.note_response(id, hello.candidacy.as_ref());
             let (report, matched) =
                 (hello.candidacy.clone().unwrap_or_default(), view.last_index.saturating_sub(behind));
-            Some((Candidate { id, process: hello.process, report, log: Some((matched, behind)) }, hello))
+            Some((SuccessorCandidate { id, process: hello.process, report, log: Some((matched, behind)) }, hello))
         };
         let ids: Vec<u32> = ids.collect();
         let reports = ids.iter().zip(join_all(ids.iter().copied().map(fetch_report)).await);
         reports
-            .map(|(id, it)| it.unwrap_or_else(|| (Candidate { id: *id, ..Default::default() }, Default::default())))
+            .map(|(id, it)| {
+                it.unwrap_or_else(|| (SuccessorCandidate { id: *id, ..Default::default() }, Default::default()))
+            })
             .collect()
     }
 
     /// Returns whether `successor` has taken over; `None` if the transfer has not begun, so that no write was paused.
-    async fn transfer_to(&mut self, successor: u32, reason: Reason) -> Option<bool> {
+    async fn transfer_to(&mut self, successor: u32, reason: TransferReason) -> Option<bool> {
         // This node may learn of its successor only when its slow disk or state machine resumes.
         let has_taken_over = match self.transfer.run(Some(successor)).await {
             Ok(leader) => leader.leader_id == successor,
@@ -378,6 +398,6 @@ impl TransferMonitor {
 }
 
 /// Whether the sender of `hello` has its connections to member `id` open.
-fn connects(hello: &v1::HelloResponse, id: u32) -> bool {
+fn reports_connection_to(hello: &v1::HelloResponse, id: u32) -> bool {
     hello.connected.iter().any(|member| member.id == id)
 }

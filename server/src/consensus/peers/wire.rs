@@ -6,11 +6,11 @@ use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, VoteReques
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Status};
 
-use super::predecessor::without_node_id;
-use crate::consensus::types::{LogId, RaftVote, Types, entry, from_vote, to_position, to_vote};
+use super::predecessor::clear_vote_if_for;
+use crate::consensus::types::{LogId, RaftVote, Types, entry, from_storage_vote, to_position, to_storage_vote};
 use crate::storage::{LogPosition, LogRecord, Vote};
 
-pub(super) fn unreachable(status: Status) -> RPCError<Types> {
+pub(super) fn unreachable_error(status: Status) -> RPCError<Types> {
     // openraft backs off from an unreachable peer, which is right for every failure here.
     RPCError::Unreachable(Unreachable::from_string(format!("{:?}: {}", status.code(), status.message())))
 }
@@ -24,13 +24,13 @@ pub(crate) fn log_id_from_wire(id: v1::LogId) -> LogId {
 }
 
 pub(crate) fn vote_to_wire(vote: &RaftVote) -> v1::Vote {
-    let vote = to_vote(vote);
+    let vote = to_storage_vote(vote);
     v1::Vote { term: vote.term.get(), node_id: vote.node_id.get(), committed: vote.committed }
 }
 
 pub(crate) fn vote_from_wire(vote: Option<v1::Vote>) -> Result<RaftVote, Status> {
     let vote = vote.ok_or_else(|| Status::invalid_argument("the message has no vote"))?;
-    Ok(from_vote(Vote { term: vote.term.into(), node_id: vote.node_id.into(), committed: vote.committed }))
+    Ok(from_storage_vote(Vote { term: vote.term.into(), node_id: vote.node_id.into(), committed: vote.committed }))
 }
 
 pub(crate) fn append_to_wire(route: Option<v1::Route>, request: AppendEntriesRequest<Types>) -> v1::AppendRequest {
@@ -91,15 +91,16 @@ pub(super) fn append_result_from_wire(
     Ok(match response.result {
         Some(Wire::Matched(matched)) => Ok(matched.last.map(log_id_from_wire)),
         Some(Wire::Conflict(id)) => Err(AppendError::Conflict { log_id: log_id_from_wire(id), hint: None }),
-        Some(Wire::HigherVote(vote)) => {
-            Err(AppendError::HigherVote(without_node_id(vote_from_wire(Some(vote)).map_err(unreachable)?, leader)))
-        }
-        None => return Err(unreachable(Status::invalid_argument("an append response has no result"))),
+        Some(Wire::HigherVote(vote)) => Err(AppendError::HigherVote(clear_vote_if_for(
+            vote_from_wire(Some(vote)).map_err(unreachable_error)?,
+            leader,
+        ))),
+        None => return Err(unreachable_error(Status::invalid_argument("an append response has no result"))),
     })
 }
 
-/// The peer address that a candidate's own log records for it. It is gRPC metadata because `v1::VoteRequest` was
-/// released as `Copy`, and so cannot get a string.
+/// The peer address that a candidate's own log records for it. The address is sent as gRPC metadata under this key,
+/// because `v1::VoteRequest` was released as `Copy`, and so cannot get a string field.
 pub(crate) const CANDIDATE_ADDRESS: &str = "d-engine-candidate-address-bin";
 
 pub(super) fn vote_request_to_wire(
@@ -139,7 +140,7 @@ pub(crate) fn vote_request_from_wire(
 }
 
 pub(crate) fn vote_response_to_wire(response: &VoteResponse<Types>, candidate: u32) -> v1::VoteResponse {
-    let vote = if response.vote_granted { response.vote } else { without_node_id(response.vote, candidate) };
+    let vote = if response.vote_granted { response.vote } else { clear_vote_if_for(response.vote, candidate) };
     v1::VoteResponse {
         vote: Some(vote_to_wire(&vote)),
         granted: response.vote_granted,
@@ -151,8 +152,8 @@ pub(super) fn vote_response_from_wire(
     response: v1::VoteResponse,
     candidate: u32,
 ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-    let vote = vote_from_wire(response.vote).map_err(unreachable)?;
-    let vote = if response.granted { vote } else { without_node_id(vote, candidate) };
+    let vote = vote_from_wire(response.vote).map_err(unreachable_error)?;
+    let vote = if response.granted { vote } else { clear_vote_if_for(vote, candidate) };
     Ok(VoteResponse::new(vote, response.last_log.map(log_id_from_wire), response.granted))
 }
 

@@ -1,4 +1,4 @@
-//! The flows between which fair queueing shares the log.
+//! The sources of proposals, called flows. Fair queueing gives each flow an equal share of the Raft log's throughput.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ pub(crate) enum Flow {
     /// Everything without a client connection: the node's own tasks, the embedding application, and requests that a
     /// member of version 0.3.0 forwards. Also clients with a peer certificate.
     Local,
-    /// A client connection to any member, by its remote end.
+    /// A client connection to any member, identified by the client's socket address.
     Connection(SocketAddr),
 }
 

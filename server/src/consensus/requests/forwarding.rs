@@ -1,8 +1,9 @@
-//! Forwards the requests of a member's clients that only the leader can serve. Consensus carries them as opaque bytes.
+//! Forwards leader-only client requests from a follower to the leader. The Raft layer carries these requests as opaque
+//! bytes.
 //!
-//! A stream is a FIFO, so there is one stream for each [`Lane`]. Lease renewals and the requests of a lightly loaded
-//! client then do not wait behind a busy client's requests before they reach the leader's [queue](super::queue). The
-//! leader serves forwarded requests concurrently, so they are unordered, whether on one stream or on several.
+//! A stream is a FIFO, so there is one stream for each [`StreamClass`]. Lease renewals and the requests of a lightly
+//! loaded client then do not wait behind a busy client's requests before they reach the leader's [queue](super::queue).
+//! The leader serves forwarded requests concurrently, so they are unordered, whether on one stream or on several.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,9 +24,10 @@ use crate::limits::PROPOSAL_OVERHEAD_BYTES;
 /// Serves a forwarded request within a timeout, and returns the response.
 pub type ForwardHandler = Arc<dyn Fn(Bytes, Duration) -> BoxFuture<'static, Bytes> + Send + Sync>;
 
-/// Which stream a request takes.
+/// The stream that carries a request: one for lease requests, one for flows (client connections) with few outstanding
+/// requests, and one for busy flows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Lane {
+enum StreamClass {
     Leases,
     Light,
     Heavy,
@@ -36,18 +38,18 @@ enum Lane {
 pub(crate) struct Forwarding {
     handler: OnceLock<ForwardHandler>,
     level: OnceLock<Box<dyn Fn() -> FeatureLevel + Send + Sync>>,
-    /// The streams to the last leader that requests were forwarded to, by [`Lane`].
+    /// The streams to the last leader that requests were forwarded to, by [`StreamClass`].
     forwarders: [Mutex<Option<(LeaderInfo, Forwarder)>>; 3],
     /// The cost of each flow's requests that wait for their responses.
     outstanding: Mutex<BTreeMap<Flow, usize>>,
 }
 
 /// A forwarded request, whose cost counts for its flow until this value is dropped.
-pub(crate) struct Outstanding<'a> {
+pub(crate) struct OutstandingRequest<'a> {
     forwarding: &'a Forwarding,
     flow: Flow,
     cost: usize,
-    lane: Lane,
+    stream_class: StreamClass,
 }
 
 impl fmt::Debug for Forwarding {
@@ -57,8 +59,12 @@ impl fmt::Debug for Forwarding {
 }
 
 impl Forwarding {
-    /// See [`Consensus::serve_forwarded`](crate::consensus::Consensus::serve_forwarded).
-    pub(crate) fn serve(&self, handler: ForwardHandler, level: impl Fn() -> FeatureLevel + Send + Sync + 'static) {
+    /// See [`Consensus::set_forward_handler`](crate::consensus::Consensus::set_forward_handler).
+    pub(crate) fn set_handler(
+        &self,
+        handler: ForwardHandler,
+        level: impl Fn() -> FeatureLevel + Send + Sync + 'static,
+    ) {
         let _ = self.handler.set(handler);
         let _ = self.level.set(Box::new(level));
     }
@@ -67,31 +73,31 @@ impl Forwarding {
         self.handler.get()
     }
 
-    pub(crate) fn begin(&self, flow: Flow, request: &Bytes) -> Outstanding<'_> {
+    pub(crate) fn track_request(&self, flow: Flow, request: &Bytes) -> OutstandingRequest<'_> {
         let cost = request.len() + PROPOSAL_OVERHEAD_BYTES;
         let total = *self.outstanding.lock().entry(flow).and_modify(|total| *total += cost).or_insert(cost);
-        let lane = match flow {
-            Flow::Leases => Lane::Leases,
-            _ if total <= LIGHT_COST_MAX => Lane::Light,
-            _ => Lane::Heavy,
+        let stream_class = match flow {
+            Flow::Leases => StreamClass::Leases,
+            _ if total <= LIGHT_COST_MAX => StreamClass::Light,
+            _ => StreamClass::Heavy,
         };
-        Outstanding { forwarding: self, flow, cost, lane }
+        OutstandingRequest { forwarding: self, flow, cost, stream_class }
     }
 
     /// The cluster's feature level, which a new member must support.
-    pub(crate) fn level(&self) -> FeatureLevel {
+    pub(crate) fn cluster_feature_level(&self) -> FeatureLevel {
         self.level.get().map_or(FeatureLevel::Base, |level| level())
     }
 }
 
-impl Outstanding<'_> {
+impl OutstandingRequest<'_> {
     /// The request's stream to this leader; opens one if there is none.
-    pub(crate) fn forwarder(
+    pub(crate) fn get_or_open_stream(
         &self,
         leader: LeaderInfo,
         open: impl FnOnce() -> Result<Forwarder, ForwardError>,
     ) -> Result<Forwarder, ForwardError> {
-        let mut known = self.forwarding.forwarders[self.lane as usize].lock();
+        let mut known = self.forwarding.forwarders[self.stream_class as usize].lock();
         if let Some((to, forwarder)) = &*known
             && *to == leader
             && !forwarder.has_ended()
@@ -104,7 +110,7 @@ impl Outstanding<'_> {
     }
 }
 
-impl Drop for Outstanding<'_> {
+impl Drop for OutstandingRequest<'_> {
     fn drop(&mut self) {
         let mut outstanding = self.forwarding.outstanding.lock();
         match outstanding.get_mut(&self.flow) {
@@ -123,10 +129,13 @@ mod tests {
         let forwarding = Forwarding::default();
         let client = |port| Flow::Connection(([127, 0, 0, 1], port).into());
         let (small, large) = (Bytes::from_static(b"small"), Bytes::from(vec![0; 1 << 20]));
-        let flood: Vec<_> = (0..1000).map(|_| forwarding.begin(client(1), &small)).collect();
-        assert_eq!([flood[999].lane, forwarding.begin(client(2), &large).lane], [Lane::Heavy; 2]);
-        assert_eq!(forwarding.begin(client(2), &small).lane, Lane::Light);
-        assert_eq!(forwarding.begin(Flow::Leases, &large).lane, Lane::Leases);
+        let flood: Vec<_> = (0..1000).map(|_| forwarding.track_request(client(1), &small)).collect();
+        assert_eq!(
+            [flood[999].stream_class, forwarding.track_request(client(2), &large).stream_class],
+            [StreamClass::Heavy; 2]
+        );
+        assert_eq!(forwarding.track_request(client(2), &small).stream_class, StreamClass::Light);
+        assert_eq!(forwarding.track_request(Flow::Leases, &large).stream_class, StreamClass::Leases);
         drop(flood);
         assert!(forwarding.outstanding.lock().is_empty());
     }

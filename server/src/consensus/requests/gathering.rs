@@ -1,5 +1,6 @@
-//! Collects the answers to many proposals of one caller, so that one log entry wakes the caller once. A [`Gathering`]
-//! also tells the proposer whether the caller is still waiting, and which commands were withdrawn.
+//! A completion queue, [`Gathering`]. It collects the answers to many proposals of one caller, so that one log entry
+//! wakes the caller once. A [`Gathering`] also tells the proposer whether the caller is still waiting, and which
+//! commands were withdrawn.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -23,7 +24,7 @@ pub struct Ticket {
 /// Collects the answers to a caller's proposals. Once it is dropped, the commands that are still queued are not
 /// proposed.
 #[derive(Debug, Default)]
-pub struct Gathering(Arc<Shared>);
+pub struct Gathering(Arc<SharedGathering>);
 
 impl Gathering {
     /// Appends the available answers to `answers`. If there are none, the next answer wakes the task.
@@ -56,14 +57,14 @@ impl Gathering {
     pub fn withdraw(&self, serial: u64) -> bool {
         let mut state = self.0.state.lock();
         // Also false for a rejected proposal whose answer has not been taken yet.
-        let waits = state.taken.is_none_or(|taken| serial > taken);
+        let waits = state.last_dequeued.is_none_or(|last_dequeued| serial > last_dequeued);
         if waits {
             state.withdrawn.insert(serial);
         }
         waits
     }
 
-    pub(super) fn shared(&self) -> &Arc<Shared> {
+    pub(super) fn shared(&self) -> &Arc<SharedGathering> {
         &self.0
     }
 }
@@ -79,7 +80,7 @@ impl Drop for Gathering {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Shared {
+pub(super) struct SharedGathering {
     state: Mutex<State>,
 }
 
@@ -88,13 +89,13 @@ struct State {
     answers: Vec<(Ticket, Answer)>,
     waker: Option<Waker>,
     /// The serial of the last dequeued proposal. One caller's proposals are dequeued in the order of their serials.
-    taken: Option<u64>,
+    last_dequeued: Option<u64>,
     /// Serials of withdrawn proposals that have not been dequeued yet.
     withdrawn: BTreeSet<u64>,
     closed: bool,
 }
 
-impl Shared {
+impl SharedGathering {
     /// Appends answers, and wakes the caller. Always consumes all of `answers`, since the underlying iterator may
     /// continue with the answers to other callers.
     pub(super) fn answer(&self, answers: impl Iterator<Item = (Ticket, Answer)>) {
@@ -120,19 +121,19 @@ impl Shared {
     }
 }
 
-/// See [`Shared::guard`].
+/// See [`SharedGathering::lock_for_dequeue`].
 pub(super) struct DequeueGuard<'a>(parking_lot::MutexGuard<'a, State>);
 
 impl DequeueGuard<'_> {
     /// Whether the caller has dropped its [`Gathering`].
-    pub(super) fn closed(&self) -> bool {
+    pub(super) fn is_caller_gone(&self) -> bool {
         self.0.closed
     }
 
     /// Records that a proposal is dequeued. Returns false if it was withdrawn.
-    pub(super) fn take(&mut self, serial: u64) -> bool {
+    pub(super) fn mark_dequeued(&mut self, serial: u64) -> bool {
         let state = &mut *self.0;
-        state.taken = Some(serial);
+        state.last_dequeued = Some(serial);
         let mut wanted = true;
         while let Some(withdrawn) = state.withdrawn.first().copied().filter(|withdrawn| *withdrawn <= serial) {
             wanted &= withdrawn != serial;

@@ -8,36 +8,36 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::answer::{Answer, ProposeError};
-use super::gathering::{Shared, Ticket};
+use super::gathering::{SharedGathering, Ticket};
 use crate::consensus::types::COMMAND_OVERHEAD_BYTES;
 use crate::feature_level::FeatureLevel;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, PROPOSAL_OVERHEAD_BYTES};
 
 /// A command's requirements for the log entry that carries it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct EntryNeeds {
+pub(crate) struct EntryRequirements {
     pub(crate) level: FeatureLevel,
     /// Whether the command must be the first of its entry, so that the entry's whole response budget is available to
     /// it.
     pub(crate) must_be_first: bool,
-    /// The only term that the entry may have.
+    /// If set, the command is proposed only in this term.
     pub(crate) term: Option<u64>,
 }
 
-impl EntryNeeds {
-    pub(crate) const NOTHING: Self = Self { level: FeatureLevel::Base, must_be_first: false, term: None };
+impl EntryRequirements {
+    pub(crate) const NONE: Self = Self { level: FeatureLevel::Base, must_be_first: false, term: None };
 }
 
 /// The resources that pending commands use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Load {
+pub(crate) struct ProposalLoad {
     /// Memory, which counts towards `raft.backpressure.max_pending_bytes`.
     pub(crate) bytes: usize,
     /// Time to replicate and apply them, expressed in bytes: their memory, plus the state machine's extra cost.
     pub(crate) cost: usize,
 }
 
-impl Load {
+impl ProposalLoad {
     /// The load of one encoded command.
     pub(crate) fn of(command: &[u8], extra_cost: u32) -> Self {
         let bytes = command.len() + PROPOSAL_OVERHEAD_BYTES;
@@ -45,7 +45,7 @@ impl Load {
     }
 }
 
-impl std::ops::AddAssign for Load {
+impl std::ops::AddAssign for ProposalLoad {
     fn add_assign(&mut self, other: Self) {
         self.bytes += other.bytes;
         self.cost += other.cost;
@@ -61,8 +61,8 @@ pub(super) struct Command {
 }
 
 impl Command {
-    pub(super) fn load(&self) -> Load {
-        Load::of(&self.encoded, self.extra_cost)
+    pub(super) fn load(&self) -> ProposalLoad {
+        ProposalLoad::of(&self.encoded, self.extra_cost)
     }
 }
 
@@ -70,25 +70,25 @@ impl Command {
 pub(super) enum Recipient {
     /// The caller of a single command; `None` once the command has been moved into an entry.
     One(Option<oneshot::Sender<Answer>>),
-    Many(Arc<Shared>),
+    Many(Arc<SharedGathering>),
 }
 
 /// Commands of one caller, in order. Any commands that remain when the proposal is dropped fail with `Stopped`.
 pub(super) struct Proposal {
     pub(super) commands: VecDeque<Command>,
-    pub(super) needs: EntryNeeds,
+    pub(super) needs: EntryRequirements,
     /// Notified when the entry is committed, which is before it is applied.
     pub(super) committed: Option<oneshot::Sender<()>>,
     recipient: Recipient,
 }
 
 impl Proposal {
-    pub(super) fn new(commands: VecDeque<Command>, needs: EntryNeeds, recipient: Recipient) -> Self {
+    pub(super) fn new(commands: VecDeque<Command>, needs: EntryRequirements, recipient: Recipient) -> Self {
         Self { commands, needs, committed: None, recipient }
     }
 
-    pub(super) fn load(&self) -> Load {
-        let mut load = Load::default();
+    pub(super) fn load(&self) -> ProposalLoad {
+        let mut load = ProposalLoad::default();
         self.commands.iter().for_each(|command| load += command.load());
         load
     }
@@ -124,7 +124,7 @@ impl Proposal {
     pub(super) fn reject(mut self, error: &ProposeError) {
         if let Recipient::Many(gathering) = &self.recipient {
             let mut guard = gathering.lock_for_dequeue();
-            self.commands.retain(|command| guard.take(command.ticket.serial));
+            self.commands.retain(|command| guard.mark_dequeued(command.ticket.serial));
         }
         self.fail(error);
     }
@@ -146,13 +146,13 @@ impl Proposal {
     /// Splits off the first commands, while they fit into `budget` and until they cost `cost_max`. Returns the commands
     /// that the caller still waits for, and the load of all commands that were split off; `None` if the first command
     /// does not fit.
-    pub(super) fn take_prefix(&mut self, budget: &mut EntryBudget, cost_max: usize) -> Option<(Self, Load)> {
+    pub(super) fn take_prefix(&mut self, budget: &mut EntryBudget, cost_max: usize) -> Option<(Self, ProposalLoad)> {
         if self.needs.must_be_first && !budget.is_empty() {
             return None;
         }
-        let (mut count, mut load) = (0, Load::default());
+        let (mut count, mut load) = (0, ProposalLoad::default());
         for command in &self.commands {
-            if load.cost >= cost_max || !budget.take(&command.encoded) {
+            if load.cost >= cost_max || !budget.try_reserve(&command.encoded) {
                 break;
             }
             count += 1;
@@ -168,7 +168,7 @@ impl Proposal {
             Recipient::One(_) => {}
             Recipient::Many(gathering) => {
                 let mut guard = gathering.lock_for_dequeue();
-                taken.commands.retain(|command| !guard.closed() && guard.take(command.ticket.serial));
+                taken.commands.retain(|command| !guard.is_caller_gone() && guard.mark_dequeued(command.ticket.serial));
             }
         }
         Some((taken, load))
@@ -197,7 +197,7 @@ impl EntryBudget {
     }
 
     /// Reserves space for a command, if it fits. The first command fits whatever its size.
-    fn take(&mut self, command: &Bytes) -> bool {
+    fn try_reserve(&mut self, command: &Bytes) -> bool {
         let bytes = self.bytes + command.len() + COMMAND_OVERHEAD_BYTES;
         let fits = self.is_empty() || (self.commands < BATCH_COMMANDS_MAX && bytes <= BATCH_BYTES_MAX);
         if fits {

@@ -2,7 +2,7 @@
 //!
 //! No command waits for others to arrive: an idle system adds no delay, and a busy system fills its batches while
 //! earlier batches are in flight. The queue is bounded in bytes. Beyond that bound, a proposal is rejected at once, so
-//! nothing is lost.
+//! the caller knows that it was not applied.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -17,12 +17,12 @@ use tokio::time::Instant;
 use super::answer::{Answer, ProposeError};
 use super::flow::Flow;
 use super::gathering::{Gathering, Ticket};
-use super::proposal::{Command, EntryNeeds, Proposal, Recipient};
+use super::proposal::{Command, EntryRequirements, Proposal, Recipient};
 use super::queue::{Queue, Reservation};
 use crate::consensus::election::{LeaderInfo, Leadership, Role};
 use crate::consensus::failure::Poison;
 use crate::consensus::log::Raft;
-use crate::consensus::types::{Batch, Callback, WriteResult};
+use crate::consensus::types::{Batch, ProposalCallback, WriteResult};
 use crate::feature_level::FeatureLevel;
 use crate::limits::COMMAND_BYTES_MAX;
 use crate::metrics::Metrics;
@@ -37,7 +37,7 @@ pub(crate) struct Proposer {
 }
 
 /// A single command that was accepted. If `answer` is dropped while the command is queued, it is never proposed.
-pub(crate) struct Proposed {
+pub(crate) struct PendingProposal {
     /// Ready once the command is committed, which may be long before it is applied.
     pub(crate) committed: oneshot::Receiver<()>,
     pub(crate) answer: oneshot::Receiver<Answer>,
@@ -76,19 +76,19 @@ impl Proposer {
     }
 
     /// Proposes one command; the receiver gets its response, even if it is rejected.
-    pub(crate) fn propose(&self, flow: Flow, command: Bytes, needs: EntryNeeds) -> oneshot::Receiver<Answer> {
+    pub(crate) fn propose(&self, flow: Flow, command: Bytes, needs: EntryRequirements) -> oneshot::Receiver<Answer> {
         let (proposal, answer) = self.single(command, needs);
         self.push(flow, proposal);
         answer
     }
 
     /// Proposes a command of [`Flow::Leases`].
-    pub(crate) fn propose_for_leases(&self, command: Bytes) -> Proposed {
-        let (mut proposal, answer) = self.single(command, EntryNeeds::NOTHING);
+    pub(crate) fn propose_lease_command(&self, command: Bytes) -> PendingProposal {
+        let (mut proposal, answer) = self.single(command, EntryRequirements::NONE);
         let (sender, committed) = oneshot::channel();
         proposal.committed = Some(sender);
         self.push(Flow::Leases, proposal);
-        Proposed { committed, answer }
+        PendingProposal { committed, answer }
     }
 
     /// Proposes many commands in the order of their serials; all responses, rejections included, go to `gathering`.
@@ -97,14 +97,14 @@ impl Proposer {
         &self,
         flow: Flow,
         commands: VecDeque<(Ticket, Bytes)>,
-        needs: EntryNeeds,
+        needs: EntryRequirements,
         gathering: &Gathering,
     ) {
         let commands = commands.into_iter().map(|(ticket, command)| self.command(ticket, command)).collect();
         self.push(flow, Proposal::new(commands, needs, Recipient::Many(gathering.shared().clone())));
     }
 
-    fn single(&self, command: Bytes, needs: EntryNeeds) -> (Proposal, oneshot::Receiver<Answer>) {
+    fn single(&self, command: Bytes, needs: EntryRequirements) -> (Proposal, oneshot::Receiver<Answer>) {
         let (sender, answer) = oneshot::channel();
         let command = self.command(Ticket { id: 0, serial: 0 }, command);
         (Proposal::new([command].into(), needs, Recipient::One(Some(sender))), answer)
@@ -143,7 +143,7 @@ impl Proposer {
     }
 
     /// Calls `visit` with every command that this node has put into the log and has not applied yet.
-    pub(crate) fn visit_unapplied(&self, visit: impl FnMut(&[u8])) {
+    pub(crate) fn for_each_unapplied_command(&self, visit: impl FnMut(&[u8])) {
         let batches: Vec<Batch> = self.shared.state.lock().unapplied.values().cloned().collect();
         batches.iter().flat_map(Batch::commands).for_each(visit);
     }
@@ -196,7 +196,8 @@ impl Batcher {
         for number in 0.. {
             let Some((proposals, reservation)) = self.next_entry().await else { return };
             let in_flight = InFlight { shared: self.shared.clone(), number, reservation, applied: None };
-            // openraft would reject it, or never respond.
+            // The lease is suspended while leadership is being transferred. openraft would then reject the entry, or
+            // never respond.
             if self.leadership.is_lease_suspended(self.leadership.term().get()) {
                 drop(in_flight);
                 proposals.into_iter().for_each(|proposal| proposal.fail(&ProposeError::NotLeader));
@@ -230,7 +231,8 @@ impl Batcher {
                 () = self.shared.changed.notified() => {}
                 changed = self.leader.changed(), if has_queued => changed.ok()?,
             }
-            // Tokio runs a woken task next, ahead of the other connections whose commands could share the entry.
+            // Tokio runs a woken task next, ahead of the other connections whose commands could share the entry. So a
+            // busy batcher yields to those connections first.
             let is_busy = !self.shared.state.lock().unapplied.is_empty();
             if is_busy {
                 tokio::task::yield_now().await;
@@ -243,7 +245,7 @@ impl Batcher {
         // A real thread can be preempted anywhere, and a simulated one only where it yields.
         #[cfg(simulation)]
         tokio::task::yield_now().await;
-        // Below, openraft appends the entry only in the term of the stamp.
+        // The stamp is the store time with its term. Below, openraft appends the entry only in that term.
         let term = stamp.map(|stamp| stamp.term);
         let is_outdated = |proposal: &mut Proposal| proposal.needs.term.is_some() && proposal.needs.term != term;
         proposals.extract_if(.., is_outdated).for_each(|proposal| proposal.fail(&ProposeError::NotLeader));
@@ -257,7 +259,7 @@ impl Batcher {
         }
         self.metrics.batch(commands.len());
         let level = proposals.iter().map(|proposal| proposal.needs.level).max().unwrap_or(FeatureLevel::Base);
-        let encoded = Batch::encode_for(level, store_time, commands.into_iter());
+        let encoded = Batch::encode_for_level(level, store_time, commands.into_iter());
         self.shared.state.lock().unapplied.insert(in_flight.number, encoded.clone());
         let committed = proposals.iter_mut().filter_map(|proposal| proposal.committed.take()).collect();
         let answer_all = move |result: WriteResult| {
@@ -269,12 +271,12 @@ impl Batcher {
                     proposals.into_iter().for_each(|proposal| proposal.answer(&mut answers));
                 }
                 Err(error) => {
-                    let error = explain(error);
+                    let error = to_propose_error(error);
                     proposals.into_iter().for_each(|proposal| proposal.fail(&error));
                 }
             }
         };
-        let write = self.raft.write(encoded).responder(Callback { committed, completed: Box::new(answer_all) });
+        let write = self.raft.write(encoded).responder(ProposalCallback { committed, completed: Box::new(answer_all) });
         let write = match stamp {
             Some(stamp) if !without!("stamp-term") => write.with_leader(stamp.term),
             _ => write,
@@ -298,7 +300,7 @@ impl Drop for Batcher {
     }
 }
 
-fn explain(error: ClientWriteError<crate::consensus::types::Types>) -> ProposeError {
+fn to_propose_error(error: ClientWriteError<crate::consensus::types::Types>) -> ProposeError {
     match error {
         // Rejected before the entry was appended.
         ClientWriteError::ForwardToLeader(_) => ProposeError::NotLeader,

@@ -9,7 +9,7 @@
 //! Each flow is a FIFO. Virtual time counts the cost that a busy flow has been served, and the flow whose next command
 //! would finish first in virtual time goes next. So busy flows get equal cost, and a small command overtakes large
 //! commands, but cannot starve them. A *light* flow, one with little pending, does not wait for the [window](Window)
-//! that *heavy* flows have filled, and has memory in reserve when they have used up theirs.
+//! that *heavy* flows have filled, and has memory in reserve when the heavy flows have used up their memory.
 //!
 //! The queue reads no clock and uses ordered maps only, so a simulation is reproducible.
 
@@ -20,7 +20,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::flow::Flow;
-use super::proposal::{EntryBudget, Load, Proposal};
+use super::proposal::{EntryBudget, Proposal, ProposalLoad};
 use super::window::{COST_MIN, Window};
 use crate::limits::{ENTRIES_IN_FLIGHT_MAX, SLOW_CALL_LOG_PAUSE};
 
@@ -34,7 +34,7 @@ const RESERVE_PARTS: usize = 64;
 /// Heavy flows fill the window with this many entries, so that replication, fsync and apply overlap.
 const ENTRIES_PER_WINDOW: usize = 4;
 
-/// Entries of heavy flows that may be in flight whatever they cost, for the same reason.
+/// Entries of heavy flows that may be in flight whatever they cost, also so that these stages overlap.
 const HEAVY_ENTRIES_MIN: usize = 2;
 
 /// How many windows all light flows together may have in flight.
@@ -99,12 +99,12 @@ struct InFlight {
 
 /// The queue's resources that an entry holds until it is [finished](Queue::finish).
 pub(super) struct Reservation {
-    loads: Vec<(Flow, Load)>,
+    loads: Vec<(Flow, ProposalLoad)>,
     light_cost: usize,
     heavy_cost: usize,
     /// The cost in flight when the entry was made, including its own.
     in_flight: usize,
-    made: Instant,
+    created_at: Instant,
 }
 
 impl Reservation {
@@ -119,7 +119,7 @@ impl InFlight {
     }
 
     /// The counter that an entry belongs to.
-    fn entries_like(&mut self, reservation: &Reservation) -> &mut usize {
+    fn entry_counter_for(&mut self, reservation: &Reservation) -> &mut usize {
         if reservation.is_for_leases() { &mut self.lease_entries } else { &mut self.entries }
     }
 }
@@ -144,7 +144,8 @@ impl Queue {
     pub(super) fn push(&mut self, flow: Flow, mut proposal: Proposal, now: Instant) -> Option<Proposal> {
         let load = proposal.load();
         if flow == Flow::Leases {
-            // Senders bound only the proposals that they still wait for.
+            // The senders of lease commands limit only the proposals that they still wait for, so the abandoned
+            // proposals are removed here.
             while let Some(withdrawn) = self.leases.iter().position(Proposal::is_withdrawn) {
                 self.bytes -= self.leases.remove(withdrawn).map_or(0, |proposal| proposal.load().bytes);
             }
@@ -156,7 +157,8 @@ impl Queue {
             self.admit(flow, proposal, load, now);
             return None;
         }
-        let mut total = Load { bytes: self.bytes, cost: self.flows.get(&flow).map_or(0, |backlog| backlog.cost) };
+        let mut total =
+            ProposalLoad { bytes: self.bytes, cost: self.flows.get(&flow).map_or(0, |backlog| backlog.cost) };
         let fitting = proposal.commands.iter().take_while(|command| {
             total += command.load();
             total.bytes <= if total.cost <= LIGHT_COST_MAX { self.bytes_max } else { self.heavy_bytes_max() }
@@ -172,7 +174,7 @@ impl Queue {
         self.bytes_max - self.bytes_max / RESERVE_PARTS
     }
 
-    fn admit(&mut self, flow: Flow, proposal: Proposal, load: Load, now: Instant) {
+    fn admit(&mut self, flow: Flow, proposal: Proposal, load: ProposalLoad, now: Instant) {
         if proposal.commands.is_empty() {
             return;
         }
@@ -185,16 +187,17 @@ impl Queue {
             // A flow earns no credit while it is idle.
             (backlog.start, backlog.since) = (backlog.start.max(self.virtual_time), now);
             self.arrivals += 1;
-            self.turns.insert((backlog.finish(), self.arrivals), flow);
+            self.turns.insert((backlog.virtual_finish_time(), self.arrivals), flow);
         }
     }
 
     /// Takes the commands of the next entry; `None` if nothing is queued or nothing more may be in flight. There may be
     /// no commands, if all were withdrawn. The reservation has to be passed to [`finish`](Self::finish) in any case.
     pub(super) fn next_entry(&mut self, now: Instant) -> Option<(Vec<Proposal>, Reservation)> {
-        self.window.note_use(self.in_flight.cost(), now);
+        self.window.record_usage(self.in_flight.cost(), now);
         let mut proposals = Vec::new();
-        let mut reservation = Reservation { loads: Vec::new(), light_cost: 0, heavy_cost: 0, in_flight: 0, made: now };
+        let mut reservation =
+            Reservation { loads: Vec::new(), light_cost: 0, heavy_cost: 0, in_flight: 0, created_at: now };
         let mut budget = EntryBudget::default();
         if !self.leases.is_empty() && self.in_flight.lease_entries < LEASE_ENTRIES_MAX {
             while let Some((taken, load)) = take_from_first(&mut self.leases, &mut budget, usize::MAX) {
@@ -209,7 +212,7 @@ impl Queue {
         if reservation.loads.is_empty() {
             return None;
         }
-        *self.in_flight.entries_like(&reservation) += 1;
+        *self.in_flight.entry_counter_for(&reservation) += 1;
         self.in_flight.heavy_entries += usize::from(reservation.heavy_cost > 0);
         self.in_flight.light_cost += reservation.light_cost;
         self.in_flight.heavy_cost += reservation.heavy_cost;
@@ -248,8 +251,8 @@ impl Queue {
         self.turns.remove(&turn);
         if !backlog.proposals.is_empty() {
             self.arrivals += 1;
-            self.turns.insert((backlog.finish(), self.arrivals), flow);
-            let now = reservation.made;
+            self.turns.insert((backlog.virtual_finish_time(), self.arrivals), flow);
+            let now = reservation.created_at;
             if now >= backlog.since + BACKLOG_TIME_LOGGED
                 && self.logged.is_none_or(|logged| now >= logged + SLOW_CALL_LOG_PAUSE)
             {
@@ -267,9 +270,9 @@ impl Queue {
     /// Releases an entry's reservation. `applied` is when the entry was applied, if it was.
     pub(super) fn finish(&mut self, reservation: &Reservation, applied: Option<Instant>) {
         if let Some(now) = applied {
-            self.window.note_use(self.in_flight.cost(), now);
+            self.window.record_usage(self.in_flight.cost(), now);
         }
-        *self.in_flight.entries_like(reservation) -= 1;
+        *self.in_flight.entry_counter_for(reservation) -= 1;
         self.in_flight.heavy_entries -= usize::from(reservation.heavy_cost > 0);
         self.in_flight.light_cost -= reservation.light_cost;
         self.in_flight.heavy_cost -= reservation.heavy_cost;
@@ -277,11 +280,11 @@ impl Queue {
         if let Some(now) = applied {
             let is_shared = self.shared_until.is_some_and(|until| now < until);
             let queueing = if is_shared { QUEUEING_SHARED } else { QUEUEING_ALONE };
-            self.window.observe(reservation.in_flight, now - reservation.made, queueing);
+            self.window.observe(reservation.in_flight, now - reservation.created_at, queueing);
         }
     }
 
-    fn release(&mut self, flow: Flow, load: Load) {
+    fn release(&mut self, flow: Flow, load: ProposalLoad) {
         self.bytes -= load.bytes;
         if let Some(backlog) = self.flows.get_mut(&flow) {
             backlog.cost -= load.cost;
@@ -306,7 +309,7 @@ impl Queue {
 
 impl Backlog {
     /// The virtual time at which its next turn would end.
-    fn finish(&self) -> u64 {
+    fn virtual_finish_time(&self) -> u64 {
         let next = self.proposals.front().and_then(|proposal| proposal.commands.front());
         let cost = next.map_or(0, |command| command.load().cost);
         self.start + cost.max(self.cost.min(LIGHT_COST_MAX)) as u64
@@ -318,7 +321,7 @@ fn take_from_first(
     proposals: &mut VecDeque<Proposal>,
     budget: &mut EntryBudget,
     cost_max: usize,
-) -> Option<(Proposal, Load)> {
+) -> Option<(Proposal, ProposalLoad)> {
     let first = proposals.front_mut()?;
     let prefix = first.take_prefix(budget, cost_max)?;
     if first.commands.is_empty() {

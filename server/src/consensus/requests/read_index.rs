@@ -8,7 +8,7 @@
 //! The moments need not be the same, and no clock is involved.
 //!
 //! The leader learns of the votes by heartbeats. A follower that asks for a read sends its own vote along, so where the
-//! two are a quorum, as with three voters, the leader responds at once:
+//! follower and the leader are a quorum, as with three voters, the leader responds at once:
 //! ```text
 //! follower B                                      leader A
 //! the read begins
@@ -45,7 +45,7 @@ use crate::config::consensus::Timings;
 use crate::consensus::election::Leadership;
 use crate::consensus::failure::Poison;
 use crate::consensus::log::Raft;
-use crate::consensus::peers::{Confirmation, Heartbeats, Peers};
+use crate::consensus::peers::{ConfirmedReadIndex, Peers, ReadIndexHeartbeats};
 use crate::consensus::types::{LogId, Member, RaftVote, StoredMembership};
 use crate::limits::READS_WAITING_MAX;
 
@@ -78,7 +78,7 @@ impl From<JoinError> for ReadIndexError {
     }
 }
 
-type Confirmed = Result<Confirmation, ReadIndexError>;
+type Confirmed = Result<ConfirmedReadIndex, ReadIndexError>;
 
 /// A member that asks the leader to confirm its reads.
 pub(crate) struct ReadIndexRequester {
@@ -92,8 +92,8 @@ pub(crate) struct ReadIndexRequester {
 /// Confirms the reads of this node's clients and, while it leads, those of other members.
 pub(crate) struct ReadIndex {
     confirmer: Arc<Confirmer>,
-    as_leader: Rounds<Confirmed>,
-    via_leader: Rounds<Confirmed>,
+    rounds_as_leader: Rounds<Confirmed>,
+    rounds_via_leader: Rounds<Confirmed>,
 }
 
 impl ReadIndex {
@@ -115,34 +115,35 @@ impl ReadIndex {
             previous_vote: Mutex::default(),
         });
         let (leader, member) = (Arc::clone(&confirmer), Arc::clone(&confirmer));
-        let as_leader = Rounds::start(poison, move || Arc::clone(&leader).confirm());
-        let via_leader = Rounds::start(poison, move || Arc::clone(&member).confirm_via_leader());
-        Self { confirmer, as_leader, via_leader }
+        let rounds_as_leader = Rounds::start(poison, move || Arc::clone(&leader).confirm());
+        let rounds_via_leader = Rounds::start(poison, move || Arc::clone(&member).confirm_via_leader());
+        Self { confirmer, rounds_as_leader, rounds_via_leader }
     }
 
     /// Confirms that this node leads, for another member's read. `requester` is `None` for version 0.3.0, which sends
     /// no vote.
-    pub(crate) async fn for_member(&self, requester: Option<ReadIndexRequester>) -> Confirmed {
+    pub(crate) async fn confirm_for_member(&self, requester: Option<ReadIndexRequester>) -> Confirmed {
         if let Some(requester) = requester
             && let Some(index) = self.confirmer.confirmed_by(&requester).await?
         {
             return self.confirmer.with_store_time(index).await;
         }
-        self.as_leader().await
+        self.confirm_as_leader().await
     }
 
     /// Confirms that this node leads.
-    pub(crate) async fn as_leader(&self) -> Confirmed {
-        self.as_leader.join().await?
+    pub(crate) async fn confirm_as_leader(&self) -> Confirmed {
+        self.rounds_as_leader.join().await?
     }
 
     /// Asks the current leader, which may be this node.
-    pub(crate) async fn via_leader(&self) -> Confirmed {
-        self.via_leader.join().await?
+    pub(crate) async fn confirm_via_leader(&self) -> Confirmed {
+        self.rounds_via_leader.join().await?
     }
 }
 
-/// Raft's state on this node at one moment. openraft's metrics would not do, because they lag behind it.
+/// Raft's state on this node at one moment. openraft's metrics cannot be used instead, because they lag behind that
+/// state.
 struct State {
     id: u32,
     vote: RaftVote,
@@ -181,7 +182,7 @@ struct Confirmer {
     leadership: Arc<Leadership>,
     timings: Timings,
     poison: Poison,
-    heartbeats: Mutex<Option<(OpenedFor, Arc<Heartbeats>)>>,
+    heartbeats: Mutex<Option<(OpenedFor, Arc<ReadIndexHeartbeats>)>>,
     /// The vote at the previous read, which a follower must not rely on.
     #[cfg(simulation)]
     previous_vote: Mutex<Option<RaftVote>>,
@@ -227,7 +228,7 @@ impl Confirmer {
     async fn confirm_via_leader(self: Arc<Self>) -> Confirmed {
         let state = self.state().await?;
         if state.leads {
-            return self.confirm_in(&state).await;
+            return self.confirm_with_state(&state).await;
         }
         #[cfg(simulation)]
         let state = match self.previous_vote.lock().replace(state.vote) {
@@ -241,10 +242,10 @@ impl Confirmer {
     }
 
     async fn confirm(self: Arc<Self>) -> Confirmed {
-        self.confirm_in(&self.state().await?).await
+        self.confirm_with_state(&self.state().await?).await
     }
 
-    async fn confirm_in(&self, state: &State) -> Confirmed {
+    async fn confirm_with_state(&self, state: &State) -> Confirmed {
         let index = match state.read_index() {
             Some(index) if guard!("quorum", self.is_acknowledged(state, self.timings.heartbeat).await) => index,
             _ => self.confirm_slow_path().await?,
@@ -258,7 +259,8 @@ impl Confirmer {
         let (Some(index), Some(member)) = (state.read_index(), state.completes_quorum(requester)) else {
             return Ok(None);
         };
-        // The lease would hide that any of these guards is missing.
+        // When the simulation disables one of these guards, it expects a stale read. The lease check would prevent that
+        // read, so it is skipped then.
         let ignores_lease = [without!("reader-quorum"), without!("reader-vote"), without!("own-term-commit")];
         let has_lease = ignores_lease.contains(&true) || self.leadership.lease_is_valid();
         let address = self.peers.address_of(requester.id, member);
@@ -285,14 +287,14 @@ impl Confirmer {
         tokio::time::timeout(timeout, quorum).await == Ok(true)
     }
 
-    fn heartbeats(&self, state: &State) -> Arc<Heartbeats> {
+    fn heartbeats(&self, state: &State) -> Arc<ReadIndexHeartbeats> {
         let needed = (state.vote, *state.membership.log_id());
         let mut open = self.heartbeats.lock();
         open.take_if(|(opened_for, _)| *opened_for != needed);
         let (_, heartbeats) = open.get_or_insert_with(|| {
             let others = state.membership.voter_ids().filter(|id| *id != state.id);
             let others = others.filter_map(|id| Some((id, state.membership.get_node(&id)?.clone())));
-            (needed, Arc::new(Heartbeats::start(&self.peers, state.vote, others, &self.poison)))
+            (needed, Arc::new(ReadIndexHeartbeats::start(&self.peers, state.vote, others, &self.poison)))
         });
         Arc::clone(heartbeats)
     }
@@ -301,10 +303,11 @@ impl Confirmer {
     async fn confirm_slow_path(&self) -> Result<LogIndex, ReadIndexError> {
         let began = Moment::now();
         let index = self.openraft_read_index().await?;
-        if !self.peers.extensions.was_used_since(began) {
+        if !self.peers.lease_extensions.has_acknowledged_for_member_since(began) {
             return Ok(index);
         }
-        // openraft may have counted an acknowledgement that relies on clocks.
+        // The leader has meanwhile acknowledged a heartbeat on a member's behalf (a lease extension), so openraft may
+        // have counted an acknowledgement that relies on clocks. Confirm the read again with heartbeats.
         self.with_store_time(index).await?;
         let state = self.state().await?;
         match state.read_index() {
@@ -329,7 +332,7 @@ impl Confirmer {
         // A newly elected leader first has to apply its first entry. `None`: the leader was deposed, and its successor
         // has its own store clock.
         let store_time = self.leadership.store_time_within(self.timings.election_max).await;
-        Ok(Confirmation { index, store_time: store_time.ok_or(ReadIndexError::NoLeader)? })
+        Ok(ConfirmedReadIndex { index, store_time: store_time.ok_or(ReadIndexError::NoLeader)? })
     }
 }
 

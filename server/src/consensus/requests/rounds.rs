@@ -1,4 +1,4 @@
-//! Batches reads, so that many reads share one confirmation round.
+//! Batches linearizable reads, so that many reads share one `ReadIndex` confirmation round.
 //!
 //! A round serves only the reads that arrived before it began: the round may have begun before a write that a later
 //! read must see. Rounds overlap if they take long, so that a read does not first wait for the running round to end. No
@@ -13,7 +13,8 @@ use tokio::time::Instant;
 use crate::consensus::failure::Poison;
 use crate::limits::{READ_ROUND_SPACING, READ_ROUNDS_MAX, READS_WAITING_MAX};
 
-/// After a round that took this long, members are far apart, and reads do not wait for [`READ_ROUND_SPACING`].
+/// A round that takes this long shows that the members are far apart. The next round then starts without waiting for
+/// [`READ_ROUND_SPACING`], the usual pause between the starts of two rounds.
 const SLOW_ROUND: Duration = Duration::from_millis(1);
 /// With this many rounds running, reads wait for the spacing again, so that a heavy load still shares its rounds.
 const UNSPACED_ROUNDS_MAX: usize = 8;

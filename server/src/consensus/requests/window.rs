@@ -1,12 +1,13 @@
-//! The flow-control window of the log: as much may be in flight as the cluster replicates and applies in a short time.
+//! The flow-control window of the Raft log. It limits the commands in flight (proposed and not yet applied) to the
+//! amount that the cluster replicates and applies in a short time.
 //!
 //! A command in the log cannot be overtaken, so every later write waits for everything in flight. A fixed number of
 //! bytes would be milliseconds on one cluster and seconds on another. Instead, each applied entry shows how long the
 //! cluster took for that entry and everything ahead of it, and the window moves towards the amount that takes the
 //! target time. The target is the latency of an empty log plus some queueing, so a long round trip gets a large window.
 //!
-//! Costs are estimates, so a window that suited one kind of command may be seconds of another kind. A large window
-//! therefore shrinks when it is no longer used, as TCP's congestion window does (RFC 7661).
+//! Costs are estimates, so a window that suited one kind of command may hold seconds of work of another kind. A large
+//! window therefore shrinks when it is no longer used, as TCP's congestion window does (RFC 7661).
 
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ const COST_MAX: usize = ENTRIES_IN_FLIGHT_MAX * BATCH_BYTES_MAX;
 /// How long a large window is kept while the initial window would suffice.
 const UNUSED_TIME_MAX: Duration = Duration::from_millis(500);
 
-/// The cost that may be in flight, in the unit of [`Load::cost`](super::proposal::Load::cost).
+/// The cost that may be in flight, in the unit of [`ProposalLoad::cost`](super::proposal::ProposalLoad::cost).
 pub(super) struct Window {
     cost: usize,
     /// The estimated latency of an entry with nothing ahead of it; `None` before the first entry.
@@ -43,7 +44,7 @@ impl Window {
     }
 
     /// Records the cost that has been in flight until `now`. Call it before that cost changes.
-    pub(super) fn note_use(&mut self, in_flight: usize, now: Instant) {
+    pub(super) fn record_usage(&mut self, in_flight: usize, now: Instant) {
         if in_flight >= COST_INITIAL {
             self.last_full = Some(now);
         } else if self.last_full.is_none_or(|last_full| now >= last_full + UNUSED_TIME_MAX) {
@@ -118,10 +119,10 @@ mod tests {
         saturate(&mut window, 1, 500_000);
         let large = window.cost();
         assert!(large > 4 * COST_INITIAL);
-        window.note_use(large, now);
-        window.note_use(0, now + UNUSED_TIME_MAX / 2);
+        window.record_usage(large, now);
+        window.record_usage(0, now + UNUSED_TIME_MAX / 2);
         assert_eq!(window.cost(), large);
-        window.note_use(300, now + UNUSED_TIME_MAX);
+        window.record_usage(300, now + UNUSED_TIME_MAX);
         assert_eq!(window.cost(), COST_INITIAL);
     }
 }

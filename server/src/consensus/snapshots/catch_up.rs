@@ -41,7 +41,7 @@ struct Round {
 
 impl CatchUps {
     /// Records that a member has accepted the transfer of the snapshot at `index`.
-    pub(crate) fn begin(&self, member: u32, index: u64) -> OpenTransfer<'_> {
+    pub(crate) fn begin_transfer(&self, member: u32, index: u64) -> OpenTransfer<'_> {
         let mut members = self.0.lock();
         let catch_up = members.entry(member).or_default();
         catch_up.open_transfers += 1;
@@ -51,7 +51,12 @@ impl CatchUps {
 
     /// Drops the members that have caught up or make no progress, and returns whether any member is left. `matched`
     /// returns a member's match index, if this node replicates to that member.
-    pub(crate) fn review(&self, now: Moment, last_index: u64, matched: impl Fn(u32) -> Option<u64>) -> bool {
+    pub(crate) fn prune_and_check_any_left(
+        &self,
+        now: Moment,
+        last_index: u64,
+        matched: impl Fn(u32) -> Option<u64>,
+    ) -> bool {
         let mut members = self.0.lock();
         if without!("catch-up-log") {
             return members.values().any(|catch_up| catch_up.round.is_none() && now < catch_up.expires);
@@ -90,7 +95,7 @@ pub(crate) struct OpenTransfer<'a> {
 
 impl OpenTransfer<'_> {
     /// Records that the member has stored the snapshot up to here.
-    pub(crate) fn note_received(&mut self, file: u32, offset: u64) {
+    pub(crate) fn record_received_up_to(&mut self, file: u32, offset: u64) {
         self.catch_ups.0.lock().entry(self.member).and_modify(|catch_up| {
             if catch_up.received < (self.index, file, offset) {
                 catch_up.received = (self.index, file, offset);
@@ -100,7 +105,7 @@ impl OpenTransfer<'_> {
         });
     }
 
-    pub(crate) fn note_installed(self) {
+    pub(crate) fn record_installed(self) {
         self.catch_ups.0.lock().entry(self.member).and_modify(|catch_up| {
             catch_up.round = Some(Round { matched: 0, last_index: self.index, entries: u64::MAX });
             catch_up.expires = Moment::now() + HELD_LOG_TIME_MIN;
@@ -130,21 +135,21 @@ mod tests {
     /// Takes the member's and the leader's last index, every 20 s after the snapshot at 100 was installed.
     fn is_kept<const N: usize>(steps: [(u64, u64); N]) -> [bool; N] {
         let (catch_ups, mut now) = (CatchUps::default(), Moment::now());
-        catch_ups.begin(2, 100).note_installed();
+        catch_ups.begin_transfer(2, 100).record_installed();
         steps.map(|(matched, last_index)| {
             now = now + Duration::from_secs(20);
-            catch_ups.review(now, last_index, |_| Some(matched))
+            catch_ups.prune_and_check_any_left(now, last_index, |_| Some(matched))
         })
     }
 
     #[test]
     fn log_is_kept_during_a_transfer_and_briefly_after_one_that_advanced() {
         let (catch_ups, start) = (CatchUps::default(), Moment::now());
-        let is_kept = |now| catch_ups.review(now, 500, |_| Some(0));
-        drop(catch_ups.begin(2, 100));
+        let is_kept = |now| catch_ups.prune_and_check_any_left(now, 500, |_| Some(0));
+        drop(catch_ups.begin_transfer(2, 100));
         assert!(!is_kept(start), "the member rejected the snapshot");
-        let mut transfer = catch_ups.begin(2, 100);
-        transfer.note_received(0, 7);
+        let mut transfer = catch_ups.begin_transfer(2, 100);
+        transfer.record_received_up_to(0, 7);
         assert!(is_kept(start + HOUR));
         drop(transfer);
         assert_eq!([start, start + HOUR].map(is_kept), [true, false]);

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 
 use d_engine_proto::v1;
 
-use super::manifest::{Manifest, checksum, corrupt};
+use super::manifest::{Manifest, corrupt, length_and_checksum};
 use super::{RECEIVING, STATE, Snapshot, Snapshots, remove};
 use crate::limits::{SNAPSHOT_DISK_RESERVED_BYTES, SNAPSHOT_UNSYNCED_BYTES_MAX};
 use crate::state_machine::kv::verify_snapshot;
@@ -20,7 +20,7 @@ use crate::storage::{LogPosition, StorageError, disk_space, io_error};
 
 /// A partially received snapshot.
 #[derive(Debug)]
-pub(crate) struct Incoming {
+pub(crate) struct IncomingSnapshot {
     directory: PathBuf,
     manifest: Manifest,
     /// The number of the transfer that may write to it. A newer transfer takes over.
@@ -65,8 +65,11 @@ pub(crate) enum ReceiveError {
 impl Snapshots {
     /// Begins or resumes the transfer of the snapshot with this manifest. Returns the number of the transfer, and the
     /// file and offset at which it resumes.
-    pub(crate) fn begin(&self, manifest: Manifest) -> Result<(u64, v1::snapshot_response::Resume), ReceiveError> {
-        let _access = self.access.enter()?;
+    pub(crate) fn begin_transfer(
+        &self,
+        manifest: Manifest,
+    ) -> Result<(u64, v1::snapshot_response::Resume), ReceiveError> {
+        let _access = self.access.try_acquire()?;
         let mut slot = self.incoming.lock();
         if *self.rejected.lock() == Some(manifest.id()) {
             return Err(ReceiveError::CorruptAtLeader);
@@ -74,13 +77,13 @@ impl Snapshots {
         let transfer = self.transfers.fetch_add(1, Ordering::Relaxed);
         let incoming = match slot.take() {
             Some(incoming) if incoming.manifest == manifest => incoming,
-            _ => Incoming::open(self.root.join(RECEIVING), manifest)?,
+            _ => IncomingSnapshot::open(self.root.join(RECEIVING), manifest)?,
         };
-        let incoming = slot.insert(Incoming { transfer, ..incoming });
+        let incoming = slot.insert(IncomingSnapshot { transfer, ..incoming });
         let resume = incoming.resume_point();
         let needed = incoming.missing_bytes();
         if needed > disk_space(&self.root)?.free_bytes.saturating_sub(SNAPSHOT_DISK_RESERVED_BYTES) {
-            // The partial snapshot is removed: the log needs the space more.
+            // The partial snapshot is removed, because the Raft log needs the disk space more urgently.
             let directory = incoming.directory.clone();
             *slot = None;
             remove(&directory)?;
@@ -97,7 +100,7 @@ impl Snapshots {
         if let Err(ReceiveError::Storage(_)) = &written
             && let Some(failed) = slot.take()
         {
-            // The disk is most likely full, and the log needs the space more.
+            // The disk is most likely full, so the partial snapshot is removed to leave the space to the Raft log.
             drop(failed.open);
             remove(&failed.directory)?;
         }
@@ -116,17 +119,17 @@ impl Snapshots {
     }
 
     /// Whether every file has been received.
-    pub(crate) fn is_received(&self, transfer: u64) -> bool {
+    pub(crate) fn is_transfer_complete(&self, transfer: u64) -> bool {
         let slot = self.incoming.lock();
         slot.as_ref().is_some_and(|incoming| incoming.transfer == transfer && incoming.is_complete())
     }
 
     /// Turns the received files into a complete snapshot, which is not yet the current snapshot. It survives a crash:
-    /// the next start [installs](super::recover) it if it is newer than the state.
+    /// the next start [installs](super::recover_at_startup) it if it is newer than the state.
     pub(crate) fn complete_transfer(&self, transfer: u64) -> Result<Arc<Snapshot>, ReceiveError> {
-        let _access = self.access.enter()?;
+        let _access = self.access.try_acquire()?;
         let mut slot = self.incoming.lock();
-        let complete = |incoming: &mut Incoming| incoming.transfer == transfer && incoming.is_complete();
+        let complete = |incoming: &mut IncomingSnapshot| incoming.transfer == transfer && incoming.is_complete();
         let incoming = slot.take_if(complete).ok_or(ReceiveError::Superseded)?;
         match verify_snapshot(&incoming.directory.join(STATE)) {
             Err(StorageError::Corrupt { message, .. }) => {
@@ -143,13 +146,13 @@ impl Snapshots {
         }
         incoming.manifest.write(&incoming.directory)?;
         crash_points::reach("receive/described")?;
-        let snapshot = self.finish(&incoming.directory, incoming.manifest)?;
+        let snapshot = self.rename_to_complete(&incoming.directory, incoming.manifest)?;
         crash_points::reach("receive/renamed")?;
         Ok(snapshot)
     }
 }
 
-impl Incoming {
+impl IncomingSnapshot {
     /// Resumes from the files that an earlier process left, if they belong to this snapshot.
     fn open(directory: PathBuf, manifest: Manifest) -> Result<Self, StorageError> {
         if Manifest::read(&directory).ok().as_ref() != Some(&manifest) {
@@ -173,7 +176,7 @@ impl Incoming {
                 fs::create_dir_all(parent).map_err(failed)?;
             }
             let mut open = OpenOptions::new().append(true).create(true).open(&path).map_err(failed)?;
-            let (mut length, mut crc32c) = checksum(&path).map_err(failed)?;
+            let (mut length, mut crc32c) = length_and_checksum(&path).map_err(failed)?;
             if length == file.bytes && crc32c == file.crc32c {
                 open.sync_all().map_err(failed)?;
                 self.file += 1;

@@ -50,18 +50,20 @@ impl Manifest {
     /// [saved](file_checksum) on it nor known from an earlier snapshot that shares it by a hard link. If that snapshot
     /// is corrupt, all files are read, and have to match their known checksums. Otherwise a corrupt file of the state
     /// machine would get a valid checksum.
-    pub(super) fn of(
+    pub(super) fn describe_directory(
         directory: &Path,
         earlier: Option<&Snapshot>,
         position: LogPosition,
         membership: Option<&(LogPosition, bytes::Bytes)>,
     ) -> Result<Self, StorageError> {
         let known = |name: &Path| {
-            let shared = earlier.and_then(|earlier| linked(directory, name, earlier));
-            shared.map(|file| (file.bytes, file.crc32c)).or_else(|| file_checksum::saved(&directory.join(name)))
+            let shared = earlier.and_then(|earlier| hard_linked_file(directory, name, earlier));
+            shared
+                .map(|file| (file.bytes, file.crc32c))
+                .or_else(|| file_checksum::load_from_xattr(&directory.join(name)))
         };
         let (mut files, is_corrupt) = (Vec::new(), earlier.is_some_and(Snapshot::is_corrupt));
-        collect(directory, Path::new(""), &|name| if is_corrupt { None } else { known(name) }, &mut files)
+        describe_files(directory, Path::new(""), &|name| if is_corrupt { None } else { known(name) }, &mut files)
             .map_err(|error| io_error("read", directory, &error))?;
         for file in files.iter().filter(|_| is_corrupt) {
             if known(Path::new(&file.path)).is_some_and(|was| was != (file.bytes, file.crc32c)) {
@@ -117,7 +119,7 @@ impl Manifest {
     pub(super) fn verify(&self, directory: &Path) -> Result<(), StorageError> {
         for file in self.files() {
             let path = directory.join(&file.path);
-            let found = checksum(&path).map_err(|error| io_error("read", &path, &error))?;
+            let found = length_and_checksum(&path).map_err(|error| io_error("read", &path, &error))?;
             if found != (file.bytes, file.crc32c) {
                 let message = match found.0 == file.bytes {
                     true => "checksum mismatch".to_owned(),
@@ -154,15 +156,15 @@ impl Manifest {
 }
 
 /// Length and checksum of a file, as it is now.
-pub(super) fn checksum(path: &Path) -> io::Result<(u64, u32)> {
+pub(super) fn length_and_checksum(path: &Path) -> io::Result<(u64, u32)> {
     let mut read = (0, 0);
-    file_checksum::extend(&mut File::open(path)?, &mut read)?;
+    file_checksum::update_from_reader(&mut File::open(path)?, &mut read)?;
     Ok(read)
 }
 
 /// Describes the files below a directory of `root`. `known` returns length and checksum of a file that need not be
 /// read.
-fn collect(
+fn describe_files(
     root: &Path,
     below: &Path,
     known: &dyn Fn(&Path) -> Option<(u64, u32)>,
@@ -172,12 +174,12 @@ fn collect(
         let entry = entry?;
         let name = below.join(entry.file_name());
         if entry.file_type()?.is_dir() {
-            collect(root, &name, known, files)?;
+            describe_files(root, &name, known, files)?;
             continue;
         }
         let path = entry.path();
         File::open(&path)?.sync_all()?;
-        let (bytes, crc32c) = known(&name).map_or_else(|| checksum(&path), Ok)?;
+        let (bytes, crc32c) = known(&name).map_or_else(|| length_and_checksum(&path), Ok)?;
         let name = name.to_str().ok_or_else(|| io::Error::other("a file name is not valid UTF-8"))?;
         files.push(v1::SnapshotFile { path: name.to_owned(), bytes, crc32c });
     }
@@ -185,7 +187,7 @@ fn collect(
 }
 
 /// An earlier snapshot's description of a file below `directory`, if the two share the file by a hard link.
-fn linked<'a>(directory: &Path, name: &Path, earlier: &'a Snapshot) -> Option<&'a v1::SnapshotFile> {
+fn hard_linked_file<'a>(directory: &Path, name: &Path, earlier: &'a Snapshot) -> Option<&'a v1::SnapshotFile> {
     let file = earlier.manifest.files().iter().find(|file| Path::new(&file.path) == name)?;
     let (ours, theirs) = (fs::metadata(directory.join(name)).ok()?, fs::metadata(earlier.directory.join(name)).ok()?);
     let identity = |metadata: &fs::Metadata| (metadata.dev(), metadata.ino(), metadata.len());

@@ -12,8 +12,8 @@
 //! the next start [installs](recovery) it.
 //!
 //! The manifest's checksums may have been computed over a file that was already corrupt. So both the sender and the
-//! receiver verify the store's own checksums, as either may be an older version. Building a snapshot does not verify
-//! them, because most snapshots are never sent.
+//! receiver verify the store's own checksums, because the other side may run an older version that does not verify
+//! them. Building a snapshot does not verify them, because most snapshots are never sent.
 
 mod catch_up;
 mod incoming;
@@ -34,15 +34,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 pub(crate) use catch_up::CatchUps;
-pub(crate) use incoming::{Incoming, ReceiveError};
+pub(crate) use incoming::{IncomingSnapshot, ReceiveError};
 pub(crate) use manifest::Manifest;
-pub(crate) use outgoing::Outgoing;
-pub(crate) use ownership::claim;
-pub(crate) use recovery::newest_intact;
-pub(crate) use recovery::{log_contains, recover, was_restored};
+pub(crate) use outgoing::OutgoingSnapshot;
+pub(crate) use ownership::check_and_claim_ownership;
+pub(crate) use recovery::newest_intact_snapshot;
+pub(crate) use recovery::{has_interrupted_snapshot_installation, log_contains, recover_at_startup};
 
 use crate::state_machine::kv::verify_snapshot;
-use crate::state_machine::{AppliedState, StateMachine, check_applied};
+use crate::state_machine::{AppliedState, StateMachine, check_applied_state};
 use crate::storage::crash_points;
 use crate::storage::layout::LOG_DIRECTORY;
 use crate::storage::{
@@ -98,14 +98,15 @@ impl Snapshot {
     /// Restores the state machine from this snapshot. The caller then purges the log, and
     /// [ends](Self::end_installation) the installation. Blocks.
     pub(crate) fn restore_into(&self, state_machine: &dyn StateMachine) -> Result<(), StorageError> {
-        let mark = || durable_file::overwrite(&self.directory.join(INSTALLING), "");
-        descriptors::retry(mark).map_err(|error| io_error("write to", &self.directory, &error))?;
+        let write_marker = || durable_file::overwrite(&self.directory.join(INSTALLING), "");
+        descriptors::retry_on_fd_exhaustion(write_marker)
+            .map_err(|error| io_error("write to", &self.directory, &error))?;
         state_machine.restore(&self.state())?;
         let found = state_machine.applied();
         let membership = self.manifest.membership().map(|(position, members)| (position, members.to_vec().into()));
         // The manifest has no store time.
         let expected = AppliedState { position: Some(self.position()), membership, store_time: found.store_time };
-        check_applied("StateMachine::restore", &found, &expected)
+        check_applied_state("StateMachine::restore", &found, &expected)
     }
 
     /// Records that the log is purged up to this snapshot. Blocks.
@@ -128,7 +129,8 @@ impl Snapshot {
         self.is_corrupt.load(Ordering::Relaxed)
     }
 
-    /// Whether another snapshot of the same state would be no better. Blocks.
+    /// Whether this snapshot can stand in for a new snapshot of the same state: it is intact, and pins no space that
+    /// the state machine has freed. Blocks.
     fn is_reusable(&self) -> bool {
         !self.is_corrupt() && self.stale_bytes() == 0
     }
@@ -155,11 +157,11 @@ pub(crate) struct Snapshots {
     /// Replaced snapshots, which may still be being sent.
     replaced: Mutex<Vec<Arc<Snapshot>>>,
     /// Snapshots that had no readable manifest at startup. One of them may be the only copy of an in-memory state, so
-    /// they stay until [`recover`] knows that the node does not need them.
+    /// they stay until [`recover_at_startup`] knows that the node does not need them.
     unreadable: Vec<(PathBuf, StorageError)>,
     /// Held while a snapshot is built.
     building: Mutex<()>,
-    incoming: Mutex<Option<Incoming>>,
+    incoming: Mutex<Option<IncomingSnapshot>>,
     /// The ID of the last snapshot that was already corrupt at the sender. A leader of an older release keeps offering
     /// it.
     rejected: Mutex<Option<u64>>,
@@ -182,7 +184,8 @@ impl Snapshots {
         create_durably(root).map_err(|error| io_error("create", root, &error))?;
         let mut newest: Option<Arc<Snapshot>> = None;
         let mut unreadable = Vec::new();
-        // A snapshot of the same entry may have been built during an installation.
+        // Of two snapshots of the same entry, the one that is being installed is kept. The other may have been built
+        // during the installation.
         let rank = |manifest: &Manifest, path: &Path| (manifest.position(), path.join(INSTALLING).exists());
         let entries = fs::read_dir(root).map_err(|error| io_error("list", root, &error))?;
         for path in entries.filter_map(|entry| Some(entry.ok()?.path())) {
@@ -229,7 +232,7 @@ impl Snapshots {
 
     /// Whether an installation was interrupted after it had restored the state, so that the log may end before
     /// `applied`.
-    pub(crate) fn is_restored(&self, applied: Option<LogPosition>) -> bool {
+    pub(crate) fn has_interrupted_installation(&self, applied: Option<LogPosition>) -> bool {
         self.current()
             .is_some_and(|current| applied == Some(current.position()) && current.directory.join(INSTALLING).exists())
     }
@@ -266,7 +269,7 @@ impl Snapshots {
     }
 
     fn try_build(&self, state_machine: &dyn StateMachine) -> Result<Option<Arc<Snapshot>>, StorageError> {
-        let _access = self.access.enter()?;
+        let _access = self.access.try_acquire()?;
         let _building = self.building.lock();
         let Some(applied) = state_machine.applied().position else { return Ok(None) };
         let current = self.current().filter(|current| current.position() >= applied && current.is_reusable());
@@ -285,7 +288,7 @@ impl Snapshots {
         let manifest = {
             // Dropped after this block, or `remove_unused` would not remove the earlier snapshot below.
             let earlier = self.current();
-            Manifest::of(&directory, earlier.as_deref(), position, saved.membership.as_ref())?
+            Manifest::describe_directory(&directory, earlier.as_deref(), position, saved.membership.as_ref())?
         };
         if self.is_current_corrupt() {
             // The state may share the corrupt file.
@@ -293,10 +296,10 @@ impl Snapshots {
         }
         manifest.write(&directory)?;
         crash_points::reach("build/described")?;
-        let snapshot = self.finish(&directory, manifest)?;
+        let snapshot = self.rename_to_complete(&directory, manifest)?;
         snapshot.never_shared.store(snapshot.unshared_bytes(), Ordering::Relaxed);
         crash_points::reach("build/renamed")?;
-        self.replace(snapshot.clone());
+        self.set_current(snapshot.clone());
         self.remove_incoming(position)?;
         self.remove_unused()?;
         crash_points::reach("build/swept")?;
@@ -304,7 +307,7 @@ impl Snapshots {
     }
 
     /// Renames a directory whose files and manifest are durable to the name of a complete snapshot.
-    fn finish(&self, directory: &Path, manifest: Manifest) -> Result<Arc<Snapshot>, StorageError> {
+    fn rename_to_complete(&self, directory: &Path, manifest: Manifest) -> Result<Arc<Snapshot>, StorageError> {
         let complete = self.root.join(snapshot_name(manifest.position().index.get(), manifest.id()));
         let renamed = fs::rename(directory, &complete).and_then(|()| durable_file::sync_parent(&complete));
         renamed.map_err(|error| io_error("rename", directory, &error))?;
@@ -312,7 +315,7 @@ impl Snapshots {
     }
 
     /// Makes a complete snapshot the current snapshot, unless the current snapshot is newer. Does not block.
-    pub(crate) fn replace(&self, snapshot: Arc<Snapshot>) {
+    pub(crate) fn set_current(&self, snapshot: Arc<Snapshot>) {
         let mut current = self.current.lock();
         let is_newer = |current: &Arc<Snapshot>| current.position() > snapshot.position();
         let replaced = if current.as_ref().is_some_and(is_newer) { Some(snapshot) } else { current.replace(snapshot) };
@@ -321,7 +324,7 @@ impl Snapshots {
     }
 
     /// Marks a complete snapshot that is not the current snapshot for removal. Does not block.
-    pub(crate) fn discard(&self, snapshot: Arc<Snapshot>) {
+    pub(crate) fn mark_for_removal(&self, snapshot: Arc<Snapshot>) {
         self.replaced.lock().push(snapshot);
     }
 
@@ -330,7 +333,8 @@ impl Snapshots {
         self.replaced.lock().iter().any(|snapshot| Arc::strong_count(snapshot) == 1)
     }
 
-    /// Removes the replaced snapshots that are no longer being sent. The caller has entered `access`.
+    /// Removes the replaced snapshots that are no longer being sent. The caller holds a guard of `access`, which keeps
+    /// the node from closing its files meanwhile.
     pub(crate) fn remove_unused(&self) -> Result<(), StorageError> {
         let unused = {
             let mut replaced = self.replaced.lock();
@@ -348,7 +352,7 @@ impl Snapshots {
     }
 
     /// Counts the payload bytes of an entry that was applied. Does not block.
-    pub(crate) fn note_applied(&self, bytes: usize) {
+    pub(crate) fn count_applied_bytes(&self, bytes: usize) {
         self.applied_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 

@@ -1,4 +1,4 @@
-//! Reads a snapshot chunk by chunk, from the position at which the receiver resumes.
+//! Reads a snapshot chunk by chunk to send it to a follower, from the position at which the receiver resumes.
 
 use std::fs::File;
 use std::io;
@@ -15,7 +15,7 @@ use crate::limits::SNAPSHOT_CHUNK_BYTES;
 use crate::storage::{StorageError, descriptors, io_error};
 
 /// A snapshot that is being sent. Its files stay until this value is dropped.
-pub(crate) struct Outgoing {
+pub(crate) struct OutgoingSnapshot {
     snapshot: Arc<Snapshot>,
     file: usize,
     offset: u64,
@@ -24,7 +24,7 @@ pub(crate) struct Outgoing {
     crc32c: Option<u32>,
 }
 
-impl Outgoing {
+impl OutgoingSnapshot {
     pub(crate) fn new(snapshot: Arc<Snapshot>, resume: v1::snapshot_response::Resume) -> Self {
         let crc32c = (resume.offset == 0).then_some(0);
         Self { snapshot, file: resume.file as usize, offset: resume.offset, crc32c }
@@ -35,8 +35,9 @@ impl Outgoing {
     /// # Errors
     /// [`StorageError::Io`] or [`StorageError::Corrupt`]. After either error, the snapshot counts as corrupt and is
     /// rebuilt, which shows whether the error persists.
-    pub(crate) fn next(&mut self) -> Result<Option<v1::SnapshotChunk>, StorageError> {
-        // Otherwise the receiver would keep fetching the corrupt file, until there is another snapshot.
+    pub(crate) fn next_chunk(&mut self) -> Result<Option<v1::SnapshotChunk>, StorageError> {
+        // A corrupt snapshot is not sent again. Otherwise the receiver would keep fetching the corrupt file until there
+        // is another snapshot.
         if self.snapshot.is_corrupt() {
             return Err(io_error("send", &self.snapshot.directory, &io::Error::other("an earlier read failed")));
         }
@@ -57,7 +58,8 @@ impl Outgoing {
             (self.file, self.offset, self.crc32c) = (self.file + 1, 0, Some(0));
         };
         // Opened for each chunk: a transfer that waits for its receiver may outlive the node.
-        let open = descriptors::retry(|| File::open(&path)).map_err(|error| io_error("read", &path, &error))?;
+        let open = descriptors::retry_on_fd_exhaustion(|| File::open(&path))
+            .map_err(|error| io_error("read", &path, &error))?;
         let left = usize::try_from(file.bytes - self.offset).unwrap_or(usize::MAX);
         let mut data = vec![0; left.min(SNAPSHOT_CHUNK_BYTES)];
         open.read_exact_at(&mut data, self.offset).map_err(|error| match error.kind() {

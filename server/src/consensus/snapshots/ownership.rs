@@ -1,9 +1,9 @@
 //! Checks that the snapshots and the state belong to the node whose log was opened. An embedding application chooses
 //! the three locations separately.
 //!
-//! The log stores its node's identity, and the snapshot directory has an [`Owner`]. The state's format may be the
-//! application's, and snapshots of releases up to 0.4.0 have no owner, so both are recognised by their membership.
-//! Incarnations are random, so two clusters have none in common.
+//! The log stores its node's identity, and the snapshot directory has an [`SnapshotOwner`]. The state's format may be the
+//! application's, and snapshots of releases up to 0.4.0 have no owner, so the state and such snapshots are recognised
+//! by the membership that they contain. Incarnations are random, so two clusters have none in common.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,24 +13,26 @@ use d_engine_proto::LogIndex;
 use super::{Snapshot, Snapshots};
 use crate::consensus::failure::StartError;
 use crate::consensus::types::{Payload, RaftMembership, entry};
-use crate::state_machine::{AppliedState, StateMachine, are_compatible};
-use crate::storage::owner_file::Owner;
+use crate::state_machine::{AppliedState, StateMachine, are_state_machines_compatible};
+use crate::storage::owner_file::SnapshotOwner;
 use crate::storage::{Identity, StorageEngine};
 
 /// Checks the snapshots and the state, and records this node as the owner. A directory without a snapshot may change
 /// its owner. Blocks.
-pub(crate) fn claim(
+pub(crate) fn check_and_claim_ownership(
     snapshots: &Snapshots,
     identity: Identity,
     engine: &dyn StorageEngine,
     state_machine: &dyn StateMachine,
 ) -> Result<(), StartError> {
     let (path, name, applied) = (snapshots.root.clone(), state_machine.state_machine_name(), state_machine.applied());
-    let recorded = Owner::read(&path);
+    let recorded = SnapshotOwner::read(&path);
     match (&recorded, snapshots.current()) {
         (Some(owner), _) if owner.incarnation == identity.incarnation => {
-            // A node that was rejected for its state machine is still empty, and starts with the right one.
-            let is_compatible = identity.cluster_id.is_none() || are_compatible(name, &owner.state_machine);
+            // A node that was rejected for its state machine is still empty, so it may start again with the right state
+            // machine.
+            let is_compatible =
+                identity.cluster_id.is_none() || are_state_machines_compatible(name, &owner.state_machine);
             if !is_compatible {
                 return Err(StartError::OtherStateMachine { path, expected: name, found: owner.state_machine.clone() });
             }
@@ -47,8 +49,9 @@ pub(crate) fn claim(
         _ => {}
     }
     check_state(snapshots, engine, &applied)?;
-    let owner = Owner { node_id: identity.node_id, incarnation: identity.incarnation, state_machine: name.to_owned() };
-    // A node must be able to start on a full disk.
+    let owner =
+        SnapshotOwner { node_id: identity.node_id, incarnation: identity.incarnation, state_machine: name.to_owned() };
+    // A failed write is not fatal, because a node must be able to start on a full disk.
     if recorded.as_ref() != Some(&owner)
         && let Err(error) = owner.write(&path)
     {
@@ -65,10 +68,10 @@ fn is_unrelated(
     engine: &dyn StorageEngine,
     applied: &AppliedState,
 ) -> Result<bool, StartError> {
-    let theirs = snapshot.manifest.membership().and_then(|(_, bytes)| decode(bytes));
+    let theirs = snapshot.manifest.membership().and_then(|(_, bytes)| decode_incarnations(bytes));
     let Some(theirs) = theirs.filter(|theirs| !theirs.contains(&identity.incarnation)) else { return Ok(false) };
     let ours = match &applied.membership {
-        Some((_, bytes)) => decode(bytes),
+        Some((_, bytes)) => decode_incarnations(bytes),
         // The state is kept in memory, or was never flushed. So the log was not purged.
         None => initial_incarnations(engine)?,
     };
@@ -94,16 +97,20 @@ fn check_state(snapshots: &Snapshots, engine: &dyn StorageEngine, applied: &Appl
         Some(Payload::Membership(membership)) => Some(incarnations(&membership)),
         Some(_) => return Err(StartError::OtherClustersState),
         None => snapshots.current().and_then(|snapshot| {
-            snapshot.manifest.membership().filter(|(at, _)| at == position).and_then(|(_, bytes)| decode(bytes))
+            snapshot
+                .manifest
+                .membership()
+                .filter(|(at, _)| at == position)
+                .and_then(|(_, bytes)| decode_incarnations(bytes))
         }),
     };
-    match expected.zip(decode(bytes)) {
+    match expected.zip(decode_incarnations(bytes)) {
         Some((expected, found)) if expected != found => Err(StartError::OtherClustersState),
         _ => Ok(()),
     }
 }
 
-fn decode(membership: &[u8]) -> Option<BTreeSet<u64>> {
+fn decode_incarnations(membership: &[u8]) -> Option<BTreeSet<u64>> {
     entry::decode_membership(membership).ok().as_ref().map(incarnations)
 }
 

@@ -35,7 +35,7 @@ use crate::storage::{Durability, LogPosition, StorageEngine, StorageError, Stora
 /// # Errors
 /// [`StorageError::Corrupt`] if the node cannot recover from its data. Otherwise, the error of the log or the state
 /// machine.
-pub(crate) fn recover(
+pub(crate) fn recover_at_startup(
     snapshots: &Snapshots,
     engine: &dyn StorageEngine,
     state_machine: &dyn StateMachine,
@@ -75,7 +75,7 @@ pub(crate) fn recover(
 ///
 /// # Errors
 /// [`StorageError::Io`].
-pub(crate) fn newest_intact(root: &Path, after: Option<LogPosition>) -> Result<Option<PathBuf>, StorageError> {
+pub(crate) fn newest_intact_snapshot(root: &Path, after: Option<LogPosition>) -> Result<Option<PathBuf>, StorageError> {
     let entries = match fs::read_dir(root) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         entries => entries.map_err(|error| io_error("list", root, &error))?,
@@ -90,8 +90,8 @@ pub(crate) fn newest_intact(root: &Path, after: Option<LogPosition>) -> Result<O
     Ok(newest.map(|(_, directory)| directory.join(STATE)))
 }
 
-/// As [`Snapshots::is_restored`], for the directory of a lost node. Changes nothing in `root`. Blocks.
-pub(crate) fn was_restored(root: &Path, applied: Option<LogPosition>) -> bool {
+/// As [`Snapshots::has_interrupted_installation`], for the directory of a lost node. Changes nothing in `root`. Blocks.
+pub(crate) fn has_interrupted_snapshot_installation(root: &Path, applied: Option<LogPosition>) -> bool {
     fs::read_dir(root).into_iter().flatten().flatten().map(|entry| entry.path()).any(|directory| {
         directory.join(INSTALLING).exists()
             && Manifest::read(&directory).is_ok_and(|manifest| applied == Some(manifest.position()))
@@ -106,7 +106,7 @@ fn finish_installation(
     state_machine: &dyn StateMachine,
 ) -> Result<(), StorageError> {
     let applied = state_machine.applied().position;
-    if let Some(snapshot) = snapshots.current().filter(|_| snapshots.is_restored(applied)) {
+    if let Some(snapshot) = snapshots.current().filter(|_| snapshots.has_interrupted_installation(applied)) {
         reached!("snapshot/purge-at-start");
         return purge_to(&snapshot, engine);
     }

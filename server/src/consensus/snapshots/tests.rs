@@ -77,7 +77,7 @@ impl Disk {
     fn open(&self) -> Opened {
         let kv = KvStateMachine::open(&self.directory.path().join("state")).unwrap();
         let snapshots = Snapshots::open(&self.root(), FileAccess::default()).unwrap();
-        recover(&snapshots, &self.log, &kv).unwrap();
+        recover_at_startup(&snapshots, &self.log, &kv).unwrap();
         Opened { kv, snapshots }
     }
 
@@ -104,8 +104,8 @@ fn built(entries: u64) -> (Disk, Opened, Arc<Snapshot>) {
 
 /// Whether sending the snapshot detects corruption.
 fn is_found_corrupt(snapshot: &Arc<Snapshot>) -> bool {
-    let mut outgoing = Outgoing::new(snapshot.clone(), v1::snapshot_response::Resume::default());
-    while let Ok(Some(_)) = outgoing.next() {}
+    let mut outgoing = OutgoingSnapshot::new(snapshot.clone(), v1::snapshot_response::Resume::default());
+    while let Ok(Some(_)) = outgoing.next_chunk() {}
     snapshot.is_corrupt()
 }
 
@@ -142,12 +142,12 @@ fn a_crash_at_any_step_of_building_leaves_the_last_snapshot_or_the_new_one() {
 
 /// Sends the whole snapshot.
 fn send(from: &Arc<Snapshot>, to: &Snapshots) -> Result<Arc<Snapshot>, ReceiveError> {
-    let (transfer, resume) = to.begin(from.manifest.clone())?;
-    let mut outgoing = Outgoing::new(from.clone(), resume);
-    while let Some(chunk) = outgoing.next()? {
+    let (transfer, resume) = to.begin_transfer(from.manifest.clone())?;
+    let mut outgoing = OutgoingSnapshot::new(from.clone(), resume);
+    while let Some(chunk) = outgoing.next_chunk()? {
         to.write_chunk(transfer, &chunk)?;
     }
-    assert!(to.is_received(transfer));
+    assert!(to.is_transfer_complete(transfer));
     to.complete_transfer(transfer)
 }
 
@@ -159,7 +159,7 @@ fn deliver(from: &Arc<Snapshot>, to: &Opened, log: &MemoryStorageEngine) -> Resu
     log.write(&[StorageOperation::PurgeTo(snapshot.position())], Durability::Fsync)?;
     crash_points::reach("install/purged")?;
     snapshot.end_installation()?;
-    to.snapshots.replace(snapshot);
+    to.snapshots.set_current(snapshot);
     to.snapshots.remove_unused()?;
     Ok(())
 }
@@ -341,31 +341,31 @@ fn a_transfer_goes_on_after_a_break_and_fetches_again_what_was_damaged() {
     let (_source, sender, snapshot) = built(20);
     let disk = Disk::new();
     let opened = disk.open();
-    let (transfer, resume) = opened.snapshots.begin(snapshot.manifest.clone()).unwrap();
-    let mut outgoing = Outgoing::new(snapshot.clone(), resume);
+    let (transfer, resume) = opened.snapshots.begin_transfer(snapshot.manifest.clone()).unwrap();
+    let mut outgoing = OutgoingSnapshot::new(snapshot.clone(), resume);
     // Into the middle of the largest file.
     let (file, _) = snapshot.manifest.files().iter().enumerate().max_by_key(|(_, file)| file.bytes).unwrap();
     let mut last = v1::SnapshotChunk::default();
     while last.file as usize != file || last.offset == 0 {
-        last = outgoing.next().unwrap().unwrap();
+        last = outgoing.next_chunk().unwrap().unwrap();
         opened.snapshots.write_chunk(transfer, &last).unwrap();
     }
-    let next = outgoing.next().unwrap().unwrap();
+    let next = outgoing.next_chunk().unwrap().unwrap();
     let corrupted = v1::SnapshotChunk { data: vec![7; next.data.len()].into(), ..next.clone() };
     assert!(matches!(opened.snapshots.write_chunk(transfer, &corrupted), Err(ReceiveError::Rejected(_))));
     let position = (last.file, last.offset + last.data.len() as u64);
 
     // The transfer resumes in the same process, and after a restart.
-    let (second, resume) = opened.snapshots.begin(snapshot.manifest.clone()).unwrap();
+    let (second, resume) = opened.snapshots.begin_transfer(snapshot.manifest.clone()).unwrap();
     assert_eq!((resume.file, resume.offset), position);
     assert!(matches!(opened.snapshots.write_chunk(transfer, &next), Err(ReceiveError::Superseded)));
     opened.snapshots.write_chunk(second, &next).unwrap();
     drop(opened);
     let opened = disk.open();
-    let (_, resume) = opened.snapshots.begin(snapshot.manifest.clone()).unwrap();
+    let (_, resume) = opened.snapshots.begin_transfer(snapshot.manifest.clone()).unwrap();
     assert_eq!((resume.file, resume.offset), (position.0, position.1 + next.data.len() as u64));
     // A sender that resumes in the middle of a file sends the right chunk.
-    assert_eq!(Outgoing::new(snapshot.clone(), resume).next().unwrap(), outgoing.next().unwrap());
+    assert_eq!(OutgoingSnapshot::new(snapshot.clone(), resume).next_chunk().unwrap(), outgoing.next_chunk().unwrap());
     drop(opened);
 
     // Corruption of the partial file is detected at the end of that file, and only that file is fetched again.
@@ -376,7 +376,7 @@ fn a_transfer_goes_on_after_a_break_and_fetches_again_what_was_damaged() {
     let opened = disk.open();
     let rejected = deliver(&snapshot, &opened, &disk.log).unwrap_err();
     assert!(matches!(&rejected, ReceiveError::Rejected(message) if message.contains("checksum")), "{rejected}");
-    let (_, resume) = opened.snapshots.begin(snapshot.manifest.clone()).unwrap();
+    let (_, resume) = opened.snapshots.begin_transfer(snapshot.manifest.clone()).unwrap();
     assert_eq!((resume.file as usize, resume.offset), (file, 0));
     deliver(&snapshot, &opened, &disk.log).unwrap();
     assert_eq!(contents(&opened.kv), contents(&sender.kv));
@@ -387,14 +387,14 @@ fn another_snapshot_begins_anew_and_a_damaged_one_is_not_sent_and_is_built_again
     let (_source, Opened { kv, snapshots }, first) = built(10);
     let disk = Disk::new();
     let opened = disk.open();
-    let (transfer, resume) = opened.snapshots.begin(first.manifest.clone()).unwrap();
-    let mut outgoing = Outgoing::new(first.clone(), resume);
+    let (transfer, resume) = opened.snapshots.begin_transfer(first.manifest.clone()).unwrap();
+    let mut outgoing = OutgoingSnapshot::new(first.clone(), resume);
     for _ in 0..3 {
-        opened.snapshots.write_chunk(transfer, &outgoing.next().unwrap().unwrap()).unwrap();
+        opened.snapshots.write_chunk(transfer, &outgoing.next_chunk().unwrap().unwrap()).unwrap();
     }
     apply(&kv, 11..=12);
     let second = snapshots.build(&kv).unwrap().unwrap();
-    let (_, resume) = opened.snapshots.begin(second.manifest.clone()).unwrap();
+    let (_, resume) = opened.snapshots.begin_transfer(second.manifest.clone()).unwrap();
     // The first file that is not empty.
     let first_file = second.manifest.files().iter().position(|file| file.bytes > 0).unwrap();
     assert_eq!((resume.file as usize, resume.offset), (first_file, 0));
@@ -476,7 +476,7 @@ fn corruption_under_a_valid_manifest_is_not_sent_received_or_restored() {
     // As an older leader sends it.
     *snapshot.is_verified.lock() = true;
     assert!(matches!(send(&snapshot, &receiver.snapshots), Err(ReceiveError::CorruptAtLeader)));
-    assert!(matches!(receiver.snapshots.begin(snapshot.manifest.clone()), Err(ReceiveError::CorruptAtLeader)));
+    assert!(matches!(receiver.snapshots.begin_transfer(snapshot.manifest.clone()), Err(ReceiveError::CorruptAtLeader)));
     assert!(matches!(receiver.kv.restore(&snapshot.state()), Err(StorageError::Corrupt { .. })));
     assert!(!receiver.kv.corruption().is_found());
     drop(receiver);
@@ -523,7 +523,7 @@ fn a_damaged_snapshot_is_given_up_unless_the_state_needs_it() {
         drop(opened);
         let kv = KvStateMachine::open(&disk.directory.path().join("state")).unwrap();
         let snapshots = Snapshots::open(&disk.root(), FileAccess::default()).unwrap();
-        let recovered = recover(&snapshots, &disk.log, &kv);
+        let recovered = recover_at_startup(&snapshots, &disk.log, &kv);
         if needed {
             assert!(matches!(recovered, Err(StorageError::Corrupt { .. })), "{recovered:?}");
         } else {
@@ -541,7 +541,7 @@ fn snapshot_with_an_unreadable_manifest_is_kept_if_it_is_the_only_copy() {
     fs::write(snapshot.directory.join(manifest::FILE), "corrupt").unwrap();
     let start = |kv: &KvStateMachine| {
         let snapshots = Snapshots::open(&disk.root(), FileAccess::default()).unwrap();
-        recover(&snapshots, &disk.log, kv)
+        recover_at_startup(&snapshots, &disk.log, kv)
     };
 
     let empty = KvStateMachine::open(&disk.directory.path().join("empty")).unwrap();
@@ -620,8 +620,8 @@ fn a_snapshot_that_does_not_reach_as_far_as_the_log_is_purged_is_replaced_at_the
 #[test]
 fn outgoing_snapshot_has_no_file_open_between_chunks() {
     let (_disk, _opened, snapshot) = built(1);
-    let mut outgoing = Outgoing::new(snapshot.clone(), v1::snapshot_response::Resume::default());
-    outgoing.next().unwrap().unwrap();
+    let mut outgoing = OutgoingSnapshot::new(snapshot.clone(), v1::snapshot_response::Resume::default());
+    outgoing.next_chunk().unwrap().unwrap();
     let mut open = fs::read_dir("/proc/self/fd").unwrap().filter_map(|file| file.ok()?.path().read_link().ok());
     assert_eq!(open.find(|file| file.starts_with(&snapshot.directory)), None);
 }

@@ -6,7 +6,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 
 use super::promises::reach;
 use super::*;
-use crate::consensus::peers::Heartbeats;
+use crate::consensus::peers::ReadIndexHeartbeats;
 use crate::consensus::types::{Entry, LogId, Payload, RaftMembership, change_membership, entry};
 use crate::storage::Identity;
 
@@ -286,7 +286,7 @@ async fn a_move_that_one_of_two_voters_has_accepted_ends_when_a_third_is_promote
     let cluster = cluster.formed().await;
     let (guest, clone) = (&cluster.nodes[1].consensus, listen().await);
     let (peers, founder) = (&guest.inner.peers, guest.membership().get(NodeId(1)).cloned().unwrap());
-    peers.accept_move(1, &founder, &member(1, &clone).address);
+    peers.accept_new_address(1, &founder, &member(1, &clone).address);
 
     let _third = Joiner::new(3).start(&initial, true).await;
     until("the third member votes", || voters(&cluster.nodes[1]) == [1, 2, 3]).await;
@@ -300,12 +300,13 @@ async fn an_open_stream_is_not_used_after_the_member_has_moved() {
     let leader = &cluster.leader().await.consensus.inner;
     let (id, vote) = (3 - leader.local.node_id, leader.raft.metrics().borrow_watched().vote);
     let follower = leader.membership.borrow().get(NodeId(id)).cloned().unwrap();
-    let heartbeats = Heartbeats::start(&leader.peers, vote, [(id, follower.clone())].into_iter(), &leader.poison);
+    let heartbeats =
+        ReadIndexHeartbeats::start(&leader.peers, vote, [(id, follower.clone())].into_iter(), &leader.poison);
     assert!(within(heartbeats.confirm(|voters| voters == [id])).await);
 
     // The leader rejects requests that are meant for the follower.
     let elsewhere = &cluster.leader().await.address;
-    assert!(leader.peers.accept_move(id, &follower, elsewhere));
+    assert!(leader.peers.accept_new_address(id, &follower, elsewhere));
     assert!(!within(heartbeats.confirm(|voters| voters == [id])).await);
 }
 
@@ -319,7 +320,7 @@ async fn a_member_is_found_at_its_recorded_address_after_a_move_that_was_never_r
     let founder = &cluster.nodes[0];
     let (peers, guest) =
         (&founder.consensus.inner.peers, founder.consensus.membership().get(NodeId(2)).cloned().unwrap());
-    peers.accept_move(2, &guest, &founder.address);
+    peers.accept_new_address(2, &guest, &founder.address);
 
     let own = v1::InitialMember { id: 2, address: guest.peer_address.clone(), ..Default::default() };
     let addresses = v1::Addresses {
@@ -504,7 +505,7 @@ async fn a_leader_without_a_quorum_names_itself_only_to_empty_nodes() {
     let cluster = leader_without_quorum().await;
     let id = cluster.nodes[0].consensus.node_id();
     let (leader, address) = (&cluster.nodes[0].consensus.inner, &cluster.nodes[0].address);
-    assert_eq!(within(leader.peers.hello(id.get(), address, Vec::new(), None)).await.unwrap().leader_id, 0);
+    assert_eq!(within(leader.peers.probe_address(id.get(), address)).await.unwrap().leader_id, 0);
 
     let (mut peer, route) = reach(&cluster, &cluster.nodes[0]).await;
     let empty = v1::HelloRequest { route: Some(v1::Route { cluster_id: 0, ..route }), ..Default::default() };

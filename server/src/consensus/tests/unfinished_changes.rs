@@ -77,7 +77,7 @@ async fn a_repeated_change_is_not_reported_as_made_before_it_is_complete() {
             "add" => {
                 let peer_address = all[2].address.clone();
                 let placement = v1::MemberPlacement { id: 3, peer_address, is_new: true, promotable: false };
-                within(leader.consensus.place_member(placement)).await
+                within(leader.consensus.add_or_move_member(placement)).await
             }
             "promote" | "promote removed" => change(MemberChange::Promote(NodeId(3))).await,
             "demote" => change(MemberChange::Demote(NodeId(2))).await,

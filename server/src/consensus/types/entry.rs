@@ -50,11 +50,11 @@ impl Batch {
         store_time: StoreTime,
         commands: impl ExactSizeIterator<Item = &'a Bytes> + Clone,
     ) -> Self {
-        Self::encode_for(FeatureLevel::Base, store_time, commands)
+        Self::encode_for_level(FeatureLevel::Base, store_time, commands)
     }
 
     /// As [`encode`](Self::encode), with an entry kind that members below `level` reject.
-    pub(crate) fn encode_for<'a>(
+    pub(crate) fn encode_for_level<'a>(
         level: FeatureLevel,
         store_time: StoreTime,
         commands: impl ExactSizeIterator<Item = &'a Bytes> + Clone,
@@ -153,7 +153,10 @@ pub(crate) fn decode(record: LogRecord) -> Result<Entry, DecodeError> {
 
 /// Returns the store time after an entry, and the entry's content for the state machine. `before` is the store time
 /// before the entry.
-pub(crate) fn content(payload: &Payload, before: StoreTime) -> Result<(StoreTime, EntryContent), DecodeError> {
+pub(crate) fn decode_for_state_machine(
+    payload: &Payload,
+    before: StoreTime,
+) -> Result<(StoreTime, EntryContent), DecodeError> {
     Ok(match payload {
         Payload::Blank => (before, EntryContent::Blank),
         Payload::Normal(batch) => {
@@ -230,7 +233,7 @@ mod tests {
         let commands = [Bytes::from_static(b"one")];
         // The kinds of the first release end at 2, those of the second at 3.
         for (level, kind) in [(FeatureLevel::Etcd, 3), (FeatureLevel::Users, 4), (FeatureLevel::Counters, 5)] {
-            let payload = Payload::Normal(Batch::encode_for(level, StoreTime::default(), commands.iter()));
+            let payload = Payload::Normal(Batch::encode_for_level(level, StoreTime::default(), commands.iter()));
             let entry = Entry { log_id: from_position(position()), payload };
             let record = encode(&entry);
             assert_eq!(record.payload[0], kind);

@@ -2,7 +2,7 @@
 //!
 //! openraft skips the joint configuration where the old and the new quorums intersect, as when one voter is added or
 //! removed. The change would then commit without a quorum of the previous voters: the leader of two voters could demote
-//! the other one by itself. `membership` and `roles` rely on that quorum.
+//! the other one by itself. The modules `membership` and `roles` rely on that quorum.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -30,10 +30,14 @@ impl fmt::Display for JointChange {
 impl RaftMembershipEdit<RaftMembership> for JointChange {
     type Error = <ChangeMembers<u32, Member> as RaftMembershipEdit<RaftMembership>>::Error;
 
-    fn apply(self, now: &RaftMembership, retain: bool) -> Result<RaftMembership, MembershipError<u32, Self::Error>> {
-        let goal = self.0.apply(now, retain)?;
-        let has_new_voters = goal.get_joint_config().iter().any(|voters| !now.get_joint_config().contains(voters));
-        Ok(if has_new_voters { now.joint_with(&goal) } else { goal })
+    fn apply(
+        self,
+        current: &RaftMembership,
+        retain: bool,
+    ) -> Result<RaftMembership, MembershipError<u32, Self::Error>> {
+        let goal = self.0.apply(current, retain)?;
+        let has_new_voters = goal.get_joint_config().iter().any(|voters| !current.get_joint_config().contains(voters));
+        Ok(if has_new_voters { current.joint_with(&goal) } else { goal })
     }
 }
 
@@ -53,12 +57,15 @@ pub(crate) async fn change_membership(
     };
     // After a timeout, the change itself fails with the reason.
     let _ = raft.wait(Some(timeout)).metrics(is_decided, "the first entry of the term is committed").await;
-    let first = raft.change_membership_if(JointChange(change), true, precondition).await?;
-    if first.membership.as_ref().is_none_or(|membership| membership.get_joint_config().len() == 1) {
-        return Ok(first);
+    let retain_as_learners = true;
+    let first_step = raft.change_membership_if(JointChange(change), retain_as_learners, precondition).await?;
+    if first_step.membership.as_ref().is_none_or(|membership| membership.get_joint_config().len() == 1) {
+        return Ok(first_step);
     }
-    let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: Some(first.log_id) };
-    raft.change_membership_if(JointChange(ChangeMembers::AddVoterIds(BTreeSet::new())), true, [unchanged]).await
+    let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: Some(first_step.log_id) };
+    // An empty change only leaves joint consensus.
+    let leave_joint = JointChange(ChangeMembers::AddVoterIds(BTreeSet::new()));
+    raft.change_membership_if(leave_joint, retain_as_learners, [unchanged]).await
 }
 
 #[cfg(test)]

@@ -31,7 +31,8 @@ impl Member {
         self.incarnation != 0
     }
 
-    /// The peer address that the member still reports, if an operator has replaced it: see `membership::placement`.
+    /// The member's former peer address, if an operator has set a new address and the member still reports the former
+    /// one: see `membership::placement`.
     pub(crate) fn moved_from(&self) -> Option<&str> {
         EtcdMemberInfo::parse(&self.application_address)?.moved_from
     }
@@ -62,7 +63,7 @@ impl Membership {
         self.members.iter().filter(|(_, (_, voter))| *voter).map(|(id, _)| *id)
     }
 
-    pub(crate) fn of(stored: &StoredMembership) -> Self {
+    pub(crate) fn from_stored(stored: &StoredMembership) -> Self {
         let voters: BTreeSet<u32> = stored.voter_ids().collect();
         let members = stored.nodes().map(|(id, member)| (NodeId(*id), (member.clone(), voters.contains(id)))).collect();
         Self { members }

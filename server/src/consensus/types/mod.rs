@@ -1,4 +1,5 @@
-//! Entries and members, as Raft sees them, and openraft's types as configured here. May use `failure`.
+//! The basic types of consensus: log entries, members, and openraft's type configuration. Within `consensus`, this
+//! module may use only `failure`.
 
 pub(crate) mod entry;
 mod joint_consensus;
@@ -11,8 +12,8 @@ pub(crate) use entry::{Batch, COMMAND_OVERHEAD_BYTES};
 pub(crate) use joint_consensus::change_membership;
 pub use member::{Member, Membership};
 pub(crate) use raft::{
-    Answers, Callback, Entry, LogId, NO_NODE, Payload, RaftMembership, RaftVote, SnapshotMeta, StoredMembership, Types,
-    WriteResult, from_position, from_vote, to_position, to_vote,
+    Answers, Entry, LogId, NO_NODE, Payload, ProposalCallback, RaftMembership, RaftVote, SnapshotMeta,
+    StoredMembership, Types, WriteResult, from_position, from_storage_vote, to_position, to_storage_vote,
 };
 pub(crate) use runtime::RaftInstant;
 pub(crate) use server_state::server_state;

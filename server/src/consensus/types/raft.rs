@@ -46,7 +46,7 @@ impl RaftTypeConfig for Types {
     type Entry = openraft::Entry<<LeaderId as openraft::vote::RaftLeaderId>::Committed, Payload>;
     type AsyncRuntime = Runtime;
     type Responder<T>
-        = Callback<T>
+        = ProposalCallback<T>
     where
         T: OptionalSend + 'static;
     type Batch<T>
@@ -68,13 +68,13 @@ impl fmt::Debug for Answers {
 
 /// Receives the result of a proposed entry directly from the apply loop. There is one for each entry, not for each
 /// command.
-pub(crate) struct Callback<T> {
+pub(crate) struct ProposalCallback<T> {
     /// Notified as soon as the entry is committed.
     pub(crate) committed: Vec<tokio::sync::oneshot::Sender<()>>,
     pub(crate) completed: Box<dyn FnOnce(T) + Send>,
 }
 
-impl<T: OptionalSend + 'static> Responder<Types, T> for Callback<T> {
+impl<T: OptionalSend + 'static> Responder<Types, T> for ProposalCallback<T> {
     fn on_commit(&mut self, _: LogId) {
         for sender in self.committed.drain(..) {
             // The caller may have stopped waiting.
@@ -95,12 +95,12 @@ pub(crate) fn from_position(position: LogPosition) -> LogId {
     LogId::new_term_index(position.term.get(), position.index.get())
 }
 
-pub(crate) fn to_vote(vote: &RaftVote) -> Vote {
+pub(crate) fn to_storage_vote(vote: &RaftVote) -> Vote {
     let leader = vote.leader_id();
     Vote { term: Term(leader.term), node_id: NodeId(leader.voted_for), committed: vote.is_committed() }
 }
 
-pub(crate) fn from_vote(vote: Vote) -> RaftVote {
+pub(crate) fn from_storage_vote(vote: Vote) -> RaftVote {
     if vote.committed {
         RaftVote::new_committed(vote.term.get(), vote.node_id.get())
     } else {

@@ -1,6 +1,6 @@
 //! The runtime openraft runs on: tokio's, but with the server's clock.
 //!
-//! openraft measures its leases with the runtime's `Instant`. Tokio's clock stops while the machine is suspended, so a
+//! openraft measures its leases with the runtime's `Instant`. Tokio's clock stops while the host is suspended, so a
 //! suspended leader would resume with a lease that has expired for its followers.
 
 use std::future::Future;
@@ -97,7 +97,7 @@ impl AsyncRuntime for Runtime {
         match Poison::of_this_task() {
             Some(poison) => {
                 let guarded = poison.guard("a task of openraft", future);
-                TokioRuntime::spawn(poison.guard_openraft(guarded))
+                TokioRuntime::spawn(poison.guard_openraft_tasks(guarded))
             }
             None => TokioRuntime::spawn(future),
         }

@@ -1,7 +1,8 @@
 //! Watches a node's vote, role, leader and membership.
 //!
 //! openraft's server metrics also carry the time of the last contact with the leader, so on a follower they change with
-//! every append. One task drops that field, so that the tasks that watch the other fields wake only when those change.
+//! every append. One task republishes the metrics without that field, so that a watcher wakes only when the vote, role,
+//! leader or membership changes.
 
 use std::sync::{Arc, OnceLock};
 

@@ -37,19 +37,20 @@ const fn alarm<T>(name: &'static str, message: fn(&T) -> Option<String>) -> Cond
 
 const CONDITIONS: &[Condition<Engine>] = &[
     alarm(QUOTA_ALARM, storage_quota),
-    alarm("disk_space", |engine| engine.inner.headroom.alarm()),
+    alarm("disk_space", |engine| engine.inner.headroom.disk_alarm()),
     alarm("memory", |engine| engine.inner.headroom.memory_alarm()),
     alarm("session_limit", session_limit),
     alarm("watch_limit", watch_limit),
     alarm("connection_limit", |engine| connection_limit(&engine.inner.metrics)),
     alarm("divergence", |engine| Some(engine.inner.checks.alarm()).filter(|found| !found.is_empty())),
     alarm("corruption", corruption),
-    alarm("certificate_expired", |engine| engine.inner.certificates.get()?.expired()),
-    // All clients may be configured to expect another name.
+    alarm("certificate_expired", |engine| engine.inner.certificates.get()?.describe_expired()),
+    // A certificate that lacks this node's host name is only a warning: all clients may be configured to expect another
+    // name.
     Condition {
         name: "certificate_name",
         is_warning: true,
-        message: |engine| engine.inner.certificates.get()?.missing_hosts(),
+        message: |engine| engine.inner.certificates.get()?.describe_missing_hosts(),
     },
 ];
 
@@ -57,8 +58,12 @@ const CONDITIONS: &[Condition<Engine>] = &[
 pub(super) const CUSTOM_CONDITIONS: &[Condition<CustomAdmin>] = &[
     alarm("connection_limit", |admin| connection_limit(&admin.metrics)),
     alarm("divergence", |admin| Some(admin.checks.as_ref()?.alarm()).filter(|found| !found.is_empty())),
-    alarm("certificate_expired", |admin| admin.certificates.expired()),
-    Condition { name: "certificate_name", is_warning: true, message: |admin| admin.certificates.missing_hosts() },
+    alarm("certificate_expired", |admin| admin.certificates.describe_expired()),
+    Condition {
+        name: "certificate_name",
+        is_warning: true,
+        message: |admin| admin.certificates.describe_missing_hosts(),
+    },
 ];
 
 fn storage_quota(engine: &Engine) -> Option<String> {
@@ -109,15 +114,15 @@ impl Engine {
 
     /// The alarms and warnings that this node knows of now.
     pub(super) fn alarms(&self) -> Vec<v1::Alarm> {
-        raised(CONDITIONS, self)
+        active_alarms(CONDITIONS, self)
     }
 
     pub(in crate::engine) fn publish_alarms(&self) {
-        publish(CONDITIONS, self, &self.inner.metrics);
+        update_metric_and_log(CONDITIONS, self, &self.inner.metrics);
     }
 }
 
-pub(super) fn raised<T>(conditions: &[Condition<T>], node: &T) -> Vec<v1::Alarm> {
+pub(super) fn active_alarms<T>(conditions: &[Condition<T>], node: &T) -> Vec<v1::Alarm> {
     let raised = |&Condition { name, is_warning, message }: &Condition<T>| {
         Some(v1::Alarm { message: message(node)?, name: name.to_owned(), is_warning })
     };
@@ -125,7 +130,7 @@ pub(super) fn raised<T>(conditions: &[Condition<T>], node: &T) -> Vec<v1::Alarm>
 }
 
 /// Updates the metric, and logs each alarm that was raised or cleared since the last call.
-pub(super) fn publish<T>(conditions: &[Condition<T>], node: &T, metrics: &Metrics) {
+pub(super) fn update_metric_and_log<T>(conditions: &[Condition<T>], node: &T, metrics: &Metrics) {
     for condition in conditions {
         let (alarm, message) = (condition.name, (condition.message)(node));
         match (metrics.set_alarm(alarm, message.is_some()), message) {
@@ -136,7 +141,7 @@ pub(super) fn publish<T>(conditions: &[Condition<T>], node: &T, metrics: &Metric
     }
 }
 
-/// Never ends.
+/// Updates the alarm metric and logs changed alarms once per [`PERIOD`]. Never returns.
 pub(in crate::engine) async fn publish_periodically(engine: Weak<Inner>) {
     loop {
         tokio::time::sleep(PERIOD).await;

@@ -13,7 +13,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
-use crate::backup::{Backup, Format, Origin, Output, remove_leftovers};
+use crate::backup::{Backup, BackupOutput, Origin, WriteBackupFn, remove_leftover_backup_copy};
 use crate::clock::{milliseconds, unix_time};
 use crate::consensus::Consensus;
 use crate::engine::availability::unavailable;
@@ -25,12 +25,12 @@ use crate::work::return_cooperatively;
 
 /// The state that all backups of a node share.
 pub(in crate::engine) struct Backups {
-    /// Allows one backup at a time: each one keeps files on disk that the store no longer needs.
+    /// Allows one backup at a time, because each backup keeps files on disk that the store no longer needs.
     slot: Arc<Semaphore>,
     /// Notified every second while a backup waits for the slot. A backup's thread cannot use a timer itself, because it
     /// may outlive the runtime.
     waiting: Arc<Notify>,
-    /// `None`: this engine has no directory of its own.
+    /// The directory for a backup's temporary files; `None` if this engine has no data directory.
     directory: Option<PathBuf>,
     metrics: Arc<Metrics>,
     stopped: CancellationToken,
@@ -68,7 +68,7 @@ impl Engine {
     }
 
     /// As [`backup`](Self::backup), in any format. It waits for earlier backups, because etcd's clients do not retry.
-    pub(crate) async fn backup_queued(&self, format: Format) -> Result<PieceStream, EngineError> {
+    pub(crate) async fn backup_queued(&self, format: WriteBackupFn) -> Result<BackupChunkStream, EngineError> {
         let Backups { slot, waiting, stopped, .. } = &self.inner.backups;
         let slot = async {
             if slot.available_permits() == 0 {
@@ -83,7 +83,7 @@ impl Engine {
             };
             let slot = slot.and_then(Result::ok).ok_or(EngineError::Stopped)?;
             // The backup contains the writes up to now, so the current permissions apply.
-            self.audit_denial("Maintenance/Snapshot", self.permit_admin())?;
+            self.audit_if_denied("Maintenance/Snapshot", self.authorize_admin())?;
             // A new member that has not caught up has only the beginning of the cluster's history.
             if self.is_joining() { Err(self.unavailable("it has no data to back up yet")) } else { Ok(slot) }
         };
@@ -92,11 +92,12 @@ impl Engine {
 
     async fn backup_as(
         &self,
-        format: Format,
+        format: WriteBackupFn,
         slot: impl Future<Output = Result<OwnedSemaphorePermit, EngineError>>,
-    ) -> Result<PieceStream, EngineError> {
-        let permitted = self.permit_admin();
-        self.audit_permission_check("Maintenance/Snapshot", None, permitted.as_ref().copied());
+    ) -> Result<BackupChunkStream, EngineError> {
+        let permitted = self.authorize_admin();
+        let accessed_keys = None;
+        self.audit_permission_check("Maintenance/Snapshot", accessed_keys, permitted.as_ref().copied());
         permitted?;
         let (slot, kv) = (slot.await?, self.inner.kv.clone());
         let copy = move |into: &Path, origin| Backup::begin(&kv, into, origin);
@@ -116,8 +117,8 @@ impl Backups {
         consensus: &Consensus,
         slot: OwnedSemaphorePermit,
         copy: impl FnOnce(&Path, Origin) -> Result<Backup, crate::backup::BackupError> + Send + 'static,
-        format: Format,
-    ) -> Result<PieceStream, EngineError> {
+        format: WriteBackupFn,
+    ) -> Result<BackupChunkStream, EngineError> {
         let failed = consensus.failure().borrow().as_ref().map(ToString::to_string);
         if let Some(failure) = failed {
             return Err(unavailable(consensus, failure));
@@ -132,28 +133,30 @@ impl Backups {
         let access = consensus.file_access().clone();
         let (stopped, waiting, runtime) = (self.stopped.clone(), self.waiting.clone(), Handle::current());
         let (begin, begun) = oneshot::channel();
-        // Not a thread of the runtime, which could not shut down while a receiver holds the stream and reads nothing.
-        let sending = crate::work::spawn_producer("d-engine-backup", BACKUP_PIECES_WAITING_MAX + 1, move |pieces| {
-            // Dropped after the backup: the next one uses the same directory.
-            let _slot = slot;
-            let Ok(_access) = access.enter() else { return };
-            // A killed process may have left files. This backup holds the slot, so no other one uses the directory.
-            let backup = match remove_leftovers(&directory).and_then(|()| copy(&directory, origin)) {
-                Ok(backup) => backup,
-                Err(error) => return drop(begin.send(Err(error))),
-            };
-            let _ = begin.send(Ok(()));
-            let sender = Sender {
-                pieces,
-                stopped,
-                waiting,
-                runtime,
-                blocked_since: None,
-                buffer: BytesMut::new(),
-                total_bytes: 0,
-            };
-            send(&backup, format, sender, &metrics, now);
-        });
+        // The backup runs on a dedicated thread. With a thread of its own pool, the runtime could not shut down while a
+        // receiver holds the stream and reads nothing.
+        let sending =
+            crate::work::spawn_producer_thread("d-engine-backup", BACKUP_PIECES_WAITING_MAX + 1, move |pieces| {
+                // The slot is released only after the backup is dropped, because the next backup uses the same directory.
+                let _slot = slot;
+                let Ok(_access) = access.try_acquire() else { return };
+                // A killed process may have left files. This backup holds the slot, so no other one uses the directory.
+                let backup = match remove_leftover_backup_copy(&directory).and_then(|()| copy(&directory, origin)) {
+                    Ok(backup) => backup,
+                    Err(error) => return drop(begin.send(Err(error))),
+                };
+                let _ = begin.send(Ok(()));
+                let sender = Sender {
+                    pieces,
+                    stopped,
+                    waiting,
+                    runtime,
+                    blocked_since: None,
+                    buffer: BytesMut::new(),
+                    total_bytes: 0,
+                };
+                send(&backup, format, sender, &metrics, now);
+            });
         let pieces = sending
             .map_err(|error| unavailable(consensus, format!("it cannot start a thread for the backup: {error}")))?;
         begun.await.map_err(|_| EngineError::Stopped)?.map_err(backup_error)?;
@@ -171,19 +174,19 @@ fn backup_error(error: crate::backup::BackupError) -> EngineError {
     }
 }
 
-pub(super) type PieceStream = ReceiverStream<Result<v1::SnapshotPiece, EngineError>>;
+pub(super) type BackupChunkStream = ReceiverStream<Result<v1::SnapshotPiece, EngineError>>;
 type Pieces = mpsc::Sender<Result<v1::SnapshotPiece, EngineError>>;
 
-fn send(backup: &Backup, format: Format, mut sender: Sender, metrics: &Metrics, now: Duration) {
+fn send(backup: &Backup, format: WriteBackupFn, mut sender: Sender, metrics: &Metrics, now: Duration) {
     // Reserves space in the channel for an error, which must not wait for the receiver.
-    let Ok(last) = sender.pieces.clone().try_reserve_owned() else { return };
+    let Ok(error_slot) = sender.pieces.clone().try_reserve_owned() else { return };
     match backup.write_as(format, &mut sender) {
         Ok(()) => metrics.snapshot_saved(now),
-        Err(_) if sender.stopped.is_cancelled() => drop(last.send(Err(EngineError::Stopped))),
+        Err(_) if sender.stopped.is_cancelled() => drop(error_slot.send(Err(EngineError::Stopped))),
         // A receiver that is gone is no failure.
         Err(error) if !sender.pieces.is_closed() => {
             tracing::warn!(%error, "a backup failed");
-            last.send(Err(EngineError::Backup(Arc::new(error))));
+            error_slot.send(Err(EngineError::Backup(Arc::new(error))));
         }
         Err(_) => tracing::info!("a backup was aborted because its client disconnected"),
     }
@@ -194,7 +197,7 @@ struct Sender {
     pieces: Pieces,
     stopped: CancellationToken,
     waiting: Arc<Notify>,
-    /// Used only to block on the three fields above, which also works after the runtime has shut down.
+    /// Used only to block on `pieces`, `stopped` and `waiting`, which also works after the runtime has shut down.
     runtime: Handle,
     /// Stays set after a failure, so that a writer that flushes when it is dropped does not wait again.
     blocked_since: Option<Instant>,
@@ -231,7 +234,7 @@ impl Sender {
     }
 }
 
-impl Output for Sender {
+impl BackupOutput for Sender {
     fn set_size(&mut self, bytes: u64) {
         self.total_bytes = bytes;
     }

@@ -1,5 +1,6 @@
-//! The consistency check, which compares the states of all members. They are equal by construction, but a bug, a bad
-//! disk or bad memory can break that silently, and reads would then depend on which member responds.
+//! The consistency check, which compares the states of all members. The replicated state machines are equal by
+//! construction, but a bug, a bad disk or bad memory can break that silently, and reads would then depend on which
+//! member responds.
 //!
 //! ```text
 //! leader     proposes a check ──► entry i ──────────────► asks all for the hash after i ──► compares the hashes
@@ -31,7 +32,7 @@ use crate::engine::{Deadline, Engine, EngineError, Inner, availability, deadline
 use crate::limits::{CHECK_PATIENCE, CHECK_TIMEOUT};
 use crate::metrics::{CheckOutcome, Metrics};
 use crate::state_machine::kv::{KvStateMachine, STATE_HASH_KIND, Store};
-use crate::work::cooperate;
+use crate::work::cooperative_yield;
 
 /// The state that all consistency checks of a node share.
 pub(in crate::engine) struct Checks {
@@ -66,13 +67,13 @@ impl Checks {
 }
 
 impl Engine {
-    /// Compares the states of all members; see the module's description. Only on the leader.
+    /// Runs a consistency check, which compares the states of all members. Only the leader serves this request.
     ///
     /// # Errors
     /// As [`put`](Self::put).
     pub async fn check(&self, deadline: Deadline) -> Result<v1::CheckResponse, EngineError> {
-        cooperate().await;
-        self.permit_admin()?;
+        cooperative_yield().await;
+        self.authorize_admin()?;
         let propose = async {
             let command = Command::StateCheck(v1::StateCheck {});
             let (header, _) = self.propose(command, OnFollower::Redirect, deadline).await?;
@@ -106,7 +107,7 @@ impl Checks {
             *self.alarm.lock() = None;
             let same = result.found(CheckFinding::Same);
             if members.voters().all(|voter| same.contains(&voter)) {
-                consensus.confirm_snapshot_recipients(&same);
+                consensus.clear_verified_snapshot_recipients(&same);
             }
             return Ok(response);
         }
@@ -138,9 +139,9 @@ impl Checks {
             return Err(availability::unavailable(consensus, text));
         }
         raise(format!("{diverged}; a diverged member stops: remove the member, move its data aside and add it again"));
-        // This node comes last: once it stops, it cannot notify the others.
-        let (own, others): (Vec<_>, Vec<_>) = different.into_iter().partition(|id| *id == consensus.node_id());
-        for id in others.into_iter().chain(own) {
+        // If this node has diverged too, it is notified last: once it stops, it cannot notify the other members.
+        let (local, others): (Vec<_>, Vec<_>) = different.into_iter().partition(|id| *id == consensus.node_id());
+        for id in others.into_iter().chain(local) {
             consensus.tell_diverged(id, reference).await;
         }
         Ok(response)
@@ -164,8 +165,10 @@ impl CheckResult {
         let states = || hashes.values().flatten().copied();
         let of_leader = hashes.get(&leader).copied().flatten();
         let holders = |state: StateHash| -> Vec<NodeId> {
-            let counts =
-                |id: &NodeId| guard!("check-copy", !copies.contains(id)) || of_leader.is_some_and(|own| own != state);
+            let counts = |id: &NodeId| {
+                guard!("check-copy", !copies.contains(id))
+                    || of_leader.is_some_and(|leader_state| leader_state != state)
+            };
             hashes.iter().filter(|(_, hash)| **hash == Some(state)).map(|(id, _)| *id).filter(counts).collect()
         };
         let rivals = |state: StateHash| states().filter(move |other| other.contradicts(state));
@@ -222,7 +225,7 @@ pub(in crate::engine) async fn check_periodically(engine: Weak<Inner>, interval:
     }
 }
 
-/// Hashes the states that are to be compared; if several wait, only the latest.
+/// Hashes the state that each consistency check has captured. If several states are waiting, only the latest is hashed.
 pub(in crate::engine) async fn hash_states(kv: Arc<KvStateMachine>, consensus: Consensus) {
     loop {
         let (index, store) = kv.next_check().await;
@@ -240,8 +243,8 @@ pub(in crate::engine) async fn hash_states(kv: Arc<KvStateMachine>, consensus: C
 pub(in crate::engine) async fn stop_if_diverged(consensus: Consensus, directory: Option<PathBuf>) {
     let mut divergence = consensus.state_mismatch();
     let Ok(reference) = divergence.wait_for(Option::is_some).await.map(|reference| *reference) else { return };
-    let (Some(reference), Some(own)) = (reference, consensus.state_hash()) else { return };
-    let failure = StartError::Diverged { index: own.index, ours: own.hash, right: reference.hash };
+    let (Some(reference), Some(local)) = (reference, consensus.state_hash()) else { return };
+    let failure = StartError::Diverged { index: local.index, ours: local.hash, right: reference.hash };
     if let Some(directory) = directory {
         StopRecord { directory, ..consensus.stop_record().clone() }
             .save(StopReason::Diverged(failure.to_string()))

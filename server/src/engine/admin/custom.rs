@@ -1,5 +1,6 @@
-//! The operator's requests on a node with a custom state machine. The other files here do the work, as they do for the
-//! store. Such a node has no users, so `services` authorizes the requests by their certificates.
+//! The admin API (members, status, backups, consistency checks) of a node with a custom state machine. The sibling
+//! modules implement these requests, as they do for the key-value store. Such a node has no users, so `services`
+//! authorizes the requests by their certificates.
 
 use std::path::Path;
 use std::sync::{Arc, Weak};
@@ -10,12 +11,12 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use super::alarms::{self, CUSTOM_CONDITIONS};
-use super::backup::{Backups, PieceStream};
+use super::backup::{BackupChunkStream, Backups};
 use super::check::{Checks, stop_if_diverged};
 use super::{members, status};
 use crate::backup::Backup;
 use crate::consensus::Consensus;
-use crate::engine::availability::{not_leading, problem, unavailable};
+use crate::engine::availability::{not_confirmed_leader_error, readiness_problem, unavailable};
 use crate::engine::{CustomEngine, Deadline, EngineConfig, EngineError, deadline_exceeded, header};
 use crate::limits::CHECK_TIMEOUT;
 use crate::metrics::Metrics;
@@ -25,8 +26,8 @@ use crate::tls::OwnCertificates;
 /// How long a backup waits for this node to apply the entries that the leader has committed.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The admin API of such a node. Its methods do the same as those of [`Engine`](crate::engine::Engine) with the same
-/// names.
+/// The admin API of a node with a custom state machine. Its methods do the same as those of
+/// [`Engine`](crate::engine::Engine) with the same names.
 pub(crate) struct CustomAdmin {
     consensus: Consensus,
     state_machine: Arc<dyn StateMachine>,
@@ -65,7 +66,7 @@ impl CustomAdmin {
         tasks.spawn(poison.guard("alarm monitoring", publish_alarms(Arc::downgrade(&admin))));
         if has_digest {
             metrics.compares_states();
-            tasks.spawn(poison.guard("state hashing", consensus.clone().publish_digests()));
+            tasks.spawn(poison.guard("state hashing", consensus.clone().publish_state_digests()));
             tasks.spawn(poison.guard("divergence detection", stop_if_diverged(consensus.clone(), directory)));
             if let Some(interval) = admin.config.check_interval {
                 let checking = check_periodically(Arc::downgrade(&admin), interval);
@@ -84,24 +85,28 @@ impl CustomAdmin {
     /// A node that is not a member rejects the request, so that the client asks another one.
     pub(crate) fn members(&self) -> Result<v1::MembersResponse, EngineError> {
         let consensus = &self.consensus;
-        let own = consensus.reported_members().get(&consensus.node_id()).map(|own| own.member.incarnation);
-        if own != Some(consensus.incarnation()) {
-            return Err(unavailable(consensus, problem(consensus).unwrap_or_else(|| "it is not a member".to_owned())));
+        let listed_incarnation =
+            consensus.reported_members().get(&consensus.node_id()).map(|listed| listed.member.incarnation);
+        if listed_incarnation != Some(consensus.incarnation()) {
+            return Err(unavailable(
+                consensus,
+                readiness_problem(consensus).unwrap_or_else(|| "it is not a member".to_owned()),
+            ));
         }
-        Ok(status::members(consensus, self.header()))
+        Ok(status::members_response(consensus, self.header()))
     }
 
     pub(crate) async fn status(self: &Arc<Self>, deadline: Deadline) -> Result<v1::StatusResponse, EngineError> {
         let admin = self.clone();
         let report = move || {
             let Self { consensus, config, metrics, started, .. } = &*admin;
-            let alarms = alarms::raised(CUSTOM_CONDITIONS, &*admin);
+            let alarms = alarms::active_alarms(CUSTOM_CONDITIONS, &*admin);
             let load =
                 v1::NodeLoad { alarms, backup_may_pause_writes: true, ..metrics.load(&consensus.figures(), &[], &[]) };
-            let status = status::status(consensus, config, *started, problem(consensus), load);
+            let status = status::common_status(consensus, config, *started, readiness_problem(consensus), load);
             v1::StatusResponse { header: admin.header(), ..status }
         };
-        status::in_background(&self.consensus, deadline, report).await
+        status::status_on_blocking_thread(&self.consensus, deadline, report).await
     }
 
     pub(crate) async fn change_member(
@@ -109,8 +114,8 @@ impl CustomAdmin {
         request: v1::ChangeMemberRequest,
         deadline: Deadline,
     ) -> Result<v1::ChangeMemberResponse, EngineError> {
-        members::change(&self.consensus, request, deadline).await?;
-        let v1::MembersResponse { header, members, .. } = status::members(&self.consensus, self.header());
+        members::change_membership(&self.consensus, request, deadline).await?;
+        let v1::MembersResponse { header, members, .. } = status::members_response(&self.consensus, self.header());
         Ok(v1::ChangeMemberResponse { header, members })
     }
 
@@ -119,12 +124,13 @@ impl CustomAdmin {
         request: v1::TransferLeadershipRequest,
         deadline: Deadline,
     ) -> Result<v1::TransferLeadershipResponse, EngineError> {
-        let leader = members::transfer(&self.consensus, request, deadline).await?;
+        let leader = members::transfer_leadership(&self.consensus, request, deadline).await?;
         Ok(v1::TransferLeadershipResponse { header: self.header(), leader })
     }
 
-    pub(crate) async fn backup(&self) -> Result<PieceStream, EngineError> {
-        // The CLI prefers a follower, which should have the leader's latest writes. A backup needs no quorum, though.
+    pub(crate) async fn backup(&self) -> Result<BackupChunkStream, EngineError> {
+        // The CLI prefers to take a backup from a follower, so first try to catch up with the leader's latest writes. A
+        // failure is ignored, because a backup must also work without a quorum.
         let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, self.consensus.confirm_read()).await;
         if !self.consensus.has_joined() {
             return Err(unavailable(&self.consensus, "it has no data to back up yet"));
@@ -139,17 +145,17 @@ impl CustomAdmin {
             let message = "the members cannot be compared, because their custom state machine offers no hash of its \
                            state: implement `Machine::digest` or `StateMachine::state_digest`";
             let detail = v1::ErrorDetail::of(ErrorCode::FailedPrecondition, v1::Outcome::NotApplied);
-            return Err(EngineError::rejected(detail, message.to_owned()));
+            return Err(EngineError::from_detail(detail, message.to_owned()));
         };
         let propose = async {
-            let applied = tokio::time::timeout_at(deadline, self.consensus.propose_check()).await;
+            let applied = tokio::time::timeout_at(deadline, self.consensus.propose_consistency_check()).await;
             let index = applied.map_err(|_| deadline_exceeded("the leader to hash its state"))?;
-            Ok((self.header(), index.ok_or_else(|| not_leading(&self.consensus))?))
+            Ok((self.header(), index.ok_or_else(|| not_confirmed_leader_error(&self.consensus))?))
         };
         checks.run(propose, deadline).await
     }
 
-    /// Only the store has epochs and revisions.
+    /// The response header. Its epoch and revision are 0, because only the key-value store has them.
     fn header(&self) -> Option<v1::ResponseHeader> {
         header(&self.consensus, Epoch(0), Revision(0))
     }
@@ -159,7 +165,7 @@ async fn publish_alarms(admin: Weak<CustomAdmin>) {
     loop {
         tokio::time::sleep(alarms::PERIOD).await;
         let Some(admin) = admin.upgrade() else { return };
-        alarms::publish(CUSTOM_CONDITIONS, &*admin, &admin.metrics);
+        alarms::update_metric_and_log(CUSTOM_CONDITIONS, &*admin, &admin.metrics);
     }
 }
 

@@ -1,4 +1,4 @@
-//! Maintenance: compaction on request.
+//! Compaction of the store's history (its past revisions) at a client's request.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use d_engine_proto::v1::{self, command::Command, command_reply::Reply, compact_r
 
 use crate::engine::write::OnFollower;
 use crate::engine::{Deadline, Engine, EngineError};
-use crate::work::cooperate;
+use crate::work::cooperative_yield;
 
 impl Engine {
     /// Compacts the history before a revision, or before the revision that was current some time ago; if that revision
@@ -19,7 +19,7 @@ impl Engine {
         request: v1::CompactRequest,
         deadline: Deadline,
     ) -> Result<v1::CompactResponse, EngineError> {
-        cooperate().await;
+        cooperative_yield().await;
         let command = self.compaction(request);
         let Ok(Some(command)) = command else {
             let revision = self.revision();
@@ -43,9 +43,9 @@ impl Engine {
             Target::Revision(revision) => Some(before(revision)),
             Target::RaiseTo(revision) => Some(Command::Forget(v1::Forget { before: revision, raise: true })),
             Target::OlderThanMs(age) => {
-                let now = self.inner.consensus.store_time().ok_or_else(|| self.not_leading())?;
-                let kept = self.inner.revision_times.revision_before(now, Duration::from_millis(age));
-                kept.filter(|kept| *kept > self.compacted()).map(|kept| before(kept.get()))
+                let now = self.inner.consensus.store_time().ok_or_else(|| self.not_confirmed_leader_error())?;
+                let oldest_kept = self.inner.revision_times.revision_before(now, Duration::from_millis(age));
+                oldest_kept.filter(|oldest| *oldest > self.compacted()).map(|oldest| before(oldest.get()))
             }
         })
     }

@@ -3,9 +3,9 @@
 use d_engine_proto::{NodeId, v1, v1::change_member_request::Change};
 
 use crate::consensus::{ChangeError, Consensus, MemberChange, ReportedMembers, TransferError};
-use crate::engine::availability::{hint_of, not_leading, unavailable};
-use crate::engine::{Deadline, Engine, EngineError, deadline_exceeded, timed_out_in_doubt};
-use crate::work::cooperate;
+use crate::engine::availability::{leader_hint_for, not_confirmed_leader_error, unavailable};
+use crate::engine::{Deadline, Engine, EngineError, deadline_exceeded, timeout_with_unknown_outcome};
+use crate::work::cooperative_yield;
 
 impl Engine {
     /// The members, with every change that was complete when this was called. Needs a quorum.
@@ -18,29 +18,29 @@ impl Engine {
     /// Adds, promotes, demotes or removes a member. A change that has begun continues after the deadline.
     ///
     /// # Errors
-    /// `NotLeader` on another node, and on a leader that is itself to be removed or demoted, after it has transferred
-    /// leadership; `FailedPrecondition` with the reason; `LeadershipLost` and `DeadlineExceeded` if it may still take
-    /// effect.
+    /// `NotLeader` on a node that is not the leader. A leader that is itself to be removed or demoted first transfers
+    /// leadership, and then returns `NotLeader` too. `FailedPrecondition` with the reason if the change is not allowed.
+    /// `LeadershipLost` or `DeadlineExceeded` if the change may still take effect.
     pub async fn change_member(
         &self,
         request: v1::ChangeMemberRequest,
         deadline: Deadline,
     ) -> Result<v1::ChangeMemberResponse, EngineError> {
-        cooperate().await;
-        change(self.consensus(), request, deadline).await?;
+        cooperative_yield().await;
+        change_membership(self.consensus(), request, deadline).await?;
         let v1::MembersResponse { header, members, .. } = self.members();
         Ok(v1::ChangeMemberResponse { header, members })
     }
 
-    /// Adds a member that has not started, or records a member's new peer address, on the leader.
+    /// Adds a member that has not started, or records a member's new peer address. Must be called on the leader.
     pub(in crate::engine) async fn place_member(
         &self,
         placement: v1::MemberPlacement,
         deadline: Deadline,
     ) -> Result<(), EngineError> {
-        match tokio::time::timeout_at(deadline, self.inner.consensus.place_member(placement)).await {
+        match tokio::time::timeout_at(deadline, self.inner.consensus.add_or_move_member(placement)).await {
             Ok(placed) => placed.map_err(|error| change_error(self.consensus(), error)),
-            Err(_) => Err(timed_out_in_doubt("the membership change to be committed")),
+            Err(_) => Err(timeout_with_unknown_outcome("the membership change to be committed")),
         }
     }
 
@@ -54,15 +54,15 @@ impl Engine {
         request: v1::TransferLeadershipRequest,
         deadline: Deadline,
     ) -> Result<v1::TransferLeadershipResponse, EngineError> {
-        cooperate().await;
-        let leader = transfer(self.consensus(), request, deadline).await?;
+        cooperative_yield().await;
+        let leader = transfer_leadership(self.consensus(), request, deadline).await?;
         let header = self.header(self.revision());
         Ok(v1::TransferLeadershipResponse { header, leader })
     }
 }
 
 /// [`Engine::change_member`] for any state machine.
-pub(super) async fn change(
+pub(super) async fn change_membership(
     consensus: &Consensus,
     request: v1::ChangeMemberRequest,
     deadline: Deadline,
@@ -79,12 +79,12 @@ pub(super) async fn change(
     let changed = consensus.change_members(change, request.force);
     match tokio::time::timeout_at(deadline, changed).await {
         Ok(changed) => changed.map_err(|error| change_error(consensus, error)),
-        Err(_) => Err(timed_out_in_doubt("the membership change to be committed")),
+        Err(_) => Err(timeout_with_unknown_outcome("the membership change to be committed")),
     }
 }
 
 /// [`Engine::transfer_leadership`] for any state machine.
-pub(super) async fn transfer(
+pub(super) async fn transfer_leadership(
     consensus: &Consensus,
     request: v1::TransferLeadershipRequest,
     deadline: Deadline,
@@ -93,10 +93,10 @@ pub(super) async fn transfer(
     let transferred = consensus.transfer_leadership(to);
     let info = match tokio::time::timeout_at(deadline, transferred).await {
         Ok(transferred) => transferred.map_err(|error| transfer_error(consensus, &error))?,
-        Err(_) => return Err(timed_out_in_doubt("the new leader to take over")),
+        Err(_) => return Err(timeout_with_unknown_outcome("the new leader to take over")),
     };
     if let Some(to) = to.filter(|to| to.get() != info.leader_id) {
-        // Not `Unavailable`: clients retry that, and each attempt would cause another election.
+        // The error must not be `Unavailable`: clients retry that error, and each attempt would cause another election.
         let reason = format!(
             "node {to} did not take over, and node {} is now the leader: check that node {to} and the other voters \
              can reach each other",
@@ -104,12 +104,12 @@ pub(super) async fn transfer(
         );
         return Err(EngineError::MembersForbid { reason });
     }
-    Ok(hint_of(consensus, info))
+    Ok(leader_hint_for(consensus, info))
 }
 
 fn change_error(consensus: &Consensus, error: ChangeError) -> EngineError {
     match error {
-        ChangeError::NotLeader => not_leading(consensus),
+        ChangeError::NotLeader => not_confirmed_leader_error(consensus),
         ChangeError::HandOver(error) => transfer_error(consensus, &error),
         ChangeError::InProgress | ChangeError::Unreachable { .. } => unavailable(consensus, error.to_string()),
         ChangeError::Overloaded => EngineError::Overloaded { reason: error.to_string() },
@@ -125,7 +125,7 @@ fn change_error(consensus: &Consensus, error: ChangeError) -> EngineError {
 
 fn transfer_error(consensus: &Consensus, error: &TransferError) -> EngineError {
     match error {
-        TransferError::NotLeader => not_leading(consensus),
+        TransferError::NotLeader => not_confirmed_leader_error(consensus),
         TransferError::NoVoter { .. } | TransferError::NotReady { .. } | TransferError::Nobody => {
             EngineError::MembersForbid { reason: error.to_string() }
         }

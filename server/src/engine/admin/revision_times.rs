@@ -21,8 +21,8 @@ use crate::limits::{COMPACTION_PAUSE_MIN, COMPACTIONS_PER_RETENTION, HISTORY_SAM
 use crate::state_machine::StoreTime;
 use crate::state_machine::kv::{Author, KvStateMachine, Store};
 
-/// A sample is dropped only if its neighbours are closer together than its age divided by this. Of a year, some 2000
-/// remain.
+/// A sample is dropped only if its neighbours are closer together than its age divided by this. About 2000 samples
+/// remain of a year's history.
 const GAPS_PER_AGE: u32 = 64;
 
 /// Maps a store time to the revision that was current then.
@@ -68,7 +68,7 @@ impl RevisionTimes {
     }
 
     /// All samples, for the status.
-    pub(in crate::engine) fn known(&self) -> Vec<v1::RevisionTime> {
+    pub(in crate::engine) fn all_samples(&self) -> Vec<v1::RevisionTime> {
         let samples = self.samples.lock();
         let known = samples.0.iter().map(|sample| v1::RevisionTime {
             store_time_ms: milliseconds(sample.time.0),
@@ -142,7 +142,7 @@ pub(in crate::engine) struct Compactor {
 }
 
 impl Compactor {
-    /// Ends with the node.
+    /// Compacts periodically until the node stops.
     pub(in crate::engine) async fn run(self) {
         let mut failure = self.consensus.failure();
         tokio::select! {

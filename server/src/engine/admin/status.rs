@@ -7,7 +7,7 @@ use d_engine_proto::{Revision, v1};
 
 use crate::clock::milliseconds;
 use crate::consensus::{Consensus, FeatureLevel, ReportedMember, Role};
-use crate::engine::operation::methods_of_keys;
+use crate::engine::operation::read_and_write_methods;
 use crate::engine::{Deadline, Engine, EngineConfig, EngineError, Inner, availability, deadline_exceeded};
 use crate::metrics::Figures;
 use crate::state_machine::StoreTime;
@@ -21,7 +21,7 @@ impl Engine {
     /// The members and the leader, as this node knows them. A membership change shows once it is committed.
     #[must_use]
     pub fn members(&self) -> v1::MembersResponse {
-        members(self.consensus(), self.header(self.revision()))
+        members_response(self.consensus(), self.header(self.revision()))
     }
 
     /// The store's revision, as far as this node has applied the log.
@@ -41,7 +41,7 @@ impl Engine {
     pub fn status(&self) -> v1::StatusResponse {
         let Inner { consensus, kv, config, metrics, started, .. } = &*self.inner;
         let store = kv.current();
-        let (reads, writes) = methods_of_keys();
+        let (reads, writes) = read_and_write_methods();
         let load = v1::NodeLoad {
             history_retention_ms: config.history_retention.map_or(0, milliseconds),
             alarms: self.alarms(),
@@ -52,7 +52,7 @@ impl Engine {
         v1::StatusResponse {
             header: self.header(store.revision()),
             keys: store.key_count(),
-            ..status(consensus, config, *started, self.problem(), load)
+            ..common_status(consensus, config, *started, self.problem(), load)
         }
     }
 
@@ -61,7 +61,7 @@ impl Engine {
     pub fn status_with(&self, request: v1::StatusRequest) -> v1::StatusResponse {
         let mut status = self.status();
         if let Some(load) = status.load.as_mut().filter(|_| request.revision_times) {
-            load.revision_times = self.inner.revision_times.known();
+            load.revision_times = self.inner.revision_times.all_samples();
         }
         status
     }
@@ -72,7 +72,7 @@ impl Engine {
         _: Deadline,
     ) -> Ready<Result<v1::MembersResponse, EngineError>> {
         let unix_time_ms = Some(self.inner.consensus.cluster_time_ms().unwrap_or(0));
-        ready(self.check_membership().map(|()| v1::MembersResponse { unix_time_ms, ..self.members() }))
+        ready(self.check_is_member().map(|()| v1::MembersResponse { unix_time_ms, ..self.members() }))
     }
 
     /// As [`status_with`](Self::status_with), on a blocking thread.
@@ -82,19 +82,19 @@ impl Engine {
         deadline: Deadline,
     ) -> Result<v1::StatusResponse, EngineError> {
         let engine = self.clone();
-        in_background(self.consensus(), deadline, move || engine.status_with(request)).await
+        status_on_blocking_thread(self.consensus(), deadline, move || engine.status_with(request)).await
     }
 
     /// The reason why this node is not ready; `None` if it is ready.
     #[must_use]
     pub fn problem(&self) -> Option<String> {
         let joining = || self.is_joining().then(|| "this node is new: it is receiving the cluster's data".to_owned());
-        availability::problem(&self.inner.consensus).or_else(joining)
+        availability::readiness_problem(&self.inner.consensus).or_else(joining)
     }
 
     /// The reason why this node's state may be stale; `None` if it is current.
-    pub(crate) fn staleness(&self) -> Option<String> {
-        availability::staleness(&self.inner.consensus)
+    pub(crate) fn staleness_reason(&self) -> Option<String> {
+        availability::staleness_reason(&self.inner.consensus)
     }
 
     /// The values for a scrape of the metrics.
@@ -102,7 +102,7 @@ impl Engine {
     #[doc(hidden)]
     pub fn figures(&self) -> Figures {
         if let Some(etcd) = self.inner.metrics.etcd() {
-            etcd.refresh(self.inner.consensus.role() == Role::Learner, self.inner.kv.changed_keys());
+            etcd.set_scrape_values(self.inner.consensus.role() == Role::Learner, self.inner.kv.put_and_delete_counts());
         }
         let store = self.inner.kv.current();
         Figures {
@@ -120,7 +120,7 @@ impl Engine {
 }
 
 /// [`Engine::members`] for any state machine.
-pub(super) fn members(consensus: &Consensus, header: Option<v1::ResponseHeader>) -> v1::MembersResponse {
+pub(super) fn members_response(consensus: &Consensus, header: Option<v1::ResponseHeader>) -> v1::MembersResponse {
     let members = consensus.reported_members();
     let members = members
         .iter()
@@ -137,7 +137,7 @@ pub(super) fn members(consensus: &Consensus, header: Option<v1::ResponseHeader>)
 }
 
 /// The part of [`Engine::status`] that is the same for every state machine. Blocks.
-pub(super) fn status(
+pub(super) fn common_status(
     consensus: &Consensus,
     config: &EngineConfig,
     started: Instant,
@@ -162,7 +162,7 @@ pub(super) fn status(
         last_log_index: progress.last_log.get(),
         committed_index: progress.committed.get(),
         applied_index: progress.applied.get(),
-        disk_bytes: consensus.file_access().enter().map_or(0, |_access| sizes.sum()),
+        disk_bytes: consensus.file_access().try_acquire().map_or(0, |_access| sizes.sum()),
         version: VERSION.to_owned(),
         ready: problem.is_none(),
         problem: problem.unwrap_or_default(),
@@ -177,8 +177,8 @@ pub(super) fn status(
     }
 }
 
-/// Gets a status on a blocking thread.
-pub(super) async fn in_background(
+/// Runs `status`, which reads the disk, on a blocking thread.
+pub(super) async fn status_on_blocking_thread(
     consensus: &Consensus,
     deadline: Deadline,
     status: impl FnOnce() -> v1::StatusResponse + Send + 'static,

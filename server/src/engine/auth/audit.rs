@@ -25,7 +25,7 @@ use crate::engine::operation::{keys_of, method_of, method_of_command};
 use crate::engine::{Engine, EngineError};
 use crate::limits::{AUDIT_KEY_BYTES_MAX, AUDIT_KEYS_MAX, AUDIT_LINES_WAITING_MAX};
 use crate::metrics::Metrics;
-use crate::state_machine::kv::{AccessesKeys, Denied, KeyAccess, Keys, KvError, keys_of_command};
+use crate::state_machine::kv::{AccessesKeys, Denied, KeyAccess, Keys, KvError, key_accesses_of};
 use writer::{LostLines, Writer};
 
 const LOGIN: &str = "Access/Login";
@@ -36,7 +36,7 @@ pub(in crate::engine) struct Audit {
     node: NodeId,
     lines: SyncSender<Vec<u8>>,
     lost_lines: Arc<LostLines>,
-    /// `None` once it was joined.
+    /// The writer thread; `None` once that thread was joined.
     writer: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -84,14 +84,14 @@ impl Audit {
 }
 
 /// The current time, formatted as `2026-12-01T09:14:07.120Z`.
-fn now() -> String {
+fn timestamp() -> String {
     let now = unix_time();
     let seconds = DateTime::from_unix_duration(now).map(|time| time.to_string()).unwrap_or_default();
     format!("{}.{:03}Z", seconds.trim_end_matches('Z'), now.subsec_millis())
 }
 
 impl Engine {
-    /// Opens the audit log of this node. Without this call, there is none.
+    /// Opens the audit log of this node. Unless this is called, the node writes no audit log.
     pub(crate) fn open_audit_log(&self, path: &Path, scope: AuditScope) -> io::Result<()> {
         let metrics = Arc::clone(&self.inner.metrics);
         let audit = Audit::open(path, scope, self.inner.consensus.node_id(), metrics)?;
@@ -103,14 +103,14 @@ impl Engine {
     /// The audit event of a command; `None` if there is no audit log, or the command is internal.
     pub(in crate::engine) fn command_audit_event(&self, command: &Command) -> Option<Box<AuditEvent>> {
         let audit = self.inner.audit.get()?;
-        let is_own = matches!(command, Command::Tick(_) | Command::StateCheck(_) | Command::LeaseRenewals(_));
-        // `accept_plans` proposes this in a new cluster. It compacts nothing, and no client has requested it.
+        let is_internal = matches!(command, Command::Tick(_) | Command::StateCheck(_) | Command::LeaseRenewals(_));
+        // `enable_etcd_commands` proposes this in a new cluster. It compacts nothing, and no client has requested it.
         let accepts_plans = matches!(command, Command::Forget(forget) if forget.raise && forget.before == 0);
-        if is_own || accepts_plans && self.caller.is_none() {
+        if is_internal || accepts_plans && self.caller.is_none() {
             return None;
         }
         let scope = if matches!(command, Command::Access(_)) { AuditScope::Changes } else { AuditScope::Writes };
-        let mut event = self.event(audit, method_of_command(command), keys_of_command(command), scope);
+        let mut event = self.event(audit, method_of_command(command), key_accesses_of(command), scope);
         match command {
             Command::Access(change) => drop(event.line.insert("change".to_owned(), describe_change(change).into())),
             Command::LeaseRevoke(revoke) => drop(event.line.insert("lease".to_owned(), revoke.lease.into())),
@@ -124,11 +124,11 @@ impl Engine {
     #[inline(always)]
     pub(in crate::engine) fn audit_event(
         &self,
-        call: &'static str,
+        method: &'static str,
         keys: Option<&dyn AccessesKeys>,
     ) -> Option<Box<AuditEvent>> {
         let audit = self.inner.audit.get()?;
-        Some(Box::new(self.event(audit, call, keys, AuditScope::All)))
+        Some(Box::new(self.event(audit, method, keys, AuditScope::All)))
     }
 
     /// The audit event of an operation that is not proposed in this form.
@@ -151,33 +151,41 @@ impl Engine {
     /// Writes the line for the permission check of a request. The rest of the request is a stream, or has its own line.
     pub(crate) fn audit_permission_check(
         &self,
-        call: &'static str,
+        method: &'static str,
         keys: Option<&dyn AccessesKeys>,
         checked: Result<(), &EngineError>,
     ) {
-        self.write_audit_event(self.audit_event(call, keys), checked.map(|()| self.revision()));
+        self.write_audit_event(self.audit_event(method, keys), checked.map(|()| self.revision()));
     }
 
     /// Writes the line of a request that has no other way into the audit log, and passes its result on.
-    pub(crate) fn audit<T>(&self, call: &'static str, result: Result<T, EngineError>) -> Result<T, EngineError> {
-        self.audit_permission_check(call, None, result.as_ref().map(drop));
+    pub(crate) fn audit_result<T>(
+        &self,
+        method: &'static str,
+        result: Result<T, EngineError>,
+    ) -> Result<T, EngineError> {
+        self.audit_permission_check(method, None, result.as_ref().map(drop));
         result
     }
 
-    /// As [`audit`](Self::audit), but only for a denial: a permitted request gets its line elsewhere.
-    pub(crate) fn audit_denial<T>(&self, call: &'static str, result: Result<T, EngineError>) -> Result<T, EngineError> {
-        if result.as_ref().is_err_and(is_denial) { self.audit(call, result) } else { result }
+    /// As [`audit_result`](Self::audit_result), but only for a denial: a permitted request gets its line elsewhere.
+    pub(crate) fn audit_if_denied<T>(
+        &self,
+        method: &'static str,
+        result: Result<T, EngineError>,
+    ) -> Result<T, EngineError> {
+        if result.as_ref().is_err_and(is_denial) { self.audit_result(method, result) } else { result }
     }
 
     fn event(
         &self,
         audit: &Audit,
-        call: &'static str,
+        method: &'static str,
         touched: Option<&dyn AccessesKeys>,
         scope: AuditScope,
     ) -> AuditEvent {
         let (user, by) = match &self.caller {
-            Some(caller) => self.inner.kv.with_store(|store| caller.name(store.access())),
+            Some(caller) => self.inner.kv.with_store(|store| caller.name_and_auth_method(store.access())),
             None => (None, "program"),
         };
         let address = self.caller.as_ref().and_then(|caller| caller.address());
@@ -199,7 +207,7 @@ impl Engine {
             ("user", user.into()),
             ("by", by.into()),
             ("address", address.map(|address| address.to_string()).into()),
-            ("call", call.into()),
+            ("call", method.into()),
             ("keys", keys.into()),
             ("keys_left_out", left_out.into()),
         ];
@@ -216,23 +224,25 @@ impl Engine {
     ) {
         let (Some(audit), Some(event)) = (self.inner.audit.get(), event) else { return };
         let is_denied = outcome.is_err_and(is_denial);
-        // Such a client is only probing whether it has to authenticate.
-        let is_repeated = matches!(outcome, Err(EngineError::Refused(KvError::Denied(Denied::Nobody))))
+        // A client that will log in and retry is only probing whether it has to authenticate, so its denial is not
+        // logged.
+        let is_auth_probe = matches!(outcome, Err(EngineError::Refused(KvError::Denied(Denied::Nobody))))
             && self.caller.as_ref().is_some_and(|caller| caller.will_log_in());
         let is_audited_elsewhere = self.caller.as_ref().is_some_and(|caller| caller.is_audited_elsewhere());
-        if is_repeated || is_audited_elsewhere || event.scope > audit.scope && !is_denied {
+        if is_auth_probe || is_audited_elsewhere || event.scope > audit.scope && !is_denied {
             return;
         }
         let mut line = event.line;
-        // This member may have caught up since the request began. A permitted request keeps the user of its token,
-        // which the request itself may have revoked. A login has the user that it names.
+        // Look the user up again, because this member may have caught up since the request began. There are two
+        // exceptions. A permitted request keeps the user of its token, which the request itself may have revoked. A
+        // login keeps the user that it names.
         if let Some(caller) = self.caller.as_ref().filter(|_| line["call"] != LOGIN)
             && (is_denied || !line.contains_key("user") || line["by"] == "certificate")
         {
             line.remove("user");
             line.extend(self.user_of(caller).map(|user| ("user".to_owned(), user.into())));
         }
-        line.insert("time".to_owned(), now().into());
+        line.insert("time".to_owned(), timestamp().into());
         match outcome {
             Ok(revision) => {
                 line.insert("outcome".to_owned(), "done".into());

@@ -9,8 +9,8 @@
 //! A request that is forwarded is checked by both members: see [`staleness`](super::staleness).
 //!
 //! A request is allowed if `tls.access_file` (the *access file*) allows all of it, or if the user's roles do. While
-//! authentication is disabled, only the access file applies. The `permit_*` methods return the request's *author*: the
-//! authenticated identity that a command carries in the log.
+//! authentication is disabled, only the access file applies. The `authorize_*` methods return the request's *author*:
+//! the authenticated identity that a command carries in the log.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -27,9 +27,9 @@ use crate::engine::operation::keys_of;
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::limits::CALL_TIMEOUT_DEFAULT;
 use crate::state_machine::kv::{
-    AccessesKeys, Author, Denied, KeyAccess, KeyPermission, Keys, KvError, Requirement, Store, keys_of_command,
+    AccessesKeys, Author, Denied, KeyAccess, KeyPermission, Keys, KvError, Requirement, Store, key_accesses_of,
 };
-use crate::tls::{Forbidden, Permissions};
+use crate::tls::{AccessFilePermissions, Forbidden};
 
 impl From<Forbidden> for EngineError {
     fn from(Forbidden(reason): Forbidden) -> Self {
@@ -50,41 +50,42 @@ impl Engine {
     }
 
     /// A handle to the same engine with all permissions, for work that the node does on its own behalf.
-    pub(crate) fn trusted(&self) -> Self {
-        self.on_behalf_of(None)
+    pub(crate) fn with_all_permissions(&self) -> Self {
+        let no_caller = None;
+        self.on_behalf_of(no_caller)
     }
 
     /// Whether `tls.access_file` applies to the caller.
     pub(in crate::engine) fn has_access_file(&self) -> bool {
-        self.caller.as_ref().is_some_and(|caller| caller.file.is_some())
+        self.caller.as_ref().is_some_and(|caller| caller.file_permissions.is_some())
     }
 
     /// Authorizes the caller under the current authentication mode, and returns its identity. `by_file` and `by_user`
     /// check whether the access file, or a user's roles, allow the whole operation.
-    fn permit(
+    fn authorize(
         &self,
         store: &Store,
-        by_file: impl FnOnce(&Permissions) -> Result<(), Forbidden>,
+        by_file: impl FnOnce(&AccessFilePermissions) -> Result<(), Forbidden>,
         by_user: impl FnOnce(Author) -> Result<(), Denied>,
     ) -> Result<Author, EngineError> {
-        self.check_data(store)?;
-        self.decide(store, by_file, by_user)
+        self.check_has_joined(store)?;
+        self.authorize_even_if_joining(store, by_file, by_user)
     }
 
-    /// As [`permit`](Self::permit), even on a member that has not joined yet.
-    fn decide(
+    /// As [`authorize`](Self::authorize), even on a member that has not joined yet.
+    fn authorize_even_if_joining(
         &self,
         store: &Store,
-        by_file: impl FnOnce(&Permissions) -> Result<(), Forbidden>,
+        by_file: impl FnOnce(&AccessFilePermissions) -> Result<(), Forbidden>,
         by_user: impl FnOnce(Author) -> Result<(), Denied>,
     ) -> Result<Author, EngineError> {
         let mode = store.access().mode();
         let Some(caller) = self.caller.as_ref().filter(|caller| caller.forwarded_author() != Author::TRUSTED) else {
-            return Ok(if mode == AccessMode::Off { Author::default() } else { Author::TRUSTED });
+            return Ok(if mode == AccessMode::Off { Author::ANONYMOUS } else { Author::TRUSTED });
         };
-        let by_file = caller.file.as_ref().map(by_file);
+        let by_file = caller.file_permissions.as_ref().map(by_file);
         if mode == AccessMode::Off {
-            return by_file.unwrap_or(Ok(())).map(|()| Author::default()).map_err(EngineError::from);
+            return by_file.unwrap_or(Ok(())).map(|()| Author::ANONYMOUS).map_err(EngineError::from);
         }
         if matches!(by_file, Some(Ok(()))) {
             return Ok(Author::TRUSTED);
@@ -94,50 +95,60 @@ impl Engine {
             // The forwarding member has already counted the request for the dry run.
             return Ok(caller.forwarded_author());
         }
-        let login = caller.login(store.access()).and_then(|login| by_user(login).map(|()| login));
-        match (login, by_file) {
+        let author = caller.authenticate(store.access()).and_then(|author| by_user(author).map(|()| author));
+        match (author, by_file) {
             (Err(denied), None) if is_dry_run => {
-                self.inner.metrics.dry_run_denial();
+                self.inner.metrics.count_dry_run_denial();
                 // One line per second is enough to find all such clients over time, and cannot flood the log.
                 let now = unix_time().as_secs();
                 if self.inner.dry_run_logged_at.swap(now, Ordering::Relaxed) != now {
-                    let (address, by) = (caller.address(), caller.name(store.access()).1);
+                    let (address, by) = (caller.address(), caller.name_and_auth_method(store.access()).1);
                     tracing::warn!(?address, by, reason = %denied, "dry run: this request will be denied once authentication is enabled");
                 }
-                Ok(Author::default())
+                Ok(Author::ANONYMOUS)
             }
             (Err(_), Some(Err(forbidden))) if is_dry_run => Err(forbidden.into()),
-            (login, _) => login.map_err(EngineError::from),
+            (author, _) => author.map_err(EngineError::from),
         }
     }
 
     /// Authorizes an operation on keys.
     // Inlined, so that a read costs only this comparison while there is no access control.
     #[inline(always)]
-    pub(in crate::engine) fn permit_accesses(
+    pub(in crate::engine) fn authorize_key_access(
         &self,
         store: &Store,
         operation: &dyn AccessesKeys,
     ) -> Result<Author, EngineError> {
         if store.access().mode() == AccessMode::Off && !self.has_access_file() && self.has_joined(store) {
-            return Ok(Author::default());
+            return Ok(Author::ANONYMOUS);
         }
-        self.permit_accesses_by_rules(store, operation)
+        self.authorize_key_access_by_rules(store, operation)
     }
 
     #[cold]
-    fn permit_accesses_by_rules(&self, store: &Store, operation: &dyn AccessesKeys) -> Result<Author, EngineError> {
-        let permitted =
-            self.permit(store, |file| check_accesses(file, operation), |login| store.check_accesses(login, operation));
-        self.check_provisional(permitted.map_err(hide_unknown_user)?, store.access())
+    fn authorize_key_access_by_rules(
+        &self,
+        store: &Store,
+        operation: &dyn AccessesKeys,
+    ) -> Result<Author, EngineError> {
+        let permitted = self.authorize(
+            store,
+            |file| check_accesses(file, operation),
+            |author| store.authorize_key_accesses(author, operation),
+        );
+        self.check_provisional_token(permitted.map_err(hide_unknown_user)?, store.access())
     }
 
     /// Authorizes a request that needs a single permission.
-    pub(in crate::engine) fn permit_need(&self, need: Requirement<'_>) -> Result<Author, EngineError> {
+    pub(in crate::engine) fn authorize_requirement(&self, need: Requirement<'_>) -> Result<Author, EngineError> {
         self.inner.kv.with_store(|store| {
-            let author =
-                self.permit(store, |file| check_need(file, store, need), |login| store.check_requirement(login, need))?;
-            self.check_provisional(author, store.access())
+            let author = self.authorize(
+                store,
+                |file| check_requirement_by_file(file, store, need),
+                |author| store.authorize_requirement(author, need),
+            )?;
+            self.check_provisional_token(author, store.access())
         })
     }
 
@@ -151,10 +162,10 @@ impl Engine {
             if store.access().mode() == AccessMode::Rehearsal && !self.has_access_file() {
                 return Ok(());
             }
-            let known = self.permit(
+            let known = self.authorize(
                 store,
                 |file| file.check(Requirement::Authenticated),
-                |login| store.check_requirement(login, Requirement::Authenticated),
+                |author| store.authorize_requirement(author, Requirement::Authenticated),
             );
             known.map(drop).map_err(hide_unknown_user)
         })
@@ -163,42 +174,47 @@ impl Engine {
     /// As [`check_credentials`](Self::check_credentials), but rejects credentials only once this member has caught up:
     /// the user may have been added a moment ago.
     pub(crate) async fn authenticate(&self) -> Result<(), EngineError> {
-        self.recheck_denial(Deadline::now() + CALL_TIMEOUT_DEFAULT, || ready(self.check_credentials())).await
+        self.retry_denial_after_catch_up(Deadline::now() + CALL_TIMEOUT_DEFAULT, || ready(self.check_credentials()))
+            .await
     }
 
     /// Authorizes a request that needs an administrator.
-    pub(crate) fn permit_admin(&self) -> Result<(), EngineError> {
-        self.permit_need(Requirement::Admin).map(drop)
+    pub(crate) fn authorize_admin(&self) -> Result<(), EngineError> {
+        self.authorize_requirement(Requirement::Admin).map(drop)
     }
 
     /// Authorizes a request that any client may send while authentication is disabled, and any user otherwise.
-    pub(crate) fn permit_any_user(&self) -> Result<(), EngineError> {
+    pub(crate) fn authorize_any_user(&self) -> Result<(), EngineError> {
         let is_off = self.inner.kv.with_store(|store| store.access().mode() == AccessMode::Off);
         if is_off || self.has_valid_provisional_token() {
             Ok(())
         } else {
-            self.permit_diagnostics(Requirement::Authenticated)
+            self.authorize_diagnostics(Requirement::Authenticated)
         }
     }
 
     /// Authorizes a request for the status, the members or the metrics. These explain why a member has not joined, so
     /// such a member serves them according to the permissions that it knows.
-    pub(crate) fn permit_diagnostics(&self, need: Requirement<'_>) -> Result<(), EngineError> {
+    pub(crate) fn authorize_diagnostics(&self, need: Requirement<'_>) -> Result<(), EngineError> {
         self.inner.kv.with_store(|store| {
-            let author = self.decide(store, |file| file.check(need), |login| store.check_requirement(login, need))?;
-            self.check_provisional(author, store.access()).map(drop)
+            let author = self.authorize_even_if_joining(
+                store,
+                |file| file.check(need),
+                |author| store.authorize_requirement(author, need),
+            )?;
+            self.check_provisional_token(author, store.access()).map(drop)
         })
     }
 
     /// Authorizes a command and its session, and records the author in the command. A provisional token is enough,
     /// since the author is checked again when the command is applied.
-    pub(in crate::engine) fn permit_command(&self, proposal: &mut v1::Command) -> Result<(), EngineError> {
+    pub(in crate::engine) fn authorize_command(&self, proposal: &mut v1::Command) -> Result<(), EngineError> {
         if self.inner.kv.checks_permissions() || self.has_access_file() {
             self.inner.kv.with_store(|store| {
                 if let Some(command) = &proposal.command {
                     proposal.author = self.author_of(store, command)?.0;
                 }
-                self.permit_session(store, proposal)
+                self.authorize_session_use(store, proposal)
             })?;
         }
         if matches!(proposal.command, Some(Command::SessionRegister(_))) {
@@ -209,98 +225,109 @@ impl Engine {
 
     /// Authorizes a command, and returns its author.
     fn author_of(&self, store: &Store, command: &Command) -> Result<Author, EngineError> {
-        let by_file = |file: &Permissions| match command {
+        let by_file = |file: &AccessFilePermissions| match command {
             Command::LeaseRevoke(v1::LeaseRevokeRequest { lease, .. }) => {
-                check_need(file, store, Requirement::Lease(KeyPermission::Write, LeaseId(*lease)))
+                check_requirement_by_file(file, store, Requirement::Lease(KeyPermission::Write, LeaseId(*lease)))
             }
-            command => match keys_of_command(command) {
+            command => match key_accesses_of(command) {
                 Some(operation) => check_accesses(file, operation),
                 None => file.check(Requirement::Admin),
             },
         };
-        let permitted = self.permit(store, by_file, |login| store.check_command(login, Some(command)));
-        if keys_of_command(command).is_some() { permitted.map_err(hide_unknown_user) } else { permitted }
+        let permitted = self.authorize(store, by_file, |author| store.authorize_command(author, Some(command)));
+        if key_accesses_of(command).is_some() { permitted.map_err(hide_unknown_user) } else { permitted }
     }
 
     /// Checks the author of a command that another member has forwarded, as it will be checked when it is applied.
-    pub(in crate::engine) fn permit_forwarded_command(&self, command: &v1::Command) -> Result<(), EngineError> {
+    pub(in crate::engine) fn authorize_forwarded_command(&self, command: &v1::Command) -> Result<(), EngineError> {
         if guard!("forwarded-denial", !self.inner.kv.checks_permissions()) {
             return Ok(());
         }
-        Ok(self.inner.kv.with_store(|store| store.check_author(Author::from(command), command.command.as_ref()))?)
+        Ok(self
+            .inner
+            .kv
+            .with_store(|store| store.authorize_if_auth_enabled(Author::from(command), command.command.as_ref()))?)
     }
 
     /// Authorizes an operation that is about to be forwarded to the leader.
-    pub(in crate::engine) fn permit_request(&self, request: &Request) -> Result<Author, EngineError> {
+    pub(in crate::engine) fn authorize_request(&self, request: &Request) -> Result<Author, EngineError> {
         match keys_of(request) {
-            Some(operation) => self.inner.kv.with_store(|store| self.permit_accesses(store, operation)),
-            None => self.permit_other(request),
+            Some(operation) => self.inner.kv.with_store(|store| self.authorize_key_access(store, operation)),
+            None => self.authorize_keyless_request(request),
         }
     }
 
     /// Authorizes an operation that neither reads nor writes keys.
-    pub(in crate::engine) fn permit_other(&self, request: &Request) -> Result<Author, EngineError> {
+    pub(in crate::engine) fn authorize_keyless_request(&self, request: &Request) -> Result<Author, EngineError> {
         match request {
-            Request::Login(_) | Request::Cancel(_) => Ok(Author::default()),
+            Request::Login(_) | Request::Cancel(_) => Ok(Author::ANONYMOUS),
             // Every client may list the members, and see whether they are ready.
-            Request::Members(_) | Request::Status(_) => self.permit_any_user().map(|()| Author::default()),
+            Request::Members(_) | Request::Status(_) => self.authorize_any_user().map(|()| Author::ANONYMOUS),
             // The parts of the response that the caller may see are checked once the response exists.
-            Request::ShowAccess(_) | Request::LeaseTimeToLive(_) => self.permit_need(Requirement::Authenticated),
-            Request::LeaseList(_) => self
-                .inner
-                .kv
-                .with_store(|store| self.check_provisional(self.permit_leases(store, &[])?, store.access())),
-            Request::LeaseRenew(v1::LeaseRenewRequest { lease }) => self.permit_renewal(&[*lease]),
-            _ => self.permit_need(Requirement::Admin),
+            Request::ShowAccess(_) | Request::LeaseTimeToLive(_) => {
+                self.authorize_requirement(Requirement::Authenticated)
+            }
+            Request::LeaseList(_) => self.inner.kv.with_store(|store| {
+                self.check_provisional_token(self.authorize_lease_list(store, &[])?, store.access())
+            }),
+            Request::LeaseRenew(v1::LeaseRenewRequest { lease }) => self.authorize_lease_renewal(&[*lease]),
+            _ => self.authorize_requirement(Requirement::Admin),
         }
     }
 
     /// Authorizes the renewal of leases. A user needs the permission to revoke them. Under the access file, any caller
     /// with a table in that file may renew any lease.
-    pub(in crate::engine) fn permit_renewal(&self, leases: &[u64]) -> Result<Author, EngineError> {
+    pub(in crate::engine) fn authorize_lease_renewal(&self, leases: &[u64]) -> Result<Author, EngineError> {
         self.inner.kv.with_store(|store| {
-            let by_user = |login| {
-                store.check_requirement(login, Requirement::Authenticated)?;
+            let by_user = |author| {
+                store.authorize_requirement(author, Requirement::Authenticated)?;
                 leases.iter().try_for_each(|lease| {
-                    store.check_requirement(login, Requirement::Lease(KeyPermission::Write, LeaseId(*lease)))
+                    store.authorize_requirement(author, Requirement::Lease(KeyPermission::Write, LeaseId(*lease)))
                 })
             };
-            self.permit(store, |file| file.check(Requirement::Authenticated), by_user)
+            self.authorize(store, |file| file.check(Requirement::Authenticated), by_user)
         })
     }
 
     /// Authorizes a list of leases. A user needs the permission to read all of their keys.
-    pub(in crate::engine) fn permit_leases(&self, store: &Store, leases: &[LeaseId]) -> Result<Author, EngineError> {
-        let by_user = |login| {
-            store.check_requirement(login, Requirement::Authenticated)?;
-            leases
-                .iter()
-                .try_for_each(|lease| store.check_requirement(login, Requirement::Lease(KeyPermission::Read, *lease)))
+    pub(in crate::engine) fn authorize_lease_list(
+        &self,
+        store: &Store,
+        leases: &[LeaseId],
+    ) -> Result<Author, EngineError> {
+        let by_user = |author| {
+            store.authorize_requirement(author, Requirement::Authenticated)?;
+            leases.iter().try_for_each(|lease| {
+                store.authorize_requirement(author, Requirement::Lease(KeyPermission::Read, *lease))
+            })
         };
-        self.permit(store, |file| file.check(Requirement::Admin), by_user)
+        self.authorize(store, |file| file.check(Requirement::Admin), by_user)
     }
 
     /// Authorizes the keys that a response lists. Checking the request would not suffice: the lease may gain keys while
     /// a read waits.
-    pub(in crate::engine) fn permit_lease_keys(&self, lease: &v1::LeaseTimeToLiveResponse) -> Result<(), EngineError> {
+    pub(in crate::engine) fn authorize_lease_keys(
+        &self,
+        lease: &v1::LeaseTimeToLiveResponse,
+    ) -> Result<(), EngineError> {
         if lease.keys.is_empty() || self.caller.is_none() {
             return Ok(());
         }
         let needs = || lease.keys.iter().map(|key| Requirement::Keys(KeyPermission::Read, Keys::One(key)));
         let hidden = || format!("lease {} has keys that the caller may not read", lease.lease);
         self.inner.kv.with_store(|store| {
-            let by_file = |file: &Permissions| {
-                let reads_all = needs().all(|need| file.allow(need));
+            let by_file = |file: &AccessFilePermissions| {
+                let reads_all = needs().all(|need| file.allows(need));
                 if reads_all { Ok(()) } else { Err(Forbidden(hidden() + " (tls.access_file)")) }
             };
-            let by_user = |login| {
-                let reads_all = needs().try_for_each(|need| store.check_requirement(login, need));
+            let by_user = |author| {
+                let reads_all = needs().try_for_each(|need| store.authorize_requirement(author, need));
                 reads_all.map_err(|denied| match denied {
                     Denied::Right(_) => Denied::Right(hidden()),
                     denied => denied,
                 })
             };
-            self.permit(store, by_file, by_user).map(drop)
+            self.authorize(store, by_file, by_user).map(drop)
         })
     }
 
@@ -312,13 +339,15 @@ impl Engine {
         deadline: Deadline,
     ) -> Result<(), EngineError> {
         let Command::LeaseRevoke(v1::LeaseRevokeRequest { lease, .. }) = command else { return Ok(()) };
-        let Some(file) = self.caller.as_ref().and_then(|caller| caller.file.as_ref()) else { return Ok(()) };
-        if file.allow(Requirement::Admin) || !file.allow(Requirement::Authenticated) {
+        let Some(file) = self.caller.as_ref().and_then(|caller| caller.file_permissions.as_ref()) else {
+            return Ok(());
+        };
+        if file.allows(Requirement::Admin) || !file.allows(Requirement::Authenticated) {
             return Ok(());
         }
         Box::pin(self.catch_up(deadline)).await?;
-        // A later ID could be granted to another team before the revocation is applied, which would then delete that
-        // team's keys.
+        // Reject a lease ID that has not been granted yet. Another client could be granted that ID before the
+        // revocation is applied, and the revocation would then delete that client's keys.
         let lease = LeaseId(*lease);
         if lease > self.inner.kv.with_store(Store::last_lease) {
             return Err(KvError::LeaseNotFound { lease }.into());
@@ -338,7 +367,7 @@ fn hide_unknown_user(error: EngineError) -> EngineError {
     }
 }
 
-fn check_accesses(file: &Permissions, operation: &dyn AccessesKeys) -> Result<(), Forbidden> {
+fn check_accesses(file: &AccessFilePermissions, operation: &dyn AccessesKeys) -> Result<(), Forbidden> {
     let mut checked = file.check(Requirement::Authenticated);
     operation.visit_accesses(&mut |access| {
         if checked.is_ok() {
@@ -354,12 +383,16 @@ fn check_accesses(file: &Permissions, operation: &dyn AccessesKeys) -> Result<()
     checked
 }
 
-fn check_need(file: &Permissions, store: &Store, need: Requirement<'_>) -> Result<(), Forbidden> {
+fn check_requirement_by_file(
+    file: &AccessFilePermissions,
+    store: &Store,
+    need: Requirement<'_>,
+) -> Result<(), Forbidden> {
     let Requirement::Lease(right, lease) = need else { return file.check(need) };
     file.check(Requirement::Authenticated)?;
     let allows_all = store
         .lease(lease)
-        .is_none_or(|lease| lease.keys().all(|key| file.allow(Requirement::Keys(right, Keys::One(key)))));
+        .is_none_or(|lease| lease.keys().all(|key| file.allows(Requirement::Keys(right, Keys::One(key)))));
     // The error names none of the keys.
     let denial = || Forbidden(format!("lease {lease} has keys that the caller may not {right} (tls.access_file)"));
     if allows_all { Ok(()) } else { Err(denial()) }

@@ -6,17 +6,17 @@ use std::sync::Arc;
 use d_engine_proto::{MUST_LOG_IN, WILL_LOG_IN};
 use ring::digest::{SHA256, digest};
 
-use super::jwt::{Issuer, Rejection, Verified, is_jwt};
+use super::jwt::{Issuer, Rejection, VerifiedJwt, is_jwt};
 use super::login::Token;
 use crate::consensus::Flow;
 use crate::engine::Engine;
 use crate::state_machine::kv::{Access, Author, Denied};
-use crate::tls::{ConnectionInfo as Connection, Identity, Permissions};
+use crate::tls::{AccessFilePermissions, ConnectionInfo as Connection, Identity};
 
 /// The client on whose behalf an [`Engine`] acts.
 pub(crate) struct Caller {
     /// The permissions from `tls.access_file`. `None`: there is no such file, or `tls.allow_plain` exempts the caller.
-    pub(super) file: Option<Permissions>,
+    pub(super) file_permissions: Option<AccessFilePermissions>,
     credentials: Credentials,
     /// The caller's certificate, even if it also has a token.
     pub(super) certificate: Option<Arc<Identity>>,
@@ -30,7 +30,7 @@ enum Credentials {
     WillLogIn,
     /// `None`: the token is malformed.
     Token(Option<Token>),
-    Jwt(Result<Verified, Rejection>),
+    Jwt(Result<VerifiedJwt, Rejection>),
     Certificate(Arc<Identity>),
     /// The member that forwards the request has authenticated the caller.
     Forwarded {
@@ -42,10 +42,11 @@ enum Credentials {
 
 impl Caller {
     /// Returns `None` for a caller with all permissions, such as another member. A token takes precedence over a
-    /// certificate, even if the token is invalid. Only `root` need not get a token when it has a peer certificate: the
-    /// Helm chart passes both, and must be able to reset an outdated password.
+    /// certificate, even if the token is invalid. The exception is a client that has a peer certificate and only
+    /// announces a login as `root`: it needs no token. The Helm chart passes both a certificate and a password, and
+    /// must be able to reset an outdated password.
     pub(crate) fn new(
-        file: Option<Permissions>,
+        file: Option<AccessFilePermissions>,
         connection: Option<&Connection>,
         token: Option<&str>,
         issuer: Option<&Issuer>,
@@ -65,13 +66,13 @@ impl Caller {
         let address = connection.and_then(|connection| connection.address);
         // The file grants a member all permissions, which would override the user's roles.
         let file = file.filter(|_| !is_member);
-        Some(Arc::new(Self { file, credentials, certificate: identity.cloned(), address }))
+        Some(Arc::new(Self { file_permissions: file, credentials, certificate: identity.cloned(), address }))
     }
 
     /// The caller of a forwarded request, whom another member has authenticated as `author`.
     pub(in crate::engine) fn forwarded(author: Author, is_audited: bool) -> Arc<Self> {
         Arc::new(Self {
-            file: None,
+            file_permissions: None,
             credentials: Credentials::Forwarded { author, is_audited },
             certificate: None,
             address: None,
@@ -90,7 +91,7 @@ impl Caller {
 
     /// The author that was passed to [`forwarded`](Self::forwarded); the default for any other caller.
     pub(in crate::engine) fn forwarded_author(&self) -> Author {
-        if let Credentials::Forwarded { author, .. } = self.credentials { author } else { Author::default() }
+        if let Credentials::Forwarded { author, .. } = self.credentials { author } else { Author::ANONYMOUS }
     }
 
     /// Whether the client will authenticate and retry if the request is denied for lack of credentials.
@@ -99,8 +100,8 @@ impl Caller {
     }
 
     /// The name of the user, or the name in the certificate, and the authentication method.
-    pub(in crate::engine) fn name(&self, access: &Access) -> (Option<String>, &'static str) {
-        let user = || Some(access.user_by_number(self.login(access).ok()?.0)?.name.to_string());
+    pub(in crate::engine) fn name_and_auth_method(&self, access: &Access) -> (Option<String>, &'static str) {
+        let user = || Some(access.user_by_number(self.authenticate(access).ok()?.0)?.name.to_string());
         match &self.credentials {
             Credentials::Anonymous | Credentials::WillLogIn => (None, "nobody"),
             Credentials::Token(_) => (user(), "password"),
@@ -125,8 +126,8 @@ impl Caller {
     }
 
     /// Reports each change of `tls.access_file` after this call; `None` if no such file applies to the caller.
-    pub(in crate::engine) fn file_changes(&self) -> Option<tokio::sync::watch::Receiver<()>> {
-        self.file.as_ref().map(Permissions::changes)
+    pub(in crate::engine) fn access_file_changes(&self) -> Option<tokio::sync::watch::Receiver<()>> {
+        self.file_permissions.as_ref().map(AccessFilePermissions::changes)
     }
 
     /// The token of the caller's password.
@@ -149,11 +150,11 @@ impl Caller {
     }
 
     /// Authenticates the caller, and returns the number of its user or of that user's password.
-    pub(super) fn login(&self, access: &Access) -> Result<Author, Denied> {
+    pub(super) fn authenticate(&self, access: &Access) -> Result<Author, Denied> {
         match &self.credentials {
             Credentials::Anonymous | Credentials::WillLogIn => Err(Denied::Nobody),
             Credentials::Token(token) => {
-                let known = token.as_ref().filter(|token| token.is_known(access));
+                let known = token.as_ref().filter(|token| token.matches_stored_password(access));
                 known.map(|token| Author(token.number)).ok_or(Denied::Token)
             }
             Credentials::Jwt(token) => jwt_author(token, access).map_err(|rejection| {
@@ -175,17 +176,17 @@ impl Caller {
 
 impl Engine {
     /// The flow of the caller's writes: the unit among which the leader shares the log fairly.
-    pub(in crate::engine) fn flow(&self) -> Flow {
+    pub(in crate::engine) fn fair_queue_flow(&self) -> Flow {
         self.caller.as_ref().and_then(|caller| caller.address).map_or(Flow::Local, Flow::Connection)
     }
 
     /// The name of a caller's user, or the subject of its certificate; `None` without valid credentials.
     pub(crate) fn user_of(&self, caller: &Caller) -> Option<String> {
-        self.inner.kv.with_store(|store| caller.name(store.access()).0)
+        self.inner.kv.with_store(|store| caller.name_and_auth_method(store.access()).0)
     }
 }
 
-fn jwt_author(token: &Result<Verified, Rejection>, access: &Access) -> Result<Author, Rejection> {
+fn jwt_author(token: &Result<VerifiedJwt, Rejection>, access: &Access) -> Result<Author, Rejection> {
     token.as_ref().map_err(Rejection::clone)?.author(access)
 }
 

@@ -23,7 +23,7 @@ use crate::state_machine::kv::{Access, Author};
 use crate::storage::FileAccess;
 use key_file::{KeyFile, KeyFileError};
 pub(super) use rejection::Rejection;
-use signature::{PublicKey, Unverified};
+use signature::{PublicKey, UnverifiedJwt};
 
 /// The clocks of the issuer and of a node may differ by this much.
 const LEEWAY_SECONDS: u64 = 60;
@@ -42,7 +42,7 @@ pub(crate) struct Issuer {
 }
 
 /// A token with a valid signature, audience and issuer. Times are in seconds since 1970.
-pub(super) struct Verified {
+pub(super) struct VerifiedJwt {
     pub(super) user: String,
     not_before: u64,
     expires: u64,
@@ -70,18 +70,18 @@ impl Issuer {
     }
 
     /// Reloads the key file whenever it changes. Never returns.
-    pub(crate) async fn follow_key_file(self) {
-        self.keys.follow(&self.file_access).await;
+    pub(crate) async fn keep_reloading_key_file(self) {
+        self.keys.keep_reloading(&self.file_access).await;
     }
 
     /// Checks everything about a token that cannot change later.
-    pub(super) fn verify(&self, token: &str) -> Result<Verified, Rejection> {
-        let token = Unverified::parse(token)?;
+    pub(super) fn verify(&self, token: &str) -> Result<VerifiedJwt, Rejection> {
+        let token = UnverifiedJwt::parse(token)?;
         let keys = self.keys.trusted();
         let mut verified = token.verify(&keys);
         if matches!(verified, Err(Rejection::Signature)) {
             // The key may have been added a moment ago.
-            if let Ok(_access) = self.file_access.enter() {
+            if let Ok(_access) = self.file_access.try_acquire() {
                 self.keys.add_new_keys();
             }
             let newer = self.keys.trusted();
@@ -101,7 +101,7 @@ impl Issuer {
             return Err(Rejection::Audience { found: for_log(claims.get("aud")) });
         }
         let user = claims.get(&self.user_claim).and_then(Value::as_str);
-        Ok(Verified {
+        Ok(VerifiedJwt {
             user: user.ok_or_else(|| Rejection::NoUser { claim: self.user_claim.clone() })?.to_owned(),
             not_before: number(&claims, "nbf")?.unwrap_or(0),
             expires: number(&claims, "exp")?.ok_or(Rejection::NoExpiry)?,
@@ -113,15 +113,17 @@ impl Issuer {
     }
 }
 
-impl Verified {
+impl VerifiedJwt {
     /// The user that the token authenticates at this moment.
     pub(in crate::engine) fn author(&self, access: &Access) -> Result<Author, Rejection> {
         self.check_at(unix_time().as_secs())?;
         let user = access.user(&self.user).ok_or_else(|| Rejection::UnknownUser { user: self.user.clone() })?;
         match self.revision {
-            Some(revision) if revision < user.since => Err(Rejection::OldRevision { revision, needed: user.since }),
-            // A password change revokes this token. With the password's number as the author, the leader notices that
-            // too.
+            Some(revision) if revision < user.password_revision => {
+                Err(Rejection::OldRevision { revision, needed: user.password_revision })
+            }
+            // A password change revokes this token. The author is the ID of the password instead of the user's, so that
+            // the leader also rejects the request once the password has changed.
             Some(_) => Ok(Author(user.passwords.first().map_or(user.number, |password| password.number))),
             None => Ok(Author(user.number)),
         }

@@ -1,5 +1,5 @@
-//! A session belongs to the caller that opened it. To any other caller, except one with all permissions, it does not
-//! exist.
+//! Ownership of client sessions, which deduplicate retried writes. A session belongs to the caller that opened it. Any
+//! other caller, unless it has all permissions, is told that the session does not exist.
 //!
 //! The member that receives a request checks the owner, because only that member knows the caller's certificate. It may
 //! do so even if it lags: a session never changes its owner, and no ID is reused. The check cannot be part of applying
@@ -28,7 +28,7 @@ impl Engine {
     }
 
     /// Rejects a command in a session that is not the caller's. The command's author must be set.
-    pub(super) fn permit_session(&self, store: &Store, command: &mut v1::Command) -> Result<(), EngineError> {
+    pub(super) fn authorize_session_use(&self, store: &Store, command: &mut v1::Command) -> Result<(), EngineError> {
         let Some(caller) = &self.caller else { return Ok(()) };
         let is_of_user = ![0, Author::TRUSTED.0].contains(&command.author);
         // A user is checked in the dry run too: the leader may have ended the dry run, and would accept the command.
@@ -36,16 +36,18 @@ impl Engine {
             return Ok(());
         }
         let may_use = |session| match store.session_owner(SessionId(session)) {
-            // A later ID may be given to any caller before the command is applied.
+            // An ID that has not been assigned yet is rejected: any caller may get it before the command is applied.
             None => SessionId(session) <= store.state().last_session,
-            // Opened without credentials, or under an older version, perhaps by a caller with all permissions.
+            // The session has no owner: it was opened without credentials, or under an older version. A user may not
+            // use it, because a caller with all permissions may have opened it.
             Some(0) => !is_of_user,
             Some(owner) if owner & CERTIFICATE != 0 => certificate_number(caller) == Some(owner),
             Some(owner) => user_number(caller, store.access()) == Some(owner),
         };
         let session = match &mut command.command {
             Some(Command::SessionClose(close)) if !guard!("session-owner", may_use(close.session)) => {
-                // Closing a session that does not exist succeeds.
+                // Closing a session that does not exist succeeds, so close a nonexistent ID instead of returning an
+                // error.
                 close.session = NO_SESSION;
                 None
             }
@@ -61,11 +63,11 @@ impl Engine {
 
 /// The number of the caller's user, which outlasts its passwords.
 fn user_number(caller: &Caller, access: &Access) -> Option<u64> {
-    Some(access.user_by_number(caller.login(access).ok()?.0)?.number)
+    Some(access.user_by_number(caller.authenticate(access).ok()?.0)?.number)
 }
 
-/// Stands for the names in the caller's certificate, so it outlasts a renewal. It is stored: it must be the same in
-/// every version.
+/// The owner ID of a certificate: a hash of its names, which a renewal of the certificate does not change. The ID is
+/// stored, so every version must compute the same hash.
 fn certificate_number(caller: &Caller) -> Option<u64> {
     let identity = caller.certificate.as_ref()?;
     let mut names = Vec::new();

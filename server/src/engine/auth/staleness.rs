@@ -30,15 +30,15 @@ impl Engine {
         depends_on_state && !self.is_leader() && !without!("stale-denial")
     }
 
-    /// Passes on the result of a request that only the leader serves. Any other member redirects to the leader instead
-    /// of denying the request.
+    /// Passes on the result of a request that only the leader serves. On any other member, a denial may be due to stale
+    /// permissions, so it is replaced with a redirect to the leader.
     #[inline]
-    pub(crate) fn leave_denial_to_leader<T>(&self, result: Result<T, EngineError>) -> Result<T, EngineError> {
-        result.map_err(|error| if self.may_be_stale(&error) { self.not_leading() } else { error })
+    pub(crate) fn redirect_to_leader_if_denied<T>(&self, result: Result<T, EngineError>) -> Result<T, EngineError> {
+        result.map_err(|error| if self.may_be_stale(&error) { self.not_confirmed_leader_error() } else { error })
     }
 
     /// Makes an attempt. If it is denied while this member may be behind, catches up and makes one more attempt.
-    pub(in crate::engine) async fn recheck_denial<T, F: Future<Output = Result<T, EngineError>>>(
+    pub(in crate::engine) async fn retry_denial_after_catch_up<T, F: Future<Output = Result<T, EngineError>>>(
         &self,
         deadline: Deadline,
         attempt: impl Fn() -> F,
@@ -57,7 +57,7 @@ impl Engine {
 
     /// Denies a forwarded request that a user's roles have permitted, if authentication has been disabled since. Only
     /// the forwarding member's access file applies then, so that member has to decide again.
-    pub(in crate::engine) async fn check_roles_apply(
+    pub(in crate::engine) async fn deny_if_auth_was_disabled(
         &self,
         author: Author,
         names_caller: bool,
@@ -74,7 +74,7 @@ impl Engine {
 
     /// Runs a check against the latest committed permissions: a member that may be behind catches up first. For
     /// requests that would do work, or change something, before the leader has checked them.
-    pub(in crate::engine) async fn permit_current(
+    pub(in crate::engine) async fn authorize_linearizably(
         &self,
         deadline: Deadline,
         check: impl Fn() -> Result<(), EngineError>,
@@ -93,12 +93,12 @@ impl Engine {
     /// Makes the last check of a request that only the leader serves, and that may leave no author in the log. A leader
     /// without a valid lease checks again once a quorum has confirmed it. Other members permit nothing, because they
     /// may be elected before the request is served.
-    pub(in crate::engine) async fn permit_as_leader(
+    pub(in crate::engine) async fn authorize_as_confirmed_leader(
         &self,
         deadline: Deadline,
         check: impl Fn() -> Result<(), EngineError>,
     ) -> Result<(), EngineError> {
-        // This check would hide that one of these guards is missing.
+        // A simulation that disables one of these guards must find the resulting bug, which this check would mask.
         let is_skipped = [without!("renewal-lease"), without!("change-lease")].contains(&true);
         if self.caller.is_some() && !guard!("leader-permissions", self.is_leader()) && !is_skipped {
             // A caller who is denied must not cause load on the cluster.
@@ -108,8 +108,8 @@ impl Engine {
         check()
     }
 
-    /// As [`permit_admin`](Self::permit_admin), against the latest committed permissions.
-    pub(crate) async fn permit_current_admin(&self, deadline: Deadline) -> Result<(), EngineError> {
-        self.permit_current(deadline, || self.permit_admin()).await
+    /// As [`authorize_admin`](Self::authorize_admin), against the latest committed permissions.
+    pub(crate) async fn authorize_admin_linearizably(&self, deadline: Deadline) -> Result<(), EngineError> {
+        self.authorize_linearizably(deadline, || self.authorize_admin()).await
     }
 }

@@ -19,7 +19,7 @@ const COST_PER_BYTE: u64 = 3;
 /// How long a follower's report counts. A member that is down must not block writes.
 const REPORT_LIFETIME: Duration = Duration::from_secs(3);
 
-pub(super) struct Budget {
+pub(super) struct WriteBudget {
     members: Mutex<BTreeMap<u32, MemberBudget>>,
     /// The lowest limit in `members`, or `u64::MAX` while all members have plenty of headroom.
     limit: AtomicU64,
@@ -32,12 +32,13 @@ struct MemberBudget {
     report: DiskReport,
     /// Bytes applied at the time of the measurement.
     applied_bytes: u64,
-    /// `None`: the report is this node's own.
+    /// When the report stops counting; `None` for this node's own report, which never expires.
     expires: Option<Moment>,
 }
 
 impl MemberBudget {
-    /// `None` for this node, whose memory is measured separately from its disk.
+    /// The store size at which the member runs out of memory; `None` for this node, whose memory is measured separately
+    /// from its disk.
     fn capacity(&self) -> Option<u64> {
         self.expires.and(self.report.store_capacity_bytes)
     }
@@ -48,18 +49,18 @@ impl MemberBudget {
     }
 }
 
-impl Default for Budget {
+impl Default for WriteBudget {
     fn default() -> Self {
         Self { members: Mutex::default(), limit: AtomicU64::new(u64::MAX), capacity: AtomicU64::new(u64::MAX) }
     }
 }
 
-impl Budget {
-    pub(super) fn set_own(&self, report: DiskReport, applied_bytes: u64) {
+impl WriteBudget {
+    pub(super) fn set_local_report(&self, report: DiskReport, applied_bytes: u64) {
         self.set(MemberBudget { report, applied_bytes, expires: None });
     }
 
-    pub(super) fn set_reported(&self, report: DiskReport, applied_bytes: u64, now: Moment) {
+    pub(super) fn set_follower_report(&self, report: DiskReport, applied_bytes: u64, now: Moment) {
         self.set(MemberBudget { report, applied_bytes, expires: Some(now + REPORT_LIFETIME) });
     }
 
@@ -67,14 +68,14 @@ impl Budget {
         self.with_members(|members| members.insert(member.report.node, member));
     }
 
-    /// Whether [`exhausted`](Self::exhausted) may find a member. Takes no lock.
-    pub(super) fn may_be_spent(&self, accepted_bytes: impl FnOnce() -> u64) -> bool {
+    /// Whether [`exhausted_member`](Self::exhausted_member) may find a member. Takes no lock.
+    pub(super) fn may_be_exhausted(&self, accepted_bytes: impl FnOnce() -> u64) -> bool {
         let limit = self.limit.load(Ordering::Relaxed);
         limit != u64::MAX && accepted_bytes() >= limit
     }
 
     /// The report of the member with the least space, if it cannot take another command.
-    pub(super) fn exhausted(&self, accepted_bytes: u64, adds_data: bool) -> Option<DiskReport> {
+    pub(super) fn exhausted_member(&self, accepted_bytes: u64, adds_data: bool) -> Option<DiskReport> {
         self.with_members(|members| {
             let tightest = members.values().min_by_key(|member| member.limit(adds_data))?;
             (accepted_bytes >= tightest.limit(adds_data)).then_some(tightest.report)
@@ -82,7 +83,7 @@ impl Budget {
     }
 
     /// The reports of the members that have no headroom.
-    pub(super) fn full(&self) -> Vec<DiskReport> {
+    pub(super) fn full_disk_reports(&self) -> Vec<DiskReport> {
         self.with_members(|members| members.values().map(|member| member.report).filter(is_full).collect())
     }
 
@@ -103,7 +104,8 @@ impl Budget {
         members.retain(|_, member| member.expires.is_none_or(|expires| now < expires));
         let result = action(&mut members);
         let tight = members.values().filter(|member| member.report.headroom_bytes < REPORT_BELOW_BYTES);
-        self.limit.store(tight.map(|member| member.limit(true)).min().unwrap_or(u64::MAX), Ordering::Relaxed);
+        let adds_data = true;
+        self.limit.store(tight.map(|member| member.limit(adds_data)).min().unwrap_or(u64::MAX), Ordering::Relaxed);
         let capacity = members.values().filter_map(MemberBudget::capacity).min();
         self.capacity.store(capacity.unwrap_or(u64::MAX), Ordering::Relaxed);
         result
@@ -120,26 +122,26 @@ mod tests {
 
     #[test]
     fn writes_stop_at_the_smallest_disk_until_the_next_measurement() {
-        let budget = Budget::default();
+        let budget = WriteBudget::default();
         let far_future = Moment::now() + Duration::from_secs(3600);
-        budget.set_own(report(1, 10 << 30), 1000);
-        assert!(!budget.may_be_spent(|| u64::MAX - 1));
-        budget.set_reported(report(2, 300), 1000, far_future);
-        assert!(!budget.may_be_spent(|| 1099) && budget.may_be_spent(|| 1100));
-        assert_eq!(budget.exhausted(1100, true), Some(report(2, 300)));
-        assert_eq!(budget.exhausted(1199, false), None, "deletes may use the reserve");
-        assert!(budget.exhausted(1200, false).is_some() && budget.full().is_empty());
-        budget.set_reported(report(2, 300), 1100, far_future);
-        assert_eq!(budget.exhausted(1100, true), None);
+        budget.set_local_report(report(1, 10 << 30), 1000);
+        assert!(!budget.may_be_exhausted(|| u64::MAX - 1));
+        budget.set_follower_report(report(2, 300), 1000, far_future);
+        assert!(!budget.may_be_exhausted(|| 1099) && budget.may_be_exhausted(|| 1100));
+        assert_eq!(budget.exhausted_member(1100, true), Some(report(2, 300)));
+        assert_eq!(budget.exhausted_member(1199, false), None, "deletes may use the reserve");
+        assert!(budget.exhausted_member(1200, false).is_some() && budget.full_disk_reports().is_empty());
+        budget.set_follower_report(report(2, 300), 1100, far_future);
+        assert_eq!(budget.exhausted_member(1100, true), None);
     }
 
     #[test]
     fn a_member_that_stops_reporting_no_longer_blocks_writes() {
-        let budget = Budget::default();
+        let budget = WriteBudget::default();
         let report = DiskReport { store_capacity_bytes: Some(7), ..report(2, 0) };
         budget.set(MemberBudget { report, applied_bytes: 0, expires: Some(Moment::now()) });
-        assert!(budget.may_be_spent(|| 0) && budget.lowest_capacity() == 7);
-        assert_eq!(budget.exhausted(0, true), None);
-        assert!(!budget.may_be_spent(|| 0) && budget.lowest_capacity() == u64::MAX);
+        assert!(budget.may_be_exhausted(|| 0) && budget.lowest_capacity() == 7);
+        assert_eq!(budget.exhausted_member(0, true), None);
+        assert!(!budget.may_be_exhausted(|| 0) && budget.lowest_capacity() == u64::MAX);
     }
 }

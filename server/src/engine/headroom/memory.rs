@@ -1,8 +1,8 @@
 //! Keeps clients from growing the store beyond the memory of any voter.
 //!
 //! Each member turns its free memory into a capacity: the size up to which the store may grow (see
-//! `storage::memory_limit`). All members have the same store, so the leader compares its own with the smallest
-//! capacity, however late a report is.
+//! `storage::memory_limit`). All members have the same store, so the leader compares the size of its own store with the
+//! smallest reported capacity. That comparison stays valid even if a report arrives late.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,7 +18,7 @@ pub(in crate::engine) const MEMORY_FULL: &str = "memory exhausted";
 
 /// The next measurement comes before a store that grows by this much in a millisecond reaches its capacity.
 const GROWTH_BYTES_PER_MS: u64 = 512 << 10;
-/// Well within the lifetime of a report.
+/// The longest pause between two measurements. It is well below the time after which the leader discards a report.
 const MEASURE_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Headroom that one byte of a command takes until it is applied.
 const COST_PER_PENDING_BYTE: u64 = 2;
@@ -33,11 +33,12 @@ impl Engine {
         capacity.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX)
     }
 
-    /// Measures this node's memory from now on. Without this call, only that of other members limits the store.
-    pub(crate) fn limit_memory(&self, limit: MemoryLimit) {
+    /// Measures this node's memory from now on. Unless this is called, only the memory of other members limits the
+    /// store.
+    pub(crate) fn enforce_memory_limit(&self, limit: MemoryLimit) {
         let _ = self.inner.headroom.memory_limit.set(limit);
         if limit.measure().is_empty() {
-            self.inner.metrics.memory_headroom(u64::MAX);
+            self.inner.metrics.set_memory_headroom(u64::MAX);
         } else {
             let measuring = Arc::clone(&self.inner.headroom).keep_measuring_memory(limit);
             self.inner.tasks.lock().spawn(self.inner.consensus.poison().guard("memory monitoring", measuring));
@@ -48,14 +49,15 @@ impl Engine {
 impl Headroom {
     async fn keep_measuring_memory(self: Arc<Self>, limit: MemoryLimit) {
         loop {
-            let sizes = self.kv.upgrade().map(|kv| kv.with_store(|store| (store.bytes(), store.deletion_bytes())));
+            let sizes =
+                self.kv.upgrade().map(|kv| kv.with_store(|store| (store.bytes(), store.memory_to_delete_all_keys())));
             let (bytes, deletion_bytes) = sizes.unwrap_or_default();
             let freed_bytes = self.peak_store_bytes.fetch_max(bytes, Ordering::Relaxed).saturating_sub(bytes);
             let store = StoreUsage { bytes, freed_bytes, deletion_bytes };
-            let was_full = self.own_capacity().is_some_and(|capacity| bytes >= capacity);
+            let was_full = self.local_store_capacity().is_some_and(|capacity| bytes >= capacity);
             let each = limit.measure().into_iter().map(|ram| ram.store_capacity(store, was_full));
             // A process that has run out of file descriptors cannot measure.
-            let capacity = each.min().or(self.own_capacity()).unwrap_or(u64::MAX);
+            let capacity = each.min().or(self.local_store_capacity()).unwrap_or(u64::MAX);
             let headroom_bytes = capacity.saturating_sub(bytes);
             if headroom_bytes == 0
                 && let Some(kv) = self.kv.upgrade()
@@ -64,33 +66,34 @@ impl Headroom {
             }
             let is_low = headroom_bytes < REPORT_BELOW_BYTES;
             self.store_capacity.store(if is_low { capacity } else { u64::MAX }, Ordering::Relaxed);
-            self.metrics.memory_headroom(headroom_bytes);
-            // Each report of a low disk carries the capacity, too.
+            self.metrics.set_memory_headroom(headroom_bytes);
+            // If the disk is low too, the disk reports already carry the capacity, so no separate report is needed.
             if is_low && !self.is_disk_reported() && self.consensus.role() != Role::Leader {
-                self.report().await;
+                self.report_to_leader().await;
             }
             let pause = Duration::from_millis(headroom_bytes / GROWTH_BYTES_PER_MS);
             tokio::time::sleep(pause.clamp(MEASURE_PAUSE_MIN, MEASURE_PAUSE_MAX)).await;
         }
     }
 
-    /// `None`: this node has much headroom, or knows no limit.
-    pub(super) fn own_capacity(&self) -> Option<u64> {
+    /// The store size at which this node runs out of memory; `None` if it has plenty of headroom, or knows no limit.
+    pub(super) fn local_store_capacity(&self) -> Option<u64> {
         Some(self.store_capacity.load(Ordering::Relaxed)).filter(|capacity| *capacity != u64::MAX)
     }
 
-    /// Whether [`admit_to_memory`](Self::admit_to_memory) may reject a put. Takes no lock while memory is plentiful.
+    /// Whether [`check_memory_headroom`](Self::check_memory_headroom) may reject a put. Takes no lock while memory is
+    /// plentiful.
     pub(super) fn is_memory_tight(&self) -> bool {
         let capacity = self.store_capacity.load(Ordering::Relaxed).min(self.budget.lowest_capacity());
         capacity != u64::MAX && self.store_bytes() + self.pending_cost() >= capacity
     }
 
     /// Rejects a put for which a member has no memory. A put that does not grow the store needs memory only in flight.
-    pub(super) fn admit_to_memory(&self, grows_store: impl FnOnce() -> bool) -> Result<(), EngineError> {
+    pub(super) fn check_memory_headroom(&self, grows_store: impl FnOnce() -> bool) -> Result<(), EngineError> {
         let Some((capacity, node)) = self.capacities().min() else { return Ok(()) };
         let headroom_bytes = capacity.saturating_sub(self.store_bytes());
         if headroom_bytes == 0 && grows_store() {
-            return Err(EngineError::disk_full(self.memory_alarm_of(node)));
+            return Err(EngineError::out_of_space(self.memory_alarm_of(node)));
         }
         if self.pending_cost() > headroom_bytes.max(PENDING_COST_MIN) {
             let reason = format!("node {node} is low on memory: retry later, or send fewer writes at once");
@@ -115,7 +118,7 @@ impl Headroom {
 
     /// The known capacities, each with its member.
     fn capacities(&self) -> impl Iterator<Item = (u64, u32)> {
-        let own = self.own_capacity().map(|capacity| (capacity, self.consensus.node_id().get()));
+        let own = self.local_store_capacity().map(|capacity| (capacity, self.consensus.node_id().get()));
         own.into_iter().chain(self.budget.capacities())
     }
 

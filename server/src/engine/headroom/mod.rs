@@ -1,4 +1,4 @@
-//! Keeps clients from filling the disk of any voter and, using the same reports, its [`memory`]. *Headroom* is the
+//! Admission control that keeps clients from exhausting the disk or the [`memory`] of any voter. *Headroom* is the
 //! space that writes may still take. A learner raises its own alarms, and restricts no client.
 //!
 //! Each member measures its own disk, more often the less headroom it has (see `storage::space`).
@@ -31,18 +31,18 @@ use prost::Message;
 use tokio::sync::{oneshot, watch};
 
 use super::admin::revision_times::RevisionTimes;
-use super::write::quota::grows;
+use super::write::quota::may_grow_store;
 use super::{Engine, EngineError};
 use crate::clock::Moment;
 use crate::consensus::{Consensus, Role};
 use crate::feature_level::FeatureLevel;
 use crate::metrics::Metrics;
-use crate::state_machine::kv::{Author, KeyAccess, KvStateMachine, Store, any_access};
+use crate::state_machine::kv::{Author, KeyAccess, KvStateMachine, Store, any_key_access};
 use crate::storage::layout::LOG_DIRECTORY;
 use crate::storage::memory_limit::MemoryLimit;
-use crate::storage::space::{HistoryUsage, Space};
+use crate::storage::space::{HistoryUsage, SpaceBudget};
 use crate::storage::{DiskSpace, StorageError, disk_space};
-use budget::Budget;
+use budget::WriteBudget;
 pub(super) use memory::MEMORY_FULL;
 pub(super) use report::DISK_FULL;
 
@@ -70,14 +70,14 @@ pub(super) struct Headroom {
     directories: Vec<PathBuf>,
     /// Whether the configuration lets the node compact the history by itself.
     may_compact: bool,
-    budget: Budget,
+    budget: WriteBudget,
     /// The store size at which this node runs out of memory, or `u64::MAX` while it has plenty of headroom.
     store_capacity: AtomicU64,
     /// The largest size that the store has had in this process.
     peak_store_bytes: AtomicU64,
     memory_limit: OnceLock<MemoryLimit>,
     /// The last measurement; `None` before the first.
-    own: watch::Sender<Option<Measurement>>,
+    last_measurement: watch::Sender<Option<Measurement>>,
     /// The compacted revision up to which this node has freed all the space that it can.
     reclaimed: watch::Sender<Option<Revision>>,
     /// The last report of a member that asks for a compaction.
@@ -86,21 +86,22 @@ pub(super) struct Headroom {
 
 #[derive(Clone, Copy)]
 struct Measurement {
-    space: Space,
+    space: SpaceBudget,
     history: HistoryUsage,
     /// Whether the disk that holds the history is low. A smaller history does not help any other disk.
     is_history_low: bool,
 }
 
 impl Measurement {
-    /// Combines the disks of a node, each with whether it holds the history. `None`: there is none.
+    /// Combines the disks of a node, each with whether it holds the history. Returns `None` if there is no disk.
     fn of(disks: impl Iterator<Item = (DiskSpace, bool)>, history: HistoryUsage, was_full: bool) -> Option<Self> {
         let each = disks.map(|(disk, holds_history)| {
-            let space = Space::of(&disk, if holds_history { history } else { HistoryUsage::default() }, was_full);
+            let space =
+                SpaceBudget::for_disk(&disk, if holds_history { history } else { HistoryUsage::default() }, was_full);
             Self { space, history, is_history_low: holds_history && space.is_low }
         });
         each.reduce(|one, other| Self {
-            space: one.space.and(other.space),
+            space: one.space.worst_of(other.space),
             history,
             is_history_low: one.is_history_low || other.is_history_low,
         })
@@ -123,30 +124,30 @@ impl Headroom {
             metrics,
             directories: directories.collect(),
             may_compact: config.history_retention.is_some(),
-            budget: Budget::default(),
+            budget: WriteBudget::default(),
             store_capacity: AtomicU64::new(u64::MAX),
             peak_store_bytes: AtomicU64::new(0),
             memory_limit: OnceLock::new(),
-            own: watch::Sender::new(None),
+            last_measurement: watch::Sender::new(None),
             reclaimed: watch::Sender::new(None),
             compaction_request: watch::Sender::new(None),
         }
     }
 
-    /// Never ends.
+    /// Runs the loops that measure, report, reclaim and compact. Never returns.
     pub(super) async fn run(self: Arc<Self>) {
         tokio::join!(self.keep_measuring(), self.keep_reporting(), self.keep_reclaiming(), self.keep_compacting());
     }
 
     /// Whether writes have to pass [`admit`](Self::admit). Called before every write.
-    pub(super) fn is_tight(&self) -> bool {
-        self.budget.may_be_spent(|| self.accepted_bytes()) || self.is_memory_tight()
+    pub(super) fn may_reject_writes(&self) -> bool {
+        self.budget.may_be_exhausted(|| self.accepted_bytes()) || self.is_memory_tight()
     }
 
     /// Rejects a command for which a member has no disk space or memory.
     pub(super) fn admit(&self, command: &Command) -> Result<(), EngineError> {
         let puts = matches!(command, Command::LeaseGrant(_))
-            || any_access(command, |access| match access {
+            || any_key_access(command, |access| match access {
                 KeyAccess::Put { .. } | KeyAccess::Increment { .. } => true,
                 KeyAccess::Read(_) | KeyAccess::Delete(_) => false,
             });
@@ -154,16 +155,17 @@ impl Headroom {
         if (is_small && !puts) || self.consensus.role() == Role::Learner {
             return Ok(());
         }
-        // As under the quota, the winner of an election can renew its claim, and a retried put gets its first response.
-        let grows_store = || self.kv.upgrade().is_none_or(|kv| kv.with_store(|store| grows(store, command)));
+        // A small put that does not grow the store stays allowed, as under the storage quota. So a client that has won
+        // an election can rewrite its key, and a retried put gets the response to its first attempt.
+        let grows_store = || self.kv.upgrade().is_none_or(|kv| kv.with_store(|store| may_grow_store(store, command)));
         let adds_data = puts && (!is_small || grows_store());
         if adds_data {
-            self.admit_to_memory(grows_store)?;
+            self.check_memory_headroom(grows_store)?;
         }
-        match self.budget.exhausted(self.accepted_bytes(), adds_data) {
+        match self.budget.exhausted_member(self.accepted_bytes(), adds_data) {
             None => Ok(()),
             Some(report) if adds_data && report::is_full(&report) => {
-                Err(EngineError::disk_full(report::alarm(&report)))
+                Err(EngineError::out_of_space(report::disk_full_message(&report)))
             }
             Some(DiskReport { node, .. }) => {
                 let reason = format!("node {node} is low on disk space: retry later, or send smaller requests");
@@ -173,8 +175,8 @@ impl Headroom {
     }
 
     /// The alarm as far as this node knows it: a follower knows only its own disk.
-    pub(super) fn alarm(&self) -> Option<String> {
-        self.budget.full().first().map(report::alarm)
+    pub(super) fn disk_alarm(&self) -> Option<String> {
+        self.budget.full_disk_reports().first().map(report::disk_full_message)
     }
 
     fn accepted_bytes(&self) -> u64 {
@@ -183,20 +185,20 @@ impl Headroom {
 
     async fn keep_measuring(&self) {
         loop {
-            let before = self.own.borrow().map(|own| own.space);
+            let before = self.last_measurement.borrow().map(|measurement| measurement.space);
             let applied_bytes = self.consensus.applied_bytes();
-            let Some(own) = self.measure(before.is_some_and(Space::is_full)).await else {
+            let Some(measurement) = self.measure(before.is_some_and(SpaceBudget::is_full)).await else {
                 tokio::time::sleep(MEASURE_PAUSE_MAX).await;
                 continue;
             };
-            let report = self.report_of(own);
-            self.budget.set_own(report, applied_bytes);
-            self.note_request(report);
-            self.metrics.disk_headroom(own.space.headroom_bytes);
-            self.consensus.note_disk_full(own.space.is_full());
-            log_change(before, own.space);
-            self.own.send_replace(Some(own));
-            let pause = Duration::from_millis(own.space.headroom_bytes / (FILL_BYTES_PER_SECOND / 1000));
+            let report = self.disk_report(measurement);
+            self.budget.set_local_report(report, applied_bytes);
+            self.record_compaction_request(report);
+            self.metrics.set_disk_headroom(measurement.space.headroom_bytes);
+            self.consensus.set_disk_full(measurement.space.is_full());
+            log_change(before, measurement.space);
+            self.last_measurement.send_replace(Some(measurement));
+            let pause = Duration::from_millis(measurement.space.headroom_bytes / (FILL_BYTES_PER_SECOND / 1000));
             tokio::time::sleep(pause.clamp(MEASURE_PAUSE_MIN, MEASURE_PAUSE_MAX)).await;
         }
     }
@@ -215,7 +217,7 @@ impl Headroom {
             let (count, key_bytes) = kv.with_store(|store| (store.key_count(), store.key_bytes()));
             let versions = kv.history();
             drop(kv);
-            let history = versions.usage().with_keys(count, key_bytes);
+            let history = versions.usage().with_deletion_cost(count, key_bytes);
             let history_path = versions.path().to_owned();
             // A history that a snapshot has replaced stays open while it is used.
             drop(versions);
@@ -227,14 +229,16 @@ impl Headroom {
             });
             let _ = measured.send(Measurement::of(disks, history, was_full));
         };
-        let measure = self.consensus.file_access().guard(measure);
-        // Not `spawn_blocking`: while the disk hangs, the runtime could not end.
+        let measure = self.consensus.file_access().unless_closed(measure);
+        // A dedicated thread instead of `spawn_blocking`, which would keep the runtime from shutting down while the
+        // disk hangs.
         std::thread::Builder::new().name("d-engine-disk".into()).spawn(measure).ok()?;
         result.await.ok()?
     }
 
-    fn report_of(&self, Measurement { space, history, is_history_low }: Measurement) -> DiskReport {
-        // If other files fill the disk, watchers would lose their history for nothing.
+    fn disk_report(&self, Measurement { space, history, is_history_low }: Measurement) -> DiskReport {
+        // Ask for a compaction only if the history is large enough to matter. If other files fill the disk, watchers
+        // would lose their history for nothing.
         let store_bytes = self.kv.upgrade().map_or(u64::MAX, |kv| kv.bytes());
         let has_history = history.bytes().saturating_sub(store_bytes) >= space.reclaim_bytes_min;
         let reclaimed = self.reclaimed.borrow().filter(|_| self.may_compact && is_history_low && has_history);
@@ -244,35 +248,36 @@ impl Headroom {
             headroom_bytes: space.headroom_bytes,
             spare_bytes: space.spare_bytes,
             compact_beyond: reclaimed.map(Revision::get),
-            store_capacity_bytes: self.own_capacity(),
+            store_capacity_bytes: self.local_store_capacity(),
         }
     }
 
-    fn note_request(&self, report: DiskReport) {
+    fn record_compaction_request(&self, report: DiskReport) {
         if self.may_compact && report.compact_beyond.is_some() {
             self.compaction_request.send_replace(Some(report));
         }
     }
 
     fn is_disk_reported(&self) -> bool {
-        self.own.borrow().is_some_and(|own| own.space.headroom_bytes < REPORT_BELOW_BYTES)
+        self.last_measurement.borrow().is_some_and(|measurement| measurement.space.headroom_bytes < REPORT_BELOW_BYTES)
     }
 
     async fn keep_reporting(&self) {
-        let mut measurements = self.own.subscribe();
+        let mut measurements = self.last_measurement.subscribe();
         while measurements.changed().await.is_ok() {
             if self.is_disk_reported() && self.consensus.role() != Role::Leader {
-                self.report().await;
+                self.report_to_leader().await;
             }
         }
     }
 
     async fn keep_reclaiming(&self) {
-        let mut measurements = self.own.subscribe();
+        let mut measurements = self.last_measurement.subscribe();
         // The compacted revision and whether the disk was full at the last attempt, and when to retry it if it failed.
         let (mut attempted, mut retry_at) = (None, None);
         while measurements.changed().await.is_ok() {
-            let low = measurements.borrow().filter(|own| own.space.is_low && own.space.can_flush);
+            let low =
+                measurements.borrow().filter(|measurement| measurement.space.is_low && measurement.space.can_flush);
             let (Some(Measurement { space, history, is_history_low }), Some(kv)) = (low, self.kv.upgrade()) else {
                 self.reclaimed.send_replace(None);
                 attempted = None;
@@ -290,11 +295,13 @@ impl Headroom {
                     tracing::warn!(%error, "cannot free the disk space of compacted revisions");
                     retry_at = Some(Moment::now() + RECLAIM_RETRY_PAUSE);
                 }
-                // The last snapshot links the tables that were merged.
+                // The last snapshot still has hard links to the tables that were merged, so replace it to free their
+                // space.
                 result = self.reclaim_log(space.reclaim_bytes_min).await;
             }
             match result {
-                // Also if the merge lacked the space: after another compaction, it needs less.
+                // Record the revision as reclaimed even if the merge failed for lack of space. That asks for another
+                // compaction, after which the merge needs less space.
                 Ok(()) => self.reclaimed.send_modify(|reclaimed| *reclaimed = is_history_low.then_some(compacted)),
                 Err(error) => {
                     tracing::warn!(%error, "cannot reclaim disk space");
@@ -313,8 +320,8 @@ impl Headroom {
     }
 
     async fn reclaim_log(&self, bytes_min: u64) -> Result<(), EngineError> {
-        let is_full = self.own.borrow().is_some_and(|own| own.space.is_full());
-        self.consensus.reclaim_log(bytes_min, is_full).await.map_err(|error| match error {
+        let is_full = self.last_measurement.borrow().is_some_and(|measurement| measurement.space.is_full());
+        self.consensus.compact_log_to_free_space(bytes_min, is_full).await.map_err(|error| match error {
             crate::consensus::SnapshotError::Storage(error) => EngineError::Storage(error),
             _ => EngineError::Stopped,
         })
@@ -350,7 +357,7 @@ impl Headroom {
             let command = v1::Command { author: Author::TRUSTED.0, ..v1::Command::from(compact) };
             if self.consensus.propose(Bytes::from(command.encode_to_vec())).await.is_ok() {
                 skipped = (oldest > revision).then_some(oldest);
-                self.metrics.compacted_early();
+                self.metrics.count_early_compaction();
                 tracing::warn!(
                     node = request.node,
                     oldest,
@@ -371,7 +378,7 @@ fn device(path: &Path) -> Option<u64> {
     path.metadata().ok().map(|metadata| metadata.dev())
 }
 
-fn log_change(before: Option<Space>, now: Space) {
+fn log_change(before: Option<SpaceBudget>, now: SpaceBudget) {
     if now.is_low && !before.is_some_and(|before| before.is_low) {
         let free_bytes = now.free_bytes;
         tracing::info!(free_bytes, "disk space is low; purging the log and freeing compacted revisions");
@@ -386,9 +393,9 @@ impl Engine {
     /// [`EngineError::Storage`] or [`EngineError::Rejected`] if the disk lacks the space to rewrite the history.
     pub(crate) async fn defragment(&self) -> Result<(), EngineError> {
         let headroom = &self.inner.headroom;
-        if headroom.own.borrow().is_some_and(|own| !own.space.can_flush) {
-            // The attempt would stop the node.
-            return Err(EngineError::disk_full(headroom.alarm().unwrap_or_default()));
+        if headroom.last_measurement.borrow().is_some_and(|measurement| !measurement.space.can_flush) {
+            // There is no space for a flush, and a failed flush would stop the node.
+            return Err(EngineError::out_of_space(headroom.disk_alarm().unwrap_or_default()));
         }
         headroom.reclaim_history(0).await?;
         headroom.reclaim_log(0).await
@@ -398,9 +405,9 @@ impl Engine {
     /// itself.
     pub(crate) async fn members_out_of_space(&self) -> Vec<NodeId> {
         let headroom = &self.inner.headroom;
-        let mut members = headroom.full_members();
+        let mut members = headroom.members_without_headroom();
         if headroom.consensus.role() != Role::Leader {
-            members.extend(headroom.report().await);
+            members.extend(headroom.report_to_leader().await);
         }
         members.sort_unstable();
         members.dedup();
@@ -420,8 +427,8 @@ mod tests {
         let state = |log_free, history_free| {
             let log = DiskSpace { size_bytes: 2 * GIB, free_bytes: log_free };
             let disks = [(log, false), (DiskSpace { size_bytes: 100 * GIB, free_bytes: history_free }, true)];
-            let own = Measurement::of(disks.into_iter(), history, false).unwrap();
-            (own.space.is_full(), own.space.is_low, own.is_history_low)
+            let measurement = Measurement::of(disks.into_iter(), history, false).unwrap();
+            (measurement.space.is_full(), measurement.space.is_low, measurement.is_history_low)
         };
         assert_eq!(state(GIB, 50 * GIB), (false, false, false));
         assert_eq!(state(GIB / 8, 50 * GIB), (true, true, false));

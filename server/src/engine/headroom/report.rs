@@ -1,4 +1,5 @@
-//! How a follower tells the leader about its disk and its memory.
+//! The reports in which a follower tells the leader how much disk space and memory it has left for writes (its
+//! headroom).
 
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ pub(super) fn is_full(report: &DiskReport) -> bool {
 }
 
 /// The message for clients and operators while a disk is full.
-pub(super) fn alarm(DiskReport { node, free_bytes, .. }: &DiskReport) -> String {
+pub(super) fn disk_full_message(DiskReport { node, free_bytes, .. }: &DiskReport) -> String {
     format!(
         "{DISK_FULL}: node {node} has only {free_bytes} bytes free, which it reserves for deletes and compaction; \
          delete keys and compact the history, or enlarge that node's disk"
@@ -30,16 +31,16 @@ pub(super) fn alarm(DiskReport { node, free_bytes, .. }: &DiskReport) -> String 
 
 impl Headroom {
     /// Sends the last measurement to the leader, and returns the members that the leader knows to have no headroom.
-    pub(super) async fn report(&self) -> Vec<u32> {
-        let own = *self.own.borrow();
+    pub(super) async fn report_to_leader(&self) -> Vec<u32> {
+        let measurement = *self.last_measurement.borrow();
         let without_disk = DiskReport {
             node: self.consensus.node_id().get(),
             headroom_bytes: u64::MAX,
             spare_bytes: u64::MAX,
-            store_capacity_bytes: self.own_capacity(),
+            store_capacity_bytes: self.local_store_capacity(),
             ..DiskReport::default()
         };
-        let report = own.map_or(without_disk, |own| self.report_of(own));
+        let report = measurement.map_or(without_disk, |measurement| self.disk_report(measurement));
         let call = v1::ForwardedCall { call: Some(Call::DiskReport(report)), ..Default::default() };
         let sending = self.consensus.forward(call.encode_to_vec().into(), TIMEOUT);
         let Ok(Ok(response)) = tokio::time::timeout(TIMEOUT, sending).await else { return Vec::new() };
@@ -50,17 +51,17 @@ impl Headroom {
     }
 
     /// Records the report of a follower, unless it is a learner.
-    pub(in crate::engine) fn take_report(&self, report: DiskReport) -> v1::FullDisks {
+    pub(in crate::engine) fn record_follower_report(&self, report: DiskReport) -> v1::FullDisks {
         let member = NodeId(report.node);
         if member != self.consensus.node_id() && self.consensus.replicates_to_voter(member) {
-            self.budget.set_reported(report, self.consensus.applied_bytes(), Moment::now());
-            self.note_request(report);
+            self.budget.set_follower_report(report, self.consensus.applied_bytes(), Moment::now());
+            self.record_compaction_request(report);
         }
-        v1::FullDisks { nodes: self.full_members() }
+        v1::FullDisks { nodes: self.members_without_headroom() }
     }
 
     /// The members that this node knows to have no headroom on disk or in memory.
-    pub(super) fn full_members(&self) -> Vec<u32> {
-        self.budget.full().iter().map(|report| report.node).chain(self.members_out_of_memory()).collect()
+    pub(super) fn members_without_headroom(&self) -> Vec<u32> {
+        self.budget.full_disk_reports().iter().map(|report| report.node).chain(self.members_out_of_memory()).collect()
     }
 }

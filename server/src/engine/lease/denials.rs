@@ -1,8 +1,9 @@
-//! Decides whether a denied renewal ends a keep-alive stream of either API.
+//! Decides whether a denied renewal ends a keep-alive stream, of d-engine's API or of etcd's.
 //!
-//! A client may renew all its leases on one stream, and another user can make it lose the permission for one of them,
-//! by attaching a key. Neither protocol has an error for a single lease, so a denied lease gets the TTL 0, at which
-//! clients give it up. Only a stream with several leases needs that; any other stream ends with the denial, as in etcd.
+//! A client may renew all its leases on one stream, and it can lose the permission for just one of them: another user
+//! only has to attach a key that this client may not write. Neither protocol has an error for a single lease, so a
+//! denied lease gets the TTL 0, at which clients give it up. Only a stream with several leases needs that; any other
+//! stream ends with the denial, as in etcd.
 
 use std::time::Duration;
 
@@ -12,8 +13,8 @@ use tokio::sync::watch;
 
 use crate::engine::{Engine, EngineError};
 
-/// How long the denial of a stream's only lease waits for requests for other leases. Clients send all that are due
-/// together.
+/// How long the denial of a stream's only lease waits for requests for other leases. Clients send all renewals that are
+/// due together.
 const OTHER_LEASES_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Decides on the errors of one keep-alive stream.
@@ -24,7 +25,7 @@ pub(super) struct KeepAliveDenials {
 
 impl KeepAliveDenials {
     /// Tracks the leases that a stream renews. The returned stream must be polled further while a decision is pending.
-    pub(super) fn follow(leases: impl Stream<Item = u64>) -> (Self, impl Stream<Item = u64>) {
+    pub(super) fn track_leases(leases: impl Stream<Item = u64>) -> (Self, impl Stream<Item = u64>) {
         let (mut first, several) = (None, watch::Sender::new(false));
         let denials = Self { has_several_leases: several.subscribe() };
         let leases = leases.inspect(move |lease| {
@@ -38,11 +39,11 @@ impl KeepAliveDenials {
     /// Whether the error of one lease's renewal ends the stream. If not, that lease gets the TTL 0.
     pub(super) async fn ends_stream(&self, engine: &Engine, error: &EngineError) -> bool {
         let others = async { self.has_several_leases.clone().wait_for(|several| *several).await.is_ok() };
-        !is_for_some_leases(engine, error) || tokio::time::timeout(OTHER_LEASES_TIMEOUT, others).await != Ok(true)
+        !is_per_lease_denial(engine, error) || tokio::time::timeout(OTHER_LEASES_TIMEOUT, others).await != Ok(true)
     }
 }
 
 /// Whether an error denies certain leases to a caller that may still renew others.
-pub(super) fn is_for_some_leases(engine: &Engine, error: &EngineError) -> bool {
+pub(super) fn is_per_lease_denial(engine: &Engine, error: &EngineError) -> bool {
     error.detail().permission_denied && engine.check_credentials().is_ok() && !without!("lease-denial")
 }

@@ -21,7 +21,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
 use super::keeper::LeaseKeeper;
-use crate::consensus::{Consensus, EntryNeeds, Flow, StartError};
+use crate::consensus::{Consensus, EntryRequirements, Flow, StartError};
 use crate::engine::{Deadline, Engine, EngineError, deadline_exceeded};
 use crate::limits::{LEASE_REVIEW_LEAD, STORE_TIME_LOST_MAX, TICK_PAUSE_MAX, TICK_PAUSE_MIN};
 use crate::state_machine::StoreTime;
@@ -34,15 +34,15 @@ pub(in crate::engine) fn is_due(due: Option<StoreTime>, now: StoreTime) -> bool 
 
 impl Engine {
     /// Waits until everything that is due now has expired. Does nothing on a node that does not lead.
-    pub(in crate::engine) async fn wait_for_expiry_now(&self, deadline: Deadline) -> Result<(), EngineError> {
-        match self.due_now() {
+    pub(in crate::engine) async fn wait_for_due_expiries(&self, deadline: Deadline) -> Result<(), EngineError> {
+        match self.store_time_if_expiry_due() {
             Some(now) => self.wait_for_expiry(now, deadline).await,
             None => Ok(()),
         }
     }
 
     /// The current store time, if something is due. `None` on a node that does not lead, or is transferring leadership.
-    pub(in crate::engine) fn due_now(&self) -> Option<StoreTime> {
+    pub(in crate::engine) fn store_time_if_expiry_due(&self) -> Option<StoreTime> {
         let due = self.inner.kv.due()?;
         let now = self.inner.consensus.store_time().filter(|now| due <= *now)?;
         (!self.inner.consensus.is_transferring_leadership()).then_some(now)
@@ -62,7 +62,8 @@ impl Engine {
                 expired = due.wait_for(|due| !is_due(*due, now)) => {
                     expired.map(drop).map_err(|_| "it is shutting down")
                 }
-                // A successor counts its own store time, and may take long to reach `now`.
+                // Give up if the leader changes: the new leader counts its own store time, and may take long to reach
+                // `now`.
                 _ = leader.changed() => Err("the leader changed while expired keys were being removed"),
             }
         };
@@ -86,7 +87,7 @@ impl Expirer {
         tasks: &mut JoinSet<()>,
     ) -> Self {
         let wakeup = Arc::new(Notify::new());
-        let task = Task {
+        let task = ExpiryTask {
             is_leading: consensus.leading_changes(),
             due: kv.due_changes(),
             wakeup: wakeup.clone(),
@@ -100,13 +101,13 @@ impl Expirer {
         Self { wakeup }
     }
 
-    /// Wakes the task because something is due: its timer is late by up to a millisecond.
+    /// Wakes the task because something is due. The task's own timer may fire up to a millisecond late.
     fn wake(&self) {
         self.wakeup.notify_one();
     }
 }
 
-struct Task {
+struct ExpiryTask {
     consensus: Consensus,
     kv: Arc<KvStateMachine>,
     lease_keeper: Arc<LeaseKeeper>,
@@ -116,7 +117,7 @@ struct Task {
     failure: watch::Receiver<Option<StartError>>,
 }
 
-impl Task {
+impl ExpiryTask {
     async fn run(mut self) {
         let mut failure = self.failure.clone();
         tokio::select! {
@@ -142,14 +143,15 @@ impl Task {
                 None => None,
             };
             if wait != Some(Duration::ZERO) {
-                // Without a quorum store time may have stopped, and then the shortest wait never ends.
+                // Without a quorum, store time may have stopped. The remaining wait then never shrinks, so a minimum
+                // pause prevents a busy loop.
                 let at_least = if self.consensus.is_leader() { Duration::ZERO } else { TICK_PAUSE_MIN };
                 self.sleep(wait.map(|wait| until_next_check(wait).max(at_least))).await;
                 continue;
             }
             let review = self.lease_keeper.review().map(|review| v1::Command::from(Command::LeaseReview(review)));
             let command = review.map_or_else(|| tick.clone(), |review| review.encode_to_vec().into());
-            match self.consensus.propose_with(Flow::Leases, command, EntryNeeds::NOTHING).await {
+            match self.consensus.propose_in_flow(Flow::Leases, command, EntryRequirements::NONE).await {
                 Ok(_) => pause = TICK_PAUSE_MIN,
                 Err(error) => {
                     tracing::debug!(%error, "a log entry that advances the lease clock was not applied");

@@ -1,11 +1,12 @@
 //! The grace period in which a new leader expires no lease that is being kept alive.
 //!
-//! It lasts one TTL. But thousands of clients may need longer to reconnect, so it starts again whenever a holder
-//! *returns* late: first renews its lease in this term after more than half of its TTL. It also covers holders that
-//! have returned, which may lose their connections again in the reconnect storm.
+//! The period lasts one TTL of the lease. But thousands of clients may need longer to reconnect, so the period starts
+//! again whenever a lease holder returns late. A holder *returns* when it first renews its lease in this term, and is
+//! late if more than half of its TTL has passed by then. The period also covers holders that have returned, which may
+//! lose their connections again in the reconnect storm.
 //!
-//! Clients renew after a third of the TTL, so an ordinary failover extends nothing. Otherwise a dead holder would keep
-//! its lease for as long as no leader stays for much longer than the TTL.
+//! Clients renew after a third of the TTL, so an ordinary failover extends nothing. If punctual returns extended the
+//! period too, frequent leader changes would keep the lease of a dead holder alive indefinitely.
 //!
 //! A return counts only for leases with the same or a longer TTL. So the period of a longer TTL never ends before that
 //! of a shorter one, a return restarts no period that has ended, and a lease that the leader has found expired stays
@@ -17,7 +18,7 @@ use d_engine_common::without;
 
 use crate::state_machine::StoreTime;
 
-/// The longest extension, in TTLs. A fleet with the default TTL has a minute in all to return.
+/// The longest extension, in TTLs. With the default TTL, clients have one minute in total to reconnect.
 const EXTENSION_TTLS_MAX: u32 = 5;
 
 /// The grace periods of one term, for all TTLs.
@@ -42,7 +43,7 @@ impl GracePeriod {
     }
 
     /// Records the return of a holder whose lease has this TTL. `now` never decreases.
-    pub(super) fn note_return(&mut self, ttl: Duration, now: StoreTime) {
+    pub(super) fn record_first_renewal(&mut self, ttl: Duration, now: StoreTime) {
         let is_late = now > self.began.after(ttl / 2) || without!("punctual-return");
         if is_late && now < self.end(ttl) && !without!("late-return") {
             self.returns.truncate(self.returns.partition_point(|(other, _)| *other < ttl));
@@ -60,7 +61,7 @@ mod tests {
         let began = StoreTime(Duration::from_secs(1000));
         let mut grace = GracePeriod::new(began);
         for (ttl, time) in returns {
-            grace.note_return(Duration::from_secs(ttl), began.after(Duration::from_secs(time)));
+            grace.record_first_renewal(Duration::from_secs(ttl), began.after(Duration::from_secs(time)));
         }
         [5, 10, 60].map(|ttl| grace.end(Duration::from_secs(ttl)).before(began.0).0.as_secs())
     }

@@ -1,7 +1,8 @@
 //! Lease renewals that also confirm that a lock's key still belongs to its holder.
 //!
 //! The leader checks the key, because a lagging follower would keep confirming a deleted key. The leader's state can
-//! lag too, so it confirms no key that an unapplied command may take away. The holder then reads the key itself.
+//! lag too, so it confirms no key that an unapplied command may take away. A holder whose key is not confirmed reads
+//! the key itself.
 //!
 //! A key alone does not identify its holder:
 //! ```text
@@ -21,9 +22,11 @@ use prost::Message;
 use super::keeper::SWEEP_THRESHOLD_MIN;
 use crate::clock::Moment;
 use crate::engine::{Deadline, Engine, EngineError};
-use crate::state_machine::kv::{Interval, KeyAccess, KeyPermission, Keys, Requirement, Store, any_access, key_of_put};
+use crate::state_machine::kv::{
+    Interval, KeyAccess, KeyPermission, Keys, Requirement, Store, any_key_access, key_of_put,
+};
 
-/// How often a follower forwards renewals. It divides a second.
+/// How often a follower forwards renewals, in microseconds. The period must divide one second evenly.
 const BATCH_PERIOD_US: u32 = 50_000;
 const BATCHED_TTL_MIN: Duration = Duration::from_secs(5);
 /// How long a check waits for committed entries to be applied, which is cheaper than searching them.
@@ -31,7 +34,7 @@ const APPLY_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// The last holder that this node has confirmed for each lease.
 #[derive(Default)]
-pub(in crate::engine) struct Holders {
+pub(in crate::engine) struct LockHolders {
     by_lease: HashMap<LeaseId, Holder>,
     /// Above this many holders, those whose leases have ended are dropped.
     sweep_above: usize,
@@ -45,12 +48,13 @@ struct Holder {
     seen: Moment,
 }
 
-impl Holders {
+impl LockHolders {
     fn check(&mut self, store: &Store, lease: LeaseId, holder: &v1::LockHolder, now: Moment) -> HolderState {
         let &v1::LockHolder { create_revision, nonce, age_ms, .. } = holder;
-        let key = store.version(&holder.key);
+        let key = store.current_version(&holder.key);
         let key = key.filter(|key| key.lease == lease && key.create_revision.get() == create_revision);
-        // The leader of an election may have proclaimed another value.
+        // The value is compared only in the key's first version: the winner of a client election may have replaced it
+        // since (etcd's `Proclaim`).
         if !key.is_some_and(|key| key.version > 1 || holder.value == key.value()) {
             return HolderState::Unspecified;
         }
@@ -76,23 +80,23 @@ pub(in crate::engine) fn leases_of(renewals: &[v1::Renewal]) -> Vec<u64> {
 }
 
 /// A renewal that checks no holder. Its ID is that of the lease.
-pub(in crate::engine) fn without_holder(lease: u64) -> v1::Renewal {
+pub(in crate::engine) fn renewal_without_holder(lease: u64) -> v1::Renewal {
     v1::Renewal { id: lease, lease, holder: None }
 }
 
 impl Engine {
-    /// Renews leases and checks their holders, on the leader.
-    pub(in crate::engine) async fn renew_holders(
+    /// Renews leases and checks their holders. Must be called on the leader.
+    pub(in crate::engine) async fn renew_and_check_lock_holders(
         &self,
         mut renewals: Vec<v1::Renewal>,
         deadline: Deadline,
     ) -> Result<Vec<v1::RenewalResult>, EngineError> {
-        let renewed = self.renew_here(&leases_of(&renewals), deadline).await?;
-        self.drop_unpermitted_holders(&mut renewals);
+        let renewed = self.renew_as_leader(&leases_of(&renewals), deadline).await?;
+        self.drop_unauthorized_holder_checks(&mut renewals);
         // This comes before the store is read, so that a deletion is found either in the log or in the store.
         let applied = tokio::time::timeout(APPLY_TIMEOUT, self.inner.consensus.confirm_read_by_lease()).await;
         if !matches!(applied, Ok(Ok(Some(_)))) {
-            self.inner.consensus.visit_unapplied(|command| drop_endangered_holders(command, &mut renewals));
+            self.inner.consensus.for_each_unapplied_command(|command| drop_endangered_holders(command, &mut renewals));
         }
         let (store, mut holders, now) = (self.inner.kv.current(), self.inner.holders.lock(), Moment::now());
         let results = renewals.into_iter().zip(renewed).map(|(v1::Renewal { id, lease, holder }, ttl_ms)| {
@@ -102,8 +106,8 @@ impl Engine {
         Ok(results.collect())
     }
 
-    /// A follower forwards the renewals of all its clients at the same moments, so that they share a packet. Short
-    /// leases cannot spare the time.
+    /// A follower forwards the renewals of all its clients at the same moments, so that they share a packet. Renewals
+    /// of leases with a short TTL are not delayed.
     pub(super) async fn wait_for_next_batch(&self, renewals: &[v1::Renewal]) {
         let can_wait = |store: &Store, renewal: &v1::Renewal| {
             store.lease(LeaseId(renewal.lease)).is_some_and(|lease| lease.ttl >= BATCHED_TTL_MIN)
@@ -114,9 +118,11 @@ impl Engine {
         }
     }
 
-    /// A check reveals the value of a key, and can supersede its holder. So it needs both permissions.
-    pub(super) fn drop_unpermitted_holders(&self, renewals: &mut [v1::Renewal]) {
-        let is_denied = |right, key: &[u8]| self.permit_need(Requirement::Keys(right, Keys::One(key))).is_err();
+    /// A check reveals the value of a key, and can supersede its holder. So the check is dropped unless the caller may
+    /// both read and write the key.
+    pub(super) fn drop_unauthorized_holder_checks(&self, renewals: &mut [v1::Renewal]) {
+        let is_denied =
+            |right, key: &[u8]| self.authorize_requirement(Requirement::Keys(right, Keys::One(key))).is_err();
         for renewal in renewals {
             renewal.holder.take_if(|holder| {
                 is_denied(KeyPermission::Read, &holder.key) || is_denied(KeyPermission::Write, &holder.key)
@@ -133,12 +139,12 @@ fn drop_endangered_holders(command: &[u8], renewals: &mut [v1::Renewal]) {
         return;
     }
     let Ok(v1::Command { command: Some(command), .. }) = v1::Command::decode(command) else { return };
-    for v1::Renewal { lease: own, holder, .. } in renewals {
+    for v1::Renewal { lease: holder_lease, holder, .. } in renewals {
         holder.take_if(|holder| {
-            any_access(&command, |access| match access {
+            any_key_access(&command, |access| match access {
                 KeyAccess::Delete(Keys::One(key)) => holder.key == key,
                 KeyAccess::Delete(Keys::Range(range)) => Interval::from(range.clone()).contains(&holder.key),
-                KeyAccess::Put { key, lease, .. } => holder.key == key && lease != *own,
+                KeyAccess::Put { key, lease, .. } => holder.key == key && lease != *holder_lease,
                 KeyAccess::Read(_) | KeyAccess::Increment { .. } => false,
             })
         });

@@ -41,7 +41,7 @@ use crate::clock::milliseconds;
 use crate::consensus::{Consensus, Stamp};
 use crate::limits::{EXPIRIES_PER_ENTRY_MAX, LEASE_REVIEW_LEAD, LEASE_REVIEW_SPAN};
 use crate::state_machine::StoreTime;
-use crate::state_machine::kv::{KvStateMachine, LeaseView, Store, revoked_lease};
+use crate::state_machine::kv::{KvStateMachine, LeaseView, Store, lease_revoked_by};
 
 /// The leases that this node keeps alive while it leads.
 pub(in crate::engine) struct LeaseKeeper {
@@ -87,7 +87,7 @@ impl LeaseKeeper {
             }
             // Another member may already expose entries that are not applied here. This comes before the store is read,
             // so that a revocation is found either in the log or in the store.
-            self.consensus.visit_unapplied(|command| revoked.extend(revoked_lease(command)));
+            self.consensus.for_each_unapplied_command(|command| revoked.extend(lease_revoked_by(command)));
         }
         if let Some((mut state, now)) = self.now() {
             self.kv.with_store(|store| {
@@ -112,14 +112,15 @@ impl LeaseKeeper {
         let Stamp { term, store_time: began } = self.consensus.stamp()?;
         let leases = self.kv.with_store(|store| {
             let found = leases.iter().filter_map(|id| store.lease(LeaseId(*id)));
-            let granted = found.filter(|lease| !lease.kept && !store.is_lease_of_one_key(lease.id));
+            let granted = found.filter(|lease| !lease.kept && !store.is_implicit_lease(lease.id));
             granted.map(|lease| (lease.id, (lease.deadline, lease.ttl))).collect()
         });
         Some(FirstRenewals { term, began, leases })
     }
 
-    /// Starts to keep those leases. Must be called once their renewal is committed. A lease whose deadline is still
-    /// ahead had not expired when the renewal was stamped, so every future leader keeps it.
+    /// Starts to renew the leases of `first_renewals` in memory. Must be called once their renewal is committed. A
+    /// lease whose deadline is still ahead had not expired when the renewal was stamped, so every future leader keeps
+    /// it.
     pub(super) fn commit_first_renewals(&self, first_renewals: FirstRenewals) {
         if let Some((mut state, now)) = self.now().filter(|(state, _)| state.term == first_renewals.term) {
             self.kv.with_store(|store| {
@@ -139,12 +140,12 @@ impl LeaseKeeper {
         self.now().map_or(lease.deadline, |(state, _)| state.deadline(lease))
     }
 
-    /// The remaining TTL of the key that was written at `revision`, as `IncrementResponse` reports it. `None` unless this
-    /// node leads: only the leader knows the renewals and the current store time.
+    /// The remaining TTL of the key that was written at `revision`, as `IncrementResponse` reports it. `None` unless
+    /// this node leads: only the leader knows the renewals and the current store time.
     pub(super) fn remaining_ttl_ms(&self, key: &[u8], revision: Revision) -> Option<u64> {
         let (state, now) = self.now()?;
         self.kv.with_store(|store| {
-            let lease = match store.version(key) {
+            let lease = match store.current_version(key) {
                 _ if store.revision() < revision => return None,
                 Some(version) if version.create_revision <= revision => store.lease(version.lease),
                 // The key has expired or was deleted since.
@@ -158,7 +159,7 @@ impl LeaseKeeper {
     pub(super) fn next_due(&self) -> Option<StoreTime> {
         let state = self.now();
         self.kv.with_store(|store| {
-            let review = store.to_review().next().map(|lease| match &state {
+            let review = store.leases_renewed_in_memory().next().map(|lease| match &state {
                 // Reviewed early, so that no request waits for a lease that was renewed.
                 Some((state, _)) if state.deadline(&lease) > lease.deadline => lease.deadline.before(LEASE_REVIEW_LEAD),
                 _ => lease.deadline,
@@ -226,7 +227,7 @@ impl TermState {
             .filter(|lease| self.keeps(lease) && guard!("renewal-in-time", self.deadline(lease) > now))?;
         // A lease that was granted in this term has been in `renewed` since its first renewal.
         if !self.renewed.contains_key(&id) {
-            self.grace.note_return(lease.ttl, now);
+            self.grace.record_first_renewal(lease.ttl, now);
         }
         self.record_renewal(store, id, now);
         u64::try_from(lease.ttl.as_millis()).ok()
@@ -243,7 +244,8 @@ impl TermState {
 
     fn review(&self, store: &Store, now: StoreTime) -> Vec<v1::ReviewedLease> {
         let soon = now.after(LEASE_REVIEW_SPAN);
-        let due = store.to_review().take(EXPIRIES_PER_ENTRY_MAX).take_while(|lease| lease.deadline <= soon);
+        let due =
+            store.leases_renewed_in_memory().take(EXPIRIES_PER_ENTRY_MAX).take_while(|lease| lease.deadline <= soon);
         let reviewed = due.filter_map(|lease| {
             let deadline = self.deadline(&lease);
             let renewed_deadline_ns = match deadline {

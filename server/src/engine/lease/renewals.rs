@@ -13,13 +13,13 @@ use futures_util::future::try_join;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
 
-use crate::consensus::{Poison, ProposeError, Proposed};
-use crate::engine::write::admission::Source;
-use crate::engine::{Deadline, Engine, EngineError, Inner, timed_out_in_doubt};
+use crate::consensus::{PendingProposal, Poison, ProposeError};
+use crate::engine::write::admission::WriteSource;
+use crate::engine::{Deadline, Engine, EngineError, Inner, timeout_with_unknown_outcome};
 use crate::limits::{CALL_TIMEOUT_MAX, RENEWALS_IN_FLIGHT_MAX, RENEWALS_PER_COMMAND_MAX, RENEWALS_WAITING_MAX};
 use crate::metrics::Metrics;
 
-/// The task's name in the node's failure.
+/// The name under which a panic of the batching task is reported.
 const NAME: &str = "lease renewal";
 
 /// How long a committed renewal waits to be applied, before it is confirmed from the leader's memory.
@@ -55,8 +55,10 @@ impl Renewals {
 
 impl Engine {
     /// The leader's part of [`renew`](Self::renew). A TTL of 0 means that there is no such lease. It is idempotent.
-    pub(in crate::engine) async fn renew_here(&self, leases: &[u64], deadline: Deadline) -> Answer {
-        self.leave_denial_to_leader(self.permit_as_leader(deadline, || self.permit_renewal(leases).map(drop)).await)?;
+    pub(in crate::engine) async fn renew_as_leader(&self, leases: &[u64], deadline: Deadline) -> Answer {
+        self.redirect_to_leader_if_denied(
+            self.authorize_as_confirmed_leader(deadline, || self.authorize_lease_renewal(leases).map(drop)).await,
+        )?;
         #[cfg(simulation)]
         crate::work::HOST.get().inspect(|host| (host.on_renewal)(leases));
         self.inner.renewals.metrics.leases_renewed(leases.len());
@@ -67,7 +69,7 @@ impl Engine {
         // A late renewal must not revive its lease. One that is on time does not wait for the expiry of other leases.
         let after_expiry = async {
             if !late.is_empty() {
-                self.wait_for_expiry_now(deadline).await?;
+                self.wait_for_due_expiries(deadline).await?;
             }
             self.renew_by_log(late, deadline).await
         };
@@ -88,7 +90,7 @@ impl Engine {
             queued.map_err(|_| self.unavailable("it is shutting down"))?;
             answered.await.unwrap_or(Err(EngineError::Stopped))
         };
-        let renewed = tokio::time::timeout_at(deadline, renewed).await.map_err(|_| uncommitted())??;
+        let renewed = tokio::time::timeout_at(deadline, renewed).await.map_err(|_| renewal_timeout_error())??;
         wanted.into_iter().zip(renewed).for_each(|((_, ttl_ms), renewed)| *ttl_ms = renewed);
         Ok(())
     }
@@ -100,15 +102,19 @@ impl Engine {
         let command = Command::LeaseRenewals(v1::LeaseRenewals { leases, kept: true });
         let mut waiting: Vec<_> = renewals.into_iter().map(|renewal| (renewal.leases, Some(renewal.answer))).collect();
         let renewed = async {
-            let source =
-                Source::Caller { forwards: false, trace: None, audit: &OnceLock::new(), buffer: &mut BytesMut::new() };
-            let Proposed { committed, mut answer } = self.propose_renewals(self.admit(command.into(), source)?);
+            let source = WriteSource::Caller {
+                forwards: false,
+                trace: None,
+                audit: &OnceLock::new(),
+                buffer: &mut BytesMut::new(),
+            };
+            let PendingProposal { committed, mut answer } = self.propose_renewals(self.admit(command.into(), source)?);
             let is_committed = committed.await.is_ok();
             if let Some(first_renewals) = first_renewals.filter(|_| is_committed) {
                 keeper.commit_first_renewals(first_renewals);
             }
             let applied = tokio::time::timeout(APPLY_TIMEOUT, &mut answer).await;
-            // Only now, so that few entries pile up while the state machine is busy.
+            // The slot is released only after this wait, so that few entries pile up while the state machine is busy.
             drop(slot);
             let applied = match applied {
                 Ok(applied) => applied,
@@ -124,25 +130,26 @@ impl Engine {
                 }
             };
             let reply = applied.unwrap_or(Err(ProposeError::Stopped)).map_err(|error| self.propose_error(error))?;
-            match self.read_reply(reply)? {
+            match self.decode_command_reply(reply)? {
                 (_, Reply::LeaseRenewed(renewed)) => Ok(renewed.ttl_ms),
                 _ => Err(EngineError::unexpected_reply()),
             }
         };
-        // Longer than the callers wait: unless the leases are transferred to the leader, their next renewals would need
-        // a slow commit again.
+        // This timeout is longer than that of the callers. Once the commit completes, the leader renews these leases in
+        // memory; giving up earlier would make their next renewals wait for a slow commit again.
         let renewed = tokio::time::timeout(CALL_TIMEOUT_MAX, renewed).await;
-        let mut ttls_ms = renewed.unwrap_or_else(|_| Err(uncommitted())).map(Vec::into_iter);
+        let mut ttls_ms = renewed.unwrap_or_else(|_| Err(renewal_timeout_error())).map(Vec::into_iter);
         for (leases, caller) in waiting {
             // The state machine's contract is one TTL per lease.
-            let own = ttls_ms.as_mut().map(|all| all.take(leases.len()).collect()).map_err(|error| error.clone());
-            let _ = caller.map(|caller| caller.send(own));
+            let caller_ttls_ms =
+                ttls_ms.as_mut().map(|all| all.take(leases.len()).collect()).map_err(|error| error.clone());
+            let _ = caller.map(|caller| caller.send(caller_ttls_ms));
         }
     }
 }
 
-fn uncommitted() -> EngineError {
-    timed_out_in_doubt("the lease renewal to be committed")
+fn renewal_timeout_error() -> EngineError {
+    timeout_with_unknown_outcome("the lease renewal to be committed")
 }
 
 /// Batches the queued renewals into commands. Ends when the engine is gone.
@@ -151,7 +158,8 @@ async fn batch_renewals(engine: Weak<Inner>, mut waiting: mpsc::Receiver<Renewal
     // The renewal that did not fit into the last command.
     let mut held_back = None;
     loop {
-        // First the slot, then the renewals: those that arrive while every slot is taken join the batch.
+        // Acquire the slot before taking renewals from the queue, so that all renewals that arrive while every slot is
+        // taken join the batch.
         let Ok(slot) = in_flight.clone().acquire_owned().await else { return };
         let first = match held_back.take() {
             Some(renewal) => renewal,
@@ -177,7 +185,7 @@ async fn batch_renewals(engine: Weak<Inner>, mut waiting: mpsc::Receiver<Renewal
         if renewals.is_empty() {
             continue;
         }
-        // The slots bound how many of these wait for a commit, and the timeout how long they wait afterwards.
+        // The slots bound how many of these tasks wait for a commit, and the timeout how long they wait afterwards.
         let poison = inner.consensus.poison().clone();
         tokio::spawn(poison.guard(NAME, async move {
             Engine { inner, caller: None }.renew_all(renewals, leases, slot).await;

@@ -6,13 +6,13 @@ use d_engine_proto::fields::bytes_len;
 use d_engine_proto::v1::{self, command_reply::Reply, forwarded_answer::Answer, forwarded_call::Call};
 use d_engine_proto::{ErrorCode, LeaseId, limits};
 
-use super::holders::{leases_of, without_holder};
+use super::holders::{leases_of, renewal_without_holder};
 use crate::clock::milliseconds;
 use crate::engine::write::{OnFollower, revision_of};
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::state_machine::StoreTime;
 use crate::state_machine::kv::{KvError, LeaseView, ReadPoint, Requirement, Store};
-use crate::work::{cooperate, return_cooperatively};
+use crate::work::{cooperative_yield, return_cooperatively};
 
 impl Engine {
     /// Renews a lease for its full TTL from now on.
@@ -24,8 +24,8 @@ impl Engine {
         request: v1::LeaseRenewRequest,
         deadline: Deadline,
     ) -> Result<v1::LeaseRenewResponse, EngineError> {
-        let results = self.renew(vec![without_holder(request.lease)], OnFollower::Redirect, deadline).await?;
-        self.renewed_or_not_found(request.lease, &results)
+        let results = self.renew(vec![renewal_without_holder(request.lease)], OnFollower::Redirect, deadline).await?;
+        self.renew_response_or_not_found(request.lease, &results)
     }
 
     /// Renews leases and checks their [holders](super::holders), for every RPC. The results are in the order of the
@@ -36,9 +36,9 @@ impl Engine {
         on_follower: OnFollower,
         deadline: Deadline,
     ) -> Result<Vec<v1::RenewalResult>, EngineError> {
-        cooperate().await;
-        self.drop_unpermitted_holders(&mut renewals);
-        let ask = |call| self.route(call, on_follower, deadline);
+        cooperative_yield().await;
+        self.drop_unauthorized_holder_checks(&mut renewals);
+        let ask = |call| self.serve_or_forward(call, on_follower, deadline);
         if renewals.iter().any(|renewal| renewal.holder.is_some()) {
             match ask(Call::HolderRenewals(v1::ControlRequest { renewals: renewals.clone() })).await {
                 Ok(Answer::HoldersRenewed(response)) => return Ok(response.results),
@@ -55,18 +55,18 @@ impl Engine {
     }
 
     /// The response to `Lease/Renew`.
-    pub(in crate::engine) fn renewed_or_not_found(
+    pub(in crate::engine) fn renew_response_or_not_found(
         &self,
         lease: u64,
         results: &[v1::RenewalResult],
     ) -> Result<v1::LeaseRenewResponse, EngineError> {
         match results.first().ok_or_else(EngineError::unexpected_reply)?.ttl_ms {
             0 => Err(KvError::LeaseNotFound { lease: LeaseId(lease) }.into()),
-            ttl_ms => Ok(self.renewed(lease, ttl_ms)),
+            ttl_ms => Ok(self.renew_response(lease, ttl_ms)),
         }
     }
 
-    pub(super) fn renewed(&self, lease: u64, ttl_ms: u64) -> v1::LeaseRenewResponse {
+    pub(super) fn renew_response(&self, lease: u64, ttl_ms: u64) -> v1::LeaseRenewResponse {
         v1::LeaseRenewResponse { header: self.header(self.revision()), lease, ttl_ms }
     }
 
@@ -91,7 +91,7 @@ impl Engine {
     ) -> Result<v1::LeaseTimeToLiveResponse, EngineError> {
         let (store, now) = self.current_store(request.read, deadline).await?;
         // The caller's token may have been revoked while the read waited.
-        self.permit_need(Requirement::Authenticated)?;
+        self.authorize_requirement(Requirement::Authenticated)?;
         let id = LeaseId(request.lease);
         let lease = store.lease(id).ok_or(KvError::LeaseNotFound { lease: id })?;
         let mut keys = Vec::new();
@@ -114,7 +114,7 @@ impl Engine {
             key_count: summary.key_count,
             keys,
         };
-        self.permit_lease_keys(&response).map(|()| response)
+        self.authorize_lease_keys(&response).map(|()| response)
     }
 
     /// The leases that were granted, up to a page of them.
@@ -126,7 +126,7 @@ impl Engine {
         request: v1::LeaseListRequest,
         deadline: Deadline,
     ) -> Result<v1::LeaseListResponse, EngineError> {
-        cooperate().await;
+        cooperative_yield().await;
         let (store, now) = self.current_store(request.read, deadline).await?;
         let page = match request.limit {
             0 => limits::LEASE_PAGE_MAX,
@@ -135,7 +135,7 @@ impl Engine {
         let mut found = store.leases(LeaseId(request.after));
         let page = usize::try_from(page).unwrap_or(usize::MAX);
         let leases: Vec<_> = found.by_ref().take(page).map(|lease| self.summary(&lease, now)).collect();
-        self.permit_leases(&store, &leases.iter().map(|lease| LeaseId(lease.lease)).collect::<Vec<_>>())?;
+        self.authorize_lease_list(&store, &leases.iter().map(|lease| LeaseId(lease.lease)).collect::<Vec<_>>())?;
         Ok(v1::LeaseListResponse { header: self.header(store.revision()), leases, more: found.next().is_some() })
     }
 
@@ -149,7 +149,7 @@ impl Engine {
         if options.revision != 0 {
             return Err(KvError::PastLeases.into());
         }
-        match self.read_point(self.policy(options.consistency())?, options, deadline).await? {
+        match self.wait_for_read_point(self.effective_consistency(options.consistency())?, options, deadline).await? {
             (ReadPoint::Current(store), read_time) => {
                 let applied = StoreTime(store.state().store_time);
                 let now = read_time.or_else(|| self.inner.consensus.store_time()).unwrap_or_default();

@@ -6,8 +6,8 @@ use d_engine_proto::v1;
 use futures_util::future::{Either, ready};
 use futures_util::{FutureExt, Stream, StreamExt, stream};
 
-use super::denials::{KeepAliveDenials, is_for_some_leases};
-use super::holders::without_holder;
+use super::denials::{KeepAliveDenials, is_per_lease_denial};
+use super::holders::renewal_without_holder;
 use crate::engine::write::OnFollower;
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::limits::{CALL_TIMEOUT_DEFAULT, KEEP_ALIVES_PER_STREAM_MAX, KEEP_ALIVES_TOGETHER_MAX};
@@ -18,11 +18,11 @@ const BATCH_TIMEOUT: Duration = Duration::from_millis(250);
 /// The RPC that a stream serves.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum KeepAliveApi {
-    /// `Lease/KeepAlive`: only on the leader, and strictly in the order of the requests.
+    /// `Lease/KeepAlive`: served only by the leader, and strictly in the order of the requests.
     Lease,
-    /// etcd's `LeaseKeepAlive`: on any member.
+    /// etcd's `LeaseKeepAlive`: served by any member.
     Etcd,
-    /// `Control/Exchange`: on any member, which forwards the renewals of all its clients together.
+    /// `Control/Exchange`: served by any member, which forwards the renewals of all its clients together.
     Control,
 }
 
@@ -44,7 +44,7 @@ impl Engine {
             let response = tokio::select! {
                 biased;
                 response = responses.next() => response.transpose()?,
-                _ = is_leading.wait_for(|is_leading| !is_leading) => return Err(engine.not_leading()),
+                _ = is_leading.wait_for(|is_leading| !is_leading) => return Err(engine.not_confirmed_leader_error()),
             };
             Ok(response.map(|response| (response, (engine, responses))))
         })
@@ -56,27 +56,28 @@ impl Engine {
         api: KeepAliveApi,
         leases: impl Stream<Item = u64> + Send + 'static,
     ) -> impl Stream<Item = Result<v1::LeaseRenewResponse, EngineError>> + Send {
-        let (denials, leases) = KeepAliveDenials::follow(leases);
-        let responses = self.clone().renew_stream(api, leases.map(without_holder)).map(move |(lease, result)| {
-            let (engine, denials) = (self.clone(), denials.clone());
-            async move {
-                match result {
-                    Err(error) if denials.ends_stream(&engine, &error).await => Err(error),
-                    result => Ok(engine.renewed(lease, result.map_or(0, |result| result.ttl_ms))),
+        let (denials, leases) = KeepAliveDenials::track_leases(leases);
+        let responses =
+            self.clone().renew_stream(api, leases.map(renewal_without_holder)).map(move |(lease, result)| {
+                let (engine, denials) = (self.clone(), denials.clone());
+                async move {
+                    match result {
+                        Err(error) if denials.ends_stream(&engine, &error).await => Err(error),
+                        result => Ok(engine.renew_response(lease, result.map_or(0, |result| result.ttl_ms))),
+                    }
                 }
-            }
-        });
+            });
         // Further requests must be read while a denial waits for them.
         responses.buffered(KEEP_ALIVES_TOGETHER_MAX)
     }
 
     /// Serves the control stream, on which a denial is a result, and no error.
-    pub(crate) fn keep_holders(
+    pub(crate) fn serve_lock_keep_alives(
         self,
         renewals: impl Stream<Item = v1::Renewal> + Send + 'static,
     ) -> impl Stream<Item = Result<v1::RenewalResult, EngineError>> + Send {
         self.clone().renew_stream(KeepAliveApi::Control, renewals).map(move |(id, result)| match result {
-            Err(error) if is_for_some_leases(&self, &error) => {
+            Err(error) if is_per_lease_denial(&self, &error) => {
                 Ok(v1::RenewalResult { id, denied: true, ..Default::default() })
             }
             result => result,
@@ -102,7 +103,8 @@ impl Engine {
         };
         let engine = self.clone();
         let batches = renewals.ready_chunks(KEEP_ALIVES_TOGETHER_MAX).map(move |mut batch| {
-            // Most clients have one lease, and thousands of them may wait for a leader.
+            // Free the batch's unused capacity: most clients have one lease, and thousands of clients may wait for a
+            // leader.
             batch.shrink_to_fit();
             let (engine, deadline) = (engine.clone(), Deadline::now() + CALL_TIMEOUT_DEFAULT);
             async move {
@@ -112,10 +114,10 @@ impl Engine {
                 let alone = |id, renewing| Either::Right(only_result(id, renewing));
                 let results: Vec<_> = match tokio::time::timeout(BATCH_TIMEOUT, &mut renewing).await {
                     Ok(Ok(all)) => all.into_iter().map(|result| done(result.id, Ok(result))).collect(),
-                    Ok(Err(error)) if !is_for_some_leases(&engine, &error) => {
+                    Ok(Err(error)) if !is_per_lease_denial(&engine, &error) => {
                         batch.into_iter().map(|renewal| done(renewal.id, Err(error.clone()))).collect()
                     }
-                    // Sending it again would only add to the load of a slow leader.
+                    // Keep waiting for a single renewal: sending it again would only add to the load of a slow leader.
                     Err(_) if batch.len() == 1 => vec![alone(batch.remove(0).id, renewing)],
                     Ok(Err(_)) | Err(_) => batch.into_iter().map(|one| alone(one.id, start(vec![one]))).collect(),
                 };
@@ -128,7 +130,7 @@ impl Engine {
         } else {
             results.buffer_unordered(KEEP_ALIVES_PER_STREAM_MAX).boxed()
         };
-        results.map(move |(id, result)| (id, self.audit("Lease/KeepAlive", result)))
+        results.map(move |(id, result)| (id, self.audit_result("Lease/KeepAlive", result)))
     }
 }
 

@@ -1,5 +1,6 @@
-//! The leader's background tasks: it raises the machine's version once all members support a higher one, and executes
-//! the commands of the machine's timers.
+//! The leader's background tasks for an application's state machine (a [`Machine`]). The leader raises the agreed
+//! version of the state machine once all members support a higher one, and proposes the command of each timer of the
+//! state machine when that timer is due.
 //!
 //! A new leader continues the store time from the last log entry. So while a timer is set, an idle leader records the
 //! time in the log, or each change of leader would postpone the timer by the whole idle time.
@@ -9,9 +10,9 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::propose;
 use super::submitter::{Submission, Submitter};
-use super::version::agree;
+use super::version::raise_agreed_version;
+use super::{ANY_TERM, propose_locally};
 use crate::consensus::{Consensus, Stamp};
 use crate::engine::Deadline;
 use crate::state_machine::typed::Adapter;
@@ -33,11 +34,11 @@ pub(crate) struct LeaderTasks<M> {
 }
 
 impl<M: Machine> LeaderTasks<M> {
-    /// Ends with the node.
+    /// Runs all tasks until the node stops.
     pub(crate) async fn run(self) {
         tokio::select! {
             biased;
-            () = self.submitter.ended() => {}
+            () = self.submitter.until_node_stops() => {}
             _ = async { tokio::join!(self.raise_version(), self.record_time(), self.fire_timers()) } => {}
         }
     }
@@ -49,7 +50,7 @@ impl<M: Machine> LeaderTasks<M> {
             if agreed >= M::VERSION {
                 return;
             }
-            if let Err(error) = agree(&self.consensus, agreed + 1, self.deadline()).await {
+            if let Err(error) = raise_agreed_version(&self.consensus, agreed + 1, self.deadline()).await {
                 tracing::debug!(%error, "the machine keeps its version");
             }
             sleep(PERIOD).await;
@@ -61,9 +62,9 @@ impl<M: Machine> LeaderTasks<M> {
             self.until_leading().await;
             sleep(PERIOD).await;
             let timer = self.adapter.read(|machine| Submission::of::<M>(&machine.next_timer()?.1).ok()).await;
-            let known = timer.filter(|timer| timer.version <= self.consensus.machine_versions().agreed);
-            if let Some(request) = known.map(|timer| Request::without_effect(timer.command).to_bytes())
-                && let Err(error) = propose(&self.consensus, request, None, self.deadline()).await
+            let supported_timer = timer.filter(|timer| timer.version <= self.consensus.machine_versions().agreed);
+            if let Some(request) = supported_timer.map(|timer| Request::no_op(timer.command).to_bytes())
+                && let Err(error) = propose_locally(&self.consensus, request, ANY_TERM, self.deadline()).await
             {
                 tracing::debug!(%error, "cannot record the store time");
             }
@@ -93,7 +94,8 @@ impl<M: Machine> LeaderTasks<M> {
                     }
                 }
                 timer => {
-                    // The next leader's time may differ, and its first entry counts as a change.
+                    // Sleep until the timer is due or an entry is applied. A new leader's store time may differ, but
+                    // its first entry ends this sleep too.
                     let left = timer.map_or(Duration::MAX, |(StoreTime(due), _)| due.saturating_sub(now.0));
                     let _ = tokio::join!(tokio::time::timeout(left, applied.changed()), sleep(TIMER_RESOLUTION));
                 }

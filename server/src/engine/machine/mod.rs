@@ -1,7 +1,8 @@
-//! The node's support for a [`Machine`](crate::state_machine::Machine), besides applying its commands.
+//! The services that a node provides to an application's state machine (a [`Machine`](crate::state_machine::Machine)),
+//! besides applying its commands.
 //!
 //! ```text
-//! version        how the members agree on the machine's version
+//! version        how the members agree on the state machine's version
 //! submitter      commands and reads on any member
 //! leader_tasks   the leader's background tasks: it raises the version, and runs the timers
 //! ```
@@ -16,16 +17,21 @@ use tokio::time::timeout_at;
 pub(crate) use self::leader_tasks::LeaderTasks;
 pub(crate) use self::submitter::{Submission, Submitter};
 use super::{Deadline, EngineError, availability, write};
-use crate::consensus::{Consensus, EntryNeeds, Flow};
+use crate::consensus::{Consensus, EntryRequirements, Flow};
 
-/// Proposes an encoded request on this node, and returns the encoded reply. With a `term`, only in that term.
-async fn propose(
+/// The `term` argument for a request that may be appended in any term.
+const ANY_TERM: Option<u64> = None;
+
+/// Proposes an encoded request on this node, and returns the encoded reply. If `term` is set, the request is appended
+/// only in that term.
+async fn propose_locally(
     consensus: &Consensus,
     request: Bytes,
     term: Option<u64>,
     deadline: Deadline,
 ) -> Result<Bytes, EngineError> {
-    let proposed = consensus.propose_with(Flow::Local, request, EntryNeeds { term, ..EntryNeeds::NOTHING });
-    let reply = timeout_at(deadline, proposed).await.map_err(|_| write::uncommitted())?;
+    let proposed =
+        consensus.propose_in_flow(Flow::Local, request, EntryRequirements { term, ..EntryRequirements::NONE });
+    let reply = timeout_at(deadline, proposed).await.map_err(|_| write::commit_timeout_error())?;
     reply.map_err(|error| availability::propose_error(consensus, error))
 }

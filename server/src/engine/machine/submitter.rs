@@ -1,5 +1,5 @@
-//! Commands and reads of a [`Machine`] on any member: the forwarding, retries and deduplication that a client does for
-//! the key-value store, done inside the node.
+//! Submits the commands and reads of an application's state machine (a [`Machine`]) on any member. The node itself does
+//! the forwarding, retries and deduplication that a client does for the key-value store.
 //!
 //! The process has one session. A command is retried under the same sequence number until its deadline, on whichever
 //! member leads, and the state machine applies it exactly once.
@@ -18,10 +18,10 @@ use prost::Message;
 use tokio::sync::Semaphore;
 use tokio::time::timeout_at;
 
-use super::{propose, version};
+use super::{ANY_TERM, propose_locally, version};
 use crate::consensus::{Consensus, FeatureLevel, ForwardHandler, Role};
 use crate::engine::read::read_barrier;
-use crate::engine::write::forwarding::{forward_error, is_temporary, pause_before_retry};
+use crate::engine::write::forwarding::{forward_error, is_transient_error, pause_before_retry};
 use crate::engine::{Deadline, EngineError, ReadPolicy, WAITING_IN_QUEUE, availability, check_size, deadline_exceeded};
 use crate::limits::FORWARD_RETRY_PAUSE;
 use crate::state_machine::typed::format::{self, Action, Reply, Request};
@@ -73,9 +73,10 @@ impl Submitter {
             let proposed = async move {
                 let stopping = || EngineError::Unavailable { node, reason: "it is shutting down".to_owned() };
                 let consensus = consensus.ok_or_else(stopping)?;
-                // In the log, the command would stop this node, and every other one of its version.
+                // Reject a command that this node cannot decode. Once in the log, it would stop this node and every
+                // other node of the same version.
                 let needed = format::decode_request::<M>(&request).map(|action| match action {
-                    Action::Agree(needed) => Some(needed),
+                    Action::AgreeOnVersion(needed) => Some(needed),
                     Action::OpenSession | Action::Apply { .. } => None,
                 });
                 let needed = needed.map_err(|error| {
@@ -84,14 +85,14 @@ impl Submitter {
                 })?;
                 let deadline = Deadline::now() + timeout;
                 match needed {
-                    Some(needed) => version::agree(&consensus, needed, deadline).await,
-                    None => propose(&consensus, request, None, deadline).await,
+                    Some(needed) => version::raise_agreed_version(&consensus, needed, deadline).await,
+                    None => propose_locally(&consensus, request, ANY_TERM, deadline).await,
                 }
             };
             let failed = |error: EngineError| Reply::failed(error.detail(), error.to_string()).encode_to_vec().into();
             proposed.map(move |reply| reply.unwrap_or_else(failed)).boxed()
         });
-        self.consensus.serve_forwarded(handler, || FeatureLevel::Base);
+        self.consensus.set_forward_handler(handler, || FeatureLevel::Base);
     }
 
     /// Submits a command, which is applied at most once. The outcome of an error covers all attempts.
@@ -112,7 +113,7 @@ impl Submitter {
                 ErrorCode::ResourceExhausted => true,
                 // A new session would not recognize the earlier attempt.
                 ErrorCode::SessionExpired => in_doubt.is_none(),
-                _ => is_temporary(&error),
+                _ => is_transient_error(&error),
             };
             if !is_retryable || !pause_before_retry(&self.consensus, &mut pause, deadline).await {
                 return Err(self.final_error(error, in_doubt.is_some()));
@@ -133,9 +134,10 @@ impl Submitter {
             let message = format!("the command was decided in term {term}, in which this node no longer leads");
             return Err(EngineError::of(ErrorCode::FailedPrecondition, Outcome::NotApplied, message));
         }
-        // Once the agreement is committed, the command can only follow it in the log.
+        // The command needs a higher version of the state machine than the members have agreed on. Commit that
+        // agreement first, so that the command follows it in the log.
         if !was_in_doubt && *version > self.consensus.machine_versions().agreed {
-            self.prepare(&Request::agreement(*version), "its version", deadline).await?;
+            self.prepare(&Request::agree_on_version(*version), "its version", deadline).await?;
         }
         let sequence = match in_doubt.take() {
             Some(sequence) => sequence,
@@ -157,11 +159,11 @@ impl Submitter {
             return Ok(session.clone());
         }
         let opened = self.prepare(&Request::default(), "its session", deadline).await?;
-        // The first command of a new cluster should not run under the rules of version 0. During an upgrade, this
-        // fails.
+        // The first command of a new cluster should not run under the rules of version 0. So try to raise the agreed
+        // version now. During an upgrade the attempt fails, which is ignored.
         let MachineVersions { supported, agreed } = self.consensus.machine_versions();
         if supported > agreed {
-            let _ = self.send(&Request::agreement(supported), None, deadline).await;
+            let _ = self.send(&Request::agree_on_version(supported), ANY_TERM, deadline).await;
         }
         Ok(current.insert(Arc::new(Session { id: opened.session, state: Mutex::default() })).clone())
     }
@@ -169,7 +171,7 @@ impl Submitter {
     /// Sends a request that must precede a command; `what` names its purpose. The command itself is not sent yet, so
     /// any error has the outcome `NotApplied`.
     async fn prepare(&self, request: &Request, what: &str, deadline: Deadline) -> Result<Reply, EngineError> {
-        self.send(request, None, deadline).await.map_err(|error| match error.detail().outcome() {
+        self.send(request, ANY_TERM, deadline).await.map_err(|error| match error.detail().outcome() {
             Outcome::NotApplied => error,
             _ => availability::unavailable(&self.consensus, format!("no quorum has confirmed {what}")),
         })
@@ -191,8 +193,8 @@ impl Submitter {
                 return forwarded.map_err(|error| forward_error(consensus, error));
             }
             match request.version {
-                0 => propose(consensus, request.to_bytes(), term, deadline).await,
-                needed => version::agree(consensus, needed, deadline).await,
+                0 => propose_locally(consensus, request.to_bytes(), term, deadline).await,
+                needed => version::raise_agreed_version(consensus, needed, deadline).await,
             }
         };
         let reply = tokio::select! {
@@ -200,12 +202,12 @@ impl Submitter {
             reply = sent => reply?,
             // A hung leader would use up the time in which its successor can apply the command.
             true = replaced => return Err(EngineError::LeadershipLost),
-            () = self.ended() => return Err(EngineError::Stopped),
+            () = self.until_node_stops() => return Err(EngineError::Stopped),
         };
         match Reply::decode(reply) {
             Ok(reply @ Reply { error: None, .. }) => Ok(reply),
             Ok(Reply { error: Some(v1::ForwardedError { detail: Some(detail), message }), .. }) => {
-                Err(EngineError::rejected(detail, message))
+                Err(EngineError::from_detail(detail, message))
             }
             _ => Err(EngineError::unexpected_reply()),
         }
@@ -243,12 +245,13 @@ impl Submitter {
         let mut pause = FORWARD_RETRY_PAUSE;
         loop {
             match read_barrier(&self.consensus, policy, deadline).await {
-                // Only the leader has a lease.
+                // Only the leader has a leader lease, so a follower falls back to a linearizable read.
                 Err(EngineError::NotLeader { .. }) if policy == Consistency::Lease => {
                     policy = Consistency::Linearizable;
                 }
                 Err(error)
-                    if is_temporary(&error) && pause_before_retry(&self.consensus, &mut pause, deadline).await => {}
+                    if is_transient_error(&error)
+                        && pause_before_retry(&self.consensus, &mut pause, deadline).await => {}
                 Err(error) => return Err(error),
                 Ok(_) => return availability::until_joined(&self.consensus, deadline).await,
             }
@@ -256,7 +259,7 @@ impl Submitter {
     }
 
     /// Waits for something that needs this node's state machine to make progress.
-    pub(crate) async fn wait<T>(
+    pub(crate) async fn wait_unless_stopped<T>(
         &self,
         progress: impl Future<Output = T>,
         deadline: Deadline,
@@ -264,11 +267,11 @@ impl Submitter {
         tokio::select! {
             biased;
             done = timeout_at(deadline, progress) => done.map_err(|_| deadline_exceeded("the state machine")),
-            () = self.ended() => Err(availability::unavailable(&self.consensus, "it is shutting down")),
+            () = self.until_node_stops() => Err(availability::unavailable(&self.consensus, "it is shutting down")),
         }
     }
 
-    pub(super) async fn ended(&self) {
+    pub(super) async fn until_node_stops(&self) {
         let _ = self.consensus.failure().wait_for(Option::is_some).await;
     }
 }

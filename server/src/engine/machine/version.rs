@@ -1,10 +1,13 @@
-//! The version that all members support takes effect through a log entry, so at the same entry on every member.
+//! Agreement on the version of an application's state machine, for rolling upgrades. The leader asks every member for
+//! the highest version that it supports, and commits the lowest response in a log entry. So the new version takes
+//! effect at the same log index on every member.
 //!
-//! Members of 0.7.0 cannot decode that entry. They count as version 0, and the entry is only for higher ones. So the
-//! version also serves as the [feature level](crate::feature_level) of a machine.
+//! Members that run d-engine 0.7.0 cannot decode that entry. They count as version 0, and the entry is proposed only
+//! for a higher version, so they never receive it. The version therefore also serves as the [feature
+//! level](crate::feature_level) of an application's state machine.
 //!
-//! Every member has to respond, learners too. The last response of one that is down does not count, because the
-//! operator may be rolling it back.
+//! Every member has to respond, learners too. If a member is down, its earlier response is not reused, because the
+//! operator may be downgrading that member.
 
 use std::time::Duration;
 
@@ -23,16 +26,22 @@ use crate::state_machine::typed::format::Request;
 /// How long a member may take to report its version.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Commits an entry with the highest version that all members support, unless that is below `needed`. Only on the
-/// leader. Returns an encoded reply.
-pub(super) async fn agree(consensus: &Consensus, needed: u32, deadline: Deadline) -> Result<Bytes, EngineError> {
+/// Commits an entry with the highest version that all members support, or fails if that version is below `needed`. Must
+/// be called on the leader. Returns the state machine's encoded reply, which is empty if `needed` is agreed already.
+pub(super) async fn raise_agreed_version(
+    consensus: &Consensus,
+    needed: u32,
+    deadline: Deadline,
+) -> Result<Bytes, EngineError> {
     if consensus.machine_versions().agreed >= needed {
         return Ok(Bytes::new());
     }
     let members = consensus.membership();
-    let request = Request::agreement(supported_by_all(consensus, &members, needed, deadline).await?).to_bytes();
-    let proposed = timeout_at(deadline, consensus.propose_for_members(members, request)).await;
-    let reply = proposed.map_err(|_| write::uncommitted())?.map_err(|error| propose_error(consensus, error))?;
+    let request = Request::agree_on_version(supported_by_all(consensus, &members, needed, deadline).await?).to_bytes();
+    // The entry is proposed only if the membership is still the one whose members were asked.
+    let proposed = timeout_at(deadline, consensus.propose_if_membership_unchanged(members, request)).await;
+    let reply =
+        proposed.map_err(|_| write::commit_timeout_error())?.map_err(|error| propose_error(consensus, error))?;
     reply.ok_or_else(|| unavailable(consensus, "the members are changing"))
 }
 
@@ -42,23 +51,24 @@ async fn supported_by_all(
     needed: u32,
     deadline: Deadline,
 ) -> Result<u32, EngineError> {
-    let own = consensus.machine_versions().supported;
-    // Half of it, so that the caller learns which member is missing.
+    let local_version = consensus.machine_versions().supported;
+    // Wait at most half the remaining time, so that the error names the unreachable member before the deadline.
     let timeout = REPORT_TIMEOUT.min(deadline.saturating_duration_since(Deadline::now()) / 2);
     let reports = membership.members.iter().map(|(id, (member, _))| async move {
         if *id == consensus.node_id() || without!("machine-version") {
-            return (id, Ok(own));
+            return (id, Ok(local_version));
         }
-        (id, consensus.hello_to_member(*id, member, timeout).await.map(|hello| hello.machine_version))
+        (id, consensus.probe_member_with_hello(*id, member, timeout).await.map(|hello| hello.machine_version))
     });
     let mut reports = join_all(reports).await;
-    // An old member is reported before a missing one, because no retry helps.
+    // The error names an outdated member in preference to an unreachable one, because a retry cannot help with an
+    // outdated member.
     reports.sort_by_key(|(_, report)| report.is_err());
     let rejected = |code, cause: String| {
         let message = format!("the command needs version {needed} of the machine, but {cause}");
         Err(EngineError::of(code, Outcome::NotApplied, message))
     };
-    reports.into_iter().try_fold(own, |lowest, (id, report)| match report {
+    reports.into_iter().try_fold(local_version, |lowest, (id, report)| match report {
         Ok(version) if version >= needed => Ok(lowest.min(version)),
         Ok(version) => rejected(ErrorCode::Unsupported, format!("node {id} runs version {version}: upgrade it")),
         Err(reason) => rejected(ErrorCode::Unavailable, format!("node {id} does not report its version: {reason}")),

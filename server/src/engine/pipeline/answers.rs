@@ -1,4 +1,5 @@
-//! The output buffer of a pipeline. Each answer is encoded as soon as it is known, into the message that will carry it.
+//! The output buffer of a pipeline (one client's stream of concurrent operations). Each answer is encoded as soon as it
+//! is known, into the message that will carry it.
 
 use std::collections::VecDeque;
 use std::ptr;
@@ -10,12 +11,12 @@ use d_engine_proto::v1::{self, answer::Reply};
 use prost::Message as _;
 
 use super::table::Telemetry;
-use crate::engine::{Cost, Deadline};
+use crate::engine::{Deadline, ResponseMemory};
 use crate::limits::PIPELINE_BATCH_BYTES_MAX;
 use crate::state_machine::kv::{Page, borrowed_key_value};
 use crate::storage::versions::KeyVersion;
 
-// Fields of `v1::AnswerBatch` and `v1::Answer`.
+// Protobuf field numbers of `v1::AnswerBatch` and `v1::Answer`.
 const ANSWERS: u32 = 1;
 const ID: u32 = 1;
 const PUT: u32 = 5;
@@ -33,8 +34,8 @@ pub(super) enum ReadResult {
 
 impl ReadResult {
     /// The memory of its response; `None` if that is small.
-    pub(super) fn cost(&self) -> Option<Cost> {
-        Cost::of(match self {
+    pub(super) fn cost(&self) -> Option<ResponseMemory> {
+        ResponseMemory::of(match self {
             Self::Key(_, version) => version.as_ref().map_or(0, KeyVersion::memory_bytes),
             Self::Page(_, Page { versions, with_values: true, .. }) => {
                 versions.iter().map(KeyVersion::memory_bytes).sum()
@@ -45,8 +46,9 @@ impl ReadResult {
     }
 }
 
-/// A count of consecutive answers in one message with the same metric labels and start time, as most have.
-pub(crate) struct Answered {
+/// A count of consecutive answers in one message that have the same metric labels and start time. Most answers of a
+/// message do.
+pub(crate) struct AnswerCount {
     /// The equivalent unary method.
     pub(crate) method: &'static str,
     /// When the operations began.
@@ -65,7 +67,7 @@ pub(crate) struct Message {
     /// A `v1::AnswerBatch` behind its envelope.
     pub(crate) bytes: Vec<u8>,
     /// Its answers, for the metrics.
-    pub(crate) answered: Vec<Answered>,
+    pub(crate) answered: Vec<AnswerCount>,
 }
 
 /// All answers that wait to be sent.
@@ -99,14 +101,15 @@ impl Answers {
     }
 
     /// Answers an operation with the result of its read.
-    pub(super) fn found(&mut self, id: u64, telemetry: Telemetry, found: &ReadResult) {
+    pub(super) fn push_read_result(&mut self, id: u64, telemetry: Telemetry, found: &ReadResult) {
         match found {
             ReadResult::Key(header, version) => {
                 self.push(id, &telemetry, "Ok", |answer, encoded| {
                     put_message(answer, GET, |get| {
                         encoded.put(get, header.as_ref());
                         if let Some(version) = version {
-                            borrowed_key_value(version, true).write(get);
+                            let with_value = true;
+                            borrowed_key_value(version, with_value).write(get);
                         }
                     });
                 });
@@ -119,17 +122,17 @@ impl Answers {
                     });
                 });
             }
-            ReadResult::Other(reply) => self.reply(id, telemetry, reply),
+            ReadResult::Other(reply) => self.push_reply(id, telemetry, reply),
         }
     }
 
     /// Answers a put whose response has only a header.
-    pub(super) fn put(&mut self, id: u64, telemetry: &Telemetry, header: Option<&v1::ResponseHeader>) {
+    pub(super) fn push_put_response(&mut self, id: u64, telemetry: &Telemetry, header: Option<&v1::ResponseHeader>) {
         self.push(id, telemetry, "Ok", |answer, encoded| put_message(answer, PUT, |put| encoded.put(put, header)));
     }
 
     /// Answers an operation.
-    pub(super) fn reply(&mut self, id: u64, telemetry: Telemetry, reply: &Reply) {
+    pub(super) fn push_reply(&mut self, id: u64, telemetry: Telemetry, reply: &Reply) {
         let code = match reply {
             Reply::Error(error) => {
                 let code = error.detail.as_ref().and_then(|detail| ErrorCode::from_number(detail.code));
@@ -187,7 +190,7 @@ impl Message {
             {
                 last.count += 1;
             }
-            _ => self.answered.push(Answered { method: telemetry.method, began: telemetry.began, code, count: 1 }),
+            _ => self.answered.push(AnswerCount { method: telemetry.method, began: telemetry.began, code, count: 1 }),
         }
     }
 }
@@ -245,13 +248,13 @@ mod tests {
             lease: 9,
         };
         let mut answers = Answers::default();
-        answers.found(7, telemetry(), &ReadResult::Key(Some(header), Some(version.clone())));
-        answers.found(8, telemetry(), &ReadResult::Key(None, None));
+        answers.push_read_result(7, telemetry(), &ReadResult::Key(Some(header), Some(version.clone())));
+        answers.push_read_result(8, telemetry(), &ReadResult::Key(None, None));
         let page = |with_values, count, next| Page { versions: vec![version.clone(); 2], with_values, count, next };
         let next_header = Some(v1::ResponseHeader { revision: 301, ..header });
-        answers.found(9, telemetry(), &ReadResult::Page(next_header, page(true, None, Some("next".into()))));
-        answers.found(10, telemetry(), &ReadResult::Page(Some(header), page(false, Some(0), None)));
-        answers.put(11, &telemetry(), Some(&header));
+        answers.push_read_result(9, telemetry(), &ReadResult::Page(next_header, page(true, None, Some("next".into()))));
+        answers.push_read_result(10, telemetry(), &ReadResult::Page(Some(header), page(false, Some(0), None)));
+        answers.push_put_response(11, &telemetry(), Some(&header));
         let message = answers.take().unwrap();
         assert!(answers.is_empty() && answers.bytes == 0);
         let found = v1::AnswerBatch::decode(&message.bytes[ENVELOPE_BYTES..]).unwrap().answers;
@@ -276,11 +279,11 @@ mod tests {
         };
         let mut answers = Answers::default();
         for (id, bytes) in (1..).zip([10, PIPELINE_BATCH_BYTES_MAX, 10, 20, PIPELINE_BATCH_BYTES_MAX / 2]) {
-            answers.reply(id, telemetry(), &value(bytes));
+            answers.push_reply(id, telemetry(), &value(bytes));
         }
         let detail = v1::ErrorDetail { code: ErrorCode::Cancelled.number(), ..Default::default() };
         let error = v1::OperationError { detail: Some(detail), message: "cancelled".to_owned() };
-        answers.reply(6, telemetry(), &Reply::Error(error));
+        answers.push_reply(6, telemetry(), &Reply::Error(error));
         assert!(answers.is_full());
         let mut ids = Vec::new();
         while let Some(message) = answers.take() {

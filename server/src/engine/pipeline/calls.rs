@@ -1,18 +1,19 @@
-//! *Calls*: the operations of a pipeline that run as their own futures. These are the infrequent operations, and those
-//! that are forwarded for a client that cannot reach the leader.
+//! The slow path of a pipeline (one client's stream of concurrent operations). A *call* is an operation that runs as
+//! its own future instead of being batched. Calls are the infrequent operations, and the operations that are forwarded
+//! for a client that cannot reach the leader.
 //!
 //! A forwarded operation goes to the leader once, with its session and its deadline. If the outcome is unknown, the
 //! client retries it under the same sequence number, so it is applied exactly once on any path.
 
 use d_engine_proto::v1::{self, Consistency, answer::Reply, command::Command, operation::Request};
 
-use crate::engine::lease::holders::without_holder;
+use crate::engine::lease::holders::renewal_without_holder;
 use crate::engine::operation::{OperationKind, Query, header_of, is_read, with_header};
 use crate::engine::write::{OnFollower, revision_of};
 use crate::engine::{Deadline, Engine, EngineError};
 
 /// An operation that runs as its own future.
-pub(super) enum Call {
+pub(super) enum SlowPathCall {
     /// A read at a past revision.
     Past(Query),
     /// A write whose admission has to wait for other members.
@@ -23,11 +24,12 @@ pub(super) enum Call {
     Forwarded(Request),
 }
 
-impl Call {
+impl SlowPathCall {
     /// The call by which a node that does not lead forwards an operation. `None`: the operation needs no leader.
-    pub(super) fn to_leader(engine: &Engine, request: &Request) -> Option<Self> {
-        let by_lease =
-            |options: v1::ReadOptions| matches!(engine.policy(options.consistency()), Ok(Consistency::Lease));
+    pub(super) fn forward_if_leader_only(engine: &Engine, request: &Request) -> Option<Self> {
+        let by_lease = |options: v1::ReadOptions| {
+            matches!(engine.effective_consistency(options.consistency()), Ok(Consistency::Lease))
+        };
         let needs_leader = match OperationKind::of(request.clone()) {
             OperationKind::Command(_) => true,
             OperationKind::Query(query) => by_lease(query.options()),
@@ -65,17 +67,19 @@ async fn forward(engine: &Engine, request: Request, deadline: Deadline) -> Resul
     match OperationKind::of(request.clone()) {
         OperationKind::Command(command) => engine.write(command, OnFollower::Forward, deadline).await,
         OperationKind::Other(Request::LeaseRenew(v1::LeaseRenewRequest { lease })) => {
-            let results = engine.renew(vec![without_holder(lease)], OnFollower::Forward, deadline).await;
-            engine.renewed_or_not_found(lease, &engine.audit("Lease/Renew", results)?).map(Reply::LeaseRenew)
+            let results = engine.renew(vec![renewal_without_holder(lease)], OnFollower::Forward, deadline).await;
+            engine
+                .renew_response_or_not_found(lease, &engine.audit_result("Lease/Renew", results)?)
+                .map(Reply::LeaseRenew)
         }
         _ => {
             let event = engine.request_audit_event(&request);
-            let reply = engine.operate_on_leader(request, deadline).await;
+            let reply = engine.forward_operation_to_leader(request, deadline).await;
             engine.write_audit_event(event, reply.as_ref().map(|reply| revision_of(header_of(reply).as_ref())));
             let reply = reply?;
             // Clients assume that the node in the header is the node at the address that they used.
-            let own = header_of(&reply).and_then(|header| engine.header(header.revision.into()));
-            Ok(with_header(reply, own))
+            let local_header = header_of(&reply).and_then(|header| engine.header(header.revision.into()));
+            Ok(with_header(reply, local_header))
         }
     }
 }

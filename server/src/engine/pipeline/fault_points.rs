@@ -1,4 +1,5 @@
-//! Pauses an operation at an armed [fault point](crate::faults), and then resumes it on the same path.
+//! Fault injection for tests: pauses an operation of a pipeline at an armed [fault point](crate::faults), and then
+//! resumes it on the same path.
 
 use std::task::{Context, Poll};
 
@@ -16,19 +17,21 @@ type Resume = Box<dyn FnOnce(&mut Pipeline, Telemetry) + Send>;
 pub(super) type Paused = FuturesUnordered<Abortable<BoxFuture<'static, (Ticket, Result<Resume, EngineError>)>>>;
 
 impl Pipeline {
-    pub(super) fn pass(
+    pub(super) fn pass_fault_point(
         &mut self,
         point: &str,
         id: u64,
         telemetry: Telemetry,
         resume: impl FnOnce(&mut Self, Telemetry) + Send + 'static,
     ) {
-        let Some(fault) = crate::faults::armed(point, telemetry.method) else { return resume(self, telemetry) };
+        let Some(fault) = crate::faults::take_armed_fault(point, telemetry.method) else {
+            return resume(self, telemetry);
+        };
         let (handle, registration) = AbortHandle::new_pair();
         // A test that silences an operation must be able to cancel it.
         let ticket = self
             .table
-            .insert(id, PendingOperation::new(self.now, telemetry, 0, Stage::Call { handle, withdrawable: true }));
+            .insert(id, PendingOperation::new(self.now, telemetry, 0, Stage::Running { handle, withdrawable: true }));
         let resume: Resume = Box::new(resume);
         self.paused
             .push(Abortable::new(fault.map(move |passed| (ticket, passed.map(|()| resume))).boxed(), registration));

@@ -1,4 +1,5 @@
-//! Runs many operations of one caller concurrently: tracks them until their deadlines, and answers each exactly once.
+//! A *pipeline* is one client's stream of concurrent operations. This module runs the operations, tracks them until
+//! their deadlines, and answers each exactly once.
 //!
 //! An operation needs no task, timer or wake-up of its own:
 //!
@@ -10,17 +11,17 @@
 //! ```
 //!
 //! A *round* is one read barrier that several reads share. Operations in flight are in a table by ID. Rounds and log
-//! entries refer to them by *ticket*: the ID and a serial number. Once an operation has been answered, cancelled or
-//! timed out, its ticket is stale, and any result that arrives for it is dropped.
+//! entries refer to an operation by its *ticket*: the ID and a serial number. Once an operation has been answered,
+//! cancelled or timed out, its ticket is stale, and any result that arrives for it is dropped.
 //!
 //! Nothing here blocks or spawns: the owner polls the pipeline.
 
 /// Passes a fault point, and continues with a closure that gets the pipeline and the operation's telemetry. Without the
 /// feature `fault-points`, only the closure's body remains.
-macro_rules! pass {
+macro_rules! pass_fault_point {
     ($pipeline:expr, $point:ident, $id:expr, $from:expr, |$this:ident, $telemetry:ident| $resume:expr) => {{
         #[cfg(fault_points)]
-        $pipeline.pass(crate::faults::$point, $id, $from, move |$this, $telemetry| $resume);
+        $pipeline.pass_fault_point(crate::faults::$point, $id, $from, move |$this, $telemetry| $resume);
         #[cfg(not(fault_points))]
         {
             let ($telemetry, $this) = ($from, &mut *$pipeline);
@@ -53,16 +54,16 @@ use futures_util::{FutureExt, StreamExt};
 use tracing::Instrument;
 
 use super::operation::{OperationKind, Query, header_of, method_of};
-use super::write::admission::Admitted;
-use super::write::{revision_of, uncommitted};
+use super::write::admission::AdmittedWrite;
+use super::write::{commit_timeout_error, revision_of};
 use super::{Deadline, Engine, EngineError, WAITING_FOR_QUORUM, WAITING_IN_QUEUE, deadline_exceeded};
 use crate::consensus::{Answer as Applied, Gathering, Role, Ticket};
 use crate::limits::PIPELINE_CALLS_MAX;
-pub(crate) use answers::{Answered, ENVELOPE_BYTES, Message};
+pub(crate) use answers::{AnswerCount, ENVELOPE_BYTES, Message};
 use answers::{Answers, ReadResult};
-use calls::Call;
+use calls::SlowPathCall;
 use reads::Reads;
-use table::{PendingOperation, Stage, Table, Telemetry};
+use table::{OperationTable, PendingOperation, Stage, Telemetry};
 use timer::Timer;
 use writes::HeldWrites;
 
@@ -89,17 +90,17 @@ pub(crate) enum ProtocolViolation {
 /// The operations of one caller. Dropping it cancels those that can still be cancelled.
 pub(crate) struct Pipeline {
     engine: Engine,
-    table: Table,
+    table: OperationTable,
     reads: Reads,
     /// When the current message arrived.
     now: Deadline,
-    /// Writes to be proposed, in the order of their serials.
-    writes: Vec<(Ticket, Admitted)>,
+    /// Writes to be proposed, in the order of the serial numbers of their tickets.
+    writes: Vec<(Ticket, AdmittedWrite)>,
     /// Memory for encoded commands, which are split off: always empty.
     buffer: BytesMut,
     held_writes: Option<HeldWrites>,
     /// Collects the replies to the proposed writes.
-    gathering: Gathering,
+    completion_queue: Gathering,
     applied: Vec<(Ticket, Applied)>,
     /// Operations that wait for a free slot in `calls`.
     waiting: VecDeque<Ticket>,
@@ -119,12 +120,12 @@ impl Pipeline {
         Self {
             reads: Reads::new(engine.inner.kv.revisions()),
             engine,
-            table: Table::default(),
+            table: OperationTable::default(),
             now,
             writes: Vec::new(),
             buffer: BytesMut::new(),
             held_writes: None,
-            gathering: Gathering::default(),
+            completion_queue: Gathering::default(),
             applied: Vec::new(),
             waiting: VecDeque::new(),
             calls: FuturesUnordered::new(),
@@ -137,7 +138,7 @@ impl Pipeline {
     }
 
     /// Replaces the limit of [`PIPELINE_CALLS_MAX`].
-    pub(crate) fn allow_calls(&mut self, calls_max: usize) {
+    pub(crate) fn set_slow_path_concurrency(&mut self, calls_max: usize) {
         self.calls_max = calls_max;
     }
 
@@ -163,7 +164,7 @@ impl Pipeline {
 
     /// Records the arrival of a message of operations, and returns its time. Earlier read barriers do not count for
     /// these operations.
-    pub(crate) fn arrive(&mut self) -> Deadline {
+    pub(crate) fn record_message_arrival(&mut self) -> Deadline {
         self.reads.reset_barrier();
         self.now = Deadline::now();
         self.now
@@ -195,14 +196,15 @@ impl Pipeline {
         let deadline = self.now + timeout;
         let telemetry = Telemetry::new(method_of(&request), self.now, trace.as_ref());
         let forward = forward && self.engine.consensus().role() != Role::Leader;
-        if forward && let Some(call) = Call::to_leader(&self.engine, &request) {
+        if forward && let Some(call) = SlowPathCall::forward_if_leader_only(&self.engine, &request) {
             self.queue_call(id, telemetry, call, bytes, deadline);
             return Ok(());
         }
-        pass!(self, RECEIVED, id, telemetry, |this, telemetry| match OperationKind::of(request) {
+        pass_fault_point!(self, RECEIVED, id, telemetry, |this, telemetry| match OperationKind::of(request) {
             OperationKind::Command(command) => this.begin_write(id, telemetry, command, bytes, deadline),
             OperationKind::Query(query) => this.begin_read(id, telemetry, query, bytes, deadline),
-            OperationKind::Other(request) => this.queue_call(id, telemetry, Call::Other(request), bytes, deadline),
+            OperationKind::Other(request) =>
+                this.queue_call(id, telemetry, SlowPathCall::Other(request), bytes, deadline),
         });
         Ok(())
     }
@@ -224,8 +226,9 @@ impl Pipeline {
         if self.table.contains(id) {
             return Err(ProtocolViolation::InFlight { id });
         }
-        let (telemetry, deadline) = (Telemetry::new("Kv/Get", self.now, None), self.now + timeout);
-        pass!(self, RECEIVED, id, telemetry, |this, telemetry| this.begin_read(
+        let parent_trace = None;
+        let (telemetry, deadline) = (Telemetry::new("Kv/Get", self.now, parent_trace), self.now + timeout);
+        pass_fault_point!(self, RECEIVED, id, telemetry, |this, telemetry| this.begin_read(
             id,
             telemetry,
             Query::Get(request),
@@ -245,8 +248,9 @@ impl Pipeline {
             // A cancellation or a protocol violation, neither of which has an answer of its own.
             return self.begin(operation, 0, Duration::ZERO);
         }
-        self.engine.audit_permission_check(method, None, Err(&error));
-        self.push(id, Telemetry::new(method, self.now, None), Err(error));
+        let (accessed_keys, parent_trace) = (None, None);
+        self.engine.audit_permission_check(method, accessed_keys, Err(&error));
+        self.push(id, Telemetry::new(method, self.now, parent_trace), Err(error));
         Ok(())
     }
 
@@ -255,19 +259,19 @@ impl Pipeline {
             telemetry.set_audit_event(event);
         }
         match self.reads.begin(&self.engine, &query, self.answers.is_full()) {
-            reads::Attempt::Answered(result) => self.push_found(id, telemetry, result),
-            reads::Attempt::Waits(wait) => {
-                let stage = Stage::Read(query.detached());
+            reads::ReadAttempt::Answered(result) => self.push_read_result(id, telemetry, result),
+            reads::ReadAttempt::Waits(wait) => {
+                let stage = Stage::Read(query.into_owned());
                 let ticket = self.insert(id, PendingOperation::new(deadline, telemetry, bytes, stage));
                 self.reads.park(ticket, deadline, wait);
             }
-            reads::Attempt::Past => {
-                self.queue_call(id, telemetry, Call::Past(query.detached()), bytes, deadline);
+            reads::ReadAttempt::Past => {
+                self.queue_call(id, telemetry, SlowPathCall::Past(query.into_owned()), bytes, deadline);
             }
         }
     }
 
-    fn queue_call(&mut self, id: u64, telemetry: Telemetry, call: Call, bytes: usize, deadline: Deadline) {
+    fn queue_call(&mut self, id: u64, telemetry: Telemetry, call: SlowPathCall, bytes: usize, deadline: Deadline) {
         let stage = Stage::Queued(Box::new(call));
         let ticket = self.insert(id, PendingOperation::new(deadline, telemetry, bytes, stage));
         self.waiting.push_back(ticket);
@@ -282,18 +286,18 @@ impl Pipeline {
     fn cancel(&mut self, id: u64) {
         let cancelled = match self.table.get(id) {
             Some(PendingOperation { stage: Stage::Read(_) | Stage::Queued(_), .. }) => true,
-            Some(PendingOperation { stage: Stage::Write, serial, .. }) => self.gathering.withdraw(*serial),
-            Some(PendingOperation { stage: Stage::Call { handle, withdrawable: true }, .. }) => {
+            Some(PendingOperation { stage: Stage::Write, serial, .. }) => self.completion_queue.withdraw(*serial),
+            Some(PendingOperation { stage: Stage::Running { handle, withdrawable: true }, .. }) => {
                 handle.abort();
                 true
             }
-            Some(PendingOperation { stage: Stage::Call { .. }, .. }) | None => false,
+            Some(PendingOperation { stage: Stage::Running { .. }, .. }) | None => false,
         };
         if cancelled && let Some(pending) = self.table.remove(id) {
             let detail = v1::ErrorDetail::of(ErrorCode::Cancelled, Outcome::NotApplied);
             let message = "the operation was cancelled".to_owned();
             let error = v1::OperationError { detail: Some(detail), message };
-            self.answers.reply(id, pending.telemetry, &Reply::Error(error));
+            self.answers.push_reply(id, pending.telemetry, &Reply::Error(error));
         }
     }
 
@@ -308,8 +312,8 @@ impl Pipeline {
                 reads.into_iter().for_each(|ticket| self.finish(ticket, Err(error.clone())));
             }
             self.read();
-            // Last, since reads that were just tried may be waiting for a revision now.
-            self.reads.poll_behind(context);
+            // This is polled last, since reads that were just tried may be waiting for a revision now.
+            self.reads.poll_revision_waiters(context);
             self.read();
             self.poll_calls(context);
             #[cfg(fault_points)]
@@ -340,17 +344,17 @@ impl Pipeline {
                 continue;
             };
             match self.reads.read(&self.engine, query, read_time) {
-                reads::Attempt::Answered(result) => {
+                reads::ReadAttempt::Answered(result) => {
                     if let Some(pending) = self.table.remove_by_ticket(ticket) {
-                        self.push_found(ticket.id, pending.telemetry, result);
+                        self.push_read_result(ticket.id, pending.telemetry, result);
                     }
                 }
-                reads::Attempt::Waits(wait) => self.reads.park(ticket, *deadline, wait),
-                reads::Attempt::Past => {
+                reads::ReadAttempt::Waits(wait) => self.reads.park(ticket, *deadline, wait),
+                reads::ReadAttempt::Past => {
                     if let Some(PendingOperation { stage, .. }) = self.table.find_mut(ticket)
                         && let Stage::Read(query) = mem::take(stage)
                     {
-                        *stage = Stage::Queued(Box::new(Call::Past(query)));
+                        *stage = Stage::Queued(Box::new(SlowPathCall::Past(query)));
                         self.waiting.push_back(ticket);
                     }
                 }
@@ -367,7 +371,7 @@ impl Pipeline {
                 self.call(ticket);
             }
             match self.calls.poll_next_unpin(context) {
-                // Aborted by `cancel`, which has answered it.
+                // The call was aborted by `cancel`, which has already answered the operation.
                 Poll::Ready(Some(Err(_))) => {}
                 Poll::Ready(Some(Ok((ticket, result)))) => self.finish(ticket, result),
                 Poll::Ready(None) | Poll::Pending => return,
@@ -384,7 +388,7 @@ impl Pipeline {
         let Some(PendingOperation { stage, deadline, telemetry, .. }) = self.table.find_mut(ticket) else { return };
         let (handle, registration) = AbortHandle::new_pair();
         if let Stage::Queued(call) = mem::take(stage) {
-            *stage = Stage::Call { handle, withdrawable: call.is_read() };
+            *stage = Stage::Running { handle, withdrawable: call.is_read() };
             let run = call.run(self.engine.clone(), *deadline).instrument(telemetry.span());
             let answered = run.map(move |result| (ticket, result)).boxed();
             self.calls.push(Abortable::new(answered, registration));
@@ -403,12 +407,12 @@ impl Pipeline {
     /// How many reads wait for a revision.
     #[cfg(test)]
     pub(super) fn reads_behind(&self) -> usize {
-        self.reads.behind.len()
+        self.reads.revision_waiters.len()
     }
 
     fn check_deadlines(&mut self, now: Deadline) {
-        let (due, earliest) = self.table.take_due(now);
-        self.reads.drop_stale_behind(&self.table);
+        let (due, earliest) = self.table.take_timed_out(now);
+        self.reads.drop_stale_revision_waiters(&self.table);
         self.timer.earliest = earliest;
         self.timer.checked = now;
         for (id, pending) in due {
@@ -416,18 +420,22 @@ impl Pipeline {
                 Stage::Read(query) => {
                     let minimum = Revision(query.options().min_revision);
                     let applied = self.engine.revision();
-                    if minimum > applied { self.engine.behind(minimum) } else { deadline_exceeded(WAITING_FOR_QUORUM) }
+                    if minimum > applied {
+                        self.engine.revision_not_applied_error(minimum)
+                    } else {
+                        deadline_exceeded(WAITING_FOR_QUORUM)
+                    }
                 }
                 Stage::Queued(_) => deadline_exceeded(WAITING_IN_QUEUE),
-                Stage::Write if self.gathering.withdraw(pending.serial) => deadline_exceeded(WAITING_IN_QUEUE),
-                Stage::Write | Stage::Call { .. } => uncommitted(),
+                Stage::Write if self.completion_queue.withdraw(pending.serial) => deadline_exceeded(WAITING_IN_QUEUE),
+                Stage::Write | Stage::Running { .. } => commit_timeout_error(),
             };
             self.push(id, pending.telemetry, Err(error));
         }
         if self.is_idle() {
             // Frees the memory of a burst: the timer fires once more after the last operation.
             (self.writes, self.applied, self.waiting) = Default::default();
-            self.gathering.shrink();
+            self.completion_queue.shrink();
             self.reads.shrink();
         }
     }
@@ -435,7 +443,7 @@ impl Pipeline {
     /// Answers an operation, if it is still in flight.
     fn finish(&mut self, ticket: Ticket, result: Result<Reply, EngineError>) {
         if let Some(pending) = self.table.remove_by_ticket(ticket) {
-            pass!(self, BEFORE_REPLY, ticket.id, pending.telemetry, |this, telemetry| this
+            pass_fault_point!(self, BEFORE_REPLY, ticket.id, pending.telemetry, |this, telemetry| this
                 .push(ticket.id, telemetry, result));
         }
     }
@@ -445,16 +453,16 @@ impl Pipeline {
             let outcome = result.as_ref().map(|reply| revision_of(header_of(reply).as_ref()));
             self.engine.write_audit_event(Some(event), outcome);
         }
-        self.answers.reply(id, telemetry, &result.unwrap_or_else(|error| error_reply(&error)));
+        self.answers.push_reply(id, telemetry, &result.unwrap_or_else(|error| error_reply(&error)));
     }
 
-    fn push_found(&mut self, id: u64, mut telemetry: Telemetry, result: Result<ReadResult, EngineError>) {
+    fn push_read_result(&mut self, id: u64, mut telemetry: Telemetry, result: Result<ReadResult, EngineError>) {
         if let Some(event) = telemetry.take_audit_event() {
             self.engine.write_audit_event(Some(event), result.as_ref().map(|_| self.engine.revision()));
         }
-        pass!(self, BEFORE_REPLY, id, telemetry, |this, telemetry| match result {
-            Ok(found) => this.answers.found(id, telemetry, &found),
-            Err(error) => this.answers.reply(id, telemetry, &error_reply(&error)),
+        pass_fault_point!(self, BEFORE_REPLY, id, telemetry, |this, telemetry| match result {
+            Ok(found) => this.answers.push_read_result(id, telemetry, &found),
+            Err(error) => this.answers.push_reply(id, telemetry, &error_reply(&error)),
         });
     }
 }

@@ -1,4 +1,5 @@
-//! The reads of a pipeline. All reads that may share a read barrier do so, and wait for it together.
+//! The reads of a pipeline (one client's stream of concurrent operations). Reads are batched: a *round* is one read
+//! barrier (such as a `ReadIndex` request) that all waiting reads share. A ticket identifies a waiting read.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -13,12 +14,12 @@ use tokio::sync::{oneshot, watch};
 use tokio_stream::wrappers::WatchStream;
 
 use super::answers::ReadResult;
-use super::table::Table;
+use super::table::OperationTable;
 use crate::consensus::{Role, Ticket};
 use crate::engine::operation::{Query, with_header};
 use crate::engine::read::read_barrier;
-use crate::engine::read::rule::{ReadAction, ReadBlocker, ReadTime, next_action};
-use crate::engine::{Cost, Deadline, Engine, EngineError, Permit};
+use crate::engine::read::rule::{ReadAction, ReadBlocker, ReadTime, next_read_action};
+use crate::engine::{Deadline, Engine, EngineError, MemoryPermit, ResponseMemory};
 use crate::limits::{PIPELINE_OPERATIONS_MAX, PIPELINE_ROUNDS_MAX};
 use crate::state_machine::StoreTime;
 use crate::state_machine::kv::{KvError, Store, check_response_size};
@@ -29,7 +30,7 @@ pub(super) enum Wait {
     /// Space for its answer in the output buffer.
     OutputSpace(ReadTime),
     /// A permit from the node's memory pool, because its response is large.
-    Memory(Cost, ReadTime),
+    Memory(ResponseMemory, ReadTime),
     /// The read barrier: a quorum's confirmation or, for a lease read, that enough entries are applied here.
     Barrier(Consistency),
     /// A change of the store.
@@ -37,7 +38,7 @@ pub(super) enum Wait {
 }
 
 /// The result of trying to answer a read at once.
-pub(super) enum Attempt {
+pub(super) enum ReadAttempt {
     Answered(Result<ReadResult, EngineError>),
     Waits(Wait),
     /// The read is at a past revision, and needs the history.
@@ -54,9 +55,9 @@ pub(super) struct Reads {
     ready: VecDeque<(Ticket, ReadTime)>,
     /// Reads for the next round.
     round: Vec<Ticket>,
-    /// Whether one of them needs a quorum.
+    /// Whether a read in `round` needs a quorum.
     needs_quorum: bool,
-    /// Reads that wait until what is due at `due_at` has expired.
+    /// Reads that wait until the leases and sessions that are due at `due_at` have expired.
     due: Vec<Ticket>,
     due_at: StoreTime,
     /// The latest deadline of the reads for the next round. The pipeline enforces each operation's own deadline.
@@ -65,14 +66,14 @@ pub(super) struct Reads {
     /// The reads of failed rounds.
     failed: VecDeque<(Vec<Ticket>, EngineError)>,
     /// Reads that wait for a revision.
-    pub(super) behind: Vec<(Revision, Ticket, ReadTime)>,
+    pub(super) revision_waiters: Vec<(Revision, Ticket, ReadTime)>,
     revisions: WatchStream<Revision>,
     /// Reads that wait for memory. Only the first is in the node's queue, as `pending_permit`.
-    large: VecDeque<(Ticket, Cost, ReadTime)>,
-    pending_permit: Option<oneshot::Receiver<Permit>>,
+    large: VecDeque<(Ticket, ResponseMemory, ReadTime)>,
+    pending_permit: Option<oneshot::Receiver<MemoryPermit>>,
     /// The permit for the first read in `ready`. It lasts until the response is built: the message is counted when it
     /// is sent.
-    permit: Option<Permit>,
+    permit: Option<MemoryPermit>,
 }
 
 /// The reads that shared one read barrier or one wait for expiry, and the result of that wait.
@@ -95,7 +96,7 @@ impl Reads {
             latest: None,
             rounds: FuturesUnordered::new(),
             failed: VecDeque::new(),
-            behind: Vec::new(),
+            revision_waiters: Vec::new(),
             revisions: WatchStream::from_changes(revisions),
             large: VecDeque::new(),
             pending_permit: None,
@@ -109,22 +110,22 @@ impl Reads {
     }
 
     /// Serves a read at once if it needs no barrier, unless the output buffer is `full`.
-    pub(super) fn begin(&mut self, engine: &Engine, query: &Query, full: bool) -> Attempt {
-        let read_time = match query.check().and_then(|()| engine.policy(query.options().consistency())) {
+    pub(super) fn begin(&mut self, engine: &Engine, query: &Query, full: bool) -> ReadAttempt {
+        let read_time = match query.check().and_then(|()| engine.effective_consistency(query.options().consistency())) {
             Ok(Consistency::Eventual) => None,
-            Ok(Consistency::Lease) => match self.lease.get_or_insert_with(|| lease(engine)) {
+            Ok(Consistency::Lease) => match self.lease.get_or_insert_with(|| read_time_by_leader_lease(engine)) {
                 Ok(Some(now)) => Some(*now),
-                Ok(None) => return Attempt::Waits(Wait::Barrier(Consistency::Lease)),
-                Err(error) => return Attempt::Answered(Err(error.clone())),
+                Ok(None) => return ReadAttempt::Waits(Wait::Barrier(Consistency::Lease)),
+                Err(error) => return ReadAttempt::Answered(Err(error.clone())),
             },
-            Ok(policy) => return Attempt::Waits(Wait::Barrier(policy)),
-            Err(error) => return Attempt::Answered(Err(error)),
+            Ok(policy) => return ReadAttempt::Waits(Wait::Barrier(policy)),
+            Err(error) => return ReadAttempt::Answered(Err(error)),
         };
-        if full { Attempt::Waits(Wait::OutputSpace(read_time)) } else { self.read(engine, query, read_time) }
+        if full { ReadAttempt::Waits(Wait::OutputSpace(read_time)) } else { self.read(engine, query, read_time) }
     }
 
     /// Serves a read that has passed its barrier from memory, if the store has the requested state.
-    pub(super) fn read(&mut self, engine: &Engine, query: &Query, read_time: ReadTime) -> Attempt {
+    pub(super) fn read(&mut self, engine: &Engine, query: &Query, read_time: ReadTime) -> ReadAttempt {
         let kv = &engine.inner.kv;
         match query {
             Query::Get(_) => kv.with_store(|store| self.read_from(store, engine, query, read_time)),
@@ -133,25 +134,25 @@ impl Reads {
         }
     }
 
-    fn read_from(&mut self, store: &Store, engine: &Engine, query: &Query, read_time: ReadTime) -> Attempt {
-        match next_action(store, query.options(), read_time) {
+    fn read_from(&mut self, store: &Store, engine: &Engine, query: &Query, read_time: ReadTime) -> ReadAttempt {
+        match next_read_action(store, query.options(), read_time) {
             ReadAction::Answer => {
-                if let Err(error) = engine.permit_accesses(store, query.keys()) {
-                    return Attempt::Answered(Err(error));
+                if let Err(error) = engine.authorize_key_access(store, query.keys()) {
+                    return ReadAttempt::Answered(Err(error));
                 }
                 let header = self.header(store, engine);
                 let found = find(query, store, header).map_err(EngineError::from);
                 if let Some(cost) = found.as_ref().ok().and_then(ReadResult::cost)
-                    && self.permit.take().or_else(|| engine.responses().try_acquire(cost)).is_none()
+                    && self.permit.take().or_else(|| engine.response_pools().try_acquire(cost)).is_none()
                 {
-                    return Attempt::Waits(Wait::Memory(cost, read_time));
+                    return ReadAttempt::Waits(Wait::Memory(cost, read_time));
                 }
-                Attempt::Answered(found)
+                ReadAttempt::Answered(found)
             }
-            ReadAction::Wait(blocker) => Attempt::Waits(Wait::Store(blocker, read_time)),
-            ReadAction::Past => Attempt::Past,
+            ReadAction::Wait(blocker) => ReadAttempt::Waits(Wait::Store(blocker, read_time)),
+            ReadAction::Past => ReadAttempt::Past,
             // Clients can ask other members, even while this node still waits to become one.
-            ReadAction::NoData => Attempt::Answered(Err(engine.no_data_error())),
+            ReadAction::NoData => ReadAttempt::Answered(Err(engine.not_joined_error())),
         }
     }
 
@@ -176,7 +177,9 @@ impl Reads {
                 self.needs_quorum |= policy != Consistency::Lease;
                 self.round.push(ticket);
             }
-            Wait::Store(ReadBlocker::Revision(minimum), read_time) => self.behind.push((minimum, ticket, read_time)),
+            Wait::Store(ReadBlocker::Revision(minimum), read_time) => {
+                self.revision_waiters.push((minimum, ticket, read_time));
+            }
             Wait::Store(ReadBlocker::Expiry(now), _) => {
                 self.due_at = self.due_at.max(now);
                 self.due.push(ticket);
@@ -187,7 +190,7 @@ impl Reads {
     /// The next read that can be tried.
     pub(super) fn next_ready(&mut self) -> Option<(Ticket, ReadTime)> {
         if self.ready.is_empty() {
-            // Its read has timed out or was cancelled.
+            // If a memory permit is left over, its read has timed out or was cancelled.
             self.permit = None;
         }
         self.ready.pop_front()
@@ -215,13 +218,14 @@ impl Reads {
 
     /// Begins a round for all reads that wait for one, unless too many rounds are in flight. Also requests a memory
     /// permit.
-    pub(super) fn start_rounds(&mut self, engine: &Engine, table: &Table) {
+    pub(super) fn start_rounds(&mut self, engine: &Engine, table: &OperationTable) {
         self.drop_stale_tickets(table);
         if self.needs_permit() {
             while self.large.front().is_some_and(|(ticket, ..)| !table.is_pending(*ticket)) {
                 self.large.pop_front();
             }
-            self.pending_permit = self.large.front().map(|(_, cost, _)| engine.responses().acquire_for_pipeline(*cost));
+            self.pending_permit =
+                self.large.front().map(|(_, cost, _)| engine.response_pools().acquire_for_pipeline(*cost));
         }
         if !self.has_round() {
             return;
@@ -266,39 +270,40 @@ impl Reads {
     }
 
     /// Makes those reads ready whose revision has been applied.
-    pub(super) fn poll_behind(&mut self, context: &mut Context<'_>) {
+    pub(super) fn poll_revision_waiters(&mut self, context: &mut Context<'_>) {
         // The first poll reports any change since the reads were tried. The next change wakes the task only after a
         // poll that found none.
-        while !self.behind.is_empty()
+        while !self.revision_waiters.is_empty()
             && let Poll::Ready(Some(current)) = self.revisions.poll_next_unpin(context)
         {
-            let reached = self.behind.extract_if(.., |(minimum, ..)| *minimum <= current);
+            let reached = self.revision_waiters.extract_if(.., |(minimum, ..)| *minimum <= current);
             self.ready.extend(reached.map(|(_, ticket, read_time)| (ticket, read_time)));
         }
     }
 
     /// Drops reads that timed out or were cancelled while they waited for a revision: that revision may never come, and
     /// until then each new revision wakes the pipeline.
-    pub(super) fn drop_stale_behind(&mut self, table: &Table) {
-        self.behind.retain(|(_, ticket, _)| table.is_pending(*ticket));
+    pub(super) fn drop_stale_revision_waiters(&mut self, table: &OperationTable) {
+        self.revision_waiters.retain(|(_, ticket, _)| table.is_pending(*ticket));
     }
 
-    /// Frees the memory of the queues. Only while no operation is in flight: any tickets left in them are stale.
+    /// Frees the memory of the queues. Must be called only while no operation is in flight, when any tickets left in
+    /// the queues are stale.
     pub(super) fn shrink(&mut self) {
-        (self.ready, self.round, self.due, self.behind) = Default::default();
+        (self.ready, self.round, self.due, self.revision_waiters) = Default::default();
         (self.large, self.pending_permit, self.permit) = Default::default();
     }
 
     /// Bounds the number of stale tickets, which operations leave behind when they time out or are cancelled.
-    fn drop_stale_tickets(&mut self, table: &Table) {
+    fn drop_stale_tickets(&mut self, table: &OperationTable) {
         const MANY: usize = 2 * PIPELINE_OPERATIONS_MAX;
         for tickets in [&mut self.round, &mut self.due] {
             if tickets.len() > MANY {
                 tickets.retain(|ticket| table.is_pending(*ticket));
             }
         }
-        if self.behind.len() > MANY {
-            self.drop_stale_behind(table);
+        if self.revision_waiters.len() > MANY {
+            self.drop_stale_revision_waiters(table);
         }
         if self.large.len() > MANY {
             self.large.retain(|(ticket, ..)| table.is_pending(*ticket));
@@ -313,14 +318,14 @@ impl Reads {
 fn find(query: &Query, store: &Store, header: Option<v1::ResponseHeader>) -> Result<ReadResult, KvError> {
     Ok(match query {
         Query::Get(request) => {
-            ReadResult::Key(header, store.version(&request.key).map(check_response_size).transpose()?.cloned())
+            ReadResult::Key(header, store.current_version(&request.key).map(check_response_size).transpose()?.cloned())
         }
         Query::Range(request) => ReadResult::Page(header, store.page(request)?),
-        query => ReadResult::Other(Box::new(with_header(query.answer(store)?, header))),
+        query => ReadResult::Other(Box::new(with_header(query.evaluate(store)?, header))),
     })
 }
 
-fn lease(engine: &Engine) -> Result<ReadTime, EngineError> {
+fn read_time_by_leader_lease(engine: &Engine) -> Result<ReadTime, EngineError> {
     match engine.consensus().read_by_lease() {
         None if engine.consensus().role() != Role::Leader => Err(engine.not_leader()),
         read_time => Ok(read_time),
@@ -343,7 +348,7 @@ mod tests {
         }
         for (current, expected) in [(2, vec![]), (4, vec![3, 4]), (9, vec![5])] {
             revisions.send_replace(Revision(current));
-            reads.poll_behind(&mut Context::from_waker(Waker::noop()));
+            reads.poll_revision_waiters(&mut Context::from_waker(Waker::noop()));
             let tried: Vec<_> = std::iter::from_fn(|| reads.next_ready()).map(|(ticket, _)| ticket.id).collect();
             assert_eq!(tried, expected, "at revision {current}");
         }

@@ -1,4 +1,5 @@
-//! The table of a pipeline's operations in flight, by ID.
+//! The table of in-flight operations of a pipeline (one client's stream of concurrent operations), by ID. A *ticket* is
+//! an operation's ID plus a serial number, which distinguishes it from earlier operations with the same ID.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -8,7 +9,7 @@ use d_engine_proto::v1;
 use futures_util::future::AbortHandle;
 use tracing::Span;
 
-use super::calls::Call;
+use super::calls::SlowPathCall;
 use crate::consensus::Ticket;
 use crate::engine::Deadline;
 use crate::engine::auth::audit::AuditEvent;
@@ -31,21 +32,22 @@ pub(crate) struct Telemetry {
 
 /// The spans and the audit event of an operation.
 struct TraceAndAudit {
-    call: Span,
+    request_span: Span,
     proposal: Span,
     event: Option<Box<AuditEvent>>,
 }
 
 impl Default for TraceAndAudit {
     fn default() -> Self {
-        Self { call: Span::none(), proposal: Span::none(), event: None }
+        Self { request_span: Span::none(), proposal: Span::none(), event: None }
     }
 }
 
 impl Telemetry {
     pub(super) fn new(method: &'static str, began: Deadline, parent: Option<&v1::TraceContext>) -> Self {
-        let call = trace::call(method, parent);
-        let records = (!call.is_disabled()).then(|| Box::new(TraceAndAudit { call, ..TraceAndAudit::default() }));
+        let request_span = trace::call(method, parent);
+        let records =
+            (!request_span.is_disabled()).then(|| Box::new(TraceAndAudit { request_span, ..TraceAndAudit::default() }));
         Self { method, began, records }
     }
 
@@ -61,13 +63,13 @@ impl Telemetry {
 
     /// The span of the whole operation.
     pub(super) fn span(&self) -> Span {
-        self.records.as_ref().map_or_else(Span::none, |records| records.call.clone())
+        self.records.as_ref().map_or_else(Span::none, |records| records.request_span.clone())
     }
 
     /// Begins the span of the proposal, and returns its context if it is recorded.
     pub(super) fn begin_proposal(mut self) -> (Self, Option<v1::TraceContext>) {
         let context = self.records.as_mut().and_then(|records| {
-            records.proposal = records.call.in_scope(trace::propose);
+            records.proposal = records.request_span.in_scope(trace::propose);
             trace::context(&records.proposal)
         });
         (self, context)
@@ -76,14 +78,14 @@ impl Telemetry {
     /// Records the operation's result code in its span.
     pub(super) fn record_result(&self, code: &'static str) {
         if let Some(records) = &self.records {
-            trace::ended(&records.call, code);
+            trace::ended(&records.request_span, code);
         }
     }
 }
 
 /// An operation in flight.
 pub(super) struct PendingOperation {
-    /// Distinguishes this operation from earlier ones with the same ID. Set by [`Table::insert`].
+    /// Distinguishes this operation from earlier ones with the same ID. Set by [`OperationTable::insert`].
     pub(super) serial: u64,
     pub(super) deadline: Deadline,
     pub(super) telemetry: Telemetry,
@@ -92,13 +94,13 @@ pub(super) struct PendingOperation {
     /// Whether this is a write whose answer contains values, and so may reach the maximum size of an answer.
     pub(super) returns_values: bool,
     /// The key of an increment, whose response has its TTL.
-    pub(super) counter: Option<Box<[u8]>>,
+    pub(super) counter_key: Option<Box<[u8]>>,
     pub(super) stage: Stage,
 }
 
 impl PendingOperation {
     pub(super) fn new(deadline: Deadline, telemetry: Telemetry, bytes: usize, stage: Stage) -> Self {
-        Self { serial: 0, deadline, telemetry, bytes, returns_values: false, counter: None, stage }
+        Self { serial: 0, deadline, telemetry, bytes, returns_values: false, counter_key: None, stage }
     }
 }
 
@@ -111,9 +113,9 @@ pub(super) enum Stage {
     #[default]
     Write,
     /// A call that waits for a free slot.
-    Queued(Box<Call>),
+    Queued(Box<SlowPathCall>),
     /// A running call, which enforces its own deadline.
-    Call {
+    Running {
         handle: AbortHandle,
         /// Whether the call is read-only, so that it can be dropped at any time.
         withdrawable: bool,
@@ -156,7 +158,7 @@ impl Hasher for IdHasher {
 
 /// The operations in flight.
 #[derive(Default)]
-pub(super) struct Table {
+pub(super) struct OperationTable {
     operations: HashMap<u64, PendingOperation, IdHasher>,
     /// The sum of the sizes of all operations.
     bytes: usize,
@@ -165,7 +167,7 @@ pub(super) struct Table {
     last_serial: u64,
 }
 
-impl Table {
+impl OperationTable {
     pub(super) fn len(&self) -> usize {
         self.operations.len()
     }
@@ -234,10 +236,10 @@ impl Table {
 
     /// Removes the operations whose deadline has passed, and returns them with the next deadline. Running calls enforce
     /// their own deadlines.
-    pub(super) fn take_due(&mut self, now: Deadline) -> (Vec<(u64, PendingOperation)>, Option<Deadline>) {
+    pub(super) fn take_timed_out(&mut self, now: Deadline) -> (Vec<(u64, PendingOperation)>, Option<Deadline>) {
         let mut earliest = None;
         let is_due = |_: &u64, pending: &mut PendingOperation| {
-            if matches!(pending.stage, Stage::Call { .. }) {
+            if matches!(pending.stage, Stage::Running { .. }) {
                 return false;
             }
             if pending.deadline > now {
@@ -270,7 +272,7 @@ mod tests {
 
     #[test]
     fn a_ticket_is_worth_nothing_for_the_next_operation_of_its_id() {
-        let mut table = Table::default();
+        let mut table = OperationTable::default();
         let first = table.insert(7, pending(Deadline::now()));
         assert!(table.is_pending(first));
         assert!(table.remove(7).is_some());
@@ -283,13 +285,13 @@ mod tests {
 
     #[test]
     fn expired_operations_are_taken_out_and_the_next_deadline_is_returned() {
-        let mut table = Table::default();
+        let mut table = OperationTable::default();
         let now = Deadline::now();
         let later = now + Duration::from_secs(1);
         for (id, deadline) in [(1, now), (2, later), (3, later + Duration::from_secs(1))] {
             table.insert(id, pending(deadline));
         }
-        let (due, next) = table.take_due(now);
+        let (due, next) = table.take_timed_out(now);
         assert_eq!((due.iter().map(|(id, _)| *id).collect::<Vec<_>>(), next), (vec![1], Some(later)));
         assert_eq!((table.len(), table.bytes, table.returning_values), (2, 20, 2));
     }

@@ -1,4 +1,4 @@
-//! One timer for the deadlines of all operations in a pipeline.
+//! One timer for the deadlines of all operations in a pipeline (one client's stream of concurrent operations).
 
 use std::pin::Pin;
 use std::task::{Context, Poll};

@@ -1,4 +1,5 @@
-//! Writes of a pipeline. Those that have begun are proposed together, and answered once their log entry is applied.
+//! The writes of a pipeline (one client's stream of concurrent operations). All admitted writes are proposed as one
+//! batch, and each is answered once its log entry is applied.
 
 use std::mem;
 use std::sync::OnceLock;
@@ -11,20 +12,20 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
 use super::Pipeline;
-use super::calls::Call;
+use super::calls::SlowPathCall;
 use super::table::{PendingOperation, Stage, Telemetry};
 use crate::consensus::{ProposeError, Ticket};
-use crate::engine::write::admission::{Admitted, Source};
-use crate::engine::write::counter_key;
+use crate::engine::write::admission::{AdmittedWrite, WriteSource};
+use crate::engine::write::incremented_key;
 use crate::engine::{Deadline, EngineError, WAITING_IN_QUEUE, deadline_exceeded, operation};
-use crate::state_machine::kv::{KeyAccess, any_access};
+use crate::state_machine::kv::{KeyAccess, any_key_access};
 
 /// Commands are encoded into shared buffers of this size, unless a command is larger.
 const BUFFER_BYTES: usize = 8 << 10;
 
-/// Writes that wait until everything due has expired.
+/// Writes that are held back until all overdue leases and sessions have expired.
 pub(super) struct HeldWrites {
-    writes: Vec<(Ticket, Admitted)>,
+    writes: Vec<(Ticket, AdmittedWrite)>,
     expired: BoxFuture<'static, Result<(), EngineError>>,
 }
 
@@ -38,30 +39,30 @@ impl Pipeline {
         bytes: usize,
         deadline: Deadline,
     ) {
-        if self.engine.must_wait(&command) {
-            return self.queue_call(id, telemetry, Call::Write(command), bytes, deadline);
+        if self.engine.admission_may_wait(&command) {
+            return self.queue_call(id, telemetry, SlowPathCall::Write(command), bytes, deadline);
         }
         if self.buffer.capacity() == 0 {
             self.buffer.reserve(BUFFER_BYTES);
         }
         // An increment reads its key, but returns only a number.
         let returns_values = !matches!(command, Command::Increment(_))
-            && any_access(&command, |access| match access {
+            && any_key_access(&command, |access| match access {
                 KeyAccess::Read(_) => true,
                 KeyAccess::Put { .. } | KeyAccess::Increment { .. } | KeyAccess::Delete(_) => false,
             });
-        let counter = counter_key(&command);
+        let counter_key = incremented_key(&command);
         let ((mut telemetry, trace), audit) = (telemetry.begin_proposal(), OnceLock::new());
-        let source = Source::Caller { forwards: false, trace, audit: &audit, buffer: &mut self.buffer };
+        let source = WriteSource::Caller { forwards: false, trace, audit: &audit, buffer: &mut self.buffer };
         let admitted = self.engine.admit(command.into(), source);
         if let Some(event) = audit.into_inner() {
             telemetry.set_audit_event(event);
         }
         match admitted {
-            Ok(write) => pass!(self, BEFORE_PROPOSE, id, telemetry, |this, telemetry| {
+            Ok(write) => pass_fault_point!(self, BEFORE_PROPOSE, id, telemetry, |this, telemetry| {
                 let pending = PendingOperation {
                     returns_values,
-                    counter,
+                    counter_key,
                     ..PendingOperation::new(deadline, telemetry, bytes, Stage::Write)
                 };
                 let ticket = this.insert(id, pending);
@@ -77,20 +78,20 @@ impl Pipeline {
             return;
         }
         let now = Deadline::now();
-        // Rare: most operations have seconds left.
+        // Writes that have already timed out are not proposed. That is rare: most operations have seconds left.
         if self.timer.earliest.is_some_and(|earliest| earliest <= now) {
             let in_time = |ticket: Ticket| self.table.find(ticket).is_some_and(|pending| pending.deadline > now);
             let due: Vec<_> = self.writes.extract_if(.., |(ticket, _)| !in_time(*ticket)).collect();
             due.into_iter().for_each(|(ticket, _)| self.finish(ticket, Err(deadline_exceeded(WAITING_IN_QUEUE))));
         }
-        if self.engine.due_now().is_none() {
-            self.engine.propose_all(self.writes.drain(..), &self.gathering);
+        if self.engine.store_time_if_expiry_due().is_none() {
+            self.engine.propose_all(self.writes.drain(..), &self.completion_queue);
             return;
         }
         let writes = mem::take(&mut self.writes);
         let deadlines = writes.iter().filter_map(|(ticket, _)| Some(self.table.get(ticket.id)?.deadline));
         let (engine, latest) = (self.engine.clone(), deadlines.max().unwrap_or(now));
-        let expired = Box::pin(async move { engine.wait_for_expiry_now(latest).await });
+        let expired = Box::pin(async move { engine.wait_for_due_expiries(latest).await });
         self.held_writes = Some(HeldWrites { writes, expired });
     }
 
@@ -102,36 +103,32 @@ impl Pipeline {
             match expired {
                 Ok(()) => {
                     writes.retain(|(ticket, _)| self.table.is_pending(*ticket));
-                    self.engine.propose_all(writes.into_iter(), &self.gathering);
+                    self.engine.propose_all(writes.into_iter(), &self.completion_queue);
                 }
                 Err(error) => writes.into_iter().for_each(|(ticket, _)| self.finish(ticket, Err(error.clone()))),
             }
         }
         let mut applied = mem::take(&mut self.applied);
-        // Converted once: the conversion may cost more than the answer, and all commands of an entry fail alike.
-        let mut explained: Option<(ProposeError, EngineError)> = None;
-        while self.gathering.poll_take(context, &mut applied).is_ready() {
-            // The same for all answers, apart from the revision.
+        // The last error and its conversion are cached: the conversion may cost more than the answer, and all commands
+        // of an entry fail alike.
+        let mut converted_error: Option<(ProposeError, EngineError)> = None;
+        while self.completion_queue.poll_take(context, &mut applied).is_ready() {
+            // The header is the same for all answers, apart from the revision.
             let header = self.engine.header(Revision(0));
             for (ticket, answer) in applied.drain(..) {
                 match answer {
                     Ok(reply) => {
                         let Some(pending) = self.table.remove_by_ticket(ticket) else { continue };
-                        let counter = pending.counter;
-                        pass!(self, AFTER_COMMIT, ticket.id, pending.telemetry, |this, telemetry| {
-                            pass!(this, BEFORE_REPLY, ticket.id, telemetry, |this, telemetry| this.push_applied(
-                                ticket.id,
-                                telemetry,
-                                header,
-                                reply,
-                                counter.as_deref()
-                            ));
+                        let counter_key = pending.counter_key;
+                        pass_fault_point!(self, AFTER_COMMIT, ticket.id, pending.telemetry, |this, telemetry| {
+                            pass_fault_point!(this, BEFORE_REPLY, ticket.id, telemetry, |this, telemetry| this
+                                .push_applied(ticket.id, telemetry, header, reply, counter_key.as_deref()));
                         });
                     }
                     Err(error) => {
-                        explained.take_if(|(earlier, _)| *earlier != error);
+                        converted_error.take_if(|(earlier, _)| *earlier != error);
                         let (_, error) =
-                            explained.get_or_insert_with(|| (error.clone(), self.engine.propose_error(error)));
+                            converted_error.get_or_insert_with(|| (error.clone(), self.engine.propose_error(error)));
                         self.finish(ticket, Err(error.clone()));
                     }
                 }
@@ -148,17 +145,21 @@ impl Pipeline {
         mut telemetry: Telemetry,
         header: Option<v1::ResponseHeader>,
         reply: Bytes,
-        counter: Option<&[u8]>,
+        counter_key: Option<&[u8]>,
     ) {
         let Some(revision) = puts::reply(&reply) else {
-            let result = self.engine.read_reply(reply).and_then(|(header, reply)| {
-                operation::answer_to(header, self.engine.with_remaining_ttl(reply, header, counter))
+            let result = self.engine.decode_command_reply(reply).and_then(|(header, reply)| {
+                operation::command_reply_to_response(header, self.engine.with_remaining_ttl(reply, header, counter_key))
             });
             return self.push(id, telemetry, result);
         };
         if let Some(event) = telemetry.take_audit_event() {
             self.engine.write_audit_event(Some(event), Ok(Revision(revision)));
         }
-        self.answers.put(id, &telemetry, header.map(|header| v1::ResponseHeader { revision, ..header }).as_ref());
+        self.answers.push_put_response(
+            id,
+            &telemetry,
+            header.map(|header| v1::ResponseHeader { revision, ..header }).as_ref(),
+        );
     }
 }

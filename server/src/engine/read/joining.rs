@@ -1,10 +1,10 @@
-//! A member that starts empty serves no keys, and authorizes no request, until it has
-//! [joined](crate::consensus::Consensus::has_joined).
+//! Rejects requests on a member that has not received the cluster's data yet. A member that starts empty serves no
+//! keys, and authorizes no request, until it has [joined](crate::consensus::Consensus::has_joined).
 
 use d_engine_proto::LogIndex;
 
-use crate::engine::availability::no_data_error;
-use crate::engine::read::rule::is_untouched;
+use crate::engine::availability::not_joined_error;
+use crate::engine::read::rule::has_applied_nothing;
 use crate::engine::{Engine, EngineError};
 use crate::state_machine::kv::Store;
 
@@ -16,7 +16,7 @@ impl Engine {
     /// Whether a store has everything that was committed when this member joined.
     #[inline(always)] // Every read passes here.
     pub(in crate::engine) fn has_joined(&self, store: &Store) -> bool {
-        self.consensus().has_joined_at(store.state().position, store.state().membership.as_ref())
+        self.consensus().has_joined_in_view(store.state().position, store.state().membership.as_ref())
     }
 
     /// Rejects a request that would be served from a store that has not joined, or checked against it.
@@ -24,13 +24,13 @@ impl Engine {
     /// An application that embeds the node may read before the cluster is formed, and right after: the store is empty
     /// then because there is nothing else to show.
     #[inline(always)]
-    pub(in crate::engine) fn check_data(&self, store: &Store) -> Result<(), EngineError> {
-        let is_new = || is_untouched(store) && self.consensus().progress().committed <= BOOTSTRAP_INDEX;
-        if self.has_joined(store) || self.caller.is_none() && is_new() { Ok(()) } else { Err(self.no_data_error()) }
+    pub(in crate::engine) fn check_has_joined(&self, store: &Store) -> Result<(), EngineError> {
+        let is_new = || has_applied_nothing(store) && self.consensus().progress().committed <= BOOTSTRAP_INDEX;
+        if self.has_joined(store) || self.caller.is_none() && is_new() { Ok(()) } else { Err(self.not_joined_error()) }
     }
 
-    pub(in crate::engine) fn no_data_error(&self) -> EngineError {
-        no_data_error(self.consensus())
+    pub(in crate::engine) fn not_joined_error(&self) -> EngineError {
+        not_joined_error(self.consensus())
     }
 
     /// Whether this member has yet to apply what was committed when it joined.
@@ -39,15 +39,15 @@ impl Engine {
     }
 
     /// Rejects a request about the cluster on a node that is not a member yet, so that the client asks another node.
-    /// This one knows no members, or only those of the cluster's past.
-    pub(crate) fn check_membership(&self) -> Result<(), EngineError> {
+    /// Such a node knows no members, or only those of the cluster's past.
+    pub(crate) fn check_is_member(&self) -> Result<(), EngineError> {
         let consensus = self.consensus();
         let members = consensus.reported_members();
-        let own = members.get(&consensus.node_id()).map(|own| own.member.incarnation);
+        let listed_incarnation = members.get(&consensus.node_id()).map(|listed| listed.member.incarnation);
         // A member that has just been removed still knows the cluster.
-        if own == Some(consensus.incarnation()) || !members.is_empty() && !self.is_joining() {
+        if listed_incarnation == Some(consensus.incarnation()) || !members.is_empty() && !self.is_joining() {
             return Ok(());
         }
-        Err(self.problem().map_or_else(|| self.no_data_error(), |problem| self.unavailable(problem)))
+        Err(self.problem().map_or_else(|| self.not_joined_error(), |problem| self.unavailable(problem)))
     }
 }

@@ -7,19 +7,20 @@ use bytes::Bytes;
 use d_engine_proto::{Revision, v1};
 
 use crate::engine::read::read_barrier;
-use crate::engine::read::rule::{ReadAction, ReadTime, next_action};
+use crate::engine::read::rule::{ReadAction, ReadTime, next_read_action};
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::state_machine::kv::{self, Store};
 
 impl Engine {
-    /// The value of a key, if it can be read without waiting. `None`: call [`value`](Self::value).
-    pub(crate) fn value_now(
+    /// The value of a key, if it can be read without waiting. The inner `None` means that the key does not exist. The
+    /// outer `None` means that the read has to wait: call [`get_value`](Self::get_value).
+    pub(crate) fn try_get_value(
         &self,
         key: &[u8],
         consistency: v1::Consistency,
     ) -> Result<Option<Option<Bytes>>, EngineError> {
         kv::validate_key(key, "key")?;
-        let read_time = match self.policy(consistency)? {
+        let read_time = match self.effective_consistency(consistency)? {
             v1::Consistency::Eventual => None,
             v1::Consistency::Lease => match self.consensus().read_by_lease() {
                 Some(now) => Some(now),
@@ -31,7 +32,7 @@ impl Engine {
     }
 
     /// The value of a key.
-    pub(crate) async fn value(
+    pub(crate) async fn get_value(
         &self,
         key: &[u8],
         consistency: v1::Consistency,
@@ -43,7 +44,7 @@ impl Engine {
 
     /// The keys from `start` (inclusive) to `end` (exclusive; empty: to the last) with their values, and the revision
     /// at which all of them were read.
-    pub(crate) async fn pairs(
+    pub(crate) async fn get_key_values(
         &self,
         start: Bytes,
         end: Bytes,
@@ -52,7 +53,7 @@ impl Engine {
     ) -> Result<(Revision, Vec<(Bytes, Bytes)>), EngineError> {
         // From a snapshot of the store: reading a long range under the store's lock would block other requests.
         let store = self.read_store(consistency, deadline, Store::clone).await?;
-        Ok((store.revision(), store.pairs(start, end)))
+        Ok((store.revision(), store.key_value_pairs(start, end)))
     }
 
     async fn read_store<T>(
@@ -61,19 +62,19 @@ impl Engine {
         deadline: Deadline,
         read: impl Fn(&Store) -> T,
     ) -> Result<T, EngineError> {
-        let read_time = read_barrier(self.consensus(), self.policy(consistency)?, deadline).await?;
+        let read_time = read_barrier(self.consensus(), self.effective_consistency(consistency)?, deadline).await?;
         loop {
             match self.read_now(read_time, &read) {
                 Ok(found) => return Ok(found),
                 Err(ReadAction::Wait(blocker)) => self.wait_for(blocker, deadline).await?,
-                Err(_) => return self.inner.kv.with_store(|store| self.check_data(store).map(|()| read(store))),
+                Err(_) => return self.inner.kv.with_store(|store| self.check_has_joined(store).map(|()| read(store))),
             }
         }
     }
 
     /// Reads from memory, or returns the action that has to come first.
     fn read_now<T>(&self, read_time: ReadTime, read: impl FnOnce(&Store) -> T) -> Result<T, ReadAction> {
-        self.inner.kv.with_store(|store| match next_action(store, v1::ReadOptions::default(), read_time) {
+        self.inner.kv.with_store(|store| match next_read_action(store, v1::ReadOptions::default(), read_time) {
             ReadAction::Answer if self.has_joined(store) => Ok(read(store)),
             ReadAction::Answer => Err(ReadAction::NoData),
             action => Err(action),

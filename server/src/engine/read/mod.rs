@@ -1,4 +1,5 @@
-//! The read path: the read barrier, and then the choice between memory and the history.
+//! The read path. A read first passes the read barrier of its consistency (`ReadIndex`, the leader lease, or none). It
+//! is then served from memory if it is at the current revision, and from the history on disk if it is at a past one.
 
 pub(super) mod joining;
 pub(super) mod local;
@@ -19,8 +20,8 @@ use tracing::Instrument;
 
 use crate::consensus::{Consensus, Role};
 use crate::engine::operation::Query;
-use crate::engine::read::responses::{Allowance, Cost};
-use crate::engine::read::rule::{ReadAction, ReadBlocker, ReadTime, next_action};
+use crate::engine::read::responses::{MemoryAllowance, ResponseMemory};
+use crate::engine::read::rule::{ReadAction, ReadBlocker, ReadTime, next_read_action};
 use crate::engine::{
     Deadline, Engine, EngineError, WAITING_FOR_QUORUM, WAITING_IN_QUEUE, availability, deadline_exceeded,
 };
@@ -32,7 +33,7 @@ const ABORTED: &str = "the read was aborted";
 const HISTORY: &str = "the history to be read";
 
 impl Engine {
-    /// Reads; while there is no leader, waits for one.
+    /// Reads a range. While there is no leader, retries until the deadline.
     pub(super) async fn read_with_retry<Request, Response, T>(
         &self,
         policy: v1::Consistency,
@@ -47,7 +48,10 @@ impl Engine {
         T: Send + 'static,
     {
         self.check_running()?;
-        self.retry(deadline, || self.read_range(policy, options, deadline, request.clone(), read.clone())).await
+        self.retry_while_not_applied(deadline, || {
+            self.read_range(policy, options, deadline, request.clone(), read.clone())
+        })
+        .await
     }
 
     /// Reads on a blocking thread, unless the response is small: the other tasks of this thread, heartbeats included,
@@ -65,10 +69,10 @@ impl Engine {
         Response: 'static,
         T: Send + 'static,
     {
-        let point = self.read_point(policy, options, deadline).await?.0;
+        let point = self.wait_for_read_point(policy, options, deadline).await?.0;
         let permitted = match &point {
-            ReadPoint::Current(store) => self.permit_accesses(store, &request),
-            ReadPoint::Past(_) => self.inner.kv.with_store(|store| self.permit_accesses(store, &request)),
+            ReadPoint::Current(store) => self.authorize_key_access(store, &request),
+            ReadPoint::Past(_) => self.inner.kv.with_store(|store| self.authorize_key_access(store, &request)),
         };
         self.write_audit_event(
             self.audit_event("Kv/Range", Some(&request)),
@@ -102,14 +106,14 @@ impl Engine {
         deadline: Deadline,
         read: impl Fn(&PastStore) -> Result<T, ReadError> + Send + 'static,
     ) -> Result<T, EngineError> {
-        let store = revision.in_memory();
+        let store = revision.into_memory_only_store();
         if is_one_key {
             match read(&store) {
                 Err(ReadError::GivenUp) => {}
                 done => return done.map_err(past_read_error),
             }
         }
-        let read = move |timeout, caller| read(&store.with_disk(timeout, Some(caller)));
+        let read = move |timeout, caller| read(&store.allow_disk_reads(timeout, Some(caller)));
         self.read_blocking(&self.inner.past_range_slots, deadline, read).await
     }
 
@@ -119,8 +123,8 @@ impl Engine {
         let engine = self.clone();
         let reading = async move {
             let read = || engine.read_unaudited(query.clone(), deadline);
-            let cost_of = |reply: &Reply| Cost::of(reply.encoded_len());
-            let (reply, permit) = engine.responses().read(deadline, read, cost_of).await?;
+            let cost_of = |reply: &Reply| ResponseMemory::of(reply.encoded_len());
+            let (reply, permit) = engine.response_pools().read(deadline, read, cost_of).await?;
             let reply = Arc::new(Mutex::new(Some(reply)));
             if let Some(permit) = &permit {
                 let reply = Arc::clone(&reply);
@@ -128,7 +132,7 @@ impl Engine {
             }
             Ok::<_, EngineError>((reply, permit))
         };
-        // Dropping it cancels the read.
+        // Dropping the `JoinSet` cancels the read.
         let mut task = JoinSet::new();
         task.spawn(reading.in_current_span());
         let (reply, _permit) =
@@ -140,7 +144,11 @@ impl Engine {
     /// Reads a value that a range at `revision` has deferred. Blocks on the disk.
     pub(crate) fn read_deferred(&self, revision: Revision, version: &KeyVersion) -> Result<KeyVersion, EngineError> {
         let ReadPoint::Past(past) = self.inner.kv.at(revision)? else { return Err(self.unavailable(ABORTED)) };
-        past.in_memory().with_disk(CALL_TIMEOUT_DEFAULT, None).read_deferred(version).map_err(past_read_error)
+        let caller_alive = None;
+        past.into_memory_only_store()
+            .allow_disk_reads(CALL_TIMEOUT_DEFAULT, caller_alive)
+            .read_deferred(version)
+            .map_err(past_read_error)
     }
 
     /// Reads on a blocking thread, once one of the `slots` is free. `read` gets the caller's remaining time, and a weak
@@ -168,7 +176,7 @@ impl Engine {
 
     /// Passes the read barrier of `policy`, and waits until nothing else blocks the read. Returns where to read, and
     /// the store time of the read.
-    pub(super) async fn read_point(
+    pub(super) async fn wait_for_read_point(
         &self,
         policy: v1::Consistency,
         options: v1::ReadOptions,
@@ -177,10 +185,10 @@ impl Engine {
         let read_time = read_barrier(self.consensus(), policy, deadline).await?;
         loop {
             let store = self.inner.kv.current();
-            match next_action(&store, options, read_time) {
+            match next_read_action(&store, options, read_time) {
                 ReadAction::Wait(blocker) => self.wait_for(blocker, deadline).await?,
                 ReadAction::Past => {
-                    self.check_data(&store)?;
+                    self.check_has_joined(&store)?;
                     // The revision may have become the current one a moment ago: then the current store has to be
                     // checked again.
                     if let past @ ReadPoint::Past(_) = self.inner.kv.at(Revision(options.revision))? {
@@ -188,7 +196,7 @@ impl Engine {
                     }
                 }
                 ReadAction::Answer | ReadAction::NoData => {
-                    self.check_data(&store)?;
+                    self.check_has_joined(&store)?;
                     return Ok((ReadPoint::Current(store), read_time));
                 }
             }
@@ -209,7 +217,7 @@ impl Engine {
     }
 
     /// The consistency with which a read is served.
-    pub(super) fn policy(&self, requested: v1::Consistency) -> Result<v1::Consistency, EngineError> {
+    pub(super) fn effective_consistency(&self, requested: v1::Consistency) -> Result<v1::Consistency, EngineError> {
         self.check_running()?;
         self.inner.config.read_policy.choose(requested)
     }
@@ -222,11 +230,11 @@ impl Engine {
         match tokio::time::timeout_at(deadline, revision.wait_for(|applied| *applied >= minimum)).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(self.unavailable("it is shutting down")),
-            Err(_) => Err(self.behind(minimum)),
+            Err(_) => Err(self.revision_not_applied_error(minimum)),
         }
     }
 
-    pub(super) fn behind(&self, minimum: Revision) -> EngineError {
+    pub(super) fn revision_not_applied_error(&self, minimum: Revision) -> EngineError {
         let applied = *self.inner.kv.revisions().borrow();
         EngineError::Behind { node: self.inner.consensus.node_id(), applied, minimum }
     }
@@ -234,11 +242,11 @@ impl Engine {
 
 /// The functions that evaluate a range read against the current or a past state, and that build its response.
 pub(super) struct RangeRead<Request, Response, T> {
-    pub(super) current: fn(&Store, &Request, &Allowance) -> Result<Response, KvError>,
-    pub(super) past: fn(&PastStore, &Request, &Allowance) -> Result<Response, ReadError>,
+    pub(super) current: fn(&Store, &Request, &MemoryAllowance) -> Result<Response, KvError>,
+    pub(super) past: fn(&PastStore, &Request, &MemoryAllowance) -> Result<Response, ReadError>,
     pub(super) finish: fn(Option<v1::ResponseHeader>, Response) -> T,
     pub(super) is_small: bool,
-    pub(super) allowance: Allowance,
+    pub(super) allowance: MemoryAllowance,
 }
 
 impl<Request, Response, T> Clone for RangeRead<Request, Response, T> {

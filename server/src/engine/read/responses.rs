@@ -1,18 +1,18 @@
 //! Bounds the memory of the responses that a node has built and not yet sent.
 //!
-//! A small response is never counted and never waits. Any other needs a [`Permit`] from one of two pools, so that pages
-//! do not queue behind ranges as large as the store. Readers wait for a permit in the order of their arrival.
+//! A small response is never counted and never waits. Any other needs a [`MemoryPermit`] from one of two pools, so that
+//! pages do not queue behind ranges as large as the store. Readers wait for a permit in the order of their arrival.
 //!
 //! A large range shares its keys and values with the store. They cost memory only once the store has replaced them, so
 //! a permit counts them only as far as anything was replaced since it was granted. Many clients can therefore list a
 //! quiet store at once, and all of them together keep at most one copy of it alive.
 //!
-//! Memory is charged before it is taken. A read begins with a small [`Allowance`], and only a few run at once. One that
-//! outgrows it stops, waits until it can reserve the whole pool for ranges, and runs again.
+//! Memory is charged before it is taken. A read begins with a small [`MemoryAllowance`], and only a few run at once. A
+//! read that outgrows its allowance stops, waits until it can reserve the whole pool for ranges, and runs again.
 //!
 //! A client that does not read its response would keep its permit forever. While other requests wait for a pool,
 //! responses that are read too slowly are therefore aborted, oldest first, until the pool has space. Responses to
-//! writes never wait, so the same happens once they have overfilled a pool.
+//! writes never wait for a permit, so slow responses are also aborted once such responses have overfilled a pool.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -28,8 +28,8 @@ use crate::state_machine::kv::KvError;
 /// Bytes of a response that needs no permit.
 pub(crate) const SMALL_RESPONSE_BYTES_MAX: usize = 64 << 10;
 /// Bytes of each pool. A pool grants permits while it has any bytes left, so it may exceed this by one response.
-const POOL_BYTES: u64 = WHOLE_POOL.own_bytes as u64;
-pub(in crate::engine) const WHOLE_POOL: Cost = Cost { own_bytes: 64 << 20, shared_bytes: 0 };
+const POOL_BYTES: u64 = WHOLE_POOL_COST.own_bytes as u64;
+pub(in crate::engine) const WHOLE_POOL_COST: ResponseMemory = ResponseMemory { own_bytes: 64 << 20, shared_bytes: 0 };
 /// A pool that holds this many bytes besides its largest response aborts stalled responses although no request waits.
 const OVERFULL_BYTES: u64 = 2 * POOL_BYTES;
 /// Bytes of the largest response in the pool for pages. No response of d-engine's own API is larger.
@@ -43,14 +43,14 @@ const REVIEW_PAUSE: Duration = Duration::from_millis(100);
 
 /// The memory that a response holds until it is sent.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Cost {
+pub(crate) struct ResponseMemory {
     /// Bytes that only this response holds.
     pub(crate) own_bytes: usize,
     /// Bytes that it shares with the store.
     pub(crate) shared_bytes: usize,
 }
 
-impl Cost {
+impl ResponseMemory {
     /// The cost of a response that is encoded into `bytes`; `None` if it is small.
     pub(crate) fn of(bytes: usize) -> Option<Self> {
         (bytes > SMALL_RESPONSE_BYTES_MAX).then_some(Self { own_bytes: bytes, shared_bytes: 0 })
@@ -59,20 +59,20 @@ impl Cost {
 
 /// The memory that a read may take before its response has a permit.
 #[derive(Clone)]
-pub(crate) struct Allowance {
+pub(crate) struct MemoryAllowance {
     pub(in crate::engine) bytes_max: usize,
     /// The reading thread holds this permit, so that the reservation lasts even if the client gives up.
-    _reserved: Option<Arc<Permit>>,
+    _reserved: Option<Arc<MemoryPermit>>,
 }
 
-impl Allowance {
-    /// For callers in this process, which bound their reads themselves.
+impl MemoryAllowance {
+    /// The allowance of callers in this process, which bound their reads themselves.
     pub(in crate::engine) const UNLIMITED: Self = Self { bytes_max: usize::MAX, _reserved: None };
 }
 
 /// The responses in flight on one node. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Responses {
+pub(crate) struct ResponsePools {
     pages: Arc<Pool>,
     ranges: Arc<Pool>,
 }
@@ -100,7 +100,7 @@ struct State {
 
 /// The accounting entry of one permit.
 struct Holder {
-    cost: Cost,
+    cost: ResponseMemory,
     /// Bytes of `cost` that were freed while it was sent.
     released_bytes: usize,
     replaced_at_start: u64,
@@ -110,18 +110,18 @@ struct Holder {
 }
 
 struct Waiter {
-    cost: Cost,
+    cost: ResponseMemory,
     due_after: Option<Duration>,
-    granted: oneshot::Sender<Permit>,
+    granted: oneshot::Sender<MemoryPermit>,
 }
 
 /// The permission to hold a response in memory. Dropping it returns the memory to the pool.
-pub(crate) struct Permit {
+pub(crate) struct MemoryPermit {
     pool: Arc<Pool>,
     number: u64,
 }
 
-impl Responses {
+impl ResponsePools {
     pub(in crate::engine) fn new(replaced: impl Fn() -> u64 + Send + Sync + 'static, metrics: &Arc<Metrics>) -> Self {
         let replaced: Replaced = Arc::new(replaced);
         let pool = || {
@@ -131,12 +131,12 @@ impl Responses {
         Self { pages: pool(), ranges: pool() }
     }
 
-    /// Serves the readers that wait. Never ends.
+    /// Grants permits to waiting readers, and aborts stalled responses. Never returns.
     pub(in crate::engine) async fn run(self) {
         tokio::join!(self.pages.run(), self.ranges.run());
     }
 
-    fn pool(&self, cost: Cost) -> &Arc<Pool> {
+    fn pool(&self, cost: ResponseMemory) -> &Arc<Pool> {
         if cost.own_bytes + cost.shared_bytes <= PAGE_BYTES_MAX { &self.pages } else { &self.ranges }
     }
 
@@ -149,8 +149,8 @@ impl Responses {
         &self,
         deadline: Deadline,
         read: impl Fn() -> F,
-        cost_of: impl Fn(&T) -> Option<Cost>,
-    ) -> Result<(T, Option<Permit>), EngineError> {
+        cost_of: impl Fn(&T) -> Option<ResponseMemory>,
+    ) -> Result<(T, Option<MemoryPermit>), EngineError> {
         let cost = {
             let response = read().await?;
             let Some(cost) = cost_of(&response) else { return Ok((response, None)) };
@@ -176,36 +176,42 @@ impl Responses {
     pub(crate) async fn read_any_size<T, F: Future<Output = Result<T, EngineError>>>(
         &self,
         deadline: Deadline,
-        read: impl Fn(Allowance) -> F,
-        cost_of: impl Fn(&T) -> Option<Cost>,
-    ) -> Result<(T, Option<Permit>), EngineError> {
-        match self.read(deadline, || read(Allowance { bytes_max: PAGE_BYTES_MAX, _reserved: None }), &cost_of).await {
+        read: impl Fn(MemoryAllowance) -> F,
+        cost_of: impl Fn(&T) -> Option<ResponseMemory>,
+    ) -> Result<(T, Option<MemoryPermit>), EngineError> {
+        match self
+            .read(deadline, || read(MemoryAllowance { bytes_max: PAGE_BYTES_MAX, _reserved: None }), &cost_of)
+            .await
+        {
             Err(EngineError::Refused(KvError::AnswerTooLarge)) => {}
             done => return done,
         }
         Box::pin(async move {
-            let reserved = Arc::new(match self.try_acquire(WHOLE_POOL) {
+            let reserved = Arc::new(match self.try_acquire(WHOLE_POOL_COST) {
                 Some(permit) => permit,
-                None => self.wait_for_permit(WHOLE_POOL, deadline).await?,
+                None => self.wait_for_permit(WHOLE_POOL_COST, deadline).await?,
             });
-            let response = read(Allowance { bytes_max: usize::MAX, _reserved: Some(Arc::clone(&reserved)) }).await?;
+            let response =
+                read(MemoryAllowance { bytes_max: usize::MAX, _reserved: Some(Arc::clone(&reserved)) }).await?;
             let permit = cost_of(&response).map(|cost| self.charge(cost));
             Ok((response, permit))
         })
         .await
     }
 
-    async fn wait_for_permit(&self, cost: Cost, deadline: Deadline) -> Result<Permit, EngineError> {
-        let permit = tokio::time::timeout_at(deadline, self.enqueue(cost, None)).await;
+    async fn wait_for_permit(&self, cost: ResponseMemory, deadline: Deadline) -> Result<MemoryPermit, EngineError> {
+        let stalled_after = None;
+        let permit = tokio::time::timeout_at(deadline, self.enqueue(cost, stalled_after)).await;
         permit.ok().and_then(Result::ok).ok_or_else(|| deadline_exceeded("other clients to read their large responses"))
     }
 
     /// A permit without waiting, for a response that exists already, such as the response to a write.
-    pub(crate) fn charge(&self, cost: Cost) -> Permit {
+    pub(crate) fn charge(&self, cost: ResponseMemory) -> MemoryPermit {
         let pool = self.pool(cost);
         let replaced = (pool.replaced)();
         let mut state = pool.state.lock();
-        let permit = pool.grant(&mut state, cost, replaced, None);
+        let stalled_at = None;
+        let permit = pool.grant(&mut state, cost, replaced, stalled_at);
         if state.is_exhausted(replaced) {
             pool.changed.notify_one();
         }
@@ -213,21 +219,22 @@ impl Responses {
     }
 
     /// A permit, unless the pool is exhausted or others wait for it.
-    pub(in crate::engine) fn try_acquire(&self, cost: Cost) -> Option<Permit> {
+    pub(in crate::engine) fn try_acquire(&self, cost: ResponseMemory) -> Option<MemoryPermit> {
         let pool = self.pool(cost);
         let replaced = (pool.replaced)();
         let mut state = pool.state.lock();
         let is_free = state.waiting.is_empty() && !state.is_exhausted(replaced);
-        is_free.then(|| pool.grant(&mut state, cost, replaced, None))
+        let stalled_at = None;
+        is_free.then(|| pool.grant(&mut state, cost, replaced, stalled_at))
     }
 
     /// Waits for a permit on behalf of a pipeline. A pipeline whose client reads nothing is not polled, so the permit
     /// counts as stalled unless it is used soon.
-    pub(in crate::engine) fn acquire_for_pipeline(&self, cost: Cost) -> oneshot::Receiver<Permit> {
+    pub(in crate::engine) fn acquire_for_pipeline(&self, cost: ResponseMemory) -> oneshot::Receiver<MemoryPermit> {
         self.enqueue(cost, Some(REVIEW_PAUSE))
     }
 
-    fn enqueue(&self, cost: Cost, due_after: Option<Duration>) -> oneshot::Receiver<Permit> {
+    fn enqueue(&self, cost: ResponseMemory, due_after: Option<Duration>) -> oneshot::Receiver<MemoryPermit> {
         let (pool, (granted, permit)) = (self.pool(cost), oneshot::channel());
         pool.metrics.response_delayed();
         pool.state.lock().waiting.push_back(Waiter { cost, due_after, granted });
@@ -285,22 +292,28 @@ impl Pool {
         is_exhausted
     }
 
-    fn grant(self: &Arc<Self>, state: &mut State, cost: Cost, replaced: u64, due: Option<Deadline>) -> Permit {
+    fn grant(
+        self: &Arc<Self>,
+        state: &mut State,
+        cost: ResponseMemory,
+        replaced: u64,
+        due: Option<Deadline>,
+    ) -> MemoryPermit {
         let number = state.next_number;
         state.next_number += 1;
         state.holders.insert(number, Holder { cost, released_bytes: 0, replaced_at_start: replaced, due, abort: None });
-        Permit { pool: Arc::clone(self), number }
+        MemoryPermit { pool: Arc::clone(self), number }
     }
 }
 
 impl Holder {
     /// The remaining cost. A range that shares its keys and values keeps its own buffers until the end.
-    fn held(&self) -> Cost {
-        let Cost { own_bytes, shared_bytes } = self.cost;
+    fn held(&self) -> ResponseMemory {
+        let ResponseMemory { own_bytes, shared_bytes } = self.cost;
         if shared_bytes == 0 {
-            Cost { own_bytes: own_bytes.saturating_sub(self.released_bytes), shared_bytes }
+            ResponseMemory { own_bytes: own_bytes.saturating_sub(self.released_bytes), shared_bytes }
         } else {
-            Cost { own_bytes, shared_bytes: shared_bytes.saturating_sub(self.released_bytes) }
+            ResponseMemory { own_bytes, shared_bytes: shared_bytes.saturating_sub(self.released_bytes) }
         }
     }
 }
@@ -331,7 +344,7 @@ impl State {
     }
 }
 
-impl Permit {
+impl MemoryPermit {
     /// Notes that the response begins to be sent. `abort` is called if it stalls while its memory is needed, and has
     /// to free its memory.
     pub(crate) fn begin_sending(&self, abort: impl FnOnce() + Send + 'static) {
@@ -358,7 +371,7 @@ impl Permit {
     }
 }
 
-impl Drop for Permit {
+impl Drop for MemoryPermit {
     fn drop(&mut self) {
         let mut state = self.pool.state.lock();
         state.holders.remove(&self.number);
@@ -370,7 +383,7 @@ impl Drop for Permit {
 
 impl Engine {
     /// The responses in flight on this node.
-    pub(crate) fn responses(&self) -> &Responses {
+    pub(crate) fn response_pools(&self) -> &ResponsePools {
         &self.inner.responses
     }
 }
@@ -383,27 +396,27 @@ mod tests {
     use super::*;
 
     /// Also returns the count of replaced bytes.
-    fn start() -> (Responses, Arc<AtomicU64>) {
+    fn start() -> (ResponsePools, Arc<AtomicU64>) {
         let replaced = Arc::new(AtomicU64::new(0));
         let count = Arc::clone(&replaced);
-        let responses = Responses::new(move || count.load(Relaxed), &Arc::default());
+        let responses = ResponsePools::new(move || count.load(Relaxed), &Arc::default());
         tokio::spawn(responses.clone().run());
         (responses, replaced)
     }
 
-    async fn read(responses: &Responses, bytes: usize, seconds: u64) -> Result<Option<Permit>, EngineError> {
+    async fn read(responses: &ResponsePools, bytes: usize, seconds: u64) -> Result<Option<MemoryPermit>, EngineError> {
         let deadline = Deadline::now() + Duration::from_secs(seconds);
-        Ok(responses.read(deadline, || ready(Ok(bytes)), |bytes| Cost::of(*bytes)).await?.1)
+        Ok(responses.read(deadline, || ready(Ok(bytes)), |bytes| ResponseMemory::of(*bytes)).await?.1)
     }
 
     #[tokio::test(start_paused = true)]
     async fn large_reads_wait_their_turn_and_smaller_ones_pass() {
         let (responses, _) = start();
-        let held = responses.charge(WHOLE_POOL);
+        let held = responses.charge(WHOLE_POOL_COST);
         assert!(matches!(read(&responses, 5 << 20, 60).await, Err(EngineError::DeadlineExceeded { .. })));
         assert!(read(&responses, 1 << 20, 0).await.unwrap().is_some());
         assert!(read(&responses, 1 << 10, 0).await.unwrap().is_none());
-        let (first, mut second) = (responses.enqueue(WHOLE_POOL, None), responses.enqueue(WHOLE_POOL, None));
+        let (first, mut second) = (responses.enqueue(WHOLE_POOL_COST, None), responses.enqueue(WHOLE_POOL_COST, None));
         drop(held);
         let first = first.await.unwrap();
         assert!(second.try_recv().is_err());
@@ -414,7 +427,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_one_read_at_a_time_exceeds_the_first_allowance() {
         let (responses, _) = start();
-        let large = |allowance: Allowance| {
+        let large = |allowance: MemoryAllowance| {
             ready(if allowance.bytes_max > PAGE_BYTES_MAX {
                 Ok(allowance)
             } else {
@@ -433,7 +446,7 @@ mod tests {
         let (responses, _) = start();
         // Lets the pools do their first review.
         tokio::task::yield_now().await;
-        let (stalled, (abort, mut aborted)) = (responses.try_acquire(WHOLE_POOL).unwrap(), oneshot::channel());
+        let (stalled, (abort, mut aborted)) = (responses.try_acquire(WHOLE_POOL_COST).unwrap(), oneshot::channel());
         stalled.begin_sending(move || abort.send(()).unwrap());
         tokio::time::advance(10 * STALL_MAX).await;
         assert!(aborted.try_recv().is_err());
@@ -443,12 +456,13 @@ mod tests {
 
     /// Takes permits for responses of `mebibytes` each, lets them stall, and returns how many a review leaves.
     async fn left_of_stalled(count: usize, mebibytes: usize, has_waiter: bool) -> usize {
-        let responses = Responses::new(|| 0, &Arc::default());
-        let permits: Vec<_> = (0..count).map(|_| responses.charge(Cost::of(mebibytes << 20).unwrap())).collect();
+        let responses = ResponsePools::new(|| 0, &Arc::default());
+        let permits: Vec<_> =
+            (0..count).map(|_| responses.charge(ResponseMemory::of(mebibytes << 20).unwrap())).collect();
         for permit in &permits {
             permit.begin_sending(|| {});
         }
-        let _waiter = has_waiter.then(|| responses.enqueue(WHOLE_POOL, None));
+        let _waiter = has_waiter.then(|| responses.enqueue(WHOLE_POOL_COST, None));
         tokio::time::advance(2 * STALL_MAX).await;
         responses.ranges.review();
         let state = responses.ranges.state.lock();
@@ -466,19 +480,19 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_range_returns_its_memory_as_it_is_sent() {
         let (responses, _) = start();
-        let slow = responses.charge(WHOLE_POOL);
-        assert!(responses.try_acquire(WHOLE_POOL).is_none());
+        let slow = responses.charge(WHOLE_POOL_COST);
+        assert!(responses.try_acquire(WHOLE_POOL_COST).is_none());
         slow.release(1 << 20);
-        assert!(responses.try_acquire(WHOLE_POOL).is_some());
+        assert!(responses.try_acquire(WHOLE_POOL_COST).is_some());
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_reader_keeps_its_permit_and_one_that_trickles_does_not() {
         for (bytes_per_second, is_aborted) in [(110_000, false), (16 << 10, true)] {
             let (responses, _) = start();
-            let permit = responses.charge(WHOLE_POOL);
+            let permit = responses.charge(WHOLE_POOL_COST);
             permit.begin_sending(|| {});
-            let mut waiter = responses.enqueue(WHOLE_POOL, None);
+            let mut waiter = responses.enqueue(WHOLE_POOL_COST, None);
             for _ in 0..10 {
                 tokio::time::advance(Duration::from_secs(1)).await;
                 responses.ranges.review();
@@ -491,7 +505,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn what_responses_share_with_the_store_counts_once_it_is_replaced() {
         let (responses, replaced) = start();
-        let list = Cost { own_bytes: 1 << 20, shared_bytes: 100 << 20 };
+        let list = ResponseMemory { own_bytes: 1 << 20, shared_bytes: 100 << 20 };
         let _lists: Vec<_> = (0..16).map(|_| responses.try_acquire(list).unwrap()).collect();
         replaced.store(40 << 20, Relaxed);
         assert!(responses.try_acquire(list).is_some());

@@ -39,7 +39,7 @@ pub(in crate::engine) enum ReadBlocker {
 /// The next action for a read that has passed its barrier. `store` must be the snapshot that is read: a later one may
 /// hold something else that is due.
 #[inline(always)] // Every read passes here, and some options are known when this is compiled.
-pub(in crate::engine) fn next_action(store: &Store, options: v1::ReadOptions, read_time: ReadTime) -> ReadAction {
+pub(in crate::engine) fn next_read_action(store: &Store, options: v1::ReadOptions, read_time: ReadTime) -> ReadAction {
     let minimum = Revision(options.min_revision);
     if store.revision() < minimum {
         return ReadAction::Wait(ReadBlocker::Revision(minimum));
@@ -49,13 +49,13 @@ pub(in crate::engine) fn next_action(store: &Store, options: v1::ReadOptions, re
     }
     match read_time {
         Some(now) if is_due(store.due(), now) => ReadAction::Wait(ReadBlocker::Expiry(now)),
-        None if is_untouched(store) => ReadAction::NoData,
+        None if has_applied_nothing(store) => ReadAction::NoData,
         _ => ReadAction::Answer,
     }
 }
 
 /// Whether no entry of the log was ever applied to a store.
-pub(in crate::engine) fn is_untouched(store: &Store) -> bool {
+pub(in crate::engine) fn has_applied_nothing(store: &Store) -> bool {
     store.state().position.is_none()
 }
 
@@ -79,7 +79,7 @@ mod tests {
         let at = |milliseconds| StoreTime(Duration::from_millis(milliseconds));
         let next = |min_revision, revision, read_time| {
             let options = v1::ReadOptions { min_revision, revision, ..v1::ReadOptions::default() };
-            next_action(&kv.current(), options, read_time)
+            next_read_action(&kv.current(), options, read_time)
         };
         assert_eq!(next(0, 0, None), ReadAction::NoData);
 

@@ -1,4 +1,4 @@
-//! Watches of this node's store.
+//! Opens and authorizes watches on this node's store, and detects when a watch must move to another node.
 
 use std::future;
 
@@ -6,7 +6,7 @@ use d_engine_common::{reached, without};
 use d_engine_proto::v1;
 use futures_util::future::OptionFuture;
 
-use crate::engine::read::rule::is_untouched;
+use crate::engine::read::rule::has_applied_nothing;
 use crate::engine::{Engine, EngineError};
 use crate::limits::WATCH_WITHOUT_LEADER_MAX;
 use crate::watch::{Lane, Watch, WatchError};
@@ -22,10 +22,12 @@ impl Engine {
     /// [`EngineError::Refused`], [`EngineError::Watch`], or [`EngineError::Unavailable`] before the cluster is formed,
     /// and on a member without data, which does not know the current revision.
     pub fn watch(&self, create: &v1::WatchCreate) -> Result<Watch, EngineError> {
-        self.watch_in(create, &Lane::default())
+        let history_read_limit = Lane::default();
+        self.watch_in(create, &history_read_limit)
     }
 
-    /// As [`watch`](Self::watch), for a consumer of many watches, which share its lane.
+    /// As [`watch`](Self::watch), for a consumer of many watches. These share `lane`, a semaphore that limits how many
+    /// of them read the history at the same time.
     ///
     /// # Errors
     /// As [`watch`](Self::watch).
@@ -34,10 +36,10 @@ impl Engine {
         if self.consensus().cluster_id().is_none() {
             return Err(self.unavailable("the cluster is not formed yet: waiting for its initial members"));
         }
-        if create.from_revision == 0 && self.inner.kv.with_store(is_untouched) {
-            return Err(self.no_data_error());
+        if create.from_revision == 0 && self.inner.kv.with_store(has_applied_nothing) {
+            return Err(self.not_joined_error());
         }
-        self.permit_watch(create.range.as_ref())?;
+        self.authorize_watch(create.range.as_ref())?;
         let keys = v1::Selection { range: create.range.clone(), ..v1::Selection::default() };
         self.audit_permission_check(METHOD, Some(&keys), Ok(()));
         Ok(hub.watch(create, lane)?)
@@ -45,21 +47,21 @@ impl Engine {
 
     /// Denies a watch for which the caller has no permission, or no longer has it, and writes the denial to the audit
     /// log.
-    pub(crate) fn permit_watch(&self, range: Option<&v1::KeyRange>) -> Result<(), EngineError> {
+    pub(crate) fn authorize_watch(&self, range: Option<&v1::KeyRange>) -> Result<(), EngineError> {
         let keys = v1::Selection { range: range.cloned(), ..v1::Selection::default() };
-        let permitted = self.inner.kv.with_store(|store| self.permit_accesses(store, &keys));
+        let permitted = self.inner.kv.with_store(|store| self.authorize_key_access(store, &keys));
         permitted.map(drop).inspect_err(|error| self.audit_permission_check(METHOD, Some(&keys), Err(error)))
     }
 
     /// Resolves the next time that the caller may have lost a permission.
     pub(crate) fn permissions_changed(&self) -> impl Future<Output = ()> + Send + use<> {
-        let mut changes = self.inner.kv.access_changes();
+        let mut changes = self.inner.kv.subscribe_to_permission_changes();
         let caller = self.caller.clone();
-        let mut file_changes = caller.as_ref().and_then(|caller| caller.file_changes());
+        let mut access_file_changes = caller.as_ref().and_then(|caller| caller.access_file_changes());
         async move {
             tokio::select! {
                 Ok(()) = changes.changed() => {}
-                Some(Ok(())) = OptionFuture::from(file_changes.as_mut().map(|file| file.changed())) => {}
+                Some(Ok(())) = OptionFuture::from(access_file_changes.as_mut().map(|file| file.changed())) => {}
                 Some(()) = OptionFuture::from(caller.as_ref().map(|caller| caller.jwt_key_removed())) => {}
                 else => future::pending().await,
             }
@@ -74,15 +76,16 @@ impl Engine {
     /// holder      releases the lock: committed by the others
     /// waiter      waits, and no client holds the lock
     /// ```
-    pub(crate) fn until_stale(&self) -> impl Future<Output = ()> + Send + use<> {
+    pub(crate) fn until_too_stale_for_watches(&self) -> impl Future<Output = ()> + Send + use<> {
         let consensus = self.consensus().clone();
-        // Watches can be opened during a start or an outage, when no other node may be better.
-        let may_wait = !consensus.is_fresh() && (consensus.leader().is_none() || !consensus.has_caught_up());
+        // A stream that is opened during startup or an outage gets a grace period, because no other node may be more
+        // current.
+        let may_wait = !consensus.is_replica_fresh() && (consensus.leader().is_none() || !consensus.has_caught_up());
         async move {
             if may_wait {
                 tokio::time::sleep(WATCH_WITHOUT_LEADER_MAX).await;
             }
-            consensus.until_stale().await;
+            consensus.wait_until_replica_is_stale().await;
             if without!("watch-freshness") {
                 let _ = consensus.leader_changes().wait_for(Option::is_none).await;
             }

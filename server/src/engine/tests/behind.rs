@@ -75,7 +75,7 @@ async fn a_member_that_has_no_data_yet_sends_reads_and_watches_to_others() {
     })
     .await;
     assert_eq!(read_in_a_pipeline(engine).await, Err(unavailable));
-    assert_eq!(code(engine.value(b"k", Consistency::Eventual, soon()).await), unavailable);
+    assert_eq!(code(engine.get_value(b"k", Consistency::Eventual, soon()).await), unavailable);
     let watch = |from_revision| {
         let range = Some(v1::KeyRange { start: "k".into(), end: "l".into() });
         engine.watch(&v1::WatchCreate { range, from_revision, ..Default::default() })
@@ -84,7 +84,7 @@ async fn a_member_that_has_no_data_yet_sends_reads_and_watches_to_others() {
     assert_eq!(code(watch(1)), unavailable);
 
     drop(release);
-    within(engine.consensus().until_joined()).await;
+    within(engine.consensus().wait_until_joined()).await;
     within(kv.revisions().wait_for(|revision| *revision >= Revision(1))).await.unwrap();
     assert!(read(engine).await.unwrap().is_some());
     assert_eq!(read_in_a_pipeline(engine).await, Ok(true));
@@ -98,7 +98,7 @@ async fn before_there_is_a_cluster_only_programs_that_embed_the_node_read_that_t
     let silent = listen().await;
     let cluster = Cluster::start_beside(Some(&silent), 1, &config(), None).await;
     let engine = &cluster.0[0].engine;
-    assert_eq!(engine.value(b"k", Consistency::Eventual, soon()).await.unwrap(), None);
+    assert_eq!(engine.get_value(b"k", Consistency::Eventual, soon()).await.unwrap(), None);
     assert_eq!(read(engine).await.unwrap(), None);
     assert_eq!(read_in_a_pipeline(engine).await, Err(Some(ErrorCode::Unavailable)));
 }
@@ -110,7 +110,7 @@ async fn a_watch_ends_on_a_member_that_hears_its_leader_and_applies_nothing_any_
     let cluster = start(&gate).await;
     let Node { engine, address, .. } = &cluster.0[1];
     within(engine.consensus().leader_changes().wait_for(Option::is_some)).await.unwrap();
-    within(engine.consensus().until_joined()).await;
+    within(engine.consensus().wait_until_joined()).await;
     let _release = pause_apply(&gate);
     cluster.0[0].put("other").await;
 
@@ -135,7 +135,7 @@ async fn a_member_that_is_behind_catches_up_only_for_a_caller_with_credentials()
     let gate = ApplyGate::default();
     let cluster = start(&gate).await;
     enable_authentication(&cluster.0[0]).await;
-    within(cluster.0[1].engine.consensus().until_joined()).await;
+    within(cluster.0[1].engine.consensus().wait_until_joined()).await;
     let anonymous = cluster.0[1].engine.on_behalf_of(crate::engine::Caller::new(None, None, None, None));
     until("authentication is enabled there", || anonymous.check_credentials().is_err()).await;
     let with_token = anonymous.on_behalf_of(crate::engine::Caller::new(None, None, Some("99.00"), None));

@@ -54,12 +54,12 @@ async fn a_rejected_retry_does_not_hide_that_a_change_may_have_been_made() {
     ];
     let (engine, _directories) = learner_with_responses([&attempts[..], &attempts, &attempts[1..]].concat()).await;
     let placement = v1::MemberPlacement { id: 3, is_new: true, ..Default::default() };
-    let added = engine.place_member_anywhere(placement, soon()).await;
+    let added = engine.place_member_via_leader(placement, soon()).await;
     assert_eq!(added.unwrap_err().detail().outcome(), Outcome::Unknown);
 
     // The second time, every attempt is certain.
     for outcome in [Outcome::Unknown, Outcome::NotApplied] {
-        let removed = engine.change_member_anywhere(Change::Remove(v1::RemoveMember { id: 3 }), soon()).await;
+        let removed = engine.change_member_via_leader(Change::Remove(v1::RemoveMember { id: 3 }), soon()).await;
         assert_eq!(removed.unwrap_err().detail().outcome(), outcome);
     }
 }

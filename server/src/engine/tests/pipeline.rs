@@ -18,7 +18,7 @@ pub(super) async fn ask(pipeline: &mut Pipeline, requests: Vec<Request>) -> Vec<
 
 /// `forward`: the caller cannot reach the leader.
 async fn exchange(pipeline: &mut Pipeline, requests: Vec<Request>, forward: bool) -> Vec<Reply> {
-    pipeline.arrive();
+    pipeline.record_message_arrival();
     let count = requests.len();
     for (id, request) in (1..).zip(requests) {
         let operation = v1::Operation { id, request: Some(request), forward, ..Default::default() };
@@ -140,7 +140,7 @@ async fn a_read_is_answered_when_the_revision_it_waits_for_is_applied() {
     leader.put("a").await;
     let read = Some(v1::ReadOptions { consistency: Consistency::Eventual.into(), min_revision: 2, revision: 0 });
     let request = Some(Request::Get(v1::GetRequest { key: "b".into(), read }));
-    pipeline.arrive();
+    pipeline.record_message_arrival();
     pipeline.begin(v1::Operation { id: 1, request, ..Default::default() }, 1, TEST_TIMEOUT).unwrap();
     let (waits, polled) = oneshot::channel();
     let mut waits = Some(waits);
@@ -165,7 +165,7 @@ async fn a_read_that_came_to_its_deadline_waits_for_no_revision_any_more() {
     let (leader, _) = cluster.roles().await;
     let mut pipeline = Pipeline::new(leader.engine.clone());
     let read = Some(v1::ReadOptions { consistency: Consistency::Eventual.into(), min_revision: 9, revision: 0 });
-    pipeline.arrive();
+    pipeline.record_message_arrival();
     for (id, timeout) in [(1, Duration::from_millis(1)), (2, TEST_TIMEOUT)] {
         let request = Some(Request::Get(v1::GetRequest { key: "a".into(), read }));
         pipeline.begin(v1::Operation { id, request, ..Default::default() }, 1, timeout).unwrap();
@@ -229,7 +229,7 @@ async fn answers_never_pile_up_beyond_a_message() {
     leader.engine.put(v1::PutRequest { value: vec![0; VALUE_BYTES].into(), ..put("k") }, soon()).await.unwrap();
     let mut pipeline = Pipeline::new(leader.engine.clone());
     let at_most = PIPELINE_BATCH_BYTES_MAX / VALUE_BYTES + 1;
-    pipeline.arrive();
+    pipeline.record_message_arrival();
     let begin = |pipeline: &mut Pipeline, id, consistency| {
         let request = Some(get("k", consistency));
         pipeline.begin(v1::Operation { id, request, ..Default::default() }, 1, TEST_TIMEOUT).unwrap();
@@ -264,7 +264,7 @@ async fn a_pipeline_that_is_dropped_leaves_nothing_pending() {
     let cluster = Cluster::start(1).await;
     let (leader, _) = cluster.roles().await;
     let mut pipeline = Pipeline::new(leader.engine.clone());
-    pipeline.arrive();
+    pipeline.record_message_arrival();
     for id in 1..=1000 {
         let request = if id % 2 == 0 { Request::Put(put("k")) } else { get("k", Consistency::Linearizable) };
         pipeline.begin(v1::Operation { id, request: Some(request), ..Default::default() }, 1, TEST_TIMEOUT).unwrap();

@@ -182,7 +182,7 @@ async fn a_holder_is_not_confirmed_after_another_member_has_shown_its_loss() {
         tokio::spawn(async move { engine.run(write, soon()).await });
         until("the learner shows it", || cluster.0[1].kv.current().revision() > before).await;
     }
-    let results = leader.engine.renew_holders(renewals, soon()).await.unwrap();
+    let results = leader.engine.renew_and_check_lock_holders(renewals, soon()).await.unwrap();
     let states: Vec<_> = results.iter().map(v1::RenewalResult::holder).collect();
     assert_eq!(states, [Unspecified, Unspecified, Unspecified, Confirmed, Confirmed]);
 }
@@ -197,7 +197,8 @@ async fn a_holder_is_not_confirmed_once_its_key_was_deleted_or_created_again() {
         v1::LockHolder { key: "k".into(), value: "v".into(), create_revision: create().await, ..Default::default() };
     let is_confirmed = async || {
         let renewal = v1::Renewal { id: 1, lease, holder: Some(holder.clone()) };
-        engine.renew_holders(vec![renewal], soon()).await.unwrap()[0].holder() == v1::HolderState::Confirmed
+        engine.renew_and_check_lock_holders(vec![renewal], soon()).await.unwrap()[0].holder()
+            == v1::HolderState::Confirmed
     };
     assert!(is_confirmed().await);
     engine.delete(v1::DeleteRequest { key: "k".into(), ..Default::default() }, soon()).await.unwrap();

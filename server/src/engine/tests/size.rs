@@ -35,7 +35,7 @@ async fn a_full_store_takes_what_makes_it_no_larger_and_has_room_after_a_deletio
     engine.put(own.clone(), soon()).await.unwrap();
     engine.put(put_value("k", "1234"), soon()).await.unwrap();
     let bytes = leader.kv.bytes();
-    engine.limit_store(bytes);
+    engine.set_storage_quota(bytes);
 
     let rejected = engine.put(put("new"), soon()).await.unwrap_err();
     let told = format!("{bytes} bytes, the quota is {bytes} (store.max_bytes)");
@@ -105,7 +105,7 @@ async fn a_member_with_a_full_store_names_the_leader_and_passes_on_nothing_that_
     let (_, followers) = cluster.roles().await;
     let follower = &followers[0].engine;
     follower.put_anywhere(put("k"), soon()).await.unwrap();
-    follower.limit_store(1);
+    follower.set_storage_quota(1);
     assert_eq!(code(follower.put(put("new"), soon()).await), Some(ErrorCode::NotLeader));
     assert_eq!(code(follower.put_anywhere(put("new"), soon()).await), Some(ErrorCode::ResourceExhausted));
     follower.put_anywhere(put("k"), soon()).await.unwrap();
@@ -119,8 +119,8 @@ async fn large_reads_of_a_pipeline_wait_for_memory_and_small_ones_do_not() {
     engine.put(v1::PutRequest { value: vec![7; 100 << 10].into(), ..put("large") }, soon()).await.unwrap();
     leader.put("small").await;
     let get = |key: &'static str| Request::Get(v1::GetRequest { key: key.into(), read: None });
-    let page = crate::engine::Cost::of(1 << 20).unwrap();
-    let held: Vec<_> = std::iter::from_fn(|| engine.responses().try_acquire(page)).collect();
+    let page = crate::engine::ResponseMemory::of(1 << 20).unwrap();
+    let held: Vec<_> = std::iter::from_fn(|| engine.response_pools().try_acquire(page)).collect();
 
     let mut pipeline = Pipeline::new(engine.clone());
     assert!(matches!(&ask(&mut pipeline, vec![get("small")]).await[..], [Reply::Get(_)]));
@@ -136,7 +136,7 @@ async fn the_quota_of_the_leader_applies_to_forwarded_writes() {
     let (leader, followers) = cluster.roles().await;
     let put = |key: &'static str| v1::PutRequest { key: key.into(), ..Default::default() };
     followers[0].engine.put_anywhere(put("first"), soon()).await.unwrap();
-    leader.engine.limit_store(1);
+    leader.engine.set_storage_quota(1);
     let error = followers[0].engine.put_anywhere(put("second"), soon()).await.unwrap_err();
     assert!(error.is_quota_exceeded() && error.detail().backoff_ms == 0, "{error}");
 }
@@ -149,8 +149,8 @@ async fn large_past_reads_of_a_pipeline_wait_for_memory() {
     let written = engine.put(v1::PutRequest { value: vec![7; 500 << 10].into(), ..put("large") }, soon()).await;
     let read = Some(v1::ReadOptions { revision: written.unwrap().header.unwrap().revision, ..Default::default() });
     leader.put("large").await;
-    let page = crate::engine::Cost::of(1 << 20).unwrap();
-    let held: Vec<_> = std::iter::from_fn(|| engine.responses().try_acquire(page)).collect();
+    let page = crate::engine::ResponseMemory::of(1 << 20).unwrap();
+    let held: Vec<_> = std::iter::from_fn(|| engine.response_pools().try_acquire(page)).collect();
 
     let mut pipeline = Pipeline::new(engine.clone());
     let mut large =

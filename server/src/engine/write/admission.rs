@@ -1,6 +1,6 @@
 //! Decides whether a write may enter the log. Every write of every API passes [`Engine::admit`], and a forwarded one
-//! passes it again on the leader. Nothing else creates an [`Admitted`], which is what [`proposal`](super::proposal)
-//! takes.
+//! passes it again on the leader. Nothing else creates an [`AdmittedWrite`], which is what
+//! [`proposal`](super::proposal) takes.
 
 use std::sync::OnceLock;
 
@@ -13,10 +13,10 @@ use crate::consensus::{FeatureLevel, Role, Unsupported};
 use crate::engine::auth::audit::AuditEvent;
 use crate::engine::operation::take_session;
 use crate::engine::{Deadline, Engine, EngineError};
-use crate::state_machine::kv::{self, KeyAccess, Store, any_access, level_of};
+use crate::state_machine::kv::{self, KeyAccess, Store, any_key_access, required_feature_level};
 
 /// Where a write comes from.
-pub(in crate::engine) enum Source<'a> {
+pub(in crate::engine) enum WriteSource<'a> {
     /// The caller of this engine.
     Caller {
         /// Whether a follower forwards the write, instead of redirecting to the leader.
@@ -33,7 +33,7 @@ pub(in crate::engine) enum Source<'a> {
 }
 
 /// A command that has passed every check, encoded for the log.
-pub(in crate::engine) struct Admitted {
+pub(in crate::engine) struct AdmittedWrite {
     pub(super) encoded: Bytes,
     pub(super) level: FeatureLevel,
     pub(super) is_plan: bool,
@@ -43,11 +43,16 @@ pub(in crate::engine) struct Admitted {
 
 impl Engine {
     /// Audits, validates and authorizes a write, checks the quota and the headroom, and encodes the write with its
-    /// trace. A write that [must wait](Self::must_wait) comes here through [`wait_and_admit`](Self::wait_and_admit).
+    /// trace. A write that [must wait](Self::admission_may_wait) comes here through
+    /// [`wait_and_admit`](Self::wait_and_admit).
     #[inline]
-    pub(in crate::engine) fn admit(&self, mut write: v1::Command, source: Source<'_>) -> Result<Admitted, EngineError> {
+    pub(in crate::engine) fn admit(
+        &self,
+        mut write: v1::Command,
+        source: WriteSource<'_>,
+    ) -> Result<AdmittedWrite, EngineError> {
         // The audit log and the settings are those of the member that has received the write.
-        if let (Source::Caller { audit, .. }, Some(command)) = (&source, &mut write.command) {
+        if let (WriteSource::Caller { audit, .. }, Some(command)) = (&source, &mut write.command) {
             self.begin_audit(command, audit);
             if !self.inner.config.leases_enabled && makes_lease(command) {
                 return Err(EngineError::LeasesDisabled);
@@ -57,59 +62,61 @@ impl Engine {
             self.check_request_size(prost::Message::encoded_len(&write))?;
         }
         kv::validate(&write)?;
-        // Before the quota, whose error tells whether a key exists.
+        // Authorization comes before the quota check, whose error reveals whether a key exists.
         let permitted = match source {
-            Source::Caller { .. } => self.permit_command(&mut write),
-            Source::Member { .. } => self.permit_forwarded_command(&write),
+            WriteSource::Caller { .. } => self.authorize_command(&mut write),
+            WriteSource::Member { .. } => self.authorize_forwarded_command(&write),
         };
-        if source.forwards() { permitted } else { self.leave_denial_to_leader(permitted) }?;
+        if source.forwards() { permitted } else { self.redirect_to_leader_if_denied(permitted) }?;
         let command = write.command.as_ref().ok_or_else(|| EngineError::internal("a valid write has no command"))?;
-        if self.is_full() {
+        if self.is_near_storage_limit() {
             if self.consensus().role() == Role::Leader {
-                self.reject_growth(Some(command))?;
+                self.check_quota_and_headroom(Some(command))?;
             } else if source.forwards() {
                 // A leader of version 0.4.0 or older leaves the quota to the member that forwards.
                 self.check_quota(command)?;
             }
         }
-        Ok(Admitted {
-            level: level_of(command),
+        Ok(AdmittedWrite {
+            level: required_feature_level(command),
             is_plan: matches!(command, Command::Plan(_)),
             #[cfg(fault_points)]
             method: crate::engine::operation::method_of_command(command),
             encoded: match source {
-                Source::Caller { trace, buffer, .. } => sessions::encode(v1::Command { trace, ..write }, buffer),
-                Source::Member { encoded } => encoded,
+                WriteSource::Caller { trace, buffer, .. } => sessions::encode(v1::Command { trace, ..write }, buffer),
+                WriteSource::Member { encoded } => encoded,
             },
         })
     }
 
     /// Whether the admission of a command may have to wait for other members.
     #[inline]
-    pub(in crate::engine) fn must_wait(&self, command: &Command) -> bool {
-        matches!(command, Command::LeaseRevoke(_)) && self.has_access_file() || !self.uses(level_of(command))
+    pub(in crate::engine) fn admission_may_wait(&self, command: &Command) -> bool {
+        matches!(command, Command::LeaseRevoke(_)) && self.has_access_file()
+            || !self.is_level_in_use(required_feature_level(command))
     }
 
     /// As [`admit`](Self::admit), for any write.
     pub(super) async fn wait_and_admit(
         &self,
         write: v1::Command,
-        source: Source<'_>,
+        source: WriteSource<'_>,
         deadline: Deadline,
-    ) -> Result<Admitted, EngineError> {
-        if let (Source::Caller { audit, .. }, Some(command)) = (&source, &write.command) {
+    ) -> Result<AdmittedWrite, EngineError> {
+        if let (WriteSource::Caller { audit, .. }, Some(command)) = (&source, &write.command) {
             self.catch_up_for_revoke(command, deadline).await.inspect_err(|_| self.begin_audit(command, audit))?;
         }
         let forwards = source.forwards();
         let admitted = self.admit(write, source)?;
-        // Only now, so that a denied write causes no work on other members.
-        if !self.uses(admitted.level) {
+        // The members' feature levels are checked only after admission, so that a denied write causes no work on other
+        // members.
+        if !self.is_level_in_use(admitted.level) {
             if !forwards && self.consensus().role() != Role::Leader {
                 return Err(self.not_leader());
             }
             // Boxed, to keep the futures of other writes small.
-            let checked = Box::pin(self.check_members(admitted.level, deadline)).await;
-            checked.map_err(|reason| self.unsupported(admitted.level, &reason))?;
+            let checked = Box::pin(self.check_all_members_support(admitted.level, deadline)).await;
+            checked.map_err(|reason| self.unsupported_feature_error(admitted.level, &reason))?;
         }
         Ok(admitted)
     }
@@ -126,13 +133,13 @@ impl Engine {
     }
 
     /// Whether the log has had a command of this level or a higher one.
-    fn uses(&self, level: FeatureLevel) -> bool {
+    fn is_level_in_use(&self, level: FeatureLevel) -> bool {
         level == FeatureLevel::Base || level <= self.inner.kv.with_store(|store| store.state().feature_level())
     }
 
     /// Checks that every member supports a level. Once the level is in use, no older node can join, so no member is
     /// asked.
-    pub(in crate::engine) async fn check_members(
+    pub(in crate::engine) async fn check_all_members_support(
         &self,
         level: FeatureLevel,
         deadline: Deadline,
@@ -140,17 +147,20 @@ impl Engine {
         if level <= self.feature_level() {
             return Ok(());
         }
-        // A member that hangs must leave time for the check by the leader, and for the write itself.
-        self.consensus().check_members(level, deadline.saturating_duration_since(Deadline::now()) / 4).await
+        // Wait at most a quarter of the remaining time, so that a hung member leaves time for the leader's own check,
+        // and for the write itself.
+        self.consensus()
+            .check_members_support_level(level, deadline.saturating_duration_since(Deadline::now()) / 4)
+            .await
     }
 
-    pub(super) fn unsupported(&self, level: FeatureLevel, reason: &Unsupported) -> EngineError {
+    pub(super) fn unsupported_feature_error(&self, level: FeatureLevel, reason: &Unsupported) -> EngineError {
         let feature = level.feature();
         let message =
             format!("{} need version {} or later on every member, but {reason}", feature.name, feature.release);
-        // Clients were promised a retryable error for the earlier levels.
+        // For the levels before `Counters`, released versions return a retryable error, and clients rely on that.
         if matches!(reason, Unsupported::OlderMember(_)) && level >= FeatureLevel::Counters {
-            return EngineError::rejected(
+            return EngineError::from_detail(
                 v1::ErrorDetail::of(ErrorCode::Unsupported, v1::Outcome::NotApplied),
                 message,
             );
@@ -159,7 +169,7 @@ impl Engine {
     }
 }
 
-impl Source<'_> {
+impl WriteSource<'_> {
     fn forwards(&self) -> bool {
         matches!(self, Self::Caller { forwards: true, .. })
     }
@@ -168,7 +178,7 @@ impl Source<'_> {
 /// Whether a command grants a lease, or writes a key with a TTL.
 fn makes_lease(command: &Command) -> bool {
     matches!(command, Command::LeaseGrant(_))
-        || any_access(command, |access| match access {
+        || any_key_access(command, |access| match access {
             KeyAccess::Put { ttl_ms, .. } | KeyAccess::Increment { ttl_ms, .. } => ttl_ms != 0,
             KeyAccess::Read(_) | KeyAccess::Delete(_) => false,
         })

@@ -8,7 +8,8 @@
 //! For clients of etcd's API, which expect every member to serve them, a request is retried here. A command is retried
 //! only if it was certainly not applied; if no response came, its outcome stays unknown. Renewals and reads of leases
 //! are always retried, because they are idempotent. d-engine's own clients retry by themselves, and ask for forwarding
-//! only if they cannot reach the leader. The client of an embedded engine never can.
+//! only if they cannot reach the leader. The client of an embedded engine always needs forwarding, because it can reach
+//! only its own node.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -23,21 +24,21 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use prost::Message;
 
-use super::admission::{Admitted, Source};
-use super::{OnFollower, Replied};
-use crate::consensus::{Consensus, FeatureLevel, Flow, ForwardError, ForwardHandler, Load, Role, Unsupported};
+use super::admission::{AdmittedWrite, WriteSource};
+use super::{HeaderAndReply, OnFollower};
+use crate::consensus::{Consensus, FeatureLevel, Flow, ForwardError, ForwardHandler, ProposalLoad, Role, Unsupported};
 use crate::engine::auth::caller::Caller;
-use crate::engine::lease::holders::{leases_of, without_holder};
+use crate::engine::lease::holders::{leases_of, renewal_without_holder};
 use crate::engine::operation::method_of;
-use crate::engine::write::pacing::Permit;
+use crate::engine::write::pacing::PacingPermit;
 use crate::engine::{Deadline, Engine, EngineError, Inner, WAITING_IN_QUEUE, availability, deadline_exceeded};
 use crate::limits::{FORWARD_RETRY_PAUSE, PLAN_ANSWER_BYTES_MAX};
 use crate::state_machine::StateMachine as _;
 use crate::state_machine::kv::{Author, Denied, KvError, Requirement, Store};
-use crate::work::{cooperate, return_cooperatively};
+use crate::work::{cooperative_yield, return_cooperatively};
 
-/// Random lease IDs are below this. Both they and the IDs that are counted up from the greatest one stay exact as
-/// numbers in JSON.
+/// Random lease IDs are below this. So these IDs, and the sequential IDs that follow the greatest of them, stay exact
+/// as JSON numbers.
 const RANDOM_LEASE_ID_END: u64 = 1 << 52;
 
 /// The pause between retries doubles up to this, since thousands of requests may wait for an election. A new leader
@@ -49,7 +50,7 @@ fn is_renewal(call: &Call) -> bool {
 }
 
 /// Whether a retry may help, on another leader or a little later.
-pub(in crate::engine) fn is_temporary(error: &EngineError) -> bool {
+pub(in crate::engine) fn is_transient_error(error: &EngineError) -> bool {
     matches!(error.code(), ErrorCode::NotLeader | ErrorCode::Unavailable | ErrorCode::LeadershipLost)
 }
 
@@ -97,7 +98,7 @@ impl Engine {
                         engine.run_forwarded(flow, call, Author(author), names_caller, Deadline::now() + timeout).await
                     }
                     (None, _) => Err(EngineError::Stopped),
-                    _ => Err(EngineError::rejected(
+                    _ => Err(EngineError::from_detail(
                         v1::ErrorDetail::of(ErrorCode::Unsupported, v1::Outcome::NotApplied),
                         String::new(),
                     )),
@@ -111,7 +112,7 @@ impl Engine {
         });
         let kv = Arc::downgrade(&self.inner.kv);
         let level = move || kv.upgrade().map_or(FeatureLevel::Base, |kv| kv.with_store(Store::feature_level));
-        self.inner.consensus.serve_forwarded(handler, level);
+        self.inner.consensus.set_forward_handler(handler, level);
     }
 
     /// Serves a request from another member, if its author has the permission. See [`v1::ForwardedCall`] for the
@@ -127,10 +128,12 @@ impl Engine {
         if let Call::Command(encoded) | Call::CounterCommand(encoded) = call {
             return self.commit_forwarded(flow, encoded, names_caller, deadline).await.map(Answer::Reply);
         }
-        self.check_roles_apply(author, names_caller, deadline).await?;
+        self.deny_if_auth_was_disabled(author, names_caller, deadline).await?;
         // Otherwise an older member has authorized the request, and names no author.
         let has_author = (names_caller && !without!("forwarded-author")) || matches!(call, Call::Operation(_));
-        self.on_behalf_of(has_author.then(|| Caller::forwarded(author, names_caller))).run_here(call, deadline).await
+        self.on_behalf_of(has_author.then(|| Caller::forwarded(author, names_caller)))
+            .serve_locally(call, deadline)
+            .await
     }
 
     /// Admits and proposes a command from another member, and returns the encoded reply.
@@ -146,9 +149,9 @@ impl Engine {
         #[cfg(fault_points)]
         let method = write.command.as_ref().map_or("", crate::engine::operation::method_of_command);
         #[cfg(fault_points)]
-        crate::faults::reached(crate::faults::RECEIVED, method).await?;
-        self.check_roles_apply(Author::from(&write), names_caller, deadline).await?;
-        let reply = match self.wait_and_admit(write, Source::Member { encoded }, deadline).await {
+        crate::faults::inject_if_armed(crate::faults::RECEIVED, method).await?;
+        self.deny_if_auth_was_disabled(Author::from(&write), names_caller, deadline).await?;
+        let reply = match self.wait_and_admit(write, WriteSource::Member { encoded }, deadline).await {
             // Encoded as a reply of the state machine: only in that form does every version recognize the reason.
             Err(EngineError::Refused(reason)) => {
                 let reply = Some(Reply::Error(reason.into()));
@@ -157,7 +160,7 @@ impl Engine {
             admitted => self.commit(flow, &admitted?, deadline).await?,
         };
         #[cfg(fault_points)]
-        crate::faults::reached(crate::faults::BEFORE_REPLY, method).await?;
+        crate::faults::inject_if_armed(crate::faults::BEFORE_REPLY, method).await?;
         Ok(reply)
     }
 
@@ -165,11 +168,11 @@ impl Engine {
     /// takes too long.
     pub(super) async fn commit_on_leader(
         &self,
-        write: &Admitted,
+        write: &AdmittedWrite,
         on_follower: OnFollower,
         deadline: Deadline,
-    ) -> Result<Replied, EngineError> {
-        let (flow, retries) = (self.flow(), on_follower == OnFollower::ForwardAndRetry);
+    ) -> Result<HeaderAndReply, EngineError> {
+        let (flow, retries) = (self.fair_queue_flow(), on_follower == OnFollower::ForwardAndRetry);
         let is_paced = retries && flow != Flow::Local && self.consensus().role() != Role::Leader;
         let permit = if is_paced { Some(self.pace(flow, &write.encoded, deadline).await?) } else { None };
         let attempt = || async {
@@ -178,16 +181,16 @@ impl Engine {
                 _ => self.forward_write(write, deadline).await,
             }
         };
-        let reply = if retries { self.retry(deadline, attempt).await } else { attempt().await }?;
-        let ((header, reply), answered) = (self.read_reply(reply)?, Deadline::now());
+        let reply = if retries { self.retry_while_not_applied(deadline, attempt).await } else { attempt().await }?;
+        let ((header, reply), answered) = (self.decode_command_reply(reply)?, Deadline::now());
         self.wait_until_applied_here(header, deadline).await;
         if let Some(permit) = permit {
-            permit.end(answered.elapsed());
+            permit.finish_with_lag(answered.elapsed());
         }
         Ok((header, reply))
     }
 
-    async fn forward_write(&self, write: &Admitted, deadline: Deadline) -> Result<Bytes, EngineError> {
+    async fn forward_write(&self, write: &AdmittedWrite, deadline: Deadline) -> Result<Bytes, EngineError> {
         // A leader of version 0.4.0 or older proposes a command without reading it, and a member may have been rolled
         // back since it was asked. So a new level needs a kind of call that such a leader rejects.
         let call = match write.level {
@@ -199,14 +202,14 @@ impl Engine {
             Ok(_) => Err(EngineError::unexpected_reply()),
             // A leader gives no message for a call that it does not know.
             Err(EngineError::Rejected { code: ErrorCode::Unsupported, message, .. }) if message.is_empty() => {
-                Err(self.unsupported(write.level, &Unsupported::OlderMember("the leader".to_owned())))
+                Err(self.unsupported_feature_error(write.level, &Unsupported::OlderMember("the leader".to_owned())))
             }
             Err(error) => Err(error),
         }
     }
 
-    async fn pace(&self, flow: Flow, command: &[u8], deadline: Deadline) -> Result<Permit<'_>, EngineError> {
-        let permit = self.inner.pacing.acquire(flow, Load::of(command, self.inner.kv.extra_cost(command)));
+    async fn pace(&self, flow: Flow, command: &[u8], deadline: Deadline) -> Result<PacingPermit<'_>, EngineError> {
+        let permit = self.inner.pacing.acquire(flow, ProposalLoad::of(command, self.inner.kv.extra_cost(command)));
         tokio::time::timeout_at(deadline, permit).await.map_err(|_| deadline_exceeded(WAITING_IN_QUEUE))
     }
 
@@ -291,7 +294,7 @@ impl Engine {
     /// # Errors
     /// As [`put`](Self::put), but any member accepts the request.
     pub async fn renew_anywhere(&self, leases: Vec<u64>, deadline: Deadline) -> Result<Vec<u64>, EngineError> {
-        let renewals = leases.into_iter().map(without_holder).collect();
+        let renewals = leases.into_iter().map(renewal_without_holder).collect();
         let results = self.renew(renewals, OnFollower::ForwardAndRetry, deadline).await?;
         Ok(results.iter().map(|result| result.ttl_ms).collect())
     }
@@ -306,11 +309,11 @@ impl Engine {
         request: v1::LeaseTimeToLiveRequest,
         deadline: Deadline,
     ) -> Result<v1::LeaseTimeToLiveResponse, EngineError> {
-        cooperate().await;
+        cooperative_yield().await;
         match self.ask_leader(Call::TimeToLive(request), deadline).await? {
             Answer::TimeToLive(response) => {
                 self.wait_until_applied_here(response.header, deadline).await;
-                self.permit_keys_from_leader(&response, deadline).await.map(|()| response)
+                self.authorize_lease_keys_from_leader(&response, deadline).await.map(|()| response)
             }
             _ => Err(EngineError::unexpected_reply()),
         }
@@ -318,7 +321,7 @@ impl Engine {
 
     /// Checks the keys of a lease that the leader has listed. The leader has no access file, and one of version 0.4.0
     /// or older checks nothing. A key may be newer than the permissions that this member knows, so it catches up first.
-    async fn permit_keys_from_leader(
+    async fn authorize_lease_keys_from_leader(
         &self,
         lease: &v1::LeaseTimeToLiveResponse,
         deadline: Deadline,
@@ -326,11 +329,11 @@ impl Engine {
         if !lease.keys.is_empty() && self.caller.is_some() && !self.is_leader() && !without!("forwarded-author") {
             self.catch_up(deadline).await?;
         }
-        self.permit_lease_keys(lease)
+        self.authorize_lease_keys(lease)
     }
 
     /// As [`place_member`](Self::place_member), on any member, if the caller may change the membership.
-    pub(crate) async fn place_member_anywhere(
+    pub(crate) async fn place_member_via_leader(
         &self,
         placement: v1::MemberPlacement,
         deadline: Deadline,
@@ -340,7 +343,7 @@ impl Engine {
 
     /// Changes the membership, on any member. If the leader itself is to be removed or demoted, its successor makes the
     /// change.
-    pub(crate) async fn change_member_anywhere(
+    pub(crate) async fn change_member_via_leader(
         &self,
         change: v1::change_member_request::Change,
         deadline: Deadline,
@@ -349,14 +352,14 @@ impl Engine {
         let request = operation::Request::ChangeMember(v1::ChangeMemberRequest { change, force: false });
         let method = method_of(&request);
         let operation = v1::Operation { request: Some(request), ..v1::Operation::default() };
-        match self.audit(method, self.ask_leader(Call::Operation(operation), deadline).await)? {
+        match self.audit_result(method, self.ask_leader(Call::Operation(operation), deadline).await)? {
             Answer::Answered(v1::Answer { reply: Some(answer::Reply::ChangeMember(changed)), .. }) => Ok(changed),
             _ => Err(EngineError::unexpected_reply()),
         }
     }
 
     /// Forwards an operation other than a command to the leader, without a retry.
-    pub(in crate::engine) async fn operate_on_leader(
+    pub(in crate::engine) async fn forward_operation_to_leader(
         &self,
         request: operation::Request,
         deadline: Deadline,
@@ -368,21 +371,21 @@ impl Engine {
             return Err(EngineError::unexpected_reply());
         };
         if let answer::Reply::LeaseTimeToLive(lease) = &reply {
-            self.permit_keys_from_leader(lease, deadline).await?;
+            self.authorize_lease_keys_from_leader(lease, deadline).await?;
         }
         Ok(reply)
     }
 
     /// Serves or forwards a request other than a command. The future is boxed, because an operation may make such a
     /// request in turn.
-    pub(in crate::engine) fn route(
+    pub(in crate::engine) fn serve_or_forward(
         &self,
         call: Call,
         on_follower: OnFollower,
         deadline: Deadline,
     ) -> BoxFuture<'_, Result<Answer, EngineError>> {
         match on_follower {
-            OnFollower::Redirect => self.run_here(call, deadline).boxed(),
+            OnFollower::Redirect => self.serve_locally(call, deadline).boxed(),
             OnFollower::Forward => self.ask_leader_once(call, deadline).boxed(),
             OnFollower::ForwardAndRetry => self.ask_leader(call, deadline).boxed(),
         }
@@ -391,39 +394,42 @@ impl Engine {
     /// Has the leader serve a request other than a command, on behalf of the caller.
     async fn ask_leader(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
         let attempt = || async { self.authorize_forwarding(&call)?.run_on_leader(call.clone(), deadline).await };
-        self.recheck_denial(deadline, attempt).await
+        self.retry_denial_after_catch_up(deadline, attempt).await
     }
 
     /// As [`ask_leader`](Self::ask_leader), without a retry.
     async fn ask_leader_once(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
         let attempt = || async { self.authorize_forwarding(&call)?.attempt_on_leader(call.clone(), deadline).await };
-        self.recheck_denial(deadline, attempt).await.map_err(|error| self.attempt_error(error, deadline))
+        self.retry_denial_after_catch_up(deadline, attempt)
+            .await
+            .map_err(|error| self.forwarding_attempt_error(error, deadline))
     }
 
     /// Authorizes a request other than a command, and returns a handle that acts for the caller as the leader will know
     /// it.
     fn authorize_forwarding(&self, call: &Call) -> Result<Self, EngineError> {
         let author = match call {
-            Call::Renewals(renewals) => self.permit_renewal(&renewals.leases),
-            Call::HolderRenewals(request) => self.permit_renewal(&leases_of(&request.renewals)),
-            Call::TimeToLive(_) => self.permit_need(Requirement::Authenticated),
-            Call::Operation(v1::Operation { request: Some(request), .. }) => self.permit_request(request),
-            _ => self.permit_need(Requirement::Admin),
+            Call::Renewals(renewals) => self.authorize_lease_renewal(&renewals.leases),
+            Call::HolderRenewals(request) => self.authorize_lease_renewal(&leases_of(&request.renewals)),
+            Call::TimeToLive(_) => self.authorize_requirement(Requirement::Authenticated),
+            Call::Operation(v1::Operation { request: Some(request), .. }) => self.authorize_request(request),
+            _ => self.authorize_requirement(Requirement::Admin),
         }?;
-        Ok(self.on_behalf_of(Some(Caller::forwarded(author, true))))
+        let is_audited_by_forwarder = true;
+        Ok(self.on_behalf_of(Some(Caller::forwarded(author, is_audited_by_forwarder))))
     }
 
     /// Converts the error of a single forwarding attempt. A request that no leader has accepted fails with `NotLeader`,
     /// because this node itself is healthy. An embedding application cannot switch to another node, so it gets the
     /// reason instead.
-    pub(super) fn attempt_error(&self, error: EngineError, deadline: Deadline) -> EngineError {
+    pub(super) fn forwarding_attempt_error(&self, error: EngineError, deadline: Deadline) -> EngineError {
         let (detail, is_application) = (error.detail(), self.caller.is_none());
         match (ErrorCode::from_number(detail.code), detail.outcome()) {
             (Some(ErrorCode::NotLeader), v1::Outcome::NotApplied) => self.not_leader(),
             (Some(ErrorCode::Unavailable), v1::Outcome::NotApplied) if !is_application => self.not_leader(),
             // The client's own timer fires at the same time, and both must report the same error.
             (Some(ErrorCode::Unavailable), v1::Outcome::Unknown) if Deadline::now() >= deadline => {
-                crate::engine::timed_out_in_doubt("the leader to respond")
+                crate::engine::timeout_with_unknown_outcome("the leader to respond")
             }
             _ => error,
         }
@@ -431,15 +437,16 @@ impl Engine {
 
     async fn attempt_on_leader(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
         match self.inner.consensus.role() {
-            Role::Leader => self.run_here(call, deadline).await,
+            Role::Leader => self.serve_locally(call, deadline).await,
             _ => self.forward(call, deadline).await,
         }
     }
 
     async fn run_on_leader(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
-        // These requests are retried whatever the outcome of the last attempt. A change that may have been made must
-        // not be reported as "not applied". Clients rely on nothing after a failed renewal or read, and etcd's clients
-        // act on "no leader".
+        // These requests are retried whatever the outcome of the last attempt. For a change, an earlier error with an
+        // unknown outcome is kept and returned, because a change that may have been made must not be reported as "not
+        // applied". A renewal or a read returns the last error instead: clients rely on nothing after it fails, and
+        // etcd's clients act on "no leader".
         let is_change = !is_renewal(&call) && !matches!(call, Call::TimeToLive(_));
         let (mut unknown, mut pause) = (None, FORWARD_RETRY_PAUSE);
         loop {
@@ -467,7 +474,7 @@ impl Engine {
     }
 
     /// Retries an attempt that was certainly not applied, for as long as a retry may help.
-    pub(in crate::engine) async fn retry<T, F: Future<Output = Result<T, EngineError>>>(
+    pub(in crate::engine) async fn retry_while_not_applied<T, F: Future<Output = Result<T, EngineError>>>(
         &self,
         deadline: Deadline,
         attempt: impl Fn() -> F,
@@ -485,7 +492,7 @@ impl Engine {
 
     /// Whether a retry may help, on another leader or a little later. Returns `true` only after the backoff.
     async fn should_retry(&self, error: &EngineError, pause: &mut Duration, deadline: Deadline) -> bool {
-        is_temporary(error)
+        is_transient_error(error)
             && self.check_running().is_ok()
             && pause_before_retry(self.consensus(), pause, deadline).await
     }
@@ -496,10 +503,10 @@ impl Engine {
             return Err(deadline_exceeded(WAITING_IN_QUEUE));
         }
         let author = self.caller.as_ref().map_or(Author::TRUSTED, |caller| caller.forwarded_author());
-        let flow = if is_renewal(&call) { Flow::Leases } else { self.flow() };
+        let flow = if is_renewal(&call) { Flow::Leases } else { self.fair_queue_flow() };
         let client = if let Flow::Connection(address) = flow { address.to_string() } else { String::new() };
         let call = v1::ForwardedCall { call: Some(call), author: author.0, client, names_caller: true }.encode_to_vec();
-        let answer = match self.inner.consensus.forward_in(flow, call.into(), timeout).await {
+        let answer = match self.inner.consensus.forward_in_flow(flow, call.into(), timeout).await {
             Ok(answer) => v1::ForwardedAnswer::decode(answer).ok().and_then(|answer| answer.answer),
             Err(error) => return Err(forward_error(self.consensus(), error)),
         };
@@ -507,11 +514,11 @@ impl Engine {
             Some(Answer::Error(v1::ForwardedError { detail: Some(detail), .. }))
                 if detail.code == ErrorCode::Unauthenticated.number() =>
             {
-                Err(if author == Author::default() { Denied::Nobody } else { Denied::Token }.into())
+                Err(if author == Author::ANONYMOUS { Denied::Nobody } else { Denied::Token }.into())
             }
             Some(Answer::Error(error)) => {
                 let unknown = || v1::ErrorDetail::of(ErrorCode::Internal, v1::Outcome::Unknown);
-                Err(EngineError::rejected(error.detail.unwrap_or_else(unknown), error.message))
+                Err(EngineError::from_detail(error.detail.unwrap_or_else(unknown), error.message))
             }
             Some(answer) => Ok(answer),
             None => Err(EngineError::unexpected_reply()),
@@ -519,22 +526,24 @@ impl Engine {
     }
 
     /// Serves a request other than a command on this node.
-    async fn run_here(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
+    async fn serve_locally(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
         Ok(match call {
             Call::Command(_) | Call::CounterCommand(_) => {
                 return Err(EngineError::internal("a write was not admitted"));
             }
-            Call::DiskReport(report) => Answer::FullDisks(self.inner.headroom.take_report(report)),
+            Call::DiskReport(report) => Answer::FullDisks(self.inner.headroom.record_follower_report(report)),
             Call::Placement(placement) => {
-                self.leave_denial_to_leader(self.permit_as_leader(deadline, || self.permit_admin()).await)?;
+                self.redirect_to_leader_if_denied(
+                    self.authorize_as_confirmed_leader(deadline, || self.authorize_admin()).await,
+                )?;
                 self.place_member(placement, deadline).await?;
                 Answer::Answered(v1::Answer::default())
             }
             Call::Renewals(renewals) => {
-                Answer::Renewed(v1::LeaseRenewed { ttl_ms: self.renew_here(&renewals.leases, deadline).await? })
+                Answer::Renewed(v1::LeaseRenewed { ttl_ms: self.renew_as_leader(&renewals.leases, deadline).await? })
             }
             Call::HolderRenewals(request) => {
-                let results = self.renew_holders(request.renewals, deadline).await?;
+                let results = self.renew_and_check_lock_holders(request.renewals, deadline).await?;
                 Answer::HoldersRenewed(v1::ControlResponse { results, ..Default::default() })
             }
             // Only clients of etcd's API send this, and they accept responses as large as those to plans.

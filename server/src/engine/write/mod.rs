@@ -1,4 +1,5 @@
-//! The write path.
+//! The write path: every write is admitted (validated, authorized and checked against the quota), and then either
+//! proposed to Raft or forwarded to the leader.
 //!
 //! ```text
 //! unary, etcd's API, embedded ──► Engine::propose ──┐               ┌──► proposal ──► the proposer
@@ -23,11 +24,11 @@ use tracing::Instrument;
 
 use crate::consensus::ProposeError;
 use crate::engine::auth::audit::AuditEvent;
-use crate::engine::operation::answer_to;
-use crate::engine::{Deadline, Engine, EngineError, availability, timed_out_in_doubt};
+use crate::engine::operation::command_reply_to_response;
+use crate::engine::{Deadline, Engine, EngineError, availability, timeout_with_unknown_outcome};
 use crate::state_machine::kv::Denied;
 use crate::trace;
-use admission::Source;
+use admission::WriteSource;
 
 /// A follower's handling of a leader-only request. After it has forwarded a write, the follower waits until the effects
 /// can be read locally.
@@ -42,7 +43,7 @@ pub(super) enum OnFollower {
 }
 
 /// The reply of the state machine, and its header.
-type Replied = (Option<v1::ResponseHeader>, Reply);
+type HeaderAndReply = (Option<v1::ResponseHeader>, Reply);
 
 impl Engine {
     /// Proposes a command, and waits for the response to the operation that it came from.
@@ -52,9 +53,9 @@ impl Engine {
         on_follower: OnFollower,
         deadline: Deadline,
     ) -> Result<answer::Reply, EngineError> {
-        let counter = counter_key(&command);
+        let counter = incremented_key(&command);
         let (header, reply) = self.propose(command, on_follower, deadline).await?;
-        answer_to(header, self.with_remaining_ttl(reply, header, counter.as_deref()))
+        command_reply_to_response(header, self.with_remaining_ttl(reply, header, counter.as_deref()))
     }
 
     /// Proposes a command, and waits for the reply of the state machine.
@@ -63,16 +64,21 @@ impl Engine {
         command: Command,
         on_follower: OnFollower,
         deadline: Deadline,
-    ) -> Result<Replied, EngineError> {
+    ) -> Result<HeaderAndReply, EngineError> {
         let audit = OnceLock::new();
         let replied = match on_follower {
             OnFollower::Redirect => self.attempt(command, on_follower, &audit, deadline).await,
-            _ => self.recheck_denial(deadline, || self.attempt(command.clone(), on_follower, &audit, deadline)).await,
+            _ => {
+                self.retry_denial_after_catch_up(deadline, || {
+                    self.attempt(command.clone(), on_follower, &audit, deadline)
+                })
+                .await
+            }
         };
         self.write_audit_event(audit.into_inner(), replied.as_ref().map(|(header, _)| revision_of(header.as_ref())));
-        replied.map_err(
-            |error| if on_follower == OnFollower::Forward { self.attempt_error(error, deadline) } else { error },
-        )
+        replied.map_err(|error| {
+            if on_follower == OnFollower::Forward { self.forwarding_attempt_error(error, deadline) } else { error }
+        })
     }
 
     async fn attempt(
@@ -81,29 +87,30 @@ impl Engine {
         on_follower: OnFollower,
         audit: &OnceLock<Box<AuditEvent>>,
         deadline: Deadline,
-    ) -> Result<Replied, EngineError> {
+    ) -> Result<HeaderAndReply, EngineError> {
         let (span, forwards) = (trace::propose(), on_follower != OnFollower::Redirect);
-        let source = Source::Caller { forwards, trace: trace::context(&span), audit, buffer: &mut BytesMut::new() };
+        let source =
+            WriteSource::Caller { forwards, trace: trace::context(&span), audit, buffer: &mut BytesMut::new() };
         let write = self.wait_and_admit(command.into(), source, deadline).await?;
         if forwards {
             // Boxed, to keep the futures of other writes small.
             return Box::pin(self.commit_on_leader(&write, on_follower, deadline)).instrument(span).await;
         }
-        self.read_reply(self.commit(self.flow(), &write, deadline).instrument(span).await?)
+        self.decode_command_reply(self.commit(self.fair_queue_flow(), &write, deadline).instrument(span).await?)
     }
 
     /// Decodes the state machine's reply, and builds its header.
-    pub(super) fn read_reply(&self, answer: Bytes) -> Result<Replied, EngineError> {
+    pub(super) fn decode_command_reply(&self, answer: Bytes) -> Result<HeaderAndReply, EngineError> {
         let reply = v1::CommandReply::decode(answer).map_err(|_| EngineError::unexpected_reply())?;
         let header = self.header(Revision(reply.revision));
         match reply.reply {
-            Some(Reply::Error(error)) => Err(self.rejected(error)),
+            Some(Reply::Error(error)) => Err(self.command_error(error)),
             Some(reply) => Ok((header, reply)),
             None => Err(EngineError::unexpected_reply()),
         }
     }
 
-    fn rejected(&self, error: v1::CommandError) -> EngineError {
+    fn command_error(&self, error: v1::CommandError) -> EngineError {
         if let Some(denied) = Denied::from_wire(error.denial()) {
             return denied.into();
         }
@@ -126,7 +133,7 @@ impl Engine {
 }
 
 /// The key of an increment. It is copied, so that the message of the request can be freed.
-pub(super) fn counter_key(command: &Command) -> Option<Box<[u8]>> {
+pub(super) fn incremented_key(command: &Command) -> Option<Box<[u8]>> {
     let Command::Increment(increment) = command else { return None };
     Some(increment.key[..].into())
 }
@@ -136,6 +143,6 @@ pub(super) fn revision_of(header: Option<&v1::ResponseHeader>) -> Revision {
 }
 
 /// The error of a write that timed out while its command may be in a log entry.
-pub(super) fn uncommitted() -> EngineError {
-    timed_out_in_doubt("the write to be committed")
+pub(super) fn commit_timeout_error() -> EngineError {
+    timeout_with_unknown_outcome("the write to be committed")
 }

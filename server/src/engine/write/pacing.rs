@@ -2,9 +2,12 @@
 //!
 //! The leader admits writes as fast as it applies them itself. A follower responds to a forwarded write only once it
 //! has applied it too, so on a slower follower one busy client would build a backlog that every other client waits for.
-//! While this member lags, that client's writes wait here instead, where they delay no other client. The client's limit
-//! is a congestion window: it halves when most of a window is late without a break, and grows by a quarter for each
-//! window that is used and on time. A connection that has nothing pending starts again with the initial limit.
+//! While this member lags, that client's writes wait here instead, where they delay no other client.
+//!
+//! The *lag* of a write is the time from the leader's response until this member has applied the write. The client's
+//! limit is a congestion window: it halves when consecutive late writes make up more than half of a window, and grows
+//! by a quarter for each window that is used and on time. A connection that has nothing pending starts again with the
+//! initial limit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,10 +16,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::consensus::{Flow, Load};
+use crate::consensus::{Flow, ProposalLoad};
 use crate::limits::{BATCH_BYTES_MAX, PENDING_BYTES_DEFAULT};
 
-/// A write is late if its lag exceeds the usual one by this, and by more than half.
+/// A write is late if its lag exceeds the usual lag both by this duration and by more than half of the usual lag.
 const EXTRA_LAG_MAX: Duration = Duration::from_millis(10);
 
 /// The cost that a connection may always have in flight: about a hundred small puts.
@@ -62,23 +65,23 @@ struct FlowWindow {
 struct Gate {
     /// Held by the first write that waits. The mutex is fair, so writes pass in their order.
     first: tokio::sync::Mutex<()>,
-    /// Wakes that write.
+    /// Wakes the write that holds `first`.
     capacity_freed: Notify,
 }
 
 /// A write that is waiting or in flight. Dropping it frees capacity for the next write.
-pub(in crate::engine) struct Permit<'a> {
+pub(in crate::engine) struct PacingPermit<'a> {
     pacing: &'a Pacing,
     flow: Flow,
-    load: Load,
+    load: ProposalLoad,
     /// The round in which it began; `None` while it waits.
     round: Option<u64>,
 }
 
 impl Pacing {
     /// Waits until `flow` may forward a write. Cancel-safe.
-    pub(in crate::engine) async fn acquire(&self, flow: Flow, load: Load) -> Permit<'_> {
-        let permit = Permit { pacing: self, flow, load, round: None };
+    pub(in crate::engine) async fn acquire(&self, flow: Flow, load: ProposalLoad) -> PacingPermit<'_> {
+        let permit = PacingPermit { pacing: self, flow, load, round: None };
         let gate = {
             let mut state = self.0.lock();
             state.waiting_bytes += load.bytes;
@@ -134,7 +137,7 @@ impl FlowWindow {
     }
 }
 
-impl Permit<'_> {
+impl PacingPermit<'_> {
     fn begin(mut self) -> Self {
         let mut state = self.pacing.0.lock();
         state.waiting_bytes -= self.load.bytes;
@@ -148,7 +151,7 @@ impl Permit<'_> {
     }
 
     /// Ends a write that this member applied `lag` after the leader's response.
-    pub(in crate::engine) fn end(self, lag: Duration) {
+    pub(in crate::engine) fn finish_with_lag(self, lag: Duration) {
         let mut state = self.pacing.0.lock();
         let State { flows, usual_lag, .. } = &mut *state;
         let Some(window) = flows.get_mut(&self.flow) else { return };
@@ -168,7 +171,7 @@ impl Permit<'_> {
     }
 }
 
-impl Drop for Permit<'_> {
+impl Drop for PacingPermit<'_> {
     fn drop(&mut self) {
         let mut state = self.pacing.0.lock();
         let State { flows, waiting_bytes, .. } = &mut *state;
@@ -192,7 +195,7 @@ mod tests {
 
     use super::*;
 
-    const LARGE: Load = Load { bytes: 1 << 20, cost: 1 << 20 };
+    const LARGE: ProposalLoad = ProposalLoad { bytes: 1 << 20, cost: 1 << 20 };
     const CALLERS: usize = 16;
     const MS: Duration = Duration::from_millis(1);
 
@@ -203,15 +206,15 @@ mod tests {
     /// Callers on one connection, each with one large write waiting or in flight.
     struct Client<'a> {
         pacing: &'a Pacing,
-        waiting: Vec<LocalBoxFuture<'a, Permit<'a>>>,
-        in_flight: Vec<Permit<'a>>,
+        waiting: Vec<LocalBoxFuture<'a, PacingPermit<'a>>>,
+        in_flight: Vec<PacingPermit<'a>>,
         /// Keeps the connection known between two rounds.
-        _pending: Permit<'a>,
+        _pending: PacingPermit<'a>,
     }
 
     impl<'a> Client<'a> {
         fn new(pacing: &'a Pacing) -> Self {
-            let pending = pacing.acquire(connection(1), Load::default()).now_or_never().unwrap();
+            let pending = pacing.acquire(connection(1), ProposalLoad::default()).now_or_never().unwrap();
             Self { pacing, waiting: Vec::new(), in_flight: Vec::new(), _pending: pending }
         }
 
@@ -224,7 +227,7 @@ mod tests {
         fn run(&mut self, rounds: usize, mut lag: impl FnMut(u32) -> Duration) -> usize {
             for _ in 0..rounds {
                 let writes = self.in_flight.len().try_into().unwrap();
-                self.in_flight.drain(..).for_each(|permit| permit.end(lag(writes)));
+                self.in_flight.drain(..).for_each(|permit| permit.finish_with_lag(lag(writes)));
                 self.send(CALLERS - self.waiting.len());
             }
             self.in_flight.len()
@@ -250,8 +253,8 @@ mod tests {
         assert_eq!(client.in_flight.len(), 1);
 
         let write = || pacing.acquire(connection(2), LARGE).now_or_never();
-        let _pending = pacing.acquire(connection(2), Load::default()).now_or_never();
-        (0..100).for_each(|_| write().unwrap().end(MS));
+        let _pending = pacing.acquire(connection(2), ProposalLoad::default()).now_or_never();
+        (0..100).for_each(|_| write().unwrap().finish_with_lag(MS));
         assert_eq!(std::iter::from_fn(write).collect::<Vec<_>>().len(), 2);
     }
 

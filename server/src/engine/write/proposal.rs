@@ -1,4 +1,4 @@
-//! Passes admitted writes to the proposer.
+//! Passes admitted (validated and authorized) writes to the proposer, which batches them into Raft log entries.
 
 use std::collections::VecDeque;
 
@@ -7,34 +7,42 @@ use d_engine_proto::ErrorCode;
 use d_engine_proto::v1::{self, command_reply::Reply};
 use prost::Message;
 
-use super::admission::Admitted;
-use super::uncommitted;
-use crate::consensus::{EntryNeeds, FeatureLevel, Flow, Gathering, ProposeError, Proposed, Ticket};
+use super::admission::AdmittedWrite;
+use super::commit_timeout_error;
+use crate::consensus::{EntryRequirements, FeatureLevel, Flow, Gathering, PendingProposal, ProposeError, Ticket};
 use crate::engine::{Deadline, Engine, EngineError, WAITING_IN_QUEUE, deadline_exceeded};
 
 impl Engine {
-    /// Proposes a write, and waits for the encoded reply. If other plans have used up the budget of its log entry, a
-    /// plan is proposed once more, as the first plan of an entry, which has the whole budget.
-    pub(super) async fn commit(&self, flow: Flow, write: &Admitted, deadline: Deadline) -> Result<Bytes, EngineError> {
+    /// Proposes a write, and waits for the encoded reply. The plans (etcd transactions) of one log entry share a
+    /// resource budget. If other plans have used it up, a plan is proposed once more, as the first plan of an entry,
+    /// which has the whole budget.
+    pub(super) async fn commit(
+        &self,
+        flow: Flow,
+        write: &AdmittedWrite,
+        deadline: Deadline,
+    ) -> Result<Bytes, EngineError> {
         let propose = |must_be_first| {
-            self.consensus().propose_with(
+            self.consensus().propose_in_flow(
                 flow,
                 write.encoded.clone(),
-                EntryNeeds { level: write.level, must_be_first, term: None },
+                EntryRequirements { level: write.level, must_be_first, term: None },
             )
         };
         #[cfg(fault_points)]
-        crate::faults::reached(crate::faults::BEFORE_PROPOSE, write.method).await?;
-        let mut reply = self.commit_by(propose(false), deadline).await?;
+        crate::faults::inject_if_armed(crate::faults::BEFORE_PROPOSE, write.method).await?;
+        let must_be_first = false;
+        let mut reply = self.await_proposal(propose(must_be_first), deadline).await?;
         if write.is_plan && lacked_budget(&reply) {
-            reply = self.commit_by(propose(true), deadline).await?;
+            let must_be_first = true;
+            reply = self.await_proposal(propose(must_be_first), deadline).await?;
         }
         #[cfg(fault_points)]
-        crate::faults::reached(crate::faults::AFTER_COMMIT, write.method).await?;
+        crate::faults::inject_if_armed(crate::faults::AFTER_COMMIT, write.method).await?;
         Ok(reply)
     }
 
-    async fn commit_by(
+    async fn await_proposal(
         &self,
         proposed: impl Future<Output = Result<Bytes, ProposeError>>,
         deadline: Deadline,
@@ -42,18 +50,18 @@ impl Engine {
         if Deadline::now() >= deadline {
             return Err(deadline_exceeded(WAITING_IN_QUEUE));
         }
-        self.wait_for_expiry_now(deadline).await?;
+        self.wait_for_due_expiries(deadline).await?;
         match tokio::time::timeout_at(deadline, proposed).await {
             Ok(answer) => answer.map_err(|error| self.propose_error(error)),
-            Err(_) => Err(uncommitted()),
+            Err(_) => Err(commit_timeout_error()),
         }
     }
 
-    /// Proposes the writes of a pipeline, in the order of their serials. The replies arrive in `gathering`.
+    /// Proposes the writes of a pipeline, in the order of their serials. The replies arrive in `completion_queue`.
     pub(in crate::engine) fn propose_all(
         &self,
-        writes: impl Iterator<Item = (Ticket, Admitted)>,
-        gathering: &Gathering,
+        writes: impl Iterator<Item = (Ticket, AdmittedWrite)>,
+        completion_queue: &Gathering,
     ) {
         let mut level = FeatureLevel::Base;
         let encoded = writes.map(|(ticket, write)| {
@@ -61,12 +69,17 @@ impl Engine {
             (ticket, write.encoded)
         });
         let commands: VecDeque<_> = encoded.collect();
-        self.consensus().propose_all_in(self.flow(), commands, EntryNeeds { level, ..EntryNeeds::NOTHING }, gathering);
+        self.consensus().propose_all_in_flow(
+            self.fair_queue_flow(),
+            commands,
+            EntryRequirements { level, ..EntryRequirements::NONE },
+            completion_queue,
+        );
     }
 
     /// Proposes renewals of leases, which do not queue behind other writes.
-    pub(in crate::engine) fn propose_renewals(&self, renewals: Admitted) -> Proposed {
-        self.consensus().propose_for_leases(renewals.encoded)
+    pub(in crate::engine) fn propose_renewals(&self, renewals: AdmittedWrite) -> PendingProposal {
+        self.consensus().propose_lease_command(renewals.encoded)
     }
 }
 

@@ -12,12 +12,12 @@ use d_engine_proto::LeaseId;
 use d_engine_proto::v1::command::Command;
 
 use crate::engine::{Engine, EngineError};
-use crate::state_machine::kv::{KeyAccess, Store, any_access};
+use crate::state_machine::kv::{KeyAccess, Store, any_key_access};
 use crate::storage::versions::KeyVersion;
 
 impl Engine {
-    /// Sets the quota, in bytes as [`Store::bytes`] counts them; 0: there is none, as without this call.
-    pub(crate) fn limit_store(&self, bytes_max: u64) {
+    /// Sets the quota, in bytes as [`Store::bytes`] counts them; 0 means no quota, which is the default.
+    pub(crate) fn set_storage_quota(&self, bytes_max: u64) {
         self.inner.store_bytes_max.store(bytes_max, Ordering::Relaxed);
     }
 
@@ -26,9 +26,10 @@ impl Engine {
         self.inner.store_bytes_max.load(Ordering::Relaxed)
     }
 
-    /// Whether writes have to pass [`reject_growth`](Self::reject_growth). Called before every write.
-    pub(crate) fn is_full(&self) -> bool {
-        self.is_over_quota() || self.inner.headroom.is_tight()
+    /// Whether writes have to pass [`check_quota_and_headroom`](Self::check_quota_and_headroom). Called before every
+    /// write.
+    pub(crate) fn is_near_storage_limit(&self) -> bool {
+        self.is_over_quota() || self.inner.headroom.may_reject_writes()
     }
 
     pub(in crate::engine) fn is_over_quota(&self) -> bool {
@@ -38,17 +39,17 @@ impl Engine {
 
     /// Whether to report the quota alarm. After an operator has disarmed it, it stays off until a write is rejected
     /// again.
-    pub(crate) fn is_full_alarm_on(&self) -> bool {
+    pub(crate) fn is_quota_alarm_raised(&self) -> bool {
         self.is_over_quota() && !self.inner.alarm_disarmed.load(Ordering::Relaxed)
     }
 
     /// Disarms the alarm, and returns whether it was on.
-    pub(crate) fn disarm_full_alarm(&self) -> bool {
-        self.is_full_alarm_on() && !self.inner.alarm_disarmed.swap(true, Ordering::Relaxed)
+    pub(crate) fn disarm_quota_alarm(&self) -> bool {
+        self.is_quota_alarm_raised() && !self.inner.alarm_disarmed.swap(true, Ordering::Relaxed)
     }
 
     /// Rejects a command that would grow a store at its quota, or for which a member has no disk space or memory.
-    pub(in crate::engine) fn reject_growth(&self, command: Option<&Command>) -> Result<(), EngineError> {
+    pub(in crate::engine) fn check_quota_and_headroom(&self, command: Option<&Command>) -> Result<(), EngineError> {
         let Some(command) = command else { return Ok(()) };
         self.check_quota(command)?;
         self.inner.headroom.admit(command)
@@ -56,7 +57,7 @@ impl Engine {
 
     /// Rejects a command that would grow a store at its quota.
     pub(in crate::engine) fn check_quota(&self, command: &Command) -> Result<(), EngineError> {
-        if self.is_over_quota() && self.inner.kv.with_store(|store| grows(store, command)) {
+        if self.is_over_quota() && self.inner.kv.with_store(|store| may_grow_store(store, command)) {
             self.inner.alarm_disarmed.store(false, Ordering::Relaxed);
             return Err(EngineError::StoreFull { bytes: self.inner.kv.bytes(), max: self.store_bytes_max() });
         }
@@ -67,21 +68,22 @@ impl Engine {
 /// Whether a command may make the store larger: it grants a lease, creates a key, or gives a key a longer value or a
 /// lease that it lacks.
 ///
-/// So the winner of an election can still renew its claim under its key, and a retried put still gets its first
-/// response. Sessions have their own limit: without a session, a client could not delete anything.
-pub(in crate::engine) fn grows(store: &Store, command: &Command) -> bool {
+/// Any other put is accepted at the quota. So a client that has won an election can still rewrite its key, and a
+/// retried put still gets the response to its first attempt. Sessions have their own limit: without a session, a client
+/// could not delete anything.
+pub(in crate::engine) fn may_grow_store(store: &Store, command: &Command) -> bool {
     let grows = |access: KeyAccess<'_>| match access {
         KeyAccess::Put { key, value, lease, ttl_ms } => {
-            adds(store, key, value, lease) || (ttl_ms != 0 && !store.has_time_to_live(key))
+            put_grows_store(store, key, value, lease) || (ttl_ms != 0 && !store.key_has_ttl(key))
         }
         // An existing counter grows by a few digits at most.
-        KeyAccess::Increment { key, .. } => store.version(key).is_none(),
+        KeyAccess::Increment { key, .. } => store.current_version(key).is_none(),
         KeyAccess::Read(_) | KeyAccess::Delete(_) => false,
     };
-    matches!(command, Command::LeaseGrant(_)) || any_access(command, grows)
+    matches!(command, Command::LeaseGrant(_)) || any_key_access(command, grows)
 }
 
-fn adds(store: &Store, key: &[u8], value: &[u8], lease: u64) -> bool {
+fn put_grows_store(store: &Store, key: &[u8], value: &[u8], lease: u64) -> bool {
     let grows = |held: &KeyVersion| value.len() > held.value().len() || (lease != 0 && held.lease == LeaseId(0));
-    store.version(key).is_none_or(grows)
+    store.current_version(key).is_none_or(grows)
 }

@@ -1,4 +1,5 @@
-//! Encodes commands for the log, under their session if they have one.
+//! Encodes commands for the Raft log. A command in a client session also carries the session, its sequence number and a
+//! hash of its payload, with which the state machine deduplicates retries.
 
 use std::hash::Hasher;
 
@@ -25,7 +26,8 @@ pub(in crate::engine) fn set_default_ttl(command: &mut Command) {
 pub(in crate::engine) fn encode(mut command: v1::Command, buffer: &mut BytesMut) -> Bytes {
     let session = command.session.take();
     buffer.reserve(command.encoded_len() + if session.is_some() { SESSION_BYTES_MAX } else { 0 });
-    // Not hashed: a retry is the same command in another span, and perhaps after another login.
+    // The trace context and the author are not hashed: a retry is the same command in another span, and perhaps after
+    // another login.
     let (trace, author) = (command.trace.take(), std::mem::take(&mut command.author));
     command.encode_raw(buffer);
     // The encodings of two parts of a message, concatenated, are an encoding of the whole.

@@ -22,11 +22,11 @@ impl HpackRewriter {
     pub(crate) fn repair(&mut self, block: &[u8]) -> Option<Vec<u8>> {
         let mut repaired = Vec::with_capacity(block.len());
         let mut rest = Reader(block);
-        while let [first, ..] = *rest.0 {
+        while let [first_byte, ..] = *rest.0 {
             let field = rest.0;
             let read = |rest: &Reader<'_>| &field[..field.len() - rest.0.len()];
-            // Section 6.
-            let (bits, is_literal, is_indexed) = match first {
+            // The first byte selects the field's representation (section 6).
+            let (bits, is_literal, is_indexed) = match first_byte {
                 0x80.. => (7, false, false),
                 0x40..0x80 => (6, true, true),
                 0x20..0x40 => (5, false, false),
@@ -81,7 +81,7 @@ impl<'a> Reader<'a> {
         None
     }
 
-    /// Section 5.2.
+    /// A string literal (section 5.2).
     fn string(&mut self) -> Option<Literal<'a>> {
         let is_huffman = self.0.first()? & 0x80 != 0;
         let length = self.integer(7)?;
@@ -128,7 +128,7 @@ const SHORT_CODES: [&[u8]; 16] = [
     b"<`{",
 ];
 
-/// The number of codes of each greater length. An authority may contain none of their characters.
+/// The number of codes of each greater length. No character with such a long code is valid in an authority.
 const LONG_CODES: [usize; 15] = [0, 0, 0, 3, 8, 13, 26, 29, 12, 4, 15, 19, 29, 0, 4];
 
 impl Literal<'_> {

@@ -1,4 +1,5 @@
-//! Counts the list entries of an encoded message without decoding it.
+//! Counts the entries of all repeated fields (lists) in an encoded protobuf message without decoding it, so that a
+//! message that would take too much memory can be rejected first.
 //!
 //! The count must cover everything that prost allocates, even for a message that prost rejects halfway. So the counter
 //! rejects every field that extends beyond its message, which prost notices only after it has decoded the field.

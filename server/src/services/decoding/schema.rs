@@ -1,4 +1,5 @@
-//! Which fields of each gRPC method's request are lists, according to the protobuf descriptors.
+//! A table of the repeated fields (lists) in each gRPC method's request, built from the protobuf descriptors. The
+//! request limiter uses it to count list entries before a request is decoded.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -7,7 +8,7 @@ use d_engine_proto::FILE_DESCRIPTOR_SET;
 use prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MessageDescriptor};
 
 use crate::services::PATH_PREFIX;
-use crate::services::methods::ETCD;
+use crate::services::methods::ETCD_DESCRIPTORS;
 
 /// The schema of all services that a node may serve.
 pub(super) static SCHEMA: LazyLock<Schema> = LazyLock::new(Schema::new);
@@ -56,7 +57,7 @@ impl Schema {
         ];
         // Decoding cannot fail: the descriptors are generated, and a test finds the methods of each.
         let pool = DescriptorPool::decode(&descriptors.concat()[..]).unwrap_or_default();
-        for (pool, is_etcd) in [(&pool, false), (&*ETCD, true)] {
+        for (pool, is_etcd) in [(&pool, false), (&*ETCD_DESCRIPTORS, true)] {
             for service in pool.services() {
                 for method in service.methods() {
                     let path = format!("/{}/{}", service.full_name(), method.name());

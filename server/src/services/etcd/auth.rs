@@ -1,5 +1,5 @@
-//! `etcdserverpb.Auth`: user and role management, and authentication. The rules and most error texts are in the state
-//! machine.
+//! `etcdserverpb.Auth`: user and role management, and authentication. The state machine validates each change of a user
+//! or role, and supplies most of the error texts.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
@@ -12,39 +12,45 @@ use d_engine_proto::v1::{self, AccessMode, password::Form};
 use tonic::{Request, Response, Status};
 
 use super::error::to_status;
-use super::{EtcdService, RequestContext, header, translate};
+use super::{EtcdService, RequestContext, to_etcd_header, translate};
 use crate::engine::{Engine, EngineError};
-use crate::migration::permission;
+use crate::migration::grant_to_etcd_permission;
 use crate::state_machine::kv::{AccessError, ROOT};
 
 impl EtcdService {
     /// Applies a change of users or roles, and returns the response header.
-    async fn change<T>(&self, request: &Request<T>, change: Change) -> Result<Option<ResponseHeader>, Status> {
-        let RequestContext { engine, deadline } = self.begin(request).await?;
-        if let Err(denied) = engine.permit_current_admin(deadline).await {
+    async fn change_auth<T>(&self, request: &Request<T>, change: Change) -> Result<Option<ResponseHeader>, Status> {
+        let RequestContext { engine, deadline } = self.request_context(request).await?;
+        if let Err(denied) = engine.authorize_admin_linearizably(deadline).await {
             engine.audit_permission_check("Access/Change", None, Err(&denied));
             return Err(to_status(denied));
         }
         let change = Some(v1::AccessChange { change: Some(change) });
         let changed = engine.change_access(v1::ChangeAccessRequest { change }, deadline).await;
-        Ok(header(changed.map_err(to_auth_status)?.header))
+        Ok(to_etcd_header(changed.map_err(to_auth_status)?.header))
     }
 
     /// Reads the users and roles that the caller may see.
-    async fn show<T>(&self, request: &Request<T>, needs_admin: bool) -> Result<v1::ShowAccessResponse, Status> {
-        let RequestContext { engine, deadline } = self.begin(request).await?;
+    async fn read_users_and_roles<T>(
+        &self,
+        request: &Request<T>,
+        needs_admin: bool,
+    ) -> Result<v1::ShowAccessResponse, Status> {
+        let RequestContext { engine, deadline } = self.request_context(request).await?;
         if needs_admin {
-            engine.audit_denial("Access/Show", engine.permit_current_admin(deadline).await).map_err(to_status)?;
+            engine
+                .audit_if_denied("Access/Show", engine.authorize_admin_linearizably(deadline).await)
+                .map_err(to_status)?;
         }
         engine
-            .audit("Access/Show", engine.show_access(v1::ShowAccessRequest::default(), deadline).await)
+            .audit_result("Access/Show", engine.show_access(v1::ShowAccessRequest::default(), deadline).await)
             .map_err(to_status)
     }
 
     /// The error for a user or role that the caller cannot see. Only an administrator learns whether it exists.
     fn not_found<T>(&self, request: &Request<T>, error: AccessError) -> Status {
-        let engine = self.authenticator.engine_for(request);
-        match engine.audit_denial("Access/Show", engine.permit_admin()) {
+        let engine = self.authenticator.engine_for_caller(request);
+        match engine.audit_if_denied("Access/Show", engine.authorize_admin()) {
             Ok(()) => to_auth_status(EngineError::Refused(error.into())),
             Err(denied) => to_status(denied),
         }
@@ -77,14 +83,16 @@ fn password(text: String, hashed: &str) -> Result<v1::Password, Status> {
     Engine::password_from_bcrypt(&hash).map_err(to_auth_status)
 }
 
-fn grant(role: String, key: &Bytes, range_end: &Bytes, allowed: Option<Type>) -> Result<v1::RoleGrant, Status> {
+/// Builds the permission on a key range that is granted to a role or revoked from it. A revocation has no
+/// `permission_type`.
+fn grant(role: String, key: &Bytes, range_end: &Bytes, permission_type: Option<Type>) -> Result<v1::RoleGrant, Status> {
     if key.is_empty() {
         return Err(to_auth_status(EngineError::Refused(AccessError::Invalid.into())));
     }
     let grant = v1::Grant {
-        range: Some(translate::granted(key, range_end)),
-        read: matches!(allowed, Some(Type::Read | Type::Readwrite)),
-        write: matches!(allowed, Some(Type::Write | Type::Readwrite)),
+        range: Some(translate::permission_key_range(key, range_end)),
+        read: matches!(permission_type, Some(Type::Read | Type::Readwrite)),
+        write: matches!(permission_type, Some(Type::Write | Type::Readwrite)),
     };
     Ok(v1::RoleGrant { role, grant: Some(grant) })
 }
@@ -95,7 +103,7 @@ impl Auth for EtcdService {
         &self,
         request: Request<etcd::AuthEnableRequest>,
     ) -> Result<Response<etcd::AuthEnableResponse>, Status> {
-        let header = self.change(&request, Change::SetMode(AccessMode::On.into())).await?;
+        let header = self.change_auth(&request, Change::SetMode(AccessMode::On.into())).await?;
         Ok(Response::new(etcd::AuthEnableResponse { header }))
     }
 
@@ -103,20 +111,24 @@ impl Auth for EtcdService {
         &self,
         request: Request<etcd::AuthDisableRequest>,
     ) -> Result<Response<etcd::AuthDisableResponse>, Status> {
-        let header = self.change(&request, Change::SetMode(AccessMode::Off.into())).await?;
+        let header = self.change_auth(&request, Change::SetMode(AccessMode::Off.into())).await?;
         Ok(Response::new(etcd::AuthDisableResponse { header }))
     }
 
-    /// Needs no credentials, because clients call it before they authenticate.
+    /// This request needs no credentials, because clients call it before they authenticate.
     async fn auth_status(
         &self,
         request: Request<etcd::AuthStatusRequest>,
     ) -> Result<Response<etcd::AuthStatusResponse>, Status> {
-        let RequestContext { engine, deadline } = self.begin(&request).await?;
-        let shown = engine.trusted().show_access(v1::ShowAccessRequest::default(), deadline).await;
-        let shown = shown.map_err(to_status)?;
-        let (enabled, auth_revision) = (shown.mode() == AccessMode::On, shown.access_revision);
-        Ok(Response::new(etcd::AuthStatusResponse { header: header(shown.header), enabled, auth_revision }))
+        let RequestContext { engine, deadline } = self.request_context(&request).await?;
+        let auth_state = engine.with_all_permissions().show_access(v1::ShowAccessRequest::default(), deadline).await;
+        let auth_state = auth_state.map_err(to_status)?;
+        let (enabled, auth_revision) = (auth_state.mode() == AccessMode::On, auth_state.access_revision);
+        Ok(Response::new(etcd::AuthStatusResponse {
+            header: to_etcd_header(auth_state.header),
+            enabled,
+            auth_revision,
+        }))
     }
 
     /// Fails while authentication is disabled. Clients then continue without a token.
@@ -124,10 +136,11 @@ impl Auth for EtcdService {
         &self,
         request: Request<etcd::AuthenticateRequest>,
     ) -> Result<Response<etcd::AuthenticateResponse>, Status> {
-        let (engine, deadline) = (self.authenticator.engine_for(&request), self.deadlines.of(&request)?);
+        let (engine, deadline) =
+            (self.authenticator.engine_for_caller(&request), self.deadlines.for_request(&request)?);
         let etcd::AuthenticateRequest { name: user, password } = request.into_inner();
         let login = engine.login(v1::LoginRequest { user, password }, deadline).await.map_err(to_status)?;
-        Ok(Response::new(etcd::AuthenticateResponse { header: header(login.header), token: login.token }))
+        Ok(Response::new(etcd::AuthenticateResponse { header: to_etcd_header(login.header), token: login.token }))
     }
 
     async fn user_add(
@@ -137,10 +150,11 @@ impl Auth for EtcdService {
         let etcd::AuthUserAddRequest { name: user, password: text, options, hashed_password } =
             request.get_ref().clone();
         // etcd accepts a new user with an empty password, and tools add users for client certificates that way.
-        let none = options.is_some_and(|options| options.no_password) || text.is_empty() && hashed_password.is_empty();
-        let password = if none { None } else { Some(password(text, &hashed_password)?) };
+        let has_no_password =
+            options.is_some_and(|options| options.no_password) || text.is_empty() && hashed_password.is_empty();
+        let password = if has_no_password { None } else { Some(password(text, &hashed_password)?) };
         let header =
-            self.change(&request, Change::AddUser(v1::UserPassword { user, password, keep_old: false })).await?;
+            self.change_auth(&request, Change::AddUser(v1::UserPassword { user, password, keep_old: false })).await?;
         Ok(Response::new(etcd::AuthUserAddResponse { header }))
     }
 
@@ -148,27 +162,29 @@ impl Auth for EtcdService {
         &self,
         request: Request<etcd::AuthUserGetRequest>,
     ) -> Result<Response<etcd::AuthUserGetResponse>, Status> {
-        let shown = self.show(&request, false).await?;
+        let needs_admin = false;
+        let auth_state = self.read_users_and_roles(&request, needs_admin).await?;
         let name = &request.get_ref().name;
-        let user = shown.users.into_iter().find(|user| user.name == *name);
+        let user = auth_state.users.into_iter().find(|user| user.name == *name);
         let user = user.ok_or_else(|| self.not_found(&request, AccessError::UserNotFound))?;
-        Ok(Response::new(etcd::AuthUserGetResponse { header: header(shown.header), roles: user.roles }))
+        Ok(Response::new(etcd::AuthUserGetResponse { header: to_etcd_header(auth_state.header), roles: user.roles }))
     }
 
     async fn user_list(
         &self,
         request: Request<etcd::AuthUserListRequest>,
     ) -> Result<Response<etcd::AuthUserListResponse>, Status> {
-        let shown = self.show(&request, true).await?;
-        let users = shown.users.into_iter().map(|user| user.name).collect();
-        Ok(Response::new(etcd::AuthUserListResponse { header: header(shown.header), users }))
+        let needs_admin = true;
+        let auth_state = self.read_users_and_roles(&request, needs_admin).await?;
+        let users = auth_state.users.into_iter().map(|user| user.name).collect();
+        Ok(Response::new(etcd::AuthUserListResponse { header: to_etcd_header(auth_state.header), users }))
     }
 
     async fn user_delete(
         &self,
         request: Request<etcd::AuthUserDeleteRequest>,
     ) -> Result<Response<etcd::AuthUserDeleteResponse>, Status> {
-        let header = self.change(&request, Change::DeleteUser(request.get_ref().name.clone())).await?;
+        let header = self.change_auth(&request, Change::DeleteUser(request.get_ref().name.clone())).await?;
         Ok(Response::new(etcd::AuthUserDeleteResponse { header }))
     }
 
@@ -179,7 +195,7 @@ impl Auth for EtcdService {
         let etcd::AuthUserChangePasswordRequest { name: user, password: text, hashed_password } =
             request.get_ref().clone();
         let set = v1::UserPassword { user, password: Some(password(text, &hashed_password)?), keep_old: false };
-        let header = self.change(&request, Change::SetPassword(set)).await?;
+        let header = self.change_auth(&request, Change::SetPassword(set)).await?;
         Ok(Response::new(etcd::AuthUserChangePasswordResponse { header }))
     }
 
@@ -188,7 +204,7 @@ impl Auth for EtcdService {
         request: Request<etcd::AuthUserGrantRoleRequest>,
     ) -> Result<Response<etcd::AuthUserGrantRoleResponse>, Status> {
         let etcd::AuthUserGrantRoleRequest { user, role } = request.get_ref().clone();
-        let header = self.change(&request, Change::GiveRole(v1::UserRole { user, role })).await?;
+        let header = self.change_auth(&request, Change::GiveRole(v1::UserRole { user, role })).await?;
         Ok(Response::new(etcd::AuthUserGrantRoleResponse { header }))
     }
 
@@ -197,7 +213,7 @@ impl Auth for EtcdService {
         request: Request<etcd::AuthUserRevokeRoleRequest>,
     ) -> Result<Response<etcd::AuthUserRevokeRoleResponse>, Status> {
         let etcd::AuthUserRevokeRoleRequest { name: user, role } = request.get_ref().clone();
-        let header = self.change(&request, Change::TakeRole(v1::UserRole { user, role })).await?;
+        let header = self.change_auth(&request, Change::TakeRole(v1::UserRole { user, role })).await?;
         Ok(Response::new(etcd::AuthUserRevokeRoleResponse { header }))
     }
 
@@ -205,7 +221,7 @@ impl Auth for EtcdService {
         &self,
         request: Request<etcd::AuthRoleAddRequest>,
     ) -> Result<Response<etcd::AuthRoleAddResponse>, Status> {
-        let header = self.change(&request, Change::AddRole(request.get_ref().name.clone())).await?;
+        let header = self.change_auth(&request, Change::AddRole(request.get_ref().name.clone())).await?;
         Ok(Response::new(etcd::AuthRoleAddResponse { header }))
     }
 
@@ -213,33 +229,35 @@ impl Auth for EtcdService {
         &self,
         request: Request<etcd::AuthRoleGetRequest>,
     ) -> Result<Response<etcd::AuthRoleGetResponse>, Status> {
-        let shown = self.show(&request, false).await?;
+        let needs_admin = false;
+        let auth_state = self.read_users_and_roles(&request, needs_admin).await?;
         let name = &request.get_ref().role;
-        let role = shown.roles.into_iter().find(|role| role.name == *name);
+        let role = auth_state.roles.into_iter().find(|role| role.name == *name);
         let role = role.ok_or_else(|| self.not_found(&request, AccessError::RoleNotFound))?;
         let perm = if name == ROOT {
             let (perm_type, range_end) = (Type::Readwrite.into(), Bytes::from_static(b"\0"));
             vec![etcd::Permission { perm_type, key: Bytes::new(), range_end }]
         } else {
-            role.grants.into_iter().map(permission).collect()
+            role.grants.into_iter().map(grant_to_etcd_permission).collect()
         };
-        Ok(Response::new(etcd::AuthRoleGetResponse { header: header(shown.header), perm }))
+        Ok(Response::new(etcd::AuthRoleGetResponse { header: to_etcd_header(auth_state.header), perm }))
     }
 
     async fn role_list(
         &self,
         request: Request<etcd::AuthRoleListRequest>,
     ) -> Result<Response<etcd::AuthRoleListResponse>, Status> {
-        let shown = self.show(&request, true).await?;
-        let roles = shown.roles.into_iter().map(|role| role.name).collect();
-        Ok(Response::new(etcd::AuthRoleListResponse { header: header(shown.header), roles }))
+        let needs_admin = true;
+        let auth_state = self.read_users_and_roles(&request, needs_admin).await?;
+        let roles = auth_state.roles.into_iter().map(|role| role.name).collect();
+        Ok(Response::new(etcd::AuthRoleListResponse { header: to_etcd_header(auth_state.header), roles }))
     }
 
     async fn role_delete(
         &self,
         request: Request<etcd::AuthRoleDeleteRequest>,
     ) -> Result<Response<etcd::AuthRoleDeleteResponse>, Status> {
-        let header = self.change(&request, Change::DeleteRole(request.get_ref().role.clone())).await?;
+        let header = self.change_auth(&request, Change::DeleteRole(request.get_ref().role.clone())).await?;
         Ok(Response::new(etcd::AuthRoleDeleteResponse { header }))
     }
 
@@ -250,7 +268,7 @@ impl Auth for EtcdService {
         let etcd::AuthRoleGrantPermissionRequest { name, perm } = request.get_ref().clone();
         let perm = perm.ok_or_else(|| to_auth_status(EngineError::Refused(AccessError::NothingGranted.into())))?;
         let grant = grant(name, &perm.key, &perm.range_end, Some(perm.perm_type()))?;
-        let header = self.change(&request, Change::Grant(grant)).await?;
+        let header = self.change_auth(&request, Change::Grant(grant)).await?;
         Ok(Response::new(etcd::AuthRoleGrantPermissionResponse { header }))
     }
 
@@ -259,7 +277,9 @@ impl Auth for EtcdService {
         request: Request<etcd::AuthRoleRevokePermissionRequest>,
     ) -> Result<Response<etcd::AuthRoleRevokePermissionResponse>, Status> {
         let etcd::AuthRoleRevokePermissionRequest { role, key, range_end } = request.get_ref().clone();
-        let header = self.change(&request, Change::Revoke(grant(role, &key, &range_end, None)?)).await?;
+        let permission_type = None;
+        let revoked = grant(role, &key, &range_end, permission_type)?;
+        let header = self.change_auth(&request, Change::Revoke(revoked)).await?;
         Ok(Response::new(etcd::AuthRoleRevokePermissionResponse { header }))
     }
 }

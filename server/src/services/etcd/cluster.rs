@@ -1,8 +1,10 @@
-//! `etcdserverpb.Cluster`, and `Maintenance/MoveLeader`.
+//! Membership changes and leadership transfer for etcd's clients: `etcdserverpb.Cluster` and `Maintenance/MoveLeader`.
+//! An engine method whose name ends in `_anywhere` works on any member, because a follower forwards it to the leader.
 //!
-//! In etcd, a member is added first and started afterwards, and counts towards the quorum at once. Here it is a learner
-//! until it has started and caught up, so a mistyped URL cannot cost the quorum. It is listed with the requested role.
-//! Apart from that, the members and their roles are those of d-engine's own API.
+//! In etcd, a member is added first and started afterwards, and counts towards the quorum at once. In d-engine, the new
+//! member is a learner until it has started and caught up, so a mistyped URL cannot cost the quorum. The member list
+//! nevertheless shows the role that the client requested. Apart from that, the members and their roles are those of
+//! d-engine's own API.
 
 use d_engine_common::quorum::Quorum;
 use d_engine_proto::etcd::cluster_server::Cluster;
@@ -10,8 +12,8 @@ use d_engine_proto::v1::change_member_request::Change;
 use d_engine_proto::{ErrorCode, NodeId, etcd, v1};
 use tonic::{Code, Request, Response, Status};
 
-use super::error::{EtcdError, MEMBER_NOT_FOUND, status, to_status};
-use super::{EtcdService, RequestContext, header};
+use super::error::{EtcdError, MEMBER_NOT_FOUND, etcd_status, to_status};
+use super::{EtcdService, RequestContext, to_etcd_header};
 use crate::config::{EtcdMemberInfo, MemberUrl};
 use crate::consensus::{ReportedMember, ReportedMembers, Role};
 use crate::engine::{Deadline, Engine, EngineError};
@@ -41,15 +43,19 @@ impl Cluster for EtcdService {
         &self,
         request: Request<etcd::MemberAddRequest>,
     ) -> Result<Response<etcd::MemberAddResponse>, Status> {
-        let (RequestContext { engine, deadline }, before) = self.begin_change(&request).await?;
+        let (RequestContext { engine, deadline }, old_members) = self.authorize_member_change(&request).await?;
         let peer_address = peer_url(&request.get_ref().peer_ur_ls)?.address;
-        check_unused(&before, &peer_address)?;
-        self.check_startup_delay(&before)?;
-        self.check_quorum_after_add(&before).await?;
+        check_peer_address_unused(&old_members, &peer_address)?;
+        self.check_startup_delay(&old_members)?;
+        self.check_quorum_after_add(&old_members).await?;
         let (id, promotable) = (fastrand::u32(RANDOM_ID_RANGE), !request.get_ref().is_learner);
         let placement = v1::MemberPlacement { id, peer_address: peer_address.clone(), is_new: true, promotable };
-        if let Err(error) = engine.audit(AUDIT_METHOD, engine.place_member_anywhere(placement, deadline).await) {
-            return Err(failed_change_status(&engine, error, deadline, |now| check_unused(now, &peer_address)).await);
+        if let Err(error) = engine.audit_result(AUDIT_METHOD, engine.place_member_via_leader(placement, deadline).await)
+        {
+            return Err(failed_change_status(&engine, error, deadline, |current| {
+                check_peer_address_unused(current, &peer_address)
+            })
+            .await);
         }
         let members = self.members_after_change(&request, deadline).await?;
         let member = members.iter().find(|member| member.id == u64::from(id)).cloned();
@@ -60,21 +66,23 @@ impl Cluster for EtcdService {
         &self,
         request: Request<etcd::MemberRemoveRequest>,
     ) -> Result<Response<etcd::MemberRemoveResponse>, Status> {
-        let (RequestContext { engine, deadline }, before) = self.begin_change(&request).await?;
-        let (id, found) = find_member(&before, request.get_ref().id)?;
+        let (RequestContext { engine, deadline }, old_members) = self.authorize_member_change(&request).await?;
+        let (id, found) = find_member(&old_members, request.get_ref().id)?;
         if found.is_voter {
-            if count_voters(&before) == 1 {
-                return Err(status(TOO_FEW_STARTED));
+            if count_voters(&old_members) == 1 {
+                return Err(etcd_status(TOO_FEW_STARTED));
             }
-            self.check_startup_delay(&before)?;
+            self.check_startup_delay(&old_members)?;
         }
-        if let Err(error) = engine.change_member_anywhere(Change::Remove(v1::RemoveMember { id }), deadline).await {
-            return Err(
-                failed_change_status(&engine, error, deadline, |now| find_member(now, id.into()).map(drop)).await
-            );
+        if let Err(error) = engine.change_member_via_leader(Change::Remove(v1::RemoveMember { id }), deadline).await {
+            return Err(failed_change_status(&engine, error, deadline, |current| {
+                find_member(current, id.into()).map(drop)
+            })
+            .await);
         }
-        // This node may be the removed member, which receives no further log entries.
-        let mut members = self.members(&request, &before);
+        // Builds the list from the earlier membership, because this node may be the removed member, which receives no
+        // further log entries.
+        let mut members = self.members(&request, &old_members);
         members.retain(|member| member.id != u64::from(id));
         if engine.consensus().node_id() != NodeId(id) {
             let _ = engine.catch_up(deadline).await;
@@ -86,7 +94,7 @@ impl Cluster for EtcdService {
         &self,
         request: Request<etcd::MemberUpdateRequest>,
     ) -> Result<Response<etcd::MemberUpdateResponse>, Status> {
-        let (RequestContext { engine, deadline }, mut membership) = self.begin_change(&request).await?;
+        let (RequestContext { engine, deadline }, mut membership) = self.authorize_member_change(&request).await?;
         let MemberUrl { is_tls, address: peer_address } = peer_url(&request.get_ref().peer_ur_ls)?;
         if self.settings.peer_port_has_tls.is_some_and(|has_tls| has_tls != is_tls) {
             // In etcd, this update is the first step of a migration to TLS. Here the membership records no scheme.
@@ -97,7 +105,7 @@ impl Cluster for EtcdService {
         }
         let (id, ReportedMember { member, .. }) = find_member(&membership, request.get_ref().id)?;
         if member.peer_address != peer_address {
-            check_unused(&membership, &peer_address)?;
+            check_peer_address_unused(&membership, &peer_address)?;
             if member.has_started() && EtcdMemberInfo::parse(&member.application_address).is_none() {
                 return Err(Status::failed_precondition(
                     "etcdserver: a member without cluster.name reports its own address: restart it with the new address \
@@ -106,9 +114,10 @@ impl Cluster for EtcdService {
             }
             let placement = v1::MemberPlacement { id, peer_address: peer_address.clone(), ..Default::default() };
             engine
-                .audit(AUDIT_METHOD, engine.place_member_anywhere(placement, deadline).await)
+                .audit_result(AUDIT_METHOD, engine.place_member_via_leader(placement, deadline).await)
                 .map_err(change_status)?;
-            // If this node has moved, the leader no longer reaches it.
+            // Waits until this node has applied the change, unless its own address has changed: the leader no longer
+            // reaches it then.
             if engine.consensus().node_id() != NodeId(id) {
                 let _ = engine.catch_up(deadline).await;
             }
@@ -122,13 +131,13 @@ impl Cluster for EtcdService {
         &self,
         request: Request<etcd::MemberListRequest>,
     ) -> Result<Response<etcd::MemberListResponse>, Status> {
-        let engine = self.authenticator.engine_for(&request);
-        engine.audit("Cluster/Members", engine.permit_any_user()).map_err(to_status)?;
+        let engine = self.authenticator.engine_for_caller(&request);
+        engine.audit_result("Cluster/Members", engine.authorize_any_user()).map_err(to_status)?;
         let membership = if request.get_ref().linearizable {
-            let RequestContext { engine, deadline } = self.begin(&request).await?;
+            let RequestContext { engine, deadline } = self.request_context(&request).await?;
             engine.linearizable_members(deadline).await.map_err(to_status)?
         } else {
-            engine.check_membership().map_err(to_status)?;
+            engine.check_is_member().map_err(to_status)?;
             engine.consensus().reported_members()
         };
         // etcd's responses about members have no revision.
@@ -141,18 +150,18 @@ impl Cluster for EtcdService {
         &self,
         request: Request<etcd::MemberPromoteRequest>,
     ) -> Result<Response<etcd::MemberPromoteResponse>, Status> {
-        let (RequestContext { engine, deadline }, before) = self.begin_change(&request).await?;
-        let (id, ReportedMember { member, is_voter, .. }) = find_member(&before, request.get_ref().id)?;
+        let (RequestContext { engine, deadline }, old_members) = self.authorize_member_change(&request).await?;
+        let (id, ReportedMember { member, is_voter, .. }) = find_member(&old_members, request.get_ref().id)?;
         if is_voter {
-            return Err(status(NOT_LEARNER));
+            return Err(etcd_status(NOT_LEARNER));
         }
         if !member.has_started() {
-            return Err(status(LEARNER_NOT_READY));
+            return Err(etcd_status(LEARNER_NOT_READY));
         }
-        let promoted = engine.change_member_anywhere(Change::Promote(v1::PromoteMember { id }), deadline).await;
-        promoted.map_err(
-            |error| if is_forbidden_by_members(&error) { status(LEARNER_NOT_READY) } else { to_status(error) },
-        )?;
+        let promoted = engine.change_member_via_leader(Change::Promote(v1::PromoteMember { id }), deadline).await;
+        promoted.map_err(|error| {
+            if is_forbidden_by_members(&error) { etcd_status(LEARNER_NOT_READY) } else { to_status(error) }
+        })?;
         let members = self.members_after_change(&request, deadline).await?;
         Ok(Response::new(etcd::MemberPromoteResponse { header: self.current_header(), members }))
     }
@@ -164,42 +173,49 @@ impl EtcdService {
         &self,
         request: &Request<etcd::MoveLeaderRequest>,
     ) -> Result<etcd::MoveLeaderResponse, Status> {
-        const CALL: &str = "Cluster/TransferLeadership";
-        let (engine, deadline) = (self.authenticator.engine_for(request), self.deadlines.of(request)?);
-        engine.audit_denial(CALL, engine.permit_current_admin(deadline).await).map_err(to_status)?;
+        const TRANSFER_AUDIT_METHOD: &str = "Cluster/TransferLeadership";
+        let (engine, deadline) = (self.authenticator.engine_for_caller(request), self.deadlines.for_request(request)?);
+        engine
+            .audit_if_denied(TRANSFER_AUDIT_METHOD, engine.authorize_admin_linearizably(deadline).await)
+            .map_err(to_status)?;
         if engine.consensus().role() != Role::Leader {
-            return Err(status(NOT_LEADER));
+            return Err(etcd_status(NOT_LEADER));
         }
         let target = find_member(&engine.consensus().reported_members(), request.get_ref().target_id);
         let Ok((to, ReportedMember { is_voter: true, .. })) = target else {
-            return Err(status(BAD_TRANSFEREE));
+            return Err(etcd_status(BAD_TRANSFEREE));
         };
         let term = engine.consensus().term();
         let transferred = engine.transfer_leadership(v1::TransferLeadershipRequest { to }, deadline).await;
-        match engine.audit(CALL, transferred) {
-            Ok(response) => Ok(etcd::MoveLeaderResponse { header: header(response.header) }),
+        match engine.audit_result(TRANSFER_AUDIT_METHOD, transferred) {
+            Ok(response) => Ok(etcd::MoveLeaderResponse { header: to_etcd_header(response.header) }),
             Err(EngineError::MembersForbid { .. }) if engine.consensus().term() > term => {
-                Err(status((Code::Unavailable, "leader changed")))
+                Err(etcd_status((Code::Unavailable, "leader changed")))
             }
-            Err(EngineError::NotLeader { .. }) => Err(status(NOT_LEADER)),
+            Err(EngineError::NotLeader { .. }) => Err(etcd_status(NOT_LEADER)),
             Err(error) => Err(change_status(error)),
         }
     }
 
     /// Authorizes a membership change, and returns the current members.
-    async fn begin_change<T>(&self, request: &Request<T>) -> Result<(RequestContext, ReportedMembers), Status> {
-        let call = self.begin(request).await?;
-        let engine: &Engine = &call.engine;
+    async fn authorize_member_change<T>(
+        &self,
+        request: &Request<T>,
+    ) -> Result<(RequestContext, ReportedMembers), Status> {
+        let context = self.request_context(request).await?;
+        let engine: &Engine = &context.engine;
         // Checked first, so that a denial is audited and reveals nothing, even if the member does not exist.
-        engine.audit_denial(AUDIT_METHOD, engine.permit_current_admin(call.deadline).await).map_err(to_status)?;
-        let membership = engine.linearizable_members(call.deadline).await.map_err(to_status)?;
-        Ok((call, membership))
+        engine
+            .audit_if_denied(AUDIT_METHOD, engine.authorize_admin_linearizably(context.deadline).await)
+            .map_err(to_status)?;
+        let membership = engine.linearizable_members(context.deadline).await.map_err(to_status)?;
+        Ok((context, membership))
     }
 
     /// Rejects a change within `etcd.member_change_delay_ms` of this node's start, unless there is only one voter.
     fn check_startup_delay(&self, membership: &ReportedMembers) -> Result<(), Status> {
         let is_early = self.started.elapsed() < self.settings.limits.member_change_delay;
-        if is_early && count_voters(membership) > 1 { Err(status(UNHEALTHY)) } else { Ok(()) }
+        if is_early && count_voters(membership) > 1 { Err(etcd_status(UNHEALTHY)) } else { Ok(()) }
     }
 
     /// etcd's strict reconfiguration check: the reachable voters must still be a quorum after adding a voter that is
@@ -210,12 +226,16 @@ impl EtcdService {
         let quorum = Quorum::of(voters + 1);
         if is_exempt
             || quorum.is_reached_by(
-                self.authenticator.trusted_engine().consensus().count_responding_voters(membership).await,
+                self.authenticator
+                    .engine_without_permission_checks()
+                    .consensus()
+                    .count_responding_voters(membership)
+                    .await,
             )
         {
             return Ok(());
         }
-        Err(status(UNHEALTHY))
+        Err(etcd_status(UNHEALTHY))
     }
 
     /// The members, once this node has applied a change that the leader has committed.
@@ -224,8 +244,9 @@ impl EtcdService {
         request: &Request<T>,
         deadline: Deadline,
     ) -> Result<Vec<etcd::Member>, Status> {
-        let engine = self.authenticator.trusted_engine();
-        let membership = engine.linearizable_members(deadline).await.map_err(|_| status(super::error::TIMED_OUT))?;
+        let engine = self.authenticator.engine_without_permission_checks();
+        let membership =
+            engine.linearizable_members(deadline).await.map_err(|_| etcd_status(super::error::TIMED_OUT))?;
         Ok(self.members(request, &membership))
     }
 
@@ -268,21 +289,22 @@ impl EtcdService {
 
 /// Looks up a member by the ID in a request.
 fn find_member(membership: &ReportedMembers, id: u64) -> Result<(u32, ReportedMember), Status> {
-    let id = u32::try_from(id).map_err(|_| status(MEMBER_NOT_FOUND))?;
-    Ok((id, membership.get(&NodeId(id)).ok_or_else(|| status(MEMBER_NOT_FOUND))?.clone()))
+    let id = u32::try_from(id).map_err(|_| etcd_status(MEMBER_NOT_FOUND))?;
+    Ok((id, membership.get(&NodeId(id)).ok_or_else(|| etcd_status(MEMBER_NOT_FOUND))?.clone()))
 }
 
 fn count_voters(membership: &ReportedMembers) -> usize {
     membership.values().filter(|member| member.is_voter).count()
 }
 
-fn check_unused(membership: &ReportedMembers, peer_address: &str) -> Result<(), Status> {
+fn check_peer_address_unused(membership: &ReportedMembers, peer_address: &str) -> Result<(), Status> {
     let is_used = membership.values().any(|other| other.member.peer_address == peer_address);
-    if is_used { Err(status(URL_EXISTS)) } else { Ok(()) }
+    if is_used { Err(etcd_status(URL_EXISTS)) } else { Ok(()) }
 }
 
 /// The status of a failed membership change. The client's earlier attempt may have completed while this attempt waited
-/// for it. `check` then returns the error by which clients such as kubeadm recognize that case.
+/// for it. So `check` runs on the current membership, and returns etcd's error for a change that is already made, which
+/// clients such as kubeadm recognize.
 async fn failed_change_status(
     engine: &Engine,
     error: EngineError,
@@ -301,8 +323,8 @@ async fn failed_change_status(
 /// A member has one peer URL: the one that sorts first.
 fn peer_url(urls: &[String]) -> Result<MemberUrl, Status> {
     let urls: Result<Vec<_>, _> = urls.iter().map(|url| MemberUrl::parse(url.trim())).collect();
-    let first = urls.ok().and_then(|urls| urls.into_iter().min());
-    first.filter(|url| !url.address.ends_with(":0")).ok_or_else(|| status(BAD_URLS))
+    let lowest_url = urls.ok().and_then(|urls| urls.into_iter().min());
+    lowest_url.filter(|url| !url.address.ends_with(":0")).ok_or_else(|| etcd_status(BAD_URLS))
 }
 
 /// Whether this node or the leader has rejected a change because of the members' state.

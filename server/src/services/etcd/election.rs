@@ -1,5 +1,5 @@
 //! `v3electionpb.Election`: leader election for etcd's clients, on top of the wait queue in `queue`. The candidate with
-//! the oldest key is the leader. `Engine::plan` executes a transaction, and `Engine::select` reads a range.
+//! the oldest key is the leader. `Engine::plan` executes a transaction.
 
 use std::pin::Pin;
 
@@ -17,9 +17,12 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::error::to_status;
-use super::queue::{delete, if_created, key_range_of, select_by_creation, step_deadline, with_header};
-use super::translate::key_value;
-use super::{EtcdService, RequestContext, header};
+use super::queue::{
+    delete_key_step, if_create_revision_equals, queue_key_range, read_linearizable, select_oldest_key,
+    single_key_range, single_operation_deadline,
+};
+use super::translate::to_etcd_key_value;
+use super::{EtcdService, RequestContext, to_etcd_header};
 use crate::engine::{Engine, EngineError};
 use crate::watch::{Lane, Update, Watch};
 
@@ -28,38 +31,42 @@ impl Election for EtcdService {
     type ObserveStream = Pin<Box<dyn Stream<Item = Result<LeaderResponse, Status>> + Send>>;
 
     async fn campaign(&self, request: Request<CampaignRequest>) -> Result<Response<CampaignResponse>, Status> {
-        let call = self.begin(&request).await?;
+        let context = self.request_context(&request).await?;
         let CampaignRequest { name, lease, value } = request.into_inner();
-        let entry = call.enqueue(&name, lease, value).await?;
+        let entry = context.add_key_to_queue(&name, lease, value).await?;
         let leader = LeaderKey {
             name: name.clone(),
             key: entry.key.clone(),
             rev: entry.create_revision.cast_signed(),
             lease: entry.lease.get().cast_signed(),
         };
-        let head = call.wait_until_first(&name, &entry).await?;
-        entry.keep();
-        Ok(Response::new(CampaignResponse { header: header(head), leader: Some(leader) }))
+        let header = context.wait_until_oldest_in_queue(&name, &entry).await?;
+        entry.cancel_delete_on_drop();
+        Ok(Response::new(CampaignResponse { header: to_etcd_header(header), leader: Some(leader) }))
     }
 
     async fn proclaim(&self, request: Request<ProclaimRequest>) -> Result<Response<ProclaimResponse>, Status> {
-        let call = self.begin(&request).await?;
+        let context = self.request_context(&request).await?;
         let ProclaimRequest { leader, value } = request.into_inner();
         let leader = leader.ok_or_else(missing_leader)?;
-        Ok(Response::new(ProclaimResponse { header: call.proclaim_as(&leader, value).await? }))
+        Ok(Response::new(ProclaimResponse { header: context.proclaim_as(&leader, value).await? }))
     }
 
     async fn leader(&self, request: Request<LeaderRequest>) -> Result<Response<LeaderResponse>, Status> {
-        let RequestContext { engine, deadline } = self.begin(&request).await?;
-        let first = select_by_creation(&request.get_ref().name, None);
-        let (head, mut first) = engine.select(first, true, deadline, with_header).await.map_err(to_status)?;
-        let kv = first.kvs.pop().ok_or_else(|| Status::unknown("election: no leader"))?;
-        Ok(Response::new(LeaderResponse { header: header(head), kv: Some(key_value(kv)) }))
+        let RequestContext { engine, deadline } = self.request_context(&request).await?;
+        let oldest_key = select_oldest_key(&request.get_ref().name);
+        let (header, mut found) = read_linearizable(&engine, oldest_key, deadline).await.map_err(to_status)?;
+        let kv = found.kvs.pop().ok_or_else(|| Status::unknown("election: no leader"))?;
+        Ok(Response::new(LeaderResponse { header: to_etcd_header(header), kv: Some(to_etcd_key_value(kv)) }))
     }
 
     async fn observe(&self, request: Request<LeaderRequest>) -> Result<Response<Self::ObserveStream>, Status> {
-        let RequestContext { engine, .. } = self.begin(&request).await?;
-        let leader_lost = self.leader_lost(&request, self.authenticator.trusted_engine().until_stale());
+        let RequestContext { engine, .. } = self.request_context(&request).await?;
+        // The stream ends when this member is partitioned from the leader or lags too far behind it.
+        let leader_lost = self.error_if_required_leader_lost(
+            &request,
+            self.authenticator.engine_without_permission_checks().until_too_stale_for_watches(),
+        );
         let (responses, receiver) = mpsc::channel(1);
         let name = request.into_inner().name;
         tokio::spawn(async move {
@@ -79,11 +86,11 @@ impl Election for EtcdService {
     }
 
     async fn resign(&self, request: Request<ResignRequest>) -> Result<Response<ResignResponse>, Status> {
-        let RequestContext { engine, deadline } = self.begin(&request).await?;
+        let RequestContext { engine, deadline } = self.request_context(&request).await?;
         let leader = request.into_inner().leader.ok_or_else(missing_leader)?;
-        let plan = if_created(&leader.key, leader.rev.cast_unsigned(), delete(&leader.key));
-        let (head, _) = engine.plan(plan, deadline).await.map_err(to_status)?;
-        Ok(Response::new(ResignResponse { header: header(head) }))
+        let plan = if_create_revision_equals(&leader.key, leader.rev.cast_unsigned(), delete_key_step(&leader.key));
+        let (header, _) = engine.plan(plan, deadline).await.map_err(to_status)?;
+        Ok(Response::new(ResignResponse { header: to_etcd_header(header) }))
     }
 }
 
@@ -91,9 +98,9 @@ impl RequestContext {
     async fn proclaim_as(&self, leader: &LeaderKey, value: Bytes) -> Result<Option<etcd::ResponseHeader>, Status> {
         let (key, lease) = (leader.key.clone(), leader.lease.cast_unsigned());
         let put = Step::Put(v1::PlanPut { key, value, lease, ..v1::PlanPut::default() });
-        let plan = if_created(&leader.key, leader.rev.cast_unsigned(), put);
-        let (head, reply) = self.engine.plan(plan, step_deadline()).await.map_err(to_status)?;
-        if reply.succeeded { Ok(header(head)) } else { Err(Status::unknown("election: not leader")) }
+        let plan = if_create_revision_equals(&leader.key, leader.rev.cast_unsigned(), put);
+        let (header, reply) = self.engine.plan(plan, single_operation_deadline()).await.map_err(to_status)?;
+        if reply.succeeded { Ok(to_etcd_header(header)) } else { Err(Status::unknown("election: not leader")) }
     }
 }
 
@@ -106,25 +113,29 @@ type ResponseSender = mpsc::Sender<Result<LeaderResponse, Status>>;
 /// Sends the leader's key, and every change of its value, until the client disconnects.
 async fn observe(engine: &Engine, name: &[u8], responses: &ResponseSender) -> Result<(), EngineError> {
     loop {
-        // The read checks the permissions once this member has caught up. Before that, they may be stale.
+        // The caller's permissions are not checked here, because this member's copy of them may be stale. The
+        // linearizable read checks them once this member has caught up.
         let denied = permission_lost(engine, name);
-        let (head, mut first) =
-            engine.select(select_by_creation(name, None), true, step_deadline(), with_header).await?;
-        let from_revision = head.map_or(0, |header| header.revision) + 1;
-        let leader = first.kvs.pop();
+        let (header, mut found) =
+            read_linearizable(engine, select_oldest_key(name), single_operation_deadline()).await?;
+        let from_revision = header.map_or(0, |header| header.revision) + 1;
+        let leader = found.kvs.pop();
         let range = match &leader {
-            Some(leader) => key_range_of(&leader.key),
-            None => select_by_creation(name, None).range,
+            Some(leader) => single_key_range(&leader.key),
+            None => Some(queue_key_range(name)),
         };
+        // A `Lane` limits how many watches read the history at once. This watch shares that limit with no other.
+        let history_read_limit = Lane::default();
         let watch =
-            engine.watch_in(&v1::WatchCreate { range, from_revision, ..Default::default() }, &Lane::default())?;
-        let is_disconnected = async {
+            engine.watch_in(&v1::WatchCreate { range, from_revision, ..Default::default() }, &history_read_limit)?;
+        // Ends when the leader may have changed, and returns whether the client has disconnected.
+        let follow_leader = async {
             match leader {
                 Some(kv) => match send_leader(engine, responses, kv).await {
-                    Ok(()) => send_leader_updates(engine, watch, responses).await.map(|followed| followed.is_err()),
+                    Ok(()) => send_leader_updates(engine, watch, responses).await.map(|sent| sent.is_err()),
                     Err(Disconnected) => Ok(true),
                 },
-                // Waits for a candidate.
+                // The election has no leader, so wait for a candidate.
                 None => wait_for_change(watch).await.map(|()| false),
             }
         };
@@ -132,7 +143,7 @@ async fn observe(engine: &Engine, name: &[u8], responses: &ResponseSender) -> Re
             // Polled in this order, so that no value is sent after the permission is revoked.
             biased;
             denied = denied => return Err(denied),
-            is_disconnected = is_disconnected => is_disconnected?,
+            is_disconnected = follow_leader => is_disconnected?,
         };
         if is_disconnected {
             return Ok(());
@@ -140,15 +151,16 @@ async fn observe(engine: &Engine, name: &[u8], responses: &ResponseSender) -> Re
     }
 }
 
-/// Resolves when the caller may no longer observe the election. Changes count from this call, not from the first poll.
+/// Resolves when the caller may no longer observe the election. It notices every permission change after this call,
+/// even one before the future is first polled.
 fn permission_lost(engine: &Engine, name: &[u8]) -> impl Future<Output = EngineError> {
-    let keys = select_by_creation(name, None);
+    let candidate_keys = queue_key_range(name);
     let mut changed = engine.permissions_changed();
     async move {
         loop {
             changed.await;
             changed = engine.permissions_changed();
-            if let Err(denied) = engine.permit_watch(keys.range.as_ref()) {
+            if let Err(denied) = engine.authorize_watch(Some(&candidate_keys)) {
                 return denied;
             }
         }
@@ -159,8 +171,8 @@ fn permission_lost(engine: &Engine, name: &[u8]) -> impl Future<Output = EngineE
 struct Disconnected;
 
 async fn send_leader(engine: &Engine, responses: &ResponseSender, kv: v1::KeyValue) -> Result<(), Disconnected> {
-    let header = header(engine.header(kv.mod_revision.into()));
-    responses.send(Ok(LeaderResponse { header, kv: Some(key_value(kv)) })).await.map_err(|_| Disconnected)
+    let header = to_etcd_header(engine.header(kv.mod_revision.into()));
+    responses.send(Ok(LeaderResponse { header, kv: Some(to_etcd_key_value(kv)) })).await.map_err(|_| Disconnected)
 }
 
 /// Sends the values that a leader sets until its key is deleted.

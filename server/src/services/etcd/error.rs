@@ -1,4 +1,5 @@
-//! etcd's errors, with their exact texts, because clients compare the whole text.
+//! The gRPC errors of etcd's API, and the conversion of engine errors into them. The texts are exactly etcd's, because
+//! clients recognize an error by its whole text.
 
 use d_engine_proto::ErrorCode;
 use d_engine_proto::v1::Outcome;
@@ -12,9 +13,9 @@ use crate::state_machine::kv::{Denied, KvError};
 pub(crate) fn to_status(error: EngineError) -> Status {
     match &error {
         EngineError::Refused(KvError::Denied(denied)) => return denied_status(denied),
-        _ if error.is_disk_full() => return status(NO_SPACE),
-        EngineError::LoginFailed => return status(LOGIN_FAILED),
-        EngineError::UsersOff => return status(AUTH_NOT_ENABLED),
+        _ if error.is_disk_full() => return etcd_status(NO_SPACE),
+        EngineError::LoginFailed => return etcd_status(LOGIN_FAILED),
+        EngineError::UsersOff => return etcd_status(AUTH_NOT_ENABLED),
         _ => {}
     }
     let detail = error.detail();
@@ -36,16 +37,16 @@ pub(crate) fn to_status(error: EngineError) -> Status {
             return Status::new(code, format!("etcdserver: {error}"));
         }
     };
-    status((code, text))
+    etcd_status((code, text))
 }
 
 /// The error for a request to `method` whose lists have too many entries to be decoded.
-pub(crate) fn too_many_entries(method: &str) -> Status {
-    status(if method == "etcdserverpb.KV/Txn" { TOO_MANY_OPERATIONS } else { TOO_LARGE })
+pub(crate) fn too_many_entries_error(method: &str) -> Status {
+    etcd_status(if method == "etcdserverpb.KV/Txn" { TOO_MANY_OPERATIONS } else { TOO_LARGE })
 }
 
 fn denied_status(denied: &Denied) -> Status {
-    status(match denied {
+    etcd_status(match denied {
         Denied::Nobody => (Code::InvalidArgument, "user name is empty"),
         Denied::Token => (Code::Unauthenticated, "invalid auth token"),
         Denied::UnknownUser => (Code::FailedPrecondition, "user name not found"),
@@ -80,6 +81,7 @@ pub(super) const LOGIN_FAILED: EtcdError =
     (Code::InvalidArgument, "authentication failed, invalid user ID or password");
 pub(super) const AUTH_NOT_ENABLED: EtcdError = (Code::FailedPrecondition, "authentication is not enabled");
 
-pub(super) fn status((code, text): EtcdError) -> Status {
+/// Builds the gRPC status for one of etcd's errors.
+pub(super) fn etcd_status((code, text): EtcdError) -> Status {
     Status::new(code, format!("etcdserver: {text}"))
 }

@@ -1,6 +1,8 @@
 //! `etcdserverpb.KV`: puts, deletes, transactions and compaction. Range reads are in `range`.
 //!
-//! A transaction runs as a `Plan`, whose `Step`s are its operations. `Engine::forget` compacts the history.
+//! A transaction runs as a `Plan`, whose `Step`s are its operations. `Engine::forget` compacts the history. An engine
+//! method whose name ends in `_anywhere` works on any member, because a follower forwards it to the leader. Large
+//! responses are charged to the node's memory budget for responses.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,10 +16,10 @@ use futures_util::Stream;
 use prost::Message;
 use tonic::{Request, Response, Status};
 
-use super::error::{status, to_status};
+use super::error::{etcd_status, to_status};
 use super::range::GatewayRequest;
-use super::{EtcdService, RequestContext, header, rules, translate};
-use crate::engine::{Cost, Deadline, Engine, EngineError, Permit};
+use super::{EtcdService, RequestContext, rules, to_etcd_header, translate};
+use crate::engine::{Deadline, Engine, EngineError, MemoryPermit, ResponseMemory};
 use crate::limits::{PLAN_ANSWER_BYTES_MAX, PLAN_KEYS_MAX, REQUEST_BYTES_MAX};
 use crate::services::server::MemoryCharge;
 use crate::state_machine::kv::KvError;
@@ -35,7 +37,7 @@ impl Kv for EtcdService {
         request: Request<etcd::RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
         let range = request.get_ref();
-        rules::check_range(range).map_err(status)?;
+        rules::check_range(range).map_err(etcd_status)?;
         let is_in_key_order = range.sort_order() == SortOrder::None
             || (range.sort_target() == SortTarget::Key && range.sort_order() == SortOrder::Ascend);
         if !is_in_key_order {
@@ -47,20 +49,20 @@ impl Kv for EtcdService {
             return Err(Status::unimplemented("RangeStream does not support revision filters"));
         }
         let (result, permit) = self.read_range(request).await?;
-        Ok(with_permit(result.into_messages(), permit))
+        Ok(with_permit(result.into_range_stream_messages(), permit))
     }
 
     async fn put(&self, request: Request<etcd::PutRequest>) -> Result<Response<etcd::PutResponse>, Status> {
-        rules::check_put(request.get_ref()).map_err(status)?;
-        let RequestContext { engine, deadline } = self.begin(&request).await?;
-        let (copies, put) = (copies(&request), request.into_inner());
+        rules::check_put(request.get_ref()).map_err(etcd_status)?;
+        let RequestContext { engine, deadline } = self.request_context(&request).await?;
+        let (copies, put) = (response_copies(&request), request.into_inner());
         // The response to the engine's native put cannot hold a previous value above the default size limit.
         let may_exceed_put_limit = put.prev_kv && self.settings.limits.request_bytes_max > REQUEST_BYTES_MAX;
         if put.ignore_value || put.ignore_lease || may_exceed_put_limit {
             let (header, outcome) =
-                run_single_step(&engine, Step::Put(translate::put(put)), deadline).await.map_err(to_status)?;
+                run_single_step(&engine, Step::Put(translate::put_to_step(put)), deadline).await.map_err(to_status)?;
             let StepResult::Put(put) = outcome else { return Err(to_status(EngineError::unexpected_reply())) };
-            let prev_kv = put.previous.map(translate::key_value);
+            let prev_kv = put.previous.map(translate::to_etcd_key_value);
             return Ok(write_response(&engine, etcd::PutResponse { header, prev_kv }, copies));
         }
         // The engine's native put is faster than a transaction (`Plan`).
@@ -68,59 +70,59 @@ impl Kv for EtcdService {
         let (lease, return_previous) = (lease.cast_unsigned(), prev_kv);
         let put = v1::PutRequest { key, value, lease, return_previous, ..v1::PutRequest::default() };
         let put = engine.put_anywhere(put, deadline).await.map_err(to_status)?;
-        let prev_kv = put.previous.map(translate::key_value);
-        Ok(write_response(&engine, etcd::PutResponse { header: header(put.header), prev_kv }, copies))
+        let prev_kv = put.previous.map(translate::to_etcd_key_value);
+        Ok(write_response(&engine, etcd::PutResponse { header: to_etcd_header(put.header), prev_kv }, copies))
     }
 
     async fn delete_range(
         &self,
         request: Request<etcd::DeleteRangeRequest>,
     ) -> Result<Response<etcd::DeleteRangeResponse>, Status> {
-        rules::check_delete(request.get_ref()).map_err(status)?;
-        let RequestContext { engine, deadline } = self.begin(&request).await?;
-        let step = Step::Delete(translate::deletion(request.get_ref()));
+        rules::check_delete(request.get_ref()).map_err(etcd_status)?;
+        let RequestContext { engine, deadline } = self.request_context(&request).await?;
+        let step = Step::Delete(translate::delete_to_step(request.get_ref()));
         match run_single_step(&engine, step, deadline).await.map_err(delete_status)? {
             (header, StepResult::Delete(deletion)) => {
-                Ok(write_response(&engine, translate::delete_response(header, deletion), copies(&request)))
+                Ok(write_response(&engine, translate::delete_response(header, deletion), response_copies(&request)))
             }
             _ => Err(to_status(EngineError::unexpected_reply())),
         }
     }
 
     async fn txn(&self, request: Request<etcd::TxnRequest>) -> Result<Response<etcd::TxnResponse>, Status> {
-        rules::check_txn(request.get_ref(), self.settings.limits.txn_operations_max).map_err(status)?;
-        let RequestContext { engine, deadline } = self.begin(&request).await?;
-        let (copies, txn) = (copies(&request), request.into_inner());
+        rules::check_txn(request.get_ref(), self.settings.limits.txn_operations_max).map_err(etcd_status)?;
+        let RequestContext { engine, deadline } = self.request_context(&request).await?;
+        let (copies, txn) = (response_copies(&request), request.into_inner());
         let operations = || txn.success.iter().chain(&txn.failure);
         let reads_only = operations().all(|operation| matches!(operation.request, Some(Op::RequestRange(_))));
         let linearizable = !operations()
             .all(|operation| matches!(&operation.request, Some(Op::RequestRange(range)) if range.serializable));
-        let plan = translate::plan(txn);
+        let plan = translate::txn_to_plan(txn);
         if !reads_only {
-            let (head, reply) = engine.plan(plan, deadline).await.map_err(to_status)?;
-            return Ok(write_response(&engine, translate::txn_response(header(head), reply), copies));
+            let (header, reply) = engine.plan(plan, deadline).await.map_err(to_status)?;
+            return Ok(write_response(&engine, translate::txn_response(to_etcd_header(header), reply), copies));
         }
         let plan = Arc::new(plan);
         let read = |allowance| engine.read_shared_plan(Arc::clone(&plan), linearizable, deadline, allowance);
-        let cost = |(_, reply): &(_, v1::PlanReply)| cost_of(reply, copies);
-        let ((head, reply), permit) =
-            engine.responses().read_any_size(deadline, read, cost).await.map_err(to_status)?;
-        Ok(with_permit(translate::txn_response(header(head), reply), permit))
+        let cost = |(_, reply): &(_, v1::PlanReply)| memory_cost(reply, copies);
+        let ((header, reply), permit) =
+            engine.response_pools().read_any_size(deadline, read, cost).await.map_err(to_status)?;
+        Ok(with_permit(translate::txn_response(to_etcd_header(header), reply), permit))
     }
 
     async fn compact(
         &self,
         request: Request<etcd::CompactionRequest>,
     ) -> Result<Response<etcd::CompactionResponse>, Status> {
-        let RequestContext { engine, deadline } = self.begin(&request).await?;
+        let RequestContext { engine, deadline } = self.request_context(&request).await?;
         let before = u64::try_from(request.get_ref().revision).unwrap_or(0);
-        let head = engine.forget(before.into(), deadline).await.map_err(to_status)?;
-        Ok(Response::new(etcd::CompactionResponse { header: header(head) }))
+        let header = engine.forget(before.into(), deadline).await.map_err(to_status)?;
+        Ok(Response::new(etcd::CompactionResponse { header: to_etcd_header(header) }))
     }
 }
 
-/// Rewords the size error of a delete, which runs as a transaction although the client sent none. The store's own
-/// message cannot change, because sessions cache it.
+/// Rewords the size error of a delete, which runs as a transaction although the client sent none. The text cannot be
+/// changed in the state machine, because client sessions cache the responses for deduplication.
 fn delete_status(error: EngineError) -> Status {
     if error.to_string() != KvError::PlanTooLarge.to_string() {
         return to_status(error);
@@ -132,25 +134,25 @@ fn delete_status(error: EngineError) -> Status {
     ))
 }
 
-/// The response to a write, which may hold previous values. It is charged to the response memory, but never waits for
-/// it.
+/// The response to a write, which may hold previous values. The response is charged to the memory budget for responses,
+/// but never waits for that memory.
 fn write_response<T: Message>(engine: &Engine, message: T, copies: usize) -> Response<T> {
-    let permit = cost_of(&message, copies).map(|cost| engine.responses().charge(cost));
+    let permit = memory_cost(&message, copies).map(|cost| engine.response_pools().charge(cost));
     with_permit(message, permit)
 }
 
-fn with_permit<T>(message: T, permit: Option<Permit>) -> Response<T> {
+fn with_permit<T>(message: T, permit: Option<MemoryPermit>) -> Response<T> {
     let mut response = Response::new(message);
-    MemoryCharge::add(permit, response.extensions_mut());
+    MemoryCharge::attach_permit(permit, response.extensions_mut());
     response
 }
 
-fn cost_of(message: &impl Message, copies: usize) -> Option<Cost> {
-    Cost::of(message.encoded_len()).map(|cost| Cost { own_bytes: copies * cost.own_bytes, ..cost })
+fn memory_cost(message: &impl Message, copies: usize) -> Option<ResponseMemory> {
+    ResponseMemory::of(message.encoded_len()).map(|cost| ResponseMemory { own_bytes: copies * cost.own_bytes, ..cost })
 }
 
 /// The number of copies of a response in memory: the gateway also holds it decoded, and as JSON.
-fn copies<T>(request: &Request<T>) -> usize {
+fn response_copies<T>(request: &Request<T>) -> usize {
     if request.extensions().get::<GatewayRequest>().is_some() { 4 } else { 1 }
 }
 
@@ -160,7 +162,7 @@ async fn run_single_step(
     deadline: Deadline,
 ) -> Result<(Option<etcd::ResponseHeader>, StepResult), EngineError> {
     let plan = v1::Plan { then: vec![v1::PlanStep { step: Some(step) }], ..v1::Plan::default() };
-    let (head, mut reply) = engine.plan(plan, deadline).await?;
+    let (header, mut reply) = engine.plan(plan, deadline).await?;
     let outcome = reply.results.pop().and_then(|result| result.result).ok_or_else(EngineError::unexpected_reply)?;
-    Ok((header(head), outcome))
+    Ok((to_etcd_header(header), outcome))
 }

@@ -1,4 +1,6 @@
-//! `etcdserverpb.Lease`. etcd's TTLs are in seconds, and its IDs and TTLs are signed.
+//! `etcdserverpb.Lease`: grants, renews, revokes and lists leases for etcd's clients. etcd's TTLs are in seconds, and
+//! its IDs and TTLs are signed. An engine method whose name ends in `_anywhere` works on any member, because a follower
+//! forwards it to the leader.
 
 use std::future::ready;
 use std::pin::Pin;
@@ -9,8 +11,8 @@ use d_engine_proto::{ErrorCode, limits, v1};
 use futures_util::{Stream, StreamExt, stream};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::error::{LEASE_NOT_FOUND, LEASE_TTL_TOO_LARGE, STOPPED, status, to_status};
-use super::{EtcdService, RequestContext, has_stopped, header};
+use super::error::{LEASE_NOT_FOUND, LEASE_TTL_TOO_LARGE, STOPPED, etcd_status, to_status};
+use super::{EtcdService, RequestContext, has_node_stopped, to_etcd_header};
 use crate::engine::{Engine, EngineError, KeepAliveApi};
 use crate::limits::WATCH_WITHOUT_LEADER_MAX;
 
@@ -29,41 +31,51 @@ impl Lease for EtcdService {
     ) -> Result<Response<etcd::LeaseGrantResponse>, Status> {
         let etcd::LeaseGrantRequest { ttl, id } = *request.get_ref();
         if ttl > TTL_SECONDS_MAX {
-            return Err(status(LEASE_TTL_TOO_LARGE));
+            return Err(etcd_status(LEASE_TTL_TOO_LARGE));
         }
-        let RequestContext { engine, deadline } = self.begin(&request).await?;
+        let RequestContext { engine, deadline } = self.request_context(&request).await?;
         let ttl_ms = (ttl.max(TTL_SECONDS_MIN).unsigned_abs() * 1000).min(limits::LEASE_TTL_MS_MAX);
         let grant = v1::LeaseGrantRequest { ttl_ms, lease: id.cast_unsigned(), session: None };
         let granted = engine.grant_lease_anywhere(grant, deadline).await.map_err(to_status)?;
         let (id, ttl) = (granted.lease.cast_signed(), seconds(granted.ttl_ms));
-        Ok(Response::new(etcd::LeaseGrantResponse { header: header(granted.header), id, ttl, error: String::new() }))
+        Ok(Response::new(etcd::LeaseGrantResponse {
+            header: to_etcd_header(granted.header),
+            id,
+            ttl,
+            error: String::new(),
+        }))
     }
 
     async fn lease_revoke(
         &self,
         request: Request<etcd::LeaseRevokeRequest>,
     ) -> Result<Response<etcd::LeaseRevokeResponse>, Status> {
-        let RequestContext { engine, deadline } = self.begin(&request).await?;
+        let RequestContext { engine, deadline } = self.request_context(&request).await?;
         let lease = request.get_ref().id.cast_unsigned();
         if lease == 0 {
-            return Err(status(LEASE_NOT_FOUND));
+            return Err(etcd_status(LEASE_NOT_FOUND));
         }
         let revoke = v1::LeaseRevokeRequest { lease, session: None };
         let revoked = engine.revoke_lease_anywhere(revoke, deadline).await.map_err(to_status)?;
-        Ok(Response::new(etcd::LeaseRevokeResponse { header: header(revoked.header) }))
+        Ok(Response::new(etcd::LeaseRevokeResponse { header: to_etcd_header(revoked.header) }))
     }
 
     async fn lease_keep_alive(
         &self,
         request: Request<Streaming<etcd::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let leader_lost = self.leader_lost(&request, until_leaderless(self.authenticator.trusted_engine().clone()));
-        let engine = self.authenticator.engine_for(&request);
+        let leader_lost = self.error_if_required_leader_lost(
+            &request,
+            until_leaderless(self.authenticator.engine_without_permission_checks().clone()),
+        );
+        let engine = self.authenticator.engine_for_caller(&request);
         // An unreadable request ends the stream.
         let requests = request.into_inner().scan((), |(), request| ready(request.ok()));
         let leases = requests.map(|request| request.id.cast_unsigned());
-        let answers =
-            engine.clone().keep_alive(KeepAliveApi::Etcd, leases).map(move |it| keep_alive_response(&engine, it));
+        let answers = engine
+            .clone()
+            .keep_alive(KeepAliveApi::Etcd, leases)
+            .map(move |renewed| keep_alive_response(&engine, renewed));
         let answers: Self::LeaseKeepAliveStream = Box::pin(answers);
         let answers = stream::unfold(Some((answers, leader_lost)), |state| async move {
             let (mut answers, mut leader_lost) = state?;
@@ -80,26 +92,27 @@ impl Lease for EtcdService {
         &self,
         request: Request<etcd::LeaseTimeToLiveRequest>,
     ) -> Result<Response<etcd::LeaseTimeToLiveResponse>, Status> {
-        let RequestContext { engine, deadline } = self.begin(&request).await?;
+        let RequestContext { engine, deadline } = self.request_context(&request).await?;
         let etcd::LeaseTimeToLiveRequest { id, keys } = request.into_inner();
         let lookup = v1::LeaseTimeToLiveRequest { lease: id.cast_unsigned(), keys, read: None };
-        let response = match engine.audit("Lease/TimeToLive", engine.time_to_live_anywhere(lookup, deadline).await) {
-            Ok(found) => etcd::LeaseTimeToLiveResponse {
-                header: header(found.header),
-                id,
-                ttl: seconds(found.remaining_ms),
-                granted_ttl: seconds(found.ttl_ms),
-                keys: found.keys,
-            },
-            Err(error)
-                if has_code(&error, ErrorCode::LeaseNotFound)
-                    || (id == 0 && has_code(&error, ErrorCode::InvalidArgument)) =>
-            {
-                let header = header(engine.header(engine.revision()));
-                etcd::LeaseTimeToLiveResponse { header, id, ttl: -1, ..Default::default() }
-            }
-            Err(error) => return Err(to_status(error)),
-        };
+        let response =
+            match engine.audit_result("Lease/TimeToLive", engine.time_to_live_anywhere(lookup, deadline).await) {
+                Ok(found) => etcd::LeaseTimeToLiveResponse {
+                    header: to_etcd_header(found.header),
+                    id,
+                    ttl: seconds(found.remaining_ms),
+                    granted_ttl: seconds(found.ttl_ms),
+                    keys: found.keys,
+                },
+                Err(error)
+                    if has_code(&error, ErrorCode::LeaseNotFound)
+                        || (id == 0 && has_code(&error, ErrorCode::InvalidArgument)) =>
+                {
+                    let header = to_etcd_header(engine.header(engine.revision()));
+                    etcd::LeaseTimeToLiveResponse { header, id, ttl: -1, ..Default::default() }
+                }
+                Err(error) => return Err(to_status(error)),
+            };
         Ok(Response::new(response))
     }
 
@@ -107,10 +120,11 @@ impl Lease for EtcdService {
         &self,
         request: Request<etcd::LeaseLeasesRequest>,
     ) -> Result<Response<etcd::LeaseLeasesResponse>, Status> {
-        let RequestContext { engine, deadline } = self.begin(&request).await?;
-        let (head, leases) = engine.audit("Lease/List", engine.all_leases(deadline).await).map_err(to_status)?;
+        let RequestContext { engine, deadline } = self.request_context(&request).await?;
+        let (header, leases) =
+            engine.audit_result("Lease/List", engine.all_leases(deadline).await).map_err(to_status)?;
         let leases = leases.into_iter().map(|lease| etcd::LeaseStatus { id: lease.get().cast_signed() }).collect();
-        Ok(Response::new(etcd::LeaseLeasesResponse { header: header(head), leases }))
+        Ok(Response::new(etcd::LeaseLeasesResponse { header: to_etcd_header(header), leases }))
     }
 }
 
@@ -119,10 +133,12 @@ fn keep_alive_response(
     engine: &Engine,
     renewed: Result<v1::LeaseRenewResponse, EngineError>,
 ) -> Result<etcd::LeaseKeepAliveResponse, Status> {
+    // A request on an open stream counts as a use of the caller's auth token, which delays the token's expiry.
     engine.note_token_use();
-    let renewed = renewed.map_err(|error| if has_stopped(engine) { status(STOPPED) } else { to_status(error) })?;
+    let renewed =
+        renewed.map_err(|error| if has_node_stopped(engine) { etcd_status(STOPPED) } else { to_status(error) })?;
     let (id, ttl) = (renewed.lease.cast_signed(), seconds(renewed.ttl_ms));
-    Ok(etcd::LeaseKeepAliveResponse { header: header(renewed.header), id, ttl })
+    Ok(etcd::LeaseKeepAliveResponse { header: to_etcd_header(renewed.header), id, ttl })
 }
 
 fn seconds(milliseconds: u64) -> i64 {
@@ -137,7 +153,8 @@ fn has_code(error: &EngineError, code: ErrorCode) -> bool {
 /// leases.
 async fn until_leaderless(engine: Engine) {
     let mut leader = engine.consensus().leader_changes();
-    // The channel closes when the node stops, which is reported by another error.
+    // The channel closes when the node stops. This future then never resolves, because the stream reports the stop
+    // itself.
     while leader.wait_for(Option::is_none).await.is_ok() {
         match tokio::time::timeout(WATCH_WITHOUT_LEADER_MAX, leader.wait_for(Option::is_some)).await {
             Ok(Ok(_)) => {}

@@ -8,25 +8,25 @@ use d_engine_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockR
 use tonic::{Request, Response, Status};
 
 use super::error::to_status;
-use super::{EtcdService, RequestContext, header, queue};
+use super::{EtcdService, RequestContext, queue, to_etcd_header};
 
 #[tonic::async_trait]
 impl Lock for EtcdService {
     async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
-        let call = self.begin(&request).await?;
+        let context = self.request_context(&request).await?;
         let LockRequest { name, lease } = request.into_inner();
-        let entry = call.enqueue(&name, lease, Bytes::new()).await?;
-        let head = call.wait_until_first(&name, &entry).await?;
+        let entry = context.add_key_to_queue(&name, lease, Bytes::new()).await?;
+        let header = context.wait_until_oldest_in_queue(&name, &entry).await?;
         let key = entry.key.clone();
-        entry.keep();
-        Ok(Response::new(LockResponse { header: header(head), key }))
+        entry.cancel_delete_on_drop();
+        Ok(Response::new(LockResponse { header: to_etcd_header(header), key }))
     }
 
     async fn unlock(&self, request: Request<UnlockRequest>) -> Result<Response<UnlockResponse>, Status> {
-        let RequestContext { engine, deadline } = self.begin(&request).await?;
-        let step = Some(queue::delete(&request.get_ref().key));
+        let RequestContext { engine, deadline } = self.request_context(&request).await?;
+        let step = Some(queue::delete_key_step(&request.get_ref().key));
         let plan = v1::Plan { then: vec![v1::PlanStep { step }], ..v1::Plan::default() };
-        let (head, _) = engine.plan(plan, deadline).await.map_err(to_status)?;
-        Ok(Response::new(UnlockResponse { header: header(head) }))
+        let (header, _) = engine.plan(plan, deadline).await.map_err(to_status)?;
+        Ok(Response::new(UnlockResponse { header: to_etcd_header(header) }))
     }
 }

@@ -1,4 +1,5 @@
-//! etcd's v3 API on the same store. Any member accepts any request.
+//! Serves etcd's v3 API from the same key-value store as d-engine's own API. Any member accepts any request: a follower
+//! forwards writes to the leader.
 //!
 //! Only this module knows etcd's messages. It translates them into the engine's types: a transaction becomes a `Plan`,
 //! and a range read a `Selection`.
@@ -54,8 +55,8 @@ use crate::config::{EtcdConfig, RaftNodeConfig};
 use crate::engine::{Deadline, Engine};
 use crate::limits::{LIST_ENTRIES_MAX, REQUEST_BYTES_MAX};
 use crate::metrics::Metrics;
-pub(super) use error::{to_status, too_many_entries};
-pub(super) use gateway::is_gateway;
+pub(super) use error::{to_status, too_many_entries_error};
+pub(super) use gateway::is_gateway_path;
 
 /// The etcd version whose API is served. Clients use it to detect features.
 pub const VERSION: &str = crate::config::ETCD_VERSION;
@@ -71,7 +72,7 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    pub(super) fn of(config: &RaftNodeConfig) -> Self {
+    pub(super) fn from_config(config: &RaftNodeConfig) -> Self {
         let peer_port_has_tls = config.peer.is_separate().then_some(config.peer.cert_file.is_some());
         Self { limits: config.etcd.clone(), peer_port_has_tls }
     }
@@ -103,7 +104,7 @@ struct RequestContext {
 }
 
 /// Adds etcd's API, as gRPC and as JSON.
-pub(super) fn add(
+pub(super) fn add_routes(
     routes: Routes,
     authenticator: &Authenticator,
     deadlines: Deadlines,
@@ -112,7 +113,8 @@ pub(super) fn add(
 ) -> Routes {
     let etcd =
         Arc::new(EtcdService { authenticator: authenticator.clone(), deadlines, settings, started: Instant::now() });
-    // The gateway calls these services directly and bypasses the port's middleware, so they get their own.
+    // The gateway calls these services directly and bypasses the port's middleware, so this copy of the services gets
+    // its own metrics middleware.
     let services = add_services(Routes::default(), etcd.clone()).into_axum_router();
     let services = services.layer(from_fn_with_state(Arc::clone(metrics), observe_etcd));
     let gateway = gateway::router(Routes::from(services), authenticator.clone(), &etcd.settings);
@@ -137,17 +139,19 @@ fn add_services(routes: Routes, etcd: Arc<EtcdService>) -> Routes {
 }
 
 impl EtcdService {
-    /// Begins a request that involves revisions. Makes sure that the store's revision is at least 1, as etcd's always
-    /// is.
-    async fn begin<T>(&self, request: &Request<T>) -> Result<RequestContext, Status> {
-        let (engine, deadline) = (self.authenticator.engine_for(request), self.deadlines.of(request)?);
+    /// Returns the engine with the caller's permissions, and the request's deadline. First makes sure that the store's
+    /// revision is at least 1, because etcd never reports revision 0.
+    async fn request_context<T>(&self, request: &Request<T>) -> Result<RequestContext, Status> {
+        let (engine, deadline) = (self.authenticator.engine_for_caller(request), self.deadlines.for_request(request)?);
+        // At revision 0, this commits an empty transaction.
         engine.have_revision(deadline).await.map_err(to_status)?;
         Ok(RequestContext { engine, deadline })
     }
 
-    /// If the client requires a leader (`hasleader`), resolves after `lost` with the error that ends its stream.
-    /// Otherwise never resolves: as in etcd, other clients keep a silent stream.
-    fn leader_lost<T>(
+    /// If the client requires a leader (`hasleader`), the returned future resolves after `lost`, with the error that
+    /// ends the client's stream. For any other client it never resolves: as in etcd, that client's stream stays open
+    /// without messages.
+    fn error_if_required_leader_lost<T>(
         &self,
         request: &Request<T>,
         lost: impl Future<Output = ()> + Send + 'static,
@@ -155,10 +159,10 @@ impl EtcdService {
         if request.metadata().get("hasleader").is_none_or(|value| value != "true") {
             return future::pending().boxed();
         }
-        let engine = self.authenticator.trusted_engine().clone();
+        let engine = self.authenticator.engine_without_permission_checks().clone();
         async move {
             lost.await;
-            error::status(if has_stopped(&engine) { error::STOPPED } else { error::NO_LEADER })
+            error::etcd_status(if has_node_stopped(&engine) { error::STOPPED } else { error::NO_LEADER })
         }
         .boxed()
     }
@@ -166,11 +170,12 @@ impl EtcdService {
 
 /// Whether this node has failed or stopped. It must not respond with "no leader" then: clients would give up instead of
 /// trying another member.
-fn has_stopped(engine: &Engine) -> bool {
+fn has_node_stopped(engine: &Engine) -> bool {
     engine.consensus().failure().borrow().is_some()
 }
 
-fn header(header: Option<v1::ResponseHeader>) -> Option<etcd::ResponseHeader> {
+/// Converts the engine's response header into etcd's.
+fn to_etcd_header(header: Option<v1::ResponseHeader>) -> Option<etcd::ResponseHeader> {
     header.map(|v1::ResponseHeader { cluster_id, revision, node_id, term, .. }| etcd::ResponseHeader {
         cluster_id,
         member_id: node_id.into(),

@@ -1,24 +1,36 @@
-//! etcd's health checks, which the client port and the monitoring port both serve.
+//! etcd's HTTP health checks `/health`, `/livez` and `/readyz`, which the client port and the monitoring port both
+//! serve.
 
 use axum::Json;
 use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
 
-/// The response to `/health`, `/livez` or `/readyz`, or to a single check below the last two. `fault` is the node's
-/// fatal error, if any, and `problem` is why the node is not ready.
-pub(crate) fn respond(uri: &Uri, fault: Option<&str>, problem: Option<&str>, is_learner: bool) -> Response {
-    // A member that finds its data corrupt stops, so corruption shows as a `fault`.
-    let checks = [("serializable_read", fault), ("data_corruption", fault), ("linearizable_read", fault.or(problem))];
+/// The response to `/health`, `/livez` or `/readyz`, or to a single check such as `/readyz/linearizable_read`.
+/// `fatal_error` is the error that has stopped the node, if any, and `not_ready_reason` is why the node is not ready.
+pub(crate) fn health_response(
+    uri: &Uri,
+    fatal_error: Option<&str>,
+    not_ready_reason: Option<&str>,
+    is_learner: bool,
+) -> Response {
+    // A member that finds its data corrupt stops, so corruption shows as a `fatal_error`.
+    let checks = [
+        ("serializable_read", fatal_error),
+        ("data_corruption", fatal_error),
+        ("linearizable_read", fatal_error.or(not_ready_reason)),
+    ];
     // Unlike in etcd, a learner serves all requests, so `/readyz` does not include this check.
-    let voting = [("non_learner", is_learner.then_some("this member is a learner"))];
+    let learner_check = [("non_learner", is_learner.then_some("this member is a learner"))];
     let checks = match uri.path() {
-        _ if is_liveness(uri) => &checks[..1],
+        _ if is_liveness_probe(uri) => &checks[..1],
         "/health" | "/readyz" => &checks[..],
-        path => match checks.iter().chain(&voting).find(|(name, _)| path.strip_prefix("/readyz/") == Some(*name)) {
-            Some(check) => std::slice::from_ref(check),
-            None => return StatusCode::NOT_FOUND.into_response(),
-        },
+        path => {
+            match checks.iter().chain(&learner_check).find(|(name, _)| path.strip_prefix("/readyz/") == Some(*name)) {
+                Some(check) => std::slice::from_ref(check),
+                None => return StatusCode::NOT_FOUND.into_response(),
+            }
+        }
     };
     let failure = checks.iter().find_map(|(_, failure)| *failure);
     let body = if uri.path() == "/health" {
@@ -36,7 +48,7 @@ pub(crate) fn respond(uri: &Uri, fault: Option<&str>, problem: Option<&str>, is_
 }
 
 /// Whether a request is a liveness probe, which needs no quorum.
-pub(crate) fn is_liveness(uri: &Uri) -> bool {
+pub(crate) fn is_liveness_probe(uri: &Uri) -> bool {
     matches!(uri.path(), "/livez" | "/livez/serializable_read")
         || uri.path() == "/health" && parameters(uri).any(|parameter| parameter == "serializable=true")
 }

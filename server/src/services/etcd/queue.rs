@@ -1,6 +1,6 @@
 //! Wait queues for locks and elections. Each client writes its own key under the name's prefix, attached to a lease.
-//! The client whose key has the lowest create revision holds the lock. etcd's client libraries use the same keys, so
-//! they and this service exclude each other.
+//! The client whose key has the lowest create revision holds the lock. etcd's client libraries use the same keys, so a
+//! lock taken through such a library and a lock taken through this service are mutually exclusive.
 //!
 //! In the engine's types, a `Plan` is a transaction, a `Step` one of its operations, and a `Selection` a range read.
 
@@ -13,7 +13,7 @@ use d_engine_proto::{ErrorCode, LeaseId};
 use tonic::Status;
 
 use super::RequestContext;
-use super::error::{LEASE_NOT_FOUND, STOPPED, status, to_status};
+use super::error::{LEASE_NOT_FOUND, STOPPED, etcd_status, to_status};
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::limits::CALL_TIMEOUT_DEFAULT;
 use crate::watch::{Lane, Update};
@@ -21,8 +21,8 @@ use crate::watch::{Lane, Update};
 /// The TTL of the lease that is granted to a caller without one. That lease is never renewed.
 const LEASE_TTL_MS: u64 = 60_000;
 
-/// A client's key in a queue. Dropping it before [`keep`](Self::keep) deletes the key, because the client has
-/// disconnected or its request has failed.
+/// A client's key in a queue. Dropping it before [`cancel_delete_on_drop`](Self::cancel_delete_on_drop) deletes the
+/// key, because the client has disconnected or its request has failed.
 pub(super) struct QueueEntry {
     engine: Engine,
     name: Bytes,
@@ -38,16 +38,18 @@ pub(super) struct QueueEntry {
 impl Drop for QueueEntry {
     fn drop(&mut self) {
         if let (false, Ok(runtime)) = (self.is_kept, tokio::runtime::Handle::try_current()) {
-            let leave = if_matches(&self.key, Target::ModRevision(self.mod_revision.cast_signed()), delete(&self.key));
-            // An earlier request with the same lease may have acquired the lock, and must keep it.
+            let delete_own_key =
+                if_matches(&self.key, Target::ModRevision(self.mod_revision.cast_signed()), delete_key_step(&self.key));
+            // An earlier request with the same lease may have acquired the lock, and must keep it. So a key that this
+            // request only rewrote is deleted only if it is not the oldest in the queue.
             let plan = if self.mod_revision > self.create_revision {
-                unless_first(&self.name, self.create_revision, leave)
+                if_older_key_exists(&self.name, self.create_revision, delete_own_key)
             } else {
-                leave
+                delete_own_key
             };
-            let engine = self.engine.trusted();
+            let engine = self.engine.with_all_permissions();
             // If this fails, the key is deleted when its lease ends.
-            runtime.spawn(async move { engine.plan(plan, step_deadline()).await.map(drop) });
+            runtime.spawn(async move { engine.plan(plan, single_operation_deadline()).await.map(drop) });
         }
     }
 }
@@ -58,9 +60,9 @@ impl QueueEntry {
         let key = Bytes::from([&prefix(&name)[..], format!("{lease:x}").as_bytes()].concat());
         let put = Step::Put(v1::PlanPut { key: key.clone(), value, lease, ..v1::PlanPut::default() });
         let step = |step| v1::PlanStep { step: Some(step) };
-        let mut plan = if_created(&key, 0, put.clone());
+        let mut plan = if_create_revision_equals(&key, 0, put.clone());
         plan.otherwise.push(step(put));
-        let (header, reply) = engine.plan(plan, step_deadline()).await?;
+        let (header, reply) = engine.plan(plan, single_operation_deadline()).await?;
         let mod_revision = header.map_or(0, |header| header.revision);
         let found = reply.results.into_iter().find_map(|result| match result.result {
             Some(StepResult::Select(selected)) => selected.kvs.into_iter().next(),
@@ -74,37 +76,43 @@ impl QueueEntry {
     async fn create_with_new_lease(engine: Engine, name: Bytes, value: Bytes) -> Result<Self, EngineError> {
         // Checks permissions before the grant, so that a denied request changes nothing. The key depends on the lease's
         // ID, so the check covers all keys of the queue.
-        let any_key =
-            Step::Delete(v1::PlanDeletion { range: select_by_creation(&name, None).range, return_previous: true });
-        let plan = v1::Plan { then: vec![v1::PlanStep { step: Some(any_key) }], ..v1::Plan::default() };
-        engine.permit_plan(&plan, step_deadline()).await?;
+        let delete_whole_queue =
+            Step::Delete(v1::PlanDeletion { range: Some(queue_key_range(&name)), return_previous: true });
+        let plan = v1::Plan { then: vec![v1::PlanStep { step: Some(delete_whole_queue) }], ..v1::Plan::default() };
+        // The transaction is only authorized, and never executed.
+        engine.authorize_plan(&plan, single_operation_deadline()).await?;
         let grant = v1::LeaseGrantRequest { ttl_ms: LEASE_TTL_MS, lease: 0, session: None };
-        let lease = engine.grant_lease_anywhere(grant, step_deadline()).await?.lease;
+        let lease = engine.grant_lease_anywhere(grant, single_operation_deadline()).await?.lease;
         let entry = Self::create(engine.clone(), name, lease, value).await;
         if entry.is_err() {
             // If the revocation fails too, the lease expires.
-            let _ =
-                engine.revoke_lease_anywhere(v1::LeaseRevokeRequest { lease, session: None }, step_deadline()).await;
+            let _ = engine
+                .revoke_lease_anywhere(v1::LeaseRevokeRequest { lease, session: None }, single_operation_deadline())
+                .await;
         }
         entry
     }
 
-    pub(super) fn keep(mut self) {
+    /// Leaves the key in the queue, because the request has succeeded.
+    pub(super) fn cancel_delete_on_drop(mut self) {
         self.is_kept = true;
     }
 }
 
-/// The deadline of one read or write. The wait between two of them has no timeout.
-pub(super) fn step_deadline() -> Deadline {
+/// A new deadline for one read or write. A lock or campaign request as a whole has no deadline, because it may wait in
+/// the queue for any length of time.
+pub(super) fn single_operation_deadline() -> Deadline {
     Deadline::now() + CALL_TIMEOUT_DEFAULT
 }
 
-/// The callback for `Engine::select` that returns the header and the keys unchanged.
-pub(super) fn with_header(
-    header: Option<v1::ResponseHeader>,
-    selected: v1::Selected,
-) -> (Option<v1::ResponseHeader>, v1::Selected) {
-    (header, selected)
+/// Performs a linearizable range read, and returns the response header and the keys.
+pub(super) async fn read_linearizable(
+    engine: &Engine,
+    selection: v1::Selection,
+    deadline: Deadline,
+) -> Result<(Option<v1::ResponseHeader>, v1::Selected), EngineError> {
+    let linearizable = true;
+    engine.select(selection, linearizable, deadline, |header, selected| (header, selected)).await
 }
 
 /// The prefix of the keys of all clients in the queue for `name`.
@@ -112,55 +120,62 @@ fn prefix(name: &[u8]) -> Vec<u8> {
     [name, b"/"].concat()
 }
 
-/// Selects the oldest key in the queue for `name`. With `up_to`, selects the newest key created at or before that
-/// revision.
-pub(super) fn select_by_creation(name: &[u8], up_to: Option<u64>) -> v1::Selection {
+/// The range of all keys in the queue for `name`.
+pub(super) fn queue_key_range(name: &[u8]) -> v1::KeyRange {
     let start = prefix(name);
     // The end of the prefix's range: `0` follows `/` in ASCII.
     let end = [name, b"0"].concat();
+    v1::KeyRange { start: start.into(), end: end.into() }
+}
+
+/// A range read of the key with the lowest create revision in the queue for `name`.
+pub(super) fn select_oldest_key(name: &[u8]) -> v1::Selection {
     v1::Selection {
-        range: Some(v1::KeyRange { start: start.into(), end: end.into() }),
+        range: Some(queue_key_range(name)),
         order: SelectionOrder::CreateRevision.into(),
-        descending: up_to.is_some(),
         limit: 1,
-        create_revision_max: up_to.map_or(0, u64::cast_signed),
         ..v1::Selection::default()
     }
 }
 
-pub(super) fn key_range_of(key: &Bytes) -> Option<v1::KeyRange> {
-    Some(super::translate::keys(key, &Bytes::new()))
+/// A range read of the newest key in the queue for `name` that was created before `revision`.
+fn select_newest_key_before(name: &[u8], revision: u64) -> v1::Selection {
+    let create_revision_max = revision.saturating_sub(1).cast_signed();
+    v1::Selection { descending: true, create_revision_max, ..select_oldest_key(name) }
 }
 
-pub(super) fn delete(key: &Bytes) -> Step {
-    Step::Delete(v1::PlanDeletion { range: key_range_of(key), return_previous: false })
+pub(super) fn single_key_range(key: &Bytes) -> Option<v1::KeyRange> {
+    Some(super::translate::key_range(key, &Bytes::new()))
+}
+
+pub(super) fn delete_key_step(key: &Bytes) -> Step {
+    Step::Delete(v1::PlanDeletion { range: single_key_range(key), return_previous: false })
 }
 
 /// A transaction that executes `step` if the key has this create revision (0: does not exist), and otherwise reads the
 /// key.
-pub(super) fn if_created(key: &Bytes, revision: u64, step: Step) -> v1::Plan {
+pub(super) fn if_create_revision_equals(key: &Bytes, revision: u64, step: Step) -> v1::Plan {
     if_matches(key, Target::CreateRevision(revision.cast_signed()), step)
 }
 
 fn if_matches(key: &Bytes, target: Target, step: Step) -> v1::Plan {
-    let check = v1::PlanCheck { range: key_range_of(key), target: Some(target), ..v1::PlanCheck::default() };
-    let read = Step::Select(v1::Selection { range: key_range_of(key), ..v1::Selection::default() });
+    let check = v1::PlanCheck { range: single_key_range(key), target: Some(target), ..v1::PlanCheck::default() };
+    let read = Step::Select(v1::Selection { range: single_key_range(key), ..v1::Selection::default() });
     let steps = |step| vec![v1::PlanStep { step: Some(step) }];
     v1::Plan { checks: vec![check], then: steps(step), otherwise: steps(read) }
 }
 
 /// Wraps `plan`, so that it executes only if the queue for `name` has a key that was created before `revision`.
-fn unless_first(name: &[u8], revision: u64, plan: v1::Plan) -> v1::Plan {
+fn if_older_key_exists(name: &[u8], revision: u64, plan: v1::Plan) -> v1::Plan {
     let target = Some(Target::CreateRevision(revision.cast_signed() - 1));
-    let check =
-        v1::PlanCheck { range: select_by_creation(name, None).range, relation: Relation::Greater.into(), target };
+    let check = v1::PlanCheck { range: Some(queue_key_range(name)), relation: Relation::Greater.into(), target };
     let otherwise = vec![v1::PlanStep { step: Some(Step::Plan(plan)) }];
     v1::Plan { checks: vec![check], then: Vec::new(), otherwise }
 }
 
 impl RequestContext {
     /// Adds the lease's key to the queue for `name`. A key that is already queued keeps its position.
-    pub(super) async fn enqueue(&self, name: &Bytes, lease: i64, value: Bytes) -> Result<QueueEntry, Status> {
+    pub(super) async fn add_key_to_queue(&self, name: &Bytes, lease: i64, value: Bytes) -> Result<QueueEntry, Status> {
         let lease = match lease {
             0 => None,
             lease => Some(lease.cast_unsigned()),
@@ -173,34 +188,41 @@ impl RequestContext {
                 Some(lease) => QueueEntry::create(engine, name, lease, value).await,
             }
         });
-        creating.await.map_err(|_| status(STOPPED))?.map_err(to_status)
+        creating.await.map_err(|_| etcd_status(STOPPED))?.map_err(to_status)
     }
 
     /// Waits until all earlier keys are deleted, and returns the header of the read that confirmed it.
-    pub(super) async fn wait_until_first(
+    pub(super) async fn wait_until_oldest_in_queue(
         &self,
         name: &[u8],
         entry: &QueueEntry,
     ) -> Result<Option<v1::ResponseHeader>, Status> {
         loop {
-            let before = select_by_creation(name, Some(entry.create_revision.saturating_sub(1)));
+            let previous_key = select_newest_key_before(name, entry.create_revision);
             let (header, mut found) =
-                self.engine.select(before, true, step_deadline(), with_header).await.map_err(to_status)?;
-            let Some(last) = found.kvs.pop() else { break };
+                read_linearizable(&self.engine, previous_key, single_operation_deadline()).await.map_err(to_status)?;
+            let Some(predecessor) = found.kvs.pop() else { break };
             let from_revision = header.map_or(0, |header| header.revision) + 1;
-            self.until_deleted(&last.key, from_revision).await?;
+            self.until_deleted(&predecessor.key, from_revision).await?;
         }
-        let own = v1::Selection { range: key_range_of(&entry.key), ..v1::Selection::default() };
-        let (header, own) = self.engine.select(own, true, step_deadline(), with_header).await.map_err(to_status)?;
+        let own_key = v1::Selection { range: single_key_range(&entry.key), ..v1::Selection::default() };
+        let (header, found) =
+            read_linearizable(&self.engine, own_key, single_operation_deadline()).await.map_err(to_status)?;
         // The entry's lease may have ended meanwhile.
-        if own.count == 0 { Err(status(LEASE_NOT_FOUND)) } else { Ok(header) }
+        if found.count == 0 { Err(etcd_status(LEASE_NOT_FOUND)) } else { Ok(header) }
     }
 
     /// Waits until `key` is deleted. May return early, so the caller must check again.
     async fn until_deleted(&self, key: &Bytes, from_revision: u64) -> Result<(), Status> {
-        let create =
-            v1::WatchCreate { range: key_range_of(key), from_revision, no_puts: true, ..v1::WatchCreate::default() };
-        let mut watch = match self.engine.watch_in(&create, &Lane::default()) {
+        let create = v1::WatchCreate {
+            range: single_key_range(key),
+            from_revision,
+            no_puts: true,
+            ..v1::WatchCreate::default()
+        };
+        // A `Lane` limits how many watches read the history at once. This watch shares that limit with no other.
+        let history_read_limit = Lane::default();
+        let mut watch = match self.engine.watch_in(&create, &history_read_limit) {
             Ok(watch) => watch,
             // `from_revision` has been compacted meanwhile.
             Err(EngineError::Refused(_)) => return Ok(()),

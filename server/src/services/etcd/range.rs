@@ -1,5 +1,6 @@
-//! `KV.Range`, implemented by hand because its response may be as large as the store. The response is encoded in chunks
-//! while it is sent, so that it takes little memory and delays no other request or heartbeat.
+//! `etcdserverpb.KV/Range`, etcd's range read. It bypasses tonic's generated server, because its response may be as
+//! large as the store. The response is encoded in chunks while it is sent, so that it takes little memory and delays no
+//! other request or heartbeat.
 
 mod result;
 
@@ -17,9 +18,9 @@ use prost::Message;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Status, Streaming};
 
-use super::error::{status, to_status};
+use super::error::{etcd_status, to_status};
 use super::{EtcdService, RequestContext, rules, translate};
-use crate::engine::Permit;
+use crate::engine::MemoryPermit;
 use crate::services::pipeline::grpc_response;
 use crate::services::server::MemoryCharge;
 use result::RangeResult;
@@ -42,7 +43,9 @@ async fn read(
     request: axum::extract::Request,
 ) -> Result<http::Response<tonic::body::Body>, Status> {
     let (parts, body) = request.into_parts();
-    let mut messages = Streaming::new_request(EncodedCodec, body, None, Some(etcd.settings.message_bytes_max()));
+    let no_compression = None;
+    let mut messages =
+        Streaming::new_request(EncodedCodec, body, no_compression, Some(etcd.settings.message_bytes_max()));
     let message = messages.message().await?.ok_or_else(|| Status::internal("the request contains no message"))?;
     let range = etcd::RangeRequest::decode(message).map_err(|error| Status::internal(error.to_string()))?;
     let request = Request::from_parts(MetadataMap::from_headers(parts.headers), parts.extensions, range);
@@ -60,7 +63,7 @@ async fn read(
         }
         None => grpc_response(ChunkedBody::new(result.into_protobuf()?)),
     };
-    MemoryCharge::add(permit, response.extensions_mut());
+    MemoryCharge::attach_permit(permit, response.extensions_mut());
     Ok(response)
 }
 
@@ -69,20 +72,31 @@ impl EtcdService {
     pub(super) async fn read_range(
         &self,
         request: Request<etcd::RangeRequest>,
-    ) -> Result<(RangeResult, Option<Permit>), Status> {
-        rules::check_range(request.get_ref()).map_err(status)?;
-        let RequestContext { engine, deadline } = self.begin(&request).await?;
+    ) -> Result<(RangeResult, Option<MemoryPermit>), Status> {
+        rules::check_range(request.get_ref()).map_err(etcd_status)?;
+        let RequestContext { engine, deadline } = self.request_context(&request).await?;
         let request = request.into_inner();
-        let finish: fn(_, _) -> _ = match request.keys_only {
-            true => |header, picked| RangeResult::new(header, picked, false),
-            false => |header, picked| RangeResult::new(header, picked, true),
+        let build_result: fn(_, _) -> _ = match request.keys_only {
+            true => RangeResult::keys_only,
+            false => RangeResult::with_values,
         };
-        let read =
-            |allowance| engine.pick(translate::selection(&request), !request.serializable, deadline, allowance, finish);
+        // The read returns references into the store, and copies no keys. `allowance` is the most memory that the read
+        // may use. If that is too little, the read runs again with more.
+        let read = |allowance| {
+            engine.select_by_reference(
+                translate::range_to_selection(&request),
+                !request.serializable,
+                deadline,
+                allowance,
+                build_result,
+            )
+        };
         let (result, permit) =
-            engine.responses().read_any_size(deadline, read, RangeResult::cost).await.map_err(to_status)?;
+            engine.response_pools().read_any_size(deadline, read, RangeResult::memory_cost).await.map_err(to_status)?;
         let revision = Revision(request.revision.cast_unsigned());
-        Ok((result.with_reader(move |version| engine.read_deferred(revision, version).map_err(to_status)), permit))
+        let result = result
+            .with_deferred_value_reader(move |version| engine.read_deferred(revision, version).map_err(to_status));
+        Ok((result, permit))
     }
 }
 

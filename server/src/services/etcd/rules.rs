@@ -12,7 +12,7 @@ use super::error::{
     DUPLICATE_KEY, EtcdError, INVALID_SORT, KEY_NOT_FOUND, KEY_NOT_PROVIDED, LEASE_PROVIDED, NESTED_TOO_DEEP,
     TOO_MANY_OPERATIONS, VALUE_PROVIDED,
 };
-use super::translate::keys;
+use super::translate::key_range;
 use crate::limits::ETCD_TXN_OPERATIONS_DEFAULT;
 
 pub(super) fn check_range(range: &etcd::RangeRequest) -> Result<(), EtcdError> {
@@ -38,16 +38,18 @@ pub(super) fn check_delete(delete: &etcd::DeleteRangeRequest) -> Result<(), Etcd
     check_key(&delete.key)
 }
 
-/// The most entries in all lists of a transaction, including nested transactions. etcd bounds only their depth.
+/// The most entries in all lists of a transaction, including nested transactions. etcd has no such total, and bounds
+/// only the nesting depth.
 pub(super) fn txn_entries_max(operations_max: usize) -> usize {
     3 * operations_max.max(ETCD_TXN_OPERATIONS_DEFAULT)
 }
 
-/// `operations_max` bounds the entries in each list: comparisons, and operations of either branch.
+/// Validates a transaction. `operations_max` bounds each of its lists: the comparisons, and the operations of either
+/// branch.
 pub(super) fn check_txn(txn: &etcd::TxnRequest, operations_max: usize) -> Result<(), EtcdError> {
     check_operations(txn, 1, operations_max, &mut txn_entries_max(operations_max))?;
-    Writes::of(&txn.success)?;
-    Writes::of(&txn.failure).map(drop)
+    Writes::collect_unique(&txn.success)?;
+    Writes::collect_unique(&txn.failure).map(drop)
 }
 
 fn check_key(key: &Bytes) -> Result<(), EtcdError> {
@@ -88,17 +90,18 @@ struct Deletions(BTreeMap<Bytes, Bytes>);
 impl<'a> Writes<'a> {
     /// Checks that no key is put twice, or both put and deleted. The order of the checks is etcd's: a nested
     /// transaction may delete what an earlier one puts.
-    fn of(branch: &'a [etcd::RequestOp]) -> Result<Self, EtcdError> {
+    fn collect_unique(branch: &'a [etcd::RequestOp]) -> Result<Self, EtcdError> {
         let mut writes = Self::default();
         for operation in branch {
             if let Some(Op::RequestDeleteRange(delete)) = &operation.request {
-                let range = keys(&delete.key, &delete.range_end);
+                let range = key_range(&delete.key, &delete.range_end);
                 writes.deletions.add(range.start, range.end);
             }
         }
         for operation in branch {
             if let Some(Op::RequestTxn(nested)) = &operation.request {
-                let (then, otherwise) = (Self::of(&nested.success)?, Self::of(&nested.failure)?);
+                let (then, otherwise) =
+                    (Self::collect_unique(&nested.success)?, Self::collect_unique(&nested.failure)?);
                 // Only one of the two branches is applied, so both may put the same key.
                 let puts: BTreeSet<_> = then.puts.union(&otherwise.puts).copied().collect();
                 puts.into_iter().try_for_each(|key| writes.put(key))?;

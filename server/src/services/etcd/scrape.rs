@@ -18,13 +18,14 @@ use crate::state_machine::kv::Requirement;
 pub(super) fn route(authenticator: Authenticator, metrics: Arc<Metrics>, settings: &Settings) -> Router {
     let is_public = settings.limits.public_metrics;
     let scrape = move |request: Request| async move {
-        // Safe to publish: no series names a user or a key.
+        // `etcd.public_metrics` serves the metrics without authorization. That is safe, because no series names a user
+        // or a key.
         if is_public {
-            return metrics_response(authenticator.trusted_engine(), &metrics);
+            return metrics_response(authenticator.engine_without_permission_checks(), &metrics);
         }
-        let engine = authenticator.engine_with(request.headers(), request.extensions());
-        // The metrics cover the keys and requests of all users.
-        match engine.audit("Metrics", engine.permit_diagnostics(Requirement::Admin)) {
+        let engine = authenticator.engine_for_caller_from_parts(request.headers(), request.extensions());
+        // Otherwise the caller must be an administrator, because the metrics cover the keys and requests of all users.
+        match engine.audit_result("Metrics", engine.authorize_diagnostics(Requirement::Admin)) {
             Ok(()) => metrics_response(&engine, &metrics),
             Err(forbidden) => (StatusCode::FORBIDDEN, forbidden.to_string()).into_response(),
         }
@@ -33,8 +34,8 @@ pub(super) fn route(authenticator: Authenticator, metrics: Arc<Metrics>, setting
 }
 
 fn metrics_response(engine: &Engine, metrics: &Metrics) -> Response {
-    let figures = Figures { ready: engine.problem().is_none(), ..engine.figures() };
-    match metrics.encode(&figures) {
+    let gauges = Figures { ready: engine.problem().is_none(), ..engine.figures() };
+    match metrics.encode(&gauges) {
         Ok(text) => ([(header::CONTENT_TYPE, CONTENT_TYPE)], text).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
     }

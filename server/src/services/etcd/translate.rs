@@ -13,7 +13,7 @@ use d_engine_proto::v1::plan_result::Result as StepResult;
 use d_engine_proto::v1::{self, SelectionOrder, plan_step::Step};
 
 /// The range that etcd's `key` and `range_end` denote. An end that is not after the start is kept, and matches no key.
-pub(super) fn keys(key: &Bytes, range_end: &Bytes) -> v1::KeyRange {
+pub(super) fn key_range(key: &Bytes, range_end: &Bytes) -> v1::KeyRange {
     match &range_end[..] {
         [] => {
             let mut next = BytesMut::with_capacity(key.len() + 1);
@@ -21,19 +21,21 @@ pub(super) fn keys(key: &Bytes, range_end: &Bytes) -> v1::KeyRange {
             next.put_u8(0);
             v1::KeyRange { start: key.clone(), end: next.freeze() }
         }
-        // From the smallest key to the end: all keys, whose number the store knows without counting.
+        // The range from the smallest key to the end covers all keys. It becomes the default range, for which the store
+        // knows the key count without a scan.
         [0] if key[..] == [0] => v1::KeyRange::default(),
         [0] => v1::KeyRange { start: key.clone(), end: Bytes::new() },
         _ => v1::KeyRange { start: key.clone(), end: range_end.clone() },
     }
 }
 
-/// As [`keys`], for a permission. The start is never normalized, so that the permission can be shown as it was granted.
-pub(super) fn granted(key: &Bytes, range_end: &Bytes) -> v1::KeyRange {
-    v1::KeyRange { start: key.clone(), ..keys(key, range_end) }
+/// As [`key_range`], for a permission. The start is never normalized, so that the permission can be shown as it was
+/// granted.
+pub(super) fn permission_key_range(key: &Bytes, range_end: &Bytes) -> v1::KeyRange {
+    v1::KeyRange { start: key.clone(), ..key_range(key, range_end) }
 }
 
-pub(super) fn selection(range: &etcd::RangeRequest) -> v1::Selection {
+pub(super) fn range_to_selection(range: &etcd::RangeRequest) -> v1::Selection {
     let order = match range.sort_target() {
         SortTarget::Key => SelectionOrder::Key,
         SortTarget::Version => SelectionOrder::Version,
@@ -42,7 +44,7 @@ pub(super) fn selection(range: &etcd::RangeRequest) -> v1::Selection {
         SortTarget::Value => SelectionOrder::Value,
     };
     v1::Selection {
-        range: Some(keys(&range.key, &range.range_end)),
+        range: Some(key_range(&range.key, &range.range_end)),
         revision: u64::try_from(range.revision).unwrap_or(0),
         order: order.into(),
         descending: range.sort_order() == SortOrder::Descend,
@@ -56,7 +58,7 @@ pub(super) fn selection(range: &etcd::RangeRequest) -> v1::Selection {
     }
 }
 
-pub(super) fn put(put: etcd::PutRequest) -> v1::PlanPut {
+pub(super) fn put_to_step(put: etcd::PutRequest) -> v1::PlanPut {
     v1::PlanPut {
         key: put.key,
         value: put.value,
@@ -67,12 +69,12 @@ pub(super) fn put(put: etcd::PutRequest) -> v1::PlanPut {
     }
 }
 
-pub(super) fn deletion(delete: &etcd::DeleteRangeRequest) -> v1::PlanDeletion {
-    v1::PlanDeletion { range: Some(keys(&delete.key, &delete.range_end)), return_previous: delete.prev_kv }
+pub(super) fn delete_to_step(delete: &etcd::DeleteRangeRequest) -> v1::PlanDeletion {
+    v1::PlanDeletion { range: Some(key_range(&delete.key, &delete.range_end)), return_previous: delete.prev_kv }
 }
 
 /// Translates a validated transaction.
-pub(super) fn plan(txn: etcd::TxnRequest) -> v1::Plan {
+pub(super) fn txn_to_plan(txn: etcd::TxnRequest) -> v1::Plan {
     let steps = |branch: Vec<etcd::RequestOp>| branch.into_iter().map(step).collect();
     v1::Plan {
         checks: txn.compare.into_iter().map(check).collect(),
@@ -83,10 +85,10 @@ pub(super) fn plan(txn: etcd::TxnRequest) -> v1::Plan {
 
 fn step(operation: etcd::RequestOp) -> v1::PlanStep {
     let step = operation.request.map(|operation| match operation {
-        Op::RequestRange(range) => Step::Select(selection(&range)),
-        Op::RequestPut(request) => Step::Put(put(request)),
-        Op::RequestDeleteRange(delete) => Step::Delete(deletion(&delete)),
-        Op::RequestTxn(nested) => Step::Plan(plan(nested)),
+        Op::RequestRange(range) => Step::Select(range_to_selection(&range)),
+        Op::RequestPut(request) => Step::Put(put_to_step(request)),
+        Op::RequestDeleteRange(delete) => Step::Delete(delete_to_step(&delete)),
+        Op::RequestTxn(nested) => Step::Plan(txn_to_plan(nested)),
     });
     v1::PlanStep { step }
 }
@@ -112,7 +114,7 @@ fn check(compare: etcd::Compare) -> v1::PlanCheck {
         (CompareTarget::Lease, Some(TargetUnion::Lease(lease))) => Target::Lease(*lease),
         (CompareTarget::Lease, _) => Target::Lease(0),
     };
-    let range = Some(keys(&compare.key, &compare.range_end));
+    let range = Some(key_range(&compare.key, &compare.range_end));
     v1::PlanCheck { range, relation: relation.into(), target: Some(target) }
 }
 
@@ -129,7 +131,7 @@ fn op_response(step_result: StepResult, revision: u64) -> OpResponse {
     match step_result {
         StepResult::Select(selected) => OpResponse::ResponseRange(range_response(header, selected)),
         StepResult::Put(put) => {
-            OpResponse::ResponsePut(etcd::PutResponse { header, prev_kv: put.previous.map(key_value) })
+            OpResponse::ResponsePut(etcd::PutResponse { header, prev_kv: put.previous.map(to_etcd_key_value) })
         }
         StepResult::Delete(deletion) => OpResponse::ResponseDeleteRange(delete_response(header, deletion)),
         StepResult::Plan(reply) => OpResponse::ResponseTxn(txn_response(Some(etcd::ResponseHeader::default()), reply)),
@@ -139,7 +141,7 @@ fn op_response(step_result: StepResult, revision: u64) -> OpResponse {
 pub(super) fn range_response(header: Option<etcd::ResponseHeader>, selected: v1::Selected) -> etcd::RangeResponse {
     let v1::Selected { kvs, more, count } = selected;
     let count = i64::try_from(count).unwrap_or(i64::MAX);
-    etcd::RangeResponse { header, kvs: kvs.into_iter().map(key_value).collect(), more, count }
+    etcd::RangeResponse { header, kvs: kvs.into_iter().map(to_etcd_key_value).collect(), more, count }
 }
 
 pub(super) fn delete_response(
@@ -148,10 +150,10 @@ pub(super) fn delete_response(
 ) -> etcd::DeleteRangeResponse {
     let v1::PlanDeletionResult { deleted, previous } = deletion;
     let deleted = i64::try_from(deleted).unwrap_or(i64::MAX);
-    etcd::DeleteRangeResponse { header, deleted, prev_kvs: previous.into_iter().map(key_value).collect() }
+    etcd::DeleteRangeResponse { header, deleted, prev_kvs: previous.into_iter().map(to_etcd_key_value).collect() }
 }
 
-pub(super) fn key_value(kv: v1::KeyValue) -> etcd::KeyValue {
+pub(super) fn to_etcd_key_value(kv: v1::KeyValue) -> etcd::KeyValue {
     etcd::KeyValue {
         key: kv.key,
         create_revision: kv.create_revision.cast_signed(),

@@ -1,8 +1,8 @@
 //! `etcdserverpb.Watch`: multiplexes many watches on one stream, and sends each watch's events in whole revisions.
 //!
 //! Clients resume after the last revision they saw, and treat a message without events as proof that they have all
-//! events up to its revision. So a revision is split only for watches that ask for fragments, and progress is reported
-//! only once every watch of the stream has sent all its events up to that revision.
+//! events up to its revision. So the events of a revision are split across messages only for watches that ask for
+//! fragments, and progress is reported only once every watch of the stream has sent all its events up to that revision.
 
 mod encoder;
 
@@ -25,9 +25,9 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, Sleep};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Status, Streaming};
 
-use super::error::{COMPACTED, STOPPED, TIMED_OUT, status, to_status};
+use super::error::{COMPACTED, STOPPED, TIMED_OUT, etcd_status, to_status};
 use super::range::{ChunkedBody, GatewayRequest};
-use super::{EtcdService, RequestContext, header, translate};
+use super::{EtcdService, RequestContext, to_etcd_header, translate};
 use crate::engine::{Engine, EngineError};
 use crate::limits::WATCHES_PER_STREAM_MAX;
 use crate::services::pipeline::grpc_response;
@@ -46,7 +46,8 @@ const PROGRESS_BACKOFF_MIN: Duration = Duration::from_millis(1);
 /// The longest such interval. The wait can be long, because a watch may have much history to read.
 const PROGRESS_BACKOFF_MAX: Duration = Duration::from_millis(100);
 
-/// The route of this method. It is implemented by hand because one message may be as large as the store.
+/// The route of `etcdserverpb.Watch/Watch`. It bypasses tonic's generated server, because one message may be as large
+/// as the store.
 pub(super) fn route(etcd: Arc<EtcdService>) -> MethodRouter {
     any(move |request: axum::extract::Request| {
         let etcd = Arc::clone(&etcd);
@@ -57,14 +58,20 @@ pub(super) fn route(etcd: Arc<EtcdService>) -> MethodRouter {
 impl EtcdService {
     async fn watch(&self, request: axum::extract::Request) -> Result<http::Response<tonic::body::Body>, Status> {
         let (parts, body) = request.into_parts();
-        let messages = Streaming::new_request(EncodedCodec, body, None, Some(self.settings.message_bytes_max()));
+        let no_compression = None;
+        let messages =
+            Streaming::new_request(EncodedCodec, body, no_compression, Some(self.settings.message_bytes_max()));
         let request = Request::from_parts(MetadataMap::from_headers(parts.headers), parts.extensions, messages);
         // After "no leader", clients end their watches permanently. After "request timed out", they resume on another
         // member. See `Client::Watch` of `clientv3`.
         let make_retryable =
-            |rejected: Status| if rejected.code() == Code::Unavailable { status(TIMED_OUT) } else { rejected };
-        let RequestContext { engine, .. } = self.begin(&request).await.map_err(make_retryable)?;
-        let leader_lost = self.leader_lost(&request, self.authenticator.trusted_engine().until_stale());
+            |rejected: Status| if rejected.code() == Code::Unavailable { etcd_status(TIMED_OUT) } else { rejected };
+        let RequestContext { engine, .. } = self.request_context(&request).await.map_err(make_retryable)?;
+        // The stream ends when this member is partitioned from the leader or lags too far behind it.
+        let leader_lost = self.error_if_required_leader_lost(
+            &request,
+            self.authenticator.engine_without_permission_checks().until_too_stale_for_watches(),
+        );
         // Unit tests do not wait for the configured time.
         let progress_interval =
             if cfg!(test) { Duration::from_millis(50) } else { self.settings.limits.progress_interval };
@@ -93,7 +100,7 @@ struct WatchStream {
     /// Triggers the periodic progress notifications, which are sent even without events.
     progress_ticker: Interval,
     /// Limits how many watches of this stream read the history on disk at once.
-    lane: Lane,
+    history_read_limit: Lane,
     /// Resolves with the error that ends the stream.
     terminated: Pin<Box<dyn Future<Output = Status> + Send>>,
     /// Resolves when the caller may have lost the permission for some of the watches.
@@ -130,7 +137,7 @@ impl WatchStream {
         progress_interval: Duration,
     ) -> Result<Self, Status> {
         let hub = engine.watches().ok_or_else(|| to_status(WatchError::Disabled.into()))?;
-        let stopped = Box::pin(hub.stopped().map(|()| status(STOPPED)));
+        let stopped = Box::pin(hub.stopped().map(|()| etcd_status(STOPPED)));
         let terminated = future::select(stopped, leader_lost).map(|ended| ended.factor_first().0).boxed();
         let mut progress_ticker = tokio::time::interval_at(Instant::now() + progress_interval, progress_interval);
         progress_ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -148,7 +155,7 @@ impl WatchStream {
             progress_timer: None,
             progress_backoff: PROGRESS_BACKOFF_MIN,
             progress_ticker,
-            lane: Lane::default(),
+            history_read_limit: Lane::default(),
             terminated,
             ended: false,
         })
@@ -175,6 +182,7 @@ impl WatchStream {
     }
 
     fn create(&mut self, create: &etcd::WatchCreateRequest) -> Result<(), Status> {
+        // A request on an open stream counts as a use of the caller's auth token, which delays the token's expiry.
         self.engine.note_token_use();
         let revision = self.engine.revision();
         let rejection = |stream: &Self, reason: String| etcd::WatchResponse {
@@ -184,7 +192,7 @@ impl WatchStream {
             ..stream.response_for(NO_ID, revision)
         };
         let Ok(from_revision) = u64::try_from(create.start_revision) else {
-            let rejected = rejection(self, status(COMPACTED).message().to_owned());
+            let rejected = rejection(self, etcd_status(COMPACTED).message().to_owned());
             self.ready.push_back(rejected);
             return Ok(());
         };
@@ -193,10 +201,10 @@ impl WatchStream {
             self.ready.push_back(rejected);
             return Ok(());
         };
-        if let Err(error) = self.engine.permit_watch(Some(&range)) {
+        if let Err(error) = self.engine.authorize_watch(Some(&range)) {
             // Clients retry a failed stream, but treat a cancelled watch as final.
             if code(&error) == Some(ErrorCode::Unavailable) {
-                return Err(status(TIMED_OUT));
+                return Err(etcd_status(TIMED_OUT));
             }
             // Formatted like a gRPC error in Go, because etcd's clients compare the whole reason with that text.
             let denial = to_status(error);
@@ -213,7 +221,7 @@ impl WatchStream {
         let id = if create.watch_id == 0 { self.allocate_id() } else { create.watch_id };
         let filters: Vec<_> = create.filters().collect();
         let [no_puts, no_deletes] = [FilterType::Noput, FilterType::Nodelete].map(|filter| filters.contains(&filter));
-        let wanted = v1::WatchCreate {
+        let watch_request = v1::WatchCreate {
             range: Some(range),
             from_revision,
             previous: create.prev_kv,
@@ -221,16 +229,18 @@ impl WatchStream {
             no_deletes,
             ..v1::WatchCreate::default()
         };
-        let begun = if self.watches.len() >= WATCHES_PER_STREAM_MAX {
+        let started = if self.watches.len() >= WATCHES_PER_STREAM_MAX {
             Err(WatchError::TooMany { max: WATCHES_PER_STREAM_MAX, limit: "watches_per_stream_max" }.into())
         } else if no_puts && no_deletes {
             Ok(None)
         } else {
-            self.engine.watch_in(&wanted, &self.lane).map(Some)
+            // Starts a watch that shares the limit on history reads with the other watches of this stream.
+            self.engine.watch_in(&watch_request, &self.history_read_limit).map(Some)
         };
         let created = |revision| etcd::WatchResponse { created: true, ..self.response_for(id, revision) };
-        match begun {
+        match started {
             Ok(watch) => {
+                // `Watch::applied` is the revision that the node had applied when the watch began.
                 self.ready.push_back(created(watch.as_ref().map_or(revision, Watch::applied)));
                 let source = watch.map(|watch| {
                     let (watch, (abort, registration)) = (Arc::new(Mutex::new(watch)), AbortHandle::new_pair());
@@ -238,7 +248,7 @@ impl WatchStream {
                     (watch, abort)
                 });
                 let (progress_notify, accepts_fragments) = (create.progress_notify, create.fragment);
-                let entry = WatchEntry { source, range: wanted.range, progress_notify, accepts_fragments };
+                let entry = WatchEntry { source, range: watch_request.range, progress_notify, accepts_fragments };
                 self.watches.insert(id, entry);
             }
             Err(error) => match compacted_revision(&error) {
@@ -267,6 +277,7 @@ impl WatchStream {
     fn end_watch(&mut self, id: i64) -> bool {
         let Some(entry) = self.watches.remove(&id) else { return false };
         if let Some((watch, abort)) = entry.source {
+            // Unsubscribes the watch from further events.
             watch.lock().part();
             abort.abort();
         }
@@ -278,11 +289,11 @@ impl WatchStream {
     /// resume on a new stream, whereas they treat a cancelled watch as final.
     fn cancel_unauthorized(&mut self) -> Result<(), Status> {
         let rejected =
-            |(id, entry): (&i64, &WatchEntry)| Some((*id, self.engine.permit_watch(entry.range.as_ref()).err()?));
+            |(id, entry): (&i64, &WatchEntry)| Some((*id, self.engine.authorize_watch(entry.range.as_ref()).err()?));
         let rejected: Vec<_> = self.watches.iter().filter_map(rejected).collect();
         for (id, error) in rejected {
             if matches!(code(&error), Some(ErrorCode::Unauthenticated | ErrorCode::Unavailable)) {
-                return Err(status(TIMED_OUT));
+                return Err(etcd_status(TIMED_OUT));
             }
             self.end_watch(id);
             let base = self.response_for(id, self.engine.revision());
@@ -294,7 +305,7 @@ impl WatchStream {
 
     /// An empty response for one watch, or for all watches with [`NO_ID`].
     fn response_for(&self, watch_id: i64, revision: Revision) -> etcd::WatchResponse {
-        etcd::WatchResponse { header: header(self.engine.header(revision)), watch_id, ..Default::default() }
+        etcd::WatchResponse { header: to_etcd_header(self.engine.header(revision)), watch_id, ..Default::default() }
     }
 
     /// The response that cancels a watch because the history was compacted up to `minimum`.
@@ -332,7 +343,7 @@ impl WatchStream {
                     self.ready.push_back(self.response_for(id, revision));
                 }
             }
-            Err(WatchError::Stopping) => return Err(status(STOPPED)),
+            Err(WatchError::Stopping) => return Err(etcd_status(STOPPED)),
             Err(error) => {
                 self.end_watch(id);
                 let error = EngineError::from(error);
@@ -353,12 +364,14 @@ impl WatchStream {
     /// The revision up to which every watch has sent all its events. `None` while any watch has sent later events, or
     /// starts at a later revision, because its client would move its resume point backwards.
     fn progress(&self) -> Option<Revision> {
-        // Read before the watches, so that events that are dispatched later do not count.
+        // The last revision whose events were dispatched to the watches. It is read before the watches' own progress,
+        // so that events that are dispatched later do not count.
         let mut progress = self.engine.watches().map_or(Revision(0), |hub| hub.dispatched());
         let mut max_sent = Revision(0);
         for (watch, _) in self.watches.values().filter_map(|entry| entry.source.as_ref()) {
             let watch = watch.lock();
             progress = progress.min(watch.progress());
+            // `cursor` is the revision up to which the watch has delivered its events.
             max_sent = max_sent.max(watch.cursor());
         }
         (max_sent <= progress).then_some(progress)
@@ -373,10 +386,10 @@ impl WatchStream {
                     (None, None, PROGRESS_BACKOFF_MIN);
                 return Poll::Ready(self.response_for(NO_ID, progress));
             }
-            let length = self.progress_backoff;
-            let progress_timer = self.progress_timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(length)));
+            let backoff = self.progress_backoff;
+            let progress_timer = self.progress_timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(backoff)));
             std::task::ready!(progress_timer.as_mut().poll(context));
-            (self.progress_timer, self.progress_backoff) = (None, (2 * length).min(PROGRESS_BACKOFF_MAX));
+            (self.progress_timer, self.progress_backoff) = (None, (2 * backoff).min(PROGRESS_BACKOFF_MAX));
         }
     }
 
@@ -389,8 +402,8 @@ impl WatchStream {
             (*id, progress.unwrap_or_else(|| self.engine.revision()))
         });
         // A watch from a future revision has no progress yet.
-        let begun = reached.filter(|(_, revision)| *revision <= self.engine.revision());
-        let notifications: Vec<_> = begun.map(|(id, revision)| self.response_for(id, revision)).collect();
+        let past_start_revision = reached.filter(|(_, revision)| *revision <= self.engine.revision());
+        let notifications: Vec<_> = past_start_revision.map(|(id, revision)| self.response_for(id, revision)).collect();
         self.ready.extend(notifications);
     }
 
@@ -458,7 +471,7 @@ impl Stream for WatchStream {
 /// The key range of a new watch; `None` if the range is empty. An empty key means the smallest key.
 fn range(create: &etcd::WatchCreateRequest) -> Option<v1::KeyRange> {
     let key = if create.key.is_empty() { Bytes::from_static(b"\0") } else { create.key.clone() };
-    let range = translate::keys(&key, &create.range_end);
+    let range = translate::key_range(&key, &create.range_end);
     (range.end.is_empty() || range.end > range.start).then_some(range)
 }
 

@@ -1,5 +1,5 @@
-//! Tracks a request to etcd's API until it ends, for the etcd-compatible metrics. In those, a stream counts as handled
-//! only when it ends: dashboards compute the open streams as started minus handled requests.
+//! Tracks a request to etcd's API until it ends, for the etcd-compatible metrics. In those metrics, a stream counts as
+//! handled only when it ends: dashboards compute the open streams as started minus handled requests.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use tonic::{Code, Status};
 use crate::metrics::{EtcdMetrics, GrpcMethod, Metrics};
 
 /// A request in progress. It is counted as handled when this is dropped.
-pub(super) struct EtcdCall {
+pub(super) struct EtcdRequestTracker {
     metrics: Arc<EtcdMetrics>,
     method: GrpcMethod,
     started: Instant,
@@ -25,29 +25,29 @@ pub(super) struct EtcdCall {
     code: Code,
 }
 
-impl EtcdCall {
+impl EtcdRequestTracker {
     /// Counts the request and its bytes. `None` unless the etcd-compatible metrics are enabled.
     pub(super) fn start(metrics: &Metrics, path: &str, request: &mut Request) -> Option<Self> {
-        let (metrics, method) = (Arc::clone(metrics.etcd()?), GrpcMethod::at(path)?);
+        let (metrics, method) = (Arc::clone(metrics.etcd()?), GrpcMethod::from_path(path)?);
         metrics.call_started(method);
         let body = std::mem::take(request.body_mut());
-        *request.body_mut() = Body::new(CountingBody { body, bytes: metrics.received_bytes.clone(), call: None });
+        *request.body_mut() = Body::new(CountingBody { body, bytes: metrics.received_bytes.clone(), tracker: None });
         Some(Self { metrics, method, started: Instant::now(), code: Code::Cancelled })
     }
 
     /// Counts the bytes of the response, whose headers have `code`. A successfully opened stream stays in progress.
-    pub(super) fn respond(mut self, response: Response, code: Code) -> Response {
+    pub(super) fn track_response(mut self, response: Response, code: Code) -> Response {
         let bytes = self.metrics.sent_bytes.clone();
         let has_ended = self.method.is_unary() || code != Code::Ok;
         if has_ended {
             self.code = code;
         }
-        let call = (!has_ended).then_some(self);
-        response.map(|body| Body::new(CountingBody { body, bytes, call }))
+        let tracker = (!has_ended).then_some(self);
+        response.map(|body| Body::new(CountingBody { body, bytes, tracker }))
     }
 }
 
-impl Drop for EtcdCall {
+impl Drop for EtcdRequestTracker {
     fn drop(&mut self) {
         self.metrics.call_ended(self.method, self.code as usize, self.started.elapsed());
     }
@@ -57,7 +57,7 @@ struct CountingBody {
     body: Body,
     bytes: Counter,
     /// The streaming request that ends with this body.
-    call: Option<EtcdCall>,
+    tracker: Option<EtcdRequestTracker>,
 }
 
 impl http_body::Body for CountingBody {
@@ -72,9 +72,9 @@ impl http_body::Body for CountingBody {
         if let Some(Ok(frame)) = &polled {
             self.bytes.inc_by(frame.data_ref().map_or(0, |data| data.len() as u64));
             if let Some(status) = frame.trailers_ref().and_then(Status::from_header_map)
-                && let Some(mut call) = self.call.take()
+                && let Some(mut tracker) = self.tracker.take()
             {
-                call.code = status.code();
+                tracker.code = status.code();
             }
         }
         Poll::Ready(polled)

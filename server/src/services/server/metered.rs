@@ -1,4 +1,6 @@
-//! Sends a large response while holding its memory permit (see `engine::read::responses`).
+//! Accounts for the memory of large responses while they are sent. Each such response holds a permit from the node's
+//! memory pool for responses (`ResponsePools`). If a client stops reading while other requests need the memory, the pool
+//! aborts that client's response.
 //!
 //! The connection stops polling a body whose client has stopped reading. So the body is kept behind a shared lock,
 //! where the memory pool can drop it. The connection only ever gets small chunks that own their memory, and the request
@@ -15,7 +17,7 @@ use http_body::{Frame, SizeHint};
 use parking_lot::Mutex;
 use tonic::Status;
 
-use crate::engine::{Cost, Permit, Responses, SMALL_RESPONSE_BYTES_MAX};
+use crate::engine::{MemoryPermit, ResponseMemory, ResponsePools, SMALL_RESPONSE_BYTES_MAX};
 
 /// The largest chunk that is passed to the connection. Larger frames are split.
 const CHUNK_BYTES_MAX: usize = 2 * SMALL_RESPONSE_BYTES_MAX;
@@ -24,14 +26,14 @@ const CHUNK_BYTES_MAX: usize = 2 * SMALL_RESPONSE_BYTES_MAX;
 #[derive(Clone)]
 pub(in crate::services) enum MemoryCharge {
     /// The permit covers the whole response.
-    Whole(Arc<Permit>),
+    Whole(Arc<MemoryPermit>),
     /// The response is a stream, and each large message takes its own permit.
-    EachMessage(Responses),
+    EachMessage(ResponsePools),
 }
 
 impl MemoryCharge {
     /// Adds a permit, if there is one, to the extensions of a response.
-    pub(in crate::services) fn add(permit: Option<Permit>, extensions: &mut http::Extensions) {
+    pub(in crate::services) fn attach_permit(permit: Option<MemoryPermit>, extensions: &mut http::Extensions) {
         if let Some(permit) = permit {
             extensions.insert(Self::Whole(Arc::new(permit)));
         }
@@ -39,7 +41,7 @@ impl MemoryCharge {
 }
 
 /// Wraps the body of a response that has a [`MemoryCharge`], so that its memory is released as it is sent.
-pub(super) fn metered(mut response: Response) -> Response {
+pub(super) fn release_memory_as_sent(mut response: Response) -> Response {
     let Some(charge) = response.extensions_mut().remove::<MemoryCharge>() else { return response };
     response.map(|body| {
         let unsent = UnsentBody { body, frame: Bytes::new(), frame_bytes: 0, permit: None };
@@ -59,7 +61,7 @@ struct MeteredBody {
     /// `None`: the response was aborted.
     unsent: Arc<Mutex<Option<UnsentBody>>>,
     /// Set if each message takes its own permit.
-    responses: Option<Responses>,
+    responses: Option<ResponsePools>,
 }
 
 struct UnsentBody {
@@ -68,13 +70,13 @@ struct UnsentBody {
     frame: Bytes,
     /// The full length of the current frame, which stays in memory until its last chunk is taken.
     frame_bytes: usize,
-    permit: Option<Arc<Permit>>,
+    permit: Option<Arc<MemoryPermit>>,
 }
 
 /// A part of a response in the connection's send buffer.
 struct Chunk {
     bytes: Bytes,
-    permit: Arc<Permit>,
+    permit: Arc<MemoryPermit>,
 }
 
 impl AsRef<[u8]> for Chunk {
@@ -90,8 +92,9 @@ impl Drop for Chunk {
 }
 
 impl MeteredBody {
-    fn abort_on_eviction(&self, permit: &Permit) {
+    fn abort_on_eviction(&self, permit: &MemoryPermit) {
         let unsent = Arc::downgrade(&self.unsent);
+        // The pool calls this closure if the response stalls while its memory is needed.
         permit.begin_sending(move || drop(unsent.upgrade().and_then(|unsent| unsent.lock().take())));
     }
 }
@@ -106,7 +109,7 @@ impl http_body::Body for MeteredBody {
             let message = "the client read the response too slowly while other requests needed the memory";
             return Poll::Ready(Some(Err(Status::unavailable(message))));
         };
-        let mut whole = None;
+        let mut unsplit_frame = None;
         if unsent.frame.is_empty() {
             let data = match ready!(Pin::new(&mut unsent.body).poll_frame(context)) {
                 Some(Ok(frame)) => match frame.into_data() {
@@ -117,13 +120,13 @@ impl http_body::Body for MeteredBody {
                 None => return Poll::Ready(None),
             };
             if let Some(responses) = &self.responses {
-                unsent.permit = Cost::of(data.len()).map(|cost| Arc::new(responses.charge(cost)));
+                unsent.permit = ResponseMemory::of(data.len()).map(|cost| Arc::new(responses.charge(cost)));
                 unsent.permit.iter().for_each(|permit| self.abort_on_eviction(permit));
             }
             unsent.frame_bytes = data.len();
-            if data.len() <= CHUNK_BYTES_MAX { whole = Some(data) } else { unsent.frame = data }
+            if data.len() <= CHUNK_BYTES_MAX { unsplit_frame = Some(data) } else { unsent.frame = data }
         }
-        let bytes = whole.unwrap_or_else(|| {
+        let bytes = unsplit_frame.unwrap_or_else(|| {
             // A copy, because a slice would keep the whole frame in memory after an abort.
             let chunk = Bytes::copy_from_slice(&unsent.frame[..unsent.frame.len().min(CHUNK_BYTES_MAX)]);
             unsent.frame.advance(chunk.len());

@@ -74,7 +74,7 @@ async fn the_audit_log_has_who_did_what_but_no_value_and_no_secret() {
     let path = directory.path().join("audit.log");
     node.engine.open_audit_log(&path, AuditScope::Writes).unwrap();
     // A real node opens the audit log before it does this. It is not a request, so it gets no line.
-    within(node.engine.accept_plans()).await;
+    within(node.engine.enable_etcd_commands()).await;
     add_users(&node).await;
     change(&node, Change::SetMode(AccessMode::On.into())).await;
     let mut kv = node.kv().await;

@@ -106,7 +106,7 @@ async fn a_full_store_is_what_etcd_calls_a_database_without_space() {
     let (mut kv, mut leases) = (KvClient::new(channel.clone()), LeaseClient::new(channel));
     let put = |key: &'static str| etcd::PutRequest { key: key.into(), ..Default::default() };
     kv.put(put("k")).await.unwrap();
-    node.engine.limit_store(1);
+    node.engine.set_storage_quota(1);
     let success = vec![etcd::RequestOp { request: Some(Op::RequestPut(put("new"))) }];
     let txn = etcd::TxnRequest { success, ..Default::default() };
     for rejected in [
@@ -134,7 +134,7 @@ async fn a_full_store_has_etcds_alarm_until_there_is_room() {
     };
     kv.put(etcd::PutRequest { key: "k".into(), value: "1234".into(), ..Default::default() }).await.unwrap();
     assert_eq!(seen().await, (vec![], vec![], 105, 0));
-    node.engine.limit_store(105);
+    node.engine.set_storage_quota(105);
     let alarm = etcd::AlarmMember { member_id: 1, alarm: etcd::AlarmType::Nospace.into() };
     let full = (vec![alarm], vec!["memberID:1 alarm:NOSPACE".to_owned()], 105, 105);
     assert_eq!(seen().await, full);

@@ -174,7 +174,7 @@ async fn a_denied_request_changes_nothing_and_shows_nothing_on_a_member_that_sta
     let state = || {
         let store = cluster.leader.kv.current();
         let counts = (store.last_lease(), store.lease_count(), store.session_count());
-        (store.revision(), store.state().knows_counters, counts, store.access().show(None, None))
+        (store.revision(), store.state().knows_counters, counts, store.access().list_users_and_roles(None, None))
     };
     let before = state();
     let current = || samples.iter().filter(|sample| sample.auth_source == AuthSource::Current);
@@ -211,8 +211,8 @@ async fn a_member_that_started_empty_shows_its_application_no_keys_until_it_has_
     let past = Some(v1::ReadOptions { consistency: eventual.into(), revision: 1, min_revision: 0 });
     let errors = async || {
         [
-            engine.value(key, eventual, soon()).await.err(),
-            engine.pairs(Bytes::new(), Bytes::new(), eventual, soon()).await.err(),
+            engine.get_value(key, eventual, soon()).await.err(),
+            engine.get_key_values(Bytes::new(), Bytes::new(), eventual, soon()).await.err(),
             engine.get(v1::GetRequest { key: "team/key".into(), read: past }, soon()).await.err(),
             engine.watch(&v1::WatchCreate { range: range.clone(), from_revision: 1, ..Default::default() }).err(),
             engine.backup().await.err(),
@@ -220,12 +220,12 @@ async fn a_member_that_started_empty_shows_its_application_no_keys_until_it_has_
         .map(|error| error.map(|error| error.detail().code))
     };
     assert!(cluster.empty.kv.current().value(key).is_some());
-    assert_eq!(engine.value_now(key, eventual).unwrap(), None);
+    assert_eq!(engine.try_get_value(key, eventual).unwrap(), None);
     assert_eq!(errors().await, [Some(ErrorCode::Unavailable.number()); 5]);
     assert!(engine.problem().is_some());
 
     drop(holds);
-    within(engine.consensus().until_joined()).await;
+    within(engine.consensus().wait_until_joined()).await;
     assert_eq!(errors().await, [None; 5]);
 }
 

@@ -1,8 +1,9 @@
-//! The contract of a [`Machine`].
+//! A conformance test for an application's typed, in-memory state machine (a [`Machine`]): it checks determinism,
+//! encoding and snapshots.
 
 use std::fmt::Debug;
 
-use super::{STEP_MS, Violation, equal, succeeds};
+use super::{STEP_MS, Violation, expect_equal, expect_ok};
 use crate::state_machine::typed::codec;
 use crate::state_machine::{Context, Machine};
 
@@ -12,13 +13,14 @@ const COPIES: usize = 24;
 /// A timer that is still due after this many of its commands is considered endless.
 const TIMERS_MAX: usize = 1000;
 
-/// Applies the commands, one second of store time apart, to several machines from `new`, and checks after each that:
+/// Applies the commands, one second of store time apart, to several state machines that `new` creates, and checks after
+/// each command that:
 ///
 /// - all have the same state, response and digest;
 /// - the command and the response survive their encoding;
-/// - a snapshot restores the state, both into a new machine and over an older state.
+/// - a snapshot restores the state, both into a new state machine and over an older state.
 ///
-/// The commands run at the machine's own version. Whenever a timer is due, its command is checked too.
+/// The commands run at the state machine's own version. Whenever a timer is due, its command is checked too.
 ///
 /// # Errors
 /// The first contract violation.
@@ -29,8 +31,8 @@ where
 {
     let copies = std::iter::repeat_with(&new).take(COPIES).collect();
     let mut replicas = Replicas { unencoded: new(), reference: new(), copies, restarted: new(), lagging: new() };
-    same_state("every new machine must have the same state", &replicas.reference, &replicas.unencoded)?;
-    replicas.restore(new()).map_err(|violation| violation.at("before the first command"))?;
+    expect_same_state("every new machine must have the same state", &replicas.reference, &replicas.unencoded)?;
+    replicas.restore(new()).map_err(|violation| violation.with_location("before the first command"))?;
     let mut context = Context { version: M::VERSION, term: 1, ..Context::default() };
     for (index, command) in commands.into_iter().enumerate() {
         context.time = context.time.after_ms(STEP_MS);
@@ -38,14 +40,14 @@ where
         let check = |replicas: &mut Replicas<M>, command| {
             replicas.apply(command, &context).and_then(|()| replicas.restore(new()))
         };
-        check(&mut replicas, command).map_err(|violation| violation.at(&format!("commands[{index}]")))?;
+        check(&mut replicas, command).map_err(|violation| violation.with_location(&format!("commands[{index}]")))?;
         let due = |replicas: &Replicas<M>| replicas.reference.next_timer().filter(|(due, _)| *due <= context.time);
         for _ in 0..TIMERS_MAX {
             let Some((_, command)) = due(&replicas) else { break };
             check(&mut replicas, command)
-                .map_err(|violation| violation.at(&format!("a timer after commands[{index}]")))?;
+                .map_err(|violation| violation.with_location(&format!("a timer after commands[{index}]")))?;
         }
-        equal("the command of a timer must clear the timer", &None, &due(&replicas).map(|(due, _)| due))?;
+        expect_equal("the command of a timer must clear the timer", &None, &due(&replicas).map(|(due, _)| due))?;
     }
     Ok(())
 }
@@ -69,40 +71,40 @@ where
 {
     fn apply(&mut self, command: M::Command, context: &Context) -> Result<(), Violation> {
         let version = M::required_version(&command);
-        equal("a command must not require more than the machine's VERSION", &version.min(M::VERSION), &version)?;
-        let encoded = succeeds("encoding the command", codec::encode(&command))?;
-        let decoded = || succeeds("decoding the command", codec::read::<M::Command>(&encoded[..]));
+        expect_equal("a command must not require more than the machine's VERSION", &version.min(M::VERSION), &version)?;
+        let encoded = expect_ok("encoding the command", codec::encode(&command))?;
+        let decoded = || expect_ok("decoding the command", codec::read::<M::Command>(&encoded[..]));
         let response = self.reference.apply(decoded()?, context);
-        let agrees = |rule: &str, machine: &mut M, command| {
-            equal(rule, &response, &machine.apply(command, context))?;
-            same_state(rule, &self.reference, machine)
+        let expect_same_result = |rule: &str, machine: &mut M, command| {
+            expect_equal(rule, &response, &machine.apply(command, context))?;
+            expect_same_state(rule, &self.reference, machine)
         };
         for copy in &mut self.copies {
-            agrees("apply must be deterministic", copy, decoded()?)?;
+            expect_same_result("apply must be deterministic", copy, decoded()?)?;
         }
-        agrees("a command must survive its encoding", &mut self.unencoded, command)?;
-        agrees("a restored machine must behave like the original", &mut self.restarted, decoded()?)?;
-        let sent = succeeds("encoding the response", codec::encode(&response))?;
-        let received = succeeds("decoding the response", codec::read_response(&sent[..]))?;
-        equal("a response must survive its encoding", &response, &received)
+        expect_same_result("a command must survive its encoding", &mut self.unencoded, command)?;
+        expect_same_result("a restored machine must behave like the original", &mut self.restarted, decoded()?)?;
+        let sent = expect_ok("encoding the response", codec::encode(&response))?;
+        let received = expect_ok("decoding the response", codec::read_response(&sent[..]))?;
+        expect_equal("a response must survive its encoding", &response, &received)
     }
 
     fn restore(&mut self, new: M) -> Result<(), Violation> {
         let mut snapshot = Vec::new();
-        succeeds("save", self.reference.save(&mut snapshot))?;
+        expect_ok("save", self.reference.save(&mut snapshot))?;
         self.restarted = new;
         for (rule, machine) in [
             ("a snapshot must contain the whole state", &mut self.restarted),
             ("restore must replace the previous state", &mut self.lagging),
         ] {
-            succeeds("restore", machine.restore(&mut &snapshot[..]))?;
-            same_state(rule, &self.reference, machine)?;
+            expect_ok("restore", machine.restore(&mut &snapshot[..]))?;
+            expect_same_state(rule, &self.reference, machine)?;
         }
         Ok(())
     }
 }
 
-fn same_state<M: Machine + PartialEq + Debug>(rule: &str, expected: &M, found: &M) -> Result<(), Violation> {
-    equal(rule, expected, found)?;
-    equal("equal states must have equal digests", &expected.digest(), &found.digest())
+fn expect_same_state<M: Machine + PartialEq + Debug>(rule: &str, expected: &M, found: &M) -> Result<(), Violation> {
+    expect_equal(rule, expected, found)?;
+    expect_equal("equal states must have equal digests", &expected.digest(), &found.digest())
 }

@@ -1,8 +1,9 @@
 //! Tests that an application runs on its own state machine, without a cluster: [`check_machine`] for a
 //! [`Machine`](super::Machine), and [`check_state_machine`] for a [`StateMachine`](super::StateMachine).
 //!
-//! They find only what the given commands reach, so include every kind of command, and some that are rejected. They run
-//! in one process, so they miss a dependency on the host or on a coarse clock, and the effects of a power failure.
+//! These tests cover only the code that the given commands reach, so include every kind of command, and some that are
+//! rejected. The tests run in one process, so they miss a dependency on the host or on a coarse clock, and the effects
+//! of a power failure.
 
 mod machine;
 mod state_machine;
@@ -23,15 +24,15 @@ const STEP_MS: u64 = 1000;
 pub struct Violation(String);
 
 impl Violation {
-    fn at(self, location: &str) -> Self {
+    fn with_location(self, location: &str) -> Self {
         Self(format!("{location}: {self}"))
     }
 }
 
-fn equal<T: PartialEq + Debug>(rule: &str, expected: &T, found: &T) -> Result<(), Violation> {
+fn expect_equal<T: PartialEq + Debug>(rule: &str, expected: &T, found: &T) -> Result<(), Violation> {
     if expected == found { Ok(()) } else { Err(Violation(format!("{rule}: expected {expected:?}, found {found:?}"))) }
 }
 
-fn succeeds<T>(what: &str, result: Result<T, impl Display>) -> Result<T, Violation> {
+fn expect_ok<T>(what: &str, result: Result<T, impl Display>) -> Result<T, Violation> {
     result.map_err(|error| Violation(format!("{what} failed: {error}")))
 }

@@ -1,11 +1,12 @@
-//! The contract of a [`StateMachine`].
+//! A conformance test for an application's own [`StateMachine`]: it checks determinism, the applied state, snapshots
+//! and durability.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::{STEP_MS, Violation, equal, succeeds};
+use super::{STEP_MS, Violation, expect_equal, expect_ok};
 use crate::state_machine::{AppliedState, CommittedEntry, EntryContent, StateDigest, StateMachine, StoreTime};
 use crate::storage::{LogPosition, StorageError};
 
@@ -13,7 +14,7 @@ use crate::storage::{LogPosition, StorageError};
 ///
 /// - `apply` returns one response for each command, and `applied` and `save` report the position, store time and
 ///   membership of the log;
-/// - all give the same responses, results of `queries`, and digests;
+/// - all state machines give the same responses, results of `queries`, and digests;
 /// - a snapshot restores the state, both into an empty state machine and over an older state, and can then be deleted;
 /// - after reopening, with or without `flush`, the state is that after one entry, and no older than `durable` said.
 ///
@@ -30,12 +31,12 @@ pub fn check_state_machine<S: StateMachine>(
     let mut check =
         Check { scratch, open: &open, queries, log: log_of(commands), responses: Vec::new(), states: Vec::new() };
     let reference = check.open("first")?;
-    equal("an empty state machine must have applied nothing", &AppliedState::default(), &reference.applied())?;
+    expect_equal("an empty state machine must have applied nothing", &AppliedState::default(), &reference.applied())?;
     check.states.push(check.observe(&reference)?);
     let (copy, mut lagging, mut reopened) = (check.open("copy")?, check.open("lagging")?, check.open("reopened")?);
     let mut restored = None;
     for index in 0..check.log.len() {
-        let at = |violation: Violation| violation.at(&format!("log entry {index}"));
+        let at = |violation: Violation| violation.with_location(&format!("log entry {index}"));
         check.record(&reference).map_err(at)?;
         check.catch_up("apply must be deterministic", &copy).map_err(at)?;
         if let Some(restored) = restored.take() {
@@ -48,7 +49,7 @@ pub fn check_state_machine<S: StateMachine>(
 
         check.catch_up("a reopened state machine must behave like the original", &reopened).map_err(at)?;
         if index.is_multiple_of(2) {
-            succeeds("flush", reopened.flush()).map_err(at)?;
+            expect_ok("flush", reopened.flush()).map_err(at)?;
         }
         reopened = check.reopen(reopened, "reopened").map_err(at)?;
         // A state machine without storage is empty again, and needs a state for the next snapshot to replace.
@@ -97,18 +98,20 @@ struct Check<'a, S> {
 impl<S: StateMachine> Check<'_, S> {
     fn directory(&self, name: &str) -> Result<PathBuf, Violation> {
         let directory = self.scratch.join(name);
-        succeeds("creating a scratch directory", fs::create_dir_all(&directory)).map(|()| directory)
+        expect_ok("creating a scratch directory", fs::create_dir_all(&directory)).map(|()| directory)
     }
 
     fn open(&self, name: &str) -> Result<S, Violation> {
-        succeeds("open", (self.open)(&self.directory(name)?))
+        expect_ok("open", (self.open)(&self.directory(name)?))
     }
 
     fn observe(&self, machine: &S) -> Result<State, Violation> {
         let (durable, applied) = (machine.durable(), machine.applied());
-        equal("durable must not be ahead of applied", &durable.min(applied.position), &durable)?;
-        let results =
-            succeeds("query", self.queries.iter().map(|query| machine.query(query.clone())).collect::<Result<_, _>>())?;
+        expect_equal("durable must not be ahead of applied", &durable.min(applied.position), &durable)?;
+        let results = expect_ok(
+            "query",
+            self.queries.iter().map(|query| machine.query(query.clone())).collect::<Result<_, _>>(),
+        )?;
         Ok(State { applied, results, digest: machine.state_digest() })
     }
 
@@ -123,9 +126,13 @@ impl<S: StateMachine> Check<'_, S> {
             }
             EntryContent::Membership(membership) => expected.membership = Some((entry.position, membership.clone())),
         }
-        let responses = succeeds("apply", reference.apply(entry))?;
-        equal("apply must return one response for each command", &count, &responses.len())?;
-        equal("applied must report the last position, store time and membership", &expected, &reference.applied())?;
+        let responses = expect_ok("apply", reference.apply(entry))?;
+        expect_equal("apply must return one response for each command", &count, &responses.len())?;
+        expect_equal(
+            "applied must report the last position, store time and membership",
+            &expected,
+            &reference.applied(),
+        )?;
         self.responses.push(responses);
         self.states.push(self.observe(reference)?);
         Ok(())
@@ -139,20 +146,24 @@ impl<S: StateMachine> Check<'_, S> {
 
     fn catch_up(&self, rule: &str, machine: &S) -> Result<(), Violation> {
         for index in self.progress(machine)..self.responses.len() {
-            equal(rule, &self.responses[index], &succeeds("apply", machine.apply(&self.log[index]))?)?;
-            equal(rule, &self.states[index + 1], &self.observe(machine)?)?;
+            expect_equal(rule, &self.responses[index], &expect_ok("apply", machine.apply(&self.log[index]))?)?;
+            expect_equal(rule, &self.states[index + 1], &self.observe(machine)?)?;
         }
         Ok(())
     }
 
     fn restore(&self, reference: &S, empty: &S, lagging: &S) -> Result<(), Violation> {
         let (snapshot, state) = (self.directory("snapshot")?, &self.states[self.responses.len()]);
-        equal("save must return what it has saved", &state.applied, &succeeds("save", reference.save(&snapshot))?)?;
-        succeeds("restore", empty.restore(&snapshot))?;
-        succeeds("a second restore of the same snapshot", lagging.restore(&snapshot))?;
-        succeeds("deleting the snapshot", fs::remove_dir_all(&snapshot))?;
-        equal("a snapshot must contain the whole state", state, &self.observe(empty)?)?;
-        equal("restore must replace the previous state", state, &self.observe(lagging)?)
+        expect_equal(
+            "save must return what it has saved",
+            &state.applied,
+            &expect_ok("save", reference.save(&snapshot))?,
+        )?;
+        expect_ok("restore", empty.restore(&snapshot))?;
+        expect_ok("a second restore of the same snapshot", lagging.restore(&snapshot))?;
+        expect_ok("deleting the snapshot", fs::remove_dir_all(&snapshot))?;
+        expect_equal("a snapshot must contain the whole state", state, &self.observe(empty)?)?;
+        expect_equal("restore must replace the previous state", state, &self.observe(lagging)?)
     }
 
     fn reopen(&self, machine: S, name: &str) -> Result<S, Violation> {
@@ -160,8 +171,12 @@ impl<S: StateMachine> Check<'_, S> {
         drop(machine);
         let machine = self.open(name)?;
         let found = self.observe(&machine)?;
-        equal("what durable reports must survive a restart", &durable, &found.applied.position.min(durable))?;
-        equal("the state and its position must be stored together", &self.states[self.progress(&machine)], &found)?;
+        expect_equal("what durable reports must survive a restart", &durable, &found.applied.position.min(durable))?;
+        expect_equal(
+            "the state and its position must be stored together",
+            &self.states[self.progress(&machine)],
+            &found,
+        )?;
         Ok(machine)
     }
 }

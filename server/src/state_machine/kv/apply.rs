@@ -12,11 +12,11 @@ use d_engine_proto::{Revision, SessionId, Term, limits};
 use prost::Message;
 
 use super::access::{Author, Denied, KeyPermission, Requirement};
-use super::budget::{AnswerBudget, EntryBudget};
+use super::budget::{AnswerBudget, EntryPlanBudget};
 use super::command::{Command, LeaseAttachment, Proposal, ReviewedLease, SessionRequest};
 use super::error::KvError;
 use super::key_access::Keys;
-use super::level::level_of;
+use super::level::required_feature_level;
 use super::read::KeySource;
 use super::revision_writer::RevisionWriter;
 use super::store::Store;
@@ -71,14 +71,14 @@ impl Store {
 
     fn apply_commands(&mut self, commands: &[Bytes]) -> Effects {
         let mut changes = Vec::with_capacity(commands.len());
-        self.budget = EntryBudget::default();
+        self.plan_budget = EntryPlanBudget::default();
         self.large_answer_bytes = 0;
         self.expire(&mut changes);
         let mut answers = Vec::with_capacity(commands.len());
         let mut buffer = BytesMut::with_capacity(commands.len() * ANSWER_BYTES_TYPICAL);
         let mut traced = Vec::new();
         for command in commands {
-            let (answer, trace) = self.answer(command, &mut buffer, &mut changes);
+            let (answer, trace) = self.decode_and_apply(command, &mut buffer, &mut changes);
             answers.push(answer);
             if let Some(context) = trace {
                 traced.push(Traced { context, revision: self.revision() });
@@ -89,28 +89,30 @@ impl Store {
         if changes.len() < changes.capacity() / 2 {
             changes.shrink_to_fit();
         }
-        let mut records: Vec<_> = self.leases.take_records().chain(self.sessions.take_records()).collect();
+        let mut records: Vec<_> = self.leases.take_dirty_records().chain(self.sessions.take_dirty_records()).collect();
         if self.access.has_changed() {
-            records.extend(Arc::make_mut(&mut self.access).take_records());
+            records.extend(Arc::make_mut(&mut self.access).take_dirty_records());
         }
-        Effects { answers, changes, records, expired: mem::take(&mut self.expired), traced }
+        Effects { answers, changes, records, expired: mem::take(&mut self.expired_in_entry), traced }
     }
 
-    /// Expires the leases and sessions that are due, earliest first, except for leases that the leader keeps. A key's
-    /// TTL is an implicit lease. The number of expiries is limited so that the entry's commands are not delayed for
-    /// long; the next entry continues.
+    /// Expires the leases and sessions that are due, earliest first, except for leases that the leader renews in
+    /// memory. A key's TTL is an implicit lease. The number of expiries is limited so that the entry's commands are not
+    /// delayed for long; the next entry continues.
     fn expire(&mut self, changes: &mut Vec<Change>) {
-        while self.expired < EXPIRIES_PER_ENTRY_MAX
-            && let Some((_, owner)) = self.next_due().filter(|(deadline, _)| *deadline <= self.now())
+        while self.expired_in_entry < EXPIRIES_PER_ENTRY_MAX
+            && let Some((_, owner)) = self.next_to_expire().filter(|(deadline, _)| *deadline <= self.now())
         {
             match owner {
                 // Cannot fail: a lease that is due exists.
-                RecordKey::Lease(lease) => drop(self.in_one_revision(changes, |writer| writer.end_lease(lease))),
+                RecordKey::Lease(lease) => {
+                    drop(self.at_next_revision(changes, |writer| writer.end_lease_and_delete_keys(lease)));
+                }
                 RecordKey::Session(session) => self.sessions.close(session),
                 // Users and roles never expire.
                 RecordKey::Access(_) => return,
             }
-            self.expired += 1;
+            self.expired_in_entry += 1;
         }
     }
 
@@ -129,8 +131,8 @@ impl Store {
             match renewed {
                 Some(renewed) => self.leases.extend(lease, renewed, now),
                 None => {
-                    drop(self.in_one_revision(changes, |writer| writer.end_lease(lease)));
-                    self.expired += 1;
+                    drop(self.at_next_revision(changes, |writer| writer.end_lease_and_delete_keys(lease)));
+                    self.expired_in_entry += 1;
                 }
             }
         }
@@ -141,29 +143,34 @@ impl Store {
     }
 
     /// Applies an encoded command. Returns the encoded response, and the command's trace context.
-    fn answer(
+    fn decode_and_apply(
         &mut self,
         command: &Bytes,
         buffer: &mut BytesMut,
         changes: &mut Vec<Change>,
     ) -> (Bytes, Option<v1::TraceContext>) {
         if let Some(put) = puts::command(command) {
-            return (self.answer_put(&put, buffer, changes), None);
+            return (self.apply_simple_put(&put, buffer, changes), None);
         }
         let command = match Proposal::decode(command) {
             Ok(command) => command,
-            Err(rejection) => return (self.encode(Err(rejection), buffer), None),
+            Err(rejection) => return (self.encode_reply(Err(rejection), buffer), None),
         };
-        // Record the feature level even if the command fails, because the command is in the log. For the earlier
-        // levels, released members do so only while they execute the command.
-        if let Some(level) = command.command.as_ref().map(level_of).filter(|level| *level >= FeatureLevel::Counters) {
-            self.state.record(level);
+        // Record the feature level even if the command fails, because the command is in the log. Levels below
+        // `Counters` are the exception: released versions record those only while they execute the command, and this
+        // version must do the same.
+        if let Some(level) =
+            command.command.as_ref().map(required_feature_level).filter(|level| *level >= FeatureLevel::Counters)
+        {
+            self.state.raise_feature_level(level);
         }
         let (author, session_owner) = (Author(command.author), command.session_owner);
-        let checked = self.check_author(author, command.command.as_ref());
-        match (Proposal::try_from(command), checked) {
-            (Ok(Proposal { call, trace, .. }), Err(denied)) => (self.deny(denied, author, call, buffer), trace),
-            (Ok(Proposal { call, command, trace }), Ok(())) => {
+        let authorized = self.authorize_if_auth_enabled(author, command.command.as_ref());
+        match (Proposal::try_from(command), authorized) {
+            (Ok(Proposal { session_request, trace, .. }), Err(denied)) => {
+                (self.deny(denied, author, session_request, buffer), trace)
+            }
+            (Ok(Proposal { session_request, command, trace }), Ok(())) => {
                 let user = self.session_user(author);
                 let returns_keys = matches!(command, Command::Write(_) | Command::CompareAndSwap(_) | Command::Txn(_));
                 let compares = match &command {
@@ -174,62 +181,70 @@ impl Store {
                 let before = self.revision();
                 let apply = |store: &mut Self, buffer: &mut BytesMut| {
                     let reply = store.apply_command(command, user, session_owner, changes);
-                    store.encode(reply, buffer)
+                    store.encode_reply(reply, buffer)
                 };
-                let mut answer = self.answer_once(call, user, buffer, apply).unwrap_or_else(|rejection| {
-                    let rejection = match rejection {
-                        KvError::AnswerNotKept { sequence } if compares => KvError::ComparisonNotKept { sequence },
-                        rejection => rejection,
-                    };
-                    self.encode(Err(rejection), buffer)
-                });
-                // A response that the session caches is bounded by the session's limits, and a retry receives it in any
-                // case.
-                let small = if call.is_some() { limits::SESSION_ANSWER_BYTES_MAX } else { SMALL_ANSWER_BYTES_MAX };
-                if returns_keys && answer.len() as u64 > small {
-                    answer = self.limit_answer(answer, before, buffer);
+                let mut answer =
+                    self.apply_exactly_once(session_request, user, buffer, apply).unwrap_or_else(|rejection| {
+                        let rejection = match rejection {
+                            KvError::AnswerNotKept { sequence } if compares => KvError::ComparisonNotKept { sequence },
+                            rejection => rejection,
+                        };
+                        self.encode_reply(Err(rejection), buffer)
+                    });
+                // A response that the session caches is exempt from the entry's budget: the session's limits already
+                // bound it, and a retry would receive it from the cache anyway.
+                let exempt_bytes_max =
+                    if session_request.is_some() { limits::SESSION_ANSWER_BYTES_MAX } else { SMALL_ANSWER_BYTES_MAX };
+                if returns_keys && answer.len() as u64 > exempt_bytes_max {
+                    answer = self.enforce_entry_answer_budget(answer, before, buffer);
                 }
                 (answer, trace)
             }
-            (Err(rejection), _) => (self.encode(Err(rejection), buffer), None),
+            (Err(rejection), _) => (self.encode_reply(Err(rejection), buffer), None),
         }
     }
 
     /// Fast path for a put that has only a key and a value, which is the common case.
-    fn answer_put(&mut self, put: &Put<'_>, buffer: &mut BytesMut, changes: &mut Vec<Change>) -> Bytes {
+    fn apply_simple_put(&mut self, put: &Put<'_>, buffer: &mut BytesMut, changes: &mut Vec<Change>) -> Bytes {
         if let Err(rejection) = validation::validate_simple_put(put) {
-            return self.encode(Err(rejection), buffer);
+            return self.encode_reply(Err(rejection), buffer);
         }
         let (author, mut user) = (Author(put.author), 0);
-        let call = put.call.map(|(session, payload_hash)| SessionRequest::new(session, payload_hash));
-        if self.is_restricted(author) {
+        let session_request = put.call.map(|(session, payload_hash)| SessionRequest::new(session, payload_hash));
+        if self.needs_authorization(author) {
             if let Err(denied) =
-                self.check_requirement(author, Requirement::Keys(KeyPermission::Write, Keys::One(put.key)))
+                self.authorize_requirement(author, Requirement::Keys(KeyPermission::Write, Keys::One(put.key)))
             {
-                return self.deny(denied, author, call, buffer);
+                return self.deny(denied, author, session_request, buffer);
             }
             user = self.session_user(author);
         }
-        let answer = self.answer_once(call, user, buffer, |store, buffer| {
-            match store.in_one_revision(changes, |writer| writer.put(put.key, put.value, LeaseAttachment::None)) {
+        let answer = self.apply_exactly_once(session_request, user, buffer, |store, buffer| {
+            match store.at_next_revision(changes, |writer| writer.put(put.key, put.value, LeaseAttachment::None)) {
                 Ok(_) => {
                     puts::write_reply(buffer, store.revision().get());
                     buffer.split().freeze()
                 }
-                Err(rejection) => store.encode(Err(rejection), buffer),
+                Err(rejection) => store.encode_reply(Err(rejection), buffer),
             }
         });
-        answer.unwrap_or_else(|rejection| self.encode(Err(rejection), buffer))
+        answer.unwrap_or_else(|rejection| self.encode_reply(Err(rejection), buffer))
     }
 
     /// Returns the denial as the response, even if the session has cached another response for this request.
     ///
     /// The session is updated as for any other command, because every released version does that. Only a denial for
     /// lack of credentials is not cached, because the client may retry the same command with credentials.
-    fn deny(&mut self, denied: Denied, author: Author, call: Option<SessionRequest>, buffer: &mut BytesMut) -> Bytes {
-        let call = call.filter(|_| !denied.is_unauthenticated());
-        let denial = self.encode(Err(denied.into()), buffer);
-        match self.answer_once(call, self.session_user(author), buffer, |_, _| denial.clone()) {
+    fn deny(
+        &mut self,
+        denied: Denied,
+        author: Author,
+        session_request: Option<SessionRequest>,
+        buffer: &mut BytesMut,
+    ) -> Bytes {
+        let session_request = session_request.filter(|_| !denied.is_unauthenticated());
+        let denial = self.encode_reply(Err(denied.into()), buffer);
+        match self.apply_exactly_once(session_request, self.session_user(author), buffer, |_, _| denial.clone()) {
             Ok(cached) if without!("denial-first") => cached,
             _ => denial,
         }
@@ -237,30 +252,30 @@ impl Store {
 
     /// Deduplicates a command: returns the cached response for a retry, and otherwise calls `apply`, which also encodes
     /// the response. Fails if the session rejects the request.
-    fn answer_once(
+    fn apply_exactly_once(
         &mut self,
-        call: Option<SessionRequest>,
+        session_request: Option<SessionRequest>,
         user: u64,
         buffer: &mut BytesMut,
         apply: impl FnOnce(&mut Self, &mut BytesMut) -> Bytes,
     ) -> Result<Bytes, KvError> {
-        let Some(call) = call else { return Ok(apply(self, buffer)) };
-        if let Some(first_answer) = self.sessions.admit(&call, self.now(), user)? {
+        let Some(session_request) = session_request else { return Ok(apply(self, buffer)) };
+        if let Some(first_answer) = self.sessions.admit_or_replay(&session_request, self.now(), user)? {
             return Ok(first_answer);
         }
         let answer = apply(self, buffer);
-        self.sessions.cache_answer(&call, &answer);
+        self.sessions.cache_answer(&session_request, &answer);
         Ok(answer)
     }
 
     /// Whether the author's permissions have to be checked.
-    fn is_restricted(&self, author: Author) -> bool {
+    fn needs_authorization(&self, author: Author) -> bool {
         self.access().mode() == AccessMode::On && author != Author::TRUSTED
     }
 
     /// The user whose sessions the author may use; 0: any session.
     fn session_user(&self, author: Author) -> u64 {
-        if self.is_restricted(author) {
+        if self.needs_authorization(author) {
             self.access().user_by_number(author.0).map_or(0, |user| user.number)
         } else {
             0
@@ -270,7 +285,7 @@ impl Store {
     /// Returns a large response, or an error in its place if the entry has used up its budget for large responses.
     /// `before` is the revision before the command. Only clients see a difference: the state, sessions included, is the
     /// same either way.
-    fn limit_answer(&mut self, answer: Bytes, before: Revision, buffer: &mut BytesMut) -> Bytes {
+    fn enforce_entry_answer_budget(&mut self, answer: Bytes, before: Revision, buffer: &mut BytesMut) -> Bytes {
         let bytes = answer.len() as u64;
         if self.large_answer_bytes + bytes <= ENTRY_ANSWERS_BYTES_MAX {
             self.large_answer_bytes += bytes;
@@ -278,10 +293,10 @@ impl Store {
         }
         let changed_nothing = self.revision() == before;
         let reason = if changed_nothing { KvError::AnswersTooLarge } else { KvError::AnswerLeftOut { bytes } };
-        self.encode(Err(reason), buffer)
+        self.encode_reply(Err(reason), buffer)
     }
 
-    fn encode(&self, reply: Result<Reply, KvError>, buffer: &mut BytesMut) -> Bytes {
+    fn encode_reply(&self, reply: Result<Reply, KvError>, buffer: &mut BytesMut) -> Bytes {
         let reply = reply.unwrap_or_else(|rejection| Reply::Error(rejection.into()));
         let answer = v1::CommandReply { revision: self.revision().get(), reply: Some(reply) };
         let bytes = answer.encoded_len();
@@ -305,22 +320,26 @@ impl Store {
     ) -> Result<Reply, KvError> {
         match command {
             Command::Write(write) => {
-                let written = self.in_one_revision(changes, |writer| writer.write(write, &mut AnswerBudget::default()));
+                let written =
+                    self.at_next_revision(changes, |writer| writer.write(write, &mut AnswerBudget::default()));
                 Ok(written.map_or_else(Reply::Error, Reply::from))
             }
-            Command::CompareAndSwap(swap) => self.in_one_revision(changes, |writer| {
+            Command::CompareAndSwap(swap) => self.at_next_revision(changes, |writer| {
                 Ok(Reply::CompareAndSwap(writer.compare_and_swap(&swap, &mut AnswerBudget::default())?))
             }),
             Command::Txn(txn) => {
-                let applied = self.in_one_revision(changes, |writer| writer.txn(txn, &mut AnswerBudget::default()));
+                let applied = self.at_next_revision(changes, |writer| writer.txn(txn, &mut AnswerBudget::default()));
                 Ok(applied.map_or_else(Reply::Error, Reply::Txn))
             }
-            Command::GrantLease { ttl_ms, chosen } => self.in_one_revision(changes, |writer| {
-                let lease = writer.grant_lease(ttl_ms, chosen)?.get();
+            Command::GrantLease { ttl_ms, requested_id } => self.at_next_revision(changes, |writer| {
+                let lease = writer.grant_lease(ttl_ms, requested_id)?.get();
                 Ok(Reply::LeaseGrant(v1::LeaseGrantResponse { header: None, lease, ttl_ms }))
             }),
-            Command::RevokeLease(lease) => self.in_one_revision(changes, |writer| {
-                Ok(Reply::LeaseRevoke(v1::LeaseRevokeResponse { header: None, deleted: writer.end_lease(lease)? }))
+            Command::RevokeLease(lease) => self.at_next_revision(changes, |writer| {
+                Ok(Reply::LeaseRevoke(v1::LeaseRevokeResponse {
+                    header: None,
+                    deleted: writer.end_lease_and_delete_keys(lease)?,
+                }))
             }),
             Command::RenewLeases { leases, kept } => {
                 let now = self.now();
@@ -350,8 +369,8 @@ impl Store {
                 Ok(Reply::SessionClose(v1::SessionCloseResponse::default()))
             }
             Command::Access(change) => {
-                self.state.record(FeatureLevel::Users);
-                Arc::make_mut(&mut self.access).change(&change)?;
+                self.state.raise_feature_level(FeatureLevel::Users);
+                Arc::make_mut(&mut self.access).apply_change(&change)?;
                 Ok(Reply::Access(v1::ChangeAccessResponse::default()))
             }
             Command::Plan(plan) => self.apply_plan(&plan, changes).map(Reply::Plan),
@@ -359,26 +378,27 @@ impl Store {
                 Err(KvError::Compacted { requested: oldest, minimum: oldest })
             }
             Command::Compact(oldest) | Command::Forget(oldest) => {
-                // A member that supports `Forget` also supports plans (etcd transactions); the first release supports
-                // neither.
+                // Record that the cluster uses commands that the first release lacks. One flag covers both `Forget`
+                // (etcd's compaction) and plans (etcd transactions), because a member supports either both or neither.
                 self.state.newer_commands |= matches!(command, Command::Forget(_));
                 self.compact(oldest)?;
                 Ok(self.compacted_reply())
             }
-            Command::Raise(revision) => {
+            Command::RaiseRevision(revision) => {
                 self.raise_revision(revision, changes);
                 Ok(self.compacted_reply())
             }
+            // A tick only advances the store time, so that leases and sessions can expire.
             Command::Tick => Ok(Reply::Ticked(v1::Ticked {})),
             Command::StateCheck => {
-                self.checked = self.state.position.map(|position| position.index);
+                self.last_check_index = self.state.position.map(|position| position.index);
                 Ok(Reply::Ticked(v1::Ticked {}))
             }
         }
     }
 
     /// Runs `change` at the next revision. The store's revision advances only if a key changes.
-    pub(super) fn in_one_revision<T>(
+    pub(super) fn at_next_revision<T>(
         &mut self,
         changes: &mut Vec<Change>,
         change: impl FnOnce(&mut RevisionWriter<'_>) -> T,
@@ -409,10 +429,11 @@ impl Store {
 
     /// Raises the store's revision, and compacts the history before it.
     fn raise_revision(&mut self, revision: Revision, changes: &mut Vec<Change>) {
-        self.state.record(FeatureLevel::Etcd);
+        self.state.raise_feature_level(FeatureLevel::Etcd);
         if revision > self.revision() {
-            // As in `consume_first_revision`: a deletion of the empty key, which no watch reports.
-            changes.push(Change::deletion(&[], revision, None));
+            // Record the new revision in the history as a deletion of the empty key, which no watch reports.
+            let previous_version = None;
+            changes.push(Change::deletion(&[], revision, previous_version));
             self.state.revision = revision;
             self.state.compacted = revision;
         }

@@ -9,6 +9,9 @@ use super::error::KvError;
 use crate::limits::{PLAN_ANSWER_BYTES_MAX, PLAN_KEYS_MAX};
 use crate::storage::versions::{KeyVersion, VersionNumbers};
 
+/// For the `with_value` parameter: count the value as well as the key.
+pub(super) const WITH_VALUE: bool = true;
+
 /// The remaining size budget for the response to one request, including nested transactions.
 #[derive(Debug)]
 pub(super) struct AnswerBudget {
@@ -22,8 +25,8 @@ pub(super) struct AnswerBudget {
 }
 
 const _: () = {
-    // A key of any size fits together with the start key of the next page, so no get, single write or single range is
-    // rejected.
+    // A key-value pair of any size fits into a response together with the start key of the next page, so no get, single
+    // write or single range is rejected.
     assert!(2 * limits::REQUEST_BYTES_MAX < limits::ANSWER_BYTES_MAX);
     assert!(limits::RANGE_PAGE_BYTES_MAX <= limits::REQUEST_BYTES_MAX);
     // The overhead of a response (a header, and a few dozen bytes for each operation) fits into the rest of the 4 MiB
@@ -44,18 +47,18 @@ impl Default for AnswerBudget {
 
 impl AnswerBudget {
     /// Charges a version to the budget, and converts it to a message.
-    pub(super) fn key_value(&mut self, version: &KeyVersion) -> Result<v1::KeyValue, KvError> {
-        self.take(encoded_size(version, true))?;
+    pub(super) fn charge_and_convert(&mut self, version: &KeyVersion) -> Result<v1::KeyValue, KvError> {
+        self.charge(encoded_size(version, WITH_VALUE))?;
         Ok(key_value(version))
     }
 
     /// Charges a version to the page that all ranges share; `false` if the page is full. The first key always fits,
     /// however large, so that pagination makes progress.
-    pub(super) fn take_on_page(&mut self, version: &KeyVersion, with_value: bool) -> Result<bool, KvError> {
+    pub(super) fn try_charge_to_page(&mut self, version: &KeyVersion, with_value: bool) -> Result<bool, KvError> {
         let bytes = encoded_size(version, with_value);
         let fits = self.page_is_empty || (self.page_keys > 0 && bytes <= self.page_bytes);
         if fits {
-            self.take(bytes)?;
+            self.charge(bytes)?;
             self.page_bytes = self.page_bytes.saturating_sub(bytes);
             self.page_keys = self.page_keys.saturating_sub(1);
             self.page_is_empty = false;
@@ -69,7 +72,7 @@ impl AnswerBudget {
     }
 
     /// Charges bytes to the budget of the whole response.
-    pub(super) fn take(&mut self, bytes: u64) -> Result<(), KvError> {
+    pub(super) fn charge(&mut self, bytes: u64) -> Result<(), KvError> {
         self.bytes = self.bytes.checked_sub(bytes).ok_or(KvError::AnswerTooLarge)?;
         Ok(())
     }
@@ -78,30 +81,30 @@ impl AnswerBudget {
 /// The bytes that all plans (etcd transactions) of one log entry may still return, and the keys that they may still
 /// scan. The accounting is identical on every member.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct EntryBudget {
+pub(super) struct EntryPlanBudget {
     bytes: u64,
     keys: u64,
     /// Whether this is the first plan of the entry. If that plan alone exceeds the budget, a retry cannot succeed.
     is_first: bool,
 }
 
-impl Default for EntryBudget {
+impl Default for EntryPlanBudget {
     fn default() -> Self {
         Self { bytes: PLAN_ANSWER_BYTES_MAX, keys: PLAN_KEYS_MAX, is_first: true }
     }
 }
 
-impl EntryBudget {
+impl EntryPlanBudget {
     /// For selections (etcd ranges) outside a plan.
     pub(super) const UNLIMITED: Self = Self { bytes: u64::MAX, keys: u64::MAX, is_first: true };
 
     /// The budget of a read-only plan that may return at most `bytes`.
-    pub(super) fn of_read(bytes: u64) -> Self {
+    pub(super) fn for_read_only_plan(bytes: u64) -> Self {
         Self { bytes: bytes.min(PLAN_ANSWER_BYTES_MAX), ..Self::default() }
     }
 
     /// The budget after a rejected plan: the keys that it scanned are charged, but its response is not.
-    pub(super) fn without_answer(self, before: Self) -> Self {
+    pub(super) fn refund_answer_bytes(self, before: Self) -> Self {
         Self { bytes: before.bytes, ..self }
     }
 
@@ -110,19 +113,19 @@ impl EntryBudget {
         Self { is_first: false, ..self }
     }
 
-    pub(super) fn take_key(&mut self) -> Result<(), KvError> {
-        self.take_keys(1)
+    pub(super) fn charge_scanned_key(&mut self) -> Result<(), KvError> {
+        self.charge_scanned_keys(1)
     }
 
     /// Charges scanned keys. A failure exhausts the budget for the next plan too, as if the keys had been charged one
     /// by one.
-    pub(super) fn take_keys(&mut self, keys: u64) -> Result<(), KvError> {
+    pub(super) fn charge_scanned_keys(&mut self, keys: u64) -> Result<(), KvError> {
         let left = self.keys.checked_sub(keys);
         self.keys = left.unwrap_or(0);
         left.map(drop).ok_or_else(|| self.exceeded())
     }
 
-    pub(super) fn take(&mut self, version: &KeyVersion, with_value: bool) -> Result<(), KvError> {
+    pub(super) fn charge(&mut self, version: &KeyVersion, with_value: bool) -> Result<(), KvError> {
         self.bytes = self.bytes.checked_sub(encoded_size(version, with_value)).ok_or_else(|| self.exceeded())?;
         Ok(())
     }
@@ -143,7 +146,7 @@ pub(super) fn encoded_size(version: &KeyVersion, with_value: bool) -> u64 {
 pub(crate) fn check_response_size(version: &KeyVersion) -> Result<&KeyVersion, KvError> {
     // Most gets skip the computation of the encoded size.
     if version.value().len() as u64 > limits::REQUEST_BYTES_MAX {
-        AnswerBudget::default().take(encoded_size(version, true))?;
+        AnswerBudget::default().charge(encoded_size(version, WITH_VALUE))?;
     }
     Ok(version)
 }

@@ -19,7 +19,7 @@ use crate::storage::versions::{Change, KeyVersion};
 const CACHE_BYTES_MAX: usize = 32 << 20;
 /// The limit while the store is idle. It is not zero, so that a watch that reconnects needs no disk read.
 const IDLE_BYTES_MAX: usize = 1 << 20;
-/// A store is idle while fewer bytes are added and read between two calls of [`ChangeCache::take_idle`].
+/// A store is idle while fewer bytes are added and read between two calls of [`ChangeCache::evict_if_idle`].
 const BUSY_BYTES_MIN: usize = IDLE_BYTES_MAX / 4;
 /// Memory overhead of a change, besides its key and values.
 const CHANGE_OVERHEAD_BYTES: usize = 256;
@@ -38,12 +38,12 @@ struct State {
     after: Revision,
     /// Owns the last entry if it is oversized, so that a reader that keeps up never needs the history.
     oversized: Option<Arc<Vec<Change>>>,
-    /// Bytes added or read since the last call of [`ChangeCache::take_idle`].
+    /// Bytes added or read since the last call of [`ChangeCache::evict_if_idle`].
     busy_bytes: usize,
 }
 
 impl State {
-    fn after(revision: Revision) -> Self {
+    fn empty_at(revision: Revision) -> Self {
         Self { entries: VecDeque::new(), bytes: 0, after: revision, oversized: None, busy_bytes: 0 }
     }
 
@@ -83,8 +83,8 @@ impl Entry {
 
 impl ChangeCache {
     /// An empty cache for a store at this revision.
-    pub(super) fn after(revision: Revision) -> Self {
-        Self { state: Mutex::new(State::after(revision)), bytes_max: CACHE_BYTES_MAX }
+    pub(super) fn empty_at(revision: Revision) -> Self {
+        Self { state: Mutex::new(State::empty_at(revision)), bytes_max: CACHE_BYTES_MAX }
     }
 
     /// Adds the changes of a log entry.
@@ -119,40 +119,44 @@ impl ChangeCache {
     }
 
     /// Releases the last entry if it is oversized, and returns it.
-    pub(super) fn take_oversized(&self) -> Option<Arc<Vec<Change>>> {
+    pub(super) fn take_oversized_entry(&self) -> Option<Arc<Vec<Change>>> {
         self.state.lock().oversized.take()
     }
 
     /// Evicts and returns all but the newest changes, if the store was idle since the last call. A watch that is
     /// catching up counts as activity, and so does a paginated list.
-    pub(super) fn take_idle(&self) -> Vec<Arc<Vec<Change>>> {
-        let (mut state, mut taken) = (self.state.lock(), Vec::new());
+    pub(super) fn evict_if_idle(&self) -> Vec<Arc<Vec<Change>>> {
+        let (mut state, mut evicted) = (self.state.lock(), Vec::new());
         if std::mem::take(&mut state.busy_bytes) < BUSY_BYTES_MIN {
-            taken.extend(state.oversized.take());
+            evicted.extend(state.oversized.take());
             while state.bytes > IDLE_BYTES_MAX
                 && let Some(oldest) = state.pop_oldest()
             {
-                taken.extend(oldest.changes());
+                evicted.extend(oldest.changes());
             }
             state.entries.shrink_to(2 * IDLE_BYTES_MAX / CHANGE_OVERHEAD_BYTES);
         }
-        taken
+        evicted
     }
 
     /// Empties the cache, after the store was replaced with one at this revision.
     pub(super) fn reset(&self, revision: Revision) {
-        *self.state.lock() = State::after(revision);
+        *self.state.lock() = State::empty_at(revision);
     }
 
     /// The entries with changes after `revision`. The first entry may also have earlier changes. `None` if some were
     /// evicted.
-    pub(super) fn after_revision(&self, revision: Revision) -> Option<Vec<Arc<Vec<Change>>>> {
-        self.after_revision_within(revision, usize::MAX)
+    pub(super) fn changes_after(&self, revision: Revision) -> Option<Vec<Arc<Vec<Change>>>> {
+        self.changes_after_up_to_bytes(revision, usize::MAX)
     }
 
-    /// As [`after_revision`](Self::after_revision), but stops once the entries reach `bytes_max`, so that a long read
+    /// As [`changes_after`](Self::changes_after), but stops once the entries reach `bytes_max`, so that a long read
     /// does not block the writer.
-    pub(super) fn after_revision_within(&self, revision: Revision, bytes_max: usize) -> Option<Vec<Arc<Vec<Change>>>> {
+    pub(super) fn changes_after_up_to_bytes(
+        &self,
+        revision: Revision,
+        bytes_max: usize,
+    ) -> Option<Vec<Arc<Vec<Change>>>> {
         let mut state = self.state.lock();
         if revision < state.after {
             return None;
@@ -170,12 +174,12 @@ impl ChangeCache {
     }
 
     /// The revision after which the cached changes begin.
-    pub(super) fn start(&self) -> Revision {
+    pub(super) fn start_revision(&self) -> Revision {
         self.state.lock().after
     }
 
     /// The version that the put of `version` replaced, if that put is cached and replaced a version.
-    pub(super) fn replaced_by(&self, version: &KeyVersion) -> Option<KeyVersion> {
+    pub(super) fn previous_version_of(&self, version: &KeyVersion) -> Option<KeyVersion> {
         let (state, put) = (self.state.lock(), (version.mod_revision, version.key()));
         let entry = state.entries.get(state.entries.partition_point(|entry| entry.last < version.mod_revision))?;
         let changes = entry.changes()?;
@@ -210,49 +214,49 @@ mod tests {
 
     #[test]
     fn changes_after_a_revision_are_returned_completely_or_not_at_all() {
-        let cache = ChangeCache { bytes_max: 3000, ..ChangeCache::after(Revision(4)) };
-        assert_eq!(revisions(cache.after_revision(Revision(4))), Some(vec![]));
-        assert_eq!(revisions(cache.after_revision(Revision(3))), None);
+        let cache = ChangeCache { bytes_max: 3000, ..ChangeCache::empty_at(Revision(4)) };
+        assert_eq!(revisions(cache.changes_after(Revision(4))), Some(vec![]));
+        assert_eq!(revisions(cache.changes_after(Revision(3))), None);
         cache.push(&entry(5..=6, 10));
         cache.push(&entry(7..=7, 10));
         cache.push(&Arc::default());
-        assert_eq!(revisions(cache.after_revision(Revision(4))), Some(vec![5, 6, 7]));
-        assert_eq!(revisions(cache.after_revision(Revision(5))), Some(vec![5, 6, 7]), "from the middle of an entry");
-        assert_eq!(revisions(cache.after_revision(Revision(6))), Some(vec![7]));
-        assert_eq!(revisions(cache.after_revision(Revision(9))), Some(vec![]));
+        assert_eq!(revisions(cache.changes_after(Revision(4))), Some(vec![5, 6, 7]));
+        assert_eq!(revisions(cache.changes_after(Revision(5))), Some(vec![5, 6, 7]), "from the middle of an entry");
+        assert_eq!(revisions(cache.changes_after(Revision(6))), Some(vec![7]));
+        assert_eq!(revisions(cache.changes_after(Revision(9))), Some(vec![]));
         for (bytes_max, expected) in [(0, vec![]), (1, vec![5, 6]), (600, vec![5, 6, 7])] {
-            assert_eq!(revisions(cache.after_revision_within(Revision(4), bytes_max)), Some(expected));
+            assert_eq!(revisions(cache.changes_after_up_to_bytes(Revision(4), bytes_max)), Some(expected));
         }
-        assert_eq!(revisions(cache.after_revision_within(Revision(3), 600)), None);
+        assert_eq!(revisions(cache.changes_after_up_to_bytes(Revision(3), 600)), None);
         cache.push(&entry(8..=9, 1200));
-        assert_eq!(revisions(cache.after_revision(Revision(6))), None, "pushed out");
-        assert_eq!(revisions(cache.after_revision(Revision(7))), Some(vec![8, 9]));
+        assert_eq!(revisions(cache.changes_after(Revision(6))), None, "pushed out");
+        assert_eq!(revisions(cache.changes_after(Revision(7))), Some(vec![8, 9]));
         assert!(!cache.has_oversized_entry());
         cache.push(&entry(10..=10, 9000));
-        assert_eq!(revisions(cache.after_revision(Revision(9))), Some(vec![10]), "the newest stays");
+        assert_eq!(revisions(cache.changes_after(Revision(9))), Some(vec![10]), "the newest stays");
         assert!(cache.has_oversized_entry());
     }
 
     #[test]
     fn old_changes_are_freed_once_writers_and_readers_are_idle() {
-        let cache = ChangeCache::after(Revision(0));
+        let cache = ChangeCache::empty_at(Revision(0));
         (1..=10).for_each(|revision| cache.push(&entry(revision..=revision, IDLE_BYTES_MAX / 3)));
-        assert!(cache.take_idle().is_empty(), "a client was writing");
-        cache.after_revision(Revision(0)).unwrap();
-        assert!(cache.take_idle().is_empty(), "a watch was catching up");
+        assert!(cache.evict_if_idle().is_empty(), "a client was writing");
+        cache.changes_after(Revision(0)).unwrap();
+        assert!(cache.evict_if_idle().is_empty(), "a watch was catching up");
         cache.push(&entry(11..=11, 10));
-        assert_eq!(cache.take_idle().len(), 8);
-        assert_eq!(revisions(cache.after_revision(Revision(7))), None);
-        assert_eq!(revisions(cache.after_revision(Revision(8))), Some(vec![9, 10, 11]));
+        assert_eq!(cache.evict_if_idle().len(), 8);
+        assert_eq!(revisions(cache.changes_after(Revision(7))), None);
+        assert_eq!(revisions(cache.changes_after(Revision(8))), Some(vec![9, 10, 11]));
     }
 
     #[test]
     fn an_oversized_entry_displaces_nothing_and_is_found_while_a_reader_holds_it() {
-        let (cache, held) = (ChangeCache::after(Revision(0)).with_limit(3000), entry(2..=2, 9000));
+        let (cache, held) = (ChangeCache::empty_at(Revision(0)).with_limit(3000), entry(2..=2, 9000));
         [&entry(1..=1, 10), &held, &entry(3..=3, 10)].into_iter().for_each(|entry| cache.push(entry));
-        assert_eq!(revisions(cache.after_revision(Revision(0))), Some(vec![1, 2, 3]));
+        assert_eq!(revisions(cache.changes_after(Revision(0))), Some(vec![1, 2, 3]));
         drop(held);
-        assert_eq!(revisions(cache.after_revision(Revision(0))), None);
-        assert_eq!(revisions(cache.after_revision(Revision(2))), Some(vec![3]));
+        assert_eq!(revisions(cache.changes_after(Revision(0))), None);
+        assert_eq!(revisions(cache.changes_after(Revision(2))), Some(vec![3]));
     }
 }

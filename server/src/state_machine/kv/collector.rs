@@ -26,7 +26,7 @@ pub(crate) struct ReadBudget {
 
 impl ReadBudget {
     /// A budget that defers no values.
-    pub(crate) const fn of(bytes_max: usize) -> Self {
+    pub(crate) const fn with_bytes_max(bytes_max: usize) -> Self {
         Self { bytes_max, defer_after_bytes: usize::MAX }
     }
 }
@@ -42,6 +42,7 @@ pub(crate) struct CollectedRange {
     pub(crate) own_bytes: usize,
     /// The number of keys in the range, ignoring the filters and the limit.
     pub(crate) count: u64,
+    /// Whether the limit left out further matching keys.
     pub(crate) more: bool,
 }
 
@@ -61,7 +62,7 @@ impl CollectedRange {
     }
 }
 
-/// Keeps the best candidates for one selection, up to its limit.
+/// Keeps the key versions that sort first in the order of one selection, up to its limit.
 pub(super) struct RangeCollector<'a> {
     selection: &'a v1::Selection,
     read_budget: ReadBudget,
@@ -121,13 +122,13 @@ impl<'a> RangeCollector<'a> {
 
     /// For a caller that can continue with another read: may collect fewer keys than the limit once they take
     /// `enough_bytes`.
-    pub(super) fn partial(selection: &'a v1::Selection, enough_bytes: usize) -> Self {
-        Self { enough_bytes, ..Self::new(selection, ReadBudget::of(usize::MAX)) }
+    pub(super) fn with_soft_memory_limit(selection: &'a v1::Selection, enough_bytes: usize) -> Self {
+        Self { enough_bytes, ..Self::new(selection, ReadBudget::with_bytes_max(usize::MAX)) }
     }
 
     /// Adds versions of the current store, which must be in ascending order and precede all other candidates. Calls
     /// `visit` for each version that it examines, and returns whether it examined all of them.
-    pub(super) fn add_current<'k>(
+    pub(super) fn add_current_versions<'k>(
         &mut self,
         mut versions: impl DoubleEndedIterator<Item = &'k KeyVersion>,
         mut visit: impl FnMut() -> Result<(), KvError>,
@@ -138,7 +139,7 @@ impl<'a> RangeCollector<'a> {
         let by_key = self.selection.order() == SelectionOrder::Key;
         while let Some(version) = if self.selection.descending { versions.next_back() } else { versions.next() } {
             visit()?;
-            if !self.wants(version) {
+            if !self.is_candidate(version) {
                 continue;
             }
             if by_key && self.entries.len() == self.limit {
@@ -152,7 +153,7 @@ impl<'a> RangeCollector<'a> {
     }
 
     /// Whether any version of this key could still be in the result.
-    pub(super) fn may_want(&self, key: &[u8]) -> bool {
+    pub(super) fn may_include_key(&self, key: &[u8]) -> bool {
         match self.last_collected().filter(|_| self.selection.order() == SelectionOrder::Key) {
             Some(last) => (key < last.key()) != self.selection.descending,
             None => !self.selection.count_only,
@@ -160,8 +161,8 @@ impl<'a> RangeCollector<'a> {
     }
 
     /// Adds a version that is not shared with the current store.
-    pub(super) fn add_past(&mut self, version: &KeyVersion) -> Result<(), KvError> {
-        if !self.wants(version) {
+    pub(super) fn add_past_version(&mut self, version: &KeyVersion) -> Result<(), KvError> {
+        if !self.is_candidate(version) {
             return Ok(());
         }
         self.is_sorted = false;
@@ -169,17 +170,17 @@ impl<'a> RangeCollector<'a> {
     }
 
     /// Whether the key and the `mod_revision` are enough to decide if a version is in the result.
-    pub(super) fn decides_by_index(&self) -> bool {
+    pub(super) fn can_select_by_index_entry(&self) -> bool {
         matches!(self.selection.order(), SelectionOrder::Key | SelectionOrder::ModRevision)
             && (self.selection.create_revision_min, self.selection.create_revision_max) == (0, 0)
     }
 
-    /// Adds a version that is [loaded](Self::load) only if it ends up in the result. Requires
-    /// [`decides_by_index`](Self::decides_by_index).
-    pub(super) fn add_indexed(&mut self, key: &[u8], mod_revision: Revision) -> Result<(), KvError> {
+    /// Adds a version that is [loaded](Self::load_missing_versions) only if it ends up in the result. Requires
+    /// [`can_select_by_index_entry`](Self::can_select_by_index_entry).
+    pub(super) fn add_index_entry(&mut self, key: &[u8], mod_revision: Revision) -> Result<(), KvError> {
         let numbers = VersionNumbers { create_revision: mod_revision, mod_revision, version: 1, lease: LeaseId(0) };
         let version = KeyVersion::new(key, &[], numbers);
-        if !self.wants(&version) {
+        if !self.is_candidate(&version) {
             return Ok(());
         }
         self.is_sorted = false;
@@ -187,7 +188,7 @@ impl<'a> RangeCollector<'a> {
     }
 
     /// Loads the missing data of the collected versions. Call this after the last candidate.
-    pub(super) fn load<E: From<KvError>>(
+    pub(super) fn load_missing_versions<E: From<KvError>>(
         &mut self,
         read: impl Fn(&[u8], Revision) -> Result<KeyVersion, E>,
     ) -> Result<(), E> {
@@ -208,7 +209,7 @@ impl<'a> RangeCollector<'a> {
             if is_needed {
                 let loaded = self.entry_of_past(&read(entry.version.key(), entry.version.mod_revision)?);
                 let grown_bytes = loaded.bytes() - entry.bytes();
-                self.take(grown_bytes)?;
+                self.charge(grown_bytes)?;
                 self.entries[index] = loaded;
             }
             complete_bytes += self.entries[index].bytes();
@@ -230,7 +231,7 @@ impl<'a> RangeCollector<'a> {
         CollectedRange { versions, deferred, own_bytes, count, more: self.more }
     }
 
-    fn wants(&self, version: &KeyVersion) -> bool {
+    fn is_candidate(&self, version: &KeyVersion) -> bool {
         let within = |revision: Revision, min: i64, max: i64| {
             let revision = revision.get().cast_signed();
             (min == 0 || revision >= min) && (max == 0 || revision <= max)
@@ -264,7 +265,7 @@ impl<'a> RangeCollector<'a> {
     }
 
     fn push(&mut self, entry: Entry) -> Result<(), KvError> {
-        self.take(entry.bytes())?;
+        self.charge(entry.bytes())?;
         self.entries.push(entry);
         // Allow some slack, so that one sort serves many candidates.
         if self.entries.len() > self.limit.saturating_add(self.limit / 2) || self.bytes / 4 > self.enough_bytes {
@@ -273,7 +274,7 @@ impl<'a> RangeCollector<'a> {
         Ok(())
     }
 
-    fn take(&mut self, bytes: usize) -> Result<(), KvError> {
+    fn charge(&mut self, bytes: usize) -> Result<(), KvError> {
         self.bytes += bytes;
         if self.bytes > self.read_budget.bytes_max { Err(KvError::AnswerTooLarge) } else { Ok(()) }
     }

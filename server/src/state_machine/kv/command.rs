@@ -9,7 +9,7 @@ use prost::Message;
 use super::counter::Increment;
 use super::error::KvError;
 use super::interval::Interval;
-use super::validation::{self, required};
+use super::validation::{self, require_field};
 use crate::state_machine::StoreTime;
 use crate::storage::versions::ScanOrder;
 
@@ -17,7 +17,7 @@ use crate::storage::versions::ScanOrder;
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Proposal {
     /// `None`: the command has no session, so retries are not deduplicated.
-    pub(super) call: Option<SessionRequest>,
+    pub(super) session_request: Option<SessionRequest>,
     pub(super) command: Command,
     /// Used only for tracing; has no effect on the store.
     pub(super) trace: Option<v1::TraceContext>,
@@ -38,13 +38,13 @@ pub(super) enum Command {
     Write(Write),
     CompareAndSwap(CompareAndSwap),
     Txn(Txn),
-    /// `chosen` is the lease ID that the client requested; with `None`, the store assigns one.
+    /// `requested_id` is the lease ID that the client requested; with `None`, the store assigns one.
     GrantLease {
         ttl_ms: u64,
-        chosen: Option<LeaseId>,
+        requested_id: Option<LeaseId>,
     },
     RevokeLease(LeaseId),
-    /// With `kept`, the leader renews these leases in its memory from now on.
+    /// Renews leases. If `kept` is set, the leader renews these leases in its memory from now on, without log entries.
     RenewLeases {
         leases: Vec<LeaseId>,
         kept: bool,
@@ -65,11 +65,12 @@ pub(super) enum Command {
     Forget(Revision),
     /// Raises the store's revision to this one and compacts the history before it. No effect if the store has already
     /// reached it.
-    Raise(Revision),
+    RaiseRevision(Revision),
     /// An etcd transaction, which is applied without conversion.
     Plan(v1::Plan),
     /// A change to users or roles, which is applied without conversion.
     Access(v1::AccessChange),
+    /// Only advances the store time, so that leases and sessions can expire.
     Tick,
     /// Changes nothing; members compare their state hashes after this entry.
     StateCheck,
@@ -100,7 +101,7 @@ pub(super) enum LeaseAttachment {
     None,
     Lease(LeaseId),
     /// An implicit lease for the key's TTL. The put creates it, and the key's next put or deletion ends it.
-    OwnLease {
+    ImplicitLease {
         ttl_ms: u64,
     },
     /// The key keeps its current lease, if any.
@@ -184,8 +185,8 @@ impl TryFrom<v1::Command> for Proposal {
     fn try_from(proposed: v1::Command) -> Result<Self, KvError> {
         validation::validate(&proposed)?;
         let v1::Command { command, session, payload_hash, trace, author: _, session_owner: _ } = proposed;
-        let call = session.map(|session| SessionRequest::new(session, payload_hash));
-        Ok(Self { call, command: required(command, "command")?.try_into()?, trace })
+        let session_request = session.map(|session| SessionRequest::new(session, payload_hash));
+        Ok(Self { session_request, command: require_field(command, "command")?.try_into()?, trace })
     }
 }
 
@@ -209,7 +210,7 @@ impl TryFrom<v1::command::Command> for Command {
             Wire::Increment(increment) => Self::Write(Write::Increment(increment.into())),
             Wire::Txn(txn) => Self::Txn(Txn::convert(txn)?),
             Wire::LeaseGrant(v1::LeaseGrantRequest { ttl_ms, lease, .. }) => {
-                Self::GrantLease { ttl_ms, chosen: Some(LeaseId(lease)).filter(|lease| *lease != LeaseId(0)) }
+                Self::GrantLease { ttl_ms, requested_id: Some(LeaseId(lease)).filter(|lease| *lease != LeaseId(0)) }
             }
             Wire::LeaseRevoke(revoke) => Self::RevokeLease(LeaseId(revoke.lease)),
             Wire::LeaseRenewals(v1::LeaseRenewals { leases, kept }) => {
@@ -224,7 +225,7 @@ impl TryFrom<v1::command::Command> for Command {
             Wire::SessionRegister(v1::SessionRegisterRequest { ttl_ms }) => Self::RegisterSession { ttl_ms },
             Wire::SessionRenew(renew) => Self::RenewSession(SessionId(renew.session)),
             Wire::SessionClose(close) => Self::CloseSession(SessionId(close.session)),
-            Wire::Compact(compact) => match required(compact.target, "target")? {
+            Wire::Compact(compact) => match require_field(compact.target, "target")? {
                 v1::compact_request::Target::Revision(revision) => Self::Compact(Revision(revision)),
                 v1::compact_request::Target::OlderThanMs(_) | v1::compact_request::Target::RaiseTo(_) => {
                     return Err(KvError::CompactByAge);
@@ -232,7 +233,7 @@ impl TryFrom<v1::command::Command> for Command {
             },
             Wire::Plan(plan) => Self::Plan(plan),
             Wire::Access(change) => Self::Access(change),
-            Wire::Forget(v1::Forget { before, raise: true }) => Self::Raise(Revision(before)),
+            Wire::Forget(v1::Forget { before, raise: true }) => Self::RaiseRevision(Revision(before)),
             Wire::Forget(v1::Forget { before, raise: false }) => Self::Forget(Revision(before)),
             Wire::Tick(v1::Tick {}) => Self::Tick,
             Wire::StateCheck(v1::StateCheck {}) => Self::StateCheck,
@@ -253,7 +254,7 @@ impl LeaseAttachment {
     pub(super) fn new(lease: u64, ttl_ms: u64) -> Self {
         match (lease, ttl_ms) {
             (0, 0) => Self::None,
-            (0, ttl_ms) => Self::OwnLease { ttl_ms },
+            (0, ttl_ms) => Self::ImplicitLease { ttl_ms },
             (lease, _) => Self::Lease(LeaseId(lease)),
         }
     }
@@ -276,7 +277,7 @@ impl TryFrom<v1::DeleteRangeRequest> for Write {
     type Error = KvError;
 
     fn try_from(delete: v1::DeleteRangeRequest) -> Result<Self, KvError> {
-        let interval = Interval::from(required(delete.range, "range")?);
+        let interval = Interval::from(require_field(delete.range, "range")?);
         Ok(Self::DeleteRange { interval, return_previous: delete.return_previous })
     }
 }
@@ -299,7 +300,7 @@ impl RangeQuery {
             (false, false) => RangePart::KeysAndValues,
         };
         let limit = Some(request.limit).filter(|limit| *limit > 0);
-        Ok(Self { interval: required(request.range, "range")?.into(), limit, order, part })
+        Ok(Self { interval: require_field(request.range, "range")?.into(), limit, order, part })
     }
 }
 
@@ -321,7 +322,7 @@ impl Txn {
     /// Whether the transaction can fail after it has written something, and so may need a rollback: its response may
     /// grow too large, a lease may not exist, or an increment may fail. Most transactions only write or only read, and
     /// cannot.
-    pub(super) fn may_fail_halfway(&self) -> bool {
+    pub(super) fn may_need_rollback(&self) -> bool {
         [&self.then, &self.otherwise]
             .into_iter()
             .any(|branch| branch.iter().any(Operation::writes) && branch.iter().any(Operation::may_fail))
@@ -358,7 +359,7 @@ impl Operation {
 
     fn convert(operation: v1::TxnOperation) -> Result<Self, KvError> {
         use txn_operation::Operation as Wire;
-        Ok(match required(operation.operation, "operation")? {
+        Ok(match require_field(operation.operation, "operation")? {
             Wire::Put(put) => Self::Write(Write::from(put)),
             Wire::Get(get) => Self::Get(get.key),
             Wire::Range(range) => Self::Range(RangeQuery::convert(range)?),
@@ -374,7 +375,7 @@ impl Compare {
     fn convert(compare: v1::Compare) -> Result<Self, KvError> {
         use compare::Target as Wire;
         let relation = compare.relation();
-        let target = match required(compare.target, "target of a comparison")? {
+        let target = match require_field(compare.target, "target of a comparison")? {
             Wire::Value(value) => Target::Value(value),
             Wire::Version(version) => Target::Version(version),
             Wire::CreateRevision(revision) => Target::CreateRevision(Revision(revision)),

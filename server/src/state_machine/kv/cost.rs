@@ -1,8 +1,8 @@
 //! Estimates the work that a command causes beyond its size: a few bytes can compare or delete a million keys.
 //!
-//! The unit is the time that the cluster needs for one byte of a large value, about 10 ns. The estimate decides only
-//! when and on which thread a command is applied, never its result. It reads the encoded command in place, since
-//! decoding costs as much as applying. The numbers in the patterns are protobuf field numbers.
+//! One unit of cost is about 10 ns, the time that the cluster needs to process one byte of a large value. The estimate
+//! decides only when and on which thread a command is applied, never its result. The estimate reads the encoded command
+//! in place, since decoding costs as much as applying. The numbers in the patterns are protobuf field numbers.
 
 use d_engine_proto::fields::{Field, Fields};
 use d_engine_proto::{LeaseId, limits};
@@ -25,9 +25,9 @@ pub(super) fn may_cost_extra(command: &[u8]) -> bool {
 }
 
 /// The lease that an encoded command revokes, if it is a revocation.
-pub(crate) fn revoked_lease(command: &[u8]) -> Option<LeaseId> {
+pub(crate) fn lease_revoked_by(command: &[u8]) -> Option<LeaseId> {
     match Fields::of(command).next()? {
-        Ok((7, Field::Bytes(request))) => Some(LeaseId(number(request, 1))),
+        Ok((7, Field::Bytes(request))) => Some(LeaseId(number_field(request, 1))),
         _ => None,
     }
 }
@@ -35,7 +35,7 @@ pub(crate) fn revoked_lease(command: &[u8]) -> Option<LeaseId> {
 /// The key that an encoded command writes, if it is a put.
 pub(crate) fn key_of_put(command: &[u8]) -> Option<&[u8]> {
     match Fields::of(command).next()? {
-        Ok((1, Field::Bytes(request))) => Some(bytes(request, 1)),
+        Ok((1, Field::Bytes(request))) => Some(bytes_field(request, 1)),
         _ => None,
     }
 }
@@ -45,11 +45,11 @@ impl Store {
     /// are.
     pub(super) fn extra_cost(&self, command: &[u8]) -> u64 {
         match Fields::of(command).next() {
-            Some(Ok((3, Field::Bytes(deletion)))) => DELETED_KEY_COST * self.keys_in(deletion),
+            Some(Ok((3, Field::Bytes(deletion)))) => DELETED_KEY_COST * self.estimate_keys_in_range(deletion),
             Some(Ok((5, Field::Bytes(txn)))) => self.txn_cost(txn, DEPTH_MAX),
             Some(Ok((19, Field::Bytes(plan)))) => self.plan_cost(plan, DEPTH_MAX),
             _ => {
-                let lease = revoked_lease(command).and_then(|lease| self.lease(lease));
+                let lease = lease_revoked_by(command).and_then(|lease| self.lease(lease));
                 lease.map_or(0, |lease| DELETED_KEY_COST * lease.key_count)
             }
         }
@@ -57,11 +57,14 @@ impl Store {
 
     fn txn_cost(&self, txn: &[u8], depth: u32) -> u64 {
         let operation_cost = |kind, request| match kind {
+            // A range read.
             3 => {
-                let limit = Some(number(request, 3)).filter(|limit| *limit > 0).unwrap_or(u64::MAX);
-                SCANNED_KEY_COST * self.keys_in(request).min(limit).min(limits::RANGE_PAGE_KEYS_MAX)
+                let limit = Some(number_field(request, 3)).filter(|limit| *limit > 0).unwrap_or(u64::MAX);
+                SCANNED_KEY_COST * self.estimate_keys_in_range(request).min(limit).min(limits::RANGE_PAGE_KEYS_MAX)
             }
-            5 => DELETED_KEY_COST * self.keys_in(request),
+            // A range deletion.
+            5 => DELETED_KEY_COST * self.estimate_keys_in_range(request),
+            // A nested transaction.
             6 if depth > 0 => self.txn_cost(request, depth - 1),
             _ => 0,
         };
@@ -70,21 +73,23 @@ impl Store {
 
     fn plan_cost(&self, plan: &[u8], depth: u32) -> u64 {
         let step_cost = |kind, step| match kind {
-            2 => DELETED_KEY_COST * self.keys_in(step),
+            // A range deletion.
+            2 => DELETED_KEY_COST * self.estimate_keys_in_range(step),
             // With a filter or a sort order, a selection scans the whole range, whatever its limit.
-            3 => SCANNED_KEY_COST * self.keys_in(step),
+            3 => SCANNED_KEY_COST * self.estimate_keys_in_range(step),
+            // A nested plan.
             4 if depth > 0 => self.plan_cost(step, depth - 1),
             _ => 0,
         };
-        transaction_cost(plan, |check| SCANNED_KEY_COST * self.keys_in(check), step_cost)
+        transaction_cost(plan, |check| SCANNED_KEY_COST * self.estimate_keys_in_range(check), step_cost)
     }
 
     /// Estimates the number of keys in the `KeyRange` in field 1 of a message; 0 for the range of a single key.
-    fn keys_in(&self, message: &[u8]) -> u64 {
-        let range = bytes(message, 1);
-        match (bytes(range, 1), bytes(range, 2)) {
+    fn estimate_keys_in_range(&self, message: &[u8]) -> u64 {
+        let range = bytes_field(message, 1);
+        match (bytes_field(range, 1), bytes_field(range, 2)) {
             (start, [key @ .., 0]) if key == start => 0,
-            (start, end) => self.keys.estimate(start, Some(end).filter(|end| !end.is_empty())) as u64,
+            (start, end) => self.keys.estimate_count(start, Some(end).filter(|end| !end.is_empty())) as u64,
         }
     }
 }
@@ -115,10 +120,10 @@ fn field(message: &[u8], wanted: u32) -> Option<Field<'_>> {
     Fields::of(message).flatten().find(|(number, _)| *number == wanted).map(|(_, field)| field)
 }
 
-fn bytes(message: &[u8], wanted: u32) -> &[u8] {
+fn bytes_field(message: &[u8], wanted: u32) -> &[u8] {
     if let Some(Field::Bytes(bytes)) = field(message, wanted) { bytes } else { &[] }
 }
 
-fn number(message: &[u8], wanted: u32) -> u64 {
+fn number_field(message: &[u8], wanted: u32) -> u64 {
     if let Some(Field::Number(number)) = field(message, wanted) { number } else { 0 }
 }

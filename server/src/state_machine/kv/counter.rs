@@ -1,7 +1,8 @@
 //! Counters: keys whose value is a signed 64-bit integer in decimal text.
 //!
-//! Every member must compute the same result, whatever its version. So the accepted spellings must never change, nor
-//! the texts of [`CounterError`]: sessions cache them, and members compare their sessions.
+//! Every member must compute the same result, whatever its version. So the accepted number syntax must never change.
+//! Neither may the texts of [`CounterError`], because client sessions cache error responses, and the consistency check
+//! compares the sessions of all members.
 
 use std::num::IntErrorKind;
 
@@ -20,7 +21,7 @@ pub(super) struct Increment {
     delta: i64,
     min: Option<i64>,
     max: Option<i64>,
-    /// Applies only if the key is created; 0: none.
+    /// The TTL of the key, which applies only if the increment creates it; 0: no TTL.
     pub(super) ttl_ms: u64,
 }
 
@@ -41,7 +42,7 @@ pub(super) enum CounterError {
 
 impl Increment {
     /// The new value of a key that holds `stored`; `None`: the key does not exist.
-    pub(super) fn result(&self, stored: Option<&[u8]>) -> Result<i64, CounterError> {
+    pub(super) fn add_to(&self, stored: Option<&[u8]>) -> Result<i64, CounterError> {
         let (delta, key) = (self.delta, || KeyText::new(&self.key));
         if let Some((min, max)) = self.min.zip(self.max).filter(|(min, max)| min > max) {
             return Err(CounterError::BoundsReversed { min, max });

@@ -22,7 +22,7 @@ use d_engine_proto::{Epoch, LeaseId, Revision, SessionId};
 
 use super::machine::KvStateMachine;
 use super::store::Store;
-use super::validation::CHOSEN_LEASE_MAX;
+use super::validation::CLIENT_CHOSEN_LEASE_ID_MAX;
 use crate::state_machine::{StateMachine, StoreTime};
 use crate::storage::versions::{StoreState, Submission};
 use crate::storage::{LogPosition, StorageError};
@@ -35,19 +35,21 @@ const START_OF_2020: Duration = Duration::from_secs(1_577_836_800);
 
 /// The revision from which a store continues after a restore at this Unix time: 100,000 for each second since 2020.
 ///
-/// A cluster stays behind this clock unless it averages more than 100,000 writes/s since its restore. A faster clock
-/// would soon exceed 14 digits, which this one does only in 2051. Lua's JSON encoder rounds numbers to 14 digits, so a
-/// client such as APISIX would watch from the wrong revision, and skip writes.
+/// A cluster's revision stays below this value unless the cluster has averaged more than 100,000 writes/s since its
+/// restore. At this rate the value exceeds 14 digits only in 2051; at a higher rate it would do so soon. Lua's JSON
+/// encoder rounds numbers to 14 digits, so with longer revisions a client such as APISIX would watch from the wrong
+/// revision, and skip writes.
 #[must_use]
 pub fn revision_at(unix_time: Duration) -> Revision {
     Revision(u64::try_from(unix_time.saturating_sub(START_OF_2020).as_micros() / 10).unwrap_or(0))
 }
 
-/// The epoch of a store whose revision an operator has bumped to `revision`, by which [`Store::is_since_restore`]
-/// recognizes the older revisions. It reads no clock, so members that are restored separately agree on it.
-pub(crate) fn epoch_of_bump(revision: Revision) -> Epoch {
-    let on_the_clock = START_OF_2020 + Duration::from_micros(revision.get().saturating_mul(10));
-    Epoch(if revision.get() < REVISION_GAP { 1 } else { on_the_clock.as_secs() })
+/// The restore epoch of a store whose revision an operator has bumped to `revision`. From this epoch,
+/// [`Store::is_revision_after_last_restore`] recognizes the revisions before the bump. This function reads no clock, so
+/// members that are restored separately get the same epoch.
+pub(crate) fn epoch_after_revision_bump(revision: Revision) -> Epoch {
+    let equivalent_unix_time = START_OF_2020 + Duration::from_micros(revision.get().saturating_mul(10));
+    Epoch(if revision.get() < REVISION_GAP { 1 } else { equivalent_unix_time.as_secs() })
 }
 
 impl KvStateMachine {
@@ -68,7 +70,7 @@ impl KvStateMachine {
         position: LogPosition,
         membership: Bytes,
     ) -> Result<StoreState, StorageError> {
-        let state = self.replace(|store| store.begin_epoch(unix_time, position, membership))?;
+        let state = self.modify_without_log_entry(|store| store.begin_epoch(unix_time, position, membership))?;
         self.flush()?;
         Ok(state)
     }
@@ -81,10 +83,14 @@ impl KvStateMachine {
     /// # Errors
     /// If a disk operation fails.
     pub(crate) fn clear_users(&self) -> Result<(), StorageError> {
-        self.replace(|store| {
+        self.modify_without_log_entry(|store| {
             let access = Arc::make_mut(&mut store.access);
             access.clear();
-            Submission { records: access.take_records().collect(), state: store.state.clone(), ..Submission::default() }
+            Submission {
+                records: access.take_dirty_records().collect(),
+                state: store.state.clone(),
+                ..Submission::default()
+            }
         })?;
         self.flush()
     }
@@ -93,11 +99,11 @@ impl KvStateMachine {
 impl Store {
     /// Whether `revision` certainly belongs to this store's history, and not to a history whose tail was lost in a
     /// restore.
-    pub(crate) fn is_since_restore(&self, revision: Revision) -> bool {
+    pub(crate) fn is_revision_after_last_restore(&self, revision: Revision) -> bool {
         let (current, epoch) = (self.state.revision.get(), self.state.epoch);
         // A restore of etcd's data may raise the revision by too little to tell the old revisions from the new ones.
         let was_bumped = epoch.get() > 0 && current < REVISION_GAP;
-        let jumped_to_clock = (revision.get()..=current).contains(&start_of(epoch));
+        let jumped_to_clock = (revision.get()..=current).contains(&revision_at_epoch_start(epoch));
         let jumped_by_gap = current.saturating_sub(revision.get()) >= REVISION_GAP / 2;
         !was_bumped && guard!("restore-watch", !jumped_to_clock) && !jumped_by_gap
     }
@@ -106,7 +112,8 @@ impl Store {
         let now = StoreTime(self.state.store_time);
         let leases: Vec<LeaseId> = self.leases.records().map(|(id, _)| id).collect();
         for lease in leases {
-            self.leases.renew(lease, now, false);
+            let move_renewals_to_leader = false;
+            self.leases.renew(lease, now, move_renewals_to_leader);
         }
         let sessions: Vec<SessionId> = self.sessions.records().map(|(id, _)| id).collect();
         for session in sessions {
@@ -121,23 +128,24 @@ impl Store {
         self.state.membership = Some((position, membership));
         self.state.epoch = Epoch(seconds.max(epoch.get() + 1));
         if !without!("restore-revision") {
-            self.state.revision = Revision(jump(self.state.revision.get(), epoch, clock));
+            self.state.revision = Revision(counter_after_restore(self.state.revision.get(), epoch, clock));
         }
         if !without!("restore-compaction") {
             self.state.compacted = self.state.revision;
         }
         if !without!("restore-ids") {
-            self.state.last_lease = LeaseId(jump(self.state.last_lease.get(), epoch, clock));
-            self.state.last_session = SessionId(jump(self.state.last_session.get(), epoch, clock));
+            self.state.last_lease = LeaseId(counter_after_restore(self.state.last_lease.get(), epoch, clock));
+            self.state.last_session = SessionId(counter_after_restore(self.state.last_session.get(), epoch, clock));
         }
-        let records = self.leases.take_records().chain(self.sessions.take_records()).collect();
+        let records = self.leases.take_dirty_records().chain(self.sessions.take_dirty_records()).collect();
         Submission { changes: Default::default(), records, state: self.state.clone() }
     }
 }
 
-/// The value from which a counter continues that was at `last` in a backup of this `epoch`. `clock` is the
-/// [`revision_at`] the time of the restore.
-fn jump(last: u64, epoch: Epoch, clock: u64) -> u64 {
+/// The value from which a counter (the revision, or the last lease or session ID) continues after a restore. `last` is
+/// the counter's value in the backup, and `epoch` is the backup's restore epoch. `clock` is the [`revision_at`] the
+/// time of the restore.
+fn counter_after_restore(last: u64, epoch: Epoch, clock: u64) -> u64 {
     // A clock that was never set starts in 1970, and must not be used.
     if clock > last.max(REVISION_GAP) {
         return clock;
@@ -146,16 +154,16 @@ fn jump(last: u64, epoch: Epoch, clock: u64) -> u64 {
     if without!("restore-gap") {
         return last;
     }
-    // The clock is wrong, or the counter was imported, as etcd's lease IDs are. Adding the age of the epoch still puts
-    // a later restore of its backups above an earlier one, provided that the result stays well within etcd's signed
-    // IDs.
-    let least = last.saturating_add(REVISION_GAP);
-    let later = least.saturating_add(clock.saturating_sub(start_of(epoch)));
-    if later < CHOSEN_LEASE_MAX - REVISION_GAP { later } else { least }
+    // The clock is wrong, or the counter was imported, as etcd's lease IDs are. Jump by a fixed gap instead, and add
+    // the time since the backup's epoch began, so that a later restore of a backup of that epoch still ends up above an
+    // earlier restore. The time is added only if the result stays well within etcd's signed IDs.
+    let with_gap = last.saturating_add(REVISION_GAP);
+    let with_gap_and_epoch_age = with_gap.saturating_add(clock.saturating_sub(revision_at_epoch_start(epoch)));
+    if with_gap_and_epoch_age < CLIENT_CHOSEN_LEASE_ID_MAX - REVISION_GAP { with_gap_and_epoch_age } else { with_gap }
 }
 
 /// The [`revision_at`] the start of an epoch.
-fn start_of(epoch: Epoch) -> u64 {
+fn revision_at_epoch_start(epoch: Epoch) -> u64 {
     revision_at(Duration::from_secs(epoch.get())).get()
 }
 
@@ -168,8 +176,8 @@ mod tests {
         for before in [5, 20 * REVISION_GAP] {
             let mut store = Store::default();
             store.state.revision = Revision(before + 1_000_000);
-            store.state.epoch = epoch_of_bump(store.state.revision);
-            assert!(!store.is_since_restore(Revision(before + 10)), "{before}");
+            store.state.epoch = epoch_after_revision_bump(store.state.revision);
+            assert!(!store.is_revision_after_last_restore(Revision(before + 10)), "{before}");
         }
     }
 
@@ -177,7 +185,7 @@ mod tests {
     fn restored_revision_has_at_most_14_digits() {
         // In 2026 and in 2050.
         for seconds in [1_767_225_600, 2_524_608_000] {
-            let revision = jump(1, Epoch(0), revision_at(Duration::from_secs(seconds)).get());
+            let revision = counter_after_restore(1, Epoch(0), revision_at(Duration::from_secs(seconds)).get());
             assert!((2 * REVISION_GAP..10_u64.pow(14)).contains(&revision), "{revision}");
         }
     }

@@ -5,7 +5,7 @@ use std::fmt;
 use d_engine_proto::{ErrorCode, LeaseId, Revision, SessionId, limits, v1};
 
 use super::access::{AccessError, Denied};
-use super::validation::{CHOSEN_LEASE_MAX, RAISED_REVISION_MAX};
+use super::validation::{CLIENT_CHOSEN_LEASE_ID_MAX, RAISED_REVISION_MAX};
 use crate::limits::{PLAN_ANSWER_BYTES_MAX, PLAN_KEYS_MAX};
 use crate::storage::StorageError;
 
@@ -96,7 +96,8 @@ pub enum KvError {
     #[error("lease and ttl_ms are mutually exclusive")]
     LeaseAndTtl,
     /// A TTL is out of bounds.
-    // Clients send a TTL of zero as 1, because 0 stands for none. So 1 is not what the user wrote.
+    // Clients send a TTL of zero as 1, because 0 stands for none. So the message does not show a TTL of 1, which the
+    // user may not have written.
     #[error(
         "{}: a TTL must be between {min_ms} and {max_ms} milliseconds",
         if *ttl_ms == 1 { "the TTL is too short".to_owned() } else { format!("ttl_ms is {ttl_ms}") }
@@ -110,7 +111,7 @@ pub enum KvError {
         max_ms: u64,
     },
     /// A lease ID that the client chose is too large.
-    #[error("lease is {lease}: a lease id chosen by the client must be at most {CHOSEN_LEASE_MAX}")]
+    #[error("lease is {lease}: a lease id chosen by the client must be at most {CLIENT_CHOSEN_LEASE_ID_MAX}")]
     LeaseIdTooLarge {
         /// The requested ID.
         lease: LeaseId,
@@ -403,8 +404,8 @@ impl KeyText {
 
     pub(crate) fn new(key: &[u8]) -> Self {
         match key.get(..Self::BYTES_MAX) {
-            Some(head) if head.len() < key.len() => {
-                Self(format!("\"{}...\" ({} bytes)", head.escape_ascii(), key.len()))
+            Some(shown_prefix) if shown_prefix.len() < key.len() => {
+                Self(format!("\"{}...\" ({} bytes)", shown_prefix.escape_ascii(), key.len()))
             }
             _ => Self(format!("\"{}\"", key.escape_ascii())),
         }

@@ -1,12 +1,13 @@
-//! Selections: etcd's `Range` requests. They are not paginated, and support counts, filters and sorting.
+//! Executes selections, which are etcd's `Range` requests. Selections are not paginated, and support counts, filters
+//! and sorting.
 
 use d_engine_proto::v1::{self, SelectionOrder};
 
-use super::budget::EntryBudget;
+use super::budget::EntryPlanBudget;
 use super::collector::{CollectedRange, RangeCollector, ReadBudget};
 use super::error::{KvError, ReadError};
 use super::interval::Interval;
-use super::keys::Keys;
+use super::keys::KeyTree;
 use super::past::PastStore;
 use super::store::Store;
 use crate::storage::versions::KeyVersion;
@@ -18,7 +19,7 @@ impl Store {
     /// # Errors
     /// None at present; the return type matches that of the other reads.
     pub fn select(&self, selection: &v1::Selection) -> Result<v1::Selected, KvError> {
-        self.keys.select(selection, &mut EntryBudget::UNLIMITED.clone())
+        self.keys.select(selection, &mut EntryPlanBudget::UNLIMITED.clone())
     }
 
     /// As [`select`](Self::select), but returns the keys as references into the store.
@@ -27,7 +28,7 @@ impl Store {
         selection: &v1::Selection,
         read_budget: ReadBudget,
     ) -> Result<CollectedRange, KvError> {
-        self.keys.collect_range(selection, read_budget, &mut EntryBudget::UNLIMITED.clone())
+        self.keys.collect_range(selection, read_budget, &mut EntryPlanBudget::UNLIMITED.clone())
     }
 }
 
@@ -37,7 +38,10 @@ impl PastStore {
     /// # Errors
     /// [`ReadError::Storage`]; [`KvError::Compacted`].
     pub fn select(&self, selection: &v1::Selection) -> Result<v1::Selected, ReadError> {
-        Ok(self.collect_range(selection, ReadBudget::of(usize::MAX))?.into_selected(selection.keys_only, usize::MAX)?.0)
+        Ok(self
+            .collect_range(selection, ReadBudget::with_bytes_max(usize::MAX))?
+            .into_selected(selection.keys_only, usize::MAX)?
+            .0)
     }
 
     /// As [`Store::collect_range`], at this revision.
@@ -46,38 +50,43 @@ impl PastStore {
         selection: &v1::Selection,
         read_budget: ReadBudget,
     ) -> Result<CollectedRange, ReadError> {
-        self.unless_compacted(match interval(selection.range.as_ref()) {
+        self.fail_if_compacted_meanwhile(match non_empty_interval(selection.range.as_ref()) {
             Some(interval) => self.collect_interval(&interval, RangeCollector::new(selection, read_budget)),
             None => Ok(CollectedRange::default()),
         })
     }
 }
 
-impl Keys {
-    pub(super) fn select(&self, selection: &v1::Selection, budget: &mut EntryBudget) -> Result<v1::Selected, KvError> {
-        let collected = self.collect_range(selection, ReadBudget::of(usize::MAX), budget)?;
-        collected.versions.iter().try_for_each(|version| budget.take(version, !selection.keys_only))?;
+impl KeyTree {
+    pub(super) fn select(
+        &self,
+        selection: &v1::Selection,
+        budget: &mut EntryPlanBudget,
+    ) -> Result<v1::Selected, KvError> {
+        let collected = self.collect_range(selection, ReadBudget::with_bytes_max(usize::MAX), budget)?;
+        collected.versions.iter().try_for_each(|version| budget.charge(version, !selection.keys_only))?;
         Ok(collected.into_selected(selection.keys_only, usize::MAX)?.0)
     }
 
-    /// Charges every key of the range to the budget, including keys that are only counted, because older members do so.
+    /// Charges every key of the range to the budget, including keys that are only counted, because older members do so,
+    /// and all members must reject the same transactions.
     fn collect_range(
         &self,
         selection: &v1::Selection,
         read_budget: ReadBudget,
-        budget: &mut EntryBudget,
+        budget: &mut EntryPlanBudget,
     ) -> Result<CollectedRange, KvError> {
-        let Some(interval) = interval(selection.range.as_ref()) else { return Ok(CollectedRange::default()) };
+        let Some(interval) = non_empty_interval(selection.range.as_ref()) else { return Ok(CollectedRange::default()) };
         if selection.count_only && interval.start.is_empty() && interval.end.is_none() {
             return Ok(CollectedRange { count: self.len() as u64, ..CollectedRange::default() });
         }
         let (mut collector, mut visited) = (RangeCollector::new(selection, read_budget), 0);
-        let has_seen_all = collector.add_current(self.in_interval(&interval), || {
+        let has_seen_all = collector.add_current_versions(self.in_interval(&interval), || {
             visited += 1;
-            budget.take_key()
+            budget.charge_scanned_key()
         })?;
         let count = if has_seen_all { visited } else { self.count(&interval) as u64 };
-        budget.take_keys(count - visited)?;
+        budget.charge_scanned_keys(count - visited)?;
         Ok(collector.finish(count))
     }
 
@@ -98,7 +107,7 @@ impl Keys {
 }
 
 /// The interval of a range; `None` if its end is not after its start, so that it is empty.
-pub(super) fn interval(range: Option<&v1::KeyRange>) -> Option<Interval> {
+pub(super) fn non_empty_interval(range: Option<&v1::KeyRange>) -> Option<Interval> {
     let v1::KeyRange { start, end } = range?;
     let end = Some(end).filter(|end| !end.is_empty());
     end.is_none_or(|end| end > start).then(|| Interval { start: start.clone(), end: end.cloned() })
@@ -106,12 +115,12 @@ pub(super) fn interval(range: Option<&v1::KeyRange>) -> Option<Interval> {
 
 /// Checks that a selection has a range and a known order.
 pub(super) fn validate(selection: &v1::Selection) -> Result<(), KvError> {
-    super::validation::required(selection.range.as_ref(), "range")?;
+    super::validation::require_field(selection.range.as_ref(), "range")?;
     super::validation::validate_enum::<SelectionOrder>(selection.order, "order")
 }
 
 /// Whether a selection can match at most one key.
 #[must_use]
 pub fn names_one_key(selection: &v1::Selection) -> bool {
-    interval(selection.range.as_ref()).is_none_or(|interval| interval.one_key().is_some())
+    non_empty_interval(selection.range.as_ref()).is_none_or(|interval| interval.one_key().is_some())
 }

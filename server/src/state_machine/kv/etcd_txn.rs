@@ -1,21 +1,22 @@
-//! Plans: etcd's `Txn` requests. All branches are chosen and all steps are checked before the first write, so a
+//! Executes plans, which are etcd's `Txn` requests. A plan's *checks* are etcd's comparisons, and its *steps* are the
+//! operations of its two branches. All branches are chosen and all steps are checked before the first write, so a
 //! rollback is rarely needed.
 
 use std::hint;
 
 use d_engine_proto::v1::compare::Relation;
-use d_engine_proto::v1::{self, plan_check::Target, plan_result::Result as Outcome, plan_step::Step as Wire};
+use d_engine_proto::v1::{self, plan_check::Target, plan_result::Result as Outcome, plan_step::Step as PlanOperation};
 use d_engine_proto::{LeaseId, Revision};
 
-use super::budget::{EntryBudget, key_value};
+use super::budget::{EntryPlanBudget, WITH_VALUE, key_value};
 use super::command::LeaseAttachment;
 use super::error::KvError;
-use super::etcd_range::{self, interval};
-use super::keys::Keys;
-use super::read::satisfies;
+use super::etcd_range::{self, non_empty_interval};
+use super::keys::KeyTree;
+use super::read::satisfies_relation;
 use super::revision_writer::RevisionWriter;
 use super::store::Store;
-use super::validation::{required, validate_enum, validate_key};
+use super::validation::{require_field, validate_enum, validate_key};
 use crate::limits::PLAN_ANSWER_BYTES_MAX;
 use crate::storage::versions::{Change, KeyVersion};
 
@@ -32,22 +33,26 @@ impl Store {
     /// # Errors
     /// The first validation error; [`KvError::NotReadOnly`].
     pub fn read_plan(&self, plan: &v1::Plan) -> Result<v1::PlanReply, KvError> {
-        self.read_plan_within(plan, usize::MAX)
+        self.read_plan_with_memory_limit(plan, usize::MAX)
     }
 
     /// As [`read_plan`](Self::read_plan). Fails with [`KvError::AnswerTooLarge`] if it may need more than `bytes_max`
     /// of memory.
-    pub(crate) fn read_plan_within(&self, plan: &v1::Plan, bytes_max: usize) -> Result<v1::PlanReply, KvError> {
+    pub(crate) fn read_plan_with_memory_limit(
+        &self,
+        plan: &v1::Plan,
+        bytes_max: usize,
+    ) -> Result<v1::PlanReply, KvError> {
         validate(plan)?;
-        if writes(plan) {
+        if may_write(plan) {
             return Err(KvError::NotReadOnly);
         }
         // The writer needs a mutable store, and cloning is free. A read-only plan does not change the clone.
         let (revision, mut changes) = (self.revision().next(), Vec::new());
-        // In memory, small keys take several times their encoded size.
+        // In memory, small keys take several times their encoded size, so allow a quarter of the memory limit.
         let encoded_bytes = bytes_max as u64 / 4;
         let mut writer = RevisionWriter { store: &mut self.clone(), revision, changes: &mut changes };
-        match writer.plan(plan, &mut EntryBudget::of_read(encoded_bytes)) {
+        match writer.execute_plan(plan, &mut EntryPlanBudget::for_read_only_plan(encoded_bytes)) {
             Err(KvError::PlanTooLarge) if encoded_bytes < PLAN_ANSWER_BYTES_MAX => Err(KvError::AnswerTooLarge),
             reply => reply,
         }
@@ -56,10 +61,11 @@ impl Store {
     /// Applies a validated plan. An error leaves all keys unchanged.
     pub(super) fn apply_plan(&mut self, plan: &v1::Plan, changes: &mut Vec<Change>) -> Result<v1::PlanReply, KvError> {
         self.consume_first_revision(changes);
+        // Record that the cluster uses commands that the first release does not support.
         self.state.newer_commands = true;
-        let (before, mut budget) = (self.budget, self.budget);
-        let reply = self.in_one_revision(changes, |writer| writer.plan(plan, &mut budget));
-        self.budget = if reply.is_ok() { budget } else { budget.without_answer(before) }.for_next_plan();
+        let (before, mut budget) = (self.plan_budget, self.plan_budget);
+        let reply = self.at_next_revision(changes, |writer| writer.execute_plan(plan, &mut budget));
+        self.plan_budget = if reply.is_ok() { budget } else { budget.refund_answer_bytes(before) }.for_next_plan();
         reply
     }
 
@@ -67,73 +73,80 @@ impl Store {
     /// records a deletion of the empty key, which no watch reports.
     fn consume_first_revision(&mut self, changes: &mut Vec<Change>) {
         if self.revision() == Revision(0) {
-            self.in_one_revision(changes, |writer| writer.changes.push(Change::deletion(&[], writer.revision, None)));
+            self.at_next_revision(changes, |writer| writer.changes.push(Change::deletion(&[], writer.revision, None)));
         }
     }
 }
 
 /// Whether a plan may write, whichever branch is taken.
-fn writes(plan: &v1::Plan) -> bool {
+fn may_write(plan: &v1::Plan) -> bool {
     plan.then.iter().chain(&plan.otherwise).any(|step| match &step.step {
-        Some(Wire::Select(_)) | None => false,
-        Some(Wire::Put(_) | Wire::Delete(_)) => true,
-        Some(Wire::Plan(nested)) => writes(nested),
+        Some(PlanOperation::Select(_)) | None => false,
+        Some(PlanOperation::Put(_) | PlanOperation::Delete(_)) => true,
+        Some(PlanOperation::Plan(nested)) => may_write(nested),
     })
 }
 
-/// Checks a plan before it is proposed, and again when it is applied. The decoder's own limit bounds the nesting:
-/// `txn_depth_max` is checked where a request arrives, because older members apply deeper plans.
+/// Checks a plan before it is proposed, and again when it is applied. Only the protobuf decoder's recursion limit
+/// bounds the nesting here. `txn_depth_max` is checked only where a request arrives: older members apply deeper plans,
+/// so rejecting one here would make the members diverge.
 pub(super) fn validate(plan: &v1::Plan) -> Result<(), KvError> {
     for check in &plan.checks {
-        required(check.range.as_ref(), "range of a check")?;
+        require_field(check.range.as_ref(), "range of a check")?;
         validate_enum::<Relation>(check.relation, "relation")?;
-        required(check.target.as_ref(), "target of a check")?;
+        require_field(check.target.as_ref(), "target of a check")?;
     }
     for step in plan.then.iter().chain(&plan.otherwise) {
-        match required(step.step.as_ref(), "step")? {
-            Wire::Put(put) => validate_key(&put.key, "key")?,
-            Wire::Delete(deletion) => drop(required(deletion.range.as_ref(), "range")?),
-            Wire::Select(selection) => etcd_range::validate(selection)?,
-            Wire::Plan(nested) => validate(nested)?,
+        match require_field(step.step.as_ref(), "step")? {
+            PlanOperation::Put(put) => validate_key(&put.key, "key")?,
+            PlanOperation::Delete(deletion) => drop(require_field(deletion.range.as_ref(), "range")?),
+            PlanOperation::Select(selection) => etcd_range::validate(selection)?,
+            PlanOperation::Plan(nested) => validate(nested)?,
         }
     }
     Ok(())
 }
 
-fn choose_branch<'a>(keys: &Keys, plan: &'a v1::Plan, budget: &mut EntryBudget) -> Result<ChosenBranch<'a>, KvError> {
+fn choose_branch<'a>(
+    keys: &KeyTree,
+    plan: &'a v1::Plan,
+    budget: &mut EntryPlanBudget,
+) -> Result<ChosenBranch<'a>, KvError> {
     let mut succeeded = true;
     for check in &plan.checks {
-        succeeded = succeeded && holds(keys, check, budget)?;
+        succeeded = succeeded && comparison_holds(keys, check, budget)?;
     }
     let steps = if succeeded { &plan.then } else { &plan.otherwise };
     let mut nested = Vec::new();
     for step in steps {
-        if let Some(Wire::Plan(plan)) = &step.step {
+        if let Some(PlanOperation::Plan(plan)) = &step.step {
             nested.push(choose_branch(keys, plan, budget)?);
         }
     }
     Ok(ChosenBranch { succeeded, steps, nested })
 }
 
-fn holds(keys: &Keys, check: &v1::PlanCheck, budget: &mut EntryBudget) -> Result<bool, KvError> {
-    let Some(interval) = interval(check.range.as_ref()) else { return Ok(holds_for(check, None)) };
+fn comparison_holds(keys: &KeyTree, check: &v1::PlanCheck, budget: &mut EntryPlanBudget) -> Result<bool, KvError> {
+    let Some(interval) = non_empty_interval(check.range.as_ref()) else {
+        return Ok(comparison_holds_for_key(check, None));
+    };
     let mut found = false;
     for leaf in keys.leaves_in_interval(&interval) {
         // Prefetch: each version is a cache miss, and in a loop this short the CPU overlaps many of them.
         hint::black_box(leaf.iter().fold(0, |any, existing| any | existing.version));
         for version in leaf {
-            budget.take_key()?;
+            budget.charge_scanned_key()?;
             found = true;
-            if !holds_for(check, Some(version)) {
+            if !comparison_holds_for_key(check, Some(version)) {
                 return Ok(false);
             }
         }
     }
-    Ok(found || holds_for(check, None))
+    Ok(found || comparison_holds_for_key(check, None))
 }
 
 /// Compares as etcd does: numbers are signed, and every value comparison fails for a missing key.
-fn holds_for(check: &v1::PlanCheck, existing: Option<&KeyVersion>) -> bool {
+fn comparison_holds_for_key(check: &v1::PlanCheck, existing: Option<&KeyVersion>) -> bool {
     let number = |of: fn(&KeyVersion) -> u64| existing.map_or(0, of).cast_signed();
     let ordering = match (&check.target, existing) {
         (Some(Target::Value(value)), Some(existing)) => existing.value().cmp(value),
@@ -143,24 +156,28 @@ fn holds_for(check: &v1::PlanCheck, existing: Option<&KeyVersion>) -> bool {
         (Some(Target::ModRevision(revision)), _) => number(|existing| existing.mod_revision.get()).cmp(revision),
         (Some(Target::Lease(lease)), _) => number(|existing| existing.lease.get()).cmp(lease),
     };
-    satisfies(check.relation(), ordering)
+    satisfies_relation(check.relation(), ordering)
 }
 
 impl RevisionWriter<'_> {
     /// Applies a validated plan. An error leaves the store unchanged.
-    pub(super) fn plan(&mut self, plan: &v1::Plan, budget: &mut EntryBudget) -> Result<v1::PlanReply, KvError> {
+    pub(super) fn execute_plan(
+        &mut self,
+        plan: &v1::Plan,
+        budget: &mut EntryPlanBudget,
+    ) -> Result<v1::PlanReply, KvError> {
         let chosen = choose_branch(&self.store.keys, plan, budget)?;
         self.check_steps(&chosen)?;
-        let began = self.changes.len();
+        let first_change_index = self.changes.len();
         // The only error that can follow a write is a response that is too large. A single step builds its response
         // before it writes, so it needs no copy for a rollback.
         let before = (chosen.steps.len() > 1 || !chosen.nested.is_empty()).then(|| self.store.clone());
-        let reply = self.execute(&chosen, began, budget);
+        let reply = self.execute(&chosen, first_change_index, budget);
         if let (Err(_), Some(before)) = (&reply, before) {
             *self.store = before;
-            self.changes.truncate(began);
+            self.changes.truncate(first_change_index);
         }
-        self.keep_last_changes(began);
+        self.keep_last_change_per_key(first_change_index);
         reply
     }
 
@@ -169,7 +186,7 @@ impl RevisionWriter<'_> {
         let mut nested = chosen.nested.iter();
         for step in chosen.steps {
             match &step.step {
-                Some(Wire::Put(put)) => {
+                Some(PlanOperation::Put(put)) => {
                     if put.lease != 0 {
                         self.store.leases.check_attachable(LeaseId(put.lease))?;
                     }
@@ -177,8 +194,8 @@ impl RevisionWriter<'_> {
                         return Err(KvError::NothingToKeep);
                     }
                 }
-                Some(Wire::Select(selection)) => self.check_readable(Revision(selection.revision))?,
-                Some(Wire::Plan(_)) => nested.next().map_or(Ok(()), |nested| self.check_steps(nested))?,
+                Some(PlanOperation::Select(selection)) => self.check_readable(Revision(selection.revision))?,
+                Some(PlanOperation::Plan(_)) => nested.next().map_or(Ok(()), |nested| self.check_steps(nested))?,
                 _ => {}
             }
         }
@@ -202,33 +219,36 @@ impl RevisionWriter<'_> {
     fn execute(
         &mut self,
         chosen: &ChosenBranch<'_>,
-        began: usize,
-        budget: &mut EntryBudget,
+        first_change_index: usize,
+        budget: &mut EntryPlanBudget,
     ) -> Result<v1::PlanReply, KvError> {
         let mut nested = chosen.nested.iter();
         let mut results = Vec::with_capacity(chosen.steps.len());
         for step in chosen.steps {
             let outcome = match &step.step {
-                Some(Wire::Put(put)) => Outcome::Put(self.put_planned(put, budget)?),
-                Some(Wire::Delete(deletion)) => Outcome::Delete(self.delete_planned(deletion, budget)?),
-                Some(Wire::Select(selection)) if selection.revision != 0 => Outcome::Select(v1::Selected::default()),
-                Some(Wire::Select(selection)) => Outcome::Select(self.store.keys.select(selection, budget)?),
-                Some(Wire::Plan(_)) => match nested.next() {
-                    Some(nested) => Outcome::Plan(self.execute(nested, began, budget)?),
+                Some(PlanOperation::Put(put)) => Outcome::Put(self.put_planned(put, budget)?),
+                Some(PlanOperation::Delete(deletion)) => Outcome::Delete(self.delete_planned(deletion, budget)?),
+                // A read at an explicit revision may need the disk, so it is left to the caller.
+                Some(PlanOperation::Select(selection)) if selection.revision != 0 => {
+                    Outcome::Select(v1::Selected::default())
+                }
+                Some(PlanOperation::Select(selection)) => Outcome::Select(self.store.keys.select(selection, budget)?),
+                Some(PlanOperation::Plan(_)) => match nested.next() {
+                    Some(nested) => Outcome::Plan(self.execute(nested, first_change_index, budget)?),
                     None => continue,
                 },
                 None => continue,
             };
-            let revision = if self.changes.len() > began { self.revision } else { self.store.revision() };
+            let revision = if self.changes.len() > first_change_index { self.revision } else { self.store.revision() };
             results.push(v1::PlanResult { revision: revision.get(), result: Some(outcome) });
         }
         Ok(v1::PlanReply { succeeded: chosen.succeeded, results })
     }
 
-    fn put_planned(&mut self, put: &v1::PlanPut, budget: &mut EntryBudget) -> Result<v1::PlanPutResult, KvError> {
+    fn put_planned(&mut self, put: &v1::PlanPut, budget: &mut EntryPlanBudget) -> Result<v1::PlanPutResult, KvError> {
         let existing = self.store.keys.get(&put.key).cloned();
         let previous = existing.as_ref().filter(|_| put.return_previous);
-        previous.map_or(Ok(()), |existing| budget.take(existing, true))?;
+        previous.map_or(Ok(()), |existing| budget.charge(existing, WITH_VALUE))?;
         let previous = previous.map(key_value);
         let (value, attachment) = match &existing {
             Some(existing) => (
@@ -244,8 +264,8 @@ impl RevisionWriter<'_> {
     /// The attachment that preserves a key's lease. An implicit lease ends with the key's next put, so the key gets a
     /// new one with the same TTL.
     fn attachment_of(&self, existing: &KeyVersion) -> LeaseAttachment {
-        match self.store.leases.own_ttl_ms(existing.lease) {
-            Some(ttl_ms) => LeaseAttachment::OwnLease { ttl_ms },
+        match self.store.leases.implicit_lease_ttl_ms(existing.lease) {
+            Some(ttl_ms) => LeaseAttachment::ImplicitLease { ttl_ms },
             None => LeaseAttachment::new(existing.lease.get(), 0),
         }
     }
@@ -253,14 +273,16 @@ impl RevisionWriter<'_> {
     fn delete_planned(
         &mut self,
         deletion: &v1::PlanDeletion,
-        budget: &mut EntryBudget,
+        budget: &mut EntryPlanBudget,
     ) -> Result<v1::PlanDeletionResult, KvError> {
-        let Some(interval) = interval(deletion.range.as_ref()) else { return Ok(v1::PlanDeletionResult::default()) };
+        let Some(interval) = non_empty_interval(deletion.range.as_ref()) else {
+            return Ok(v1::PlanDeletionResult::default());
+        };
         let mut previous = Vec::new();
         for version in self.store.keys.in_interval(&interval) {
-            budget.take_key()?;
+            budget.charge_scanned_key()?;
             if deletion.return_previous {
-                budget.take(version, true)?;
+                budget.charge(version, WITH_VALUE)?;
                 previous.push(key_value(version));
             }
         }

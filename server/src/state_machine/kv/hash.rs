@@ -1,8 +1,8 @@
-//! Hashes by which members compare their states.
+//! Hashes of the key-value store, which members compare to detect corruption or divergence.
 //!
 //! [`Store::hash`] covers everything that members must agree on: keys with their revisions and leases, leases and
-//! sessions with their deadlines, users and roles, and the counters. Hashing may take long, so it runs on a clone while
-//! the store keeps serving, and never as part of applying an entry.
+//! sessions with their deadlines, users and roles, and the revision and ID counters. Hashing may take long, so it runs
+//! on a clone while the store keeps serving, and never as part of applying an entry.
 
 use std::hash::Hasher;
 
@@ -71,7 +71,7 @@ impl Store {
     /// The hash of all keys, with their values and revisions. It does not include the revision at which they are read.
     #[must_use]
     pub fn hash_keys(&self) -> u32 {
-        self.keys.iter().fold(0, with_key)
+        self.keys.iter().fold(0, append_key_to_hash)
     }
 }
 
@@ -81,18 +81,18 @@ impl PastStore {
     /// # Errors
     /// As [`select`](Self::select).
     pub fn hash_keys(&self) -> Result<u32, ReadError> {
-        self.unless_compacted((|| {
+        self.fail_if_compacted_meanwhile((|| {
             let mut cursor = self.scan(&Interval { start: Bytes::new(), end: None })?;
             let mut hash = 0;
-            while let Some(version) = self.advance(&mut cursor)? {
-                hash = with_key(hash, &version);
+            while let Some(version) = self.next_scanned_version(&mut cursor)? {
+                hash = append_key_to_hash(hash, &version);
             }
             Ok(hash)
         })())
     }
 }
 
-fn with_key(hash: u32, version: &KeyVersion) -> u32 {
+fn append_key_to_hash(hash: u32, version: &KeyVersion) -> u32 {
     crc32c::crc32c_append(hash, &key_value(version).encode_length_delimited_to_vec())
 }
 
@@ -150,7 +150,7 @@ mod tests {
             ("a user", |store| {
                 let user = v1::UserPassword { user: "app".to_owned(), ..Default::default() };
                 let change = v1::AccessChange { change: Some(v1::access_change::Change::AddUser(user)) };
-                std::sync::Arc::make_mut(&mut store.access).change(&change).unwrap();
+                std::sync::Arc::make_mut(&mut store.access).apply_change(&change).unwrap();
             }),
             ("the revision", |store| store.state.revision = Revision(9)),
             ("the time", |store| store.state.store_time = std::time::Duration::from_nanos(1)),

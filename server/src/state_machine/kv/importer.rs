@@ -1,5 +1,5 @@
-//! Builds a store from an imported history, which brings its own revisions, versions and lease IDs. The import bypasses
-//! the Raft log.
+//! Builds a key-value store from an imported MVCC history, such as that in etcd's files. The history keeps its
+//! revisions, versions and lease IDs. The import bypasses the Raft log.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -18,7 +18,7 @@ use crate::state_machine::StoreTime;
 use crate::storage::versions::{Change, KeyVersion, Record, RecordKey, RecordValue, Submission, VersionStore};
 use crate::storage::{LogPosition, StorageError};
 
-/// Changes are submitted once they hold this much memory and their revision is complete.
+/// Changes are submitted to the on-disk history once they hold this much memory and their revision is complete.
 const SUBMISSION_BYTES: usize = 256 << 10;
 
 /// A store under construction. The history is added first, then the leases and users.
@@ -68,7 +68,7 @@ impl Importer {
     }
 
     /// Sets the current revision, which no change may exceed, the oldest readable revision, and the restore epoch.
-    pub(crate) fn end_history(
+    pub(crate) fn set_revisions_and_epoch(
         &mut self,
         revision: Revision,
         compacted: Revision,
@@ -81,31 +81,31 @@ impl Importer {
     }
 
     /// Adds all leases, and attaches their keys. Each item has the ID, the TTL in milliseconds, and whether it is the
-    /// implicit lease of one key. The store assigns new IDs after `last`.
-    pub(crate) fn add_leases(&mut self, granted: impl Iterator<Item = (LeaseId, u64, bool)>, last: LeaseId) {
+    /// implicit lease of one key. The store assigns new IDs after `last_lease_id`.
+    pub(crate) fn add_leases(&mut self, granted: impl Iterator<Item = (LeaseId, u64, bool)>, last_lease_id: LeaseId) {
         let Store { keys, leases, state, .. } = &mut self.store;
-        state.last_lease = last;
-        for (id, ttl_ms, of_one_key) in granted {
-            leases.open(id, ttl_ms, StoreTime(state.store_time), of_one_key);
+        state.last_lease = last_lease_id;
+        for (id, ttl_ms, is_implicit) in granted {
+            leases.open(id, ttl_ms, StoreTime(state.store_time), is_implicit);
         }
         for version in keys.iter().filter(|version| version.lease != LeaseId(0)) {
             leases.attach(version.lease, Bytes::copy_from_slice(version.key()));
         }
-        self.records.extend(leases.take_records().map(|record| (record.key, record)));
+        self.records.extend(leases.take_dirty_records().map(|record| (record.key, record)));
     }
 
     /// Applies a change of users or roles.
     pub(crate) fn change_access(&mut self, change: access_change::Change) -> Result<(), AccessError> {
         self.store.state.knows_users = true;
         let access = Arc::make_mut(&mut self.store.access);
-        access.change(&v1::AccessChange { change: Some(change) })?;
-        self.records.extend(access.take_records().map(|record| (record.key, record)));
+        access.apply_change(&v1::AccessChange { change: Some(change) })?;
+        self.records.extend(access.take_dirty_records().map(|record| (record.key, record)));
         Ok(())
     }
 
     /// Imports the data that only a d-engine backup has: the records of users and roles, the last session ID and the
     /// feature level.
-    pub(crate) fn continue_backup(
+    pub(crate) fn import_backup_metadata(
         &mut self,
         access: &BTreeMap<u64, Vec<u8>>,
         last_session: SessionId,
@@ -113,7 +113,10 @@ impl Importer {
     ) -> Result<(), StorageError> {
         let state = &mut self.store.state;
         state.last_session = last_session;
-        FeatureLevel::ALL.iter().filter(|level| level.number() <= feature_level).for_each(|level| state.record(*level));
+        FeatureLevel::ALL
+            .iter()
+            .filter(|level| level.number() <= feature_level)
+            .for_each(|level| state.raise_feature_level(*level));
         for (number, record) in access {
             let (key, record) = (RecordKey::Access(*number), Bytes::copy_from_slice(record));
             let restored = Arc::make_mut(&mut self.store.access).restore(*number, &record);
@@ -143,10 +146,10 @@ impl Importer {
         self.changes_bytes = 0;
         // The history has one change for each key and revision, in the order of keys.
         changes.sort_by(|a, b| (a.revision(), a.key()).cmp(&(b.revision(), b.key())));
-        changes.dedup_by(|later, first| {
-            let is_same = (later.revision(), later.key()) == (first.revision(), first.key());
+        changes.dedup_by(|later, earlier| {
+            let is_same = (later.revision(), later.key()) == (earlier.revision(), earlier.key());
             if is_same {
-                first.end_as(later);
+                earlier.end_as(later);
             }
             is_same
         });

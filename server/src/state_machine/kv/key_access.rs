@@ -1,4 +1,5 @@
-//! The keys that each operation reads and writes. Authorization, the audit log and the quota are derived from this.
+//! The keys that each operation reads and writes. Authorization, the audit log and the storage quota all use this
+//! enumeration of accesses.
 
 use std::fmt;
 use std::sync::Arc;
@@ -37,7 +38,7 @@ pub(crate) enum KeyAccess<'a> {
 /// Called for each access that an operation may make.
 pub(crate) type Visitor<'a> = &'a mut dyn FnMut(KeyAccess<'_>);
 
-/// An operation as clients send it.
+/// A client operation that can enumerate the keys that it reads and writes.
 pub(crate) trait AccessesKeys {
     /// Visits each access that the operation may make. Both branches of a transaction count, because the branch is
     /// chosen only when it is applied.
@@ -51,7 +52,7 @@ impl<T: AccessesKeys> AccessesKeys for Arc<T> {
 }
 
 /// The key accesses of a command; `None` for an administrative or internal command.
-pub(crate) fn keys_of_command(command: &Command) -> Option<&dyn AccessesKeys> {
+pub(crate) fn key_accesses_of(command: &Command) -> Option<&dyn AccessesKeys> {
     match command {
         Command::Put(put) => Some(put),
         Command::Delete(delete) => Some(delete),
@@ -76,9 +77,9 @@ pub(crate) fn keys_of_command(command: &Command) -> Option<&dyn AccessesKeys> {
 }
 
 /// Whether any key access of a command satisfies `is_wanted`.
-pub(crate) fn any_access(command: &Command, is_wanted: impl Fn(KeyAccess<'_>) -> bool) -> bool {
+pub(crate) fn any_key_access(command: &Command, is_wanted: impl Fn(KeyAccess<'_>) -> bool) -> bool {
     let mut found = false;
-    if let Some(operation) = keys_of_command(command) {
+    if let Some(operation) = key_accesses_of(command) {
         operation.visit_accesses(&mut |access| found = found || is_wanted(access));
     }
     found
@@ -201,7 +202,7 @@ impl<T: AccessesKeys> AccessesKeys for Box<T> {
 /// For operations that access no keys.
 impl AccessesKeys for () {}
 
-// Only the store knows the keys of a lease.
+// Lease and session requests name no keys. Only the store knows which keys are attached to a lease.
 impl AccessesKeys for v1::LeaseGrantRequest {}
 impl AccessesKeys for v1::LeaseRevokeRequest {}
 impl AccessesKeys for v1::SessionRegisterRequest {}

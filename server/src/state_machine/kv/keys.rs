@@ -1,5 +1,6 @@
-//! The current keys in byte order, as a copy-on-write B+ tree. A clone is free and shares the nodes that later changes
-//! do not touch, so a slow reader works on a clone. While there are no clones, changes are made in place.
+//! The key-value store's in-memory index: the current version of every key, in byte order, as a copy-on-write B+ tree.
+//! A clone is free and shares the nodes that later changes do not touch, so a slow reader works on a clone. While there
+//! are no clones, changes are made in place.
 //!
 //! Leases and sessions use the maps of the crate `imbl`, which are too slow for keys. A put searches such a map twice,
 //! for the previous version and to insert the new one, and each search compares the first bytes of the keys, which are
@@ -17,10 +18,10 @@ use crate::storage::versions::{Change, KeyVersion};
 
 /// Every key that exists, with its current version.
 #[derive(Clone, Default)]
-pub(super) struct Keys {
+pub(super) struct KeyTree {
     root: Node,
     len: usize,
-    /// The total memory use of all keys; see [`bytes_of`].
+    /// The total memory use of all keys; see [`memory_bytes_of`].
     bytes: usize,
     /// The total length of all keys.
     key_bytes: usize,
@@ -93,7 +94,7 @@ impl Keyed for Child {
     }
 }
 
-impl Keys {
+impl KeyTree {
     pub(super) fn len(&self) -> usize {
         self.len
     }
@@ -134,7 +135,7 @@ impl Keys {
                 let existing = &mut versions[at];
                 let after = next(Some(existing));
                 let before = mem::replace(existing, after.clone());
-                self.bytes = self.bytes + bytes_of(&after) - bytes_of(&before);
+                self.bytes = self.bytes + memory_bytes_of(&after) - memory_bytes_of(&before);
                 Change::put(after, Some(before))
             }
             Err(at) => {
@@ -149,7 +150,7 @@ impl Keys {
                 }
                 self.len += 1;
                 self.key_bytes += key.len();
-                self.bytes += bytes_of(&after);
+                self.bytes += memory_bytes_of(&after);
                 Change::put(after, None)
             }
         }
@@ -170,15 +171,15 @@ impl Keys {
         }
         self.len -= 1;
         self.key_bytes -= key.len();
-        self.bytes -= bytes_of(&removed);
+        self.bytes -= memory_bytes_of(&removed);
         Some(removed)
     }
 
     /// Removes the keys of an interval, and passes their versions to `removed` in ascending order.
     pub(super) fn remove_interval(&mut self, interval: &Interval, mut removed: impl FnMut(KeyVersion)) {
         let (mut len, mut bytes, mut key_bytes) = (self.len, self.bytes, self.key_bytes);
-        for version in self.interval(interval) {
-            (len, bytes, key_bytes) = (len - 1, bytes - bytes_of(version), key_bytes - version.key().len());
+        for version in self.scan_interval(interval) {
+            (len, bytes, key_bytes) = (len - 1, bytes - memory_bytes_of(version), key_bytes - version.key().len());
             removed(version.clone());
         }
         // Inner subtrees are removed whole. The keys in the few leaves at both ends are removed one by one, which
@@ -186,7 +187,7 @@ impl Keys {
         if self.len - len > ITEMS_MAX {
             self.root.remove_inner(&interval.start, interval.end.as_deref());
         }
-        let ends: Vec<_> = self.interval(interval).cloned().collect();
+        let ends: Vec<_> = self.scan_interval(interval).cloned().collect();
         ends.iter().for_each(|version| drop(self.remove(version.key())));
         (self.len, self.bytes, self.key_bytes) = (len, bytes, key_bytes);
     }
@@ -196,11 +197,14 @@ impl Keys {
     }
 
     /// The keys of an interval, in ascending order.
-    pub(super) fn interval<'a>(&'a self, interval: &'a Interval) -> impl DoubleEndedIterator<Item = &'a KeyVersion> {
+    pub(super) fn scan_interval<'a>(
+        &'a self,
+        interval: &'a Interval,
+    ) -> impl DoubleEndedIterator<Item = &'a KeyVersion> {
         self.leaves(interval).flatten()
     }
 
-    /// As [`interval`](Self::interval), leaf by leaf.
+    /// As [`scan_interval`](Self::scan_interval), leaf by leaf.
     pub(super) fn leaves<'a>(&'a self, interval: &'a Interval) -> impl DoubleEndedIterator<Item = &'a [KeyVersion]> {
         self.root.leaves(&interval.start, interval.end.as_deref())
     }
@@ -215,7 +219,7 @@ impl Keys {
 
     /// Estimates the number of keys from `start` (inclusive) to `end` (exclusive; `None`: unbounded). Exact for a few
     /// keys. Visits only the nodes near the paths to both ends.
-    pub(super) fn estimate(&self, start: &[u8], end: Option<&[u8]>) -> usize {
+    pub(super) fn estimate_count(&self, start: &[u8], end: Option<&[u8]>) -> usize {
         self.root.count(start, end, |child| child.node.typical_len()).min(self.len)
     }
 }
@@ -302,18 +306,21 @@ impl Node {
         children[first].node_mut().remove_inner(start, end);
     }
 
-    /// Counts the keys from `start` to `end`. `whole` counts a child that lies entirely between the paths to both ends.
-    fn count(&self, start: &[u8], end: Option<&[u8]>, whole: fn(&Child) -> usize) -> usize {
+    /// Counts the keys from `start` to `end`. `count_whole_child` counts a child that lies entirely between the paths
+    /// to both ends.
+    fn count(&self, start: &[u8], end: Option<&[u8]>, count_whole_child: fn(&Child) -> usize) -> usize {
         match self {
             Self::Leaf(versions) => versions_between(versions, start, end).len(),
             Self::Branch(children) => {
                 let (first, last) = children_between(children, start, end);
                 match children.get(first..=last).unwrap_or_default() {
                     [] => 0,
-                    [only] => only.node.count(start, end, whole),
+                    [only] => only.node.count(start, end, count_whole_child),
                     [first, inner @ .., last] => {
-                        let inner: usize = inner.iter().map(whole).sum();
-                        first.node.count(start, None, whole) + inner + last.node.count(&[], end, whole)
+                        let inner: usize = inner.iter().map(count_whole_child).sum();
+                        first.node.count(start, None, count_whole_child)
+                            + inner
+                            + last.node.count(&[], end, count_whole_child)
                     }
                 }
             }
@@ -348,7 +355,7 @@ impl Node {
 }
 
 /// Approximate memory use of a key.
-pub(super) fn bytes_of(version: &KeyVersion) -> usize {
+pub(super) fn memory_bytes_of(version: &KeyVersion) -> usize {
     KEY_OVERHEAD_BYTES + version.key().len() + version.value().len()
 }
 
@@ -411,7 +418,7 @@ mod tests {
                 }
             }
         }
-        let mut keys = Keys::default();
+        let mut keys = KeyTree::default();
         for key in &expected {
             keys.insert(version(key, 1));
         }
@@ -442,7 +449,7 @@ mod tests {
             [descending(&pods), earlier.clone()],
             [descending(&pods), descending(&earlier)],
         ] {
-            let mut keys = Keys::default();
+            let mut keys = KeyTree::default();
             for key in order.iter().flatten() {
                 assert_eq!(keys.insert(version(key, 1)), None);
             }
@@ -456,7 +463,7 @@ mod tests {
     #[test]
     fn keys_that_come_before_each_other_behind_a_full_leaf_share_leaves() {
         for together in [1, 2, 5, 10] {
-            let mut keys = Keys::default();
+            let mut keys = KeyTree::default();
             for number in 0..10 * ITEMS_MAX {
                 keys.insert(version(format!("a{number:04}").as_bytes(), 1));
             }
@@ -473,7 +480,7 @@ mod tests {
     #[test]
     fn keys_that_come_nearly_in_their_order_fill_their_leaves() {
         for late in [2, 4, 8] {
-            let mut keys = Keys::default();
+            let mut keys = KeyTree::default();
             for first in (0..100 * ITEMS_MAX).step_by(late) {
                 for number in (first..first + late).rev() {
                     keys.insert(version(format!("{number:04}").as_bytes(), 1));
@@ -500,7 +507,7 @@ mod tests {
     #[test]
     fn intervals_are_estimated_and_removed_as_in_a_btree_map() {
         let mut rng = fastrand::Rng::with_seed(crate::seed::seed());
-        let (mut keys, mut expected) = (Keys::default(), BTreeMap::new());
+        let (mut keys, mut expected) = (KeyTree::default(), BTreeMap::new());
         for round in 0..30 {
             for _ in 0..[500, 60_000][usize::from(round % 15 == 0)] {
                 let key = any_key(&mut rng, 1_000_000);
@@ -510,7 +517,7 @@ mod tests {
             let interval = Interval { start: start.into(), end: (round % 7 != 6).then(|| end.into()) };
             let within: Vec<_> =
                 expected.values().filter(|existing| interval.contains(existing.key())).cloned().collect();
-            let estimate = keys.estimate(&interval.start, interval.end.as_deref());
+            let estimate = keys.estimate_count(&interval.start, interval.end.as_deref());
             assert!(round > 0 || (within.len() / 8..=within.len() * 8).contains(&estimate), "{estimate}");
             assert_eq!(keys.count(&interval), within.len());
             let copy = keys.clone();
@@ -520,7 +527,7 @@ mod tests {
             assert!(copy.iter().eq(expected.values()));
             expected.retain(|key, _| !interval.contains(key));
             assert!(keys.iter().eq(expected.values()) && expected.keys().all(|key| keys.get(key).is_some()));
-            assert_eq!((keys.len(), keys.bytes()), (expected.len(), expected.values().map(bytes_of).sum()));
+            assert_eq!((keys.len(), keys.bytes()), (expected.len(), expected.values().map(memory_bytes_of).sum()));
             assert_eq!(keys.key_bytes(), expected.keys().map(Vec::len).sum::<usize>());
         }
     }
@@ -528,7 +535,7 @@ mod tests {
     #[test]
     fn random_changes_match_a_btree_map_and_leave_copies_unchanged() {
         let mut rng = fastrand::Rng::with_seed(crate::seed::seed());
-        let (mut keys, mut expected) = (Keys::default(), BTreeMap::new());
+        let (mut keys, mut expected) = (KeyTree::default(), BTreeMap::new());
         let mut copies = Vec::new();
         for step in 1..=40_000 {
             // The tree alternately grows to thousands of keys and shrinks to a few.
@@ -558,8 +565,8 @@ mod tests {
                 } else {
                     Vec::new()
                 };
-                assert!(keys.interval(&interval).eq(within.iter().copied()));
-                assert!(keys.interval(&interval).rev().eq(within.iter().rev().copied()));
+                assert!(keys.scan_interval(&interval).eq(within.iter().copied()));
+                assert!(keys.scan_interval(&interval).rev().eq(within.iter().rev().copied()));
                 assert_eq!(keys.count(&interval), within.len());
             }
         }
@@ -567,7 +574,7 @@ mod tests {
         for (keys, expected) in copies {
             assert!(keys.iter().eq(expected.values()));
             assert_eq!(keys.len(), expected.len());
-            assert_eq!(keys.bytes(), expected.values().map(bytes_of).sum::<usize>());
+            assert_eq!(keys.bytes(), expected.values().map(memory_bytes_of).sum::<usize>());
         }
     }
 }

@@ -2,10 +2,10 @@
 //! deletes the keys of a lease that ends.
 //!
 //! A lease expires when the store time of an entry reaches its deadline. After its first renewal, a lease is *kept* by
-//! the leader, which renews it in memory without log entries. The deadline here is then only the earliest possible
-//! expiry, and the leader extends or expires the lease with a *review* command (see `engine::lease`).
+//! the leader, which renews it in memory without log entries. The replicated deadline is then only the earliest
+//! possible expiry, and the leader extends or expires the lease with a *review* command (see `engine::lease`).
 //!
-//! A put with a TTL creates an *implicit* lease, to which only that key is attached (`of_one_key`).
+//! A put with a TTL creates an *implicit* lease, to which only that key is attached.
 
 use std::fmt;
 use std::ops::Bound;
@@ -30,7 +30,7 @@ const LEASE_BYTES: usize = 340;
 /// Memory overhead of an attached key, besides the copy of its bytes in [`Leases`]. Measured as for [`LEASE_BYTES`].
 pub(super) const ATTACHED_BYTES: usize = 100;
 
-/// All leases. Cloning is free, as for [`Keys`](super::keys::Keys).
+/// All leases. Cloning is free, as for [`KeyTree`](super::keys::KeyTree).
 #[derive(Clone, Default)]
 pub(super) struct Leases {
     by_id: OrdMap<LeaseId, Lease>,
@@ -39,9 +39,9 @@ pub(super) struct Leases {
     attached: OrdSet<(LeaseId, Bytes)>,
     /// The total length of all attached keys.
     attached_bytes: usize,
-    /// The deadline of every lease that the leader does not keep.
+    /// The deadline of every lease that the leader does not renew in memory.
     deadlines: OrdSet<(StoreTime, LeaseId)>,
-    /// The deadline of every lease that the leader keeps.
+    /// The deadline of every lease that the leader renews in memory.
     reviews: OrdSet<(StoreTime, LeaseId)>,
     /// The leases whose record the current entry has changed, possibly with duplicates. Empty between entries.
     dirty: Vec<LeaseId>,
@@ -54,7 +54,7 @@ pub(super) struct Lease {
     pub(super) deadline: StoreTime,
     /// Whether this is the implicit lease of a put with a TTL. It ends with the key's next put or deletion, and no
     /// other key is ever attached to it.
-    pub(super) of_one_key: bool,
+    pub(super) is_implicit: bool,
     /// Whether the leader renews the lease in memory. Never set for an implicit lease.
     pub(super) kept: bool,
     /// Derived from the keys, and not stored in the record.
@@ -68,7 +68,7 @@ pub struct LeaseView<'a> {
     pub id: LeaseId,
     /// How long the lease lives after a grant or a renewal.
     pub ttl: Duration,
-    /// When the lease expires; if the leader keeps it, the earliest possible expiry.
+    /// When the lease expires; if the leader renews it in memory, the earliest possible expiry.
     pub deadline: StoreTime,
     /// Whether the leader renews the lease in its memory, and decides when it expires.
     pub kept: bool,
@@ -114,7 +114,7 @@ impl Leases {
     /// The leases with an ID greater than `after`, sorted by ID. Skips implicit leases.
     pub(super) fn granted_after(&self, after: LeaseId) -> impl Iterator<Item = LeaseView<'_>> {
         let granted =
-            self.by_id.range((Bound::Excluded(after), Bound::Unbounded)).filter(|(_, lease)| !lease.of_one_key);
+            self.by_id.range((Bound::Excluded(after), Bound::Unbounded)).filter(|(_, lease)| !lease.is_implicit);
         granted.map(|(id, lease)| self.view_of(*id, lease))
     }
 
@@ -129,32 +129,32 @@ impl Leases {
     }
 
     /// The first key of a lease from `start` on.
-    pub(super) fn next_key(&self, id: LeaseId, start: &[u8]) -> Option<&Bytes> {
+    pub(super) fn first_key_from(&self, id: LeaseId, start: &[u8]) -> Option<&Bytes> {
         let from = Bound::Included((id, Bytes::copy_from_slice(start)));
         self.attached.range((from, Bound::Unbounded)).next().filter(|(lease, _)| *lease == id).map(|(_, key)| key)
     }
 
-    /// The next lease to expire, with its deadline. Skips leases that the leader keeps.
-    pub(super) fn next_due(&self) -> Option<(StoreTime, LeaseId)> {
+    /// The next lease to expire, with its deadline. Skips leases that the leader renews in memory.
+    pub(super) fn next_to_expire(&self) -> Option<(StoreTime, LeaseId)> {
         self.deadlines.get_min().copied()
     }
 
     /// The number of keys that the next entry deletes by expiring their leases, if its store time is `now`.
-    pub(super) fn keys_due(&self, now: StoreTime) -> u64 {
-        if self.next_due().is_none_or(|(deadline, _)| deadline > now) {
+    pub(super) fn count_keys_expiring_by(&self, now: StoreTime) -> u64 {
+        if self.next_to_expire().is_none_or(|(deadline, _)| deadline > now) {
             return 0;
         }
         let due = self.deadlines.iter().take(EXPIRIES_PER_ENTRY_MAX).take_while(|(deadline, _)| *deadline <= now);
         due.filter_map(|(_, id)| self.by_id.get(id)).map(|lease| lease.key_count).sum()
     }
 
-    /// The first deadline of a lease that the leader keeps.
-    pub(super) fn next_review(&self) -> Option<StoreTime> {
+    /// The first deadline of a lease that the leader renews in memory.
+    pub(super) fn next_review_deadline(&self) -> Option<StoreTime> {
         self.reviews.get_min().map(|(deadline, _)| *deadline)
     }
 
-    /// The leases that the leader keeps, in the order of their deadlines.
-    pub(super) fn to_review(&self) -> impl Iterator<Item = LeaseView<'_>> {
+    /// The leases that the leader renews in memory, in the order of their deadlines.
+    pub(super) fn leases_renewed_in_memory(&self) -> impl Iterator<Item = LeaseView<'_>> {
         self.reviews.iter().filter_map(|(_, id)| self.view(*id))
     }
 
@@ -163,23 +163,23 @@ impl Leases {
     }
 
     /// Creates a lease with an unused ID.
-    pub(super) fn open(&mut self, id: LeaseId, ttl_ms: u64, now: StoreTime, of_one_key: bool) {
+    pub(super) fn open(&mut self, id: LeaseId, ttl_ms: u64, now: StoreTime, is_implicit: bool) {
         let deadline = now.after_ms(ttl_ms);
-        self.by_id.insert(id, Lease { ttl_ms, deadline, of_one_key, kept: false, key_count: 0 });
+        self.by_id.insert(id, Lease { ttl_ms, deadline, is_implicit, kept: false, key_count: 0 });
         self.deadlines.insert((deadline, id));
         self.dirty.push(id);
     }
 
     /// Renews a lease for its full TTL, and returns the TTL; `None` if the lease does not exist. With `kept`, the
-    /// leader keeps the lease from now on, unless it is implicit.
+    /// leader renews the lease in memory from now on, unless the lease is implicit.
     pub(super) fn renew(&mut self, id: LeaseId, now: StoreTime, kept: bool) -> Option<u64> {
         let before = *self.by_id.get(&id)?;
-        let kept = before.kept || (kept && !before.of_one_key);
+        let kept = before.kept || (kept && !before.is_implicit);
         self.change(id, before, Lease { deadline: now.after_ms(before.ttl_ms), kept, ..before });
         Some(before.ttl_ms)
     }
 
-    /// Whether the lease is kept by the leader and still has the deadline that the review saw.
+    /// Whether the leader renews the lease in memory, and the lease still has the deadline that the review saw.
     pub(super) fn matches_review(&self, id: LeaseId, reviewed: StoreTime) -> bool {
         self.by_id.get(&id).is_some_and(|lease| lease.kept && guard!("review-deadline", lease.deadline == reviewed))
     }
@@ -201,8 +201,8 @@ impl Leases {
         }
     }
 
-    /// Ends a lease and returns the number of its keys, which the caller must [take](Self::take_key); `None`: there is
-    /// no such lease.
+    /// Ends a lease and returns the number of its keys, which the caller must [take](Self::pop_key_of_closed_lease);
+    /// `None`: there is no such lease.
     pub(super) fn close(&mut self, id: LeaseId) -> Option<u64> {
         let lease = self.by_id.remove(&id)?;
         self.deadlines_of(&lease).remove(&(lease.deadline, id));
@@ -211,7 +211,7 @@ impl Leases {
     }
 
     /// Removes the first key of a lease that was closed.
-    pub(super) fn take_key(&mut self, id: LeaseId) -> Option<Bytes> {
+    pub(super) fn pop_key_of_closed_lease(&mut self, id: LeaseId) -> Option<Bytes> {
         let key = self.keys_of(id).next()?.clone();
         self.remove_attached(id, key.clone());
         Some(key)
@@ -220,14 +220,14 @@ impl Leases {
     /// Checks that keys may be attached to the lease: it must exist, and must not be implicit.
     pub(super) fn check_attachable(&self, id: LeaseId) -> Result<(), KvError> {
         match self.by_id.get(&id) {
-            Some(lease) if !lease.of_one_key => Ok(()),
+            Some(lease) if !lease.is_implicit => Ok(()),
             _ => Err(KvError::LeaseNotFound { lease: id }),
         }
     }
 
     /// The TTL of an implicit lease; `None` for any other lease.
-    pub(super) fn own_ttl_ms(&self, id: LeaseId) -> Option<u64> {
-        self.by_id.get(&id).filter(|lease| lease.of_one_key).map(|lease| lease.ttl_ms)
+    pub(super) fn implicit_lease_ttl_ms(&self, id: LeaseId) -> Option<u64> {
+        self.by_id.get(&id).filter(|lease| lease.is_implicit).map(|lease| lease.ttl_ms)
     }
 
     /// Attaches a key that is attached to no lease.
@@ -244,7 +244,7 @@ impl Leases {
         self.remove_attached(id, key);
         if let Some(lease) = self.by_id.get_mut(&id) {
             lease.key_count -= 1;
-            if lease.of_one_key {
+            if lease.is_implicit {
                 self.close(id);
             }
         }
@@ -257,7 +257,7 @@ impl Leases {
     }
 
     /// Takes the records that the current entry has changed, sorted by ID.
-    pub(super) fn take_records(&mut self) -> impl Iterator<Item = Record> + use<'_> {
+    pub(super) fn take_dirty_records(&mut self) -> impl Iterator<Item = Record> + use<'_> {
         let mut dirty = std::mem::take(&mut self.dirty);
         dirty.sort_unstable();
         dirty.dedup();
@@ -276,33 +276,33 @@ impl Leases {
     pub(super) fn restore(&mut self, id: LeaseId, record: &Bytes) -> Result<(), Violation> {
         let stored = v1::StoredLease::decode(record.clone())
             .map_err(|error| Violation::Record { key: RecordKey::Lease(id), message: error.to_string() })?;
-        let v1::StoredLease { ttl_ms, deadline_ns, of_one_key, kept } = stored;
+        let v1::StoredLease { ttl_ms, deadline_ns, of_one_key: is_implicit, kept } = stored;
         let deadline = StoreTime::from_nanos(deadline_ns);
-        let lease = Lease { ttl_ms, deadline, of_one_key, kept, key_count: 0 };
+        let lease = Lease { ttl_ms, deadline, is_implicit, kept, key_count: 0 };
         self.deadlines_of(&lease).insert((deadline, id));
         self.by_id.insert(id, lease);
         Ok(())
     }
 
-    /// Checks the invariants that hold between entries. `last` is the greatest ID assigned so far.
-    pub(super) fn validate(&self, now: StoreTime, last: LeaseId) -> Result<(), Violation> {
+    /// Checks the invariants that hold between entries. `last_id` is the greatest ID assigned so far.
+    pub(super) fn validate(&self, now: StoreTime, last_id: LeaseId) -> Result<(), Violation> {
         let mut keys = 0;
         for (id, lease) in &self.by_id {
             let violation = |rule| Err(Violation::Record { key: RecordKey::Lease(*id), message: String::from(rule) });
-            if *id == LeaseId(0) || *id > last {
+            if *id == LeaseId(0) || *id > last_id {
                 return violation("its id was given");
             }
             if lease.key_count != self.keys_of(*id).count() as u64 {
                 return violation("it counts the keys attached to it");
             }
-            if lease.of_one_key && lease.key_count != 1 {
+            if lease.is_implicit && lease.key_count != 1 {
                 return violation("one made by a put has one key");
             }
             let deadlines = if lease.kept { &self.reviews } else { &self.deadlines };
             if lease.deadline > now.after_ms(lease.ttl_ms) || !deadlines.contains(&(lease.deadline, *id)) {
                 return violation("it is due when its deadline says, within its time to live");
             }
-            if lease.kept && lease.of_one_key {
+            if lease.kept && lease.is_implicit {
                 return violation("one made by a put is not left to the leader");
             }
             keys += lease.key_count;
@@ -329,7 +329,7 @@ impl Leases {
 
 impl RecordValue for Lease {
     fn encode(&self) -> Vec<u8> {
-        let Self { ttl_ms, deadline, of_one_key, kept, .. } = *self;
-        v1::StoredLease { ttl_ms, deadline_ns: deadline.as_nanos(), of_one_key, kept }.encode_to_vec()
+        let Self { ttl_ms, deadline, is_implicit, kept, .. } = *self;
+        v1::StoredLease { ttl_ms, deadline_ns: deadline.as_nanos(), of_one_key: is_implicit, kept }.encode_to_vec()
     }
 }

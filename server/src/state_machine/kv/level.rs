@@ -1,4 +1,6 @@
-//! The [feature level](crate::feature_level) that a command needs, and the one that a store uses.
+//! Computes the [feature level](crate::feature_level) that a member needs to apply a command, and the highest level
+//! that a store already uses. Feature levels keep a cluster of mixed versions from logging a command that an older
+//! member cannot apply.
 
 use d_engine_proto::v1::{self, command::Command, plan_step::Step, txn_operation::Operation};
 
@@ -7,7 +9,7 @@ use crate::feature_level::FeatureLevel;
 
 /// The level that a member needs to apply a command. Both branches of a transaction count.
 #[inline]
-pub(crate) fn level_of(command: &Command) -> FeatureLevel {
+pub(crate) fn required_feature_level(command: &Command) -> FeatureLevel {
     match command {
         Command::Put(_)
         | Command::Delete(_)
@@ -53,7 +55,7 @@ impl Store {
     /// The highest level in use, which every member therefore supports.
     pub(crate) fn feature_level(&self) -> FeatureLevel {
         match self.state.feature_level() {
-            FeatureLevel::Users if self.access.has_current_hash() => FeatureLevel::Bcrypt,
+            FeatureLevel::Users if self.access.has_bcrypt_password_hash() => FeatureLevel::Bcrypt,
             level => level,
         }
     }

@@ -32,15 +32,17 @@ use super::error::KvError;
 use super::past::PastRevision;
 use super::store::Store;
 use crate::state_machine::{AppliedState, CommittedEntry, StateMachine, StoreTime, name};
-use crate::storage::memory_limit::{LoadGuard, MemoryLimit};
-use crate::storage::versions::{Change, Corruption, StoreState, Submission, VersionStore, is_history, verify_copy};
+use crate::storage::memory_limit::{LoadMemoryGuard, MemoryLimit};
+use crate::storage::versions::{
+    Change, CorruptionFlag, StoreState, Submission, VersionStore, is_history_directory, verify_checkpoint,
+};
 use crate::storage::{LogPosition, StorageError};
 use crate::trace;
 
 /// The name of the history's subdirectory in a snapshot.
-pub(crate) const VERSIONS: &str = "versions";
+pub(crate) const SNAPSHOT_HISTORY_DIRECTORY: &str = "versions";
 /// The interval at which `close` checks whether the history still has readers.
-const CLOSING_PAUSE: Duration = Duration::from_millis(1);
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The built-in key-value state machine.
 pub struct KvStateMachine {
@@ -48,13 +50,14 @@ pub struct KvStateMachine {
     current: Arc<RwLock<Store>>,
     /// Held while an entry is applied, so that changing the store and notifying its subscribers are one step.
     applying: Mutex<()>,
-    /// The history. A snapshot replaces it together with `current`, and first.
+    /// The MVCC history on disk. Installing a snapshot replaces this field and then `current`, under the write lock of
+    /// `current`.
     versions: ArcSwap<VersionStore>,
-    /// A copy of the counter in `versions`. A reader that loaded `versions` could become its last owner, and would then
-    /// have to close RocksDB.
+    /// A copy of the history's count of replaced bytes. A reader that loaded `versions` to get the count could become
+    /// its last owner, and would then have to close RocksDB.
     replaced_bytes: AtomicU64,
-    /// A clone of the corruption flag of `versions`, for the same reason.
-    corruption: Mutex<Corruption>,
+    /// A clone of the corruption flag of `versions`, so that readers need not load `versions` for the flag either.
+    corruption: Mutex<CorruptionFlag>,
     /// The directory of the history. After a snapshot is installed, `versions` may temporarily be in another directory.
     path: PathBuf,
     /// The most recent changes to `current`.
@@ -114,17 +117,17 @@ impl KvStateMachine {
     /// # Errors
     /// [`StorageError::Corrupt`] or [`StorageError::Io`].
     pub fn load(versions: VersionStore) -> Result<Self, StorageError> {
-        Self::load_within(versions, MemoryLimit::OFF)
+        Self::load_with_memory_limit(versions, MemoryLimit::OFF)
     }
 
     /// As [`load`](Self::load), but fails before memory runs out.
-    pub(crate) fn load_within(versions: VersionStore, memory: MemoryLimit) -> Result<Self, StorageError> {
+    pub(crate) fn load_with_memory_limit(versions: VersionStore, memory: MemoryLimit) -> Result<Self, StorageError> {
         let store = load_store(&versions, memory)?;
         let (revision, _) = watch::channel(store.revision());
         let (due, _) = watch::channel(store.due());
-        let (access, _) = watch::channel(store.access().state());
+        let (access, _) = watch::channel(store.access().mode_and_revision());
         let checks_permissions = AtomicBool::new(store.access().mode() != AccessMode::Off);
-        let change_cache = Arc::new(ChangeCache::after(store.revision()));
+        let change_cache = Arc::new(ChangeCache::empty_at(store.revision()));
         let bytes = AtomicU64::new(store.bytes());
         let current = Arc::new(RwLock::new(store));
         let (applying, expired) = (Mutex::new(()), AtomicU64::new(0));
@@ -168,12 +171,15 @@ impl KvStateMachine {
     }
 
     /// A handle for a reader that may outlive the state machine. The rules of [`with_store`](Self::with_store) apply.
-    pub(crate) fn shared_store(&self) -> Weak<RwLock<Store>> {
+    pub(crate) fn weak_store_handle(&self) -> Weak<RwLock<Store>> {
         Arc::downgrade(&self.current)
     }
 
     /// Changes the store without a log entry. The store must not have any readers or watches yet.
-    pub(super) fn replace(&self, change: impl FnOnce(&mut Store) -> Submission) -> Result<StoreState, StorageError> {
+    pub(super) fn modify_without_log_entry(
+        &self,
+        change: impl FnOnce(&mut Store) -> Submission,
+    ) -> Result<StoreState, StorageError> {
         let _applying = self.applying.lock();
         let submission = change(&mut self.current.write());
         let state = submission.state.clone();
@@ -206,47 +212,48 @@ impl KvStateMachine {
     /// if some of them were evicted from memory, and have to be read from the history.
     #[must_use]
     pub fn changes_after(&self, revision: Revision) -> Option<Vec<Arc<Vec<Change>>>> {
-        self.change_cache.after_revision(revision).map(unshared)
+        self.change_cache.changes_after(revision).map(unshare_deletions)
     }
 
     /// As [`changes_after`](Self::changes_after), but only as many entries as it takes to reach `bytes_max`, and at
     /// least one if there is one.
     #[must_use]
     pub fn changes_after_within(&self, revision: Revision, bytes_max: usize) -> Option<Vec<Arc<Vec<Change>>>> {
-        self.shared_changes_after(revision, bytes_max).map(unshared)
+        self.shared_changes_after(revision, bytes_max).map(unshare_deletions)
     }
 
-    /// As [`changes_after_within`](Self::changes_after_within), with [shared deletions](Change::shared_deletion).
+    /// As [`changes_after_within`](Self::changes_after_within), but without copying: the deletions of one revision may
+    /// still [share a tombstone](Change::shared_deletion).
     pub(crate) fn shared_changes_after(&self, revision: Revision, bytes_max: usize) -> Option<Vec<Arc<Vec<Change>>>> {
-        self.change_cache.after_revision_within(revision, bytes_max.max(1))
+        self.change_cache.changes_after_up_to_bytes(revision, bytes_max.max(1))
     }
 
-    /// Frees the keys that the last entry has deleted as soon as possible, if there are many. Otherwise they would be
-    /// freed only by the next change, which a node that is out of memory may never admit. Does not block.
+    /// Frees the keys that the last entry has deleted as soon as possible, if there are many. Otherwise only the next
+    /// change would free them, and a node that is out of memory may reject every further change. Does not block.
     pub(crate) fn free_deleted_keys(&self) {
-        if let Some(changes) = self.change_cache.take_oversized() {
+        if let Some(changes) = self.change_cache.take_oversized_entry() {
             self.versions.load().begin_flush();
             crate::work::spawn_blocking(move || drop(changes));
         }
     }
 
     /// Evicts most of the cached changes if hardly any were added or read since the last call. Does not block.
-    pub(crate) fn free_idle_changes(&self) {
-        let idle = self.change_cache.take_idle();
+    pub(crate) fn shrink_change_cache_if_idle(&self) {
+        let idle = self.change_cache.evict_if_idle();
         if !idle.is_empty() {
             crate::work::spawn_blocking(move || drop(idle));
         }
     }
 
     /// The flag through which readers report corruption of the current history.
-    pub(crate) fn corruption(&self) -> Corruption {
+    pub(crate) fn corruption(&self) -> CorruptionFlag {
         self.corruption.lock().clone()
     }
 
     /// Whether there is enough free memory for a watch to read more of a large revision from the history. Measures the
     /// memory.
     pub(crate) fn has_memory_for_history(&self) -> bool {
-        let deletion_bytes = self.with_store(Store::deletion_bytes);
+        let deletion_bytes = self.with_store(Store::memory_to_delete_all_keys);
         self.memory.measure().iter().all(|usage| usage.can_read_history(deletion_bytes))
     }
 
@@ -254,7 +261,7 @@ impl KvStateMachine {
     #[cfg(test)]
     pub(crate) fn with_change_cache_bytes(self, bytes_max: usize) -> Self {
         Self {
-            change_cache: Arc::new(ChangeCache::after(self.with_store(Store::revision)).with_limit(bytes_max)),
+            change_cache: Arc::new(ChangeCache::empty_at(self.with_store(Store::revision)).with_limit(bytes_max)),
             ..self
         }
     }
@@ -284,13 +291,13 @@ impl KvStateMachine {
         let closed = VersionStore::closed(self.versions.load().path());
         let versions = self.versions.swap(Arc::new(closed));
         if cfg!(simulation) {
-            // The simulation's only thread would wait for itself. Its readers end with the runtime, before the next
-            // start.
+            // The simulation has only one thread, so waiting for the readers would deadlock. Its readers end with the
+            // runtime, before the next start.
             return;
         }
         // A history that a snapshot has replaced may also still have readers, and the next start needs its path.
         while Arc::strong_count(&versions) > 1 || versions.has_open_predecessor(&self.path) {
-            std::thread::park_timeout(CLOSING_PAUSE);
+            std::thread::park_timeout(CLOSE_POLL_INTERVAL);
         }
     }
 
@@ -319,7 +326,7 @@ impl KvStateMachine {
     }
 
     /// Subscribes to a value that changes whenever a user may have gained or lost a permission.
-    pub(crate) fn access_changes(&self) -> watch::Receiver<(AccessMode, u64)> {
+    pub(crate) fn subscribe_to_permission_changes(&self) -> watch::Receiver<(AccessMode, u64)> {
         self.access.subscribe()
     }
 
@@ -337,7 +344,7 @@ impl KvStateMachine {
     }
 
     /// The numbers of keys put and of keys deleted since the node started, including in replayed entries.
-    pub(crate) fn changed_keys(&self) -> (u64, u64) {
+    pub(crate) fn put_and_delete_counts(&self) -> (u64, u64) {
         (self.puts.load(Ordering::Relaxed), self.deletes.load(Ordering::Relaxed))
     }
 
@@ -376,11 +383,11 @@ impl fmt::Debug for KvStateMachine {
 
 impl StateMachine for KvStateMachine {
     fn state_machine_name(&self) -> &'static str {
-        name::KEY_VALUE
+        name::KV_STORE_NAME
     }
 
     fn applied(&self) -> AppliedState {
-        name::record_store_call();
+        name::mark_kv_store_applied_called();
         applied_state(self.with_store(|store| store.state().clone()))
     }
 
@@ -394,20 +401,28 @@ impl StateMachine for KvStateMachine {
             let effects = store.apply(entry);
             #[cfg(simulation)]
             store.inspect(entry, &effects);
-            let checked = (store.checked() == Some(entry.position.index)).then(|| Arc::new(store.clone()));
-            (effects, store.state().clone(), store.due(), store.bytes(), store.access().state(), checked)
+            let state_to_check = (store.checked() == Some(entry.position.index)).then(|| Arc::new(store.clone()));
+            (
+                effects,
+                store.state().clone(),
+                store.due(),
+                store.bytes(),
+                store.access().mode_and_revision(),
+                state_to_check,
+            )
         };
-        let (effects, state, due, bytes, access, checked) = if self.with_store(|store| store.is_slow_to_apply(entry)) {
-            let mut next = self.with_store(Store::clone);
-            self.memory.warn_unless_deletion_fits(next.deletion_bytes_of(entry));
-            let applied = apply(&mut next);
-            let old = mem::replace(&mut *self.current.write(), next);
-            // Dropping the old store is slow too, so it happens after the lock is released.
-            drop(old);
-            applied
-        } else {
-            apply(&mut self.current.write())
-        };
+        let (effects, state, due, bytes, access, state_to_check) =
+            if self.with_store(|store| store.is_slow_to_apply(entry)) {
+                let mut next = self.with_store(Store::clone);
+                self.memory.warn_unless_deletion_fits(next.memory_for_deletions_in(entry));
+                let applied = apply(&mut next);
+                let old = mem::replace(&mut *self.current.write(), next);
+                // Dropping the old store is slow too, so it happens after the lock is released.
+                drop(old);
+                applied
+            } else {
+                apply(&mut self.current.write())
+            };
         let Effects { answers, changes, records, expired, traced } = effects;
         let revision = state.revision;
         self.bytes.store(bytes, Ordering::Relaxed);
@@ -420,7 +435,7 @@ impl StateMachine for KvStateMachine {
         // Publish the store first, then the changes, then the revision: a reader that sees a revision finds its
         // changes, and a reader that sees a change finds it in the store.
         let changes = Arc::new(changes);
-        if let Some(store) = checked {
+        if let Some(store) = state_to_check {
             *self.check.lock() = Some((entry.position.index, store));
             self.check_requested.notify_one();
         }
@@ -432,7 +447,7 @@ impl StateMachine for KvStateMachine {
             self.due.send_replace(due);
         }
         self.expired.fetch_add(expired as u64, Ordering::Relaxed);
-        // The deletion that consumes revision 1 for etcd's clients removes no key, and is not counted.
+        // A deletion of the empty key, which only advances the revision, removes no key and is not counted.
         let (puts, deletes) = changes.iter().fold((0, 0), |(puts, deletes), change| match change.after() {
             Some(_) => (puts + 1, deletes),
             None => (puts, deletes + u64::from(change.before.is_some())),
@@ -474,16 +489,18 @@ impl StateMachine for KvStateMachine {
     }
 
     fn save(&self, directory: &Path) -> Result<AppliedState, StorageError> {
-        Ok(applied_state(self.history().checkpoint(&directory.join(VERSIONS))?))
+        Ok(applied_state(self.history().checkpoint(&directory.join(SNAPSHOT_HISTORY_DIRECTORY))?))
     }
 
     /// Reads are served from the old store until the new one is loaded, so both are in memory for a while.
     fn restore(&self, directory: &Path) -> Result<(), StorageError> {
         let _applying = self.applying.lock();
         let load = |copy: &VersionStore| load_store(copy, MemoryLimit::OFF);
-        let (versions, store) = VersionStore::install_validated(&self.path, &directory.join(VERSIONS), load)?;
+        let (versions, store) =
+            VersionStore::install_validated(&self.path, &directory.join(SNAPSHOT_HISTORY_DIRECTORY), load)?;
         *self.corruption.lock() = versions.corruption();
-        let (revision, due, bytes, access) = (store.revision(), store.due(), store.bytes(), store.access().state());
+        let (revision, due, bytes, access) =
+            (store.revision(), store.due(), store.bytes(), store.access().mode_and_revision());
         let mut current = self.current.write();
         // Replace both under the lock, so that a read at a past revision finds the history that belongs to its store.
         let old_versions = self.versions.swap(Arc::new(versions));
@@ -492,7 +509,7 @@ impl StateMachine for KvStateMachine {
         self.bytes.store(bytes, Ordering::Relaxed);
         self.replaced_bytes.store(0, Ordering::Relaxed);
         self.publish_access(access);
-        // This is slow, so it happens after the lock is released.
+        // Removing the old history and freeing the old store are slow, so both happen after the lock is released.
         old_versions.retire();
         drop((old_versions, old));
         self.change_cache.reset(revision);
@@ -502,14 +519,14 @@ impl StateMachine for KvStateMachine {
     }
 }
 
-/// Verifies every record that [`KvStateMachine::save`] wrote to `directory`, also as part of an application's state
-/// machine. Accepts the files of any other state machine. Blocks.
+/// Verifies every record that [`KvStateMachine::save`] wrote to `directory`, also if an application's state machine
+/// wraps the key-value store. The snapshot of any other state machine passes unchecked. Blocks.
 pub(crate) fn verify_snapshot(directory: &Path) -> Result<(), StorageError> {
-    let history = directory.join(VERSIONS);
-    if is_history(&history) { verify_copy(&history, &history) } else { Ok(()) }
+    let history = directory.join(SNAPSHOT_HISTORY_DIRECTORY);
+    if is_history_directory(&history) { verify_checkpoint(&history, &history) } else { Ok(()) }
 }
 
-fn unshared(mut entries: Vec<Arc<Vec<Change>>>) -> Vec<Arc<Vec<Change>>> {
+fn unshare_deletions(mut entries: Vec<Arc<Vec<Change>>>) -> Vec<Arc<Vec<Change>>> {
     for changes in entries.iter_mut().filter(|changes| changes.iter().any(|change| change.after().is_none())) {
         *changes = Arc::new(changes.iter().map(Change::unshared).collect());
     }
@@ -525,7 +542,7 @@ fn applied_state(state: StoreState) -> AppliedState {
 fn load_store(versions: &VersionStore, memory: MemoryLimit) -> Result<Store, StorageError> {
     let restored = Store::restore(versions.recovered().clone(), &versions.recovered_records()?);
     let mut store = restored.map_err(|violation| versions.contradiction(violation.to_string()))?;
-    let (guard, mut restored_bytes) = (LoadGuard::new(memory), 0);
+    let (guard, mut restored_bytes) = (LoadMemoryGuard::new(memory), 0);
     versions.load(
         |version| guard.admit(Store::bytes_of_key(version)),
         |version| {

@@ -47,8 +47,8 @@ pub(crate) use access::{Access, Author, KeyPermission, ROOT, Requirement};
 pub use access::{AccessError, Denied};
 pub(crate) use budget::{borrowed_key_value, check_response_size, key_only, key_value};
 pub(crate) use collector::{CollectedRange, ReadBudget};
-pub(crate) use cost::{key_of_put, revoked_lease};
-pub(crate) use epoch::epoch_of_bump;
+pub(crate) use cost::{key_of_put, lease_revoked_by};
+pub(crate) use epoch::epoch_after_revision_bump;
 #[doc(hidden)]
 pub use epoch::{REVISION_GAP, revision_at};
 #[doc(hidden)]
@@ -62,14 +62,14 @@ pub(crate) use importer::Importer;
 #[cfg(simulation)]
 pub use inspection::{Applied, ON_APPLIED};
 pub(crate) use interval::Interval;
-pub(crate) use key_access::{AccessesKeys, KeyAccess, Keys, any_access, keys_of_command};
+pub(crate) use key_access::{AccessesKeys, KeyAccess, Keys, any_key_access, key_accesses_of};
 #[doc(hidden)]
 pub use leases::LeaseView;
-pub(crate) use level::level_of;
+pub(crate) use level::required_feature_level;
 pub use machine::KvStateMachine;
 #[doc(hidden)]
 pub use machine::ReadPoint;
-pub(crate) use machine::{VERSIONS, verify_snapshot};
+pub(crate) use machine::{SNAPSHOT_HISTORY_DIRECTORY, verify_snapshot};
 pub(crate) use page::Page;
 #[doc(hidden)]
 pub use past::{PastRevision, PastStore};

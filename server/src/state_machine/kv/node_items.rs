@@ -1,4 +1,4 @@
-//! A sorted array of keyed items: one node of the B+ tree [`Keys`](super::keys::Keys).
+//! A sorted array of keyed items: one node of the B+ tree [`KeyTree`](super::keys::KeyTree).
 //!
 //! A search compares eight-byte key prefixes in a contiguous array, and rarely reads a key itself, which would be a
 //! cache miss. If all keys share their first bytes, as in `/registry/pods/…`, the prefixes start after the shared part.
@@ -14,7 +14,7 @@ pub(super) const ITEMS_MAX: usize = 36;
 
 /// An insertion before at most this many greater keys still counts as sequential. With a larger number, nodes would be
 /// less full when keys arrive in random order.
-const LATE_MAX: usize = 8;
+const OUT_OF_ORDER_KEYS_MAX: usize = 8;
 
 /// An item of a node.
 pub(super) trait Keyed {
@@ -64,7 +64,7 @@ impl<T: Keyed> NodeItems<T> {
         if self.is_full() {
             // For sequential or nearly sequential keys, split at the new key: that leaves the left node full or nearly
             // full.
-            let middle = if at + LATE_MAX >= ITEMS_MAX { at } else { ITEMS_MAX / 2 };
+            let middle = if at + OUT_OF_ORDER_KEYS_MAX >= ITEMS_MAX { at } else { ITEMS_MAX / 2 };
             let mut right = self.split_off(middle);
             let (half, at) = if at < middle { (self, at) } else { (&mut right, at - middle) };
             half.insert(at, item);

@@ -1,4 +1,5 @@
-//! Pagination of range reads.
+//! Pagination of range reads: fills one page of keys within the size limits of a response, and computes where the next
+//! page begins.
 
 use bytes::Bytes;
 use d_engine_proto::v1;
@@ -6,7 +7,7 @@ use d_engine_proto::v1;
 use super::budget::{AnswerBudget, key_only, key_value};
 use super::command::{RangePart, RangeQuery};
 use super::error::KvError;
-use super::keys::Keys;
+use super::keys::KeyTree;
 use super::read::KeySource;
 use crate::storage::versions::{KeyVersion, ScanOrder};
 
@@ -24,7 +25,7 @@ pub(crate) struct Page {
 
 impl Page {
     /// The page of a count-only request.
-    pub(super) fn of_count(count: u64) -> Self {
+    pub(super) fn count_only(count: u64) -> Self {
         Self { versions: Vec::new(), with_values: false, count: Some(count), next: None }
     }
 }
@@ -39,11 +40,11 @@ impl From<Page> for v1::RangeResponse {
 }
 
 /// Reads from memory, so there are no storage errors.
-impl KeySource for &Keys {
+impl KeySource for &KeyTree {
     type Error = KvError;
 
     fn get(&self, key: &[u8]) -> Result<Option<KeyVersion>, KvError> {
-        Ok(Keys::get(self, key).cloned())
+        Ok(KeyTree::get(self, key).cloned())
     }
 
     fn range(&self, query: &RangeQuery, budget: &mut AnswerBudget) -> Result<v1::RangeResponse, KvError> {
@@ -51,13 +52,13 @@ impl KeySource for &Keys {
     }
 }
 
-impl Keys {
+impl KeyTree {
     pub(super) fn page(&self, query: &RangeQuery, budget: &mut AnswerBudget) -> Result<Page, KvError> {
         if query.part == RangePart::Count {
-            return Ok(Page::of_count(self.count(&query.interval) as u64));
+            return Ok(Page::count_only(self.count(&query.interval) as u64));
         }
-        let mut versions = self.interval(&query.interval).cloned();
-        fill(query, budget, || {
+        let mut versions = self.scan_interval(&query.interval).cloned();
+        fill_page(query, budget, || {
             Ok(match query.order {
                 ScanOrder::Ascending => versions.next(),
                 ScanOrder::Descending => versions.next_back(),
@@ -68,7 +69,7 @@ impl Keys {
 
 /// Fills a page with the versions that `next` yields in the query's order. Fetches only one version more than the page
 /// holds, so reading an interval page by page costs no more than reading it at once.
-pub(super) fn fill<E: From<KvError>>(
+pub(super) fn fill_page<E: From<KvError>>(
     query: &RangeQuery,
     budget: &mut AnswerBudget,
     mut next: impl FnMut() -> Result<Option<KeyVersion>, E>,
@@ -76,9 +77,9 @@ pub(super) fn fill<E: From<KvError>>(
     let with_values = query.part == RangePart::KeysAndValues;
     let (mut versions, mut count) = (Vec::new(), 0);
     while let Some(version) = next()? {
-        if query.limit == Some(count) || !budget.take_on_page(&version, with_values)? {
+        if query.limit == Some(count) || !budget.try_charge_to_page(&version, with_values)? {
             let next = bound_of_next_page(query, versions.last(), &version);
-            budget.take(next.len() as u64)?;
+            budget.charge(next.len() as u64)?;
             return Ok(Page { versions, with_values, count: None, next: Some(next) });
         }
         versions.push(version);
@@ -112,7 +113,7 @@ mod tests {
         let interval = Interval { start: Bytes::new(), end: None };
         let query = RangeQuery { interval, limit: Some(3), order: ScanOrder::Ascending, part: RangePart::Keys };
         let mut fetched = 0;
-        let page = fill::<KvError>(&query, &mut AnswerBudget::default(), || {
+        let page = fill_page::<KvError>(&query, &mut AnswerBudget::default(), || {
             fetched += 1;
             Ok(Some(version(fetched)))
         });

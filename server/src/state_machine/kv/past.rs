@@ -1,4 +1,4 @@
-//! Reads at a past revision.
+//! Reads the key-value store at a past revision (an MVCC snapshot read).
 //!
 //! The versions at revision R are two sets: the current versions that were written up to R, and the versions written up
 //! to R that a later change has replaced. No key is in both sets, and only a key's first change after R contributes to
@@ -59,14 +59,15 @@ impl PastRevision {
     /// # Errors
     /// [`ReadError::NotWritten`] if `timeout` passes first; [`ReadError::Storage`] if writing the history has failed.
     pub fn wait(self, timeout: Duration) -> Result<PastStore, ReadError> {
-        let past = self.in_memory().with_disk(timeout, None);
-        past.history(past.revision())?;
+        let not_cancellable = None;
+        let past = self.into_memory_only_store().allow_disk_reads(timeout, not_cancellable.clone());
+        past.wait_for_history(past.revision())?;
         // A read may also have to wait for later changes to be written.
-        Ok(past.with_disk(timeout.max(CALL_TIMEOUT_DEFAULT), None))
+        Ok(past.allow_disk_reads(timeout.max(CALL_TIMEOUT_DEFAULT), not_cancellable))
     }
 
     /// A store whose reads fail with [`ReadError::GivenUp`] if they need the disk.
-    pub(crate) fn in_memory(self) -> PastStore {
+    pub(crate) fn into_memory_only_store(self) -> PastStore {
         PastStore { at: self, timeout: None, requester: None }
     }
 }
@@ -97,7 +98,7 @@ enum Replaced<'a> {
 impl PastStore {
     /// Allows reads to use the disk. A scan of the whole history may take minutes, so reads fail with
     /// [`ReadError::GivenUp`] once the target of `requester` is dropped.
-    pub(crate) fn with_disk(self, timeout: Duration, requester: Option<Weak<()>>) -> Self {
+    pub(crate) fn allow_disk_reads(self, timeout: Duration, requester: Option<Weak<()>>) -> Self {
         Self { timeout: Some(timeout), requester, ..self }
     }
 
@@ -107,14 +108,15 @@ impl PastStore {
         self.at.revision
     }
 
-    /// The clone of the store that reads correct by the changes since the revision.
+    /// A clone of the store at a later revision. A read starts from this clone, and undoes the changes since its own
+    /// revision.
     pub(super) fn newer_store(&self) -> &Store {
         &self.at.newer_store
     }
 
     /// Loads the complete version of a key whose value was [deferred](CollectedRange::deferred).
     pub(crate) fn read_deferred(&self, version: &KeyVersion) -> Result<KeyVersion, ReadError> {
-        self.unless_compacted(self.load(version.key(), version.mod_revision))
+        self.fail_if_compacted_meanwhile(self.load(version.key(), version.mod_revision))
     }
 
     /// Collects the keys of an interval with the cheapest strategy: a point lookup, a scan, or a pass over the later
@@ -126,7 +128,7 @@ impl PastStore {
     ) -> Result<CollectedRange, ReadError> {
         if let Some(key) = interval.one_key() {
             let version = self.version(key)?;
-            version.iter().try_for_each(|version| collector.add_past(version))?;
+            version.iter().try_for_each(|version| collector.add_past_version(version))?;
             Ok(collector.finish(version.is_some().into()))
         } else if self.is_scan_cheaper(interval) {
             self.collect_by_scan(interval, collector)
@@ -139,7 +141,7 @@ impl PastStore {
     /// much has changed.
     fn is_scan_cheaper(&self, interval: &Interval) -> bool {
         let PastRevision { revision, newer_store, change_cache, versions, .. } = &self.at;
-        if *revision >= change_cache.start() {
+        if *revision >= change_cache.start_revision() {
             return false;
         }
         let bytes = versions.version_bytes(&interval.start, interval.end.as_deref());
@@ -153,11 +155,11 @@ impl PastStore {
         mut collector: RangeCollector<'_>,
     ) -> Result<CollectedRange, ReadError> {
         let (mut cursor, mut count) = (self.scan(interval)?, 0);
-        while let Some(version) = self.advance(&mut cursor)? {
+        while let Some(version) = self.next_scanned_version(&mut cursor)? {
             count += 1;
-            collector.add_past(&version)?;
+            collector.add_past_version(&version)?;
         }
-        collector.load(|key, revision| self.load(key, revision))?;
+        collector.load_missing_versions(|key, revision| self.load(key, revision))?;
         Ok(collector.finish(count))
     }
 
@@ -167,24 +169,29 @@ impl PastStore {
         mut collector: RangeCollector<'_>,
     ) -> Result<CollectedRange, ReadError> {
         let (keys, revision) = (&self.at.newer_store.keys, self.revision());
-        collector.add_current(keys.interval(interval).filter(|version| version.mod_revision <= revision), || Ok(()))?;
+        collector.add_current_versions(
+            keys.scan_interval(interval).filter(|version| version.mod_revision <= revision),
+            || Ok(()),
+        )?;
         let mut net_deleted = 0;
         self.for_each_later_change(|key, deletes, replaced| {
             if !interval.contains(key) {
                 return Ok(());
             }
             net_deleted += i64::from(replaced.is_some()) - i64::from(!deletes);
-            match replaced.filter(|_| collector.may_want(key)) {
-                Some(Replaced::InMemory(version)) if version.mod_revision <= revision => collector.add_past(version)?,
-                Some(Replaced::OnDisk(put)) if put <= revision && collector.decides_by_index() => {
-                    collector.add_indexed(key, put)?;
+            match replaced.filter(|_| collector.may_include_key(key)) {
+                Some(Replaced::InMemory(version)) if version.mod_revision <= revision => {
+                    collector.add_past_version(version)?;
                 }
-                Some(Replaced::OnDisk(put)) if put <= revision => collector.add_past(&self.load(key, put)?)?,
+                Some(Replaced::OnDisk(put)) if put <= revision && collector.can_select_by_index_entry() => {
+                    collector.add_index_entry(key, put)?;
+                }
+                Some(Replaced::OnDisk(put)) if put <= revision => collector.add_past_version(&self.load(key, put)?)?,
                 _ => {}
             }
             Ok(())
         })?;
-        collector.load(|key, revision| self.load(key, revision))?;
+        collector.load_missing_versions(|key, revision| self.load(key, revision))?;
         Ok(collector.finish((keys.count(interval) as u64).saturating_add_signed(net_deleted)))
     }
 
@@ -194,26 +201,28 @@ impl PastStore {
         &self,
         mut visit: impl FnMut(&[u8], bool, Option<Replaced<'_>>) -> Result<(), ReadError>,
     ) -> Result<(), ReadError> {
-        let (mut done, last) = (self.revision(), self.at.newer_store.revision());
-        while done < last {
+        let (mut visited_through, last) = (self.revision(), self.at.newer_store.revision());
+        while visited_through < last {
             self.check_cancelled()?;
-            let entries = self.at.change_cache.after_revision_within(done, CACHE_STEP_BYTES).unwrap_or_default();
+            let entries =
+                self.at.change_cache.changes_after_up_to_bytes(visited_through, CACHE_STEP_BYTES).unwrap_or_default();
             if let Some(newest) = entries.last().and_then(|changes| changes.last()) {
                 let changes = entries.iter().flat_map(|changes| changes.iter());
-                for change in changes.filter(|change| done < change.revision() && change.revision() <= last) {
+                for change in changes.filter(|change| visited_through < change.revision() && change.revision() <= last)
+                {
                     visit(change.key(), change.after().is_none(), change.before.as_ref().map(Replaced::InMemory))?;
                 }
-                done = newest.revision();
+                visited_through = newest.revision();
                 continue;
             }
             // Either the cache has evicted the next changes, or the changes of the last entry are not published yet.
-            let start = self.at.change_cache.start();
-            let until = if done < start { start.min(last) } else { last };
-            self.history(until)?.for_each_indexed(done.next()..=until, |entry| {
+            let start = self.at.change_cache.start_revision();
+            let until = if visited_through < start { start.min(last) } else { last };
+            self.wait_for_history(until)?.for_each_indexed(visited_through.next()..=until, |entry| {
                 self.check_cancelled()?;
                 visit(entry.key, entry.deletes, entry.before.map(Replaced::OnDisk))
             })?;
-            done = until;
+            visited_through = until;
         }
         Ok(())
     }
@@ -227,18 +236,18 @@ impl PastStore {
             if version.mod_revision <= self.revision() {
                 return Ok(Some(version));
             }
-            next = self.at.change_cache.replaced_by(&version);
+            next = self.at.change_cache.previous_version_of(&version);
         }
-        Ok(self.history(self.revision())?.get(key, self.revision())?)
+        Ok(self.wait_for_history(self.revision())?.get(key, self.revision())?)
     }
 
     fn load(&self, key: &[u8], put: Revision) -> Result<KeyVersion, ReadError> {
         self.check_cancelled()?;
-        Ok(self.history(put)?.version(key, put)?)
+        Ok(self.wait_for_history(put)?.version(key, put)?)
     }
 
     /// Waits until revision `needed` is written, and returns the history.
-    fn history(&self, needed: Revision) -> Result<&VersionStore, ReadError> {
+    fn wait_for_history(&self, needed: Revision) -> Result<&VersionStore, ReadError> {
         let written = self.at.versions.wait_written(needed, self.timeout.ok_or(ReadError::GivenUp)?)?;
         if written < needed {
             return Err(ReadError::NotWritten { requested: needed, written });
@@ -247,7 +256,7 @@ impl PastStore {
     }
 
     pub(super) fn scan(&self, interval: &Interval) -> Result<Cursor<'_>, ReadError> {
-        Ok(self.history(self.revision())?.scan(
+        Ok(self.wait_for_history(self.revision())?.scan(
             &interval.start,
             interval.end.as_deref(),
             self.revision(),
@@ -256,7 +265,7 @@ impl PastStore {
     }
 
     /// The next version of a scan.
-    pub(super) fn advance(&self, cursor: &mut Cursor<'_>) -> Result<Option<KeyVersion>, ReadError> {
+    pub(super) fn next_scanned_version(&self, cursor: &mut Cursor<'_>) -> Result<Option<KeyVersion>, ReadError> {
         self.check_cancelled()?;
         Ok(cursor.advance()?)
     }
@@ -270,13 +279,13 @@ impl PastStore {
     }
 
     /// Discards the result of a read, even an error, if the revision was compacted meanwhile.
-    pub(super) fn unless_compacted<T>(&self, answer: Result<T, ReadError>) -> Result<T, ReadError> {
+    pub(super) fn fail_if_compacted_meanwhile<T>(&self, answer: Result<T, ReadError>) -> Result<T, ReadError> {
         let minimum = self.at.current.read().compacted();
         if self.revision() < minimum {
             return Err(KvError::Compacted { requested: self.revision(), minimum }.into());
         }
         if let Err(ReadError::Storage(error)) = &answer {
-            self.at.versions.corruption().note(error);
+            self.at.versions.corruption().set_if_corrupt(error);
         }
         answer
     }
@@ -354,14 +363,14 @@ mod tests {
                 let past = PastRevision {
                     revision,
                     newer_store: Arc::default(),
-                    change_cache: Arc::new(ChangeCache::after(Revision(0))),
+                    change_cache: Arc::new(ChangeCache::empty_at(Revision(0))),
                     versions: Arc::clone(&versions),
                     current: Arc::clone(&current),
                 };
                 let Ok(past) = past.wait(LONG_TIMEOUT) else { panic!("revision {revision} was never written") };
                 let (all, selection) = (v1::KeyRange::default().into(), v1::Selection::default());
-                match past.unless_compacted(
-                    past.collect_by_scan(&all, RangeCollector::new(&selection, ReadBudget::of(usize::MAX))),
+                match past.fail_if_compacted_meanwhile(
+                    past.collect_by_scan(&all, RangeCollector::new(&selection, ReadBudget::with_bytes_max(usize::MAX))),
                 ) {
                     Ok(page) => {
                         whole += 1;

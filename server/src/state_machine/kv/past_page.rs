@@ -1,8 +1,8 @@
 //! Reads one page at a past revision, with the [collector](PastStore::collect_interval) that also serves etcd's ranges.
 //!
-//! The collector processes its whole interval, but a page needs only the beginning. So this module collects from the
-//! part of the interval in which the current keys would fill the page. If the keys were smaller at the past revision,
-//! it continues with a part of twice the size.
+//! The collector processes its whole interval, but a page needs only the beginning. So this module first collects from
+//! only a leading part of the interval: the part whose current keys would fill the page. If the keys and values were
+//! smaller at the past revision, the page is not full yet, and the next part is twice as large.
 
 use bytes::Bytes;
 use d_engine_proto::{limits, v1};
@@ -23,8 +23,9 @@ impl PastStore {
     pub(super) fn page(&self, query: &RangeQuery, budget: &mut AnswerBudget) -> Result<Page, ReadError> {
         if query.part == RangePart::Count {
             let counting = v1::Selection { count_only: true, ..v1::Selection::default() };
-            return Ok(Page::of_count(
-                self.collect_interval(&query.interval, RangeCollector::new(&counting, ReadBudget::of(0)))?.count,
+            return Ok(Page::count_only(
+                self.collect_interval(&query.interval, RangeCollector::new(&counting, ReadBudget::with_bytes_max(0)))?
+                    .count,
             ));
         }
         let (keys, mut part_bytes) = budget.page_remaining();
@@ -38,13 +39,13 @@ impl PastStore {
         let enough_bytes = limits::RANGE_PAGE_BYTES_MAX + selection.limit * COLLECTED_KEY_BYTES;
         let enough_bytes = usize::try_from(enough_bytes).unwrap_or(usize::MAX);
         let (mut rest, mut versions) = (Some(query.interval.clone()), Vec::new().into_iter());
-        page::fill(query, budget, || {
+        page::fill_page(query, budget, || {
             while versions.len() == 0
                 && let Some(interval) = rest.take().filter(|rest| rest.end.as_ref().is_none_or(|end| rest.start < *end))
             {
                 let split = |last: &KeyVersion| split_after(&interval, last.key(), query.order);
                 let (part, after) = self.last_of_part(&interval, &selection, part_bytes).map(split).unzip();
-                let collector = RangeCollector::partial(&selection, enough_bytes);
+                let collector = RangeCollector::with_soft_memory_limit(&selection, enough_bytes);
                 let collected = self.collect_interval(part.as_ref().unwrap_or(&interval), collector)?;
                 rest = collected.versions.last().filter(|_| collected.more).map(|last| split(last).1).or(after);
                 versions = collected.versions.into_iter();
@@ -69,7 +70,7 @@ impl PastStore {
             keys == selection.limit || bytes > bytes_max
         };
         let mut existing =
-            self.newer_store().keys.interval(interval).filter(|key| key.create_revision <= self.revision());
+            self.newer_store().keys.scan_interval(interval).filter(|key| key.create_revision <= self.revision());
         if selection.descending { existing.rfind(is_last) } else { existing.find(is_last) }
     }
 }

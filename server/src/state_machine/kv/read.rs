@@ -82,7 +82,7 @@ macro_rules! reads {
                 /// # Errors
                 /// [`ReadError::Refused`] or [`ReadError::Storage`].
                 pub fn $read(&self, request: &v1::$request) -> Result<v1::$response, ReadError> {
-                    self.unless_compacted($read(&mut &*self, request))
+                    self.fail_if_compacted_meanwhile($read(&mut &*self, request))
                 }
             )+
         }
@@ -101,11 +101,15 @@ reads! {
 }
 
 fn get<S: KeySource>(source: &S, request: &v1::GetRequest) -> Result<v1::GetResponse, S::Error> {
-    get_within(source, &request.key, &mut AnswerBudget::default())
+    get_charging_budget(source, &request.key, &mut AnswerBudget::default())
 }
 
-fn get_within<S: KeySource>(source: &S, key: &[u8], budget: &mut AnswerBudget) -> Result<v1::GetResponse, S::Error> {
-    let kv = source.get(key)?.map(|version| budget.key_value(&version)).transpose()?;
+fn get_charging_budget<S: KeySource>(
+    source: &S,
+    key: &[u8],
+    budget: &mut AnswerBudget,
+) -> Result<v1::GetResponse, S::Error> {
+    let kv = source.get(key)?.map(|version| budget.charge_and_convert(&version)).transpose()?;
     Ok(v1::GetResponse { header: None, kv })
 }
 
@@ -113,7 +117,7 @@ fn get_many<S: KeySource>(source: &S, request: &v1::GetManyRequest) -> Result<v1
     let mut budget = AnswerBudget::default();
     let mut kvs = Vec::with_capacity(request.keys.len());
     for key in &request.keys {
-        kvs.extend(get_within(source, key, &mut budget)?.kv);
+        kvs.extend(get_charging_budget(source, key, &mut budget)?.kv);
     }
     Ok(v1::GetManyResponse { header: None, kvs })
 }
@@ -123,28 +127,28 @@ fn range<S: KeySource>(source: &S, request: &v1::RangeRequest) -> Result<v1::Ran
 }
 
 fn txn<S: KeySource>(source: &mut S, request: &v1::TxnRequest) -> Result<v1::TxnResponse, S::Error> {
-    run(source, Txn::new(request)?, &mut AnswerBudget::default())
+    execute_txn(source, Txn::new(request)?, &mut AnswerBudget::default())
 }
 
 /// Executes the branch that the comparisons select, operation by operation. After an error, some writes may have been
 /// applied to the source, and the caller must roll them back.
-pub(super) fn run<S: KeySource>(
+pub(super) fn execute_txn<S: KeySource>(
     source: &mut S,
     txn: Txn,
     budget: &mut AnswerBudget,
 ) -> Result<v1::TxnResponse, S::Error> {
     let mut succeeded = true;
     for compare in &txn.compare {
-        succeeded = succeeded && holds(compare, source.get(&compare.key)?.as_ref());
+        succeeded = succeeded && comparison_holds(compare, source.get(&compare.key)?.as_ref());
     }
     let branch = if succeeded { txn.then } else { txn.otherwise };
     let mut results = Vec::with_capacity(branch.len());
     for operation in branch {
         let result = match operation {
-            Operation::Get(key) => txn_result::Result::Get(get_within(source, &key, budget)?),
+            Operation::Get(key) => txn_result::Result::Get(get_charging_budget(source, &key, budget)?),
             Operation::Range(query) => txn_result::Result::Range(source.range(&query, budget)?),
             Operation::Write(write) => source.write(write, budget)?.into(),
-            Operation::Txn(nested) => txn_result::Result::Txn(run(source, nested, budget)?),
+            Operation::Txn(nested) => txn_result::Result::Txn(execute_txn(source, nested, budget)?),
         };
         results.push(v1::TxnResult { result: Some(result) });
     }
@@ -153,7 +157,7 @@ pub(super) fn run<S: KeySource>(
 
 /// Evaluates a comparison. For a missing key, all numbers are 0, and the value is unequal to every value, but neither
 /// less nor greater.
-fn holds(compare: &Compare, existing: Option<&KeyVersion>) -> bool {
+fn comparison_holds(compare: &Compare, existing: Option<&KeyVersion>) -> bool {
     let number = |of: fn(&KeyVersion) -> u64| existing.map_or(0, of);
     let ordering = match &compare.target {
         Target::Value(value) => match existing {
@@ -165,11 +169,11 @@ fn holds(compare: &Compare, existing: Option<&KeyVersion>) -> bool {
         Target::ModRevision(revision) => number(|existing| existing.mod_revision.get()).cmp(&revision.get()),
         Target::Lease(lease) => number(|existing| existing.lease.get()).cmp(lease),
     };
-    satisfies(compare.relation, ordering)
+    satisfies_relation(compare.relation, ordering)
 }
 
 /// Whether `ordering`, which compares the stored value with the one in the request, satisfies the relation.
-pub(super) fn satisfies(relation: Relation, ordering: Ordering) -> bool {
+pub(super) fn satisfies_relation(relation: Relation, ordering: Ordering) -> bool {
     match relation {
         Relation::Equal => ordering.is_eq(),
         Relation::NotEqual => ordering.is_ne(),

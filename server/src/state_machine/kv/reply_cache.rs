@@ -26,11 +26,11 @@ pub(super) struct ReplyCache {
     bytes: u64,
 }
 
-type Chunk = [Option<Answer>; CHUNK_LEN];
+type Chunk = [Option<CachedAnswer>; CHUNK_LEN];
 
 /// A cached response, with the hash of its request.
 #[derive(Clone)]
-pub(super) struct Answer {
+pub(super) struct CachedAnswer {
     pub(super) payload_hash: u64,
     reply: Reply,
 }
@@ -44,9 +44,9 @@ enum Reply {
     Other(Arc<[u8]>),
 }
 
-impl Answer {
+impl CachedAnswer {
     /// Appends the encoded reply, or nothing if it was too large to be cached.
-    pub(super) fn write(&self, reply: &mut BytesMut) {
+    pub(super) fn encode_into(&self, reply: &mut BytesMut) {
         match &self.reply {
             Reply::Put(revision) => puts::write_reply(reply, *revision),
             Reply::Other(bytes) => reply.extend_from_slice(bytes),
@@ -63,7 +63,7 @@ impl Answer {
 }
 
 impl ReplyCache {
-    pub(super) fn after(acknowledged_through: u64) -> Self {
+    pub(super) fn with_acknowledged(acknowledged_through: u64) -> Self {
         Self { acknowledged_through, ..Self::default() }
     }
 
@@ -106,7 +106,7 @@ impl ReplyCache {
     }
 
     /// The cached response to a request, whose sequence number must not be acknowledged yet.
-    pub(super) fn get(&self, sequence: u64) -> Option<&Answer> {
+    pub(super) fn get(&self, sequence: u64) -> Option<&CachedAnswer> {
         self.chunks.get(self.index_of(sequence))?[slot_of(sequence)].as_ref()
     }
 
@@ -117,7 +117,7 @@ impl ReplyCache {
             Some(revision) => Reply::Put(revision),
             None => Reply::Other(reply.into()),
         };
-        let answer = Answer { payload_hash, reply };
+        let answer = CachedAnswer { payload_hash, reply };
         self.bytes += answer.bytes();
         let index = self.index_of(sequence);
         if index >= self.chunks.len() {
@@ -127,7 +127,7 @@ impl ReplyCache {
     }
 
     /// All responses with their sequence numbers, in ascending order.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (u64, &Answer)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (u64, &CachedAnswer)> {
         let first = chunk_of(self.acknowledged_through) * CHUNK_LEN as u64;
         let slots = self.chunks.iter().flat_map(|chunk| chunk.iter()).enumerate();
         slots.filter_map(move |(slot, answer)| Some((first + slot as u64, answer.as_ref()?)))
@@ -146,8 +146,8 @@ fn slot_of(sequence: u64) -> usize {
     usize::try_from(sequence % CHUNK_LEN as u64).unwrap_or_default()
 }
 
-fn reply_bytes(answers: &[Option<Answer>]) -> u64 {
-    answers.iter().flatten().map(Answer::bytes).sum()
+fn reply_bytes(answers: &[Option<CachedAnswer>]) -> u64 {
+    answers.iter().flatten().map(CachedAnswer::bytes).sum()
 }
 
 #[cfg(test)]
@@ -160,9 +160,9 @@ mod tests {
     type Found = BTreeMap<u64, (u64, Vec<u8>)>;
 
     fn all(answers: &ReplyCache) -> Found {
-        let found = |(sequence, answer): (u64, &Answer)| {
+        let found = |(sequence, answer): (u64, &CachedAnswer)| {
             let mut reply = BytesMut::new();
-            answer.write(&mut reply);
+            answer.encode_into(&mut reply);
             assert_eq!(answer.bytes(), reply.len() as u64);
             (sequence, (answer.payload_hash, reply.to_vec()))
         };

@@ -43,7 +43,10 @@ impl RevisionWriter<'_> {
             let lease = match attachment {
                 LeaseAttachment::None => LeaseId(0),
                 LeaseAttachment::Lease(lease) => lease,
-                LeaseAttachment::OwnLease { ttl_ms } => open_lease(leases, state, ttl_ms, true),
+                LeaseAttachment::ImplicitLease { ttl_ms } => {
+                    let is_implicit = true;
+                    open_lease(leases, state, ttl_ms, is_implicit)
+                }
                 LeaseAttachment::Unchanged => existing.map_or(LeaseId(0), |existing| existing.lease),
             };
             if lease != LeaseId(0) && is_reattached {
@@ -62,7 +65,7 @@ impl RevisionWriter<'_> {
         let stored = self.store.keys.get(&increment.key).map(KeyVersion::value);
         let attachment =
             if stored.is_some() { LeaseAttachment::Unchanged } else { LeaseAttachment::new(0, increment.ttl_ms) };
-        let value = increment.result(stored)?;
+        let value = increment.add_to(stored)?;
         self.put(&increment.key, value.to_string().as_bytes(), attachment)?;
         Ok(value)
     }
@@ -88,14 +91,15 @@ impl RevisionWriter<'_> {
 
     /// Reserves capacity for `count` deletions, and returns the tombstone that they share.
     fn prepare_deletions(&mut self, count: usize) -> KeyVersion {
-        // Also reserve for the entry's other commands, so that a single put does not double a vector of millions.
+        // Also reserve for the entry's other commands, so that one further put does not double the capacity of a vector
+        // with millions of changes.
         self.changes.reserve(if count > BATCH_COMMANDS_MAX { count + BATCH_COMMANDS_MAX } else { count });
         KeyVersion::tombstone(&[], self.revision)
     }
 
     /// The current version of a key, charged to the response's budget.
     fn existing_key_value(&self, key: &[u8], budget: &mut AnswerBudget) -> Result<Option<v1::KeyValue>, KvError> {
-        self.store.keys.get(key).map(|existing| budget.key_value(existing)).transpose()
+        self.store.keys.get(key).map(|existing| budget.charge_and_convert(existing)).transpose()
     }
 
     pub(super) fn compare_and_swap(
@@ -114,20 +118,21 @@ impl RevisionWriter<'_> {
 
     pub(super) fn txn(&mut self, txn: Txn, budget: &mut AnswerBudget) -> Result<v1::TxnResponse, v1::CommandError> {
         let changed_before = self.changes.len();
-        let store_before = (txn.may_fail_halfway() && !without!("txn-rollback")).then(|| self.store.clone());
-        let result = read::run(self, txn, budget);
+        let store_before = (txn.may_need_rollback() && !without!("txn-rollback")).then(|| self.store.clone());
+        let result = read::execute_txn(self, txn, budget);
         if let (Err(_), Some(store)) = (&result, store_before) {
             *self.store = store;
             self.changes.truncate(changed_before);
         }
-        self.keep_last_changes(changed_before);
+        self.keep_last_change_per_key(changed_before);
         result
     }
 
     /// Reduces the changes from index `since` on to the last change of each key, sorted by key. A key that was put and
-    /// then deleted leaves a deletion: the transaction has exposed that revision, so the revision must be consumed.
-    pub(super) fn keep_last_changes(&mut self, since: usize) {
-        // In place, since there may be millions.
+    /// then deleted leaves a deletion: the transaction's response may show the new revision, so the store must advance
+    /// to it, which takes at least one change.
+    pub(super) fn keep_last_change_per_key(&mut self, since: usize) {
+        // Work in place, since there may be millions of changes.
         let changes = &mut self.changes[since..];
         if changes.is_sorted_by(|a, b| a.key() < b.key()) {
             return;
@@ -146,22 +151,23 @@ impl RevisionWriter<'_> {
         self.changes.truncate(since + last + 1);
     }
 
-    pub(super) fn grant_lease(&mut self, ttl_ms: u64, chosen: Option<LeaseId>) -> Result<LeaseId, KvError> {
+    pub(super) fn grant_lease(&mut self, ttl_ms: u64, requested_id: Option<LeaseId>) -> Result<LeaseId, KvError> {
         let Store { leases, state, .. } = &mut *self.store;
-        let Some(lease) = chosen else { return Ok(open_lease(leases, state, ttl_ms, false)) };
+        let is_implicit = false;
+        let Some(lease) = requested_id else { return Ok(open_lease(leases, state, ttl_ms, is_implicit)) };
         if leases.contains(lease) {
             return Err(KvError::LeaseExists { lease });
         }
         state.last_lease = state.last_lease.max(lease);
-        leases.open(lease, ttl_ms, StoreTime(state.store_time), false);
+        leases.open(lease, ttl_ms, StoreTime(state.store_time), is_implicit);
         Ok(lease)
     }
 
     /// Revokes or expires a lease, and deletes its keys. Returns the number of deleted keys.
-    pub(super) fn end_lease(&mut self, lease: LeaseId) -> Result<u64, KvError> {
+    pub(super) fn end_lease_and_delete_keys(&mut self, lease: LeaseId) -> Result<u64, KvError> {
         let count = self.store.leases.close(lease).ok_or(KvError::LeaseNotFound { lease })?;
         let tombstone = self.prepare_deletions(usize::try_from(count).unwrap_or(0));
-        while let Some(key) = self.store.leases.take_key(lease) {
+        while let Some(key) = self.store.leases.pop_key_of_closed_lease(lease) {
             self.changes
                 .extend(self.store.keys.remove(&key).map(|existing| Change::shared_deletion(&tombstone, existing)));
         }
@@ -170,9 +176,9 @@ impl RevisionWriter<'_> {
 }
 
 /// Creates a lease with the next ID.
-fn open_lease(leases: &mut Leases, state: &mut StoreState, ttl_ms: u64, of_one_key: bool) -> LeaseId {
+fn open_lease(leases: &mut Leases, state: &mut StoreState, ttl_ms: u64, is_implicit: bool) -> LeaseId {
     state.last_lease = LeaseId(state.last_lease.get() + 1);
-    leases.open(state.last_lease, ttl_ms, StoreTime(state.store_time), of_one_key);
+    leases.open(state.last_lease, ttl_ms, StoreTime(state.store_time), is_implicit);
     state.last_lease
 }
 
@@ -209,15 +215,16 @@ impl KeySource for RevisionWriter<'_> {
             Write::DeleteRange { interval, return_previous } => {
                 let mut previous = Vec::new();
                 if return_previous {
-                    for existing in self.store.keys.interval(&interval) {
-                        previous.push(budget.key_value(existing)?);
+                    for existing in self.store.keys.scan_interval(&interval) {
+                        previous.push(budget.charge_and_convert(existing)?);
                     }
                 }
                 let deleted = self.delete_range(&interval);
                 WriteResponse::DeleteRange(v1::DeleteRangeResponse { header: None, deleted, previous })
             }
             Write::Increment(increment) => {
-                // The engine adds the TTL. Sessions cache this reply, so it must be the same in every version.
+                // The engine fills in `remaining_ms` later. Sessions cache this reply, so its encoding must be the same
+                // in every release.
                 let value = self.increment(&increment)?;
                 WriteResponse::Increment(v1::IncrementResponse { header: None, value, remaining_ms: None })
             }

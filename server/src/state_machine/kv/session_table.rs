@@ -1,4 +1,5 @@
-//! The store's [`Sessions`] for a state machine that has no users and no history on disk.
+//! Client sessions, which deduplicate retries, for an application's typed state machine. This wraps the key-value
+//! store's [`Sessions`], without its users and its history on disk.
 
 use bytes::Bytes;
 use d_engine_proto::{SessionId, v1};
@@ -8,6 +9,7 @@ use super::error::KvError;
 use super::sessions::Sessions;
 use crate::state_machine::StoreTime;
 
+/// In place of a user ID: the caller may use any session.
 const ANY_USER: u64 = 0;
 
 /// Sessions with their cached responses.
@@ -15,10 +17,10 @@ const ANY_USER: u64 = 0;
 pub(in crate::state_machine) struct SessionTable(Sessions);
 
 impl SessionTable {
-    /// Opens a session under an ID that was never used. Only this makes the table grow, so only this removes expired
-    /// sessions, and they need neither a timer nor renewals.
+    /// Opens a session under an ID that was never used. Expired sessions are removed only here, because the table grows
+    /// only here. So sessions need neither an expiry timer nor explicit renewals.
     pub(in crate::state_machine) fn open(&mut self, id: u64, ttl_ms: u64, now: StoreTime) -> Result<(), KvError> {
-        while let Some((_, expired)) = self.0.next_due().filter(|(deadline, _)| *deadline <= now) {
+        while let Some((_, expired)) = self.0.next_to_expire().filter(|(deadline, _)| *deadline <= now) {
             self.0.close(expired);
         }
         self.0.open(SessionId(id), ttl_ms, now, ANY_USER)
@@ -27,24 +29,24 @@ impl SessionTable {
     /// Returns the response of `apply`, or the cached response if the command is a retry.
     pub(in crate::state_machine) fn apply_once(
         &mut self,
-        call: v1::SessionCall,
+        session_call: v1::SessionCall,
         payload_hash: u64,
         now: StoreTime,
         apply: impl FnOnce() -> Bytes,
     ) -> Result<Bytes, KvError> {
-        let v1::SessionCall { session, sequence, acknowledged_through } = call;
-        let call = SessionRequest { session: SessionId(session), sequence, acknowledged_through, payload_hash };
-        if let Some(cached) = self.0.admit(&call, now, ANY_USER)? {
+        let v1::SessionCall { session, sequence, acknowledged_through } = session_call;
+        let request = SessionRequest { session: SessionId(session), sequence, acknowledged_through, payload_hash };
+        if let Some(cached) = self.0.admit_or_replay(&request, now, ANY_USER)? {
             return Ok(cached);
         }
         let response = apply();
-        self.0.cache_answer(&call, &response);
+        self.0.cache_answer(&request, &response);
         Ok(response)
     }
 
     /// Discards the list of changed sessions, which only the key-value store needs, for its history.
-    pub(in crate::state_machine) fn end_entry(&mut self) {
-        drop(self.0.take_records());
+    pub(in crate::state_machine) fn clear_dirty_sessions(&mut self) {
+        drop(self.0.take_dirty_records());
     }
 
     /// The ID and the encoded [`v1::StoredSession`] of each session.

@@ -12,14 +12,14 @@ use prost::Message;
 use super::command::SessionRequest;
 use super::error::KvError;
 use super::invariants::Violation;
-use super::reply_cache::{Answer, ReplyCache};
+use super::reply_cache::{CachedAnswer, ReplyCache};
 use crate::state_machine::StoreTime;
 use crate::storage::versions::{Record, RecordKey, RecordValue};
 
 /// Memory use of a session, without its cached responses. Measured with 60 000 sessions in a restarted node.
 const SESSION_BYTES: usize = 330;
 
-/// All sessions, at most `sessions_max`. Cloning is free, as for [`Keys`](super::keys::Keys).
+/// All sessions, at most `sessions_max`. Cloning is free, as for [`KeyTree`](super::keys::KeyTree).
 #[derive(Clone, Default)]
 pub(super) struct Sessions {
     by_id: OrdMap<SessionId, Arc<Session>>,
@@ -38,7 +38,8 @@ struct Session {
     answers: ReplyCache,
     /// The only user who may use the session; 0: the session is bound to the first user who uses it.
     user: u64,
-    /// See [`v1::StoredSession::owner`]. It may differ between members, so applying a command must never depend on it.
+    /// Identifies the caller that opened the session: see [`v1::StoredSession::owner`]. The value may differ between
+    /// members, so applying a command must never depend on it.
     owner: u64,
 }
 
@@ -53,7 +54,7 @@ impl Sessions {
     }
 
     /// The next session to expire, with its deadline.
-    pub(super) fn next_due(&self) -> Option<(StoreTime, SessionId)> {
+    pub(super) fn next_to_expire(&self) -> Option<(StoreTime, SessionId)> {
         self.deadlines.get_min().copied()
     }
 
@@ -99,28 +100,33 @@ impl Sessions {
 
     /// Returns the cached response if the request is a retry. After `None`, the caller must apply the request, and pass
     /// its response to [`cache_answer`](Self::cache_answer).
-    pub(super) fn admit(&mut self, call: &SessionRequest, now: StoreTime, user: u64) -> Result<Option<Bytes>, KvError> {
-        if without!("session-expired") && !self.by_id.contains_key(&call.session) {
+    pub(super) fn admit_or_replay(
+        &mut self,
+        request: &SessionRequest,
+        now: StoreTime,
+        user: u64,
+    ) -> Result<Option<Bytes>, KvError> {
+        if without!("session-expired") && !self.by_id.contains_key(&request.session) {
             return Ok(None);
         }
-        let session = self.touch(call.session, now, user)?;
+        let session = self.touch(request.session, now, user)?;
         let before = session.answers.memory_bytes();
-        session.answers.acknowledge(call.acknowledged_through);
-        let (freed, cached) = (before - session.answers.memory_bytes(), session.cached_answer(call));
+        session.answers.acknowledge(request.acknowledged_through);
+        let (freed, cached) = (before - session.answers.memory_bytes(), session.cached_answer(request));
         self.answer_bytes -= freed;
         cached
     }
 
     /// Caches the response to an admitted request.
-    pub(super) fn cache_answer(&mut self, call: &SessionRequest, answer: &[u8]) {
+    pub(super) fn cache_answer(&mut self, request: &SessionRequest, answer: &[u8]) {
         let fits = answer.len() as u64 <= limits::SESSION_ANSWER_BYTES_MAX;
-        let kept = if fits { answer } else { &[] };
-        if let Some(session) = self.by_id.get_mut(&call.session)
+        let cached_bytes = if fits { answer } else { &[] };
+        if let Some(session) = self.by_id.get_mut(&request.session)
             && !without!("repetition")
         {
             let answers = &mut Arc::make_mut(session).answers;
             let before = answers.memory_bytes();
-            answers.insert(call.sequence, call.payload_hash, kept);
+            answers.insert(request.sequence, request.payload_hash, cached_bytes);
             self.answer_bytes += answers.memory_bytes() - before;
         }
     }
@@ -149,7 +155,7 @@ impl Sessions {
     }
 
     /// Takes the records that the current entry has changed, sorted by ID.
-    pub(super) fn take_records(&mut self) -> impl Iterator<Item = Record> + use<'_> {
+    pub(super) fn take_dirty_records(&mut self) -> impl Iterator<Item = Record> + use<'_> {
         let mut dirty = std::mem::take(&mut self.dirty);
         dirty.sort_unstable();
         dirty.dedup();
@@ -205,21 +211,22 @@ impl Sessions {
 }
 
 impl Session {
+    /// Whether the session is bound to a user other than `user`. The user 0 may use any session.
     fn belongs_to_other_user(&self, user: u64) -> bool {
         ![0, self.user].contains(&user) && self.user != 0
     }
 
     /// The cached response to a request; `None` if the request was never applied.
-    fn cached_answer(&self, call: &SessionRequest) -> Result<Option<Bytes>, KvError> {
-        let (sequence, acknowledged_through) = (call.sequence, self.answers.acknowledged_through());
+    fn cached_answer(&self, request: &SessionRequest) -> Result<Option<Bytes>, KvError> {
+        let (sequence, acknowledged_through) = (request.sequence, self.answers.acknowledged_through());
         if sequence <= acknowledged_through && !without!("late-copy") {
             return Err(KvError::AlreadyAcknowledged { sequence, acknowledged_through });
         }
         match self.answers.get(sequence) {
-            Some(answer) if answer.payload_hash != call.payload_hash => Err(KvError::SequenceReused { sequence }),
+            Some(answer) if answer.payload_hash != request.payload_hash => Err(KvError::SequenceReused { sequence }),
             Some(answer) => {
                 let mut reply = BytesMut::new();
-                answer.write(&mut reply);
+                answer.encode_into(&mut reply);
                 if reply.is_empty() { Err(KvError::AnswerNotKept { sequence }) } else { Ok(Some(reply.freeze())) }
             }
             None if sequence > self.answers.window_end() => {
@@ -235,7 +242,7 @@ impl Session {
 
     /// Rebuilds a session from its record, or returns the invariant that the record violates.
     fn restore(stored: v1::StoredSession) -> Result<Self, &'static str> {
-        let mut answers = ReplyCache::after(stored.acknowledged_through);
+        let mut answers = ReplyCache::with_acknowledged(stored.acknowledged_through);
         for v1::StoredAnswer { sequence, payload_hash, reply } in stored.answers {
             if sequence <= answers.acknowledged_through() || sequence > answers.window_end() {
                 return Err("answers are kept within the window above the acknowledged sequence");
@@ -248,8 +255,8 @@ impl Session {
 
     fn stored(&self) -> v1::StoredSession {
         let mut replies = BytesMut::with_capacity(usize::try_from(self.answers.bytes()).unwrap_or_default());
-        let answer = |(sequence, answer): (u64, &Answer)| {
-            answer.write(&mut replies);
+        let answer = |(sequence, answer): (u64, &CachedAnswer)| {
+            answer.encode_into(&mut replies);
             let reply = replies.split().freeze();
             v1::StoredAnswer { sequence, payload_hash: answer.payload_hash, reply }
         };

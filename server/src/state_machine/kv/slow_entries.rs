@@ -1,5 +1,5 @@
-//! Predicts which entries are slow to apply: those that compare or delete very many keys. They are applied, with the
-//! same result, on a thread where they delay neither heartbeats nor reads.
+//! Predicts which log entries are slow to apply to the key-value store: entries that compare or delete very many keys.
+//! They are applied, with the same result, on a thread where they delay neither heartbeats nor reads.
 
 use d_engine_proto::LeaseId;
 use d_engine_proto::fields::{Field, Fields};
@@ -10,11 +10,11 @@ use super::cost::{DELETED_KEY_COST, may_cost_extra};
 use super::store::Store;
 use crate::state_machine::{CommittedEntry, EntryContent};
 
-/// Up to this number of keys, no entry is slow enough to be worth an estimate.
-const KEYS_MAX: u64 = 10_000;
+/// While the store has at most this many keys, no entry is slow enough to be worth an estimate.
+const SMALL_STORE_KEYS_MAX: u64 = 10_000;
 
 /// An entry with a greater [extra cost](super::cost) takes milliseconds.
-const COST_MAX: u64 = 200_000;
+const FAST_ENTRY_COST_MAX: u64 = 200_000;
 
 /// Temporary memory for deleting one key, before any is freed: its change, in a vector that may grow and be sorted, and
 /// its hash for the history's Bloom filter.
@@ -27,27 +27,27 @@ const LEASE_DELETION_BYTES: u64 = 256;
 
 impl Store {
     /// The additional memory that one log entry needs to delete all keys. Takes constant time.
-    pub(crate) fn deletion_bytes(&self) -> u64 {
+    pub(crate) fn memory_to_delete_all_keys(&self) -> u64 {
         let attached = self.leases.attached_count() as u64;
         KEY_DELETION_BYTES * self.key_count()
             + ATTACHED_DELETION_BYTES * attached
             + LEASE_DELETION_BYTES * self.lease_count().min(attached)
     }
 
-    /// Estimates the share of [`deletion_bytes`](Self::deletion_bytes) that the next entry needs.
-    pub(super) fn deletion_bytes_of(&self, entry: &CommittedEntry) -> u64 {
+    /// Estimates the share of [`memory_to_delete_all_keys`](Self::memory_to_delete_all_keys) that the next entry needs.
+    pub(super) fn memory_for_deletions_in(&self, entry: &CommittedEntry) -> u64 {
         let keys = self.key_count().max(1);
-        self.deletion_bytes().div_ceil(keys) * keys.min(self.cost_of(entry) / DELETED_KEY_COST)
+        self.memory_to_delete_all_keys().div_ceil(keys) * keys.min(self.cost_of(entry) / DELETED_KEY_COST)
     }
 
     /// Whether the next entry is slow to apply. Very cheap for puts, and for a store with few keys.
     pub(super) fn is_slow_to_apply(&self, entry: &CommittedEntry) -> bool {
-        self.key_count() > KEYS_MAX && self.cost_of(entry) > COST_MAX
+        self.key_count() > SMALL_STORE_KEYS_MAX && self.cost_of(entry) > FAST_ENTRY_COST_MAX
     }
 
     fn cost_of(&self, entry: &CommittedEntry) -> u64 {
         let EntryContent::Commands { store_time, commands } = &entry.content else { return 0 };
-        let mut cost = DELETED_KEY_COST * self.leases.keys_due(*store_time);
+        let mut cost = DELETED_KEY_COST * self.leases.count_keys_expiring_by(*store_time);
         for command in commands {
             cost += match may_cost_extra(command) {
                 true => self.extra_cost(command),
@@ -65,7 +65,7 @@ impl Store {
         }
         let Some(Ok((_, Field::Bytes(review)))) = Fields::of(command).next() else { return 0 };
         let leases = v1::LeaseReview::decode(review).unwrap_or_default().leases;
-        let over = leases.iter().filter(|reviewed| reviewed.renewed_deadline_ns == 0);
-        over.filter_map(|reviewed| self.lease(LeaseId(reviewed.lease))).map(|lease| lease.key_count).sum()
+        let expired = leases.iter().filter(|reviewed| reviewed.renewed_deadline_ns == 0);
+        expired.filter_map(|reviewed| self.lease(LeaseId(reviewed.lease))).map(|lease| lease.key_count).sum()
     }
 }

@@ -7,24 +7,24 @@ use bytes::Bytes;
 use d_engine_proto::{LeaseId, LogIndex, Revision, v1};
 
 use super::access::Access;
-use super::budget::{AnswerBudget, EntryBudget};
+use super::budget::{AnswerBudget, EntryPlanBudget};
 use super::command::RangeQuery;
 use super::error::KvError;
 use super::interval::Interval;
 use super::invariants::Violation;
-use super::keys::{Keys, bytes_of};
+use super::keys::{KeyTree, memory_bytes_of};
 use super::leases::{ATTACHED_BYTES, LeaseView, Leases};
 use super::page::Page;
 use super::sessions::Sessions;
 use crate::state_machine::StoreTime;
 use crate::storage::versions::{KeyVersion, RecordKey, StoreState};
 
-/// The keys, leases, sessions, users and counters that entries change. A clone is a cheap, independent snapshot for
-/// readers.
+/// The keys, leases, sessions, users, and revision and ID counters that log entries change. A clone is a cheap,
+/// independent snapshot for readers.
 #[derive(Clone, Default)]
 pub struct Store {
     /// Every version's revisions lie within the store's: created <= modified <= current revision.
-    pub(super) keys: Keys,
+    pub(super) keys: KeyTree,
     /// A key is attached to a lease exactly if its version says so.
     pub(super) leases: Leases,
     pub(super) sessions: Sessions,
@@ -33,13 +33,13 @@ pub struct Store {
     /// Invariants: `compacted <= revision`, and no lease or session has an ID above the last one assigned.
     pub(super) state: StoreState,
     /// The last consistency check entry since the node started. Not part of the replicated state.
-    pub(super) checked: Option<LogIndex>,
+    pub(super) last_check_index: Option<LogIndex>,
     /// The remaining budget for the plans (etcd transactions) of the current entry.
-    pub(super) budget: EntryBudget,
+    pub(super) plan_budget: EntryPlanBudget,
     /// Bytes of the large responses that the current entry has returned, except for responses to plans.
     pub(super) large_answer_bytes: u64,
     /// The number of leases and sessions that the current entry has expired; 0 between entries.
-    pub(super) expired: usize,
+    pub(super) expired_in_entry: usize,
 }
 
 /// Shows no key and no value.
@@ -78,7 +78,7 @@ impl Store {
     /// The bytes that [`restore_key`](Self::restore_key) adds to the store's [size](Self::bytes).
     pub(super) fn bytes_of_key(version: &KeyVersion) -> u64 {
         let attached = if version.lease == LeaseId(0) { 0 } else { ATTACHED_BYTES + version.key().len() };
-        (bytes_of(version) + attached) as u64
+        (memory_bytes_of(version) + attached) as u64
     }
 
     /// Revision of the last change.
@@ -132,32 +132,32 @@ impl Store {
     /// The last consistency check entry since the node started.
     #[must_use]
     pub fn checked(&self) -> Option<LogIndex> {
-        self.checked
+        self.last_check_index
     }
 
     /// The next deadline of a lease or session, which expires with the first entry at or after this store time. A lease
-    /// that the leader keeps is instead expired or extended by the leader's next review.
+    /// that the leader renews in memory is instead expired or extended by the leader's next review.
     #[must_use]
     pub fn due(&self) -> Option<StoreTime> {
-        self.next_expiry().into_iter().chain(self.leases.next_review()).min()
+        self.next_expiry().into_iter().chain(self.leases.next_review_deadline()).min()
     }
 
-    /// As [`due`](Self::due), apart from leases that the leader keeps.
+    /// As [`due`](Self::due), apart from leases that the leader renews in memory.
     pub(crate) fn next_expiry(&self) -> Option<StoreTime> {
-        self.next_due().map(|(deadline, _)| deadline)
+        self.next_to_expire().map(|(deadline, _)| deadline)
     }
 
-    /// The next lease or session to expire, with its deadline. Skips leases that the leader keeps. For equal deadlines,
-    /// leases come before sessions, and smaller IDs before greater ones.
-    pub(super) fn next_due(&self) -> Option<(StoreTime, RecordKey)> {
-        let lease = self.leases.next_due().map(|(deadline, id)| (deadline, RecordKey::Lease(id)));
-        let session = self.sessions.next_due().map(|(deadline, id)| (deadline, RecordKey::Session(id)));
+    /// The next lease or session to expire, with its deadline. Skips leases that the leader renews in memory. For equal
+    /// deadlines, leases come before sessions, and smaller IDs before greater ones.
+    pub(super) fn next_to_expire(&self) -> Option<(StoreTime, RecordKey)> {
+        let lease = self.leases.next_to_expire().map(|(deadline, id)| (deadline, RecordKey::Lease(id)));
+        let session = self.sessions.next_to_expire().map(|(deadline, id)| (deadline, RecordKey::Session(id)));
         lease.into_iter().chain(session).min()
     }
 
-    /// The leases that the leader keeps, in the order of their deadlines.
-    pub(crate) fn to_review(&self) -> impl Iterator<Item = LeaseView<'_>> {
-        self.leases.to_review()
+    /// The leases that the leader renews in memory, in the order of their deadlines.
+    pub(crate) fn leases_renewed_in_memory(&self) -> impl Iterator<Item = LeaseView<'_>> {
+        self.leases.leases_renewed_in_memory()
     }
 
     /// The lease with this ID, whether granted or implicit.
@@ -167,8 +167,8 @@ impl Store {
     }
 
     /// Whether this is the implicit lease of a put with a TTL, which ends with the next write of its key.
-    pub(crate) fn is_lease_of_one_key(&self, id: LeaseId) -> bool {
-        self.leases.own_ttl_ms(id).is_some()
+    pub(crate) fn is_implicit_lease(&self, id: LeaseId) -> bool {
+        self.leases.implicit_lease_ttl_ms(id).is_some()
     }
 
     /// The greatest lease ID ever used. A grant without an ID gets the next one.
@@ -184,13 +184,13 @@ impl Store {
 
     /// The current version of a key.
     #[must_use]
-    pub(crate) fn version(&self, key: &[u8]) -> Option<&KeyVersion> {
+    pub(crate) fn current_version(&self, key: &[u8]) -> Option<&KeyVersion> {
         self.keys.get(key)
     }
 
     /// Whether a key exists and was put with a TTL, so that it has an implicit lease.
-    pub(crate) fn has_time_to_live(&self, key: &[u8]) -> bool {
-        self.keys.get(key).is_some_and(|existing| self.leases.own_ttl_ms(existing.lease).is_some())
+    pub(crate) fn key_has_ttl(&self, key: &[u8]) -> bool {
+        self.keys.get(key).is_some_and(|existing| self.leases.implicit_lease_ttl_ms(existing.lease).is_some())
     }
 
     /// The value of a key.
@@ -200,9 +200,9 @@ impl Store {
     }
 
     /// The keys from `start` (inclusive) to `end` (exclusive; empty: unbounded), with their values.
-    pub(crate) fn pairs(&self, start: Bytes, end: Bytes) -> Vec<(Bytes, Bytes)> {
+    pub(crate) fn key_value_pairs(&self, start: Bytes, end: Bytes) -> Vec<(Bytes, Bytes)> {
         let interval = Interval { start, end: (!end.is_empty()).then_some(end) };
-        self.keys.interval(&interval).map(KeyVersion::to_bytes).collect()
+        self.keys.scan_interval(&interval).map(KeyVersion::to_bytes).collect()
     }
 
     /// As [`range`](Self::range), for callers that encode the response themselves, without copying every key.

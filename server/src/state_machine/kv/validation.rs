@@ -19,11 +19,11 @@ const LEASE_TTL_MS: RangeInclusive<u64> = limits::LEASE_TTL_MS_MIN..=limits::LEA
 const SESSION_TTL_MS: RangeInclusive<u64> = limits::SESSION_TTL_MS_MIN..=limits::SESSION_TTL_MS_MAX;
 
 /// The greatest lease ID that a client may choose. The store assigns IDs above all that were ever used, and this limit
-/// leaves it enough of them.
-pub(super) const CHOSEN_LEASE_MAX: u64 = u64::MAX / 2;
+/// leaves the store enough IDs to assign.
+pub(super) const CLIENT_CHOSEN_LEASE_ID_MAX: u64 = u64::MAX / 2;
 
 /// The greatest revision to which a store can be raised. Every JSON reader represents numbers below 2^53 exactly, and
-/// this leaves as many revisions to be issued.
+/// this limit leaves another 2^52 such revisions to be issued.
 pub(super) const RAISED_REVISION_MAX: u64 = 1 << 52;
 
 /// Validates a command before it is proposed. Its session, if any, must be set on the command, and not inside the
@@ -33,7 +33,7 @@ pub(super) const RAISED_REVISION_MAX: u64 = 1 << 52;
 /// The first validation error.
 pub fn validate(command: &v1::Command) -> Result<(), KvError> {
     let session = command.session.as_ref();
-    match required(command.command.as_ref(), "command")? {
+    match require_field(command.command.as_ref(), "command")? {
         Command::Put(put) => {
             validate_session(session, put.session)?;
             validate_put(put)
@@ -99,7 +99,7 @@ pub fn validate(command: &v1::Command) -> Result<(), KvError> {
         Command::Access(_) => reject_session(session),
         Command::Compact(compact) => {
             reject_session(session)?;
-            match required(compact.target.as_ref(), "target")? {
+            match require_field(compact.target.as_ref(), "target")? {
                 compact_request::Target::Revision(_) => Ok(()),
                 compact_request::Target::OlderThanMs(_) | compact_request::Target::RaiseTo(_) => {
                     Err(KvError::CompactByAge)
@@ -111,7 +111,8 @@ pub fn validate(command: &v1::Command) -> Result<(), KvError> {
 
 /// As [`validate`], for a put that the fast path has decoded.
 pub(super) fn validate_simple_put(put: &Put<'_>) -> Result<(), KvError> {
-    validate_session(put.call.as_ref().map(|(session, _)| session), None)?;
+    let session_in_request = None;
+    validate_session(put.call.as_ref().map(|(session, _)| session), session_in_request)?;
     validate_key(put.key, "key")
 }
 
@@ -145,7 +146,7 @@ pub fn validate_lease_list(request: &v1::LeaseListRequest) -> Result<(), KvError
 /// # Errors
 /// The first validation error.
 pub fn validate_compact(request: &v1::CompactRequest) -> Result<(), KvError> {
-    required(request.target.as_ref(), "target").map(drop)
+    require_field(request.target.as_ref(), "target").map(drop)
 }
 
 /// Checks a read of one key.
@@ -211,7 +212,7 @@ pub fn is_read_only(txn: &v1::TxnRequest) -> bool {
 }
 
 /// Unwraps a message that proto3 cannot mark as required.
-pub(super) fn required<T>(message: Option<T>, field: &'static str) -> Result<T, KvError> {
+pub(super) fn require_field<T>(message: Option<T>, field: &'static str) -> Result<T, KvError> {
     message.ok_or(KvError::Missing { field })
 }
 
@@ -241,7 +242,7 @@ fn validate_increment(increment: &v1::IncrementRequest) -> Result<(), KvError> {
 }
 
 fn validate_lease_grant(grant: &v1::LeaseGrantRequest) -> Result<(), KvError> {
-    if grant.lease > CHOSEN_LEASE_MAX {
+    if grant.lease > CLIENT_CHOSEN_LEASE_ID_MAX {
         return Err(KvError::LeaseIdTooLarge { lease: LeaseId(grant.lease) });
     }
     validate_ttl(grant.ttl_ms, LEASE_TTL_MS)
@@ -282,7 +283,7 @@ fn validate_lease_read(read: Option<&v1::ReadOptions>) -> Result<(), KvError> {
 /// Requires an explicit range, even for all keys, so that a forgotten field cannot delete the store. The bounds may be
 /// longer than the key size limit.
 fn validate_range_bounds(range: Option<&v1::KeyRange>) -> Result<(), KvError> {
-    let v1::KeyRange { start, end } = required(range, "range")?;
+    let v1::KeyRange { start, end } = require_field(range, "range")?;
     if !end.is_empty() && end <= start {
         return Err(KvError::RangeReversed { start: KeyText::new(start), end: KeyText::new(end) });
     }
@@ -320,7 +321,7 @@ fn count_operations(txn: &v1::TxnRequest, depth: u64) -> Result<u64, KvError> {
 fn validate_branches(txn: &v1::TxnRequest) -> Result<(), KvError> {
     txn.compare.iter().try_for_each(validate_compare)?;
     for operation in txn.then.iter().chain(&txn.otherwise) {
-        match required(operation.operation.as_ref(), "operation")? {
+        match require_field(operation.operation.as_ref(), "operation")? {
             Operation::Put(put) => {
                 reject_session(put.session.as_ref())?;
                 validate_put(put)?;
@@ -358,7 +359,7 @@ fn validate_branches(txn: &v1::TxnRequest) -> Result<(), KvError> {
 fn validate_compare(compare: &v1::Compare) -> Result<(), KvError> {
     validate_key(&compare.key, "key of a comparison")?;
     validate_enum::<v1::compare::Relation>(compare.relation, "relation")?;
-    required(compare.target.as_ref(), "target of a comparison").map(drop)
+    require_field(compare.target.as_ref(), "target of a comparison").map(drop)
 }
 
 fn reject_options(read: Option<&v1::ReadOptions>) -> Result<(), KvError> {

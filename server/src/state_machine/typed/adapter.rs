@@ -1,4 +1,5 @@
-//! Adapts a [`Machine`] to the [`StateMachine`] trait, by tracking its position, membership, version and sessions.
+//! Adapts an application's typed, in-memory state machine (a [`Machine`]) to the [`StateMachine`] trait. The adapter
+//! tracks the applied position, the membership, the agreed version of the state machine, and the client sessions.
 //!
 //! The adapter has no files. A node that starts restores its latest snapshot and replays the log.
 
@@ -13,7 +14,7 @@ use parking_lot::{Mutex, RwLock};
 use prost::Message;
 use tokio::sync::watch;
 
-use super::format::{self, Action, ENGINE_FILE, MACHINE_FILE, Reply, SESSION_TTL_MS, SnapshotMetadata};
+use super::format::{self, Action, METADATA_FILE, Reply, SESSION_TTL_MS, STATE_FILE, SnapshotMetadata};
 use super::{Context, Machine, MachineVersions, codec};
 use crate::state_machine::kv::{KvError, SessionTable};
 use crate::state_machine::{AppliedState, CommittedEntry, EntryContent, StateDigest, StateMachine, StoreTime, name};
@@ -22,13 +23,14 @@ use crate::storage::{LogPosition, StorageError, io_error};
 const FILE_BUFFER_BYTES: usize = 256 << 10;
 
 pub(crate) struct Adapter<M> {
-    /// Locked first, and held throughout `apply`, `restore`, and a `save` without a clone. So `apply` waits for a
-    /// snapshot on this lock, and not on `machine`, where it would block readers.
+    /// This lock is taken before `machine`, and held throughout `apply`, `restore`, and a `save` that does not clone
+    /// the state. While a snapshot is saved, `apply` therefore waits on this lock. If it waited for the write lock of
+    /// `machine` instead, it would block new readers.
     sessions: Mutex<Sessions>,
     /// `None` after a change has failed or panicked: a half-changed state is never read or saved.
     machine: RwLock<Option<M>>,
-    /// The version that the cluster has agreed on. It has its own lock, because a peer handshake must not wait for the
-    /// application.
+    /// The [`Machine::VERSION`] that the cluster has agreed on. It has its own lock, because a peer handshake must not
+    /// wait for the application.
     version: Mutex<u32>,
     /// Sent after `machine` is unlocked, which wakes the readers.
     applied: watch::Sender<AppliedState>,
@@ -72,13 +74,14 @@ impl<M: Machine> Adapter<M> {
     }
 
     pub(crate) async fn until_applied(&self, index: u64) {
-        let has_it = |applied: &AppliedState| applied.position.is_some_and(|position| position.index.get() >= index);
-        let _ = self.applied.subscribe().wait_for(has_it).await;
+        let has_reached_index =
+            |applied: &AppliedState| applied.position.is_some_and(|position| position.index.get() >= index);
+        let _ = self.applied.subscribe().wait_for(has_reached_index).await;
     }
 
-    fn change<T>(&self, change: impl FnOnce(&mut M) -> Result<T, StorageError>) -> Result<T, StorageError> {
+    fn modify_state<T>(&self, change: impl FnOnce(&mut M) -> Result<T, StorageError>) -> Result<T, StorageError> {
         let mut slot = self.machine.write();
-        let mut machine = slot.take().ok_or_else(StorageError::stopped)?;
+        let mut machine = slot.take().ok_or_else(StorageError::node_stopped)?;
         let changed = change(&mut machine)?;
         *slot = Some(machine);
         Ok(changed)
@@ -95,10 +98,10 @@ impl<M: Machine> Adapter<M> {
         let mut context = Context { time, version, term, index };
         let actions = commands.iter().map(format::decode_request::<M>).collect::<io::Result<Vec<_>>>();
         let actions = actions.map_err(|error| undecodable::<M>(&format!("a command in log entry {index}"), &error))?;
-        let replies: Vec<_> = self.change(|machine| {
+        let replies: Vec<_> = self.modify_state(|machine| {
             let apply = |action| match action {
                 Action::OpenSession => sessions.open(time),
-                Action::Agree(version) => {
+                Action::AgreeOnVersion(version) => {
                     if version > context.version {
                         tracing::info!(version, index, "the cluster has agreed on a new version of the machine");
                         context.version = version;
@@ -110,7 +113,7 @@ impl<M: Machine> Adapter<M> {
             };
             Ok(actions.into_iter().map(apply).collect())
         })?;
-        sessions.table.end_entry();
+        sessions.table.clear_dirty_sessions();
         let failed =
             |error: KvError| Reply::failed(v1::ErrorDetail::of(error.code(), error.outcome()), error.to_string());
         Ok(replies
@@ -178,7 +181,7 @@ impl<M: Machine> StateMachine for Adapter<M> {
         true
     }
 
-    /// Unused: reads are closures.
+    /// Unused: the application reads its state through closures, with [`Adapter::read`].
     fn query(&self, _query: Bytes) -> Result<Bytes, StorageError> {
         Ok(Bytes::new())
     }
@@ -200,44 +203,43 @@ impl<M: Machine> StateMachine for Adapter<M> {
             sessions: sessions.table.records().filter(|_| !without!("snapshot-sessions")).collect(),
             version: *self.version.lock(),
         };
-        let (engine_file, machine_file) = (directory.join(ENGINE_FILE), directory.join(MACHINE_FILE));
-        let not_saved = |error| failure::<M>(format!("Machine::save failed: {error}"));
-        let not_written = |error| io_error("write", &machine_file, &error);
+        let (metadata_file, state_file) = (directory.join(METADATA_FILE), directory.join(STATE_FILE));
+        let save_error = |error| failure::<M>(format!("Machine::save failed: {error}"));
+        let write_error = |error| io_error("write", &state_file, &error);
         let locked = self.machine.read();
-        let machine = locked.as_ref().ok_or_else(StorageError::stopped)?;
+        let machine = locked.as_ref().ok_or_else(StorageError::node_stopped)?;
         if let Some(copy) = machine.clone_for_snapshot() {
             drop((locked, sessions));
-            let mut file =
-                BufWriter::with_capacity(FILE_BUFFER_BYTES, File::create(&machine_file).map_err(not_written)?);
-            copy.save(&mut file).map_err(not_saved)?;
-            file.flush().map_err(not_written)?;
+            let mut file = BufWriter::with_capacity(FILE_BUFFER_BYTES, File::create(&state_file).map_err(write_error)?);
+            copy.save(&mut file).map_err(save_error)?;
+            file.flush().map_err(write_error)?;
         } else {
-            // Into memory first, so that commands do not wait for the disk.
+            // Save into memory first, so that commands do not wait for the disk.
             let mut state = Vec::new();
-            machine.save(&mut state).map_err(not_saved)?;
+            machine.save(&mut state).map_err(save_error)?;
             drop((locked, sessions));
-            fs::write(&machine_file, state).map_err(not_written)?;
+            fs::write(&state_file, state).map_err(write_error)?;
         }
-        fs::write(&engine_file, saved.to_bytes()).map_err(|error| io_error("write", &engine_file, &error))?;
+        fs::write(&metadata_file, saved.to_bytes()).map_err(|error| io_error("write", &metadata_file, &error))?;
         Ok(applied)
     }
 
     fn restore(&self, directory: &Path) -> Result<(), StorageError> {
         let invalid = |error: io::Error| undecodable::<M>("the snapshot", &error);
-        let (engine_file, machine_file) = (directory.join(ENGINE_FILE), directory.join(MACHINE_FILE));
-        let encoded = match fs::read(&engine_file) {
-            // The snapshot's files were verified, so it must come from another kind of state machine, which `decode`
-            // reports.
+        let (metadata_file, state_file) = (directory.join(METADATA_FILE), directory.join(STATE_FILE));
+        let encoded = match fs::read(&metadata_file) {
+            // The snapshot's files were verified, so a snapshot without this file must come from another kind of state
+            // machine. `decode` reports that for empty input.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            read => read.map_err(|error| io_error("read", &engine_file, &error))?,
+            read => read.map_err(|error| io_error("read", &metadata_file, &error))?,
         };
         let saved: SnapshotMetadata = format::decode(&encoded.into()).map_err(invalid)?;
-        format::check_version::<M>(saved.version).map_err(invalid)?;
+        format::check_version_supported::<M>(saved.version).map_err(invalid)?;
         let table = SessionTable::restore(saved.sessions).map_err(io::Error::other).map_err(invalid)?;
-        let state = File::open(&machine_file).map_err(|error| io_error("read", &machine_file, &error))?;
+        let state = File::open(&state_file).map_err(|error| io_error("read", &state_file, &error))?;
 
         let mut sessions = self.sessions.lock();
-        self.change(|machine| machine.restore(&mut BufReader::new(state)).map_err(invalid))?;
+        self.modify_state(|machine| machine.restore(&mut BufReader::new(state)).map_err(invalid))?;
         *sessions = Sessions { table, last_id: saved.last_session };
         *self.version.lock() = saved.version;
         self.applied.send_replace(AppliedState {
@@ -250,8 +252,9 @@ impl<M: Machine> StateMachine for Adapter<M> {
 
     fn state_digest(&self) -> Option<StateDigest> {
         let digest = self.machine.read().as_ref()?.digest()?;
-        // A new field changes the hash even while it is empty, so the digest's version includes the machine's. Version
-        // 0 leaves it unchanged, for compatibility with members of 0.7.0.
+        // A field that a newer application adds changes the hash even while the field is empty. So mix
+        // `Machine::VERSION` into the digest's version: members with different digest versions are not compared.
+        // Version 0 leaves the digest's version unchanged, for compatibility with members of 0.7.0.
         Some(StateDigest { version: digest.version ^ M::VERSION.reverse_bits(), ..digest })
     }
 
@@ -260,7 +263,8 @@ impl<M: Machine> StateMachine for Adapter<M> {
     }
 }
 
-/// Not [`StorageError::Corrupt`], which advises replacing the data.
+/// The error for data that this version of the application cannot decode. It is not [`StorageError::Corrupt`], whose
+/// message advises replacing the data.
 fn undecodable<M: Machine>(what: &str, error: &io::Error) -> StorageError {
     failure::<M>(format!("cannot decode {what}: {error}; keep the data, and run a version of the application that can"))
 }

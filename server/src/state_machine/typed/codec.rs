@@ -1,7 +1,8 @@
-//! The default encoding of a [`Machine`](super::Machine)'s values, for your own `save` and `restore`.
+//! The default encoding of the commands, responses and snapshots of a typed state machine (a
+//! [`Machine`](super::Machine)). An application can use it in its own `save` and `restore`.
 //!
-//! It is MessagePack. Fields and variants are stored by name, so that types can evolve. Unlike JSON, it keeps every
-//! float exactly and takes any map key. Types such as `IpAddr` use their text form, the only one that serde reads
+//! The encoding is MessagePack. Fields and variants are stored by name, so that types can evolve. Unlike JSON, it keeps
+//! every float exactly and takes any map key. Types such as `IpAddr` use their text form, the only one that serde reads
 //! inside tagged enums.
 
 use std::io::{self, Read, Write};
@@ -41,7 +42,8 @@ pub(crate) fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
     write(value, &mut encoded).map(|()| encoded)
 }
 
-/// Also decodes the command, because one that cannot be decoded would stop every member.
+/// Encodes a command, and verifies that it can be decoded again, because an undecodable command in the log would stop
+/// every member.
 pub(crate) fn encode_command<C: Serialize + DeserializeOwned>(command: &C) -> io::Result<Vec<u8>> {
     let encoded = encode(command)?;
     // In the normal form, each byte of a `Vec<u8>` takes up to two bytes. The compact form is only a fallback, because
@@ -57,7 +59,7 @@ pub(crate) fn encode_command<C: Serialize + DeserializeOwned>(command: &C) -> io
     read::<C>(&encoded[..]).map(drop).map(|()| encoded)
 }
 
-/// Ignores unknown fields, which a newer leader may have added.
+/// Decodes a response. Ignores unknown fields, which a newer leader may have added.
 pub(crate) fn read_response<T: DeserializeOwned>(input: impl Read) -> io::Result<T> {
     T::deserialize(&mut Deserializer::new(input).with_human_readable()).map_err(io::Error::other)
 }

@@ -1,15 +1,16 @@
-//! The envelopes in which the engine stores and sends the application's values. Every later version must be able to
-//! read them: `tests/recording.rs` has the recorded bytes.
+//! The log, wire and snapshot formats of a typed state machine (a [`Machine`]): protobuf envelopes around the
+//! application's encoded values. Every later release must be able to read these formats: `tests/recording.rs` has the
+//! recorded bytes.
 //!
 //! ```text
 //! a command, in the log and when forwarded     MAGIC  format  Request
 //! its result, when forwarded                   Reply
-//! a snapshot's file `engine`                   MAGIC  format  Saved
+//! a snapshot's file `engine`                   MAGIC  format  SnapshotMetadata
 //! a snapshot's file `machine`                  what Machine::save wrote
 //! ```
 //!
-//! Protobuf skips unknown fields, so a new field that affects the state needs a new format. Format 2 adds the machine's
-//! version. Messages with version 0 are written in format 1, so a rollback to 0.7.0 stays possible.
+//! Protobuf skips unknown fields, so a new field that affects the state needs a new format. Format 2 adds
+//! [`Machine::VERSION`]. Messages with version 0 are written in format 1, so a rollback to 0.7.0 stays possible.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,36 +22,39 @@ use prost::Message;
 use super::{Machine, codec};
 use crate::storage::LogPosition;
 
-/// A byte that begins neither text nor MessagePack, which the log of another state machine is likely to contain.
+/// The first byte of an envelope. The log of another state machine is likely to contain text or MessagePack, and
+/// neither can begin with this byte.
 const MAGIC: u8 = 0xc1;
 const FORMAT_MAX: u8 = 2;
 
-pub(super) const ENGINE_FILE: &str = "engine";
-pub(super) const MACHINE_FILE: &str = "machine";
+pub(super) const METADATA_FILE: &str = "engine";
+pub(super) const STATE_FILE: &str = "machine";
 
 /// The minimum lifetime of an unused session; far longer than any request is retried. All members must agree on it.
 pub(super) const SESSION_TTL_MS: u64 = 3_600_000;
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Request {
-    /// `None`: the request has no command. With version 0, it opens a session.
+    /// The client's session and sequence number, for deduplication. A request without them has no command: it opens a
+    /// session if `version` is 0, and otherwise makes the cluster agree on `version`.
     #[prost(message, optional, tag = "1")]
     pub(crate) call: Option<v1::SessionCall>,
     #[prost(bytes = "bytes", tag = "2")]
     pub(crate) command: Bytes,
-    /// In the log, a version that all members support. When forwarded, the lowest one that the sender needs.
+    /// A [`Machine::VERSION`]. In the log, it is a version that all members support. In a forwarded request, it is the
+    /// lowest version that the sender needs.
     #[prost(uint32, tag = "3")]
     pub(crate) version: u32,
 }
 
 impl Request {
-    pub(crate) fn agreement(version: u32) -> Self {
+    pub(crate) fn agree_on_version(version: u32) -> Self {
         Self { version, ..Self::default() }
     }
 
     /// A request that only advances the store time. Format 1 has no such request, so this is a command in a session
     /// that never exists. Every member must be able to decode `command`.
-    pub(crate) fn without_effect(command: Bytes) -> Self {
+    pub(crate) fn no_op(command: Bytes) -> Self {
         Self {
             call: Some(v1::SessionCall { session: u64::MAX, sequence: 1, acknowledged_through: 0 }),
             command,
@@ -99,7 +103,7 @@ pub(super) struct SnapshotMetadata {
     /// Encoded [`v1::StoredSession`]s. The hash of a command is its CRC-32C.
     #[prost(btree_map = "uint64, bytes", tag = "6")]
     pub(super) sessions: BTreeMap<u64, Vec<u8>>,
-    /// The agreed version.
+    /// The [`Machine::VERSION`] that the cluster has agreed on.
     #[prost(uint32, tag = "7")]
     pub(super) version: u32,
 }
@@ -150,18 +154,20 @@ pub(super) fn decode<T: Message + Default>(encoded: &Bytes) -> io::Result<T> {
 /// A decoded [`Request`].
 pub(crate) enum Action<C> {
     OpenSession,
-    Agree(u32),
+    AgreeOnVersion(u32),
     Apply { call: v1::SessionCall, hash: u64, command: C },
 }
 
 pub(crate) fn decode_request<M: Machine>(encoded: &Bytes) -> io::Result<Action<M::Command>> {
     let Request { call, command, version } = decode(encoded)?;
-    check_version::<M>(version)?;
-    let Some(call) = call else { return Ok(if version == 0 { Action::OpenSession } else { Action::Agree(version) }) };
+    check_version_supported::<M>(version)?;
+    let Some(call) = call else {
+        return Ok(if version == 0 { Action::OpenSession } else { Action::AgreeOnVersion(version) });
+    };
     Ok(Action::Apply { call, hash: crc32c::crc32c(&command).into(), command: codec::read(&command[..])? })
 }
 
-pub(super) fn check_version<M: Machine>(needed: u32) -> io::Result<()> {
+pub(super) fn check_version_supported<M: Machine>(needed: u32) -> io::Result<()> {
     if needed <= M::VERSION {
         return Ok(());
     }

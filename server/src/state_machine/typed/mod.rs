@@ -66,8 +66,8 @@ pub trait Machine: Serialize + DeserializeOwned + Send + Sync + 'static {
         None
     }
 
-    /// A copy of the state, which is then saved beside further commands. Implement it as `Some(self.clone())` if that
-    /// is much faster than encoding, as with `Arc`s or persistent collections.
+    /// A copy of the state, which is then saved while further commands are applied. Implement it as
+    /// `Some(self.clone())` if that is much faster than encoding, as with `Arc`s or persistent collections.
     fn clone_for_snapshot(&self) -> Option<Self> {
         None
     }

@@ -1,8 +1,9 @@
-//! Makes every type reject unknown fields, as if it had `#[serde(deny_unknown_fields)]`.
+//! A serde deserializer wrapper that makes every type reject unknown fields, as if it had
+//! `#[serde(deny_unknown_fields)]`.
 //!
 //! A derived `Deserialize` skips the value of an unknown field with `deserialize_ignored_any`, which fails here. All
-//! other methods forward, and wrap what they pass on. The crate `serde_ignored` cannot read maps with compound or
-//! binary keys.
+//! other methods delegate to the inner value, and wrap the visitors and accessors that they pass on. The crate
+//! `serde_ignored` is no alternative, because it cannot read maps with compound or binary keys.
 
 use std::cell::RefCell;
 use std::fmt;

@@ -7,16 +7,17 @@
 //! member/snap/db   text for the operator; etcd exits because it cannot open it; k0s looks for this file
 //! member/wal/      empty; RKE2 looks for this directory
 //! ```
-//! Without its path, k0s or RKE2 would treat the member as new, and add it to the cluster again.
+//! k0s and RKE2 are Kubernetes distributions that manage etcd. If these paths were missing, they would treat the member
+//! as new, and add it to the cluster again.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use super::nesting::{is_nested, nested_in, node_directory, root_of};
+use super::nesting::{effective_data_directory, is_nested_data_directory, nested_data_path, outer_data_directory};
 use crate::storage::{StorageError, create_durably, durable_file, io_error};
 
-pub(super) const MEMBER: &str = "member";
+pub(super) const ETCD_MEMBER_DIRECTORY: &str = "member";
 /// The marker is built under this temporary name, because etcd would treat an empty `db` as a new database.
 const UNFINISHED: &str = "member.partial";
 const DATABASE: &str = "snap/db";
@@ -30,14 +31,14 @@ const EXPLANATION: &str = "The data directory belongs to d-engine, and this file
 const NESTED_FIRST_LINE: &str = "This is not an etcd database: d-engine keeps this member's data in ../d-engine.\n";
 
 /// Marks a data directory, unless it is marked or etcd has data there. Durable on return. Blocks.
-pub(crate) fn write(data_directory: &Path) -> Result<(), StorageError> {
-    let data_directory = root_of(data_directory);
-    let (member, unfinished) = (data_directory.join(MEMBER), data_directory.join(UNFINISHED));
+pub(crate) fn ensure_exists(data_directory: &Path) -> Result<(), StorageError> {
+    let data_directory = outer_data_directory(data_directory);
+    let (member, unfinished) = (data_directory.join(ETCD_MEMBER_DIRECTORY), data_directory.join(UNFINISHED));
     if is_corrupt(data_directory) {
-        let first_line = if nested_in(data_directory).is_dir() { NESTED_FIRST_LINE } else { FIRST_LINE };
+        let first_line = if nested_data_path(data_directory).is_dir() { NESTED_FIRST_LINE } else { FIRST_LINE };
         return write_database(&member, first_line).map_err(|error| io_error("write to", &member, &error));
     }
-    if looks_like_member(&member) || is_nested(data_directory) {
+    if looks_like_etcd_member_directory(&member) || is_nested_data_directory(data_directory) {
         return Ok(());
     }
     let make = || -> io::Result<()> {
@@ -54,9 +55,9 @@ pub(crate) fn write(data_directory: &Path) -> Result<(), StorageError> {
     })
 }
 
-/// Changes the text of an existing marker. Durable on return. Blocks.
+/// Rewrites an existing marker to say that the node's data is inside `member`. Durable on return. Blocks.
 pub(super) fn mark_as_nested(data_directory: &Path) -> Result<(), StorageError> {
-    let member = data_directory.join(MEMBER);
+    let member = data_directory.join(ETCD_MEMBER_DIRECTORY);
     write_database(&member, NESTED_FIRST_LINE).map_err(|error| io_error("write to", &member, &error))
 }
 
@@ -65,57 +66,63 @@ fn write_database(member: &Path, first_line: &str) -> io::Result<()> {
     durable_file::replace(&database, &database.with_extension("partial"), [first_line, EXPLANATION].concat())
 }
 
-/// Whether a node's data directory has a marker whose text is lost. etcd would have left a log, or a larger database.
+/// Whether a node's data directory has a marker whose text is lost. Real etcd data would have a write-ahead log or a
+/// larger database file.
 pub(crate) fn is_corrupt(data_directory: &Path) -> bool {
-    let data_directory = root_of(data_directory);
-    let member = data_directory.join(MEMBER);
+    let data_directory = outer_data_directory(data_directory);
+    let member = data_directory.join(ETCD_MEMBER_DIRECTORY);
     let has_no_log = fs::read_dir(member.join(WAL)).is_ok_and(|mut files| files.next().is_none());
     let length = |first_line: &str| (first_line.len() + EXPLANATION.len()) as u64;
     let has_no_database = match fs::metadata(member.join(DATABASE)) {
         Ok(file) => [0, length(FIRST_LINE), length(NESTED_FIRST_LINE)].contains(&file.len()),
         Err(error) => error.kind() == io::ErrorKind::NotFound && member.join("snap").is_dir(),
     };
-    super::has_node_data(&node_directory(data_directory)) && has_no_log && has_no_database && !is_marker(&member)
+    super::has_node_data(&effective_data_directory(data_directory))
+        && has_no_log
+        && has_no_database
+        && !is_marker_directory(&member)
 }
 
 /// Whether a data directory has an intact marker.
-pub(crate) fn is_marked(data_directory: &Path) -> bool {
-    is_marker(&data_directory.join(MEMBER))
+pub(crate) fn has_intact_marker(data_directory: &Path) -> bool {
+    is_marker_directory(&data_directory.join(ETCD_MEMBER_DIRECTORY))
 }
 
 /// Whether the marker was written for data inside `member`.
 pub(crate) fn is_marked_as_nested(data_directory: &Path) -> bool {
-    starts_with(&data_directory.join(MEMBER), NESTED_FIRST_LINE)
+    database_file_starts_with(&data_directory.join(ETCD_MEMBER_DIRECTORY), NESTED_FIRST_LINE)
 }
 
 /// Whether a data directory has neither the marker's file nor etcd's database at that path.
-pub(crate) fn is_deleted(data_directory: &Path) -> bool {
-    matches!(data_directory.join(MEMBER).join(DATABASE).try_exists(), Ok(false))
+pub(crate) fn is_database_file_missing(data_directory: &Path) -> bool {
+    matches!(data_directory.join(ETCD_MEMBER_DIRECTORY).join(DATABASE).try_exists(), Ok(false))
 }
 
 /// Whether `member` is a dangling symbolic link, as when a disk is not mounted.
-pub(crate) fn is_broken_link(data_directory: &Path) -> bool {
-    let member = data_directory.join(MEMBER);
+pub(crate) fn is_member_link_dangling(data_directory: &Path) -> bool {
+    let member = data_directory.join(ETCD_MEMBER_DIRECTORY);
     member.is_symlink() && matches!(member.try_exists(), Ok(false))
 }
 
 /// Whether this entry of a data directory is the marker.
-pub(crate) fn is_marker(entry: &Path) -> bool {
-    starts_with(entry, FIRST_LINE) || starts_with(entry, NESTED_FIRST_LINE)
+pub(crate) fn is_marker_directory(entry: &Path) -> bool {
+    database_file_starts_with(entry, FIRST_LINE) || database_file_starts_with(entry, NESTED_FIRST_LINE)
 }
 
-fn starts_with(member: &Path, first_line: &str) -> bool {
+fn database_file_starts_with(member: &Path, first_line: &str) -> bool {
     let mut start = vec![0; first_line.len()];
     let read = File::open(member.join(DATABASE)).and_then(|mut database| database.read_exact(&mut start));
     read.is_ok() && start == first_line.as_bytes()
 }
 
 /// etcd's `member` directory, if `path` has one or is one. The marker does not count.
-pub(crate) fn etcd_data(path: &Path) -> Option<PathBuf> {
-    [path.join(MEMBER), path.to_owned()].into_iter().find(|member| looks_like_member(member) && !is_marker(member))
+pub(crate) fn find_etcd_member_directory(path: &Path) -> Option<PathBuf> {
+    [path.join(ETCD_MEMBER_DIRECTORY), path.to_owned()]
+        .into_iter()
+        .find(|member| looks_like_etcd_member_directory(member) && !is_marker_directory(member))
 }
 
-pub(super) fn looks_like_member(path: &Path) -> bool {
+pub(super) fn looks_like_etcd_member_directory(path: &Path) -> bool {
     path.join(DATABASE).exists() || path.join("snap").is_dir() && path.join(WAL).is_dir()
 }
 
@@ -130,10 +137,10 @@ mod tests {
         // The state that a crash leaves.
         fs::create_dir_all(root.join("member.partial/snap")).unwrap();
         fs::write(root.join("member.partial/snap/db"), "").unwrap();
-        write(root).unwrap();
-        write(root).unwrap();
+        ensure_exists(root).unwrap();
+        ensure_exists(root).unwrap();
         assert!(root.join("member/snap/db").is_file() && root.join("member/wal").is_dir());
-        assert_eq!((etcd_data(root), etcd_data(&root.join("member"))), (None, None));
+        assert_eq!((find_etcd_member_directory(root), find_etcd_member_directory(&root.join("member"))), (None, None));
         assert_eq!(root.read_dir().unwrap().count(), 1);
     }
 
@@ -144,7 +151,7 @@ mod tests {
             let (root, file) = (root.path(), root.path().join(file));
             fs::create_dir_all(file.parent().unwrap()).unwrap();
             fs::write(&file, "precious").unwrap();
-            assert_eq!((write(root).is_ok(), etcd_data(root).is_some()), (is_etcds, is_etcds));
+            assert_eq!((ensure_exists(root).is_ok(), find_etcd_member_directory(root).is_some()), (is_etcds, is_etcds));
             assert_eq!(fs::read_to_string(&file).unwrap(), "precious");
             assert_eq!(root.read_dir().unwrap().count(), 1);
         }

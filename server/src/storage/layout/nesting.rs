@@ -1,5 +1,6 @@
-//! In etcd mode, keeps a node's data inside `member`, because etcd's operating procedures copy, replace and delete only
-//! that directory.
+//! Moves and finds the data of a node that runs as a drop-in replacement for etcd (etcd mode). Such a node keeps its
+//! data nested inside etcd's subdirectory `member`, because etcd's operating procedures copy, replace and delete only
+//! that subdirectory.
 //!
 //! `member/d-engine` has the layout of a data directory. Restores, and releases up to 0.5.0, put the data beside
 //! `member`, from where it is moved:
@@ -13,44 +14,46 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::etcd_marker::{self, MEMBER};
-use super::replacement::{self, MOVING};
+use super::etcd_marker::{self, ETCD_MEMBER_DIRECTORY};
+use super::replacement::{self, MOVING_DIRECTORY};
 use super::{BACKUP_DIRECTORY, ETCD_MODE_FILE, FORMER_MEMBER_FILE, LOG_DIRECTORY, PEER_ADDRESSES_FILE};
 use crate::storage::quarantine::is_node_data;
 use crate::storage::{StorageError, crash_points, create_durably, io_error, lock_directory};
 
 const NESTED: &str = "d-engine";
 
-/// The directory with the node's log and state, for a data directory or a copy of its `member`.
-pub(crate) fn node_directory(path: &Path) -> PathBuf {
-    let nested = if etcd_marker::is_marker(path) { path.join(NESTED) } else { nested_in(path) };
+/// The directory that holds the node's log and state: the nested `member/d-engine` if it exists, otherwise `path`.
+/// `path` is a data directory, or a copy of its subdirectory `member`.
+pub(crate) fn effective_data_directory(path: &Path) -> PathBuf {
+    let nested = if etcd_marker::is_marker_directory(path) { path.join(NESTED) } else { nested_data_path(path) };
     if nested.is_dir() { nested } else { path.to_owned() }
 }
 
 /// The path at which a data directory has, or would have, the node's data in etcd mode.
-pub(crate) fn nested_in(root: &Path) -> PathBuf {
-    root.join(MEMBER).join(NESTED)
+pub(crate) fn nested_data_path(root: &Path) -> PathBuf {
+    root.join(ETCD_MEMBER_DIRECTORY).join(NESTED)
 }
 
 /// Whether this is the `member/d-engine` of another data directory, whose marker may be corrupt.
-pub(super) fn is_nested(directory: &Path) -> bool {
-    directory.ends_with(NESTED) && directory.parent().is_some_and(etcd_marker::looks_like_member)
+pub(super) fn is_nested_data_directory(directory: &Path) -> bool {
+    directory.ends_with(NESTED) && directory.parent().is_some_and(etcd_marker::looks_like_etcd_member_directory)
 }
 
 /// The data directory whose `member/d-engine` this is, or else the directory itself.
-pub(super) fn root_of(directory: &Path) -> &Path {
+pub(super) fn outer_data_directory(directory: &Path) -> &Path {
     let root = directory.ancestors().nth(2);
-    root.filter(|root| nested_in(root) == directory && is_nested(directory)).unwrap_or(directory)
+    root.filter(|root| nested_data_path(root) == directory && is_nested_data_directory(directory)).unwrap_or(directory)
 }
 
-/// Moves the node's data into `member`, unless it is already there, or etcd's data is. Durable on return. Blocks.
+/// Moves the node's data into `member`, unless the data is already there or `member` holds etcd's data. Durable on
+/// return. Blocks.
 ///
 /// # Errors
 /// [`StorageError::Locked`] if a node runs; [`StorageError::Io`], after which [`replacement::resume`] moves the data
 /// back.
-pub(crate) fn nest(root: &Path) -> Result<(), StorageError> {
+pub(crate) fn move_data_into_member_directory(root: &Path) -> Result<(), StorageError> {
     let create = |path: &Path| create_durably(path).map_err(|error| io_error("create", path, &error));
-    let (log, moving, nested) = (root.join(LOG_DIRECTORY), root.join(MOVING), nested_in(root));
+    let (log, moving, nested) = (root.join(LOG_DIRECTORY), root.join(MOVING_DIRECTORY), nested_data_path(root));
     create(root)?;
     let _root = lock_directory(root)?;
     if nested.is_dir() {
@@ -59,11 +62,11 @@ pub(crate) fn nest(root: &Path) -> Result<(), StorageError> {
     // Create the log directory even for a new node, so that a marker without data always means that the data is lost.
     create(&log)?;
     let _log = lock_directory(&log)?;
-    etcd_marker::write(root)?;
-    if !etcd_marker::is_marked(root) {
+    etcd_marker::ensure_exists(root)?;
+    if !etcd_marker::has_intact_marker(root) {
         return Ok(());
     }
-    if let Some(path) = replacement::on_other_disk(root)? {
+    if let Some(path) = replacement::find_symlink_or_mount_point(root)? {
         return Err(StorageError::Io {
             action: "move",
             path,
@@ -71,7 +74,7 @@ pub(crate) fn nest(root: &Path) -> Result<(), StorageError> {
         });
     }
     create(&moving)?;
-    replacement::move_all(root, belongs_to_node, &moving)?;
+    replacement::move_matching_entries(root, belongs_to_node, &moving)?;
     crash_points::reach("nesting/gathered")?;
     let mode_file = root.join(ETCD_MODE_FILE);
     if mode_file.exists() {
@@ -80,10 +83,11 @@ pub(crate) fn nest(root: &Path) -> Result<(), StorageError> {
     }
     crash_points::reach("nesting/marking")?;
     etcd_marker::mark_as_nested(root)?;
-    replacement::rename(&moving, &nested)
+    replacement::rename_durably(&moving, &nested)
 }
 
-/// Includes the leftovers of an interrupted backup or snapshot, which the node deletes when it starts.
+/// Whether an entry of the data directory is moved into `member`. This includes the leftovers of an interrupted backup
+/// or snapshot, which the node deletes when it starts.
 fn belongs_to_node(name: &str) -> bool {
     is_node_data(name.strip_suffix(".new").unwrap_or(name))
         || [PEER_ADDRESSES_FILE, FORMER_MEMBER_FILE, BACKUP_DIRECTORY].contains(&name.trim_end_matches(".tmp"))
@@ -103,7 +107,7 @@ mod tests {
             fs::create_dir_all(file.parent().unwrap()).unwrap();
             fs::write(file, "").unwrap();
         }
-        etcd_marker::write(root.path()).unwrap();
+        etcd_marker::ensure_exists(root.path()).unwrap();
         root
     }
 
@@ -114,8 +118,11 @@ mod tests {
     #[test]
     fn two_crashes_at_any_steps_lose_nothing() {
         let start = |root: &Path, steps| {
-            let is_done = interrupted(steps, || replacement::resume(root).and_then(|()| nest(root))).0.is_ok();
-            assert!(replacement::is_unfinished(root) || is_complete(&node_directory(root)));
+            let is_done =
+                interrupted(steps, || replacement::resume(root).and_then(|()| move_data_into_member_directory(root)))
+                    .0
+                    .is_ok();
+            assert!(replacement::is_unfinished(root) || is_complete(&effective_data_directory(root)));
             is_done
         };
         for first in 0.. {
@@ -139,11 +146,11 @@ mod tests {
         let root = released();
         let (root, log) = (root.path(), root.path().join(LOG_DIRECTORY));
         let running = lock_directory(&log).unwrap();
-        assert!(matches!(nest(root), Err(StorageError::Locked { .. })));
+        assert!(matches!(move_data_into_member_directory(root), Err(StorageError::Locked { .. })));
         drop(running);
         fs::rename(&log, root.join("disk")).unwrap();
         std::os::unix::fs::symlink("disk", &log).unwrap();
-        assert!(matches!(nest(root), Err(StorageError::Io { path, .. }) if path == log));
-        assert!(is_complete(root) && !has_node_data(&nested_in(root)));
+        assert!(matches!(move_data_into_member_directory(root), Err(StorageError::Io { path, .. }) if path == log));
+        assert!(is_complete(root) && !has_node_data(&nested_data_path(root)));
     }
 }

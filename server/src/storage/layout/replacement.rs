@@ -1,4 +1,5 @@
 //! Replaces the contents of a data directory, which may be a mount point, so that a crash at any step loses nothing.
+//! The name of the staging directory records the step:
 //!
 //! ```text
 //! replacement.partial/   the new data is being built; the next attempt deletes it
@@ -12,45 +13,46 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use super::etcd_marker::MEMBER;
-use super::{LOG_DIRECTORY, has_log, node_directory};
+use super::etcd_marker::ETCD_MEMBER_DIRECTORY;
+use super::{LOG_DIRECTORY, effective_data_directory, has_log};
 use crate::storage::quarantine::is_node_data;
 use crate::storage::{StorageError, crash_points, create_durably, io_error, lock_directory};
 
 const PARTIAL: &str = "replacement.partial";
 const READY: &str = "replacement.ready";
-pub(super) const MOVING: &str = "replacement.moving";
+pub(super) const MOVING_DIRECTORY: &str = "replacement.moving";
 /// The subdirectory for the old data. Only the data of the last replacement is kept.
-pub(crate) const REPLACED: &str = "replaced";
+pub(crate) const REPLACED_DATA_DIRECTORY: &str = "replaced";
 
 /// Replaces the data in `root`, whether etcd's or a node's, with the durable directory that `build` creates. Blocks.
 ///
 /// # Errors
 /// Any error of `build`, after which the old data is unchanged; [`StorageError::Locked`] or [`StorageError::Io`].
-pub(crate) fn replace<T, E: From<StorageError>>(
+pub(crate) fn replace_data<T, E: From<StorageError>>(
     root: &Path,
     build: impl FnOnce(&Path) -> Result<T, E>,
 ) -> Result<T, E> {
     let _lock = lock_directory(root)?;
-    if let Some(path) = on_other_disk(root)? {
+    if let Some(path) = find_symlink_or_mount_point(root)? {
         let message = "it is a symbolic link or a mount point: restore into another directory with `d-engine snapshot \
                        restore --from-data-dir`";
         return Err(StorageError::Io { action: "replace", path, message: message.to_owned() }.into());
     }
     let partial = root.join(PARTIAL);
-    remove(&partial)?;
-    let built = build(&partial).inspect_err(|_| drop(remove(&partial)))?;
+    remove_directory_if_exists(&partial)?;
+    let built = build(&partial).inspect_err(|_| drop(remove_directory_if_exists(&partial)))?;
     // A running node holds this lock.
-    let _log = has_log(root).then(|| lock_directory(&node_directory(root).join(LOG_DIRECTORY))).transpose()?;
-    remove(&root.join(REPLACED))?;
-    rename(&partial, &root.join(READY))?;
+    let _log =
+        has_log(root).then(|| lock_directory(&effective_data_directory(root).join(LOG_DIRECTORY))).transpose()?;
+    remove_directory_if_exists(&root.join(REPLACED_DATA_DIRECTORY))?;
+    rename_durably(&partial, &root.join(READY))?;
     finish(root)?;
     Ok(built)
 }
 
 /// Whether a replacement was interrupted, so that no node may open the directory.
 pub(crate) fn is_unfinished(root: &Path) -> bool {
-    root.join(READY).exists() || root.join(MOVING).exists()
+    root.join(READY).exists() || root.join(MOVING_DIRECTORY).exists()
 }
 
 /// Finishes an interrupted replacement, if there is one. Blocks.
@@ -63,7 +65,7 @@ pub(crate) fn resume(root: &Path) -> Result<(), StorageError> {
 }
 
 /// Deletes a directory, if it exists.
-pub(crate) fn remove(directory: &Path) -> Result<(), StorageError> {
+pub(crate) fn remove_directory_if_exists(directory: &Path) -> Result<(), StorageError> {
     match fs::remove_dir_all(directory) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(io_error("remove", directory, &error)),
         _ => Ok(()),
@@ -71,30 +73,32 @@ pub(crate) fn remove(directory: &Path) -> Result<(), StorageError> {
 }
 
 fn finish(root: &Path) -> Result<(), StorageError> {
-    let [ready, moving, replaced] = [READY, MOVING, REPLACED].map(|name| root.join(name));
+    let [ready, moving, replaced] = [READY, MOVING_DIRECTORY, REPLACED_DATA_DIRECTORY].map(|name| root.join(name));
     if ready.exists() {
         create_durably(&replaced).map_err(|error| io_error("create", &replaced, &error))?;
-        move_all(root, is_data, &replaced)?;
-        rename(&ready, &moving)?;
+        move_matching_entries(root, is_data, &replaced)?;
+        rename_durably(&ready, &moving)?;
     }
-    move_all(&moving, |_| true, root)?;
-    remove(&moving)
+    move_matching_entries(&moving, |_| true, root)?;
+    remove_directory_if_exists(&moving)
 }
 
 /// Finds a data subdirectory or file that is a symbolic link or a mount point.
-pub(super) fn on_other_disk(root: &Path) -> Result<Option<PathBuf>, StorageError> {
+pub(super) fn find_symlink_or_mount_point(root: &Path) -> Result<Option<PathBuf>, StorageError> {
     let device = |path: &Path| path.metadata().map(|found| found.dev()).ok();
-    let mut parts = entries(root, is_data)?.into_iter().chain(entries(&node_directory(root), is_data)?);
+    let mut parts = entries(root, is_data)?.into_iter().chain(entries(&effective_data_directory(root), is_data)?);
     Ok(parts.find(|part| part.is_symlink() || part.is_dir() && device(part) != device(root)))
 }
 
 /// Moves the matching entries of a directory into another. Durable on return.
-pub(super) fn move_all(from: &Path, is_wanted: fn(&str) -> bool, into: &Path) -> Result<(), StorageError> {
-    entries(from, is_wanted)?.iter().try_for_each(|path| rename(path, &into.join(path.file_name().unwrap_or_default())))
+pub(super) fn move_matching_entries(from: &Path, is_wanted: fn(&str) -> bool, into: &Path) -> Result<(), StorageError> {
+    entries(from, is_wanted)?
+        .iter()
+        .try_for_each(|path| rename_durably(path, &into.join(path.file_name().unwrap_or_default())))
 }
 
 fn is_data(name: &str) -> bool {
-    name == MEMBER || is_node_data(name)
+    name == ETCD_MEMBER_DIRECTORY || is_node_data(name)
 }
 
 fn entries(directory: &Path, is_wanted: fn(&str) -> bool) -> Result<Vec<PathBuf>, StorageError> {
@@ -104,7 +108,7 @@ fn entries(directory: &Path, is_wanted: fn(&str) -> bool) -> Result<Vec<PathBuf>
 }
 
 /// Renames an entry, and syncs both parent directories.
-pub(super) fn rename(from: &Path, to: &Path) -> Result<(), StorageError> {
+pub(super) fn rename_durably(from: &Path, to: &Path) -> Result<(), StorageError> {
     crash_points::reach("replacement/renaming")?;
     let sync = || [to, from].into_iter().filter_map(Path::parent).try_for_each(|parent| File::open(parent)?.sync_all());
     fs::rename(from, to).and_then(|()| sync()).map_err(|error| io_error("move", from, &error))
@@ -129,10 +133,14 @@ mod tests {
             let root = root.path();
             fill(root, "old").unwrap();
             fs::write(root.join("audit.log"), "").unwrap();
-            let (result, _) = interrupted(steps, || replace(root, |new| fill(new, "new")));
+            let (result, _) = interrupted(steps, || replace_data(root, |new| fill(new, "new")));
             assert_eq!(is_unfinished(root), steps > 0 && result.is_err());
             resume(root).unwrap();
-            assert!(if steps == 0 { has(root, "old") } else { has(root, "new") && has(&root.join(REPLACED), "old") });
+            assert!(if steps == 0 {
+                has(root, "old")
+            } else {
+                has(root, "new") && has(&root.join(REPLACED_DATA_DIRECTORY), "old")
+            });
             assert!(root.join("audit.log").exists() && !is_unfinished(root));
             if result.is_ok() {
                 break;

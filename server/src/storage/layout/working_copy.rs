@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use super::{LOG_DIRECTORY, STATE_DIRECTORY, replacement};
 use crate::storage::StorageError;
 use crate::storage::directory::{DirectoryLock, copy_files, lock_directory};
-use crate::storage::versions::copy_newest;
+use crate::storage::versions::copy_current_generation;
 
 /// A private copy of a data directory. No node can start on the original until this is dropped, and dropping it does
 /// not remove the copy.
@@ -37,11 +37,11 @@ impl WorkingCopy {
 
     /// Copies the state too, and fails as [`of_log`](Self::of_log) does. Blocks.
     pub(crate) fn with_state(self) -> Result<Self, StorageError> {
-        copy_newest(&self.original.join(STATE_DIRECTORY), &self.copy.join(STATE_DIRECTORY)).map(|()| self)
+        copy_current_generation(&self.original.join(STATE_DIRECTORY), &self.copy.join(STATE_DIRECTORY)).map(|()| self)
     }
 
     /// Rewrites the paths in an error about the copy to those of the original, which an operator can examine.
-    pub(crate) fn name_original(&self, mut error: StorageError) -> StorageError {
+    pub(crate) fn with_original_paths(&self, mut error: StorageError) -> StorageError {
         if let StorageError::Corrupt { path, .. }
         | StorageError::NewerFormat { path, .. }
         | StorageError::OlderFormat { path, .. }

@@ -1,4 +1,5 @@
-//! The file operations of the engine. Tests record them, to simulate a crash before, during and after each one.
+//! The file operations on the segment files of the Raft log. Tests record them, to simulate a crash before, during and
+//! after each one.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -85,8 +86,12 @@ impl SegmentFile {
 
     /// Fills an empty file with zeros, `step_bytes` for each item of `permits`. The zeros are never read, so this
     /// bypasses the page cache if the file system supports direct I/O.
-    pub(super) fn fill(self, step_bytes: usize, permits: impl IntoIterator<Item = ()>) -> Result<Self, StorageError> {
-        let direct = uncached::open(&self.path).ok();
+    pub(super) fn fill_with_zeros(
+        self,
+        step_bytes: usize,
+        permits: impl IntoIterator<Item = ()>,
+    ) -> Result<Self, StorageError> {
+        let direct = uncached::open_for_direct_io(&self.path).ok();
         let zeros = vec![0; step_bytes + PAGE_BYTES];
         let zeros = &zeros[zeros.as_ptr().align_offset(PAGE_BYTES)..][..step_bytes];
         for (step, ()) in permits.into_iter().enumerate() {

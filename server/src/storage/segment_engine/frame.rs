@@ -1,4 +1,4 @@
-//! The format of a segment file: a header, followed by one frame for each operation.
+//! The format of a segment file of the Raft log: a header, followed by one frame for each operation.
 //!
 //! ```text
 //! header   4096 bytes, the rest zero:
@@ -28,7 +28,7 @@ use crate::storage::{LogPosition, LogRecord, StorageOperation};
 /// Bytes of a segment's header. Frames share no page with it.
 pub(super) const SEGMENT_HEADER_BYTES: usize = 4096;
 /// The offset of the first frame.
-pub(super) const FIRST_FRAME: u64 = SEGMENT_HEADER_BYTES as u64;
+pub(super) const FIRST_FRAME_OFFSET: u64 = SEGMENT_HEADER_BYTES as u64;
 const MAGIC: &[u8; 16] = b"d-engine segment";
 /// Bytes of a frame before its body.
 pub(super) const FRAME_HEADER_BYTES: usize = 32;
@@ -141,7 +141,7 @@ pub(super) struct DecodedFrame {
 }
 
 /// The most bytes that [`encode`] appends for an operation.
-pub(super) fn bytes_max(operation: &StorageOperation) -> u64 {
+pub(super) fn encoded_bytes_max(operation: &StorageOperation) -> u64 {
     let body = match operation {
         StorageOperation::Append(record) => 16 + record.payload.len(),
         _ => 32,
@@ -249,7 +249,7 @@ pub(super) fn decode(header: &FrameHeader, mut body: &[u8]) -> Result<DecodedFra
 }
 
 /// The log entry in the body of a valid frame; `None` if the frame has another operation.
-pub(super) fn entry<'a>(header: &FrameHeader, body: &'a [u8]) -> Option<(LogPosition, &'a [u8])> {
+pub(super) fn log_entry<'a>(header: &FrameHeader, body: &'a [u8]) -> Option<(LogPosition, &'a [u8])> {
     let mut rest = body;
     if header.kind != APPEND || rest.len() < 16 {
         return None;

@@ -1,5 +1,5 @@
-//! Crash recovery: replays the segments of a directory, and determines where the log ends. Corrupt files are left
-//! unchanged, so that they can be examined.
+//! Crash recovery for the Raft log: replays the segments of a directory, and determines where the log ends. Corrupt
+//! files are left unchanged, so that they can be examined.
 
 use std::fs;
 use std::io;
@@ -10,7 +10,7 @@ use d_engine_common::text;
 
 use super::disk::{self, SegmentFile};
 use super::frame::{
-    self, DecodedFrame, FIRST_FRAME, FRAME_HEADER_BYTES, ParsedFrame, SEGMENT_HEADER_BYTES, SegmentHeader, Tail,
+    self, DecodedFrame, FIRST_FRAME_OFFSET, FRAME_HEADER_BYTES, ParsedFrame, SEGMENT_HEADER_BYTES, SegmentHeader, Tail,
 };
 use super::scanner::Scanner;
 use super::sparse_index::IndexPoint;
@@ -25,7 +25,7 @@ pub(super) const EXTENSION: &str = "segment";
 const UNFINISHED: &str = "new";
 
 /// The log as the last process left it.
-pub(super) struct Recovered {
+pub(super) struct RecoveredLog {
     pub(super) contents: Contents,
     /// Number of the newest segment; 0: none.
     pub(super) number: u64,
@@ -33,13 +33,13 @@ pub(super) struct Recovered {
     pub(super) end: u64,
     pub(super) next_sequence: u64,
     /// Whether the remains of a torn write follow `end`, so that the next frame needs a new segment.
-    pub(super) needs_segment: bool,
+    pub(super) needs_new_segment: bool,
 }
 
-impl Recovered {
+impl RecoveredLog {
     /// A log before its first segment.
-    pub(super) fn none() -> Self {
-        Self { contents: Contents::default(), number: 0, end: 0, next_sequence: 1, needs_segment: true }
+    pub(super) fn empty() -> Self {
+        Self { contents: Contents::default(), number: 0, end: 0, next_sequence: 1, needs_new_segment: true }
     }
 
     /// Replays the frames of one segment.
@@ -52,24 +52,25 @@ impl Recovered {
         let mut scanner = Scanner::new(file, SEGMENT_HEADER_BYTES, declared_end)?;
         let mut offset = SEGMENT_HEADER_BYTES;
         let mut sequence = self.next_sequence;
-        let mut write = Vec::new();
+        let mut pending_frames = Vec::new();
         self.number = header.number;
-        self.end = FIRST_FRAME;
+        self.end = FIRST_FRAME_OFFSET;
         loop {
-            let mut next = frame::parse(scanner.at(offset, FRAME_HEADER_BYTES)?, header.salt);
+            let mut next = frame::parse(scanner.bytes_at(offset, FRAME_HEADER_BYTES)?, header.salt);
             if let ParsedFrame::Partial(frame_bytes) = next {
-                next = frame::parse(scanner.at(offset, frame_bytes)?, header.salt);
+                next = frame::parse(scanner.bytes_at(offset, frame_bytes)?, header.salt);
             }
-            let ParsedFrame::Frame(found, body) = next else { break };
-            if found.sequence != sequence {
+            let ParsedFrame::Frame(frame_header, body) = next else { break };
+            if frame_header.sequence != sequence {
                 break;
             }
-            let decoded = frame::decode(&found, body).map_err(|error| unreadable(file.path(), offset, &error))?;
-            write.push((decoded, offset));
-            offset += found.frame_bytes();
+            let decoded =
+                frame::decode(&frame_header, body).map_err(|error| unreadable(file.path(), offset, &error))?;
+            pending_frames.push((decoded, offset));
+            offset += frame_header.frame_bytes();
             sequence += 1;
-            if found.is_last {
-                for (decoded, offset) in write.drain(..) {
+            if frame_header.is_last {
+                for (decoded, offset) in pending_frames.drain(..) {
                     self.apply(&decoded, offset, file.path())?;
                 }
                 self.next_sequence = sequence;
@@ -77,7 +78,7 @@ impl Recovered {
             }
         }
         if let Some(declared) = declared_end {
-            self.needs_segment = false;
+            self.needs_new_segment = false;
             return match self.end == declared {
                 true => Ok(()),
                 false => Err(corrupt(file.path(), offset, "the frame is corrupt")),
@@ -86,15 +87,16 @@ impl Recovered {
         let tail = match scanner.has_only_zeros(offset)? {
             true => Tail::Empty,
             false => {
-                frame::classify_tail(Scanner::new(file, 0, None)?.at(0, usize::MAX)?, offset, header.salt, sequence)
+                let mut whole_file = Scanner::new(file, 0, None)?;
+                frame::classify_tail(whole_file.bytes_at(0, usize::MAX)?, offset, header.salt, sequence)
             }
         };
         match tail {
             Tail::Corrupt => return Err(corrupt(file.path(), offset, "the frame is corrupt")),
-            Tail::Empty => self.needs_segment = !write.is_empty(),
-            Tail::Torn => self.needs_segment = true,
+            Tail::Empty => self.needs_new_segment = !pending_frames.is_empty(),
+            Tail::Torn => self.needs_new_segment = true,
         }
-        if self.needs_segment {
+        if self.needs_new_segment {
             let file = text::path(file.path());
             tracing::warn!(%file, offset = self.end, "discarded an incomplete write that a crash left in the log");
         }
@@ -125,16 +127,16 @@ impl Recovered {
 }
 
 /// The temporary path of a segment that is being created.
-pub(super) fn unfinished(directory: &Path, number: u64) -> PathBuf {
+pub(super) fn temporary_segment_path(directory: &Path, number: u64) -> PathBuf {
     segment_path(directory, number).with_extension(format!("{EXTENSION}.{UNFINISHED}"))
 }
 
-/// Removes segments whose creation was interrupted; with `all`, also complete ones.
-pub(super) fn clear_unfinished(directory: &Path, all: bool) -> Result<(), StorageError> {
-    for path in files(directory)? {
+/// Removes segments whose creation was interrupted; with `also_complete`, complete segments too.
+pub(super) fn remove_unfinished_segments(directory: &Path, also_complete: bool) -> Result<(), StorageError> {
+    for path in list_files(directory)? {
         let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
         let is_unfinished = name.ends_with(&format!(".{EXTENSION}.{UNFINISHED}"));
-        if is_unfinished || all && number_of(&path).is_some() {
+        if is_unfinished || also_complete && number_of(&path).is_some() {
             disk::remove(&path)?;
         }
     }
@@ -142,8 +144,8 @@ pub(super) fn clear_unfinished(directory: &Path, all: bool) -> Result<(), Storag
 }
 
 /// Replays and verifies the whole log.
-pub(super) fn recover(directory: &Path) -> Result<Recovered, StorageError> {
-    let mut numbers: Vec<u64> = files(directory)?.iter().filter_map(|path| number_of(path)).collect();
+pub(super) fn recover(directory: &Path) -> Result<RecoveredLog, StorageError> {
+    let mut numbers: Vec<u64> = list_files(directory)?.iter().filter_map(|path| number_of(path)).collect();
     numbers.sort_unstable();
     for pair in numbers.windows(2) {
         if pair[1] != pair[0] + 1 {
@@ -157,15 +159,15 @@ pub(super) fn recover(directory: &Path) -> Result<Recovered, StorageError> {
         let header = read_header(&file, number)?;
         headers.push((Arc::new(file), header));
     }
-    let Some((_, first)) = headers.first() else { return Err(no_segments(directory)) };
+    let Some((_, oldest_header)) = headers.first() else { return Err(no_segments_error(directory)) };
 
-    let mut recovered = Recovered::none();
-    recovered.contents.log = first.log.clone();
-    recovered.next_sequence = first.first_sequence;
-    if let Some(stored_indexes) = first.log.stored_range() {
+    let mut recovered = RecoveredLog::empty();
+    recovered.contents.log = oldest_header.log.clone();
+    recovered.next_sequence = oldest_header.first_sequence;
+    if let Some(stored_indexes) = oldest_header.log.stored_range() {
         // These entries were in deleted segments, so later frames must have purged them. The end of this function
         // checks that.
-        recovered.contents.index.append_lost(stored_indexes);
+        recovered.contents.index.append_without_segment(stored_indexes);
     }
     for (index, (file, header)) in headers.iter().enumerate() {
         let declared_end = headers.get(index + 1).map(|(_, next)| next.previous_end);
@@ -181,8 +183,8 @@ pub(super) fn recover(directory: &Path) -> Result<Recovered, StorageError> {
     }
 }
 
-/// The error for a sealed directory without segments.
-pub(super) fn no_segments(directory: &Path) -> StorageError {
+/// The error for an initialized directory without segments.
+pub(super) fn no_segments_error(directory: &Path) -> StorageError {
     StorageError::Corrupt { what: "log".into(), path: directory.into(), message: "it contains no segment".into() }
 }
 
@@ -197,7 +199,7 @@ fn read_header(file: &SegmentFile, number: u64) -> Result<SegmentHeader, Storage
 }
 
 /// Lists all entries of a directory.
-pub(super) fn files(directory: &Path) -> Result<Vec<PathBuf>, StorageError> {
+pub(super) fn list_files(directory: &Path) -> Result<Vec<PathBuf>, StorageError> {
     let list = fs::read_dir(directory)
         .and_then(|entries| entries.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<Vec<PathBuf>>>());
     list.map_err(|error| io_error("list", directory, &error))

@@ -1,11 +1,11 @@
-//! Reads a segment from front to back through one small buffer. A buffer of the segment's size would cost more in page
-//! faults than verifying the segment does.
+//! Reads a segment file of the Raft log from front to back through one small buffer. A buffer of the segment's size
+//! would cost more in page faults than verifying the segment does.
 
 use super::READ_BYTES;
 use super::disk::SegmentFile;
 use crate::storage::StorageError;
 
-/// Small in tests, so that frames cross the buffer's end in every way.
+/// The number of bytes that are read at once. Small in tests, so that frames cross the buffer's end in every way.
 const STEP_BYTES: usize = if cfg!(test) { 1000 } else { READ_BYTES };
 
 /// A sliding window over a file.
@@ -28,7 +28,7 @@ impl<'a> Scanner<'a> {
 
     /// Returns at least `bytes_min` bytes from `offset` on, or all remaining bytes. `offset` must lie within the
     /// previous result, or at its end.
-    pub(super) fn at(&mut self, offset: usize, bytes_min: usize) -> Result<&[u8], StorageError> {
+    pub(super) fn bytes_at(&mut self, offset: usize, bytes_min: usize) -> Result<&[u8], StorageError> {
         let kept = self.filled - offset;
         if kept < bytes_min && self.filled < self.end {
             self.buffer.copy_within(offset - self.start..self.filled - self.start, 0);
@@ -43,7 +43,7 @@ impl<'a> Scanner<'a> {
     /// Whether nothing but zeros follows `offset`.
     pub(super) fn has_only_zeros(mut self, mut offset: usize) -> Result<bool, StorageError> {
         loop {
-            let bytes = self.at(offset, 1)?;
+            let bytes = self.bytes_at(offset, 1)?;
             // Without an early exit, the compiler uses vector instructions.
             if bytes.is_empty() || bytes.iter().fold(0, |all, byte| all | byte) != 0 {
                 return Ok(bytes.is_empty());

@@ -1,4 +1,5 @@
-//! Maps log indexes to offsets in the segments. The index is sparse, so that a long log takes little memory.
+//! Maps the indexes of Raft log entries to offsets in the log's segment files. The index is sparse, so that a long log
+//! takes little memory.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -67,7 +68,7 @@ impl SparseIndex {
     }
 
     /// Adds entries whose segment no longer exists. Later frames must purge them; otherwise the log is corrupt.
-    pub(super) fn append_lost(&mut self, indices: RangeInclusive<u64>) {
+    pub(super) fn append_without_segment(&mut self, indices: RangeInclusive<u64>) {
         let (first, last) = indices.into_inner();
         let points = vec![IndexPoint { index: first, offset: 0 }];
         self.0.push_back(Run { segment: 0, first, last, points, is_closed: true });

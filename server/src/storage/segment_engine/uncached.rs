@@ -6,7 +6,7 @@ use std::path::Path;
 
 /// Writes must be aligned to the page size, in memory and in the file.
 #[cfg(not(target_vendor = "apple"))]
-pub(super) fn open(path: &Path) -> io::Result<File> {
+pub(super) fn open_for_direct_io(path: &Path) -> io::Result<File> {
     use std::os::unix::fs::OpenOptionsExt;
 
     let direct = i32::try_from(rustix::fs::OFlags::DIRECT.bits()).unwrap_or_default();
@@ -15,7 +15,7 @@ pub(super) fn open(path: &Path) -> io::Result<File> {
 
 /// Apple's systems have no `O_DIRECT`.
 #[cfg(target_vendor = "apple")]
-pub(super) fn open(path: &Path) -> io::Result<File> {
+pub(super) fn open_for_direct_io(path: &Path) -> io::Result<File> {
     let file = OpenOptions::new().write(true).open(path)?;
     rustix::fs::fcntl_nocache(&file, true)?;
     Ok(file)

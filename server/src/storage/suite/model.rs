@@ -1,4 +1,4 @@
-//! The simplest possible storage engine, as a model, and random writes for it.
+//! An in-memory reference model of a Raft log for the conformance suite, and a generator of random valid writes.
 
 use bytes::Bytes;
 use d_engine_proto::{LogIndex, NodeId, Term};

@@ -1,5 +1,9 @@
-//! A write batch of the history: the buffered changes, the last value of each record, the state after them, and the
-//! removal of compacted versions.
+//! Collects and encodes one write batch of the MVCC history in RocksDB. A batch has the buffered changes to keys, the
+//! last value of each lease, session or user *record*, the store's state after them, and the removal of compacted
+//! versions.
+//!
+//! A *submission* holds the effects of one log entry. The *index* lists all changes in revision order. A *mass
+//! deletion* is a log entry that deletes too much to be copied in memory.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -10,29 +14,29 @@ use std::sync::Arc;
 use d_engine_proto::{Epoch, SessionId};
 use rocksdb::WriteBatch;
 
-use super::cleaner::Removals;
-use super::encoding::{self, EPOCH_KEY, INDEX_RUN_MAX, IndexEntry, NEWER_COMMANDS_KEY, STATE_KEY};
+use super::cleaner::GarbageChunk;
+use super::encoding::{self, EPOCH_KEY, INDEX_RECORD_CHANGES_MAX, IndexEntry, NEWER_COMMANDS_KEY, STATE_KEY};
 use super::write_behind::Watermark;
-use super::{Change, KeyVersion, RecordKey, RecordValue, StoreState, Submission, by_revision, prefix};
+use super::{Change, KeyVersion, RecordKey, RecordValue, StoreState, Submission, prefix, split_by_revision};
 
 /// In key order, the records of leases come before the state, and the records of sessions after it.
 const FIRST_SESSION: RecordKey = RecordKey::Session(SessionId(0));
 /// Bytes of keys in one index record of a mass deletion. RocksDB copies a record several times.
-const RUN_KEY_BYTES_MAX: usize = 1 << 20;
+const INDEX_RECORD_KEY_BYTES_MAX: usize = 1 << 20;
 /// The number of versions that are prefetched together: few enough to stay in the L1 cache.
 const PREFETCHED_AT_ONCE: usize = 16;
 
 /// One encoded index record, which lists consecutive changes.
-pub(super) struct IndexRun {
+pub(super) struct IndexRecord {
     key: Vec<u8>,
     record: Vec<u8>,
 }
 
-impl IndexRun {
-    fn all_of(changes: &[Change], run_max: usize) -> impl Iterator<Item = Self> {
-        changes.chunks(run_max).map(|changes| {
+impl IndexRecord {
+    fn all_of(changes: &[Change], changes_per_record: usize) -> impl Iterator<Item = Self> {
+        changes.chunks(changes_per_record).map(|changes| {
             let (mut key, mut record) = (Vec::new(), Vec::new());
-            encoding::encode_index_run(&mut key, &mut record, changes.iter().map(IndexEntry::of));
+            encoding::encode_index_record(&mut key, &mut record, changes.iter().map(IndexEntry::of));
             Self { key, record }
         })
     }
@@ -40,7 +44,7 @@ impl IndexRun {
 
 /// A part of the index that waits to be written.
 pub(super) enum IndexPart {
-    Encoded(IndexRun),
+    Encoded(IndexRecord),
     /// The changes of a log entry, shared with watches. Their index and their versions are encoded while they are
     /// written.
     MassDeletion(Arc<Vec<Change>>),
@@ -50,7 +54,7 @@ impl IndexPart {
     /// Encodes the changes of a submission for the index. Call this while the changes, and the versions that they
     /// replaced, are still in the CPU caches: later, each would be a cache miss.
     pub(super) fn encoded(submission: &Submission) -> Vec<Self> {
-        IndexRun::all_of(&submission.changes, INDEX_RUN_MAX).map(Self::Encoded).collect()
+        IndexRecord::all_of(&submission.changes, INDEX_RECORD_CHANGES_MAX).map(Self::Encoded).collect()
     }
 }
 
@@ -71,14 +75,14 @@ pub(super) struct Batch {
 
 impl Batch {
     /// An empty batch that follows this number of submissions.
-    pub(super) fn after(submissions: u64) -> Self {
+    pub(super) fn empty_after(submissions: u64) -> Self {
         let (versions, index, records) = (Vec::new(), Vec::new(), BTreeMap::new());
         Self { versions, index, records, state: StoreState::default(), submissions, bytes: 0 }
     }
 
     pub(super) fn add(&mut self, submission: Submission, index: Vec<IndexPart>, bytes: usize) {
         if !matches!(index[..], [IndexPart::MassDeletion(_)]) {
-            self.versions.extend(submission.changes.iter().map(Change::left_with_key));
+            self.versions.extend(submission.changes.iter().map(Change::written_version));
         }
         self.index.extend(index);
         self.records.extend(submission.records.into_iter().map(|record| (record.key, record.value)));
@@ -107,7 +111,7 @@ impl Batch {
     }
 
     /// The number of changes, excluding mass deletions.
-    pub(super) fn changes(&self) -> usize {
+    pub(super) fn change_count(&self) -> usize {
         self.versions.len()
     }
 
@@ -156,11 +160,11 @@ impl Encoder {
     pub(super) fn write(
         &mut self,
         batch: Option<&Batch>,
-        removals: &Removals,
+        removals: &GarbageChunk,
         sink: &mut impl BatchSink,
     ) -> Result<(), rocksdb::Error> {
-        removals.index().try_for_each(|key| sink.delete(key))?;
-        if let Some((key, record)) = removals.rest() {
+        removals.index_keys().try_for_each(|key| sink.delete(key))?;
+        if let Some((key, record)) = removals.rewritten_index_record() {
             sink.put(key, record)?;
         }
         if let Some(batch) = batch {
@@ -168,8 +172,8 @@ impl Encoder {
                 IndexPart::Encoded(run) => sink.put(&run.key, &run.record),
                 IndexPart::MassDeletion(changes) => {
                     let longest = changes.iter().map(|change| change.key().len()).fold(1, usize::max);
-                    let run_max = (RUN_KEY_BYTES_MAX / longest).clamp(1, INDEX_RUN_MAX);
-                    IndexRun::all_of(changes, run_max).try_for_each(|run| sink.put(&run.key, &run.record))
+                    let changes_per_record = (INDEX_RECORD_KEY_BYTES_MAX / longest).clamp(1, INDEX_RECORD_CHANGES_MAX);
+                    IndexRecord::all_of(changes, changes_per_record).try_for_each(|run| sink.put(&run.key, &run.record))
                 }
             })?;
             write_records(batch, ..FIRST_SESSION, sink)?;
@@ -182,10 +186,10 @@ impl Encoder {
     fn write_versions(
         &mut self,
         batch: Option<&Batch>,
-        removals: &Removals,
+        removals: &GarbageChunk,
         sink: &mut impl BatchSink,
     ) -> Result<(), rocksdb::Error> {
-        let mut removed = removals.versions().peekable();
+        let mut removed = removals.version_keys().peekable();
         let mut write = |key: &[u8], written: &KeyVersion| {
             self.key.clear();
             encoding::put_version_key(&mut self.key, key, written.mod_revision);
@@ -195,36 +199,39 @@ impl Encoder {
             encoding::encode_version(&mut self.record, &self.key, written);
             sink.put(&self.key, &self.record)
         };
-        let mut shared = merged(batch.into_iter().flat_map(Batch::mass_deletions).flat_map(by_revision).collect());
-        let mut next = shared.next();
-        for versions in batch.map(|batch| sorted(&batch.versions)).unwrap_or_default().chunks(PREFETCHED_AT_ONCE) {
+        let mut mass_deletions =
+            merge_by_key(batch.into_iter().flat_map(Batch::mass_deletions).flat_map(split_by_revision).collect());
+        // `Change::left` is the version or tombstone that a change wrote.
+        let mut next = mass_deletions.next();
+        for versions in batch.map(|batch| sorted_by_key(&batch.versions)).unwrap_or_default().chunks(PREFETCHED_AT_ONCE)
+        {
             prefetch(versions);
             for version in versions {
                 while let Some(change) = next
                     && (change.key(), change.revision()) < (version.key(), version.mod_revision)
                 {
                     write(change.key(), change.left())?;
-                    next = shared.next();
+                    next = mass_deletions.next();
                 }
                 write(version.key(), version)?;
             }
         }
-        next.into_iter().chain(shared).try_for_each(|change| write(change.key(), change.left()))?;
+        next.into_iter().chain(mass_deletions).try_for_each(|change| write(change.key(), change.left()))?;
         removed.try_for_each(|key| sink.delete_single(key))
     }
 }
 
 /// Merges the changes of ascending revisions, sorted by key and then by revision. Each revision is already sorted, so
 /// this needs no memory for each change.
-fn merged(mut revisions: Vec<&[Change]>) -> impl Iterator<Item = &Change> {
-    fn head((number, changes): (usize, &[Change])) -> Option<Reverse<(&[u8], usize)>> {
+fn merge_by_key(mut revisions: Vec<&[Change]>) -> impl Iterator<Item = &Change> {
+    fn heap_entry((number, changes): (usize, &[Change])) -> Option<Reverse<(&[u8], usize)>> {
         Some(Reverse((changes.first()?.key(), number)))
     }
-    let mut heads: BinaryHeap<_> = revisions.iter().copied().enumerate().filter_map(head).collect();
+    let mut heap: BinaryHeap<_> = revisions.iter().copied().enumerate().filter_map(heap_entry).collect();
     std::iter::from_fn(move || {
-        let Reverse((_, number)) = heads.pop()?;
+        let Reverse((_, number)) = heap.pop()?;
         let change = revisions[number].split_off_first();
-        heads.extend(head((number, revisions[number])));
+        heap.extend(heap_entry((number, revisions[number])));
         change
     })
 }
@@ -239,7 +246,7 @@ fn prefetch(versions: &[&KeyVersion]) {
 }
 
 /// Sorts the versions by key and then by revision.
-fn sorted(versions: &[KeyVersion]) -> Vec<&KeyVersion> {
+fn sorted_by_key(versions: &[KeyVersion]) -> Vec<&KeyVersion> {
     let Some(first) = versions.first() else { return Vec::new() };
     let shared_prefix_len = versions.iter().fold(first.key().len(), |shared, version| {
         first.key()[..shared].iter().zip(version.key()).take_while(|(a, b)| a == b).count()
@@ -330,7 +337,7 @@ mod tests {
     fn only_the_last_value_of_a_record_is_encoded_and_written() {
         let (lease, session) = (RecordKey::Lease(LeaseId(1)), RecordKey::Session(SessionId(1)));
         let values: Vec<_> = (0..3).map(|_| Arc::new(Counted(AtomicUsize::new(0)))).collect();
-        let mut batch = Batch::after(7);
+        let mut batch = Batch::empty_after(7);
         for value in &values {
             let records = [(lease, Some(Arc::clone(value) as Arc<dyn RecordValue>)), (session, None)];
             let records = records.map(|(key, value)| Record { key, value }).into();
@@ -338,7 +345,7 @@ mod tests {
         }
         assert_eq!((batch.watermark().submissions, batch.bytes()), (10, 30));
         let mut sink = WriteBatch::default();
-        Encoder::default().write(Some(&batch), &Removals::default(), &mut sink).unwrap();
+        Encoder::default().write(Some(&batch), &GarbageChunk::default(), &mut sink).unwrap();
         // The state, the lease and the session.
         assert_eq!(sink.len(), 3);
         let encoded: Vec<_> = values.iter().map(|value| value.0.load(Relaxed)).collect();
@@ -367,7 +374,7 @@ mod tests {
     #[test]
     fn keys_come_once_and_in_order() {
         let mut rng = fastrand::Rng::with_seed(crate::seed::seed());
-        let mut batch = Batch::after(0);
+        let mut batch = Batch::empty_after(0);
         for revision in 1..=1000 {
             // Some keys fit entirely into a `SortKey`, and some do not.
             let mut key = b"all begin with this".to_vec();
@@ -382,7 +389,7 @@ mod tests {
             batch.add(submission, index, 10);
         }
         let mut sink = Keys::default();
-        Encoder::default().write(Some(&batch), &Removals::default(), &mut sink).unwrap();
+        Encoder::default().write(Some(&batch), &GarbageChunk::default(), &mut sink).unwrap();
         assert_eq!(sink.0.len(), 4 * 1000 + 3);
         assert!(sink.0.windows(2).all(|pair| pair[0] < pair[1]));
     }

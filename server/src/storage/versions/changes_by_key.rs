@@ -1,5 +1,8 @@
-//! Finds the changes of a narrow key interval by scanning its versions, which are adjacent on disk. Using the index
-//! would cost as much as the changes to all keys, and that again for each watch.
+//! Serves a lagging watch on a narrow key interval: finds the interval's past changes by scanning its MVCC versions,
+//! which are adjacent on disk.
+//!
+//! The alternative is the revision index, which lists the changes to all keys in revision order. Each watch would have
+//! to read all of those changes, however few keys it covers.
 
 use std::collections::BTreeMap;
 
@@ -7,17 +10,18 @@ use d_engine_proto::Revision;
 use rocksdb::ReadOptions;
 
 use super::database::Database;
-use super::history::{ChangesPage, ChangesQuery, ENTRY_OVERHEAD_BYTES, read_failed};
+use super::history::{ChangesPage, ChangesQuery, ENTRY_OVERHEAD_BYTES, read_error};
 use super::{Change, KeyVersion, encoding};
 use crate::storage::StorageError;
 
 impl ChangesQuery<'_> {
-    /// As [`run`](Self::run), but only the changes returned count towards `bytes_max`. `None` if the interval is so
-    /// large that the index is cheaper.
-    pub(super) fn run_by_key(&self, database: &Database) -> Result<Option<ChangesPage>, StorageError> {
+    /// As [`run_by_index`](Self::run_by_index), but only the changes returned count towards `bytes_max`. `None` if the
+    /// interval is so large that the index is cheaper.
+    pub(super) fn run_by_scanning_versions(&self, database: &Database) -> Result<Option<ChangesPage>, StorageError> {
         let (first, mut covered) = (*self.revisions.start(), *self.revisions.end());
         let (estimate, step_bytes) = (database.version_bytes(self.start, self.end), self.bytes_max.max(1) as u64);
-        // Each step reads the whole interval, and at worst all of it is to be returned.
+        // Each page of results scans the whole interval. At worst all versions are returned, which takes one page for
+        // every `step_bytes`.
         if estimate.saturating_mul(estimate.div_ceil(step_bytes)) > database.index_bytes(first) {
             return Ok(None);
         }
@@ -38,8 +42,8 @@ impl ChangesQuery<'_> {
             };
             scan_bytes_left = left;
             let mut change = encoding::decode_change(version_key, record)
-                .map_err(|malformed| database.corrupt_version(version_key, &malformed))?;
-            change.before = previous.filter(|previous| self.before && previous.key() == change.key());
+                .map_err(|malformed| database.corrupt_version_error(version_key, &malformed))?;
+            change.before = previous.filter(|previous| self.includes_previous && previous.key() == change.key());
             previous = change.after().cloned();
             if (first..=covered).contains(&change.revision()) {
                 bytes += bytes_of(&change);
@@ -55,7 +59,7 @@ impl ChangesQuery<'_> {
             }
             iterator.next();
         }
-        iterator.status().map_err(|error| read_failed(database, &error))?;
+        iterator.status().map_err(|error| read_error(database, &error))?;
         Ok(Some(ChangesPage::new(found.into_values().flatten().collect(), covered)))
     }
 }

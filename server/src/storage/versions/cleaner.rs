@@ -1,9 +1,11 @@
-//! Garbage collection: deletes the versions that are no longer visible at any readable revision.
+//! Garbage collection for the MVCC history: deletes the key versions that are no longer visible at any readable
+//! revision.
 //!
-//! The index lists every change with the version that it replaced. For a change before the compacted revision, the
-//! replaced version is deleted, and so is the change's tombstone if it is a deletion. The index entry is deleted in the
-//! same batch, so the index always shows the remaining work, even after a restart. The keys just before the compacted
-//! revision are all kept, because events at that revision report them as previous values.
+//! The revision index lists every change with the version that it replaced. For a change before the compacted revision,
+//! the replaced version is deleted, and so is the change's tombstone if it is a deletion. The index entry is deleted in
+//! the same batch, so the index always shows the remaining work, even after a restart. The versions that were current
+//! just before the compacted revision are all kept, because watch events at that revision report them as previous
+//! values.
 //!
 //! A version is written once and deleted once, as `single_delete` requires. Unlike an ordinary deletion,
 //! `single_delete` leaves no RocksDB tombstone, but only memtables support it. An index record may be rewritten, if
@@ -15,24 +17,24 @@ use d_engine_proto::Revision;
 
 use super::database::Database;
 use super::encoding;
-use super::history::{index_options, index_run};
+use super::history::{index_read_options, index_record_at};
 use crate::storage::StorageError;
 
 /// The progress of garbage collection, which works in chunks so that its thread can do other work in between.
-pub(super) struct Cleaner {
+pub(super) struct GarbageCollector {
     /// The changes of revisions before this one are to be cleaned.
     compacted: Revision,
     /// The index key from which to resume. Avoids iterating over the RocksDB tombstones of the removed records.
-    from: Vec<u8>,
+    resume_key: Vec<u8>,
     /// Whether anything may be left.
-    due: bool,
+    has_work: bool,
     /// The minimum and maximum bytes of keys that one chunk removes.
     chunk_bytes: Range<usize>,
 }
 
 /// The deletions of one chunk, each kind in key order.
 #[derive(Default)]
-pub(super) struct Removals {
+pub(super) struct GarbageChunk {
     /// The keys of the index records to delete.
     index: Vec<Vec<u8>>,
     /// The key and the remaining content of an index record that is only partly removed. It sorts after the deleted
@@ -45,16 +47,16 @@ pub(super) struct Removals {
     freed_bytes: usize,
 }
 
-impl Removals {
-    pub(super) fn index(&self) -> impl Iterator<Item = &[u8]> {
+impl GarbageChunk {
+    pub(super) fn index_keys(&self) -> impl Iterator<Item = &[u8]> {
         self.index.iter().map(Vec::as_slice)
     }
 
-    pub(super) fn rest(&self) -> Option<(&[u8], &[u8])> {
+    pub(super) fn rewritten_index_record(&self) -> Option<(&[u8], &[u8])> {
         self.rest.as_ref().map(|(key, record)| (&**key, &**record))
     }
 
-    pub(super) fn versions(&self) -> impl Iterator<Item = &[u8]> {
+    pub(super) fn version_keys(&self) -> impl Iterator<Item = &[u8]> {
         self.versions.iter().map(Vec::as_slice)
     }
 
@@ -68,36 +70,36 @@ impl Removals {
     }
 }
 
-impl Cleaner {
+impl GarbageCollector {
     /// Starts at the beginning of the index, which shows where the last process stopped.
     pub(super) fn new(compacted: Revision, chunk_bytes: Range<usize>) -> Self {
-        let from = encoding::index_bound(Revision(0)).to_vec();
-        Self { compacted, from, due: compacted > Revision(0), chunk_bytes }
+        let resume_key = encoding::index_bound(Revision(0)).to_vec();
+        Self { compacted, resume_key, has_work: compacted > Revision(0), chunk_bytes }
     }
 
     /// Allows cleaning the changes of revisions before `compacted`. The state with this `compacted` must already be
     /// written, so that no crash leaves a removal without the state that allows it: see [`Database`].
-    pub(super) fn allow(&mut self, compacted: Revision) {
+    pub(super) fn set_compacted_revision(&mut self, compacted: Revision) {
         if compacted > self.compacted {
             self.compacted = compacted;
-            self.due = true;
+            self.has_work = true;
         }
     }
 
     /// Whether anything may be left to clean.
-    pub(super) fn is_due(&self) -> bool {
-        self.due
+    pub(super) fn has_work(&self) -> bool {
+        self.has_work
     }
 
-    /// The next chunk of removals, which covers this many changes within the size limits of a chunk. The caller must
-    /// write the chunk before the next call.
-    pub(super) fn next(&mut self, database: &Database, changes: usize) -> Result<Removals, StorageError> {
-        let mut removals = Removals::default();
-        if !self.due {
+    /// The next chunk of removals, which covers the given number of changes, within the size limits of a chunk. The
+    /// caller must write the chunk before the next call.
+    pub(super) fn next_chunk(&mut self, database: &Database, changes: usize) -> Result<GarbageChunk, StorageError> {
+        let mut removals = GarbageChunk::default();
+        if !self.has_work {
             return Ok(removals);
         }
         let mut cleaned = 0;
-        let mut options = index_options(&*self.from);
+        let mut options = index_read_options(&*self.resume_key);
         // These records are removed right after they are read. In the block cache, they would evict blocks that readers
         // need again.
         options.fill_cache(false);
@@ -106,12 +108,12 @@ impl Cleaner {
         while removals.key_bytes < self.chunk_bytes.start
             || (cleaned < changes && removals.key_bytes < self.chunk_bytes.end)
         {
-            let (Some(run), Some(index_key)) = (index_run(database, &iterator)?, iterator.key()) else {
-                self.due = false;
+            let (Some(run), Some(index_key)) = (index_record_at(database, &iterator)?, iterator.key()) else {
+                self.has_work = false;
                 break;
             };
-            let (done, rest) = run.split_at(run.partition_point(|entry| entry.revision < self.compacted));
-            for entry in done {
+            let (collectable, rest) = run.split_at(run.partition_point(|entry| entry.revision < self.compacted));
+            for entry in collectable {
                 for revision in entry.before.into_iter().chain(entry.deletes.then_some(entry.revision)) {
                     let mut key = Vec::with_capacity(entry.key.len() + encoding::VERSION_KEY_OVERHEAD_BYTES);
                     encoding::put_version_key(&mut key, entry.key, revision);
@@ -120,16 +122,16 @@ impl Cleaner {
                 }
                 removals.freed_bytes += entry.before_bytes as usize;
             }
-            cleaned += done.len();
-            self.from.clear();
-            self.from.extend_from_slice(index_key);
+            cleaned += collectable.len();
+            self.resume_key.clear();
+            self.resume_key.extend_from_slice(index_key);
             if !rest.is_empty() {
-                if !done.is_empty() {
+                if !collectable.is_empty() {
                     let (mut key, mut record) = (Vec::new(), Vec::new());
-                    encoding::encode_index_run(&mut key, &mut record, rest.iter().copied());
+                    encoding::encode_index_record(&mut key, &mut record, rest.iter().copied());
                     removals.rest = Some((key, record));
                 }
-                self.due = false;
+                self.has_work = false;
                 break;
             }
             removals.key_bytes += index_key.len();

@@ -1,4 +1,5 @@
-//! Reads keys as of one revision: for each key in an interval, the newest version that is not newer than the revision.
+//! Reads keys from the MVCC history as of one revision: for each key in an interval, the newest version that is not
+//! newer than the revision.
 //!
 //! A key that changed often has many versions. The cursor steps through a few and then seeks, so that its cost depends
 //! on the number of keys, and not on the number of versions.
@@ -56,7 +57,8 @@ impl<'a> Cursor<'a> {
 
     /// An ascending scan that does not fill the block cache, for keys that are read once.
     pub(super) fn uncached(database: &'a Database, start: &[u8], end: Option<&[u8]>, revision: Revision) -> Self {
-        Self { scan: Ok(Scan::new(database, start, end, revision, ScanOrder::Ascending, false)) }
+        let fills_cache = false;
+        Self { scan: Ok(Scan::new(database, start, end, revision, ScanOrder::Ascending, fills_cache)) }
     }
 
     /// The next key that exists at the revision.
@@ -125,7 +127,7 @@ impl<'a> Scan<'a> {
             };
             if found {
                 let version = encoding::decode_version(&self.found_key, &self.found_record)
-                    .map_err(|malformed| self.database.corrupt_version(&self.found_key, &malformed))?;
+                    .map_err(|malformed| self.database.corrupt_version_error(&self.found_key, &malformed))?;
                 if version.is_some() {
                     return Ok(version);
                 }
@@ -245,5 +247,5 @@ impl<'a> Scan<'a> {
 }
 
 fn split<'b>(database: &Database, full: &'b [u8]) -> Result<(&'b [u8], Revision), StorageError> {
-    encoding::split_version_key(full).map_err(|malformed| database.corrupt_version(full, &malformed))
+    encoding::split_version_key(full).map_err(|malformed| database.corrupt_version_error(full, &malformed))
 }

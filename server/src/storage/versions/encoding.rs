@@ -1,4 +1,5 @@
-//! The on-disk encoding of versions, their index, records and the store's state. Pure functions, without I/O.
+//! The on-disk encoding of the MVCC history: key versions, their index by revision, the records of leases, sessions and
+//! users, and the store's state. Pure functions, without I/O.
 //!
 //! Everything is in one ordered key space. A version's key is the user's key, in an order-preserving, prefix-free
 //! encoding, followed by its revision. So the versions of a key are adjacent, oldest first, and keys are in byte order.
@@ -36,10 +37,11 @@ pub(super) const STATE_KEY: &[u8] = b"m";
 /// Key of the record of the restore epoch, which was added to the format after the state record.
 pub(super) const EPOCH_KEY: &[u8] = b"n";
 
-/// Key of the record that exists once a command was applied that the first release does not support, such as a plan.
+/// Key of the record that exists once a command was applied that the first release does not support, such as an etcd
+/// transaction.
 pub(super) const NEWER_COMMANDS_KEY: &[u8] = b"o";
 
-/// Key of the record that exists once the log has had an increment.
+/// Key of the record that exists once a command that increments a counter was applied.
 pub(super) const COUNTERS_KEY: &[u8] = b"p";
 
 const INDEX_TAG: u8 = b'e';
@@ -187,12 +189,12 @@ pub(super) fn decode_version_key(version_key: &[u8]) -> Result<(Vec<u8>, Revisio
 }
 
 /// The maximum number of changes in one index record.
-pub(super) const INDEX_RUN_MAX: usize = 256;
+pub(super) const INDEX_RECORD_CHANGES_MAX: usize = 256;
 /// The size of a change in the index, besides its revision and key.
 const INDEX_CHANGE_BYTES: usize = 13;
 
 /// Encodes consecutive changes as one index record. Replaces the contents of `index_key` and `out`.
-pub(super) fn encode_index_run<'a>(
+pub(super) fn encode_index_record<'a>(
     index_key: &mut Vec<u8>,
     out: &mut Vec<u8>,
     mut changes: impl DoubleEndedIterator<Item = IndexEntry<'a>> + Clone,
@@ -219,8 +221,8 @@ pub(super) fn encode_index_run<'a>(
     put_checksum(out, index_key);
 }
 
-/// Decodes a record from [`encode_index_run`], in revision order.
-pub(super) fn decode_index_run<'a>(
+/// Decodes a record from [`encode_index_record`], in revision order.
+pub(super) fn decode_index_record<'a>(
     index_key: &'a [u8],
     mut record: &'a [u8],
 ) -> Result<Vec<IndexEntry<'a>>, Malformed> {
@@ -337,8 +339,8 @@ fn checksum(key: &[u8], body: &[u8]) -> u32 {
 
 /// Fills in the checksum in the first four bytes of `record`.
 fn put_checksum(record: &mut [u8], key: &[u8]) {
-    let (head, body) = record.split_at_mut(CHECKSUM_BYTES);
-    head.copy_from_slice(&checksum(key, body).to_be_bytes());
+    let (checksum_field, body) = record.split_at_mut(CHECKSUM_BYTES);
+    checksum_field.copy_from_slice(&checksum(key, body).to_be_bytes());
 }
 
 /// Encodes the state record.
@@ -412,8 +414,8 @@ pub(super) fn encode_newer_commands(knows_users: bool) -> Vec<u8> {
 
 /// Decodes `knows_users` from a record from [`encode_newer_commands`].
 pub(super) fn decode_newer_commands(record: &[u8]) -> Result<bool, Malformed> {
-    let mut given = [false, true].into_iter().filter(|knows_users| record == encode_newer_commands(*knows_users));
-    given.next().ok_or(Malformed::Checksum)
+    let mut matching = [false, true].into_iter().filter(|knows_users| record == encode_newer_commands(*knows_users));
+    matching.next().ok_or(Malformed::Checksum)
 }
 
 /// The record under [`COUNTERS_KEY`].
@@ -553,12 +555,12 @@ mod tests {
         let (mut key, mut record) = (Vec::new(), Vec::new());
         let changes = [put, delete, Change::deletion(b"", Revision(11), None)];
         for run in [&changes[..1], &changes[1..2], &changes[..2], &changes] {
-            encode_index_run(&mut key, &mut record, run.iter().map(IndexEntry::of));
+            encode_index_record(&mut key, &mut record, run.iter().map(IndexEntry::of));
             let expected: Vec<_> = run.iter().map(IndexEntry::of).collect();
-            assert_eq!(decode_index_run(&key, &record), Ok(expected));
+            assert_eq!(decode_index_record(&key, &record), Ok(expected));
             let last = run.last().unwrap().revision();
             assert!(key[..] >= index_bound(last)[..] && key[..] < index_bound(last.next())[..]);
-            assert_damage_is_noticed(&key, &record, |key, record| decode_index_run(key, record).is_err());
+            assert_damage_is_noticed(&key, &record, |key, record| decode_index_record(key, record).is_err());
         }
     }
 
@@ -616,7 +618,7 @@ mod tests {
         assert_eq!(record[4..], *b"\x01\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x07value");
         let (mut index_key, mut record) = (Vec::new(), Vec::new());
         let delete = Change::deletion(b"k", Revision(10), put.after().cloned());
-        encode_index_run(&mut index_key, &mut record, [&put, &delete].map(IndexEntry::of).into_iter());
+        encode_index_record(&mut index_key, &mut record, [&put, &delete].map(IndexEntry::of).into_iter());
         assert_eq!(index_key, b"e\0\0\0\0\0\0\0\x0ak");
         let first = b"\0\0\0\0\0\0\0\x09\0\0\0\x03k\0\xff\x01\0\0\0\0\0\0\0\0\0\0\0\0";
         assert_eq!(record[4..], [&first[..], b"\0\0\0\0\0\0\0\0\x09\0\0\0\x05"].concat());

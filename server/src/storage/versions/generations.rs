@@ -1,12 +1,13 @@
-//! Atomically replaces a history directory while the old one is still open. A crash leaves either the old or the new
-//! directory.
+//! Installs a snapshot: atomically replaces the directory of the MVCC history while the old directory is still open.
+//! Each numbered directory is a *generation*. A crash leaves either the old or the new directory.
 //!
 //! ```text
 //! state              the directory, as long as nothing was installed
 //! state.1.new        being filled
 //! state.1            complete: from the rename on, this is the directory in use, whichever others exist
 //! ```
-//! The next start renames the directory to the plain name, so that a stopped node has one directory under one name.
+//! The next start renames the directory to the plain name (`state`), so that a stopped node has one directory under one
+//! name.
 //!
 //! An operator may keep a copy beside it, such as `state.20260807`. Such a copy has no file `INSTALLED`, or one with
 //! another number, and is left alone.
@@ -17,7 +18,7 @@ use std::path::{Path, PathBuf};
 
 use d_engine_common::text;
 
-use crate::storage::directory::{DirectoryLock, FORMAT, copy_files, io_error, lock_directory};
+use crate::storage::directory::{DirectoryLock, FORMAT_FILE, copy_files, io_error, lock_directory};
 use crate::storage::{
     StorageError, crash_points, descriptors,
     durable_file::{self, sync_parent},
@@ -66,7 +67,7 @@ pub(super) fn finish_install(path: &Path) -> Result<(), StorageError> {
 ///
 /// # Errors
 /// [`StorageError::Locked`] when it is open; [`StorageError::Io`].
-pub(crate) fn copy_newest(path: &Path, into: &Path) -> Result<(), StorageError> {
+pub(crate) fn copy_current_generation(path: &Path, into: &Path) -> Result<(), StorageError> {
     let (installed, _) = installed_and_others(path)?;
     let newest = installed.last().map_or(path, |(_, newest)| newest.as_path());
     if !newest.exists() {
@@ -79,13 +80,13 @@ pub(crate) fn copy_newest(path: &Path, into: &Path) -> Result<(), StorageError> 
 /// The numbered directories that have replaced `path`, and those that are an operator's copies.
 fn installed_and_others(path: &Path) -> Result<(Generations, Generations), StorageError> {
     let (mut installed, mut others): (Vec<_>, Vec<_>) =
-        generations(path)?.into_iter().partition(|(number, directory)| is_installed(*number, directory));
+        generations(path)?.into_iter().partition(|(number, directory)| is_installed_generation(*number, directory));
     if installed.is_empty() && !path.exists() {
-        // The first release did not mark the directories that it installed, so use the newest complete one. If that is
-        // an operator's copy, its greater number shows that it was made later, and the snapshot and the log bring it up
-        // to date. If the plain directory exists, the first release was killed before it removed that directory, which
-        // is brought up to date in the same way.
-        let newest = others.iter().rposition(|(_, path)| path.join(FORMAT).exists());
+        // The first release did not mark the directories that it installed, so use the newest complete one. That
+        // directory may be an operator's copy, which is harmless: its greater number shows that it was made later, and
+        // the snapshot and the log bring it up to date. If the plain directory exists, the first release was killed
+        // before it removed that directory, which is brought up to date in the same way.
+        let newest = others.iter().rposition(|(_, path)| path.join(FORMAT_FILE).exists());
         installed.extend(newest.map(|index| others.remove(index)));
     }
     Ok((installed, others))
@@ -98,32 +99,33 @@ fn installed_and_others(path: &Path) -> Result<(Generations, Generations), Stora
 /// # Errors
 /// [`StorageError::Io`]; then nothing has changed.
 pub(crate) fn install(path: &Path, from: &Path) -> Result<PathBuf, StorageError> {
-    switch_to(&prepare(path, from)?)
+    activate_staged_copy(&stage_copy(path, from)?)
 }
 
 /// The first step of [`install`]: makes the copy, and returns its path. Until the second step, a restart removes the
 /// copy.
-pub(super) fn prepare(path: &Path, from: &Path) -> Result<PathBuf, StorageError> {
+pub(super) fn stage_copy(path: &Path, from: &Path) -> Result<PathBuf, StorageError> {
     remove_unfinished(path)?;
     let number = generations(path)?.last().map_or(1, |(number, _)| number + 1);
     let unfinished = with_suffix(path, &format!("{number}.{UNFINISHED}"));
     copy_files(from, &unfinished)?;
-    mark(&unfinished, number).map_err(|error| io_error("write to", &unfinished, &error))?;
+    write_installed_marker(&unfinished, number).map_err(|error| io_error("write to", &unfinished, &error))?;
     crash_points::reach("install/copied")?;
     Ok(unfinished)
 }
 
 /// The second step of [`install`]: makes the copy the directory in use, and returns its new path.
-pub(super) fn switch_to(unfinished: &Path) -> Result<PathBuf, StorageError> {
+pub(super) fn activate_staged_copy(unfinished: &Path) -> Result<PathBuf, StorageError> {
     let installed = unfinished.with_extension("");
-    let renamed = fs::rename(unfinished, &installed).and_then(|()| descriptors::retry(|| sync_parent(&installed)));
+    let renamed = fs::rename(unfinished, &installed)
+        .and_then(|()| descriptors::retry_on_fd_exhaustion(|| sync_parent(&installed)));
     renamed.map_err(|error| io_error("rename", unfinished, &error))?;
     crash_points::reach("install/switched")?;
     Ok(installed)
 }
 
 /// Whether any generation of `path` other than `current` is open.
-pub(super) fn is_other_open(path: &Path, current: &Path) -> bool {
+pub(super) fn is_other_generation_open(path: &Path, current: &Path) -> bool {
     let numbered = generations(path).unwrap_or_default().into_iter().map(|(_, path)| path);
     let mut others = numbered.chain([path.to_owned()]).filter(|other| other.file_name() != current.file_name());
     others.any(|other| matches!(lock_directory(&other), Err(StorageError::Locked { .. })))
@@ -137,12 +139,12 @@ fn remove(path: &Path) -> Result<(), StorageError> {
     }
 }
 
-fn mark(directory: &Path, number: u64) -> io::Result<()> {
+fn write_installed_marker(directory: &Path, number: u64) -> io::Result<()> {
     durable_file::overwrite(&directory.join(INSTALLED), number.to_string())
 }
 
 /// Whether a numbered directory was installed, and under this number.
-pub(crate) fn is_installed(number: u64, directory: &Path) -> bool {
+pub(crate) fn is_installed_generation(number: u64, directory: &Path) -> bool {
     fs::read_to_string(directory.join(INSTALLED)).is_ok_and(|marked| marked == number.to_string())
 }
 
@@ -176,11 +178,11 @@ fn suffixed_siblings(path: &Path) -> Result<Vec<(String, PathBuf)>, StorageError
         Err(error) => return Err(io_error("list", parent, &error)),
     };
     let name = format!("{}.", name.to_string_lossy());
-    let named = |entry: fs::DirEntry| {
+    let with_its_suffix = |entry: fs::DirEntry| {
         let rest = entry.file_name().to_string_lossy().strip_prefix(&name)?.to_owned();
         Some((rest, entry.path()))
     };
-    Ok(entries.filter_map(Result::ok).filter_map(named).collect())
+    Ok(entries.filter_map(Result::ok).filter_map(with_its_suffix).collect())
 }
 
 fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
@@ -208,9 +210,9 @@ mod tests {
         let path = root.path().join("versions");
         let [installed, kept] = ["1", "20260807"].map(|number| with_suffix(&path, number));
         fs::create_dir(&installed).unwrap();
-        fs::write(installed.join(FORMAT), "").unwrap();
+        fs::write(installed.join(FORMAT_FILE), "").unwrap();
         fs::create_dir(&kept).unwrap();
         finish_install(&path).unwrap();
-        assert!(path.join(FORMAT).exists() && kept.exists());
+        assert!(path.join(FORMAT_FILE).exists() && kept.exists());
     }
 }

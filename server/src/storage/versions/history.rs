@@ -1,5 +1,5 @@
-//! Reads the history: changes in revision order through the index, single versions, and the records of leases, sessions
-//! and users.
+//! Reads the MVCC history on disk: changes in revision order through the revision index, single versions, and the
+//! records of leases, sessions and users.
 //!
 //! The index and the versions are written, and removed, by the same batches. So in one snapshot of the database, every
 //! version that the index lists exists, and so does the one that it replaced.
@@ -29,7 +29,7 @@ pub(crate) struct ChangesQuery<'a> {
     pub(crate) end: Option<&'a [u8]>,
     pub(crate) revisions: RangeInclusive<Revision>,
     /// Whether each change includes the key's previous version.
-    pub(crate) before: bool,
+    pub(crate) includes_previous: bool,
     pub(crate) bytes_max: usize,
     /// Whether there is memory for a large read to continue. A revision is never split, and may have deleted the whole
     /// store.
@@ -50,7 +50,7 @@ impl ChangesPage {
         Self { changes, through, lacks_memory: false }
     }
 
-    fn without(revision: Revision, mut changes: Vec<Change>) -> Self {
+    fn out_of_memory_at(revision: Revision, mut changes: Vec<Change>) -> Self {
         changes.retain(|change| change.revision() < revision);
         changes.shrink_to_fit();
         Self { changes, through: Revision(revision.get() - 1), lacks_memory: true }
@@ -59,19 +59,19 @@ impl ChangesPage {
 
 impl ChangesQuery<'_> {
     /// Finds the changes in the index.
-    pub(super) fn run(&self, database: &Database) -> Result<ChangesPage, StorageError> {
+    pub(super) fn run_by_index(&self, database: &Database) -> Result<ChangesPage, StorageError> {
         let snapshot = database.rocks().snapshot();
         let mut in_snapshot = ReadOptions::default();
         in_snapshot.set_snapshot(&snapshot);
-        let version = |key: &[u8], revision| version(database, key, revision, &in_snapshot);
+        let version = |key: &[u8], revision| read_exact_version(database, key, revision, &in_snapshot);
 
         let (first, last) = (*self.revisions.start(), *self.revisions.end());
-        let options = index_options(encoding::index_bound(first));
+        let options = index_read_options(encoding::index_bound(first));
         let mut iterator = snapshot.raw_iterator_opt(options);
         iterator.seek_to_first();
         let (mut changes, mut bytes, mut covered) = (Vec::new(), 0, first);
         let (mut kept_bytes, mut allowed_bytes) = (0, LARGE_BYTES);
-        while let Some(run) = index_run(database, &iterator)? {
+        while let Some(run) = index_record_at(database, &iterator)? {
             for entry in run.into_iter().skip_while(|entry| entry.revision < first) {
                 if entry.revision > last {
                     return Ok(ChangesPage::new(changes, last));
@@ -85,7 +85,7 @@ impl ChangesQuery<'_> {
                 }
                 bytes += ENTRY_OVERHEAD_BYTES + entry.key.len();
                 if entry.key >= self.start && self.end.is_none_or(|end| entry.key < end) {
-                    let before = entry.before.filter(|_| self.before);
+                    let before = entry.before.filter(|_| self.includes_previous);
                     let before = before.map(|before| version(entry.key, before)).transpose()?;
                     let change = if entry.deletes {
                         Change::deletion(entry.key, entry.revision, before)
@@ -93,11 +93,12 @@ impl ChangesQuery<'_> {
                         Change::put(version(entry.key, entry.revision)?, before)
                     };
                     bytes += change.value_bytes();
+                    let new_version = change.left();
                     kept_bytes +=
-                        change.left().memory_bytes() + change.before.as_ref().map_or(0, KeyVersion::memory_bytes);
+                        new_version.memory_bytes() + change.before.as_ref().map_or(0, KeyVersion::memory_bytes);
                     if kept_bytes > allowed_bytes {
                         if !(self.has_memory)() {
-                            return Ok(ChangesPage::without(entry.revision, changes));
+                            return Ok(ChangesPage::out_of_memory_at(entry.revision, changes));
                         }
                         allowed_bytes = kept_bytes + LARGE_STEP_BYTES;
                     }
@@ -111,7 +112,7 @@ impl ChangesQuery<'_> {
 }
 
 /// Reads the version of `key` that `revision` wrote, which must exist.
-pub(super) fn version(
+pub(super) fn read_exact_version(
     database: &Database,
     key: &[u8],
     revision: Revision,
@@ -119,15 +120,15 @@ pub(super) fn version(
 ) -> Result<KeyVersion, StorageError> {
     let version_key = version_key(key, revision);
     let record =
-        database.rocks().get_pinned_opt(&version_key, options).map_err(|error| read_failed(database, &error))?;
-    let record = record.ok_or_else(|| missing(database, &version_key))?;
+        database.rocks().get_pinned_opt(&version_key, options).map_err(|error| read_error(database, &error))?;
+    let record = record.ok_or_else(|| missing_error(database, &version_key))?;
     let version = encoding::decode_version(&version_key, &record)
-        .map_err(|malformed| database.corrupt_version(&version_key, &malformed))?;
-    version.ok_or_else(|| missing(database, &version_key))
+        .map_err(|malformed| database.corrupt_version_error(&version_key, &malformed))?;
+    version.ok_or_else(|| missing_error(database, &version_key))
 }
 
 /// The version of `key` that is visible at `revision`, found with a single seek.
-pub(super) fn version_at(
+pub(super) fn read_visible_version(
     database: &Database,
     key: &[u8],
     revision: Revision,
@@ -137,9 +138,9 @@ pub(super) fn version_at(
     let mut iterator = database.rocks().raw_iterator_opt(options);
     iterator.seek_for_prev(version_key(key, revision));
     let Some((found, record)) = iterator.item() else {
-        return iterator.status().map(|()| None).map_err(|error| read_failed(database, &error));
+        return iterator.status().map(|()| None).map_err(|error| read_error(database, &error));
     };
-    encoding::decode_version(found, record).map_err(|malformed| database.corrupt_version(found, &malformed))
+    encoding::decode_version(found, record).map_err(|malformed| database.corrupt_version_error(found, &malformed))
 }
 
 fn version_key(key: &[u8], revision: Revision) -> Vec<u8> {
@@ -154,9 +155,9 @@ pub(super) fn for_each_indexed<E: From<StorageError>>(
     revisions: RangeInclusive<Revision>,
     mut visit: impl FnMut(&IndexEntry<'_>) -> Result<(), E>,
 ) -> Result<(), E> {
-    let mut iterator = database.rocks().raw_iterator_opt(index_options(encoding::index_bound(*revisions.start())));
+    let mut iterator = database.rocks().raw_iterator_opt(index_read_options(encoding::index_bound(*revisions.start())));
     iterator.seek_to_first();
-    while let Some(run) = index_run(database, &iterator)? {
+    while let Some(run) = index_record_at(database, &iterator)? {
         run.iter().filter(|entry| revisions.contains(&entry.revision)).try_for_each(&mut visit)?;
         if run.last().is_some_and(|entry| entry.revision > *revisions.end()) {
             break;
@@ -167,7 +168,7 @@ pub(super) fn for_each_indexed<E: From<StorageError>>(
 }
 
 /// All records, leases first, each kind sorted by ID.
-pub(super) fn records(database: &Database) -> Result<Vec<(RecordKey, Bytes)>, StorageError> {
+pub(super) fn read_records(database: &Database) -> Result<Vec<(RecordKey, Bytes)>, StorageError> {
     let mut records = Vec::new();
     for (start, end) in RECORD_INTERVALS {
         let mut options = ReadOptions::default();
@@ -177,18 +178,18 @@ pub(super) fn records(database: &Database) -> Result<Vec<(RecordKey, Bytes)>, St
         iterator.seek_to_first();
         while let Some((key, record)) = iterator.item() {
             let record = encoding::decode_record(key, record).map_err(|malformed| {
-                database.corrupt(&format!("record {}", key.escape_ascii()), malformed.to_string())
+                database.corruption_error(&format!("record {}", key.escape_ascii()), malformed.to_string())
             });
             records.push(record?);
             iterator.next();
         }
-        iterator.status().map_err(|error| read_failed(database, &error))?;
+        iterator.status().map_err(|error| read_error(database, &error))?;
     }
     Ok(records)
 }
 
 /// Bounds an iterator to the records of the index from the key `start` on.
-pub(super) fn index_options(start: impl Into<Vec<u8>>) -> ReadOptions {
+pub(super) fn index_read_options(start: impl Into<Vec<u8>>) -> ReadOptions {
     let mut options = ReadOptions::default();
     options.set_iterate_lower_bound(start);
     options.set_iterate_upper_bound(AFTER_INDEX);
@@ -196,22 +197,22 @@ pub(super) fn index_options(start: impl Into<Vec<u8>>) -> ReadOptions {
 }
 
 /// The changes in the index record at an iterator's position; `None` at the end.
-pub(super) fn index_run<'a>(
+pub(super) fn index_record_at<'a>(
     database: &Database,
     iterator: &'a DBRawIterator<'_>,
 ) -> Result<Option<Vec<IndexEntry<'a>>>, StorageError> {
     let Some((index_key, record)) = iterator.item() else {
-        return iterator.status().map(|()| None).map_err(|error| read_failed(database, &error));
+        return iterator.status().map(|()| None).map_err(|error| read_error(database, &error));
     };
-    encoding::decode_index_run(index_key, record).map(Some).map_err(|malformed| {
-        database.corrupt(&format!("index entry {}", index_key.escape_ascii()), malformed.to_string())
+    encoding::decode_index_record(index_key, record).map(Some).map_err(|malformed| {
+        database.corruption_error(&format!("index entry {}", index_key.escape_ascii()), malformed.to_string())
     })
 }
 
-pub(super) fn read_failed(database: &Database, error: &rocksdb::Error) -> StorageError {
+pub(super) fn read_error(database: &Database, error: &rocksdb::Error) -> StorageError {
     database.convert_error("read history in", error)
 }
 
-fn missing(database: &Database, version_key: &[u8]) -> StorageError {
-    database.corrupt(&format!("version record {}", version_key.escape_ascii()), "it is missing".to_owned())
+fn missing_error(database: &Database, version_key: &[u8]) -> StorageError {
+    database.corruption_error(&format!("version record {}", version_key.escape_ascii()), "it is missing".to_owned())
 }

@@ -160,7 +160,7 @@ pub fn prefix(key: &[u8]) -> u64 {
 pub struct Change {
     /// The version that the change wrote. For a deletion, a tombstone with only the revision and the key. The tombstone
     /// of a [shared deletion](Self::shared_deletion) has no key.
-    left: KeyVersion,
+    written: KeyVersion,
     /// The key's previous version, which has a smaller revision; `None` if the key did not exist.
     pub before: Option<KeyVersion>,
 }
@@ -169,41 +169,41 @@ impl Change {
     /// A put at the revision of `after`.
     #[must_use]
     pub fn put(after: KeyVersion, before: Option<KeyVersion>) -> Self {
-        Self { left: after, before }
+        Self { written: after, before }
     }
 
     /// A deletion of `key` at `revision`.
     #[must_use]
     pub fn deletion(key: &[u8], revision: Revision, before: Option<KeyVersion>) -> Self {
-        Self { left: KeyVersion::tombstone(key, revision), before }
+        Self { written: KeyVersion::tombstone(key, revision), before }
     }
 
     /// A deletion that allocates nothing: it takes its key from `before`, and shares `tombstone`, which has an empty
     /// key, with all deletions of its revision. It must be [unshared](Self::unshared) before it leaves this crate or
     /// loses `before`.
     pub(crate) fn shared_deletion(tombstone: &KeyVersion, before: KeyVersion) -> Self {
-        Self { left: tombstone.clone(), before: Some(before) }
+        Self { written: tombstone.clone(), before: Some(before) }
     }
 
     /// A copy whose [`left`](Self::left) has the key.
     pub(crate) fn unshared(&self) -> Self {
-        Self { left: self.left_with_key(), before: self.before.clone() }
+        Self { written: self.written_version(), before: self.before.clone() }
     }
 
     /// As [`left`](Self::left), also for a shared deletion, whose key it copies.
     #[inline]
-    pub(super) fn left_with_key(&self) -> KeyVersion {
-        if self.left.key().is_empty() && self.left.is_deletion() {
+    pub(super) fn written_version(&self) -> KeyVersion {
+        if self.written.key().is_empty() && self.written.is_deletion() {
             return KeyVersion::tombstone(self.key(), self.revision());
         }
-        self.left.clone()
+        self.written.clone()
     }
 
     /// The changed key.
     #[must_use]
     #[inline]
     pub fn key(&self) -> &[u8] {
-        match self.left.key() {
+        match self.written.key() {
             [] => self.before.as_ref().map_or(&[], KeyVersion::key),
             key => key,
         }
@@ -212,37 +212,37 @@ impl Change {
     /// The revision of the change.
     #[must_use]
     pub fn revision(&self) -> Revision {
-        self.left.mod_revision
+        self.written.mod_revision
     }
 
     /// The new version of the key; `None` for a deletion.
     #[must_use]
     pub fn after(&self) -> Option<&KeyVersion> {
-        if self.left.is_deletion() { None } else { Some(&self.left) }
+        if self.written.is_deletion() { None } else { Some(&self.written) }
     }
 
     /// The version that the change wrote, as watch events report it: for a deletion, a tombstone with only the key and
     /// the revision.
     #[must_use]
     pub fn left(&self) -> &KeyVersion {
-        &self.left
+        &self.written
     }
 
     /// A copy without the previous version, so that it does not keep that version in memory.
     #[must_use]
     pub fn without_before(&self) -> Self {
-        Self { left: self.left_with_key(), before: None }
+        Self { written: self.written_version(), before: None }
     }
 
     /// The total length of the previous value and the new one.
     #[must_use]
     pub fn value_bytes(&self) -> usize {
-        self.left.value().len() + self.before.as_ref().map_or(0, |before| before.value().len())
+        self.written.value().len() + self.before.as_ref().map_or(0, |before| before.value().len())
     }
 
     /// Replaces the new version with that of a later change to the same key in the same revision.
     pub fn end_as(&mut self, later: &Self) {
-        self.left = later.left_with_key();
+        self.written = later.written_version();
     }
 }
 
@@ -250,14 +250,14 @@ impl Change {
 /// store, on a node whose memory is full.
 pub(crate) fn is_mass_deletion(changes: &[Change]) -> bool {
     let mut bytes = 0;
-    changes.iter().filter(|change| change.left.is_deletion()).any(|change| {
+    changes.iter().filter(|change| change.written.is_deletion()).any(|change| {
         bytes += change.before.as_ref().map_or(0, KeyVersion::memory_bytes);
         bytes > MASS_DELETION_BYTES
     })
 }
 
 /// Splits the changes of a log entry by revision, without visiting each change.
-pub(crate) fn by_revision(mut changes: &[Change]) -> impl Iterator<Item = &[Change]> {
+pub(crate) fn split_by_revision(mut changes: &[Change]) -> impl Iterator<Item = &[Change]> {
     std::iter::from_fn(move || {
         let revision = changes.first()?.revision();
         changes.split_off(..changes.partition_point(|change| change.revision() == revision))

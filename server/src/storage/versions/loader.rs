@@ -1,6 +1,7 @@
-//! Reads the newest version of every key, as a node does when it starts or installs a snapshot.
+//! Loads the newest version of every key from the MVCC history on disk, as a node does when it starts or installs a
+//! snapshot.
 //!
-//! Most of that time goes to reading blocks and to page faults in the new memory. So the keys are divided into
+//! Most of the loading time goes to reading blocks and to page faults in the new memory. So the keys are divided into
 //! intervals of about equal size on disk, and each is read by a thread of its own.
 
 use std::{iter, panic, thread};
@@ -12,31 +13,32 @@ use super::cursor::Cursor;
 use super::database::Database;
 use crate::storage::StorageError;
 
-/// A smaller interval is not worth a thread.
+/// The smallest key interval, in bytes on disk, that is worth its own thread.
 const INTERVAL_BYTES_MIN: u64 = 16 << 20;
-/// More threads would wait for the thread that builds the store. The simulation is single-threaded.
+/// The maximum number of reader threads. More threads would only wait for the thread that builds the store. The
+/// simulation is single-threaded.
 const THREADS_MAX: u64 = if cfg!(simulation) { 1 } else { 8 };
 /// Keys that share a longer prefix are read by the same thread.
 const BOUNDARY_BYTES_MAX: usize = 256;
 
-/// Calls `take` with the newest version of every existing key, in ascending order. The reader threads drop the versions
-/// that `keep` rejects.
+/// Calls `consume` with the newest version of every existing key, in ascending order. The reader threads drop the
+/// versions that `keep` rejects.
 pub(super) fn load(
     database: &Database,
     keep: &(impl Fn(&KeyVersion) -> bool + Sync),
-    take: impl FnMut(KeyVersion),
+    consume: impl FnMut(KeyVersion),
 ) -> Result<(), StorageError> {
     let cores = thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
     let intervals = (database.version_bytes(&[], None) / INTERVAL_BYTES_MIN).min(cores).clamp(1, THREADS_MAX);
-    load_divided(database, &boundaries(database, intervals), keep, take)
+    load_in_parallel(database, &boundaries(database, intervals), keep, consume)
 }
 
 /// Starts a thread at each boundary. This thread reads the first interval, and any for which no thread can be started.
-pub(super) fn load_divided(
+pub(super) fn load_in_parallel(
     database: &Database,
     boundaries: &[Vec<u8>],
     keep: &(impl Fn(&KeyVersion) -> bool + Sync),
-    mut take: impl FnMut(KeyVersion),
+    mut consume: impl FnMut(KeyVersion),
 ) -> Result<(), StorageError> {
     let interval = |number: usize| {
         let start = number.checked_sub(1).map_or(&[][..], |before| &boundaries[before]);
@@ -54,9 +56,13 @@ pub(super) fn load_divided(
         for (number, reader) in readers.into_iter().enumerate() {
             match reader {
                 Some(reader) => {
-                    reader.join().unwrap_or_else(|panic| panic::resume_unwind(panic))?.into_iter().for_each(&mut take);
+                    reader
+                        .join()
+                        .unwrap_or_else(|panic| panic::resume_unwind(panic))?
+                        .into_iter()
+                        .for_each(&mut consume);
                 }
-                None => interval(number).try_for_each(|version| version.map(&mut take))?,
+                None => interval(number).try_for_each(|version| version.map(&mut consume))?,
             }
         }
         Ok(())

@@ -1,7 +1,9 @@
-//! Reads the versions of a checkpoint in the order of revisions, in bounded memory.
+//! Reads the key versions in a RocksDB checkpoint of the MVCC history in revision order, in bounded memory, to export
+//! them in etcd's format.
 //!
-//! Versions are stored in key order, and the index lists only those since the last compaction. So their keys are sorted
-//! in a temporary file inside the checkpoint. Large values are not copied. An entry of that file is:
+//! Versions are stored in key order, and the revision index lists only the versions since the last compaction. So the
+//! keys of all versions are sorted in a temporary file inside the checkpoint. Large values are not copied. An entry of
+//! that file is:
 //! ```text
 //! <whether it is a deletion> <its size> <length of the key> <key of the version> <its record, if that is small>
 //! ```
@@ -14,7 +16,7 @@ use rocksdb::{DB, ReadOptions};
 
 use super::database::{open_error, read_state, table_options};
 use super::encoding::{self, Malformed, RECORD_INTERVALS};
-use super::sorter::{Sorted, Sorter};
+use super::sorter::{ExternalSorter, SortedRuns};
 use super::{KeyVersion, RecordKey, StoreState};
 use crate::storage::{StorageError, rocksdb_options};
 
@@ -23,22 +25,22 @@ const ORDER_FILE: &str = "order";
 const SORTED_RECORD_BYTES_MAX: usize = 256;
 
 /// An open checkpoint that nothing else uses. All methods block on the disk.
-pub(crate) struct OrderedCheckpoint {
+pub(crate) struct CheckpointReader {
     copy: DB,
     /// The path that errors show.
     source: PathBuf,
     state: StoreState,
-    in_memory: InMemory,
+    in_memory: MemoryLookup,
 }
 
 /// Looks up a key's version in memory, which may not be the version that is needed.
-type InMemory = Box<dyn Fn(&[u8]) -> Option<KeyVersion>>;
+type MemoryLookup = Box<dyn Fn(&[u8]) -> Option<KeyVersion>>;
 
 /// An entry of the sorted file: a version whose value may not have been read yet.
 pub(crate) struct SortedVersion<'a> {
     pub(crate) revision: Revision,
     pub(crate) is_deletion: bool,
-    /// As measured for [`OrderedCheckpoint::sort`].
+    /// As measured for [`CheckpointReader::sort_by_revision`].
     pub(crate) size: usize,
     version_key: &'a [u8],
     /// The encoded version; empty if it is too large to be sorted with its key.
@@ -67,18 +69,20 @@ impl<'a> SortedVersion<'a> {
     }
 }
 
-impl OrderedCheckpoint {
+impl CheckpointReader {
     /// Opens `copy`, a checkpoint of the store in `source`.
     pub(crate) fn open(copy: &Path, source: &Path) -> Result<Self, StorageError> {
         let mut reading = rocksdb_options::defaults();
         reading.set_block_based_table_factory(&table_options());
-        let copy = DB::open_for_read_only(&reading, copy, false).map_err(|error| open_error(source, &error))?;
+        let error_if_wal_exists = false;
+        let copy =
+            DB::open_for_read_only(&reading, copy, error_if_wal_exists).map_err(|error| open_error(source, &error))?;
         let state = read_state(&copy, source)?;
         Ok(Self { copy, source: source.to_owned(), state, in_memory: Box::new(|_| None) })
     }
 
     /// Lets [`read`](Self::read) try the memory of a running node first: on disk, each version costs a random read.
-    pub(crate) fn with_memory(self, find: impl Fn(&[u8]) -> Option<KeyVersion> + 'static) -> Self {
+    pub(crate) fn with_memory_lookup(self, find: impl Fn(&[u8]) -> Option<KeyVersion> + 'static) -> Self {
         Self { in_memory: Box::new(find), ..self }
     }
 
@@ -88,22 +92,22 @@ impl OrderedCheckpoint {
 
     /// Reads and verifies all versions. Lists the changes since the compacted revision, and the keys as they were just
     /// before it, each with the size that `measure` returns.
-    pub(crate) fn sort<E: From<StorageError>>(
+    pub(crate) fn sort_by_revision<E: From<StorageError>>(
         &self,
         mut measure: impl FnMut(&KeyVersion) -> Result<usize, E>,
-    ) -> Result<Sorted, E> {
-        let mut sorter = Sorter::create(self.copy.path().join(ORDER_FILE))?;
+    ) -> Result<SortedRuns, E> {
+        let mut sorter = ExternalSorter::create(self.copy.path().join(ORDER_FILE))?;
         let (start, end) = encoding::version_bounds(&[], None);
         let (mut previous, mut entry) = (None::<KeyVersion>, Vec::new());
         self.scan::<E>(&start, &end, |key, record| {
             let next = self.decode(key, record)?;
-            let is_old = next.mod_revision < self.state.compacted;
-            // The cleaner may not have removed a compacted version yet.
-            if let Some(kept) = previous.take().filter(|previous| !is_old || previous.key() != next.key()) {
+            let is_compacted = next.mod_revision < self.state.compacted;
+            // Garbage collection may not have run yet, so skip a version that another compacted version replaced.
+            if let Some(kept) = previous.take().filter(|previous| !is_compacted || previous.key() != next.key()) {
                 sorter.add(kept.mod_revision, &entry)?;
             }
             // The empty key only marks a jump of the revision.
-            if next.key().is_empty() || next.is_deletion() && is_old {
+            if next.key().is_empty() || next.is_deletion() && is_compacted {
                 return Ok(());
             }
             SortedVersion::encode(&mut entry, next.is_deletion(), measure(&next)?, key, record);
@@ -116,10 +120,11 @@ impl OrderedCheckpoint {
         Ok(sorter.finish()?)
     }
 
-    /// Visits the versions that [`sort`](Self::sort) has listed, sorted by revision and then by key.
+    /// Visits the versions that [`sort_by_revision`](Self::sort_by_revision) has listed, sorted by revision and then by
+    /// key.
     pub(crate) fn for_each<E: From<StorageError>>(
         &self,
-        sorted: &Sorted,
+        sorted: &SortedRuns,
         mut visit: impl FnMut(SortedVersion<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
         sorted.for_each(|entry| {
@@ -127,17 +132,18 @@ impl OrderedCheckpoint {
         })
     }
 
-    pub(crate) fn read(&self, listed: &SortedVersion<'_>) -> Result<KeyVersion, StorageError> {
-        if !listed.record.is_empty() {
-            return self.decode(listed.version_key, listed.record);
+    pub(crate) fn read(&self, sorted_version: &SortedVersion<'_>) -> Result<KeyVersion, StorageError> {
+        if !sorted_version.record.is_empty() {
+            return self.decode(sorted_version.version_key, sorted_version.record);
         }
-        let (key, revision) = encoding::decode_version_key(listed.version_key)
-            .map_err(|error| self.corrupt(listed.version_key, &error))?;
+        let (key, revision) = encoding::decode_version_key(sorted_version.version_key)
+            .map_err(|error| self.corrupt(sorted_version.version_key, &error))?;
         if let Some(version) = (self.in_memory)(&key).filter(|version| version.mod_revision == revision) {
             return Ok(version);
         }
-        let record = self.copy.get_pinned(listed.version_key).map_err(|error| open_error(&self.source, &error))?;
-        self.decode(listed.version_key, record.as_deref().unwrap_or_default())
+        let record =
+            self.copy.get_pinned(sorted_version.version_key).map_err(|error| open_error(&self.source, &error))?;
+        self.decode(sorted_version.version_key, record.as_deref().unwrap_or_default())
     }
 
     /// Visits the leases, sessions, users and roles, each kind sorted by ID.
@@ -173,7 +179,8 @@ impl OrderedCheckpoint {
 
     fn decode(&self, version_key: &[u8], record: &[u8]) -> Result<KeyVersion, StorageError> {
         let change = encoding::decode_change(version_key, record).map_err(|error| self.corrupt(version_key, &error))?;
-        Ok(change.left().clone())
+        let version_or_tombstone = change.left();
+        Ok(version_or_tombstone.clone())
     }
 
     fn corrupt(&self, key: &[u8], malformed: &Malformed) -> StorageError {

@@ -22,15 +22,15 @@ const DISK_RESERVE_BYTES: u64 = 128 << 20;
 const ACTION: &str = "sort keys in";
 
 /// Collects entries. All methods block on the disk.
-pub(super) struct Sorter {
-    sorted: Sorted,
+pub(super) struct ExternalSorter {
+    sorted: SortedRuns,
     /// The unfinished run as it will be written: the revision, the length and the bytes of each entry.
     bytes: Vec<u8>,
     spans: Vec<(Revision, Range<usize>)>,
 }
 
 /// Entries that can be read in order, any number of times.
-pub(crate) struct Sorted {
+pub(crate) struct SortedRuns {
     file: File,
     path: PathBuf,
     /// Where each run starts, and its number of entries.
@@ -38,11 +38,11 @@ pub(crate) struct Sorted {
     file_bytes: u64,
 }
 
-impl Sorter {
+impl ExternalSorter {
     /// Creates the file `path`, which the caller removes.
     pub(super) fn create(path: PathBuf) -> Result<Self, StorageError> {
         let file = File::create_new(&path).map_err(|error| directory::io_error("create", &path, &error))?;
-        let sorted = Sorted { file, path, runs: Vec::new(), file_bytes: 0 };
+        let sorted = SortedRuns { file, path, runs: Vec::new(), file_bytes: 0 };
         Ok(Self { sorted, bytes: Vec::new(), spans: Vec::new() })
     }
 
@@ -59,7 +59,7 @@ impl Sorter {
         self.write_run().map_err(|error| self.sorted.failed(&error))
     }
 
-    pub(super) fn finish(mut self) -> Result<Sorted, StorageError> {
+    pub(super) fn finish(mut self) -> Result<SortedRuns, StorageError> {
         self.write_run().map_err(|error| self.sorted.failed(&error))?;
         Ok(self.sorted)
     }
@@ -88,27 +88,27 @@ impl Sorter {
     }
 }
 
-impl Sorted {
+impl SortedRuns {
     /// Visits the entries in the order of revisions and, within one, in the order in which they were added.
     pub(super) fn for_each<E: From<StorageError>>(
         &self,
         mut visit: impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
-        let (mut runs, mut heads) = (Vec::new(), BinaryHeap::new());
+        let (mut runs, mut heap) = (Vec::new(), BinaryHeap::new());
         let advance = |run: &mut Run<'_>, number: usize| match run.advance() {
             Ok(next) => Ok(next.map(|revision| Reverse((revision, number)))),
             Err(error) => Err(self.failed(&error)),
         };
-        for &(offset, left) in &self.runs {
+        for &(offset, entries_left) in &self.runs {
             let reader = BufReader::with_capacity(BUFFER_BYTES, ReadAt { file: &self.file, offset });
-            let mut run = Run { reader, left, entry: Vec::new() };
-            heads.extend(advance(&mut run, runs.len())?);
+            let mut run = Run { reader, entries_left, entry: Vec::new() };
+            heap.extend(advance(&mut run, runs.len())?);
             runs.push(run);
         }
-        while let Some(Reverse((_, number))) = heads.pop() {
+        while let Some(Reverse((_, number))) = heap.pop() {
             visit(&runs[number].entry)?;
-            if let Some(head) = advance(&mut runs[number], number)? {
-                heads.push(head);
+            if let Some(heap_entry) = advance(&mut runs[number], number)? {
+                heap.push(heap_entry);
             }
         }
         Ok(())
@@ -121,15 +121,15 @@ impl Sorted {
 
 struct Run<'a> {
     reader: BufReader<ReadAt<'a>>,
-    left: usize,
+    entries_left: usize,
     entry: Vec<u8>,
 }
 
 impl Run<'_> {
     /// Reads the next entry, and returns its revision.
     fn advance(&mut self) -> io::Result<Option<u64>> {
-        let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
-        self.left = left;
+        let Some(entries_left) = self.entries_left.checked_sub(1) else { return Ok(None) };
+        self.entries_left = entries_left;
         let (mut revision, mut length) = ([0; size_of::<u64>()], [0; size_of::<usize>()]);
         self.reader.read_exact(&mut revision)?;
         self.reader.read_exact(&mut length)?;
@@ -164,7 +164,7 @@ mod tests {
         let (mut rng, directory) = (fastrand::Rng::with_seed(crate::seed::seed()), tempfile::tempdir().unwrap());
         for count in [0, 1, 1000] {
             let mut entries: Vec<_> = (0..count).map(|_| (rng.u64(..20), vec![rng.u8(..); rng.usize(..90)])).collect();
-            let mut sorter = Sorter::create(directory.path().join(count.to_string())).unwrap();
+            let mut sorter = ExternalSorter::create(directory.path().join(count.to_string())).unwrap();
             entries.iter().for_each(|(revision, entry)| sorter.add(Revision(*revision), entry).unwrap());
             entries.sort_by_key(|(revision, _)| *revision);
             let mut expected = entries.iter();

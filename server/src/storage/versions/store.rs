@@ -1,4 +1,5 @@
-//! [`VersionStore`], the interface for writing and reading the history.
+//! [`VersionStore`], the interface for writing and reading the MVCC history on disk. A *submission* holds the effects
+//! of one log entry. It is first queued, then *written* (readable from RocksDB), and then *durable*.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -14,9 +15,9 @@ use tokio::sync::{oneshot, watch};
 use super::database::Database;
 use super::encoding::IndexEntry;
 use super::history::{self, ChangesPage, ChangesQuery};
-use super::write_behind::{Bounds, WriteBehind};
+use super::write_behind::{BufferLimits, WriteBehind};
 use super::{
-    Change, Corruption, Cursor, KeyVersion, RecordKey, ScanOrder, StoreState, Submission, generations, loader,
+    Change, CorruptionFlag, Cursor, KeyVersion, RecordKey, ScanOrder, StoreState, Submission, generations, loader,
 };
 use crate::storage::space::HistoryUsage;
 use crate::storage::{LogPosition, StorageError, descriptors};
@@ -48,10 +49,10 @@ impl VersionStore {
     /// [`StorageError::Foreign`], [`StorageError::NewerFormat`], [`StorageError::OlderFormat`],
     /// [`StorageError::Corrupt`], [`StorageError::Locked`] or [`StorageError::Io`].
     pub fn open(path: &Path) -> Result<Self, StorageError> {
-        Self::open_bounded(&crate::storage::directory::resolve(path)?, Bounds::default())
+        Self::open_with_limits(&crate::storage::directory::absolute_path(path)?, BufferLimits::default())
     }
 
-    pub(super) fn open_bounded(path: &Path, bounds: Bounds) -> Result<Self, StorageError> {
+    pub(super) fn open_with_limits(path: &Path, bounds: BufferLimits) -> Result<Self, StorageError> {
         let (database, recovered) = Database::open(path)?;
         let database = Arc::new(database);
         let write_behind = WriteBehind::start(Arc::clone(&database), &recovered, bounds)?;
@@ -63,7 +64,7 @@ impl VersionStore {
         Self { open: None, recovered: StoreState::default(), path: path.into() }
     }
 
-    pub(super) fn parts(&self) -> Result<&OpenStore, StorageError> {
+    pub(super) fn open_store(&self) -> Result<&OpenStore, StorageError> {
         self.open.as_ref().ok_or_else(|| {
             let (action, message) = ("use history in", "the node has stopped".to_owned());
             StorageError::Io { action, path: self.path().to_owned(), message }
@@ -96,29 +97,29 @@ impl VersionStore {
         from: &Path,
         validate: impl FnOnce(&Self) -> Result<T, StorageError>,
     ) -> Result<(Self, T), StorageError> {
-        let copy = descriptors::retry(|| generations::prepare(path, from))?;
+        let copy = descriptors::retry_on_fd_exhaustion(|| generations::stage_copy(path, from))?;
         // Closed again before the rename: RocksDB finds its files by their paths.
-        let validated = validate(&descriptors::retry(|| Self::open(&copy))?)?;
-        let installed = generations::switch_to(&copy)?;
-        Ok((descriptors::retry(|| Self::open(&installed))?, validated))
+        let validated = validate(&descriptors::retry_on_fd_exhaustion(|| Self::open(&copy))?)?;
+        let installed = generations::activate_staged_copy(&copy)?;
+        Ok((descriptors::retry_on_fd_exhaustion(|| Self::open(&installed))?, validated))
     }
 
     /// The flag through which readers report corruption. A reader of a past revision must set the flag itself, because
     /// a version may be missing only due to a concurrent compaction.
-    pub(crate) fn corruption(&self) -> Corruption {
+    pub(crate) fn corruption(&self) -> CorruptionFlag {
         self.open.as_ref().map(|open| open.database.corruption.clone()).unwrap_or_default()
     }
 
     /// Removes the directory once this store is dropped. Call this after another store has replaced it.
     pub fn retire(&self) {
         if let Some(open) = &self.open {
-            open.database.retire();
+            open.database.remove_on_drop();
         }
     }
 
     /// Whether a directory that this store has replaced is still open, because it has readers.
     pub(crate) fn has_open_predecessor(&self, path: &Path) -> bool {
-        self.open.is_some() && generations::is_other_open(path, &self.path)
+        self.open.is_some() && generations::is_other_generation_open(path, &self.path)
     }
 
     /// The path of the directory.
@@ -130,13 +131,13 @@ impl VersionStore {
     /// Opens with limits so small that a short test exceeds all of them many times.
     #[cfg(test)]
     pub(crate) fn open_tiny(path: &Path) -> Result<Self, StorageError> {
-        let bounds = Bounds {
+        let bounds = BufferLimits {
             queue_bytes_max: 8 << 10,
             table_bytes: 4 << 10,
             buffer_time: Duration::from_millis(10),
             clean_bytes: 64,
         };
-        Self::open_bounded(path, bounds)
+        Self::open_with_limits(path, bounds)
     }
 
     /// The state that was durable when the directory was opened.
@@ -158,7 +159,7 @@ impl VersionStore {
     /// # Errors
     /// [`StorageError::Io`] after any write has failed; nothing is written from then on.
     pub fn submit(&self, submission: Submission) -> Result<(), StorageError> {
-        self.parts()?.write_behind.submit(submission)
+        self.open_store()?.write_behind.submit(submission)
     }
 
     /// Whether [`submit`](Self::submit) would wait now.
@@ -173,7 +174,7 @@ impl VersionStore {
     /// # Errors
     /// [`StorageError::Corrupt`] or [`StorageError::Io`].
     pub fn recovered_records(&self) -> Result<Vec<(RecordKey, Bytes)>, StorageError> {
-        history::records(&self.parts()?.database)
+        history::read_records(&self.open_store()?.database)
     }
 
     /// The changes of the keys from `start` (inclusive) to `end` (exclusive; `None`: unbounded) that were made by the
@@ -198,18 +199,27 @@ impl VersionStore {
         before: bool,
         bytes_max: usize,
     ) -> Result<(Vec<Change>, Revision), StorageError> {
-        let query = ChangesQuery { start, end, revisions: first..=last, before, bytes_max, has_memory: &|| true };
+        let query = ChangesQuery {
+            start,
+            end,
+            revisions: first..=last,
+            includes_previous: before,
+            bytes_max,
+            has_memory: &|| true,
+        };
         self.find_changes(query).map(|found| (found.changes, found.through))
     }
 
     /// As [`changes`](Self::changes), but stops before memory runs out.
     pub(crate) fn find_changes(&self, mut query: ChangesQuery<'_>) -> Result<ChangesPage, StorageError> {
-        let OpenStore { write_behind, database } = self.parts()?;
+        let OpenStore { write_behind, database } = self.open_store()?;
         // Read the written revision before the database: later writes must not count as covered.
         query.revisions = *query.revisions.start()..=write_behind.written().min(*query.revisions.end());
         let is_everything = query.start.is_empty() && query.end.is_none();
-        let by_key = if is_everything { None } else { query.run_by_key(database).transpose() };
-        by_key.unwrap_or_else(|| query.run(database)).inspect_err(|error| database.corruption.note(error))
+        let by_key = if is_everything { None } else { query.run_by_scanning_versions(database).transpose() };
+        by_key
+            .unwrap_or_else(|| query.run_by_index(database))
+            .inspect_err(|error| database.corruption.set_if_corrupt(error))
     }
 
     /// The last log entry whose submission is durable.
@@ -224,13 +234,13 @@ impl VersionStore {
     /// # Errors
     /// [`StorageError::Io`] if writing has failed, so that the revision will never be readable.
     pub fn wait_written(&self, revision: Revision, timeout: Duration) -> Result<Revision, StorageError> {
-        self.parts()?.write_behind.wait_written(revision, timeout)
+        self.open_store()?.write_behind.wait_written(revision, timeout)
     }
 
     /// Subscribes to the error that has stopped all writes; `None` while there is none.
     #[must_use]
     pub fn failure(&self) -> watch::Receiver<Option<StorageError>> {
-        match self.parts() {
+        match self.open_store() {
             Ok(open) => open.write_behind.failure(),
             Err(closed) => watch::channel(Some(closed)).1,
         }
@@ -241,7 +251,7 @@ impl VersionStore {
     /// # Errors
     /// [`StorageError::Io`] if a disk operation fails.
     pub fn flush(&self) -> Result<(), StorageError> {
-        self.parts()?.write_behind.flush()
+        self.open_store()?.write_behind.flush()
     }
 
     /// As [`flush`](Self::flush), without waiting. [`failure`](Self::failure) reports any error.
@@ -261,7 +271,7 @@ impl VersionStore {
         self.open.as_ref().map_or_else(|| oneshot::channel().1, |open| open.write_behind.reclaim(garbage_bytes_min))
     }
 
-    /// Bytes in memory of all versions that were replaced or deleted since it was opened.
+    /// Bytes in memory of all versions that were replaced or deleted since the store was opened.
     pub(crate) fn replaced_bytes(&self) -> u64 {
         self.open.as_ref().map_or(0, |open| open.write_behind.replaced_bytes())
     }
@@ -283,7 +293,7 @@ impl VersionStore {
     pub fn checkpoint(&self, into: &Path) -> Result<StoreState, StorageError> {
         // The checkpoint flushes only what is written, not what is still queued.
         self.flush()?;
-        self.parts()?.database.checkpoint(into).inspect_err(|error| self.corruption().note(error))
+        self.open_store()?.database.checkpoint(into).inspect_err(|error| self.corruption().set_if_corrupt(error))
     }
 
     /// The error for records that are individually valid, but inconsistent with each other.
@@ -296,7 +306,7 @@ impl VersionStore {
     /// written and not compacted.
     #[must_use]
     pub fn scan(&self, start: &[u8], end: Option<&[u8]>, revision: Revision, order: ScanOrder) -> Cursor<'_> {
-        Cursor::new(self.parts().map(|open| &*open.database), start, end, revision, order)
+        Cursor::new(self.open_store().map(|open| &*open.database), start, end, revision, order)
     }
 
     /// Calls `take` with the newest version of every key that exists and that `keep` accepts, in ascending order. To be
@@ -306,7 +316,7 @@ impl VersionStore {
         keep: impl Fn(&KeyVersion) -> bool + Sync,
         take: impl FnMut(KeyVersion),
     ) -> Result<(), StorageError> {
-        loader::load(&self.parts()?.database, &keep, take)
+        loader::load(&self.open_store()?.database, &keep, take)
     }
 
     /// One key as of `revision`, which must be written and not compacted. Blocks on the disk.
@@ -314,12 +324,12 @@ impl VersionStore {
     /// # Errors
     /// [`StorageError::Corrupt`] or [`StorageError::Io`].
     pub fn get(&self, key: &[u8], revision: Revision) -> Result<Option<KeyVersion>, StorageError> {
-        history::version_at(&self.parts()?.database, key, revision)
+        history::read_visible_version(&self.open_store()?.database, key, revision)
     }
 
     /// The version that `revision` put under `key`, which must be written and not compacted. Blocks on the disk.
     pub(crate) fn version(&self, key: &[u8], revision: Revision) -> Result<KeyVersion, StorageError> {
-        history::version(&self.parts()?.database, key, revision, &ReadOptions::default())
+        history::read_exact_version(&self.open_store()?.database, key, revision, &ReadOptions::default())
     }
 
     /// Visits the changes of these revisions, which must be written and not compacted, without reading any value.
@@ -329,7 +339,7 @@ impl VersionStore {
         revisions: RangeInclusive<Revision>,
         visit: impl FnMut(&IndexEntry<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
-        history::for_each_indexed(&self.parts()?.database, revisions, visit)
+        history::for_each_indexed(&self.open_store()?.database, revisions, visit)
     }
 
     /// Estimates the flushed bytes that a [`scan`](Self::scan) of this interval reads.

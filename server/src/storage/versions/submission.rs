@@ -1,4 +1,4 @@
-//! The data that the state machine submits to the history after each log entry.
+//! The data that the state machine submits to the MVCC history on disk after each log entry.
 
 use std::fmt;
 use std::sync::Arc;
@@ -78,12 +78,12 @@ pub struct StoreState {
     pub newer_commands: bool,
     /// Whether users or roles were ever changed. If so, every member supports them.
     pub knows_users: bool,
-    /// Whether the log has had an increment. If so, every member can apply increments.
+    /// Whether a command that increments a counter was applied. If so, every member can apply increments.
     pub knows_counters: bool,
 }
 
 impl StoreState {
-    /// The highest level that was [recorded](Self::record).
+    /// The highest feature level that was [recorded](Self::raise_feature_level).
     pub(crate) fn feature_level(&self) -> FeatureLevel {
         match self {
             Self { knows_counters: true, .. } => FeatureLevel::Counters,
@@ -93,8 +93,8 @@ impl StoreState {
         }
     }
 
-    /// Records that the log has had a command of this level.
-    pub(crate) fn record(&mut self, level: FeatureLevel) {
+    /// Records that the log has had a command of this feature level.
+    pub(crate) fn raise_feature_level(&mut self, level: FeatureLevel) {
         match level {
             FeatureLevel::Base => {}
             FeatureLevel::Etcd => self.newer_commands = true,

@@ -1,4 +1,5 @@
-//! Writes an SST file for RocksDB to ingest.
+//! Writes an SST file (a *table*) for RocksDB to ingest. The file shares the disk with the Raft log, so it is synced in
+//! small steps.
 
 use std::fs::File;
 use std::path::Path;
@@ -15,38 +16,38 @@ const URGENT_STEP_BYTES: u64 = 1 << 20;
 
 /// A throttling callback. It receives the size of the table after each step, and may block to slow the writer down.
 /// Returns whether the table is urgent.
-pub(super) type Pace<'a> = &'a dyn Fn(u64) -> bool;
+pub(super) type ThrottleFn<'a> = &'a dyn Fn(u64) -> bool;
 
 /// Writes an SST file, and syncs it incrementally. RocksDB does that only for files that a database writes itself.
 /// Otherwise the whole file would be synced when it is finished, and the log's next write would wait for that.
 ///
 /// The file's checksum is [saved](file_checksum) for snapshots. RocksDB removes synced files from the page cache, so a
 /// snapshot would otherwise have to read the whole file from disk.
-pub(super) struct Table<'a> {
+pub(super) struct SstWriter<'a> {
     writer: SstFileWriter<'a>,
     file: Option<File>,
     bytes: u64,
     /// The size at which the file is synced next.
     next_sync: u64,
-    pace: Pace<'a>,
+    throttle: ThrottleFn<'a>,
     /// The length and checksum of the part of `file` that was read so far.
     read: (u64, u32),
 }
 
-impl<'a> Table<'a> {
-    pub(super) fn create(options: &'a Options, path: &Path, pace: Pace<'a>) -> Result<Self, rocksdb::Error> {
+impl<'a> SstWriter<'a> {
+    pub(super) fn create(options: &'a Options, path: &Path, throttle: ThrottleFn<'a>) -> Result<Self, rocksdb::Error> {
         let writer = SstFileWriter::create(options);
         writer.open(path)?;
-        Ok(Self { writer, file: File::open(path).ok(), bytes: 0, next_sync: STEP_BYTES, pace, read: (0, 0) })
+        Ok(Self { writer, file: File::open(path).ok(), bytes: 0, next_sync: STEP_BYTES, throttle, read: (0, 0) })
     }
 
     /// Completes the table and makes it durable.
     pub(super) fn finish(mut self) -> Result<(), rocksdb::Error> {
         self.writer.finish()?;
         if let Some(mut file) = self.file
-            && file_checksum::extend(&mut file, &mut self.read).is_ok()
+            && file_checksum::update_from_reader(&mut file, &mut self.read).is_ok()
         {
-            file_checksum::save(&file, self.read);
+            file_checksum::save_in_xattr(&file, self.read);
         }
         Ok(())
     }
@@ -56,17 +57,17 @@ impl<'a> Table<'a> {
         if self.bytes >= self.next_sync {
             if let Some(file) = &mut self.file {
                 // If this fails, `finish` reads the rest.
-                let _ = file_checksum::extend(file, &mut self.read);
+                let _ = file_checksum::update_from_reader(file, &mut self.read);
                 // The system reports a failed sync to every file handle, so `finish` fails too.
                 let _ = file.sync_data();
             }
-            let is_urgent = (self.pace)(self.bytes);
+            let is_urgent = (self.throttle)(self.bytes);
             self.next_sync = self.bytes + if is_urgent { URGENT_STEP_BYTES } else { STEP_BYTES };
         }
     }
 }
 
-impl BatchSink for Table<'_> {
+impl BatchSink for SstWriter<'_> {
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), rocksdb::Error> {
         self.grow(key.len() + value.len());
         self.writer.put(key, value)

@@ -285,7 +285,11 @@ fn a_record_that_is_not_what_was_written_is_corruption() {
     let mut record = Vec::new();
     encoding::encode_version(&mut record, &key, put(b"a", 2).left());
     let (mut index_key, mut entry) = (Vec::new(), Vec::new());
-    encoding::encode_index_run(&mut index_key, &mut entry, [&put(b"a", 2)].map(encoding::IndexEntry::of).into_iter());
+    encoding::encode_index_record(
+        &mut index_key,
+        &mut entry,
+        [&put(b"a", 2)].map(encoding::IndexEntry::of).into_iter(),
+    );
     let lease_key = encoding::record_key(RecordKey::Lease(LeaseId(7))).to_vec();
     let lease = encoding::encode_record(&lease_key, b"what it holds");
     let damaged = |record: &[u8]| {
@@ -372,7 +376,7 @@ fn a_merge_that_finds_the_disk_full_is_a_failed_write() {
     let store = VersionStore::open(directory.path()).unwrap();
     let tables = next_tables(directory.path());
     tables.iter().for_each(|table| std::os::unix::fs::symlink("/dev/full", table).unwrap());
-    store.parts().unwrap().database.rocks().compact_range(None::<&[u8]>, None::<&[u8]>);
+    store.open_store().unwrap().database.rocks().compact_range(None::<&[u8]>, None::<&[u8]>);
     // Everything else has space. RocksDB has removed the names that it tried.
     tables.iter().for_each(|table| drop(fs::remove_file(table)));
     submit(&store, vec![put(b"a", 101)], state(101)).unwrap();

@@ -1,4 +1,5 @@
-//! Finds corruption in a checkpoint before another member or a backup gets it.
+//! Finds corruption in a RocksDB checkpoint of the MVCC history, before the checkpoint is sent as a snapshot or saved
+//! as a backup.
 //!
 //! A corrupt file is copied like any other, and a checksum that is computed afterwards proves nothing. Only the
 //! checksums that were written with its blocks and records reveal corruption, and those are verified only on a read.
@@ -8,20 +9,20 @@ use std::path::Path;
 use d_engine_proto::Revision;
 use rocksdb::{DB, ReadOptions};
 
-use super::database::{FORMAT, open_error};
+use super::database::{HISTORY_FORMAT, open_error};
 use super::encoding::{self, AFTER_INDEX, RECORD_INTERVALS};
 use crate::storage::{StorageError, descriptors, directory, rocksdb_options, rocksdb_records};
 
 /// Whether `path` is a history directory in a format that this version reads. Blocks.
-pub(crate) fn is_history(path: &Path) -> bool {
-    directory::has_format(path, FORMAT)
+pub(crate) fn is_history_directory(path: &Path) -> bool {
+    directory::has_readable_format(path, HISTORY_FORMAT)
 }
 
 /// Reads all of `copy`, a checkpoint of the [`VersionStore`](super::VersionStore) in `source`. Changes no file. Blocks.
 ///
 /// # Errors
 /// [`StorageError::Corrupt`] or [`StorageError::Io`], with the path of `source`.
-pub(crate) fn verify_copy(copy: &Path, source: &Path) -> Result<(), StorageError> {
+pub(crate) fn verify_checkpoint(copy: &Path, source: &Path) -> Result<(), StorageError> {
     // Errors name the file in `source`, because the copy is gone by the time an operator looks.
     let to_error = |error: rocksdb::Error| match open_error(source, &error) {
         StorageError::Corrupt { what, path, message } => {
@@ -30,9 +31,10 @@ pub(crate) fn verify_copy(copy: &Path, source: &Path) -> Result<(), StorageError
         }
         other => other,
     };
-    let rocks = descriptors::retry(|| {
-        rocksdb_records::check_types(copy)?;
-        DB::open_for_read_only(&rocksdb_options::defaults(), copy, false).map_err(to_error)
+    let rocks = descriptors::retry_on_fd_exhaustion(|| {
+        rocksdb_records::check_record_types(copy)?;
+        let error_if_wal_exists = false;
+        DB::open_for_read_only(&rocksdb_options::defaults(), copy, error_if_wal_exists).map_err(to_error)
     })?;
     let (index, versions) = (encoding::index_bound(Revision(0)), encoding::version_bounds(&[], None));
     let mut options = ReadOptions::default();
@@ -44,7 +46,7 @@ pub(crate) fn verify_copy(copy: &Path, source: &Path) -> Result<(), StorageError
         let malformed = if is_in(&versions.0, &versions.1) {
             encoding::decode_version(key, record).err()
         } else if is_in(&index, AFTER_INDEX) {
-            encoding::decode_index_run(key, record).err()
+            encoding::decode_index_record(key, record).err()
         } else if RECORD_INTERVALS.iter().any(|(start, end)| is_in(start, end)) {
             encoding::decode_record(key, record).err()
         } else {

@@ -187,5 +187,5 @@ async fn a_watch_from_the_previous_restore_is_refused_a_minute_later() {
     let create = v1::WatchCreate { from_revision: earlier.get() + 5, ..super::fixture::watch(b"k", b"k\0") };
     let rejected = fixture.hub.watch(&create, &Lane::default()).map(drop).unwrap_err();
     assert_eq!(rejected.code(), ErrorCode::Compacted);
-    assert!(fixture.kv.current().is_since_restore(later.next()));
+    assert!(fixture.kv.current().is_revision_after_last_restore(later.next()));
 }

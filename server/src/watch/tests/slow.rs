@@ -98,7 +98,7 @@ async fn watches_begin_and_end_while_very_many_changes_are_given_out() {
     let (release, held) = sync_channel::<()>(1);
     let (locked, is_locked) = oneshot::channel();
     std::thread::spawn(move || {
-        group.next(Revision(u64::MAX), 0, || {
+        group.next_delivery_after(Revision(u64::MAX), 0, || {
             let _ = locked.send(());
             // Nothing is ever sent.
             let _ = held.recv();

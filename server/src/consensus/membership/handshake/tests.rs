@@ -6,9 +6,9 @@ struct Situation {
     cluster_id: Option<u64>,
     initial_cluster: Vec<v1::InitialMember>,
     local_membership: LocalMembership,
-    stage: Stage,
+    stage: HandshakeStage,
     /// Only the first probe is evaluated.
-    probes: Vec<Probe>,
+    probes: Vec<HelloResult>,
 }
 
 type Row = (&'static str, fn(&mut Situation), &'static str);
@@ -42,7 +42,7 @@ impl Situation {
             membership: position(5),
             ..Default::default()
         };
-        let probes = (2..=3).map(|id| Probe { id, address: address(id), response: Ok(hello(id)) }).collect();
+        let probes = (2..=3).map(|id| HelloResult { id, address: address(id), response: Ok(hello(id)) }).collect();
         let (members, position) = ((1..=3).map(member).collect(), position(5).map(log_id_from_wire));
         let local_membership = LocalMembership {
             members,
@@ -51,7 +51,7 @@ impl Situation {
             is_at_recorded_address: true,
             may_be_successor: false,
         };
-        Self { cluster_id: Some(7), initial_cluster, local_membership, stage: Stage::Starting, probes }
+        Self { cluster_id: Some(7), initial_cluster, local_membership, stage: HandshakeStage::Starting, probes }
     }
 
     fn hello(&mut self) -> &mut v1::HelloResponse {
@@ -87,7 +87,7 @@ impl Situation {
     fn second_address(&mut self, process: u64) -> &mut Self {
         let response = Ok(v1::HelloResponse { process, ..self.hello().clone() });
         self.initial_cluster[1].address = address(9);
-        self.probes.insert(0, Probe { id: 2, address: address(9), response });
+        self.probes.insert(0, HelloResult { id: 2, address: address(9), response });
         self
     }
 
@@ -104,7 +104,7 @@ impl Situation {
 
     fn decide(&self) -> Result<Verdict, MembershipRefused> {
         let members = self.local_membership.members.iter();
-        let round = Round {
+        let round = HelloRound {
             node_id: 1,
             incarnation: incarnation(1),
             cluster_id: self.cluster_id,
@@ -116,7 +116,7 @@ impl Situation {
             stage: self.stage,
             probes: &self.probes,
         };
-        let Probe { id, address, response } = &self.probes[0];
+        let HelloResult { id, address, response } = &self.probes[0];
         round.decide(*id, address, response.as_ref().unwrap())
     }
 }
@@ -155,7 +155,11 @@ fn an_unexpected_node_stops_only_a_node_that_may_be_misconfigured() {
         ("configured for another cluster", |s| s.moved().second_address(9).hello().cluster_id = 8, "Ok(UnexpectedNode"),
         ("this node is empty", |s| s.empty(0, 5).hello().node_id = 4, "Err(OtherNode"),
         ("an older protocol", |s| s.hello().protocol_version -= 1, "Err(OtherProtocol"),
-        ("once confirmed", |s| (s.stage, s.hello().protocol_version) = (Stage::Confirmed, 0), "Ok(UnexpectedNode"),
+        (
+            "once confirmed",
+            |s| (s.stage, s.hello().protocol_version) = (HandshakeStage::Confirmed, 0),
+            "Ok(UnexpectedNode",
+        ),
         (
             "not configured",
             |s| (s.initial_cluster[1].address, s.hello().node_id) = (address(9), 4),
@@ -225,16 +229,16 @@ fn another_protocol_version_is_reported_with_both_versions() {
 #[test]
 fn only_the_founder_forms_a_cluster_and_only_of_empty_nodes() {
     for (status, cluster_id, missing, expected) in [
-        (MemberStatus::Founder, 0, 0, Step::FormCluster),
-        (MemberStatus::Founder, 0, 1, Step::Wait),
-        (MemberStatus::Founder, 7, 0, Step::Wait),
-        (MemberStatus::NonMember, 0, 0, Step::Wait),
-        (MemberStatus::Recorded, 7, 0, Step::Confirm),
-        (MemberStatus::Recorded, 7, 1, Step::Retry),
-        (MemberStatus::Unrecorded, 7, 0, Step::Announce),
-        (MemberStatus::Unrecorded, 7, 1, Step::Announce),
+        (MemberStatus::Founder, 0, 0, NextStep::FormCluster),
+        (MemberStatus::Founder, 0, 1, NextStep::Wait),
+        (MemberStatus::Founder, 7, 0, NextStep::Wait),
+        (MemberStatus::NonMember, 0, 0, NextStep::Wait),
+        (MemberStatus::Recorded, 7, 0, NextStep::Confirm),
+        (MemberStatus::Recorded, 7, 1, NextStep::Retry),
+        (MemberStatus::Unrecorded, 7, 0, NextStep::Announce),
+        (MemberStatus::Unrecorded, 7, 1, NextStep::Announce),
     ] {
-        let hellos = Hellos::from([(2, v1::HelloResponse { cluster_id, ..Default::default() })]);
+        let hellos = HelloResponses::from([(2, v1::HelloResponse { cluster_id, ..Default::default() })]);
         assert_eq!(next_step(status, &hellos, missing), expected, "{status:?} {cluster_id} {missing}");
     }
 }

@@ -1,10 +1,11 @@
-//! Decides whether a leader replaces a member now. Pure: `leader` gathers the evidence and makes the change.
+//! Self-replacement: decides whether the leader replaces a member that has lost its data with the *successor*, an empty
+//! node with the same ID. This module is pure: the module `leader` gathers the evidence and makes the change.
 
 use d_engine_common::quorum::Quorum;
 use d_engine_common::{guard, reached, without};
 use d_engine_proto::v1;
 
-use crate::consensus::membership::view::View;
+use crate::consensus::membership::view::LeaderView;
 use crate::limits::{SELF_REPLACEMENT_WINDOW, SELF_REPLACEMENTS_MAX};
 
 /// The facts that the leader has just gathered.
@@ -13,8 +14,8 @@ pub(super) struct Evidence<'a> {
     pub(super) id: u32,
     pub(super) leader_id: u32,
     pub(super) cluster_id: u64,
-    /// Taken after the responses below had arrived.
-    pub(super) view: &'a View,
+    /// The leader's view of the cluster, taken after the responses below had arrived.
+    pub(super) view: &'a LeaderView,
     /// Whether the leader has led for long enough to have heard from every member that runs.
     pub(super) has_waited_for_responses: bool,
     /// The hello response from the successor's address.
@@ -71,8 +72,8 @@ pub(super) enum Rejection {
 pub(super) fn decide(evidence: &Evidence<'_>) -> Result<(), Rejection> {
     let Evidence { id, view, successor, .. } = *evidence;
     let member = view.members.get(&id).filter(|member| member.has_started()).ok_or(Rejection::NotRequested)?;
-    // The successor has this cluster's ID if an earlier leader recorded it, and was deposed before that entry was
-    // committed.
+    // The successor already has this cluster's ID if an earlier leader recorded the successor, and was deposed before
+    // that entry was committed.
     let is_of_this_cluster = [0, evidence.cluster_id].contains(&successor.cluster_id);
     let is_successor = successor.node_id == id && ![0, member.incarnation].contains(&successor.incarnation);
     if !is_successor || !is_of_this_cluster || successor.replaces != member.incarnation {
@@ -90,7 +91,7 @@ pub(super) fn decide(evidence: &Evidence<'_>) -> Result<(), Rejection> {
         reached!("replacement/still-responds");
         return Err(Rejection::StillResponds);
     }
-    if view.live.contains_key(&id) && !without!("replace-silent") {
+    if view.responsive_lags.contains_key(&id) && !without!("replace-silent") {
         return Err(Rejection::RecentlyHeard);
     }
     check_quorum(evidence)?;
@@ -113,7 +114,7 @@ fn check_quorum(evidence: &Evidence<'_>) -> Result<(), Rejection> {
     let follows = |voter: u32| {
         let incarnation = view.members.get(&voter).map(|member| member.incarnation);
         let mut responses = evidence.voters.iter();
-        view.live.contains_key(&voter)
+        view.responsive_lags.contains_key(&voter)
             && responses.any(|hello| {
                 (hello.node_id, Some(hello.incarnation), hello.leader_id) == (voter, incarnation, leader_id)
             })
@@ -130,11 +131,11 @@ fn check_quorum(evidence: &Evidence<'_>) -> Result<(), Rejection> {
 /// Checks that no other change is in progress. A promotable learner is an unfinished replacement, move or addition. A
 /// learner that does not respond delays only the replacement of voters: two learners that have both lost their data
 /// would otherwise wait for each other.
-fn check_no_other_change(id: u32, view: &View) -> Result<(), Rejection> {
-    view.check_complete().map_err(|_| Rejection::ChangeInProgress)?;
+fn check_no_other_change(id: u32, view: &LeaderView) -> Result<(), Rejection> {
+    view.check_no_change_in_progress().map_err(|_| Rejection::ChangeInProgress)?;
     let learners = view.members.iter().filter(|(other, member)| member.promotable && !view.voters.contains(other));
     let mut others = learners.map(|(other, _)| *other).filter(|other| *other != id);
-    let other = others.find(|other| view.voters.contains(&id) || view.live.contains_key(other));
+    let other = others.find(|other| view.voters.contains(&id) || view.responsive_lags.contains_key(other));
     other.map_or(Ok(()), |other| Err(Rejection::OtherLearner(other)))
 }
 

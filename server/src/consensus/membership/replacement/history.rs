@@ -1,4 +1,4 @@
-//! Limits how often a member is replaced.
+//! Limits how often self-replacement may replace a member that has lost its data with an empty node.
 //!
 //! Every member counts the replacements that it sees, and the leader asks the voters before it replaces a member. So
 //! the count is lost only if all voters that respond have restarted since.
@@ -22,7 +22,8 @@ impl MembershipTask {
         loop {
             let committed = metrics.borrow_watched().committed_membership_config.clone();
             let after = committed.nodes().map(|(id, member)| (*id, member.clone())).collect();
-            // The changes that a new node replays happened at unknown times.
+            // Replacements are counted only once this node is a member: the earlier changes, which a new node replays
+            // from the log, happened at unknown times.
             if incarnation(&before, local.node_id) == Some(local.incarnation) {
                 state.history.lock().observe(&before, &after, Moment::now());
             }
@@ -37,9 +38,9 @@ impl MembershipTask {
 
 /// The times of each member's latest replacements, the oldest first.
 #[derive(Default)]
-pub(super) struct History(BTreeMap<u32, VecDeque<Moment>>);
+pub(super) struct ReplacementHistory(BTreeMap<u32, VecDeque<Moment>>);
 
-impl History {
+impl ReplacementHistory {
     /// Records the members whose incarnation has changed. A member's count is reset when an operator removes it.
     pub(super) fn observe(&mut self, before: &BTreeMap<u32, Member>, after: &BTreeMap<u32, Member>, now: Moment) {
         self.0.retain(|id, _| after.contains_key(id));
@@ -78,7 +79,7 @@ mod tests {
 
     #[test]
     fn a_member_is_replaced_three_times_in_any_hour() {
-        let mut history = History::default();
+        let mut history = ReplacementHistory::default();
         // The member's first start is not a replacement.
         for incarnation in 0..4 {
             assert!(history.at_limit(minute(10 * incarnation)).is_empty());

@@ -1,5 +1,6 @@
-//! The leader's side: queues the nodes that may ask for a replacement, gathers the evidence, and changes the
-//! membership.
+//! The leader's side of self-replacement, in which an empty node (the *successor*) replaces the member that has its ID
+//! and has lost its data. The leader queues the nodes that may ask for a replacement, gathers the evidence, and changes
+//! the membership.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -15,20 +16,20 @@ use crate::clock::Moment;
 use crate::consensus::membership::announcement::{Announcement, with_addresses};
 use crate::consensus::membership::manager::MembershipTask;
 use crate::consensus::membership::request::ChangeError;
-use crate::consensus::membership::view::View;
+use crate::consensus::membership::view::LeaderView;
 use crate::consensus::types::{Member, RaftVote};
 use crate::limits::MEMBER_CHANGES_WAITING_MAX;
 use crate::metrics::self_replacement::ReplacementStep;
 
 /// The nodes that have sent a hello with a member's ID and a different data directory.
 #[derive(Default)]
-pub(crate) struct Requests {
+pub(crate) struct ReplacementQueue {
     waiting: VecDeque<Announcement>,
     /// This leader's vote, and when this queue first saw it.
     leading_since: Option<(RaftVote, Moment)>,
 }
 
-impl Requests {
+impl ReplacementQueue {
     /// Queues a node. If the queue is full, the node will repeat its hello.
     pub(crate) fn push(&mut self, node: Announcement) {
         let is_new = self.waiting.iter().all(|other| (other.id, &other.addresses) != (node.id, &node.addresses));
@@ -48,7 +49,7 @@ impl Requests {
 
 impl MembershipTask {
     /// Whether this node leads, and has to find out whether `node` asks to replace a member.
-    pub(crate) fn may_be_successor(&self, node: &Announcement) -> bool {
+    pub(crate) fn may_request_replacement(&self, node: &Announcement) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let member = metrics.membership_config.membership().get_node(&node.id);
@@ -61,7 +62,7 @@ impl MembershipTask {
     /// its next change.
     pub(in crate::consensus::membership) async fn consider_replacement(
         &self,
-        before: &View,
+        before: &LeaderView,
         node: Announcement,
         led_for: Duration,
     ) -> bool {
@@ -92,22 +93,23 @@ impl MembershipTask {
     /// decision rests.
     async fn evaluate_request(
         &self,
-        before: &View,
+        before: &LeaderView,
         node: &Announcement,
         led_for: Duration,
-    ) -> Result<(View, v1::HelloResponse), Rejection> {
+    ) -> Result<(LeaderView, v1::HelloResponse), Rejection> {
         let (id, address, leader_id) = (node.id, &node.addresses.peer, self.bootstrap.local.node_id);
         let known_address = |id: u32| before.members.get(&id).map(|member| self.peers.address_of(id, member));
-        let hello =
-            async |id: u32, address: Option<String>| self.peers.hello(id, &address?, Vec::new(), None).await.ok();
+        let hello = async |id: u32, address: Option<String>| self.peers.probe_address(id, &address?).await.ok();
         // A silent voter would delay the decision until its hello times out.
-        let voters =
-            before.voters.iter().filter(|voter| ![id, leader_id].contains(voter) && before.live.contains_key(voter));
+        let voters = before
+            .voters
+            .iter()
+            .filter(|voter| ![id, leader_id].contains(voter) && before.responsive_lags.contains_key(voter));
         let voters: Vec<_> = voters.map(|voter| hello(*voter, known_address(*voter))).collect();
         let (successor, incumbent, voters) =
             tokio::join!(hello(id, Some(address.clone())), hello(id, known_address(id)), join_all(voters));
         let successor = successor.ok_or_else(|| Rejection::Unreachable(address.clone()))?;
-        let view = self.view().await.filter(|view| view.vote == before.vote).ok_or(Rejection::NewLeader)?;
+        let view = self.leader_view().await.filter(|view| view.vote == before.vote).ok_or(Rejection::NewLeader)?;
         decide(&Evidence {
             id,
             leader_id,
@@ -116,7 +118,7 @@ impl MembershipTask {
             has_waited_for_responses: led_for >= self.transfer.timings.liveness_timeout(),
             successor: &successor,
             is_at_member_address: known_address(id).as_ref() == Some(address)
-                || self.bootstrap.is_configured(id, address),
+                || self.bootstrap.initial_cluster_lists(id, address),
             incumbent: incumbent.as_ref(),
             voters: &voters.into_iter().flatten().collect::<Vec<_>>(),
             replaced_too_often: &self.bootstrap.self_replacement.replaced_too_often(),
@@ -127,7 +129,12 @@ impl MembershipTask {
 
     /// Demotes the member and records its successor. Each step requires the membership that the previous step left, so
     /// no other change can come in between.
-    async fn replace(&self, view: &View, address: String, successor: v1::HelloResponse) -> Result<(), ChangeError> {
+    async fn replace(
+        &self,
+        view: &LeaderView,
+        address: String,
+        successor: v1::HelloResponse,
+    ) -> Result<(), ChangeError> {
         let (id, metrics) = (successor.node_id, &self.bootstrap.self_replacement.metrics);
         let mut member = view.members.get(&id).cloned().ok_or(ChangeError::NoMember { id: id.into() })?;
         let set = |member: &Member| ChangeMembers::SetNodes(BTreeMap::from([(id, member.clone())]));
@@ -136,7 +143,7 @@ impl MembershipTask {
         if view.voters.contains(&id) && !without!("replace-learner") {
             member.promotable = true;
             let demotion = ChangeMembers::Batch(vec![set(&member), ChangeMembers::RemoveVoters(BTreeSet::from([id]))]);
-            position = Some(self.commit_if(demotion, after(position)).await?);
+            position = Some(self.commit_change_if(demotion, after(position)).await?);
             tracing::warn!(member = id, "self-replacement: demoted a voter that has lost its data");
             metrics.count(ReplacementStep::Demoted);
         }
@@ -146,7 +153,7 @@ impl MembershipTask {
             application: successor.application_address,
         };
         let learner = Member { incarnation: successor.incarnation, ..with_addresses(&member, addresses) };
-        self.commit_if(set(&learner), after(position)).await?;
+        self.commit_change_if(set(&learner), after(position)).await?;
         tracing::warn!(
             member = id,
             lost = format_args!("{:016x}", member.incarnation),

@@ -29,16 +29,16 @@ use parking_lot::Mutex;
 
 use crate::clock::Moment;
 use crate::metrics::self_replacement::SelfReplacementMetrics;
-use history::History;
-pub(super) use leader::Requests;
-use successor::Request;
+use history::ReplacementHistory;
+pub(super) use leader::ReplacementQueue;
+use successor::ReplacementRequest;
 
 /// This node's state for self-replacements: as a successor, as a leader, and as a member that counts replacements.
 pub(crate) struct SelfReplacement {
     /// `cluster.self_replacement`
     pub(crate) is_enabled: bool,
-    request: Mutex<Request>,
-    history: Mutex<History>,
+    request: Mutex<ReplacementRequest>,
+    history: Mutex<ReplacementHistory>,
     /// Why this node last rejected a request, by the member's ID.
     rejections: Mutex<BTreeMap<u32, String>>,
     metrics: SelfReplacementMetrics,
@@ -55,7 +55,7 @@ impl SelfReplacement {
     }
 
     /// Why this node last rejected a request to replace a member; empty if it did not.
-    pub(super) fn rejection(&self, id: u32) -> String {
+    pub(super) fn last_rejection_reason(&self, id: u32) -> String {
         self.rejections.lock().get(&id).cloned().unwrap_or_default()
     }
 }

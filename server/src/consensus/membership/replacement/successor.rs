@@ -1,15 +1,16 @@
-//! The successor's side: a node without data finds out which incarnation it has to replace, and logs why it waits.
+//! The successor's side of self-replacement, in which an empty node (the *successor*) replaces the member that has its
+//! ID and has lost its data. The successor finds out which incarnation it has to replace, and logs why it waits.
 
 use d_engine_proto::v1;
 
 use super::SelfReplacement;
-use crate::consensus::membership::handshake::Hellos;
+use crate::consensus::membership::handshake::HelloResponses;
 use crate::consensus::peers::wire::log_id_from_wire;
 use crate::metrics::self_replacement::ReplacementStep;
 
 /// This process's request to replace a member.
 #[derive(Default)]
-pub(super) struct Request {
+pub(super) struct ReplacementRequest {
     /// The incarnation to replace; 0: none.
     replaces: u64,
     was_ever_made: bool,
@@ -19,7 +20,7 @@ pub(super) struct Request {
 
 impl SelfReplacement {
     /// The incarnation that this node asks to replace; 0: none.
-    pub(crate) fn replaces(&self) -> u64 {
+    pub(crate) fn incarnation_to_replace(&self) -> u64 {
         self.request.lock().replaces
     }
 
@@ -39,7 +40,7 @@ impl SelfReplacement {
     }
 
     /// Updates the request after a round of hellos. Without `is_candidate`, the node requests nothing.
-    pub(crate) fn update_request(&self, own_incarnation: u64, is_candidate: bool, hellos: &Hellos) {
+    pub(crate) fn update_request(&self, own_incarnation: u64, is_candidate: bool, hellos: &HelloResponses) {
         let of_cluster = hellos.values().filter(|hello| hello.cluster_id != 0);
         let newest = of_cluster.max_by_key(|hello| (hello.membership.map(log_id_from_wire), leads(hello)));
         let request = &mut *self.request.lock();
@@ -60,7 +61,7 @@ impl SelfReplacement {
                 );
                 self.metrics.count(ReplacementStep::Requested);
             }
-            *request = Request { replaces, was_ever_made: true, obstacle: String::new() };
+            *request = ReplacementRequest { replaces, was_ever_made: true, obstacle: String::new() };
             self.metrics.set_waiting(replaces != 0);
         }
         let obstacle = obstacle(hellos);
@@ -76,7 +77,7 @@ fn leads(hello: &v1::HelloResponse) -> bool {
 }
 
 /// Why the request is not granted; empty if no reason is known.
-fn obstacle(hellos: &Hellos) -> &str {
+fn obstacle(hellos: &HelloResponses) -> &str {
     match hellos.values().find(|hello| leads(hello)) {
         None => {
             "no leader responds; start the other members, and if a majority of the voters have lost their data, follow \

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 
 use super::*;
-use crate::consensus::requests::proposal::{Command, EntryNeeds, Recipient};
+use crate::consensus::requests::proposal::{Command, EntryRequirements, Recipient};
 use crate::consensus::requests::{Gathering, Ticket};
 use crate::limits::PENDING_BYTES_DEFAULT;
 
@@ -36,7 +36,7 @@ impl Fixture {
             Command { ticket, encoded: Bytes::from_static(&ZEROS[..bytes]), extra_cost }
         };
         let commands = (0..count).map(command).collect();
-        let proposal = Proposal::new(commands, EntryNeeds::NOTHING, Recipient::Many(gathering.shared().clone()));
+        let proposal = Proposal::new(commands, EntryRequirements::NONE, Recipient::Many(gathering.shared().clone()));
         let connection = Flow::Connection(SocketAddr::from(([127, 0, 0, 1], client)));
         let flow = if client == LEASES { Flow::Leases } else { connection };
         self.queue.push(flow, proposal, Instant::now()).map_or(0, |rest| rest.commands.len())
@@ -154,7 +154,7 @@ fn unapplied_renewals_are_bounded_and_leave_room_for_writes() {
         let timed_out = Recipient::One(Some(tokio::sync::oneshot::channel().0));
         fixture.queue.push(
             Flow::Leases,
-            Proposal::new([command].into(), EntryNeeds::NOTHING, timed_out),
+            Proposal::new([command].into(), EntryRequirements::NONE, timed_out),
             Instant::now(),
         );
     }

@@ -12,11 +12,11 @@ use std::time::Duration;
 use d_engine_common::text;
 use serde_json::json;
 
-use super::now;
+use super::timestamp;
 use crate::limits::{AUDIT_CHECK_PAUSE, AUDIT_LINES_WAITING_MAX};
 use crate::metrics::Metrics;
 
-/// Other users of the machine must not read who does what.
+/// The file's permissions: other users of the host must not read the audit log.
 const MODE: u32 = 0o640;
 
 /// How soon the count of lost lines is written again after a failure, if no other line arrives.
@@ -40,7 +40,7 @@ impl LostLines {
     }
 }
 
-/// Runs on a thread of its own, and ends with the node.
+/// Appends the queued lines to the file. It runs on a dedicated thread until the node stops.
 pub(super) struct Writer {
     path: PathBuf,
     file: File,
@@ -92,7 +92,7 @@ impl Writer {
     fn record_lost_lines(&mut self) -> io::Result<()> {
         let lost = self.lost_lines.unrecorded.load(Ordering::Relaxed);
         if lost > 0 {
-            self.append(&mut format!("{}\n", json!({ "time": now(), "lost_lines": lost })).as_bytes())?;
+            self.append(&mut format!("{}\n", json!({ "time": timestamp(), "lost_lines": lost })).as_bytes())?;
             self.lost_lines.unrecorded.fetch_sub(lost, Ordering::Relaxed);
         }
         Ok(())
@@ -135,10 +135,10 @@ impl Writer {
         self.file.set_len(end.saturating_sub(bytes))
     }
 
-    /// Switches to the file that has the name now: the old one may have been renamed.
+    /// Reopens the path if log rotation has renamed or removed the open file.
     fn follow_rotation(&mut self) -> io::Result<()> {
-        let (held, named) = (self.file.metadata()?, std::fs::metadata(&self.path));
-        if !named.is_ok_and(|named| (named.dev(), named.ino()) == (held.dev(), held.ino())) {
+        let (open_file, at_path) = (self.file.metadata()?, std::fs::metadata(&self.path));
+        if !at_path.is_ok_and(|at_path| (at_path.dev(), at_path.ino()) == (open_file.dev(), open_file.ino())) {
             self.file = open(&self.path)?;
             self.is_torn = is_torn(&self.path);
         }

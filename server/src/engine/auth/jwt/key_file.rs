@@ -1,4 +1,5 @@
-//! `access.jwt_key_file`: exactly the keys that can be read from this file now are trusted.
+//! Loads and reloads the public keys that verify JWTs, from `access.jwt_key_file`. Exactly the keys that can be read
+//! from that file now are trusted.
 //!
 //! Unlike a TLS certificate, a key does not stay in use when its file becomes empty, unreadable or invalid: emptying or
 //! deleting the file is how an operator revokes the last key.
@@ -95,7 +96,7 @@ impl KeyFile {
     }
 
     /// Reloads the file periodically, and when asked to. Never returns.
-    pub(super) async fn follow(self: Arc<Self>, access: &FileAccess) {
+    pub(super) async fn keep_reloading(self: Arc<Self>, access: &FileAccess) {
         if !self.is_reloadable {
             tracing::warn!("access.jwt_key_file is not a regular file, so its keys are not reloaded until a restart");
             return std::future::pending().await;
@@ -121,14 +122,14 @@ impl KeyFile {
         }
     }
 
-    /// `None`: the node or the runtime is shutting down.
+    /// Runs `work` on a blocking thread. Returns `None` if the node or the runtime is shutting down.
     async fn in_background<T: Send + 'static>(
         self: &Arc<Self>,
         access: &FileAccess,
         work: fn(&Self) -> T,
     ) -> Option<T> {
         let file = Arc::clone(self);
-        match crate::work::spawn_blocking(access.guard(move || work(&file))).await {
+        match crate::work::spawn_blocking(access.unless_closed(move || work(&file))).await {
             Err(ended) if ended.is_panic() => std::panic::resume_unwind(ended.into_panic()),
             done => done.ok()?.ok(),
         }

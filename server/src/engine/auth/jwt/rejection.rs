@@ -53,7 +53,7 @@ pub(in crate::engine) enum Rejection {
 impl Rejection {
     /// Logs the rejection. The rate is limited for each kind of reason, so that a flood of one kind hides no other.
     pub(in crate::engine) fn log(&self, address: Option<IpAddr>) {
-        // One for the process, like the log that it protects.
+        // The rate limit is global, because all nodes in a process share the log that it protects.
         static LOGGED: LazyLock<Mutex<HashMap<Discriminant<Rejection>, Moment>>> = LazyLock::new(Mutex::default);
         let (now, mut logged) = (Moment::now(), LOGGED.lock());
         if logged.get(&discriminant(self)).is_some_and(|last| now.since(*last) < LOG_PAUSE) {

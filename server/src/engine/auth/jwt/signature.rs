@@ -62,13 +62,13 @@ impl PartialEq for PublicKey {
 impl Eq for PublicKey {}
 
 /// A token whose header names an accepted algorithm.
-pub(super) struct Unverified<'a> {
+pub(super) struct UnverifiedJwt<'a> {
     token: &'a str,
-    /// `None`: ES512.
+    /// The signature algorithm; `None` stands for ES512, which `jsonwebtoken` does not know.
     algorithm: Option<Algorithm>,
 }
 
-impl<'a> Unverified<'a> {
+impl<'a> UnverifiedJwt<'a> {
     pub(super) fn parse(token: &'a str) -> Result<Self, Rejection> {
         let header = token.split('.').next().and_then(|header| BASE64_URL_SAFE_NO_PAD.decode(header).ok());
         let header: Claims =
@@ -79,7 +79,7 @@ impl<'a> Unverified<'a> {
         }
         let name = header.get("alg").and_then(Value::as_str).unwrap_or_default();
         match name.parse() {
-            Ok(algorithm) if in_ring(algorithm).is_some() => Ok(Self { token, algorithm: Some(algorithm) }),
+            Ok(algorithm) if ring_algorithm(algorithm).is_some() => Ok(Self { token, algorithm: Some(algorithm) }),
             _ if name == "ES512" => Ok(Self { token, algorithm: None }),
             _ => Err(Rejection::Algorithm { found: for_log(header.get("alg")) }),
         }
@@ -126,8 +126,9 @@ fn decode_es512(token: &str, key: &DecodingKey) -> Result<Claims, Error> {
     jsonwebtoken::dangerous::insecure_decode_claims(token)
 }
 
-/// `None` for HMAC: with a shared secret, every node that can verify a token could also forge one.
-fn in_ring(algorithm: Algorithm) -> Option<&'static dyn VerificationAlgorithm> {
+/// The `ring` implementation of an algorithm. Returns `None` for HMAC: with a shared secret, every node that can verify
+/// a token could also forge one.
+fn ring_algorithm(algorithm: Algorithm) -> Option<&'static dyn VerificationAlgorithm> {
     Some(match algorithm {
         Algorithm::RS256 => &algorithms::RSA_PKCS1_2048_8192_SHA256,
         Algorithm::RS384 => &algorithms::RSA_PKCS1_2048_8192_SHA384,
@@ -148,7 +149,7 @@ struct RingVerifier {
 }
 
 fn ring_verifier(algorithm: &Algorithm, key: &DecodingKey) -> Result<Box<dyn JwtVerifier>, Error> {
-    let verification = in_ring(*algorithm).ok_or(ErrorKind::UnsupportedAlgorithm)?;
+    let verification = ring_algorithm(*algorithm).ok_or(ErrorKind::UnsupportedAlgorithm)?;
     let key = UnparsedPublicKey::new(verification, key.try_get_as_bytes()?.to_vec());
     Ok(Box::new(RingVerifier { algorithm: *algorithm, key }))
 }

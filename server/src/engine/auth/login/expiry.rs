@@ -15,7 +15,7 @@ use crate::engine::Engine;
 /// The last use of at least this many tokens is remembered. An evicted token only expires earlier.
 const TOKENS_PER_GENERATION: usize = 32_768;
 
-/// The number of a token's password, and the time of its login.
+/// The ID of a token's password, and the time of its login.
 type TokenId = (u64, u64);
 
 /// The TTL and the idle timeout of tokens; 0: none. All times are in milliseconds.
@@ -87,7 +87,7 @@ impl Engine {
     /// Returns whether the token may be used `now`.
     fn use_token(&self, token: &Token, now: u64) -> bool {
         let expiry = &self.inner.logins.expiry;
-        let is_genuine = || self.inner.kv.with_store(|store| token.is_known(store.access()));
+        let is_genuine = || self.inner.kv.with_store(|store| token.matches_stored_password(store.access()));
         match token.issued_ms {
             Some(issued) => expiry.admits((token.number, issued), now, is_genuine),
             None => expiry.admits_without_issue_time(now),

@@ -24,9 +24,9 @@ use crate::engine::EngineError;
 use crate::engine::auth::caller::sha256;
 use crate::state_machine::kv::{Access, AccessError};
 
-/// The default cost of etcd: 50 to 100 ms of a core. A simulation takes the lowest.
+/// The bcrypt cost: etcd's default, which takes 50 to 100 ms of a core. A simulation uses the lowest cost.
 const COST: u32 = if cfg!(simulation) { 4 } else { 10 };
-/// Each step doubles the time. Above this range, one login would hold a core for seconds.
+/// The accepted bcrypt costs. Each step doubles the time. Above this range, one login would hold a core for seconds.
 const COSTS: RangeInclusive<u32> = 4..=14;
 const VERSION_2: u8 = 2;
 
@@ -36,7 +36,7 @@ pub(super) type Secret = [u8; 32];
 type Salt = [u8; 16];
 
 /// Rejects a password that cannot be stored.
-pub(super) fn check_new(password: &str) -> Result<(), EngineError> {
+pub(super) fn validate_new_password(password: &str) -> Result<(), EngineError> {
     match password.len() as u64 {
         0 => Err(EngineError::Refused(AccessError::PasswordEmpty.into())),
         bytes if bytes > limits::PASSWORD_BYTES_MAX => {
@@ -46,7 +46,7 @@ pub(super) fn check_new(password: &str) -> Result<(), EngineError> {
     }
 }
 
-/// Hashes a password that has passed [`check_new`]. Blocks.
+/// Hashes a password that has passed [`validate_new_password`]. Blocks.
 pub(super) fn new(password: &str) -> Result<StoredPassword, EngineError> {
     let hash = standard(password, COST, random_salt()?).ok_or_else(|| internal("bcrypt rejected its parameters"))?;
     Ok(wrap(&hash, random_salt()?))
@@ -61,7 +61,7 @@ pub(super) fn new_legacy(password: &str) -> Result<StoredPassword, EngineError> 
 /// Converts a standard bcrypt hash, such as etcd stores.
 ///
 /// # Errors
-/// [`AccessError::PasswordHash`] if it is none, or its cost is out of range.
+/// [`AccessError::PasswordHash`] if `text` is not a bcrypt hash, or its cost is out of range.
 pub(super) fn from_bcrypt(text: &str) -> Result<StoredPassword, EngineError> {
     from_bcrypt_with(text, random_salt()?)
 }
@@ -75,13 +75,13 @@ pub(super) fn from_bcrypt_with(text: &str, token_salt: Salt) -> Result<StoredPas
 }
 
 /// Whether this is a well-formed hash of version 2.
-pub(super) fn is_current(stored: &StoredPassword) -> bool {
+pub(super) fn is_valid_version_2(stored: &StoredPassword) -> bool {
     salts(stored).is_some() && COSTS.contains(&stored.cost) && stored.verifier.len() == size_of::<Secret>()
 }
 
 /// The secret, if the password matches. Blocks.
 pub(super) fn verify(password: &str, stored: &StoredPassword) -> Option<Secret> {
-    if check_new(password).is_err() || !COSTS.contains(&stored.cost) {
+    if validate_new_password(password).is_err() || !COSTS.contains(&stored.cost) {
         return None;
     }
     let secret = if Access::is_legacy_hash(stored) {
@@ -95,13 +95,14 @@ pub(super) fn verify(password: &str, stored: &StoredPassword) -> Option<Secret> 
 
 /// Takes as long as [`verify`], so that the duration of a failed login does not reveal which users exist.
 pub(super) fn verify_dummy(password: &str) {
-    if check_new(password).is_ok() {
+    if validate_new_password(password).is_ok() {
         std::hint::black_box(standard(password, COST, Salt::default()));
     }
 }
 
-/// Whether the password is a shorter one several times, which would match its legacy hash too.
-pub(super) fn is_repetition(password: &str) -> bool {
+/// Whether the password repeats a shorter string, as `abcabc` does. That shorter string would match the legacy hash
+/// too.
+pub(super) fn is_repeated_substring(password: &str) -> bool {
     let bytes = password.as_bytes();
     (1..=bytes.len() / 2).any(|period| bytes.chunks(period).all(|chunk| *chunk == bytes[..period]))
 }
@@ -144,7 +145,7 @@ fn random_salt() -> Result<Salt, EngineError> {
 
 fn internal(reason: &str) -> EngineError {
     let detail = v1::ErrorDetail::of(ErrorCode::Internal, v1::Outcome::NotApplied);
-    EngineError::rejected(detail, format!("cannot hash the password: {reason}"))
+    EngineError::from_detail(detail, format!("cannot hash the password: {reason}"))
 }
 
 #[cfg(test)]
@@ -174,7 +175,7 @@ mod tests {
         // A test vector of OpenBSD's and Openwall's bcrypt.
         let hash = "$2a$05$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW";
         let (first, second) = (from_bcrypt(hash).unwrap(), from_bcrypt(hash).unwrap());
-        assert!(is_current(&first) && verify("U*U", &first).is_some() && verify("U*UU*U", &first).is_none());
+        assert!(is_valid_version_2(&first) && verify("U*U", &first).is_some() && verify("U*UU*U", &first).is_none());
         assert_ne!(verify("U*U", &first), verify("U*U", &second), "the hash alone does not determine the token");
         for unusable in [&hash[1..], "", &hash.replace("$05$", "$31$"), &hash.replace("$2a$", "$2x$")] {
             assert!(from_bcrypt(unusable).is_err(), "{unusable}");
@@ -197,6 +198,9 @@ mod tests {
 
     #[test]
     fn repetitions_are_recognised() {
-        assert_eq!(["aa", "abcabc", "a", "abcab", "abcabd"].map(is_repetition), [true, true, false, false, false]);
+        assert_eq!(
+            ["aa", "abcabc", "a", "abcab", "abcabd"].map(is_repeated_substring),
+            [true, true, false, false, false]
+        );
     }
 }

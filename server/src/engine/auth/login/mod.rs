@@ -27,17 +27,17 @@ use crate::limits::{CALL_TIMEOUT_DEFAULT, LOGIN_FAILURE_PAUSE, LOGIN_QUORUM_TIME
 use expiry::TokenExpiry;
 use provisional::Confirmation;
 use throttle::Throttle;
-use verifier::{Match, Verifier};
+use verifier::{MatchedPassword, Verifier};
 
 /// The state of password authentication on one member.
-pub(in crate::engine) struct Logins {
+pub(in crate::engine) struct PasswordAuth {
     throttle: Throttle,
     verifier: Verifier,
     confirmation: Arc<Confirmation>,
     expiry: TokenExpiry,
 }
 
-impl Logins {
+impl PasswordAuth {
     pub(in crate::engine) fn new(tuning: &Tuning) -> Self {
         let expiry = TokenExpiry::new(tuning.token_ttl, tuning.token_idle_timeout);
         Self { throttle: Throttle::default(), verifier: Verifier::new(), confirmation: Arc::default(), expiry }
@@ -62,19 +62,21 @@ impl Engine {
         let timeout = LOGIN_QUORUM_TIMEOUT.min(deadline.saturating_duration_since(Deadline::now()) / 2);
         let is_current = self.catch_up(Deadline::now() + timeout).await.is_ok();
         let confirmation = &self.inner.logins.confirmation;
-        // Neither a short deadline nor a slow quorum is a sign of a lost quorum.
+        // The barrier may have failed only because the deadline was short or the quorum is slow. Neither means that the
+        // quorum is lost, so in these cases wait for the barrier until the request's deadline.
         let needs_longer = timeout < LOGIN_QUORUM_TIMEOUT || confirmation.quorum_is_slow();
         if !is_current && needs_longer && self.inner.consensus.leader().is_some() {
             let began = Deadline::now();
             self.catch_up(deadline).await?;
-            confirmation.note_barrier(began);
+            confirmation.record_passed_barrier(began);
         } else if !is_current {
             match self.check_password(request, deadline).await {
                 Ok(Some((stored, secret))) => {
                     confirmation.invalidate();
-                    return Ok(token::provisional(&stored, &secret, self.inner.logins.expiry.now()));
+                    return Ok(token::issue_provisional(&stored, &secret, self.inner.logins.expiry.now()));
                 }
-                // Not `LoginFailed`, on which clients give up: another member may know a newer password.
+                // The error is not `LoginFailed`, on which clients give up, because another member may know a newer
+                // password.
                 Ok(None) if self.inner.consensus.leader().is_none() => {
                     return Err(self.unavailable(
                         "the user name or password is wrong according to this member, which has no quorum and may not \
@@ -89,7 +91,7 @@ impl Engine {
             tokio::time::sleep(LOGIN_FAILURE_PAUSE).await;
             return Err(EngineError::LoginFailed);
         };
-        Ok(token::ordinary(&stored, &secret, self.inner.logins.expiry.now()))
+        Ok(token::issue_ordinary(&stored, &secret, self.inner.logins.expiry.now()))
     }
 
     /// Checks a password against this member's state, if the throttle admits the attempt.
@@ -97,7 +99,7 @@ impl Engine {
         &self,
         request: &v1::LoginRequest,
         deadline: Deadline,
-    ) -> Result<Option<Match>, EngineError> {
+    ) -> Result<Option<MatchedPassword>, EngineError> {
         let v1::LoginRequest { user, password } = request;
         let candidates = self.inner.kv.with_store(|store| {
             let access = store.access();
@@ -112,7 +114,7 @@ impl Engine {
         };
         let candidates = candidates.unwrap_or_default();
 
-        let Logins { throttle, verifier, .. } = &self.inner.logins;
+        let PasswordAuth { throttle, verifier, .. } = &self.inner.logins;
         let address = self.caller.as_ref().and_then(|caller| caller.address());
         let (source, attempt) = (throttle.source(address), verifier.fingerprint(user, password, &candidates));
         let Some(permit) = source.admit(attempt, deadline).await? else { return Ok(None) };
@@ -136,7 +138,8 @@ impl Engine {
         checked.map_err(|_| EngineError::Stopped)?
     }
 
-    /// The user name for logs. An unknown one may be `name:password`, as `etcdctl` takes it, or of any length.
+    /// The user name for logs. An unknown name is truncated, because it may be `name:password`, as `etcdctl` takes it,
+    /// or may have any length.
     fn loggable<'a>(&self, user: &'a str) -> &'a str {
         if self.inner.kv.with_store(|store| store.access().user(user).is_some()) {
             return user;

@@ -33,7 +33,7 @@ use crate::state_machine::kv::{Access, Author, KvStateMachine};
 /// After a barrier has been passed, the quorum counts as slow, not lost, for this many times as long as it took.
 const SLOW_QUORUM_FACTOR: u32 = 4;
 
-/// Whether this member is confirmed.
+/// Tracks whether this member is confirmed, which means that it may accept provisional tokens for reads and watches.
 #[derive(Default)]
 pub(super) struct Confirmation {
     /// Counts the events after which the member's state may be stale, apart from its start.
@@ -54,7 +54,7 @@ impl Confirmation {
     }
 
     /// Records that a barrier has just been passed.
-    pub(super) fn note_barrier(&self, began: Deadline) {
+    pub(super) fn record_passed_barrier(&self, began: Deadline) {
         let until = Deadline::now() + SLOW_QUORUM_FACTOR * began.elapsed();
         let mut slow_until = self.slow_until.lock();
         *slow_until = slow_until.max(Some(until));
@@ -72,7 +72,7 @@ impl Confirmation {
 
     /// Passes a barrier whenever one is needed and a leader is known.
     async fn maintain(self: Arc<Self>, consensus: Consensus, kv: Arc<KvStateMachine>) {
-        let (mut leader, mut access) = (consensus.leader_changes(), kv.access_changes());
+        let (mut leader, mut access) = (consensus.leader_changes(), kv.subscribe_to_permission_changes());
         loop {
             let is_needed = !self.is_confirmed()
                 && consensus.leader().is_some()
@@ -82,7 +82,7 @@ impl Confirmation {
                 let began = Deadline::now();
                 match read_barrier(&consensus, Consistency::Linearizable, began + CALL_TIMEOUT_MAX).await {
                     Ok(_) => {
-                        self.note_barrier(began);
+                        self.record_passed_barrier(began);
                         self.confirmed_through.store(invalidations + 1, Ordering::SeqCst);
                     }
                     Err(_) => tokio::time::sleep(FORWARD_RETRY_PAUSE).await,
@@ -104,7 +104,7 @@ impl Confirmation {
 
 impl Engine {
     /// Starts the task that confirms this member. Must be called once.
-    pub(in crate::engine) fn start_confirmation_task(&self) {
+    pub(in crate::engine) fn start_provisional_token_task(&self) {
         let confirmation = Arc::clone(&self.inner.logins.confirmation);
         let task = confirmation.maintain(self.inner.consensus.clone(), Arc::clone(&self.inner.kv));
         self.inner.tasks.lock().spawn(self.inner.consensus.poison().guard("the check of provisional tokens", task));
@@ -112,7 +112,11 @@ impl Engine {
 
     /// Returns the author of a permitted request, unless the request relies on a provisional token and this member is
     /// not confirmed. The error is retryable.
-    pub(in crate::engine) fn check_provisional(&self, author: Author, access: &Access) -> Result<Author, EngineError> {
+    pub(in crate::engine) fn check_provisional_token(
+        &self,
+        author: Author,
+        access: &Access,
+    ) -> Result<Author, EngineError> {
         let confirmation = &self.inner.logins.confirmation;
         let is_provisional = self.caller.as_ref().is_some_and(|caller| caller.has_provisional_token());
         if !is_provisional
@@ -132,6 +136,6 @@ impl Engine {
     /// Whether the caller has a provisional token that is valid by this member's state, which suffices for diagnostics.
     pub(in crate::engine) fn has_valid_provisional_token(&self) -> bool {
         let caller = self.caller.as_ref().filter(|caller| caller.has_provisional_token());
-        caller.is_some_and(|caller| self.inner.kv.with_store(|store| caller.login(store.access()).is_ok()))
+        caller.is_some_and(|caller| self.inner.kv.with_store(|store| caller.authenticate(store.access()).is_ok()))
     }
 }

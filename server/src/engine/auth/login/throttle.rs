@@ -28,12 +28,12 @@ pub(super) type Fingerprint = [u8; 32];
 #[derive(Default)]
 pub(super) struct Throttle {
     /// `None` stands for callers without an address, and for all new ones while the table is full.
-    sources: Mutex<HashMap<Option<IpAddr>, Arc<Source>>>,
+    sources: Mutex<HashMap<Option<IpAddr>, Arc<SourceAddress>>>,
 }
 
 /// One IPv4 address, or one IPv6 /64 network, since a single host can use all of its addresses.
-pub(super) struct Source {
-    /// First come, first served.
+pub(super) struct SourceAddress {
+    /// Serializes the login attempts of this address, in the order of their arrival.
     queue: Arc<tokio::sync::Mutex<()>>,
     /// When all charges will have expired. Each one adds [`LOGIN_FAILURE_INTERVAL`].
     charged_until: Mutex<Instant>,
@@ -43,13 +43,13 @@ pub(super) struct Source {
 
 /// The permission to check one password. Dropping it leaves the charge in place.
 pub(super) struct AttemptPermit {
-    source: Arc<Source>,
+    source: Arc<SourceAddress>,
     attempt: Fingerprint,
     _first_in_queue: tokio::sync::OwnedMutexGuard<()>,
 }
 
 impl Throttle {
-    pub(super) fn source(&self, address: Option<IpAddr>) -> Arc<Source> {
+    pub(super) fn source(&self, address: Option<IpAddr>) -> Arc<SourceAddress> {
         let mut key = address.map(|address| match address.to_canonical() {
             IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).into(),
             address @ IpAddr::V4(_) => address,
@@ -61,12 +61,12 @@ impl Throttle {
                 key = None;
             }
         }
-        let new = || Source { queue: Arc::default(), charged_until: now.into(), failed: Mutex::default() };
+        let new = || SourceAddress { queue: Arc::default(), charged_until: now.into(), failed: Mutex::default() };
         Arc::clone(sources.entry(key).or_insert_with(|| Arc::new(new())))
     }
 }
 
-impl Source {
+impl SourceAddress {
     /// Waits for a permit. `None`: this attempt has failed before.
     ///
     /// # Errors

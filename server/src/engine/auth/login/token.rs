@@ -19,7 +19,7 @@ const PROVISIONAL_PREFIX: &str = "p";
 
 /// A token that a request carries.
 pub(in crate::engine) struct Token {
-    /// The number of the password.
+    /// The ID of the stored password for which the token was issued.
     pub(in crate::engine) number: u64,
     /// The Unix time of the login in milliseconds, if the token expires.
     pub(super) issued_ms: Option<u64>,
@@ -51,7 +51,7 @@ impl Token {
     }
 
     /// Whether the token was issued for a password that is still valid.
-    pub(in crate::engine) fn is_known(&self, access: &Access) -> bool {
+    pub(in crate::engine) fn matches_stored_password(&self, access: &Access) -> bool {
         access
             .user_by_number(self.number)
             .is_some_and(|user| user.passwords.iter().any(|password| self.matches(password)))
@@ -73,13 +73,18 @@ impl Token {
     }
 }
 
-pub(super) fn ordinary(password: &StoredPassword, secret: &Secret, issued_ms: Option<u64>) -> String {
-    let bytes = if issued_ms.is_some() { toggle_mask(secret, password, false, issued_ms) } else { *secret };
+pub(super) fn issue_ordinary(password: &StoredPassword, secret: &Secret, issued_ms: Option<u64>) -> String {
+    let is_provisional = false;
+    let bytes = if issued_ms.is_some() { toggle_mask(secret, password, is_provisional, issued_ms) } else { *secret };
     text(password, &bytes, issued_ms)
 }
 
-pub(super) fn provisional(password: &StoredPassword, secret: &Secret, issued_ms: Option<u64>) -> String {
-    format!("{PROVISIONAL_PREFIX}{}", text(password, &toggle_mask(secret, password, true, issued_ms), issued_ms))
+pub(super) fn issue_provisional(password: &StoredPassword, secret: &Secret, issued_ms: Option<u64>) -> String {
+    let is_provisional = true;
+    format!(
+        "{PROVISIONAL_PREFIX}{}",
+        text(password, &toggle_mask(secret, password, is_provisional, issued_ms), issued_ms)
+    )
 }
 
 fn text(password: &StoredPassword, bytes: &Secret, issued_ms: Option<u64>) -> String {
@@ -87,7 +92,8 @@ fn text(password: &StoredPassword, bytes: &Secret, issued_ms: Option<u64>) -> St
     format!("{}{}.{digits}", password.number, issued_ms.map(|time| format!("-{time}")).unwrap_or_default())
 }
 
-/// Each password has masks of its own, which only ever hide the one secret of that password.
+/// Masks or unmasks a secret with XOR. Each password has masks of its own, which only ever hide the one secret of that
+/// password.
 fn toggle_mask(bytes: &Secret, password: &StoredPassword, is_provisional: bool, issued_ms: Option<u64>) -> Secret {
     let mut mask = hmac::Context::with_key(&hmac::Key::new(HMAC_SHA256, &password.verifier));
     mask.update(if is_provisional { "provisional token" } else { "expiring token" }.as_bytes());
@@ -107,11 +113,11 @@ mod tests {
         let secret = [7; 32];
         let password = StoredPassword { number: 3, verifier: sha256(&secret).to_vec().into(), ..Default::default() };
         let read = |text: &str| Token::parse(text).map(|token| (token.matches(&password), token.is_provisional()));
-        let provisional = provisional(&password, &secret, None);
-        assert_eq!(read(&ordinary(&password, &secret, None)), Some((true, false)));
+        let provisional = issue_provisional(&password, &secret, None);
+        assert_eq!(read(&issue_ordinary(&password, &secret, None)), Some((true, false)));
         assert_eq!(read(&provisional), Some((true, true)));
         assert_eq!(read(&provisional[1..]), Some((false, false)));
-        assert_eq!(read(&super::provisional(&password, &[8; 32], None)), Some((false, true)));
+        assert_eq!(read(&super::issue_provisional(&password, &[8; 32], None)), Some((false, true)));
         assert_eq!(read("p3.07"), None);
     }
 
@@ -120,9 +126,9 @@ mod tests {
         let secret = [7; 32];
         let password = StoredPassword { number: 3, verifier: sha256(&secret).to_vec().into(), ..Default::default() };
         let matches = |text: &str| Token::parse(text).unwrap().matches(&password);
-        let provisional = provisional(&password, &secret, Some(50));
+        let provisional = issue_provisional(&password, &secret, Some(50));
         assert!(!matches(&provisional[1..]));
-        for token in [ordinary(&password, &secret, Some(50)), provisional] {
+        for token in [issue_ordinary(&password, &secret, Some(50)), provisional] {
             assert_eq!(["-50", "-51", ""].map(|time| matches(&token.replace("-50", time))), [true, false, false]);
         }
     }

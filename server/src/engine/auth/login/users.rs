@@ -53,18 +53,18 @@ impl Engine {
         let verifier = &self.inner.logins.verifier;
         let text = match form {
             Some(Form::Text(text)) => text,
-            Some(Form::Stored(stored)) if hash::is_current(&stored) => {
-                let checked = self.check_members(FeatureLevel::Bcrypt, deadline).await;
+            Some(Form::Stored(stored)) if hash::is_valid_version_2(&stored) => {
+                let checked = self.check_all_members_support(FeatureLevel::Bcrypt, deadline).await;
                 return checked.map(|()| stored).map_err(|reason| needs_all_members("a hashed password", &reason));
             }
             Some(Form::Stored(_)) => return Err(EngineError::Refused(AccessError::PasswordHash.into())),
             None => String::new(),
         };
-        hash::check_new(&text)?;
-        let Err(reason) = self.check_members(FeatureLevel::Bcrypt, deadline).await else {
+        hash::validate_new_password(&text)?;
+        let Err(reason) = self.check_all_members_support(FeatureLevel::Bcrypt, deadline).await else {
             return verifier.run_hashing(deadline, move || hash::new(&text)).await?;
         };
-        if hash::is_repetition(&text) {
+        if hash::is_repeated_substring(&text) {
             return Err(needs_all_members("a password that repeats a shorter one", &reason));
         }
         // A leaked password has to be replaceable during an upgrade, and while a member is down.
@@ -81,10 +81,10 @@ impl Engine {
         request: v1::ShowAccessRequest,
         deadline: Deadline,
     ) -> Result<v1::ShowAccessResponse, EngineError> {
-        self.permit_need(Requirement::Authenticated)?;
-        self.trusted().catch_up(deadline).await?;
-        let sees_all = match self.permit_admin() {
-            // Not a denial: a partial view would be wrong for an administrator.
+        self.authorize_requirement(Requirement::Authenticated)?;
+        self.with_all_permissions().catch_up(deadline).await?;
+        let sees_all = match self.authorize_admin() {
+            // This error is not a denial, so the caller may be an administrator, who must not get a partial view.
             Err(error @ EngineError::Unavailable { .. }) => return Err(error),
             permitted => permitted.is_ok(),
         };
@@ -92,9 +92,9 @@ impl Engine {
         self.inner.kv.with_store(|store| {
             let access = store.access();
             let caller = self.caller.as_ref().filter(|_| !sees_all);
-            let only = caller.map(|caller| caller.login(access)).transpose()?;
-            let only = only.and_then(|login| access.user_by_number(login.0)).map(|user| &**user);
-            Ok(v1::ShowAccessResponse { header, ..access.show(only, request.range.as_ref()) })
+            let author = caller.map(|caller| caller.authenticate(access)).transpose()?;
+            let only_user = author.and_then(|author| access.user_by_number(author.0)).map(|user| &**user);
+            Ok(v1::ShowAccessResponse { header, ..access.list_users_and_roles(only_user, request.range.as_ref()) })
         })
     }
 }

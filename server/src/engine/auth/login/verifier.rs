@@ -1,4 +1,4 @@
-//! Checks passwords on one member.
+//! Verifies passwords against their stored bcrypt hashes, on the member that receives a login.
 //!
 //! bcrypt is slow on purpose, so it runs on blocking threads, on at most half of the cores. Thousands of clients may
 //! reconnect at once, so a password that has matched before is recognised by a fast hash, whose key stays in memory.
@@ -26,11 +26,11 @@ pub(super) struct Verifier {
     key: hmac::Key,
 }
 
-/// The attempts that matched, by the number of the password.
+/// The login attempts that matched, by the ID of the stored password.
 type Cache = HashMap<u64, (Fingerprint, Secret)>;
 
 /// The stored password that matched, and its secret.
-pub(super) type Match = (StoredPassword, Secret);
+pub(super) type MatchedPassword = (StoredPassword, Secret);
 
 impl Verifier {
     pub(super) fn new() -> Self {
@@ -67,11 +67,11 @@ impl Verifier {
         password: &str,
         candidates: Vec<StoredPassword>,
         deadline: Deadline,
-    ) -> Result<Option<Match>, EngineError> {
+    ) -> Result<Option<MatchedPassword>, EngineError> {
         if let Some(found) = cached(&self.cache.lock(), &candidates, attempt) {
             return Ok(Some(found));
         }
-        if hash::check_new(password).is_err() {
+        if hash::validate_new_password(password).is_err() {
             return Ok(None);
         }
         let (password, cache) = (password.to_owned(), Arc::clone(&self.cache));
@@ -117,7 +117,7 @@ impl Verifier {
     }
 }
 
-fn cached(cache: &Cache, candidates: &[StoredPassword], attempt: Fingerprint) -> Option<Match> {
+fn cached(cache: &Cache, candidates: &[StoredPassword], attempt: Fingerprint) -> Option<MatchedPassword> {
     candidates.iter().find_map(|candidate| {
         let (_, secret) = cache.get(&candidate.number).filter(|(matched, _)| *matched == attempt)?;
         Some((candidate.clone(), *secret))

@@ -18,7 +18,7 @@ impl IncomingBody {
     }
 
     /// Reads and returns the whole body, or a prefix that is longer than `bytes`.
-    pub(super) async fn read_beyond(&mut self, bytes: usize) -> Result<&[u8], Status> {
+    pub(super) async fn read_until_longer_than(&mut self, bytes: usize) -> Result<&[u8], Status> {
         let unreadable = |error| Status::invalid_argument(format!("the body cannot be read: {error}"));
         while self.received.len() <= bytes
             && let Some(data) = self.rest.try_next().await.map_err(unreadable)?
@@ -30,7 +30,7 @@ impl IncomingBody {
 
     /// Drains the body and then returns `error`. An HTTP/1.1 client that is still sending would otherwise miss the
     /// error.
-    pub(super) async fn reject(mut self, error: Status) -> Status {
+    pub(super) async fn drain_and_reject(mut self, error: Status) -> Status {
         let mut discarded = std::mem::take(&mut self.received).len();
         while discarded <= self.discarded_bytes_max
             && let Some(Ok(data)) = self.rest.next().await

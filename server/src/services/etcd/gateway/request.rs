@@ -9,7 +9,7 @@ use serde::de::IgnoredAny;
 use tonic::Status;
 
 use crate::services::decoding::MessageSize;
-use crate::services::etcd::too_many_entries;
+use crate::services::etcd::too_many_entries_error;
 
 /// The most messages in the body of one streaming request. All of them are decoded before the first is handled.
 const MESSAGES_MAX: usize = 65_536;
@@ -18,19 +18,24 @@ const MESSAGES_MAX: usize = 65_536;
 const LINE_BREAKS: [&[u8]; 6] = [br"\n", br"\r", br"\u000a", br"\u000A", br"\u000d", br"\u000D"];
 
 /// Whether a body may be parsed for a caller that is not authenticated.
-pub(super) fn is_small(body: &[u8]) -> bool {
+pub(super) fn is_allowed_unauthenticated(body: &[u8]) -> bool {
     let bytes = body.len();
-    MessageSize { bytes, entries: 0 }.is_small() && MessageSize { bytes, entries: list_entries(body) }.is_small()
+    MessageSize { bytes, entries: 0 }.is_allowed_unauthenticated()
+        && MessageSize { bytes, entries: list_entries(body) }.is_allowed_unauthenticated()
 }
 
 /// The messages in `body`: all of them if `method` accepts a stream, and otherwise the first, as in etcd.
 ///
 /// One malformed message fails the whole request, so that no message is dropped silently. So does a message whose lists
 /// have more than `entries_max` entries, which is not parsed.
-pub(super) fn messages(method: &MethodDescriptor, body: &[u8], entries_max: usize) -> Result<Vec<Vec<u8>>, Status> {
+pub(super) fn json_to_grpc_messages(
+    method: &MethodDescriptor,
+    body: &[u8],
+    entries_max: usize,
+) -> Result<Vec<Vec<u8>>, Status> {
     let input = method.input();
     let check_entries = |json: &[u8]| match json.len() > entries_max && list_entries(json) > entries_max {
-        true => Err(too_many_entries(&format!("{}/{}", method.parent_service().full_name(), method.name()))),
+        true => Err(too_many_entries_error(&format!("{}/{}", method.parent_service().full_name(), method.name()))),
         false => Ok(()),
     };
     // An empty body stands for a message without fields.
@@ -146,12 +151,12 @@ fn bytes_fields(message: &MessageDescriptor) -> BTreeSet<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::services::methods::ETCD;
+    use crate::services::methods::ETCD_DESCRIPTORS;
 
     fn read(service: &str, method: &str, body: &str) -> Result<Vec<Vec<u8>>, String> {
-        let service = ETCD.get_service_by_name(service).unwrap();
+        let service = ETCD_DESCRIPTORS.get_service_by_name(service).unwrap();
         let method = service.methods().find(|known| known.name() == method).unwrap();
-        messages(&method, body.as_bytes(), 4).map_err(|status| status.message().to_owned())
+        json_to_grpc_messages(&method, body.as_bytes(), 4).map_err(|status| status.message().to_owned())
     }
 
     #[test]

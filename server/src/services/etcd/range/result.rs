@@ -1,6 +1,7 @@
-//! The response to a range, encoded chunk by chunk as the client reads it. Until then it holds one reference for each
-//! key, and shares the keys and values with the store. At a past revision, it holds only some of the values that have
-//! since been overwritten. The others are *deferred*: they are read from disk when they are encoded.
+//! The response to a range, encoded chunk by chunk as the client reads it. Until a key is encoded, the result holds
+//! only a reference to it, and shares the key and its value with the store. A read at a past revision also needs values
+//! that have since been overwritten, and loads only some of them into memory. The remaining values are *deferred*: they
+//! are read from disk when they are encoded.
 
 use std::collections::VecDeque;
 use std::io::Write;
@@ -16,8 +17,8 @@ use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use tonic::Status;
 
-use super::super::{header, translate};
-use crate::engine::{Cost, ENVELOPE_BYTES, SMALL_RESPONSE_BYTES_MAX};
+use super::super::{to_etcd_header, translate};
+use crate::engine::{ENVELOPE_BYTES, ResponseMemory, SMALL_RESPONSE_BYTES_MAX};
 use crate::state_machine::kv::{CollectedRange, borrowed_key_value, key_only, key_value};
 use crate::storage::versions::KeyVersion;
 
@@ -42,7 +43,7 @@ pub(in super::super) struct RangeResult {
     versions: std::vec::IntoIter<KeyVersion>,
     /// The index of the next version in the whole result.
     next_index: usize,
-    /// See [`CollectedRange::deferred`].
+    /// The index and the length of each deferred value, in ascending order of the index.
     deferred: VecDeque<(usize, usize)>,
     reader: Option<DeferredReader>,
     with_values: bool,
@@ -55,9 +56,21 @@ pub(in super::super) struct RangeResult {
 }
 
 impl RangeResult {
-    /// Takes time in proportion to the number of keys.
-    pub(super) fn new(head: Option<v1::ResponseHeader>, picked: CollectedRange, with_values: bool) -> Self {
-        let CollectedRange { versions, deferred, own_bytes, count, more } = picked;
+    /// A result whose keys are sent with their values.
+    pub(super) fn with_values(header: Option<v1::ResponseHeader>, collected: CollectedRange) -> Self {
+        let with_values = true;
+        Self::new(header, collected, with_values)
+    }
+
+    /// A result whose keys are sent without their values.
+    pub(super) fn keys_only(header: Option<v1::ResponseHeader>, collected: CollectedRange) -> Self {
+        let with_values = false;
+        Self::new(header, collected, with_values)
+    }
+
+    /// Computes the encoded size and the memory of a range. Takes time in proportion to the number of keys.
+    pub(super) fn new(header: Option<v1::ResponseHeader>, collected: CollectedRange, with_values: bool) -> Self {
+        let CollectedRange { versions, deferred, own_bytes, count, more } = collected;
         let (mut kvs_bytes, mut held_bytes, mut largest_bytes) = (0, 0, 0);
         let mut missing = deferred.iter().peekable();
         for (index, version) in versions.iter().enumerate() {
@@ -66,7 +79,7 @@ impl RangeResult {
             held_bytes += version.memory_bytes();
             largest_bytes = (version.memory_bytes() + missing_bytes).max(largest_bytes);
         }
-        let summary = translate::range_response(header(head), v1::Selected { kvs: Vec::new(), more, count });
+        let summary = translate::range_response(to_etcd_header(header), v1::Selected { kvs: Vec::new(), more, count });
         let (versions, next_index, reader) = (versions.into_iter(), 0, None);
         Self {
             summary,
@@ -83,7 +96,7 @@ impl RangeResult {
     }
 
     /// Sets the function that reads the deferred values, if there are any.
-    pub(super) fn with_reader(
+    pub(super) fn with_deferred_value_reader(
         mut self,
         reader: impl Fn(&KeyVersion) -> Result<KeyVersion, Status> + Send + 'static,
     ) -> Self {
@@ -94,15 +107,16 @@ impl RangeResult {
     }
 
     /// The memory that the result holds until it is sent; `None` if it is small enough to be encoded at once.
-    pub(super) fn cost(&self) -> Option<Cost> {
+    pub(super) fn memory_cost(&self) -> Option<ResponseMemory> {
         let lists = self.versions.len() * size_of::<KeyVersion>() + self.deferred.len() * size_of::<(usize, usize)>();
         let buffers = self.kvs_bytes.min(SEND_BUFFER_BYTES + self.largest_bytes);
-        // Without any shared bytes, sending a deferred value would count as freeing memory.
+        // A result with deferred values reports at least one shared byte. With none, the memory budget would count the
+        // sending of a deferred value as freeing memory.
         let shared_bytes = (self.held_bytes - self.own_bytes).max(self.deferred.len().min(1));
-        (!self.is_small()).then_some(Cost { own_bytes: lists + buffers + self.own_bytes, shared_bytes })
+        (!self.is_small()).then_some(ResponseMemory { own_bytes: lists + buffers + self.own_bytes, shared_bytes })
     }
 
-    /// Blocks if the value was deferred.
+    /// The next key with its value. Blocks on a disk read if the value was deferred.
     fn next_version(&mut self) -> Result<Option<KeyVersion>, Status> {
         let is_deferred = self.deferred.front().is_some_and(|(index, _)| *index == self.next_index);
         let Some(version) = self.versions.next() else { return Ok(None) };
@@ -200,7 +214,7 @@ impl RangeResult {
     }
 
     /// The messages of `RangeStream`. Everything but the keys is in the last one.
-    pub(in super::super) fn into_messages(mut self) -> PartStream<etcd::RangeStreamResponse> {
+    pub(in super::super) fn into_range_stream_messages(mut self) -> PartStream<etcd::RangeStreamResponse> {
         let (mut summary, with_values) = (Some(mem::take(&mut self.summary)), self.with_values);
         let to_message = if with_values { key_value } else { key_only };
         // The version that did not fit into the last message.
@@ -216,7 +230,7 @@ impl RangeResult {
                     overflow = Some(version);
                     break;
                 }
-                kvs.push(translate::key_value(to_message(&version)));
+                kvs.push(translate::to_etcd_key_value(to_message(&version)));
             }
             let rest = summary.take_if(|_| overflow.is_none()).unwrap_or_default();
             Ok(Some(etcd::RangeStreamResponse { range_response: Some(etcd::RangeResponse { kvs, ..rest }) }))
@@ -278,13 +292,17 @@ mod tests {
 
     use super::super::super::gateway;
     use super::*;
-    use crate::services::methods::ETCD;
+    use crate::services::methods::ETCD_DESCRIPTORS;
     use crate::storage::versions::VersionNumbers;
 
     fn json(name: &str, message: &impl Message) -> Vec<u8> {
         let mut json = Vec::new();
-        gateway::write_json(ETCD.get_message_by_name(name).unwrap(), message.encode_to_vec().into(), &mut json)
-            .unwrap();
+        gateway::write_json(
+            ETCD_DESCRIPTORS.get_message_by_name(name).unwrap(),
+            message.encode_to_vec().into(),
+            &mut json,
+        )
+        .unwrap();
         json
     }
 
@@ -294,7 +312,7 @@ mod tests {
 
     #[tokio::test]
     async fn pieces_add_up_to_what_the_generated_code_encodes() {
-        let head = Some(v1::ResponseHeader { cluster_id: u64::MAX, revision: 9, node_id: 2, term: 3, epoch: 0 });
+        let header = Some(v1::ResponseHeader { cluster_id: u64::MAX, revision: 9, node_id: 2, term: 3, epoch: 0 });
         let version = |number: u64| {
             let (create_revision, mod_revision) = (Revision(number + 1), Revision(number << 20));
             let lease = LeaseId(if number == 1 { u64::MAX } else { number % 3 });
@@ -305,25 +323,26 @@ mod tests {
         for (keys, with_values, more) in [(0, true, false), (1, true, true), (150, true, false), (150, false, true)] {
             let versions: Vec<_> = (0..keys).map(version).collect();
             let selected = v1::Selected { kvs: Vec::new(), more, count: keys };
-            let mut picked =
+            let mut collected =
                 CollectedRange { versions: versions.clone(), more, count: keys, ..CollectedRange::default() };
-            for (index, version) in picked.versions.iter_mut().enumerate().skip(1).step_by(5).filter(|_| with_values) {
-                picked.deferred.push_back((index, version.value().len()));
+            for (index, version) in collected.versions.iter_mut().enumerate().skip(1).step_by(5).filter(|_| with_values)
+            {
+                collected.deferred.push_back((index, version.value().len()));
                 *version = version.without_value();
             }
             let result = || {
-                RangeResult::new(head, picked.clone(), with_values)
-                    .with_reader(move |deferred| Ok(version(deferred.create_revision.get() - 1)))
+                RangeResult::new(header, collected.clone(), with_values)
+                    .with_deferred_value_reader(move |deferred| Ok(version(deferred.create_revision.get() - 1)))
             };
             let kvs = versions.iter().map(if with_values { key_value } else { key_only }).collect();
-            let expected = translate::range_response(header(head), v1::Selected { kvs, ..selected.clone() });
+            let expected = translate::range_response(to_etcd_header(header), v1::Selected { kvs, ..selected.clone() });
 
             let message = all(result().into_protobuf().unwrap()).await.concat();
             let length = u32::try_from(expected.encoded_len()).unwrap().to_be_bytes();
             assert!(message == [&[0][..], &length, &expected.encode_to_vec()].concat());
 
             let mut merged = etcd::RangeStreamResponse::default();
-            all(result().into_messages())
+            all(result().into_range_stream_messages())
                 .await
                 .iter()
                 .for_each(|message| merged.merge(&message.encode_to_vec()[..]).unwrap());

@@ -16,13 +16,14 @@ use prost::Message;
 use prost::encoding::message;
 use tonic::Status;
 
-use crate::services::etcd::translate::key_value;
-use crate::watch::{Delivery, block_if_many};
+use crate::services::etcd::translate::to_etcd_key_value;
+use crate::watch::{Delivery, block_in_place_if_many};
 
 /// The most bytes of events in one message, for watches that accept fragments.
 const FRAGMENT_BYTES: usize = 2 << 20;
-/// For other watches, a message with this many bytes of events ends with the current revision. The largest event still
-/// fits beside them in the 4 MiB that most clients accept: a larger message would end the watch.
+/// For a watch that accepts no fragments, a message ends at the next revision boundary once it has this many bytes of
+/// events. These bytes and the largest possible event together fit in the 4 MiB that most clients accept: a larger
+/// message would end the watch.
 const UNFRAGMENTED_BYTES: usize = 512 << 10;
 const _: () =
     assert!(UNFRAGMENTED_BYTES as u64 + 2 * limits::REQUEST_BYTES_MAX + 4 * limits::KEY_BYTES_MAX + 1024 < 4 << 20);
@@ -99,10 +100,13 @@ impl PartlyEncoded {
     fn encode(mut self, chunk: &mut Vec<u8>) -> Result<Option<Self>, Status> {
         let PendingResponse { base, delivery, accepts_fragments } = &self.pending;
         let count = delivery.as_ref().map_or(0, |delivery| delivery.event_count());
-        let first = self.next;
-        let events = delivery.iter().flat_map(move |delivery| delivery.events().skip(first)).map(event);
-        if first == self.message_end {
-            let start = block_if_many(count - first, || MessageStart::of(base.clone(), events, *accepts_fragments));
+        let first_event = self.next;
+        let events = delivery.iter().flat_map(move |delivery| delivery.events().skip(first_event)).map(event);
+        if first_event == self.message_end {
+            // Measuring many events takes long, so the thread's other tasks are then moved to another thread.
+            let start = block_in_place_if_many(count - first_event, || {
+                MessageStart::of(base.clone(), events, *accepts_fragments)
+            });
             let encoded_bytes = start.response.encoded_len();
             let length = u32::try_from(encoded_bytes + start.remaining_bytes).map_err(|_| {
                 Status::resource_exhausted("the events of one revision exceed 4 GiB: set `fragment` for this watch")
@@ -115,7 +119,7 @@ impl PartlyEncoded {
             self.next += start.response.events.len();
             self.message_end = self.next + start.remaining_events;
         } else {
-            for event in events.take(self.message_end - first) {
+            for event in events.take(self.message_end - first_event) {
                 message::encode(EVENTS, &event, chunk);
                 self.next += 1;
                 if chunk.len() >= CHUNK_BYTES {
@@ -139,21 +143,23 @@ impl MessageStart {
     /// Decides how many of the events the next message has. A revision is split only for a watch that accepts
     /// fragments.
     fn of(response: etcd::WatchResponse, events: impl Iterator<Item = etcd::Event>, accepts_fragments: bool) -> Self {
-        let (mut start, mut bytes, mut last) = (Self { response, remaining_events: 0, remaining_bytes: 0 }, 0, 0);
+        let (mut start, mut bytes, mut last_revision) =
+            (Self { response, remaining_events: 0, remaining_bytes: 0 }, 0, 0);
         for event in events {
             let (size, revision) =
                 (message::encoded_len(EVENTS, &event), event.kv.as_ref().map_or(0, |kv| kv.mod_revision));
             let is_full = if accepts_fragments {
                 bytes > 0 && bytes + size > FRAGMENT_BYTES
             } else {
-                bytes >= UNFRAGMENTED_BYTES && revision != last
+                bytes >= UNFRAGMENTED_BYTES && revision != last_revision
             };
             if is_full {
                 start.response.fragment = accepts_fragments;
-                // Some clients resume after the revision in the header. Clients that accept fragments keep the first
-                // fragment's header for the whole response.
+                // Some clients resume after the revision in the header, so the header names the last revision in this
+                // message. A fragment's header is left alone, because clients keep the first fragment's header for the
+                // whole response.
                 if let (false, Some(header)) = (accepts_fragments, &mut start.response.header) {
-                    header.revision = last;
+                    header.revision = last_revision;
                 }
                 break;
             }
@@ -163,7 +169,7 @@ impl MessageStart {
                 start.remaining_events += 1;
                 start.remaining_bytes += size;
             }
-            (bytes, last) = (bytes + size, revision);
+            (bytes, last_revision) = (bytes + size, revision);
         }
         start
     }
@@ -174,7 +180,11 @@ fn event(event: v1::WatchEvent) -> etcd::Event {
         v1::watch_event::Kind::Delete => EventType::Delete,
         _ => EventType::Put,
     };
-    etcd::Event { r#type: kind.into(), kv: event.kv.map(key_value), prev_kv: event.previous.map(key_value) }
+    etcd::Event {
+        r#type: kind.into(),
+        kv: event.kv.map(to_etcd_key_value),
+        prev_kv: event.previous.map(to_etcd_key_value),
+    }
 }
 
 #[cfg(test)]

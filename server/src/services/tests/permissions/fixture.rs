@@ -212,8 +212,8 @@ impl Member {
                 metrics: metrics.clone(),
                 draining: draining.subscribe(),
             };
-            let routes = Routes::from(dispatcher.add_to(Router::new()));
-            etcd::add(routes, &authenticator, deadlines, etcd::Settings::of(&config), &metrics)
+            let routes = Routes::from(dispatcher.add_routes_to(Router::new()));
+            etcd::add_routes(routes, &authenticator, deadlines, etcd::Settings::from_config(&config), &metrics)
                 .prepare()
                 .into_axum_router()
         };
@@ -322,7 +322,8 @@ impl Member {
         });
         // Without TLS, the access file does not apply.
         let (address, uses_tls) = (Some(SocketAddr::from((address, 1))), identity.is_some());
-        let connection = ConnectionInfo { address, uses_tls, identity, peer_seen: None, traffic: Arc::default() };
+        let connection =
+            ConnectionInfo { address, uses_tls, identity, has_peer_request: None, traffic: Arc::default() };
         request.extensions_mut().insert(connection);
         let mut grpc = tonic::client::Grpc::new(if client.is_embedded { &self.in_process } else { &self.port }.clone());
         let mut responses = grpc.streaming(request, path.parse().unwrap(), EncodedCodec).await?.into_inner();

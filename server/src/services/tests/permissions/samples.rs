@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::fixture::{HIDDEN_LEASE, PASSWORD, SESSION, TEAM_LEASE, password_hash};
 use crate::engine::OPERATIONS;
-use crate::services::methods::{ETCD, ETCD_METHODS, METHODS};
+use crate::services::methods::{ETCD_DESCRIPTORS, ETCD_METHODS, METHODS};
 
 /// Stands for a number that differs in every request that is sent.
 pub(super) const UNIQUE: &str = "########";
@@ -59,7 +59,7 @@ pub(super) fn all() -> Vec<Sample> {
             samples.push(sample);
         }
     }
-    samples.extend(ETCD_METHODS.iter().flat_map(|name| of_method(&find(&ETCD, name), name)));
+    samples.extend(ETCD_METHODS.iter().flat_map(|name| of_method(&find(&ETCD_DESCRIPTORS, name), name)));
     samples
 }
 

@@ -91,16 +91,17 @@ impl AccessError {
 }
 
 impl Access {
-    /// Applies a change. An error leaves users and roles unchanged.
-    pub(in super::super) fn change(&mut self, change: &v1::AccessChange) -> Result<(), AccessError> {
+    /// Applies a change. An error leaves users and roles unchanged. Each handler below returns whether it changed
+    /// anything.
+    pub(in super::super) fn apply_change(&mut self, change: &v1::AccessChange) -> Result<(), AccessError> {
         let change = change.change.as_ref().ok_or(AccessError::NothingGranted)?;
         let has_changed = match change {
             Change::SetMode(mode) => return self.set_mode(AccessMode::try_from(*mode).unwrap_or_default()),
             Change::AddUser(user) => self.add_user(user)?,
             Change::DeleteUser(name) => self.delete_user(name)?,
             Change::SetPassword(user) => self.set_password(user)?,
-            Change::GiveRole(v1::UserRole { user, role }) => self.give_role(user, role)?,
-            Change::TakeRole(v1::UserRole { user, role }) => self.take_role(user, role)?,
+            Change::GiveRole(v1::UserRole { user, role }) => self.grant_role(user, role)?,
+            Change::TakeRole(v1::UserRole { user, role }) => self.revoke_role(user, role)?,
             Change::AddRole(name) => self.add_role(name)?,
             Change::DeleteRole(name) => self.delete_role(name)?,
             Change::Grant(v1::RoleGrant { role, grant }) => self.grant(role, grant.as_ref())?,
@@ -108,7 +109,7 @@ impl Access {
         };
         if has_changed {
             self.revision += 1;
-            self.dirty.push((MODE_RECORD, Some(self.stored())));
+            self.dirty.push((MODE_RECORD, Some(self.to_record())));
         }
         Ok(())
     }
@@ -127,7 +128,7 @@ impl Access {
             return Err(AccessError::PowerlessRoot);
         }
         self.mode = mode;
-        self.dirty.push((MODE_RECORD, Some(self.stored())));
+        self.dirty.push((MODE_RECORD, Some(self.to_record())));
         Ok(())
     }
 
@@ -152,7 +153,7 @@ impl Access {
             name: (*added.user).into(),
             roles: Vec::new(),
             passwords: passwords.into_iter().collect(),
-            since: self.revision + 1,
+            password_revision: self.revision + 1,
             allowed: OnceLock::new(),
         };
         self.put_user(user);
@@ -175,14 +176,16 @@ impl Access {
         let password = password.map(|password| v1::StoredPassword { number: self.next_number(), ..password });
         let old = user.passwords.iter().filter(|_| set.keep_old).cloned();
         let passwords = password.into_iter().chain(old).take(PASSWORDS_MAX).collect();
-        let since = self.revision + 1;
-        self.replace_user(&user, |changed| (changed.passwords, changed.since) = (passwords, since));
+        let password_revision = self.revision + 1;
+        self.replace_user(&user, |changed| {
+            (changed.passwords, changed.password_revision) = (passwords, password_revision);
+        });
         Ok(true)
     }
 
-    fn give_role(&mut self, name: &str, role: &str) -> Result<bool, AccessError> {
+    fn grant_role(&mut self, name: &str, role: &str) -> Result<bool, AccessError> {
         let user = self.user(name).cloned().ok_or(AccessError::UserNotFound)?;
-        // The role `root` can be given without being created first.
+        // The role `root` can be granted without being created first.
         if role != ROOT && !self.roles.contains_key(role) {
             return Err(AccessError::RoleNotFound);
         }
@@ -194,7 +197,7 @@ impl Access {
         Ok(true)
     }
 
-    fn take_role(&mut self, name: &str, role: &str) -> Result<bool, AccessError> {
+    fn revoke_role(&mut self, name: &str, role: &str) -> Result<bool, AccessError> {
         if self.is_enabled() && (name, role) == (ROOT, ROOT) {
             return Err(AccessError::Invalid);
         }
@@ -274,7 +277,7 @@ impl Access {
 
     /// Adds or replaces a role, and resets the cached permissions of its users.
     fn put_role(&mut self, name: &str, role: Role) {
-        self.dirty.push((role.number, Some(role.stored(name))));
+        self.dirty.push((role.number, Some(role.to_record(name))));
         self.roles.insert(name.into(), Arc::new(role));
         for user in self.users_with_role(name) {
             self.insert_user(user.changed(|_| {}));
@@ -282,7 +285,7 @@ impl Access {
     }
 
     fn put_user(&mut self, user: User) {
-        self.dirty.push((user.number, Some(user.stored())));
+        self.dirty.push((user.number, Some(user.to_record())));
         self.insert_user(user);
     }
 
@@ -306,7 +309,7 @@ impl User {
             name: Arc::clone(&self.name),
             roles: self.roles.clone(),
             passwords: self.passwords.clone(),
-            since: self.since,
+            password_revision: self.password_revision,
             allowed: OnceLock::new(),
         };
         change(&mut changed);

@@ -1,4 +1,5 @@
-//! Authorization: checks whether the author of a request has the permissions that the request requires.
+//! Authorization: checks whether the author (the authenticated sender) of a request has the permissions that the
+//! request requires.
 
 use d_engine_proto::v1::command::Command;
 use d_engine_proto::v1::{self, AccessMode, Denial};
@@ -6,11 +7,11 @@ use d_engine_proto::{ErrorCode, LeaseId, SessionId};
 
 use super::{Access, User};
 use crate::state_machine::kv::error::KeyText;
-use crate::state_machine::kv::key_access::{AccessesKeys, KeyAccess, Keys, keys_of_command};
+use crate::state_machine::kv::key_access::{AccessesKeys, KeyAccess, Keys, key_accesses_of};
 use crate::state_machine::kv::store::Store;
 
-/// The sender of a command, as recorded in the log: the number of a user or of a password, [`TRUSTED`](Self::TRUSTED),
-/// or 0 for a request without credentials.
+/// The sender of a command, as recorded in the log: the number (the unique ID) of a user or of a password,
+/// [`TRUSTED`](Self::TRUSTED), or [`ANONYMOUS`](Self::ANONYMOUS).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Author(pub(crate) u64);
 
@@ -51,6 +52,8 @@ pub enum Denied {
 }
 
 impl Author {
+    /// The author of a request without credentials.
+    pub(crate) const ANONYMOUS: Self = Self(0);
     /// A caller with every permission: the application that embeds the node, a member, or a client to which
     /// `tls.access_file` grants everything.
     pub(crate) const TRUSTED: Self = Self(1);
@@ -106,19 +109,20 @@ impl Store {
         &self.access
     }
 
-    /// See [`v1::StoredSession::owner`]. `None` if the session does not exist.
+    /// Identifies the caller that opened a session: see [`v1::StoredSession::owner`]. `None` if the session does not
+    /// exist.
     pub(crate) fn session_owner(&self, session: SessionId) -> Option<u64> {
         self.sessions.owner(session)
     }
 
-    /// Denies a command whose author lacks a permission, if authentication is enabled. The keys that the command
-    /// affects are known only when it is applied.
-    pub(crate) fn check_author(&self, author: Author, command: Option<&Command>) -> Result<(), Denied> {
-        if self.access.mode() == AccessMode::On { self.check_command(author, command) } else { Ok(()) }
+    /// Denies a command whose author lacks a permission, if authentication is enabled. The check runs when the command
+    /// is applied, because only then are the affected keys known.
+    pub(crate) fn authorize_if_auth_enabled(&self, author: Author, command: Option<&Command>) -> Result<(), Denied> {
+        if self.access.mode() == AccessMode::On { self.authorize_command(author, command) } else { Ok(()) }
     }
 
     /// Checks the author's permissions for a command as if authentication were enabled.
-    pub(crate) fn check_command(&self, author: Author, command: Option<&Command>) -> Result<(), Denied> {
+    pub(crate) fn authorize_command(&self, author: Author, command: Option<&Command>) -> Result<(), Denied> {
         if author == Author::TRUSTED {
             return Ok(());
         }
@@ -127,17 +131,17 @@ impl Store {
             Some(Command::Tick(_) | Command::StateCheck(_) | Command::LeaseReview(_) | Command::LeaseRenewals(_))
             | None => Ok(()),
             Some(Command::LeaseRevoke(revoke)) => {
-                self.check_requirement(author, Requirement::Lease(KeyPermission::Write, LeaseId(revoke.lease)))
+                self.authorize_requirement(author, Requirement::Lease(KeyPermission::Write, LeaseId(revoke.lease)))
             }
-            Some(command) => match keys_of_command(command) {
-                Some(operation) => self.check_accesses(author, operation),
-                None => self.check_requirement(author, Requirement::Admin),
+            Some(command) => match key_accesses_of(command) {
+                Some(operation) => self.authorize_key_accesses(author, operation),
+                None => self.authorize_requirement(author, Requirement::Admin),
             },
         }
     }
 
     /// Denies an operation unless the user has permission for each of its key accesses.
-    pub(crate) fn check_accesses(&self, author: Author, operation: &dyn AccessesKeys) -> Result<(), Denied> {
+    pub(crate) fn authorize_key_accesses(&self, author: Author, operation: &dyn AccessesKeys) -> Result<(), Denied> {
         let user = self.user_of(author)?;
         let mut checked = Ok(());
         operation.visit_accesses(&mut |access| {
@@ -152,12 +156,12 @@ impl Store {
     }
 
     /// Denies a user who does not meet the requirement.
-    pub(crate) fn check_requirement(&self, author: Author, requirement: Requirement<'_>) -> Result<(), Denied> {
+    pub(crate) fn authorize_requirement(&self, author: Author, requirement: Requirement<'_>) -> Result<(), Denied> {
         self.check_user(self.user_of(author)?, requirement)
     }
 
     fn user_of(&self, author: Author) -> Result<&User, Denied> {
-        let unknown = if author == Author::default() { Denied::Nobody } else { Denied::Token };
+        let unknown = if author == Author::ANONYMOUS { Denied::Nobody } else { Denied::Token };
         self.access.user_by_number(author.0).map(|user| &**user).ok_or(unknown)
     }
 
@@ -183,12 +187,12 @@ impl Store {
     /// The first key of a lease for which the user lacks the permission. A lease may have very many keys, so this skips
     /// all keys within a permitted interval at once.
     fn first_denied_key(&self, user: &User, permission: KeyPermission, lease: LeaseId) -> Option<KeyText> {
-        let allowed = self.access.allowed(user);
+        let allowed = self.access.effective_permissions(user);
         let covered = if permission == KeyPermission::Read { &allowed.reads } else { &allowed.writes };
-        let mut next = self.leases.next_key(lease, &[]);
+        let mut next = self.leases.first_key_from(lease, &[]);
         while let Some(key) = next {
             let Some(interval) = covered.interval_containing(key) else { return Some(KeyText::new(key)) };
-            next = self.leases.next_key(lease, interval.end.as_ref()?);
+            next = self.leases.first_key_from(lease, interval.end.as_ref()?);
         }
         None
     }

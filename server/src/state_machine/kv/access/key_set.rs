@@ -1,4 +1,4 @@
-//! The union of the key ranges of several grants.
+//! A set of keys, stored as merged intervals. RBAC uses it for the union of the key ranges that a user's roles grant.
 
 use bytes::Bytes;
 use d_engine_proto::v1;
@@ -14,7 +14,7 @@ pub(super) struct KeySet(Vec<Interval>);
 
 impl KeySet {
     /// The union of the ranges.
-    pub(super) fn of<'a>(ranges: impl Iterator<Item = &'a v1::KeyRange>) -> Self {
+    pub(super) fn union_of<'a>(ranges: impl Iterator<Item = &'a v1::KeyRange>) -> Self {
         let mut intervals: Vec<_> = ranges.cloned().map(Interval::from).collect();
         intervals.sort_by(|a, b| a.start.cmp(&b.start));
         let mut merged: Vec<Interval> = Vec::new();
@@ -59,7 +59,7 @@ mod tests {
     #[test]
     fn ranges_add_up_and_a_gap_stays_a_gap() {
         let ranges = [range("m", "p"), range("a", "c"), range("b", "e"), range("e", "g"), range("x", "x\0")];
-        let set = KeySet::of(ranges.iter());
+        let set = KeySet::union_of(ranges.iter());
         for (start, end, is_covered) in [
             ("a", "g", true),
             ("a", "g\0", false),
@@ -79,10 +79,10 @@ mod tests {
 
     #[test]
     fn a_range_without_an_end_has_all_that_follows() {
-        let set = KeySet::of([range("b", ""), range("a", "z")].iter());
+        let set = KeySet::union_of([range("b", ""), range("a", "z")].iter());
         assert!(set.covers(Keys::Range(&range("a", ""))) && set.covers(Keys::One(b"zz")));
         assert!(!set.covers(Keys::Range(&range("", ""))));
-        let all = KeySet::of([range("\0", "")].iter());
+        let all = KeySet::union_of([range("\0", "")].iter());
         assert!(all.covers(Keys::Range(&range("", ""))), "there is no key before it");
         assert!(!KeySet::default().covers(Keys::One(b"a")));
     }

@@ -1,8 +1,9 @@
 //! Replicated RBAC state: users, roles and their permissions.
 //!
-//! Each command carries the number of the user or password that authenticated it. So a revoked permission is denied to
-//! every later command in the log, whichever member accepted the request. The rules and the error texts are etcd's,
-//! because etcd's clients also manage users here, and they compare those texts.
+//! Every user, password and role has a *number*: a unique ID that is never reused. Each command carries the number of
+//! the user or password that authenticated it, and is authorized again when it is applied. So a revoked permission is
+//! denied to every later command in the log, whichever member accepted the request. The rules and the error texts are
+//! etcd's, because etcd's clients also manage users here, and they compare those texts.
 
 mod change;
 mod check;
@@ -52,17 +53,17 @@ pub(crate) struct Access {
     dirty: Vec<(u64, Option<Stored>)>,
 }
 
-/// A user. Every change to its fields also changes its stored record.
+/// A user. Every change to these fields must also be written to the stored record of the user.
 #[derive(Debug)]
 pub(crate) struct User {
     pub(crate) number: u64,
     pub(crate) name: Arc<str>,
     /// Sorted by name. Some of the roles may not exist.
     pub(crate) roles: Vec<Arc<str>>,
-    /// The newest first.
+    /// The valid passwords, newest first.
     pub(crate) passwords: Vec<v1::StoredPassword>,
     /// The access revision at which the last password was set, or the user was added.
-    pub(crate) since: u64,
+    pub(crate) password_revision: u64,
     /// The combined permissions of the user's roles. Computed on first use, and reset when one of the roles changes.
     allowed: OnceLock<EffectivePermissions>,
 }
@@ -100,7 +101,7 @@ impl Access {
     }
 
     /// A value that changes whenever a user may have gained or lost a permission.
-    pub(in super::super) fn state(&self) -> (AccessMode, u64) {
+    pub(in super::super) fn mode_and_revision(&self) -> (AccessMode, u64) {
         (self.mode, self.revision)
     }
 
@@ -119,19 +120,24 @@ impl Access {
         self.by_number.get(&number)
     }
 
-    /// Whether a password has the hash of 0.3.0, whose salt has no version before it: see `engine/auth/login/hash.rs`.
+    /// Whether a password was hashed with the scheme of release 0.3.0, whose salt has no version prefix: see
+    /// `engine/auth/login/hash.rs`.
     pub(crate) fn is_legacy_hash(password: &v1::StoredPassword) -> bool {
         password.salt.len() <= LEGACY_SALT_BYTES
     }
 
     /// Whether any password has a hash that members of 0.3.0 cannot verify.
-    pub(crate) fn has_current_hash(&self) -> bool {
+    pub(crate) fn has_bcrypt_password_hash(&self) -> bool {
         self.by_number.values().flat_map(|user| &user.passwords).any(|password| !Self::is_legacy_hash(password))
     }
 
     /// Lists all users and roles, or `only` one user and its roles. With a `range`, lists only the users who may read
     /// or write the whole range.
-    pub(crate) fn show(&self, only: Option<&User>, range: Option<&v1::KeyRange>) -> v1::ShowAccessResponse {
+    pub(crate) fn list_users_and_roles(
+        &self,
+        only: Option<&User>,
+        range: Option<&v1::KeyRange>,
+    ) -> v1::ShowAccessResponse {
         let users = self.users.values().filter_map(|number| self.by_number.get(number));
         let users = users.filter(|user| only.is_none_or(|only| only.number == user.number)).filter_map(|user| {
             let may = |permission| range.is_some_and(|range| self.allows(user, permission, Keys::Range(range)));
@@ -160,11 +166,11 @@ impl Access {
         }
     }
 
-    fn allowed<'a>(&self, user: &'a User) -> &'a EffectivePermissions {
+    fn effective_permissions<'a>(&self, user: &'a User) -> &'a EffectivePermissions {
         user.allowed.get_or_init(|| {
             let grants = || user.roles.iter().filter_map(|role| self.roles.get(role)).flat_map(|role| &role.grants);
             let ranges = |is_included: fn(&v1::Grant) -> bool| {
-                KeySet::of(grants().filter(|grant| is_included(grant)).filter_map(|grant| grant.range.as_ref()))
+                KeySet::union_of(grants().filter(|grant| is_included(grant)).filter_map(|grant| grant.range.as_ref()))
             };
             EffectivePermissions { reads: ranges(|grant| grant.read), writes: ranges(|grant| grant.write) }
         })
@@ -172,7 +178,7 @@ impl Access {
 
     /// Whether a user has the permission on all of these keys.
     fn allows(&self, user: &User, permission: KeyPermission, keys: Keys<'_>) -> bool {
-        let allowed = || self.allowed(user);
+        let allowed = || self.effective_permissions(user);
         user.is_root()
             || match permission {
                 KeyPermission::Read => allowed().reads.covers(keys),
@@ -186,7 +192,7 @@ impl Access {
         let removed: Vec<_> = numbers.map(|number| (number, None)).collect();
         // Numbers are never reused, so that no earlier token becomes valid again.
         *self = Self { revision: self.revision + 1, last_number: self.last_number, dirty: removed, ..Self::default() };
-        self.dirty.push((MODE_RECORD, Some(self.stored())));
+        self.dirty.push((MODE_RECORD, Some(self.to_record())));
     }
 
     /// Whether the current entry has changed any record.
@@ -195,7 +201,7 @@ impl Access {
     }
 
     /// Takes the records that the current entry has changed.
-    pub(super) fn take_records(&mut self) -> impl Iterator<Item = Record> + use<> {
+    pub(super) fn take_dirty_records(&mut self) -> impl Iterator<Item = Record> + use<> {
         // Only the last value of each record is written.
         let dirty: std::collections::BTreeMap<_, _> = std::mem::take(&mut self.dirty).into_iter().collect();
         dirty.into_iter().map(|(number, stored)| {
@@ -209,9 +215,9 @@ impl Access {
         if self.revision == 1 && self.last_number == Author::LAST_RESERVED {
             return Vec::new();
         }
-        let users = self.users.values().filter_map(|number| Some((*number, self.by_number.get(number)?.stored())));
-        let roles = self.roles.iter().map(|(name, role)| (role.number, role.stored(name)));
-        let mut records: Vec<_> = [(MODE_RECORD, self.stored())].into_iter().chain(users).chain(roles).collect();
+        let users = self.users.values().filter_map(|number| Some((*number, self.by_number.get(number)?.to_record())));
+        let roles = self.roles.iter().map(|(name, role)| (role.number, role.to_record(name)));
+        let mut records: Vec<_> = [(MODE_RECORD, self.to_record())].into_iter().chain(users).chain(roles).collect();
         records.sort_by_key(|(number, _)| *number);
         records.into_iter().map(|(number, stored)| (number, Encoded(stored).encode())).collect()
     }
@@ -225,9 +231,16 @@ impl Access {
                 self.mode = switch.mode();
                 (self.revision, self.last_number) = (switch.access_revision, switch.last_number);
             }
-            Some(Stored::User(v1::StoredUser { name, roles, passwords, since })) => {
+            Some(Stored::User(v1::StoredUser { name, roles, passwords, since: password_revision })) => {
                 let roles = roles.into_iter().map(Arc::from).collect();
-                self.insert_user(User { number, name: name.into(), roles, passwords, since, allowed: OnceLock::new() });
+                self.insert_user(User {
+                    number,
+                    name: name.into(),
+                    roles,
+                    passwords,
+                    password_revision,
+                    allowed: OnceLock::new(),
+                });
             }
             Some(Stored::Role(v1::RoleAccess { name, grants })) => {
                 self.roles.insert(name.into(), Arc::new(Role { number, grants }));
@@ -256,7 +269,7 @@ impl Access {
         }
     }
 
-    fn stored(&self) -> Stored {
+    fn to_record(&self) -> Stored {
         let (access_revision, last_number) = (self.revision, self.last_number);
         Stored::Switch(v1::StoredSwitch { mode: self.mode.into(), access_revision, last_number })
     }
@@ -284,19 +297,19 @@ impl User {
         std::iter::once(self.number).chain(self.passwords.iter().map(|password| password.number))
     }
 
-    fn stored(&self) -> Stored {
+    fn to_record(&self) -> Stored {
         let roles = self.roles.iter().map(ToString::to_string).collect();
         Stored::User(v1::StoredUser {
             name: self.name.to_string(),
             roles,
             passwords: self.passwords.clone(),
-            since: self.since,
+            since: self.password_revision,
         })
     }
 }
 
 impl Role {
-    fn stored(&self, name: &str) -> Stored {
+    fn to_record(&self, name: &str) -> Stored {
         Stored::Role(v1::RoleAccess { name: name.to_owned(), grants: self.grants.clone() })
     }
 }

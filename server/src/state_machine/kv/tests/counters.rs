@@ -7,7 +7,7 @@ use d_engine_proto::v1::{self, command::Command, command_reply::Reply, txn_opera
 use super::{apply, apply_at, contents, decode, entry, operations, put, txn};
 use crate::feature_level::FeatureLevel;
 use crate::state_machine::StateMachine;
-use crate::state_machine::kv::{KvStateMachine, Store, level_of};
+use crate::state_machine::kv::{KvStateMachine, Store, required_feature_level};
 
 fn by(delta: i64) -> v1::IncrementRequest {
     v1::IncrementRequest { key: Bytes::from_static(b"n"), delta, ..Default::default() }
@@ -113,7 +113,7 @@ fn a_transaction_with_a_failing_increment_changes_nothing() {
 
 #[test]
 fn an_increment_is_found_in_every_branch_and_at_every_depth() {
-    let found = |command| level_of(&command) == FeatureLevel::Counters;
+    let found = |command| required_feature_level(&command) == FeatureLevel::Counters;
     let nest = |inner, _| {
         let otherwise = operations(vec![Operation::Put(put(b"a", b"v")), Operation::Txn(inner)]);
         v1::TxnRequest { otherwise, ..Default::default() }

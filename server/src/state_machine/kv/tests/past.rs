@@ -13,7 +13,7 @@ use fastrand::Rng;
 use super::{apply, contents, delete, delete_range, entry, get, key_range, put, txn};
 use crate::state_machine::StateMachine;
 use crate::state_machine::kv::collector::RangeCollector;
-use crate::state_machine::kv::etcd_range::interval;
+use crate::state_machine::kv::etcd_range::non_empty_interval;
 use crate::state_machine::kv::{
     CollectedRange, KvError, KvStateMachine, PastStore, ReadBudget, ReadError, ReadPoint, Store,
 };
@@ -121,12 +121,12 @@ fn check_read(machine: &KvStateMachine, model: &Model, rng: &mut Rng) -> Result<
             assert_eq!(store.select(&selection)?, expected, "{selection:?}");
             return Ok(());
         }
-        ReadPoint::Past(past) => past.in_memory().with_disk(LONG_TIMEOUT, None),
+        ReadPoint::Past(past) => past.into_memory_only_store().allow_disk_reads(LONG_TIMEOUT, None),
     };
     assert_eq!(past.select(&selection)?, expected, "{selection:?}");
     let key = any_key(rng);
     assert_eq!(past.get(&get(&key))?.kv.as_ref(), keys.iter().find(|kv| kv.key == key), "{key:?} at {revision}");
-    let Some(interval) = interval(selection.range.as_ref()) else { return Ok(()) };
+    let Some(interval) = non_empty_interval(selection.range.as_ref()) else { return Ok(()) };
     let count = v1::RangeRequest { range: selection.range.clone(), count_only: true, ..Default::default() };
     assert_eq!(past.range(&count)?.count, Some(expected.count), "{selection:?}");
     let v1::Selection { range, limit, descending, keys_only, .. } = selection.clone();
@@ -137,7 +137,11 @@ fn check_read(machine: &KvStateMachine, model: &Model, rng: &mut Rng) -> Result<
     let read_budget = ReadBudget { bytes_max: usize::MAX, defer_after_bytes: rng.usize(..2000) };
     let collector = || RangeCollector::new(&selection, read_budget);
     for collected in [past.collect_by_changes(&interval, collector()), past.collect_by_scan(&interval, collector())] {
-        assert_eq!(complete(&past, past.unless_compacted(collected)?, &selection)?, expected, "{selection:?}");
+        assert_eq!(
+            complete(&past, past.fail_if_compacted_meanwhile(collected)?, &selection)?,
+            expected,
+            "{selection:?}"
+        );
     }
     Ok(())
 }
@@ -196,7 +200,7 @@ fn overwritten(directory: &tempfile::TempDir, changed: u64, cache_bytes: usize) 
         machine.apply(&entry(index, &[Command::Put(put(&key.to_be_bytes(), &[7; VALUE_BYTES])).into()])).unwrap();
     }
     let Ok(ReadPoint::Past(past)) = machine.at(Revision(KEYS)) else { panic!("it is past") };
-    past.in_memory()
+    past.into_memory_only_store()
 }
 
 fn everything() -> v1::Selection {
@@ -206,8 +210,8 @@ fn everything() -> v1::Selection {
 #[test]
 fn a_past_read_holds_only_what_its_response_needs() {
     let directory = tempfile::tempdir().unwrap();
-    let past = overwritten(&directory, KEYS, 0).with_disk(LONG_TIMEOUT, None);
-    let read_budget = ReadBudget::of(5 * VALUE_BYTES);
+    let past = overwritten(&directory, KEYS, 0).allow_disk_reads(LONG_TIMEOUT, None);
+    let read_budget = ReadBudget::with_bytes_max(5 * VALUE_BYTES);
     for selection in [
         v1::Selection { keys_only: true, ..everything() },
         v1::Selection { descending: true, limit: 1, ..everything() },
@@ -232,8 +236,11 @@ fn unchanged_keys_and_recent_changes_need_no_disk() {
     let recent = overwritten(&directories[1], 10, 1 << 20);
     assert_eq!(recent.get(&changed).unwrap().kv.unwrap().version, 1);
     assert!(recent.range(&v1::RangeRequest { range: everything().range, ..Default::default() }).unwrap().more);
-    for past in [recent, old.with_disk(LONG_TIMEOUT, None)] {
-        assert_eq!(past.collect_range(&everything(), ReadBudget::of(usize::MAX)).unwrap().own_bytes / VALUE_BYTES, 10);
+    for past in [recent, old.allow_disk_reads(LONG_TIMEOUT, None)] {
+        assert_eq!(
+            past.collect_range(&everything(), ReadBudget::with_bytes_max(usize::MAX)).unwrap().own_bytes / VALUE_BYTES,
+            10
+        );
     }
 }
 

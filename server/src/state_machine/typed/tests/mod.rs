@@ -91,7 +91,7 @@ fn late_copy_is_rejected_after_an_acknowledgement_or_the_end_of_its_session() {
 #[test]
 fn a_request_without_effect_only_advances_the_time_and_has_format_1() {
     let adapter = Adapter::new(Counter::default());
-    let request = Request::without_effect(codec::encode(&Command::Panic).unwrap().into()).to_bytes();
+    let request = Request::no_op(codec::encode(&Command::Panic).unwrap().into()).to_bytes();
     assert_eq!(request[..2], [0xc1, 1]);
     apply(&adapter, 5, &[open(), request]).unwrap();
     assert_eq!((adapter.applied().store_time, total(&adapter)), (StoreTime::default().after_ms(5), Some(0)));
@@ -102,7 +102,7 @@ fn undecodable_command_fails_its_whole_entry() {
     for (command, reason) in [
         (request(2, 0, &json!({"Double": {}})), "unknown variant `Double`"),
         (request(2, 0, &json!({"Add": {"amount": 1, "fee": 2}})), "unknown field `fee`"),
-        (Request::agreement(4).to_bytes(), "needs version 4 of the machine, but this node has version 3"),
+        (Request::agree_on_version(4).to_bytes(), "needs version 4 of the machine, but this node has version 3"),
         (Bytes::from_static(b"\xc1\x03"), "format 3"),
         (Bytes::new(), "not written by a Replica"),
     ] {

@@ -47,10 +47,10 @@ fn recorded_snapshot_is_restored_with_its_sessions() {
 fn an_agreed_version_is_written_in_format_2_and_restored() {
     const AGREE: &[u8] = b"\xc1\x02\x18\x02";
     const ENGINE: &[u8] = b"\xc1\x02\x0a\x04\x08\x07\x10\x01\x38\x02";
-    assert_eq!(Request::agreement(2).to_bytes(), AGREE);
+    assert_eq!(Request::agree_on_version(2).to_bytes(), AGREE);
     let (directory, adapter) = (tempfile::tempdir().unwrap(), Adapter::new(Counter::default()));
     // A former leader's entry may have a lower version.
-    apply(&adapter, 0, &[AGREE.into(), Request::agreement(1).to_bytes()]).unwrap();
+    apply(&adapter, 0, &[AGREE.into(), Request::agree_on_version(1).to_bytes()]).unwrap();
     adapter.save(directory.path()).unwrap();
     assert_eq!(Bytes::from(std::fs::read(directory.path().join("engine")).unwrap()), Bytes::from(ENGINE));
     let restored = Adapter::new(Counter::default());

@@ -46,7 +46,7 @@ impl Disk {
     /// The files of a directory, all of them synced.
     fn of(directory: &Path) -> Self {
         let mut disk = Self::default();
-        for path in recovery::files(directory).unwrap() {
+        for path in recovery::list_files(directory).unwrap() {
             let now = fs::read(&path).unwrap();
             disk.names.insert(name(&path), disk.files.len());
             disk.files.push(Content { synced: now.clone(), now, unsynced: Vec::new() });

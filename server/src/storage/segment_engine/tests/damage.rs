@@ -32,7 +32,7 @@ fn appended() -> (tempfile::TempDir, Model) {
 }
 
 fn segments(directory: &Path) -> Vec<PathBuf> {
-    let mut files = recovery::files(directory).unwrap();
+    let mut files = recovery::list_files(directory).unwrap();
     files.retain(|path| path.extension().is_some_and(|extension| extension == recovery::EXTENSION));
     files.sort();
     files
@@ -40,7 +40,7 @@ fn segments(directory: &Path) -> Vec<PathBuf> {
 
 fn copy(directory: &Path) -> tempfile::TempDir {
     let copy = scratch();
-    for path in recovery::files(directory).unwrap() {
+    for path in recovery::list_files(directory).unwrap() {
         fs::copy(&path, copy.path().join(path.file_name().unwrap())).unwrap();
     }
     copy

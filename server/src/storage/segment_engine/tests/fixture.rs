@@ -22,7 +22,7 @@ fn content() -> [Vec<StorageOperation>; 5] {
 
 fn copy() -> tempfile::TempDir {
     let copy = tempfile::tempdir().unwrap();
-    for file in recovery::files(Path::new(FORMAT_1)).unwrap() {
+    for file in recovery::list_files(Path::new(FORMAT_1)).unwrap() {
         fs::copy(&file, copy.path().join(file.file_name().unwrap())).unwrap();
     }
     copy
@@ -50,7 +50,7 @@ fn a_newer_format_is_refused_by_name_and_left_alone() {
     let marker = "d-engine raft-log-segments 2";
     fs::write(copy.path().join("FORMAT"), format!("{marker} {:08x}\n", crc32c::crc32c(marker.as_bytes()))).unwrap();
     let content = || -> Vec<(PathBuf, Vec<u8>)> {
-        let mut files = recovery::files(copy.path()).unwrap();
+        let mut files = recovery::list_files(copy.path()).unwrap();
         files.sort();
         files.into_iter().map(|path| (path.clone(), fs::read(&path).unwrap())).collect()
     };
@@ -70,7 +70,7 @@ fn writes_the_fixture() {
     }
     drop(engine);
     fs::create_dir(FORMAT_1).unwrap();
-    for file in recovery::files(root.path()).unwrap() {
+    for file in recovery::list_files(root.path()).unwrap() {
         fs::copy(&file, Path::new(FORMAT_1).join(file.file_name().unwrap())).unwrap();
     }
 }

@@ -5,9 +5,9 @@ use fastrand::Rng;
 use super::script::{Contents, Script};
 use super::*;
 use crate::storage::disk_bytes;
-use crate::storage::versions::cleaner::Cleaner;
+use crate::storage::versions::cleaner::GarbageCollector;
 use crate::storage::versions::database::Database;
-use crate::storage::versions::write_behind::Bounds;
+use crate::storage::versions::write_behind::BufferLimits;
 
 fn wait_written(store: &VersionStore, script: &Script) {
     assert_eq!(store.wait_written(script.state.revision, LONG_TIMEOUT).unwrap(), script.state.revision);
@@ -101,8 +101,9 @@ fn a_page_of_changes_ends_with_a_whole_revision_and_at_what_is_written() {
 fn overwriting_with_compaction_takes_bounded_space() {
     const PUTS: u64 = 100_000;
     let directory = tempfile::tempdir().unwrap();
-    let bounds = Bounds { table_bytes: 1 << 20, buffer_time: Duration::from_millis(100), ..Bounds::default() };
-    let store = VersionStore::open_bounded(directory.path(), bounds).unwrap();
+    let bounds =
+        BufferLimits { table_bytes: 1 << 20, buffer_time: Duration::from_millis(100), ..BufferLimits::default() };
+    let store = VersionStore::open_with_limits(directory.path(), bounds).unwrap();
     let mut held: Vec<Option<KeyVersion>> = vec![None; KEYS.len()];
     for revision in 1..=PUTS {
         let slot = usize::try_from(revision).unwrap() % KEYS.len();
@@ -126,8 +127,9 @@ fn overwriting_with_compaction_takes_bounded_space() {
 fn a_compaction_frees_the_disk_without_further_writes() {
     const PUTS: u64 = 20_000;
     let directory = tempfile::tempdir().unwrap();
-    let bounds = Bounds { table_bytes: 1 << 20, buffer_time: Duration::from_millis(100), ..Bounds::default() };
-    let store = VersionStore::open_bounded(directory.path(), bounds).unwrap();
+    let bounds =
+        BufferLimits { table_bytes: 1 << 20, buffer_time: Duration::from_millis(100), ..BufferLimits::default() };
+    let store = VersionStore::open_with_limits(directory.path(), bounds).unwrap();
     let mut before = None;
     for revision in 1..=PUTS {
         let after = KeyVersion::new(b"k", &[b'x'; 1000], numbers(revision));
@@ -182,9 +184,9 @@ fn cleaning_leaves_the_cache_to_readers() {
     let (database, _) = Database::open(directory.path()).unwrap();
     let cached = || database.rocks().property_int_value("rocksdb.block-cache-usage").unwrap().unwrap();
     let before = cached();
-    let mut cleaner = Cleaner::new(Revision(PUTS), 64 << 10..1 << 20);
-    while cleaner.is_due() {
-        cleaner.next(&database, 0).unwrap();
+    let mut cleaner = GarbageCollector::new(Revision(PUTS), 64 << 10..1 << 20);
+    while cleaner.has_work() {
+        cleaner.next_chunk(&database, 0).unwrap();
     }
     assert_eq!(cached(), before);
     let mut readers = database.rocks().raw_iterator();

@@ -72,7 +72,7 @@ fn format_2_is_read() {
 fn every_feature_level_is_stored_with_its_format() {
     for level in FeatureLevel::ALL {
         let (root, mut state) = (tempfile::tempdir().unwrap(), final_state());
-        state.record(*level);
+        state.raise_feature_level(*level);
         let store = VersionStore::open(root.path()).unwrap();
         store.submit(Submission { changes: Arc::new(changes()), records: Vec::new(), state }).unwrap();
         store.flush().unwrap();

@@ -1,11 +1,11 @@
 //! However the keys are divided among threads, a node loads the same store.
 
 use super::*;
-use crate::storage::versions::loader::{boundaries, load_divided};
+use crate::storage::versions::loader::{boundaries, load_in_parallel};
 
 fn load(store: &VersionStore, boundaries: &[Vec<u8>]) -> Result<Vec<KeyVersion>, StorageError> {
     let mut loaded = Vec::new();
-    load_divided(&store.parts()?.database, boundaries, &|_| true, |version| loaded.push(version))?;
+    load_in_parallel(&store.open_store()?.database, boundaries, &|_| true, |version| loaded.push(version))?;
     Ok(loaded)
 }
 
@@ -43,7 +43,7 @@ fn every_key_is_loaded_once_and_in_order_wherever_the_boundaries_are() {
 fn keys_with_a_long_common_prefix_are_divided_evenly() {
     let directory = paths();
     let store = VersionStore::open(directory.path()).unwrap();
-    let boundaries = boundaries(&store.parts().unwrap().database, 4);
+    let boundaries = boundaries(&store.open_store().unwrap().database, 4);
     let keys_before = |boundary: &Vec<u8>| scan(&store, b"", Some(boundary), 1, ScanOrder::Ascending).unwrap().len();
     let counts: Vec<_> = boundaries.iter().map(keys_before).collect();
     assert_eq!(counts.len(), 3);
@@ -59,6 +59,6 @@ fn corruption_that_another_thread_finds_fails_the_load() {
     bytes[in_last_quarter] ^= 1;
     fs::write(&largest, bytes).unwrap();
     let store = VersionStore::open(directory.path()).unwrap();
-    let loaded = load(&store, &boundaries(&store.parts().unwrap().database, 4));
+    let loaded = load(&store, &boundaries(&store.open_store().unwrap().database, 4));
     assert!(matches!(loaded, Err(StorageError::Corrupt { .. })), "{:?}", loaded.map(|loaded| loaded.len()));
 }

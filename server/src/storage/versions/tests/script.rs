@@ -222,7 +222,7 @@ impl Contents {
                     contents.versions.insert((user_key.into(), revision));
                 }
                 b'e' => {
-                    for entry in encoding::decode_index_run(&key, &record).unwrap() {
+                    for entry in encoding::decode_index_record(&key, &record).unwrap() {
                         contents.index.insert((Bytes::copy_from_slice(entry.key), entry.revision));
                     }
                 }
@@ -241,7 +241,7 @@ impl Contents {
     pub(super) fn when_clean(store: &VersionStore, compacted: Revision) -> Self {
         let deadline = std::time::Instant::now() + LONG_TIMEOUT;
         loop {
-            let contents = Self::of(store.parts().unwrap().database.rocks());
+            let contents = Self::of(store.open_store().unwrap().database.rocks());
             if contents.left(compacted) == 0 {
                 return contents;
             }

@@ -1,8 +1,9 @@
 //! Reclaims the disk space of removed versions with a *merge*: a full RocksDB compaction.
 //!
-//! Cleaning only writes deletion markers. The space is free once RocksDB merges them with the tables that hold the
-//! versions, which it does after 16 new tables. A store with few writes may take days to get there, so this thread
-//! merges all tables when a large share of them is garbage, or when a caller requests it.
+//! Cleaning, the garbage collection of compacted versions, only writes deletion markers. The space is free once RocksDB
+//! merges the markers with the tables (SST files) that hold the versions, which it does after 16 new tables. A store
+//! with few writes may take days to write that many tables, so this thread merges all tables when a large share of them
+//! is garbage, or when a caller requests it.
 
 use std::mem;
 use std::time::Duration;
@@ -29,9 +30,9 @@ pub(super) struct MergeState {
     /// Whether an earlier process may have left garbage, which `garbage_bytes` only estimates.
     has_old_garbage: bool,
     /// A lower bound on the live bytes in the tables, and `garbage_bytes` when it was measured. Avoids counting again.
-    counted: Option<(u64, u64)>,
+    last_live_count: Option<(u64, u64)>,
     /// Tables written since the last review.
-    pub(super) tables: u32,
+    pub(super) tables_since_review: u32,
     /// Whether compacted versions are still to be removed.
     pub(super) is_cleaning: bool,
     /// Whether the merger is waiting for cleaning to finish.
@@ -66,7 +67,7 @@ impl WriteBehind {
         let mut progress = self.shared.progress.lock();
         progress.merging.requests.retain(|request| !request.done.is_closed());
         progress.merging.requests.push(Request { garbage_bytes_min, done });
-        self.shared.mergeable.notify_one();
+        self.shared.wake_merger.notify_one();
         result
     }
 
@@ -88,7 +89,7 @@ impl Shared {
         let mut progress = self.progress.lock();
         loop {
             let is_idle = |progress: &mut Progress| progress.merging.requests.is_empty() && !progress.stopping;
-            self.mergeable.wait_while_for(&mut progress, is_idle, REVIEW_PERIOD);
+            self.wake_merger.wait_while_for(&mut progress, is_idle, REVIEW_PERIOD);
             if progress.stopping {
                 return;
             }
@@ -110,7 +111,7 @@ impl Shared {
     fn is_worth_merging(&self, progress: &mut MutexGuard<'_, Progress>) -> bool {
         let MergeState { garbage_bytes, is_cleaning, .. } = progress.merging;
         // At this rate of writes, RocksDB soon merges by itself.
-        let is_busy = mem::take(&mut progress.merging.tables) > 2;
+        let is_busy = mem::take(&mut progress.merging.tables_since_review) > 2;
         !is_busy
             && !is_cleaning
             && garbage_bytes >= self.bounds.table_bytes as u64 / 4
@@ -122,14 +123,14 @@ impl Shared {
         let target = progress.submitted;
         progress.flush_to = progress.flush_to.max(target);
         progress.merging.awaits_cleaning = true;
-        self.writable.notify_one();
-        self.flushable.notify_one();
+        self.wake_writer.notify_one();
+        self.wake_flusher.notify_one();
         self.progressed.wait_while(progress, |progress| {
             let is_done = progress.written.submissions >= target && !progress.merging.is_cleaning;
             !is_done && !progress.stopping && progress.failure.is_none()
         });
         progress.merging.awaits_cleaning = false;
-        self.check(progress)?;
+        self.check_failure(progress)?;
         let MergeState { garbage_bytes, has_old_garbage, .. } = progress.merging;
         if has_old_garbage || garbage_bytes >= garbage_bytes_min { self.merge(progress) } else { Ok(()) }
     }
@@ -141,18 +142,20 @@ impl Shared {
         if disk.size_bytes > 0 {
             self.check_space(progress, merge_budget(&disk, memtable_bytes))?;
         }
-        self.check(progress)?;
+        self.check_failure(progress)?;
         if progress.stopping {
             return Err(self.write_error("the node is stopping".to_owned()));
         }
         progress.merging.garbage_bytes = 0;
         progress.merging.has_old_garbage = false;
-        progress.merging.counted = None;
+        progress.merging.last_live_count = None;
         progress.merging.is_running = true;
         let merged = MutexGuard::unlocked(progress, || {
             // Read everything first. A merge that meets a corrupt block stops the node, whose memory may have the only
             // intact copy; a read only raises the alarm.
-            self.database.live_bytes(|_| !self.progress.lock().stopping).and_then(|_| self.database.merge())
+            self.database
+                .live_bytes(|_| !self.progress.lock().stopping)
+                .and_then(|_| self.database.compact_all_tables())
         });
         progress.merging.is_running = false;
         merged
@@ -165,12 +168,13 @@ impl Shared {
             return Ok(());
         }
         // The live bytes cannot be derived from `garbage_bytes`, which may be far too high, or too low after a restart.
-        let MergeState { garbage_bytes, counted, .. } = progress.merging;
-        if !counted.is_some_and(|(live_bytes, garbage_then)| garbage_then == garbage_bytes && live_bytes > budget_bytes)
-        {
+        let MergeState { garbage_bytes, last_live_count, .. } = progress.merging;
+        if !last_live_count.is_some_and(|(live_bytes, garbage_when_counted)| {
+            garbage_when_counted == garbage_bytes && live_bytes > budget_bytes
+        }) {
             let should_continue = |bytes| bytes <= budget_bytes && !self.progress.lock().stopping;
             let live_bytes = MutexGuard::unlocked(progress, || database.live_bytes(should_continue))?;
-            progress.merging.counted = Some((live_bytes, garbage_bytes));
+            progress.merging.last_live_count = Some((live_bytes, garbage_bytes));
             if live_bytes <= budget_bytes {
                 return Ok(());
             }
@@ -191,7 +195,7 @@ mod tests {
 
     use rocksdb::WriteBatch;
 
-    use super::super::{Bounds, Database};
+    use super::super::{BufferLimits, Database};
     use super::*;
 
     const MIB: u64 = 1 << 20;
@@ -207,7 +211,7 @@ mod tests {
             database.write(mem::take(&mut batch)).unwrap();
             database.flush().unwrap();
         }
-        WriteBehind::start(Arc::new(database), &state, Bounds::default()).unwrap()
+        WriteBehind::start(Arc::new(database), &state, BufferLimits::default()).unwrap()
     }
 
     #[test]
@@ -256,7 +260,7 @@ mod tests {
         drop(database);
         let (database, mut state) = Database::open(directory.path()).unwrap();
         state.compacted = state.compacted.next();
-        let bounds = Bounds { table_bytes: 1 << 20, ..Bounds::default() };
+        let bounds = BufferLimits { table_bytes: 1 << 20, ..BufferLimits::default() };
         let history = WriteBehind::start(Arc::new(database), &state, bounds).unwrap();
         let mut progress = history.shared.progress.lock();
         history.shared.progressed.wait_while(&mut progress, |progress| progress.merging.is_cleaning);

@@ -4,7 +4,7 @@ use super::*;
 use crate::consensus::types::{Member, RaftVote};
 
 struct Situation {
-    view: View,
+    view: LeaderView,
     has_waited_for_responses: bool,
     successor: v1::HelloResponse,
     is_at_member_address: bool,
@@ -27,15 +27,15 @@ fn hello(id: u32) -> v1::HelloResponse {
 
 impl Situation {
     fn new() -> Self {
-        let view = View {
+        let view = LeaderView {
             vote: RaftVote::new(1, 1),
             position: None,
             members: [].into(),
             voters: [].into(),
             joint: false,
             committed: true,
-            own_update: None,
-            live: [].into(),
+            unrecorded_own_move: None,
+            responsive_lags: [].into(),
         };
         let mut situation = Self {
             view,
@@ -53,13 +53,13 @@ impl Situation {
     fn add(&mut self, id: u32) -> &mut Self {
         self.view.members.insert(id, Member { incarnation: hello(id).incarnation, ..Member::default() });
         self.view.voters.insert(id);
-        self.view.live.insert(id, 0);
+        self.view.responsive_lags.insert(id, 0);
         self.voters.push(hello(id));
         self
     }
 
     fn silence(&mut self, id: u32) -> &mut Self {
-        self.view.live.remove(&id);
+        self.view.responsive_lags.remove(&id);
         self.voters.retain(|hello| hello.node_id != id);
         self
     }
@@ -110,7 +110,7 @@ fn only_the_successor_at_the_members_address_can_request_a_replacement() {
 #[test]
 fn a_member_that_may_still_run_is_not_replaced() {
     check(&[
-        ("it responds to heartbeats", |s| _ = s.view.live.insert(3, 0), Err(Rejection::RecentlyHeard)),
+        ("it responds to heartbeats", |s| _ = s.view.responsive_lags.insert(3, 0), Err(Rejection::RecentlyHeard)),
         ("it responds to a hello", |s| s.incumbent = Some(hello(3)), Err(Rejection::StillResponds)),
         ("it had no time to respond", |s| s.has_waited_for_responses = false, Err(Rejection::NewLeader)),
     ]);
@@ -121,7 +121,7 @@ fn the_other_voters_must_be_a_quorum_now() {
     let no_quorum = |responding, voters| Err(Rejection::NoQuorum { responding, voters });
     check(&[
         ("node 2 has just died", |s| s.voters.clear(), no_quorum(1, 3)),
-        ("node 2 misses heartbeats", |s| _ = s.view.live.remove(&2), no_quorum(1, 3)),
+        ("node 2 misses heartbeats", |s| _ = s.view.responsive_lags.remove(&2), no_quorum(1, 3)),
         ("node 2 is empty too", |s| s.voters[0].incarnation = 98, no_quorum(1, 3)),
         ("node 2 follows another leader", |s| s.voters[0].leader_id = 2, no_quorum(1, 3)),
         ("one of two voters", |s| _ = s.demote(2, false), no_quorum(1, 2)),

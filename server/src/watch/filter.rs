@@ -7,9 +7,9 @@ use super::WatchError;
 use crate::state_machine::kv::{self, Interval, KvError, Store};
 use crate::storage::versions::Change;
 
-/// The keys and options of a watch, without its start revision. Watches with equal interests share their deliveries.
+/// The keys and options of a watch, without its start revision. Watches with equal filters share their deliveries.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Interest {
+pub(super) struct WatchFilter {
     /// Never empty.
     pub(super) interval: Interval,
     pub(super) options: Options,
@@ -24,7 +24,7 @@ pub(super) struct Options {
     pub(super) keys_only: bool,
 }
 
-impl Interest {
+impl WatchFilter {
     /// Validates a request.
     pub(super) fn of(create: &v1::WatchCreate) -> Result<Self, WatchError> {
         // The rules of an interval are those of a read.
@@ -50,9 +50,9 @@ impl Interest {
     /// nothing since, whatever happened to other keys or was compacted. A key that does not exist proves nothing: it
     /// may have been deleted, or put and deleted.
     pub(super) fn is_unchanged_from(&self, first: Revision, store: &Store) -> bool {
-        let version = self.interval.one_key().and_then(|key| store.version(key));
+        let version = self.interval.one_key().and_then(|key| store.current_version(key));
         // A restore loses the end of the history: the key may have gone back to an older value.
-        store.is_since_restore(first) && version.is_some_and(|held| held.mod_revision < first)
+        store.is_revision_after_last_restore(first) && version.is_some_and(|held| held.mod_revision < first)
     }
 
     /// The changes that match and were made after a revision.
