@@ -21,7 +21,8 @@ fn every_configuration_shown_is_accepted() {
     let mut checked = 0;
     for (document, text) in documents() {
         // Some blocks are for Cargo, or for the file that `tls.access_file` names.
-        let is_other = |block: &&str| block.contains("[dependencies]") || block.contains("admin = true");
+        let is_other =
+            |block: &&str| ["[dependencies]", "[profile.", "admin = true"].iter().any(|it| block.contains(it));
         for block in blocks(&text, "toml").into_iter().filter(|block| !is_other(block)) {
             let path = directory.path().join("shown.toml");
             std::fs::write(&path, block).unwrap();
