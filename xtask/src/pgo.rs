@@ -5,6 +5,8 @@
 
 use std::collections::HashSet;
 use std::ffi::OsString;
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
@@ -22,6 +24,19 @@ const HOTTEST: &str = "2000";
 
 /// Of our functions among those, at least one in this many must be in the binary. Most others are inlined.
 const MATCHES_ONE_IN: usize = 20;
+
+/// rustc links the profiler with `-u SYMBOL`, and zig takes that symbol for a file.
+const ZIG_SHIM: &str = r#"#!/bin/sh
+for argument; do
+    shift
+    case $argument in
+        -u) ;;
+        __llvm_profile_runtime) set -- "$@" "-Wl,-u,$argument" ;;
+        *) set -- "$@" "$argument" ;;
+    esac
+done
+exec "$REAL_ZIG" "$@"
+"#;
 
 /// Whether PGO is set, and this machine can run a server for the platform in TARGET.
 pub fn applies_to_server(x: &Checkout) -> Result<bool> {
@@ -68,7 +83,7 @@ fn build(
     x.create_dir(&directory)?;
 
     eprintln!("pgo: building {name} with instrumentation (step 1 of 3)");
-    let instrumented = compile(&with_flag(x, "-Cprofile-generate"))?;
+    let instrumented = compile(&with_zig_shim(&with_flag(x, "-Cprofile-generate"))?)?;
 
     eprintln!("pgo: training {name} (step 2 of 3)");
     train(&x.with("LLVM_PROFILE_FILE", directory.join("%p.profraw")), &instrumented)?;
@@ -102,6 +117,15 @@ fn with_flag(x: &Checkout, flag: &str) -> Checkout {
     let plain = x.setting("RUSTFLAGS").map(|flags| flags.split_whitespace().collect::<Vec<_>>().join("\x1f"));
     let flags = x.setting("CARGO_ENCODED_RUSTFLAGS").or(plain).into_iter().chain([flag.to_owned()]);
     x.with("CARGO_ENCODED_RUSTFLAGS", flags.collect::<Vec<_>>().join("\x1f"))
+}
+
+/// Puts [`ZIG_SHIM`] before zig on the PATH. Only a build for a TARGET links with zig.
+fn with_zig_shim(x: &Checkout) -> Result<Checkout> {
+    let Some(zig) = x.which("zig") else { return Ok(x.clone()) };
+    let shim = x.target.join(PROFILE).join("shim/zig");
+    x.write_file(&shim, ZIG_SHIM)?;
+    fs::set_permissions(&shim, fs::Permissions::from_mode(0o755))?;
+    x.with("REAL_ZIG", zig).with_path(shim.with_file_name(""))
 }
 
 /// The directory with the tools of rustc's own LLVM. Those of another version cannot read its profiles.
