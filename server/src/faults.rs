@@ -11,9 +11,10 @@
 //! | [`BEFORE_REPLY`] | by an operation when its answer exists, before any of it is sent |
 //! | [`IN_TASK`] | by an essential task or thread, in every iteration of its loop |
 //!
-//! A point is armed for one key-value operation, by the name of its method: `before-propose/Put`. The fault is given as
-//! text: see [`Action`]. A task's point is armed by the task's name with dashes, `in-task/the-proposer`, and makes the
-//! task panic. The points are in async code, and delay only the request that reached them.
+//! A test *arms* a point by assigning a fault to it. A point is armed for one key-value operation, by the name of its
+//! method: `before-propose/Put`. The fault is given as text: see [`Action`]. A task's point is armed by the task's name
+//! with dashes, `in-task/the-proposer`, and makes the task panic. The points are in async code, and delay only the
+//! request that reached them.
 
 use std::str::FromStr;
 use std::sync::OnceLock;
@@ -110,7 +111,7 @@ impl FromStr for Action {
 
 /// Enables the fault points of this process, for its only node. `on_reached` is called with each point that is reached.
 pub fn prepare(engine: Engine, on_reached: fn(&str)) {
-    // A second node in the process has no points.
+    // Only the first call has an effect, so a second node in the process has no points.
     let _ = PREPARED.set(Prepared { engine, on_reached });
 }
 
@@ -141,6 +142,7 @@ pub fn arm(point: &str, times: u32, action: &str) -> Result<(), String> {
     if !is_task {
         action.parse::<Action>()?;
     }
+    // In the syntax of the `fail` crate, `N*return(X)` makes the next N calls of `fail::eval` yield the text X.
     fail::cfg(point, &format!("{times}*return({action})"))
 }
 
@@ -250,7 +252,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn actions_are_read_and_anything_else_is_refused() {
+    fn valid_actions_parse_and_invalid_ones_are_rejected() {
         let action = "step-down refuse Unavailable Unknown".parse::<Action>().unwrap();
         let effect = Effect::Reject(ErrorCode::Unavailable, Outcome::Unknown);
         assert_eq!(action, Action { step_down: true, effect });

@@ -1,8 +1,8 @@
 //! Feature levels: the commands that a member must support to apply a cluster's log.
 //!
 //! A member advertises the latest level that it supports. A command is proposed only if every member supports its
-//! level. The cluster's level is the highest one in use: older nodes cannot join, and members cannot be rolled back
-//! below it.
+//! level. The cluster's level is the highest one in use: older nodes cannot join, and members cannot be downgraded to a
+//! release below it.
 
 /// The properties of one feature level.
 #[derive(Clone, Copy, Debug)]
@@ -10,8 +10,8 @@ pub(crate) struct Feature {
     /// The log entry kind for a command of this level. An older member rejects the entry, instead of skipping the
     /// command.
     pub(crate) entry_kind: u8,
-    /// The store format after such a command was applied. An older release rejects the store, instead of running as a
-    /// voter that accepts no log entries.
+    /// The version of the on-disk store format once a command of this level has been applied. An older release fails to
+    /// open that store, instead of running as a voter that accepts no log entries.
     pub(crate) store_format: u32,
     /// The first release that supports the level.
     pub(crate) release: &'static str,
@@ -44,7 +44,8 @@ levels! {
     Base     = 1, 1, 3, "0.1.0", "keys, leases and sessions";
     Etcd     = 2, 3, 4, "0.2.0", "etcd's transactions and compactions";
     Users    = 3, 4, 5, "0.3.0", "users and roles";
-    // No log entry needs this level, but authenticating a user does.
+    // This level adds no entry kind or store format. An older member can store such a hash, but cannot verify a
+    // password against it.
     Bcrypt   = 4, 4, 5, "0.4.0", "standard bcrypt hashes";
     Counters = 5, 5, 6, "0.4.0", "counters";
 }
@@ -72,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn older_members_reject_the_entries_and_the_store_of_a_new_level() {
+    fn new_level_raises_entry_kind_and_store_format() {
         for pair in FeatureLevel::ALL.windows(2).filter(|pair| pair[1] != FeatureLevel::Bcrypt) {
             let (old, new) = (pair[0].feature(), pair[1].feature());
             assert!(new.entry_kind > old.entry_kind && new.store_format > old.store_format, "{new:?}");
@@ -80,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn the_manual_lists_every_level() {
+    fn upgrade_documentation_lists_every_level() {
         let page = std::fs::read_to_string("../docs/operating/upgrading.md").unwrap();
         for level in FeatureLevel::ALL {
             let row = format!("| {} | {} | {} |", level.number(), level.feature().name, level.feature().release);

@@ -4,7 +4,9 @@
 //! validates it. If a limit depends on another, an assertion below relates them, so that changing only one fails to
 //! compile.
 //!
-//! A *plan* is a transaction with etcd's semantics, and an *answer* is the response to an operation.
+//! A *plan* is a transaction with etcd's semantics, and an *answer* is the response to an operation. A *pipeline* is
+//! one client's stream of concurrent operations. In names, a *call* is a request, and a *pause* is an interval or a
+//! backoff.
 
 use std::time::Duration;
 
@@ -107,7 +109,7 @@ pub const AUDIT_KEYS_MAX: usize = 16;
 /// lines.
 pub const AUDIT_KEY_BYTES_MAX: usize = 256;
 
-/// The longest time that the audit log's thread sleeps.
+/// The longest time that the audit log's thread sleeps while no line arrives.
 pub const AUDIT_CHECK_PAUSE: Duration = Duration::from_secs(60);
 
 /// How long the response to a failed login is delayed, which slows down clients that retry in a loop. Clients of etcd
@@ -174,14 +176,17 @@ pub const LEARNER_LAG_ENTRIES_MAX: u64 = 100;
 /// Queued membership changes, and queued requests to join.
 pub const MEMBER_CHANGES_WAITING_MAX: usize = 16;
 
-/// Self-replacements of one member within [`SELF_REPLACEMENT_WINDOW`]. Each self-replacement copies the whole store.
+/// In a *self-replacement*, a member that has lost its data is automatically replaced with an empty node. This bounds
+/// the self-replacements of one member within [`SELF_REPLACEMENT_WINDOW`]. Each self-replacement copies the whole
+/// store.
 pub const SELF_REPLACEMENTS_MAX: usize = 3;
 
 /// For how long a self-replacement counts towards [`SELF_REPLACEMENTS_MAX`].
 pub const SELF_REPLACEMENT_WINDOW: Duration = Duration::from_secs(3600);
 
 /// How long a node with corrupt data waits for the other members to form a quorum, before it gives up quarantining the
-/// data. It serves no port meanwhile, so this stays below the usual timeouts of startup probes.
+/// data (setting it aside, to start empty and be replaced). It serves no port meanwhile, so this stays below the usual
+/// timeouts of startup probes.
 pub const QUARANTINE_WAIT: Duration = Duration::from_secs(15);
 
 /// Linearizable reads that wait for a shared leadership confirmation (`ReadIndex`).
@@ -255,14 +260,15 @@ pub const HISTORY_SAMPLES_MAX: usize = 4096;
 /// Default of `raft.backpressure.max_pending_bytes`: the total bytes of proposals in flight.
 pub const PENDING_BYTES_DEFAULT: usize = 64 << 20;
 
-/// Smallest `raft.backpressure.max_pending_bytes`: less would leave the pipeline of entries unfilled.
+/// Smallest `raft.backpressure.max_pending_bytes`: less would keep too few log entries in flight.
 pub const PENDING_BYTES_MIN: usize = 4 << 20;
 
 /// The bytes that each proposal counts against `raft.backpressure.max_pending_bytes` besides its command, so that tiny
 /// proposals are bounded too.
 pub const PROPOSAL_OVERHEAD_BYTES: usize = 256;
 
-/// Entries that `MemFirst` may acknowledge before it begins to sync them to the disk.
+/// Entries that `MemFirst`, the persistence mode that acknowledges from the page cache, may acknowledge before it
+/// begins to sync them to the disk.
 pub const FLUSH_ENTRIES_MAX: u64 = 1_000_000;
 
 /// Longest time before the sync of writes that `MemFirst` has acknowledged begins. A power loss may lose those writes.
@@ -505,11 +511,12 @@ pub const TLS_RELOAD_INTERVAL_MS_MIN: u64 = 100;
 /// Longest `tls.reload_interval_ms`: a day.
 pub const TLS_RELOAD_INTERVAL_MS_MAX: u64 = 86_400_000;
 
-/// Default of `raft.read_consistency.lease_duration_ms`.
+/// Default of `raft.read_consistency.lease_duration_ms`: the duration of the leader lease.
 pub const LEASE_MS_DEFAULT: u64 = 250;
 
-/// Default of `raft.election.leader_timeout`. It is longer than a pause of 0.8 s that begins just before a heartbeat,
-/// and short enough for a lock with a TTL of 2 s to survive it.
+/// Default of `raft.election.leader_timeout`: how long a follower waits for a silent leader before it campaigns. A
+/// pause of 0.8 s that begins just before a heartbeat causes no election, and a lock with a TTL of 2 s outlasts the
+/// timeout.
 pub(crate) const LEADER_TIMEOUT_MS_DEFAULT: u64 = 1000;
 
 /// Shortest leader lease: the heartbeat interval is a third of the lease, and disks take milliseconds to acknowledge.
@@ -574,7 +581,7 @@ const _: () = {
     assert!(COMMAND_BYTES_MAX + 2 * BATCH_BYTES_MAX < PEER_MESSAGE_BYTES_MAX);
     // A snapshot chunk and its envelope fit in one message.
     assert!(2 * SNAPSHOT_CHUNK_BYTES < PEER_MESSAGE_BYTES_MAX);
-    // The smallest budget still admits any request, and two full batches behind it.
+    // The smallest `max_pending_bytes` still admits any request, and two full batches behind it.
     assert!(CLIENT_MESSAGE_BYTES_MAX + 2 * BATCH_BYTES_MAX <= PENDING_BYTES_MIN);
     assert!(PENDING_BYTES_MIN <= PENDING_BYTES_DEFAULT);
     // By default every entry in flight can be full.
@@ -593,7 +600,8 @@ const _: () = {
     assert!(HEARTBEAT_MS_MIN * HEARTBEATS_PER_LEASE_DEFAULT <= LEASE_MS_MIN);
     assert!(HEARTBEATS_PER_ELECTION_MIN <= HEARTBEATS_PER_LEASE_DEFAULT);
     assert!(HEARTBEATS_PER_LEASE_MIN <= HEARTBEATS_PER_LEASE_DEFAULT);
-    // The largest event, a large value that replaces another, fits with its framing in the 4 MiB that stubs accept.
+    // The largest event, a large value that replaces another, fits with its framing in the 4 MiB that generated gRPC
+    // clients accept by default.
     assert!(2 * protocol::REQUEST_BYTES_MAX + 4 * protocol::KEY_BYTES_MAX + 1024 < 4 << 20);
     assert!(WATCH_FRAME_BYTES_MAX + 1024 < 4 << 20);
     assert!(WATCHES_PER_STREAM_MAX <= WATCHES_MAX);
@@ -607,7 +615,8 @@ const _: () = {
     // A pipeline can fill a log entry while earlier commands are still in flight.
     assert!(2 * BATCH_COMMANDS_MAX <= PIPELINE_OPERATIONS_MAX);
     assert!(CALL_TIMEOUT_DEFAULT.as_millis() <= CALL_TIMEOUT_MAX.as_millis());
-    // A stream cannot fill the queue of renewals by itself, and a full command is far below a request.
+    // A stream cannot fill the queue of renewals by itself, and a full command of renewals, at 11 bytes for each lease
+    // ID, is far below the size limit of a request.
     assert!(KEEP_ALIVES_PER_STREAM_MAX < RENEWALS_WAITING_MAX);
     assert!(KEEP_ALIVES_PER_STREAM_MAX.is_multiple_of(KEEP_ALIVES_TOGETHER_MAX));
     assert!(KEEP_ALIVES_TOGETHER_MAX <= RENEWALS_PER_COMMAND_MAX);

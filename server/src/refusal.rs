@@ -110,14 +110,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_advice_depends_on_the_error() {
+    fn advice_depends_on_os_error() {
         let explained = |os_error: &str| explain(Path::new("/"), &os_error, "check the disk");
         assert_eq!(explained("Input/output error (os error 5)"), "Input/output error (os error 5); check the disk");
         assert!(explained("Read-only file system (os error 30)").contains("; mount it read-write"));
     }
 
     #[test]
-    fn users_have_names_where_the_machine_knows_them() {
+    fn user_description_includes_name_if_uid_is_known() {
         assert_eq!(describe_user(0), "root (0)");
         assert_eq!(describe_user(4_000_000_001), "user 4000000001");
     }

@@ -24,6 +24,7 @@ pub const TARGET: &str = "d_engine::trace";
 /// The target of the spans of requests without a trace context.
 pub const ROOT_TARGET: &str = "d_engine::trace::root";
 
+/// A macro, because the target of a `tracing` span has to be a constant.
 macro_rules! call_span {
     ($target:expr, $method:expr) => {
         tracing::debug_span!(
@@ -54,6 +55,7 @@ pub fn call(method: &'static str, parent: Option<&v1::TraceContext>) -> Span {
         Some(_) => Span::none(),
         None => call_span!(ROOT_TARGET, method),
     };
+    // A request that is not traced still gets a plain span, which names the method in debug logs.
     if span.is_disabled() { tracing::debug_span!("call", method) } else { span }
 }
 
@@ -113,6 +115,7 @@ mod bridge {
                 TraceId::from_bytes(trace_id),
                 SpanId::from_bytes(span_id),
                 TraceFlags::SAMPLED,
+                // The parent is remote.
                 true,
                 TraceState::default(),
             );

@@ -41,14 +41,14 @@ const END_BYTES: usize = 12;
 const PADDED_BYTES: usize = 512;
 const SHA256_BYTES: usize = 32;
 
-/// Payload of a chunk.
+/// The payload size of every chunk except the last.
 const CHUNK_BYTES: usize = 256 << 10;
 /// Longest payload that is accepted: a manifest lists files, of which there are hundreds at most.
 const PAYLOAD_BYTES_MAX: usize = 4 << 20;
 
-/// Writes an archive of the manifest's files, which are in `directory`. `check` gets the name, the length and the
-/// CRC-32C of each file that was read. If `check` fails, the archive has no end frame. `custom` is the name of the
-/// state machine, unless that is the key-value store.
+/// Writes an archive of the manifest's files, which are in `directory`. After each file was read, `check` gets its
+/// name, the open file, and its length and CRC-32C. If `check` fails, the archive has no end frame. `custom` is the
+/// name of the state machine, unless that is the key-value store.
 pub(super) fn write(
     manifest: &v1::ArchiveManifest,
     custom: Option<&str>,
@@ -106,11 +106,13 @@ pub(crate) fn etcd_padding_bytes(bytes: u64) -> usize {
 /// The size of the archive in bytes.
 pub(super) fn encoded_length(manifest: &v1::ArchiveManifest, custom: Option<&str>) -> u64 {
     let content: u64 = manifest.files.iter().map(|file| file.bytes).sum();
+    // The manifest frame, the end frame, and the chunks.
     let frames = 2 + content.div_ceil(CHUNK_BYTES as u64);
     let name = custom.map_or(0, |name| FRAME_HEADER_BYTES + name.len());
     (HEADER_BYTES + manifest.encoded_len() + name + END_BYTES) as u64 + frames * FRAME_HEADER_BYTES as u64 + content
 }
 
+/// Writes frames, and keeps the length and the CRC-32C of everything written, for the end frame.
 struct FrameWriter<'a, W: Write> {
     out: &'a mut W,
     bytes: u64,
@@ -146,6 +148,7 @@ pub struct Archive {
     /// The name in error messages.
     path: PathBuf,
     input: BufReader<Box<dyn Read + Send + Sync>>,
+    /// The length of everything read so far. It and `checksum`, its CRC-32C, must match the end frame.
     bytes: u64,
     checksum: u32,
     manifest: v1::ArchiveManifest,
@@ -202,6 +205,7 @@ impl Archive {
             let name = String::from_utf8(name).ok().filter(|_| kind == KIND_NAME);
             archive.custom = Some(name.ok_or_else(|| archive.corrupt("it does not name its state machine"))?);
         }
+        // Unpacking must not write outside its directory. Only a custom state machine may have subdirectories.
         let stays_inside_snapshot = |name: &str| match archive.custom {
             Some(_) => name.split('/').all(|part| !["", ".", ".."].contains(&part)),
             None => !name.is_empty() && !name.starts_with('.') && !name.contains(['/', '\\', '\0']),
@@ -260,6 +264,7 @@ impl Archive {
         File::open(directory).and_then(|file| file.sync_all()).map_err(io_error("sync", directory))
     }
 
+    /// Copies each file of the manifest to the writer that `open` returns for its name, and then checks the end frame.
     fn read(mut self, open: impl Fn(&str) -> io::Result<Box<dyn Write>>) -> Result<(), BackupError> {
         let files = std::mem::take(&mut self.manifest.files);
         let mut chunk: Vec<u8> = Vec::new();
@@ -303,6 +308,7 @@ impl Archive {
         }
     }
 
+    /// Reads the next frame and verifies its checksum. Returns its kind and its payload.
     fn frame(&mut self) -> Result<(u8, Vec<u8>), BackupError> {
         let at = self.bytes;
         let mut header = [0; FRAME_HEADER_BYTES];

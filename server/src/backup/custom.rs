@@ -5,8 +5,8 @@
 //! store's. Instead, the directory `restoring` exists until the restore is complete, and a node does not start while it
 //! exists.
 //!
-//! The state is rebuilt from the surviving member's snapshot and log, which suffice because the snapshot covers at
-//! least the purged part of the log.
+//! In a recovery from a surviving member (the *survivor*), the state is rebuilt from that member's snapshot and log,
+//! which suffice because the snapshot covers at least the purged part of the log.
 
 use std::fs;
 use std::path::Path;
@@ -73,6 +73,7 @@ impl RestoreTarget<'_> {
                     "it has no directory `log`: pass its log to `Restore::survivor_log`",
                 ));
             }
+            // The log is opened in a copy, so that the survivor's files stay unchanged.
             let copy = WorkingCopy::of_log(survivor, scratch)?;
             let log =
                 open_existing_log(&scratch.join(LOG_DIRECTORY)).map_err(|error| copy.with_original_paths(error))?;
@@ -80,8 +81,11 @@ impl RestoreTarget<'_> {
         })
     }
 
+    /// Loads the survivor's newest intact snapshot into the state machine, and applies the rest of `log`.
     fn replay_survivor(&self, survivor: &Path, log: &dyn StorageEngine) -> Result<(), BackupError> {
         let snapshots = survivor.join(SNAPSHOT_DIRECTORY);
+        // A file beside the snapshots records the incarnation of the node and the name of the state machine that wrote
+        // them. The log must belong to the same incarnation.
         let owner = SnapshotOwner::read(&snapshots);
         let identity = log.state()?.identity;
         let identity = identity.filter(|log| owner.as_ref().is_none_or(|owner| owner.incarnation == log.incarnation));
@@ -101,6 +105,7 @@ impl RestoreTarget<'_> {
             source @ ReplayError::Entry { .. } => BackupError::Replay { path: survivor.to_owned(), source },
         })?;
         let (root, membership) = (&self.node.data_directory, latest_membership(log, &self.state_machine.applied())?);
+        // The new node reports which member it was recovered from, so that the other old members stop.
         record_recovery_source(root, survivor, identity, membership).map_err(io_error("write into", root))
     }
 
@@ -146,8 +151,8 @@ impl RestoreTarget<'_> {
     }
 }
 
-/// The error for the key-value store's data. Restoring the key-value store also needs a new restore epoch, which the
-/// CLI sets.
+/// The error for the key-value store's data. Restoring the key-value store also needs a new restore epoch (a number
+/// that increases with every restore), which only the CLI sets.
 pub(crate) fn kv_store_needs_cli(source: &Path) -> BackupError {
     mismatch_error(
         source,

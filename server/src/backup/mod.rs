@@ -3,11 +3,17 @@
 //!
 //! `save` writes an *archive*: a copy of the state machine's directory as of one log entry, with checksums. `restore`
 //! turns it into the data directory of a single new node, which is its own cluster: it has a new cluster ID, a later
-//! restore epoch, itself as the only voter, and a log that is empty after the restored entry. [`recover`] does the same
-//! from the data directory of a *survivor*, a member that is left of a lost cluster. Other nodes then join the new
-//! cluster as usual. `custom` does both for an application's state machine.
+//! restore epoch (a number that increases with every restore), itself as the only voter, and a log that is empty after
+//! the restored entry. [`recover`] does the same from the data directory of a *survivor*, a member that is left of a
+//! lost cluster. Other nodes then join the new cluster as usual. `custom` does both for an application's state machine.
 //!
-//! Nothing here uses the network, only files and directories.
+//! Nothing here uses the network, only files and directories. Among the re-exports:
+//!
+//! - `Backup` is the copy of the state, and `Origin` says which node it comes from. A `WriteBackupFn` writes the copy
+//!   to a `BackupOutput` in one file format.
+//! - `etcd_padding_bytes` is the number of zeros that etcd's clients expect after an archive.
+//! - `force_recover` also accepts a survivor that a consistency check has marked as diverged.
+//! - `forget_users` removes the users and roles from a restored directory, to regain access without `root`'s password.
 
 mod archive;
 pub(crate) mod custom;
@@ -34,6 +40,8 @@ use crate::consensus::ReplayError;
 use crate::refusal;
 use crate::storage::StorageError;
 
+/// The advice for an I/O error. `refusal::explain` uses it unless it finds a more specific cause, such as file
+/// permissions or a lack of space.
 fn remedy(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::ConnectionAborted => "try again, and check that nothing blocks the client's output",
@@ -42,7 +50,8 @@ fn remedy(error: &io::Error) -> &'static str {
     }
 }
 
-/// Why a backup cannot be saved or restored. Each message names the path and the remedy.
+/// Why a backup cannot be saved or restored. Each message names the path and the remedy. The messages call a backup
+/// file a snapshot, as the CLI and etcd do.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     /// An I/O operation failed.

@@ -1,4 +1,5 @@
-//! Creates the data directory of a new node, from a backup or from a surviving member's data.
+//! Creates the data directory of a new node, from a backup or from the data of a *survivor*, a member that is left of a
+//! lost cluster. The new data is staged below `restoring`, and then moved into place:
 //!
 //! ```text
 //! data/restoring/state     the backup, or a copy of the survivor's state or snapshot with its log replayed
@@ -6,7 +7,8 @@
 //!                          that is empty after the restored entry
 //! data/log, data/state     the targets of the final renames; a node does not start while `restoring` exists
 //! ```
-//! [`KvStateMachine::begin_epoch`] describes what changes in the state.
+//! The restored store begins a new *restore epoch*, a number that increases with every restore. Its revision jumps
+//! ahead and the older revisions are compacted, so that clients do not mistake the new history for the lost one.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -103,7 +105,8 @@ pub fn restore_archive(archive: Archive, node: &NewNode) -> Result<Restored, Bac
 /// whole log. Writes that it had not received are lost. Uncommitted writes in its log are kept, as if they had been
 /// acknowledged.
 ///
-/// The survivor must be stopped. Its directory is only read. A survivor that is marked as diverged is rejected.
+/// The survivor must be stopped. Its directory is only read. A survivor is rejected if a consistency check has marked
+/// it as diverged from the other members.
 ///
 /// # Errors
 /// [`BackupError`]. The new node's directory is then left empty.
@@ -119,9 +122,11 @@ pub fn recover(survivor: &Path, node: &NewNode) -> Result<Restored, BackupError>
 /// # Errors
 /// As [`recover`].
 pub fn force_recover(survivor: &Path, node: &NewNode) -> Result<Restored, BackupError> {
+    // In etcd's directory layout, the data may be in the subdirectory `member/d-engine`.
     let survivor = &effective_data_directory(survivor);
     let (log, snapshots) = (survivor.join(LOG_DIRECTORY), survivor.join(SNAPSHOT_DIRECTORY));
     let custom = |name: &str| BackupError::Custom { path: survivor.clone(), name: name.to_owned() };
+    // The owner file in the snapshot directory names the state machine that wrote the data.
     let owner = SnapshotOwner::read(&snapshots);
     if let Some(owner) = owner.as_ref().filter(|owner| is_custom_state_machine(&owner.state_machine)) {
         return Err(custom(&owner.state_machine));
@@ -130,6 +135,7 @@ pub fn force_recover(survivor: &Path, node: &NewNode) -> Result<Restored, Backup
     create_single_node_cluster(node, |state| {
         reached!("restore/survivor");
         let staging = node.data_directory.join(STAGING_DIRECTORY);
+        // Copies the survivor's log and state, so that the replay leaves the originals unchanged.
         let copy = WorkingCopy::of_log(survivor, &staging)?.with_state()?;
         // Releases up to 0.4.0 write no owner file, so the data may belong to a custom state machine. The key-value
         // store would reject each command in such a log and stay empty, which is checked after the replay.
@@ -151,6 +157,7 @@ pub fn force_recover(survivor: &Path, node: &NewNode) -> Result<Restored, Backup
             return Err(custom(""));
         }
         fs::remove_dir_all(&copied_log).map_err(io_error("remove", &copied_log))?;
+        // The new node reports which member it was recovered from, so that the other old members stop.
         if let Some(identity) = identity {
             let root = &node.data_directory;
             record_recovery_source(root, survivor, identity, membership).map_err(io_error("write into", root))?;
@@ -175,6 +182,7 @@ fn replay_survivor(
         versions::install(state, &newer.join(SNAPSHOT_HISTORY_DIRECTORY))?;
     }
     let kv = KvStateMachine::open(state)?;
+    // If the state comes from a snapshot, the log may end before it or conflict with it. Such a log is not replayed.
     let is_snapshot = newer.is_some() || has_interrupted_snapshot_installation(snapshots, applied);
     if is_snapshot { replay_onto_snapshot(&*engine, &kv) } else { replay(&*engine, &kv) }?;
     let membership = latest_membership(&*engine, &kv.applied())?;
@@ -220,6 +228,8 @@ pub(crate) fn create_data_directory<T, E: From<BackupError>>(
     for entry in fs::read_dir(root).map_err(io_error("list", root))? {
         let found = entry.map_err(io_error("list", root))?.file_name().to_string_lossy().into_owned();
         let path = root.join(&found);
+        // The marker is a fake `member` directory that keeps etcd from starting here. It may stay, unless a node's data
+        // is nested in it.
         let is_only_marker = etcd_marker::is_marker_directory(&path) && effective_data_directory(&path) == path;
         // File systems create `lost+found` at the root of a volume.
         if found != "lost+found" && !is_only_marker {
@@ -237,6 +247,7 @@ pub(crate) fn create_data_directory<T, E: From<BackupError>>(
         for partial in [&root.join(LOG_DIRECTORY), &root.join(STATE_DIRECTORY), &staging] {
             let _ = fs::remove_dir_all(partial);
         }
+        // This file records from which survivor the directory was recovered.
         let _ = fs::remove_file(root.join(FORMER_INCARNATIONS_FILE));
     }
     built
@@ -272,6 +283,7 @@ fn commit_staging(
     for directory in [LOG_DIRECTORY, STATE_DIRECTORY] {
         fs::rename(staging.join(directory), root.join(directory)).map_err(io_error("move into", root))?;
     }
+    // Keeps etcd from starting on this directory with an empty store.
     etcd_marker::ensure_exists(root)?;
     sync_directory(root)?;
     // From here on the node may start.

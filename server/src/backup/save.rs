@@ -1,4 +1,6 @@
-//! Takes a backup of a running state machine.
+//! Takes a backup of a running state machine. A backup is first a copy of the state in a directory, and is then written
+//! as one file. For the key-value store, the copy is a RocksDB checkpoint of the *history*, the database that holds the
+//! versions of the keys.
 
 use std::fs;
 use std::io::{self, Write};
@@ -27,7 +29,7 @@ pub(crate) trait BackupOutput: Write {
     /// Sets the size of the file. Called before the first byte is written.
     fn set_size(&mut self, bytes: u64);
 
-    /// Fails if the backup is no longer wanted.
+    /// Fails if the receiver no longer wants the backup.
     fn check_open(&self) -> io::Result<()>;
 }
 
@@ -70,7 +72,8 @@ pub struct Backup {
     directory: PathBuf,
     /// The directory of the live store.
     source: PathBuf,
-    /// The live store in memory, which keeps changing.
+    /// The live store in memory, which keeps changing. An export looks up key versions there first, to avoid random
+    /// disk reads.
     store: Weak<RwLock<Store>>,
     /// The corruption flag of the live store, which shares its SST files with the copy.
     corruption: CorruptionFlag,
@@ -163,21 +166,24 @@ impl Backup {
             return archive::write(&self.manifest, self.custom, &self.directory, out, |_, _, _| Ok(()));
         }
         let is_table = |name: &str| Path::new(name).extension().is_some_and(|extension| extension == "sst");
-        let saved = |name: &str| file_checksum::load_from_xattr(&self.directory.join(name));
+        // The length and checksum that were stored with a file in an extended attribute, if any.
+        let stored_checksum = |name: &str| file_checksum::load_from_xattr(&self.directory.join(name));
         // An SST file from a RocksDB compaction has no saved checksum. Only RocksDB can verify such a file, and only by
         // reading all files.
         let has_unchecksummed_table =
-            self.manifest.files.iter().any(|file| is_table(&file.name) && saved(&file.name).is_none());
+            self.manifest.files.iter().any(|file| is_table(&file.name) && stored_checksum(&file.name).is_none());
         if has_unchecksummed_table || self.corruption.is_found() {
             verify_checkpoint(&self.directory, &self.source)?;
         }
-        archive::write(&self.manifest, None, &self.directory, out, |name, file, read| match saved(name) {
-            Some(written) if written != read => {
+        // The closure gets each archived file, with the length and checksum of the bytes that were read from it.
+        archive::write(&self.manifest, None, &self.directory, out, |name, file, actual| match stored_checksum(name) {
+            Some(stored) if stored != actual => {
                 let (what, message) = ("history".to_owned(), format!("checksum mismatch in {name}"));
                 Err(StorageError::Corrupt { what, path: self.source.clone(), message }.into())
             }
+            // RocksDB has verified this file, so the next backup can rely on this checksum.
             None if is_table(name) => {
-                file_checksum::save_in_xattr(file, read);
+                file_checksum::save_in_xattr(file, actual);
                 Ok(())
             }
             _ => Ok(()),
@@ -200,6 +206,7 @@ impl Drop for Backup {
 
 /// Checks that the disk has space: a backup begins with a flush of the history, and a failed flush stops the node.
 fn check_space(history: &Path, usage: HistoryUsage) -> Result<(), BackupError> {
+    // A file system that reports a size of 0 cannot be checked.
     let disk = disk_space(history).ok().filter(|disk| disk.size_bytes > 0);
     let was_full = false;
     let full = disk.filter(|disk| !SpaceBudget::for_disk(disk, usage, was_full).can_flush);

@@ -21,7 +21,7 @@ pub struct Survivor {
     /// The last entry of its log. The survivor whose log is most up to date, by term and then by index, has every
     /// committed write that any of the survivors has.
     pub last_entry: Option<LogPosition>,
-    /// Whether a consistency check has marked the node as diverged.
+    /// Whether a consistency check has marked the node as diverged: its state differed from that of other members.
     pub is_diverged: bool,
 }
 

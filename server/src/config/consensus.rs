@@ -66,7 +66,7 @@ impl PersistenceConfig {
 }
 
 impl RaftConfig {
-    /// Raft's timeouts: the configured ones, and the others derived from the lease.
+    /// Raft's timeouts: the configured ones, and the others derived from the duration of the leader lease.
     #[must_use]
     #[doc(hidden)]
     pub fn timings(&self) -> Timings {
@@ -83,9 +83,9 @@ impl RaftConfig {
 }
 
 impl RaftNodeConfig {
-    /// How long a follower waits for a silent leader. An operator who sets the election timeouts or a short lease wants
-    /// a specific failover time. In that case the timeout is derived from those settings alone, and is not raised to
-    /// `LEADER_TIMEOUT_MS_DEFAULT`.
+    /// How long a follower waits for a silent leader. Unless configured, this is the sum of the two election timeouts,
+    /// raised to `LEADER_TIMEOUT_MS_DEFAULT`. It is not raised if the operator has set an election timeout or a short
+    /// leader lease, because that operator wants a specific failover time.
     pub(crate) fn effective_leader_timeout(&self) -> Duration {
         let (election, timings) = (&self.raft.election, self.raft.timings());
         let is_tuned = election.timeout_min.or(election.timeout_max).is_some()

@@ -7,15 +7,16 @@ use toml::de::DeTable;
 
 use super::source::parse_toml_value;
 
-/// Extends a parse error with the offending line. Adds a remedy for a look-alike Unicode character or an unquoted
-/// string.
+/// Extends a parse error with the offending line. Adds a remedy for an unquoted string, or for a Unicode character that
+/// is invisible or looks like an ASCII character, such as a curly quote. `span` is the byte range of the error in
+/// `content`.
 pub(super) fn describe_parse_error(message: &str, content: &str, span: Option<Range<usize>>) -> String {
     let message = redact_and_hint(message);
     let Some((span, rest)) = span.and_then(|span| content.get(span.start..).map(|rest| (span, rest))) else {
         return message;
     };
-    let begin = content[..span.start].rfind('\n').map_or(0, |at| at + 1);
-    let line = content[begin..].lines().next().unwrap_or_default();
+    let line_start = content[..span.start].rfind('\n').map_or(0, |at| at + 1);
+    let line = content[line_start..].lines().next().unwrap_or_default();
     let excerpt = match line.trim_matches([' ', '\t']) {
         // The message already names an unknown field, and the field's value may be a secret.
         excerpt if excerpt.is_empty() || message.starts_with("unknown field") => String::new(),
@@ -25,7 +26,7 @@ pub(super) fn describe_parse_error(message: &str, content: &str, span: Option<Ra
     let unexpected = rest.char_indices().take_while(|(at, _)| *at == 0 || *at < span.len());
     for (at, character) in unexpected {
         let Some((name, intended)) = text::look_alike(character) else { continue };
-        let column = content[begin..span.start + at].chars().count() + 1;
+        let column = content[line_start..span.start + at].chars().count() + 1;
         let remedy = match intended {
             Some(' ') => "type a plain space".to_owned(),
             Some(intended) => format!("type a plain {intended}"),
@@ -34,11 +35,12 @@ pub(super) fn describe_parse_error(message: &str, content: &str, span: Option<Ra
         return format!("{message}{excerpt}; column {column} has {name} (U+{:04X}): {remedy}", u32::from(character));
     }
     // Suggests a value only for a syntax error. If the text is valid TOML, a key, a type or a value is wrong instead.
-    let suggestion = DeTable::parse(content).err().and_then(|_| suggest_value(line, span.start - begin));
+    let suggestion = DeTable::parse(content).err().and_then(|_| suggest_value(line, span.start - line_start));
     format!("{}{excerpt}", suggestion.unwrap_or(message))
 }
 
-/// Redacts secrets in a message. Adds a hint if a string was given instead of a number, such as a duration with a unit.
+/// Redacts secrets in a message, and escapes its invisible characters. Adds a hint if a string was given instead of a
+/// number, such as a duration with a unit.
 pub(super) fn redact_and_hint(message: &str) -> String {
     let message = text::visible(&secret::hidden(message));
     let is_text = message.starts_with("invalid type: string ");
@@ -51,9 +53,10 @@ pub(super) fn redact_and_hint(message: &str) -> String {
 /// Suggests a replacement for a value that is not valid TOML. `at` is the offset in `line` at which parsing failed.
 fn suggest_value(line: &str, at: usize) -> Option<String> {
     let is_single_value = !line.contains(['{', ',']);
-    let begin = if is_single_value { line.find('=')? } else { line.get(..at)?.rfind(['=', ',', '[', '{'])? } + 1;
-    let end: &[char] = if is_single_value { &['#'] } else { &['#', ',', ']', '}'] };
-    let value = text::trim(line[begin..].split(end).next()?);
+    let value_start = if is_single_value { line.find('=')? } else { line.get(..at)?.rfind(['=', ',', '[', '{'])? } + 1;
+    let terminators: &[char] = if is_single_value { &['#'] } else { &['#', ',', ']', '}'] };
+    let value = text::trim(line[value_start..].split(terminators).next()?);
+    // A value such as `[::1]:9081` is an IPv6 address, not a list.
     let is_list = value.starts_with(['[', '{']) && !value.contains("]:");
     if value.is_empty() || is_list || value.starts_with(['"', '\'']) || parse_toml_value(value).is_some() {
         return None;

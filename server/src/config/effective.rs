@@ -7,7 +7,7 @@ use super::{ENVIRONMENT_PREFIX, ElectionConfig, InitialClusterState, RaftNodeCon
 use crate::storage::layout::has_log;
 
 /// For each derived key, the keys that it is derived from unless it is set itself. If a key has several rows, the first
-/// row that lists an explicitly set key applies.
+/// row that lists an explicitly set key applies. The table serves only to report where a value comes from.
 const DERIVED_FROM: [(&str, &[&str]); 11] = [
     ("cluster.listen_address", &["cluster.initial_cluster"]),
     ("cluster.advertise_address", &["cluster.initial_cluster"]),
@@ -66,6 +66,7 @@ impl RaftNodeConfig {
         let start_mode = match cluster.initial_cluster.len() {
             // The node takes the membership from its data, not from `initial_cluster`.
             _ if has_log(&data) => "resumes".to_owned(),
+            // With `cluster.auto_node_id`, a node that joins gets its ID from the existing members.
             _ if self.member.auto_id && cluster.initial_cluster_state == InitialClusterState::Existing => {
                 "joins an existing cluster".to_owned()
             }
@@ -74,6 +75,7 @@ impl RaftNodeConfig {
         };
         let mut sources: Vec<String> = Vec::new();
         for source in self.sources.iter().map(source::Source::name) {
+            // The note is empty unless the variable `CONFIG_PATH` named the file.
             let source = format!("{source}{}", source.config_path_note());
             if !sources.contains(&source) {
                 sources.push(source);
@@ -107,6 +109,7 @@ impl RaftNodeConfig {
         }
     }
 
+    /// The text for `Setting::source`: where `key` was set, from which keys it is derived, or `default`.
     fn source_of(&self, key: &str) -> String {
         if let Some(location) = self.location_of(key) {
             return location.to_string();

@@ -1,5 +1,6 @@
-//! Loads the configuration of an embedded engine from a file. `CONFIG_PATH` is a common variable name, so it may name
-//! the configuration of the embedding application instead of d-engine's. It is then ignored.
+//! Loads the configuration of an embedded engine from a file. The environment variable `CONFIG_PATH` normally names a
+//! base file that is read first. But it is a common variable name, so it may name the configuration of the embedding
+//! application instead of d-engine's. It is then ignored.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -9,8 +10,8 @@ use d_engine_common::text;
 use super::{CONFIG_PATH_VARIABLE, ConfigError, RaftNodeConfig, keys, source};
 
 impl RaftNodeConfig {
-    /// As [`new`](Self::new) and then [`with_override_config`](Self::with_override_config), but skips a `CONFIG_PATH`
-    /// that names the application's own configuration.
+    /// Loads the defaults, the file in `CONFIG_PATH` and the environment, as [`new`](Self::new) does, and then applies
+    /// the file `path`. Skips a `CONFIG_PATH` that names the application's own configuration.
     pub(crate) fn load_for_embedded_engine(path: &Path) -> Result<Self, ConfigError> {
         let base = Self::new().or_else(|error| {
             let variable_path = std::env::var_os(CONFIG_PATH_VARIABLE)
@@ -28,8 +29,9 @@ impl RaftNodeConfig {
     }
 }
 
-/// Whether `path` is the application's configuration, not d-engine's. False in case of doubt: a node must not start
-/// without its TLS settings because their file is missing or has a typo.
+/// Whether `path` is the application's configuration, not d-engine's: it is a directory, or has none of d-engine's
+/// sections. False in case of doubt: a node must not start without its TLS settings because their file is missing or
+/// has a typo.
 fn is_application_config(path: &Path) -> bool {
     // The caller has already read the file once, and a pipe cannot be read a second time.
     if path.exists() && !path.is_file() && !path.is_dir() {
@@ -55,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_file_without_any_of_our_sections_is_foreign() {
+    fn file_without_d_engine_sections_is_application_config() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("configuration");
         assert!(is_application_config(directory.path()) && !is_application_config(&file));

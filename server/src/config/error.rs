@@ -67,6 +67,7 @@ fn why_unreadable(path: &Path, source: &io::Error) -> String {
     match source.kind() {
         // The file has another encoding, and the message already includes the remedy.
         io::ErrorKind::InvalidData => source.to_string(),
+        // Names a specific cause if there is one, such as file permissions, and otherwise gives this advice.
         _ => refusal::explain(path, source, "name a TOML file"),
     }
 }

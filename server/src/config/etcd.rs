@@ -57,14 +57,15 @@ pub struct EtcdConfig {
     pub mode: Option<EtcdMode>,
 }
 
-/// The settings of etcd mode. In that mode, a node sends snapshots to etcd's clients in etcd's format, and converts a
-/// data directory that `etcdutl snapshot restore` has written. It needs `cluster.auto_node_id`, and the built-in log
-/// and store. `/health` on its monitoring port behaves like etcd's.
+/// The settings of etcd mode, in which the server is started as `d-engine etcd`, with etcd's flags. In that mode, a
+/// node sends snapshots to etcd's clients in etcd's format, and converts a data directory that `etcdutl snapshot
+/// restore` has written. It needs `cluster.auto_node_id`, and the built-in log and store. `/health` on its monitoring
+/// port behaves like etcd's.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct EtcdMode {
-    /// Whether the node becomes the only member of a new cluster with its data. Ignored if it was also set at the
-    /// previous start.
+    /// Whether the node becomes the only member of a new cluster with its data. As etcd's `--force-new-cluster`, but
+    /// ignored if it was also set at the previous start.
     pub force_new_cluster: bool,
     /// Where `etcdutl` has written the WAL, if not into the data directory.
     pub wal_directory: Option<PathBuf>,
@@ -105,7 +106,7 @@ const MEMBER_INFO_PREFIX: &str = "etcd:";
 const MOVED_FROM: &str = " moved-from=";
 
 impl<'a> EtcdMemberInfo<'a> {
-    /// Parses an application address. `None` if the member has no name.
+    /// Parses the text in a member's application address field. `None` if the member has no name.
     pub(crate) fn parse(application_address: &'a str) -> Option<Self> {
         let (name, rest) = application_address.strip_prefix(MEMBER_INFO_PREFIX)?.split_once('=')?;
         let (urls, moved_from) = rest.split_once(MOVED_FROM).map_or((rest, None), |(urls, from)| (urls, Some(from)));
@@ -154,7 +155,8 @@ impl fmt::Display for MemberUrl {
 }
 
 impl RaftNodeConfig {
-    /// The application address that the membership records for this node.
+    /// The text for this node's application address field in the membership: its `EtcdMemberInfo` if it has a name, and
+    /// otherwise `cluster.application_address`.
     pub(crate) fn recorded_application_address(&self) -> String {
         let Some(name) = &self.member.name else { return self.cluster.application_address.clone() };
         let client_urls = self.member.client_urls.iter().map(String::as_str).collect();
@@ -162,6 +164,7 @@ impl RaftNodeConfig {
     }
 }
 
+/// Checks the keys of `MemberConfig` and the ranges of `EtcdConfig`.
 pub(super) fn validate(config: &RaftNodeConfig) -> Result<(), ConfigError> {
     const NAME: &str = "cluster.name";
     const URLS: &str = "cluster.advertise_urls";
@@ -223,9 +226,9 @@ pub(super) fn validate(config: &RaftNodeConfig) -> Result<(), ConfigError> {
 mod tests {
     use super::*;
 
-    /// Members store this text.
+    /// Members persist this text, so its format must not change.
     #[test]
-    fn a_profile_keeps_its_format() {
+    fn member_info_format_is_stable() {
         let text = "etcd:m 1=https://a:1,https://b:1 moved-from=c:2";
         let member_info =
             EtcdMemberInfo { name: "m 1", client_urls: vec!["https://a:1", "https://b:1"], moved_from: Some("c:2") };

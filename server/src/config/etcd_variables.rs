@@ -111,6 +111,7 @@ fn check(mut config: RaftNodeConfig, variables: &[(String, String)]) -> Result<R
 }
 
 impl Requirement {
+    /// The feature that a variable requests, if any. `name` lacks the prefix `ETCD_`, and `value` is in lower case.
     fn from_variable(name: &str, value: &str) -> Option<Self> {
         // The false values of Go's `strconv.ParseBool`.
         let is_true = !matches!(value, "0" | "f" | "false");
@@ -137,12 +138,13 @@ impl Requirement {
 
     fn is_met_by(self, config: &RaftNodeConfig) -> bool {
         let RaftNodeConfig { cluster, tls, peer, .. } = config;
-        let has_plain = tls.allow_plain || !config.extra_addresses.plain.is_empty();
+        let accepts_plain_text = tls.allow_plain || !config.extra_addresses.plain.is_empty();
         // As in etcd, a node that has data takes the membership from its data.
         let has_cluster = || cluster.initial_cluster.len() > 1 || has_log(&cluster.db_root_dir);
         match self {
+            // A separate peer port has its own TLS settings, which must be present too.
             Self::Tls => tls.is_on() && (!peer.is_separate() || peer.ca_file.is_some()),
-            Self::ClientCertificates => tls.is_on() && !has_plain && tls.client_auth() == ClientAuth::Required,
+            Self::ClientCertificates => tls.is_on() && !accepts_plain_text && tls.client_auth() == ClientAuth::Required,
             Self::AllowedClients => tls.is_on() && tls.access_file.is_some(),
             Self::PeerRevocationList if peer.is_separate() => peer.crl_file.is_some(),
             Self::RevocationList | Self::PeerRevocationList => tls.is_on() && config.tls_policy.crl_file.is_some(),
@@ -179,12 +181,12 @@ impl Requirement {
 mod tests {
     use super::*;
 
-    const THREE: (&str, &str) = ("cluster.initial_cluster", "1=a:1,2=b:1,3=c:1");
+    const THREE_MEMBERS: (&str, &str) = ("cluster.initial_cluster", "1=a:1,2=b:1,3=c:1");
     const TLS: (&str, &str) = ("tls", "{ cert_file = 'a', key_file = 'b' }");
     const MUTUAL_TLS: (&str, &str) = ("tls", "{ cert_file = 'a', key_file = 'b', client_ca_file = 'c' }");
 
     /// The warnings, or the error, for variables that are written as `NAME=value NAME=value`.
-    fn outcome(variables: &str, settings: &[(&str, &str)]) -> Result<Vec<String>, String> {
+    fn check_variables(variables: &str, settings: &[(&str, &str)]) -> Result<Vec<String>, String> {
         let mut config = RaftNodeConfig::dev("/nonexistent");
         for (key, value) in settings {
             config = config.with_setting("test", key, value).unwrap();
@@ -195,46 +197,47 @@ mod tests {
     }
 
     #[test]
-    fn a_demand_for_security_or_a_cluster_is_an_error_until_the_configuration_meets_it() {
-        for (variable, too_little, enough) in [
-            ("ETCD_CERT_FILE=a.pem", THREE, TLS),
-            ("ETCD_LISTEN_CLIENT_URLS=http://a:1,HTTPS://a:2", THREE, TLS),
-            ("ETCD_PEER_AUTO_TLS=1", THREE, TLS),
+    fn tls_and_cluster_variables_require_matching_config() {
+        // Each variable, with a setting that does not meet its requirement, and a setting that does.
+        for (variable, insufficient, sufficient) in [
+            ("ETCD_CERT_FILE=a.pem", THREE_MEMBERS, TLS),
+            ("ETCD_LISTEN_CLIENT_URLS=http://a:1,HTTPS://a:2", THREE_MEMBERS, TLS),
+            ("ETCD_PEER_AUTO_TLS=1", THREE_MEMBERS, TLS),
             ("ETCD_CLIENT_CERT_AUTH=true", TLS, MUTUAL_TLS),
-            ("ETCD_INITIAL_CLUSTER=a=http://a:1,b=http://b:1", TLS, THREE),
-            ("ETCD_INITIAL_CLUSTER_STATE=existing", TLS, THREE),
-            ("ETCD_DISCOVERY_SRV=example.org", TLS, THREE),
+            ("ETCD_INITIAL_CLUSTER=a=http://a:1,b=http://b:1", TLS, THREE_MEMBERS),
+            ("ETCD_INITIAL_CLUSTER_STATE=existing", TLS, THREE_MEMBERS),
+            ("ETCD_DISCOVERY_SRV=example.org", TLS, THREE_MEMBERS),
         ] {
             let name = variable.split('=').next().unwrap();
-            let error = outcome(variable, &[too_little]).unwrap_err();
+            let error = check_variables(variable, &[insufficient]).unwrap_err();
             assert!(error.starts_with(name) && error.ends_with(&format!("unset {name}")), "{error}");
-            assert!(outcome(variable, &[enough]).unwrap()[0].contains(name), "{variable}");
+            assert!(check_variables(variable, &[sufficient]).unwrap()[0].contains(name), "{variable}");
         }
-        assert!(outcome("ETCD_CLIENT_CRL_FILE=crl.pem", &[MUTUAL_TLS]).unwrap_err().contains("revocation"));
+        assert!(check_variables("ETCD_CLIENT_CRL_FILE=crl.pem", &[MUTUAL_TLS]).unwrap_err().contains("revocation"));
     }
 
     #[test]
-    fn other_server_variables_are_named_in_a_warning_without_their_values() {
+    fn warning_lists_ignored_variables_without_values() {
         let variables = "ETCD_ROOT_PASSWORD=hunter2 ETCD_CLIENT_CERT_AUTH=False ETCD_SOCKET_REUSE_PORT=true \
                          ETCD_INITIAL_CLUSTER=a=http://a:1,a=http://a:2";
-        let warning = outcome(variables, &[]).unwrap().concat();
+        let warning = check_variables(variables, &[]).unwrap().concat();
         let names = "ETCD_CLIENT_CERT_AUTH, ETCD_INITIAL_CLUSTER, ETCD_ROOT_PASSWORD, ETCD_SOCKET_REUSE_PORT;";
         assert!(warning.contains(names) && !warning.contains("hunter2"), "{warning}");
     }
 
     #[test]
-    fn variables_of_kubernetes_and_of_clients_are_not_mentioned() {
+    fn kubernetes_and_client_variables_cause_no_warning() {
         let variables = "ETCD_SERVICE_HOST=10.0.0.1 ETCD_SERVICE_PORT_CLIENT=2379 ETCD_PORT=tcp://10.0.0.1:2379 \
                          ETCD_PORT_2379_TCP_ADDR=10.0.0.1 ETCD_DISCOVERY_PORT=tcp://10.0.0.2:2380 ETCDCTL_API=3 \
                          ETCD_ENDPOINTS=https://a:2379 ETCD_CERT_FILE=client.pem ETCD_TRUSTED_CA_FILE=";
-        assert_eq!(outcome(variables, &[]), Ok(Vec::new()));
+        assert_eq!(check_variables(variables, &[]), Ok(Vec::new()));
     }
 
     #[test]
-    fn a_node_with_data_restarts_whatever_cluster_the_variables_name() {
+    fn cluster_variables_do_not_block_restart_with_existing_data() {
         let data = tempfile::tempdir().unwrap();
         std::fs::create_dir(data.path().join("log")).unwrap();
         let settings = [("cluster.db_root_dir", data.path().to_str().unwrap())];
-        assert!(outcome("ETCD_INITIAL_CLUSTER=a=http://a:1,b=http://b:1", &settings).is_ok());
+        assert!(check_variables("ETCD_INITIAL_CLUSTER=a=http://a:1,b=http://b:1", &settings).is_ok());
     }
 }

@@ -1,7 +1,8 @@
 //! Every key of the configuration: how it is written in a file, and which field of [`RaftNodeConfig`] it sets.
 //!
 //! A key that a configuration source (a file, an environment variable or a flag) omits keeps its previous value. The
-//! syntax of a value depends only on the type of its field: see [`values`](super::values).
+//! syntax of a value depends only on the type of its field, through the trait `ConfigValue`. For example, a duration is
+//! a number of milliseconds.
 
 use std::fmt;
 
@@ -121,6 +122,7 @@ keys! {
     "monitoring.otlp_sample_ratio" => monitoring.otlp_sample_ratio;
 }
 
+/// Sets one field of the configuration to a value that was already parsed.
 type Assignment = Box<dyn FnOnce(&mut RaftNodeConfig)>;
 
 /// The assignments that one source makes.
@@ -185,9 +187,9 @@ impl<'de> DeserializeSeed<'de> for Key<'_> {
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<String, D::Error> {
         let name = String::deserialize(deserializer)?;
         let key = format!("{}{name}", self.0);
-        let is_within =
+        let is_key_or_below =
             |known: &&str| known.strip_prefix(&key).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'));
-        if KEYS.iter().any(is_within) && !name.contains('.') { Ok(key) } else { Err(unknown(&key)) }
+        if KEYS.iter().any(is_key_or_below) && !name.contains('.') { Ok(key) } else { Err(unknown(&key)) }
     }
 }
 
@@ -195,6 +197,7 @@ pub(super) fn is_top_level_section(name: &str) -> bool {
     KEYS.iter().any(|key| key.split('.').next() == Some(name))
 }
 
+/// The error for an unknown key, which lists the valid names in the key's section.
 fn unknown<E: Error>(key: &str) -> E {
     let (section, name) = key.rsplit_once('.').map_or(("", key), |(section, name)| (&key[..=section.len()], name));
     E::custom(format!("unknown field `{name}`, expected {}", names_in(section)))

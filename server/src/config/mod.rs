@@ -93,13 +93,13 @@ pub struct RaftNodeConfig {
     /// `raft.election.leader_timeout`: how long a follower waits for a silent leader before it campaigns. `None`: the
     /// sum of the two election timeouts, and at least a second unless one of them or a lease below 250 ms is set.
     pub leader_timeout: Option<Duration>,
-    /// The lists of addresses in `[cluster]` and `[monitoring]`
+    /// The additional listen addresses in `[cluster]` and `[monitoring]`
     pub extra_addresses: ExtraAddresses,
     /// `[peer]`
     pub peer: PeerConfig,
-    /// `tls.client_identity` and `tls.tls12_cipher_suites`
+    /// `tls.client_identity`, `tls.tls12_cipher_suites`, `tls.crl_file` and `tls.self_signed`
     pub tls_policy: TlsPolicy,
-    /// `[etcd]`
+    /// `[etcd]`, `access.token_ttl_ms` and `access.token_idle_timeout_ms`
     pub etcd: EtcdConfig,
     /// `raft.state_machine.history.retained_revisions`: how many of the latest revisions automatic compaction keeps,
     /// whatever their age.
@@ -109,11 +109,14 @@ pub struct RaftNodeConfig {
     pub worker_threads: Option<usize>,
     /// Warnings for the operator. [`validate`](Self::validate) fills them in, and the node logs them at startup.
     pub warnings: Vec<String>,
-    /// Whether an embedded node opens a port. Determined before `validate` fills in an address.
+    /// Whether an embedded node opens a port. `validate` records this before it fills in the default listen address,
+    /// after which every node would seem to have one.
     embedded_opens_port: Option<bool>,
+    /// The `D_ENGINE__` variables with their values. They are applied again after each file, so that they win.
     environment: Vec<(String, String)>,
     /// Warnings about environment variables that are misspelled or ignored.
     environment_warnings: Vec<String>,
+    /// The files, variables and flags that were applied, in order, to report where a key was set.
     sources: Vec<Source>,
 }
 
@@ -283,7 +286,7 @@ pub struct PersistenceConfig {
     pub strategy: PersistenceStrategy,
     /// When `MemFirst` syncs to disk. Has no effect with `DiskFirst`, which syncs before it acknowledges.
     pub flush_policy: FlushPolicy,
-    /// The storage engine for a new Raft log; `None`: segments. An existing log keeps its engine.
+    /// The storage engine for a new Raft log; `None`: d-engine's own segment files. An existing log keeps its engine.
     pub engine: Option<LogEngine>,
 }
 
@@ -667,8 +670,9 @@ impl RaftNodeConfig {
         config
     }
 
-    /// For a flag, named by `origin`, that makes this node ignore the environment. Adds a warning that names the
-    /// ignored variables: the variables that [`new`](Self::new) would have read, and etcd's server variables.
+    /// Call this if a command-line flag, named by `origin`, makes this node ignore the environment. Changes no setting,
+    /// and only adds a warning that names the ignored variables: the variables that [`new`](Self::new) would have read,
+    /// and etcd's server variables.
     #[must_use]
     pub fn without_environment(mut self, origin: &str) -> Self {
         let names =

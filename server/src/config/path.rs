@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn white_space_around_a_path_is_no_part_of_it_unless_it_is_there() {
+    fn path_is_trimmed_unless_untrimmed_path_exists() {
         let root = tempfile::tempdir().unwrap();
         let written = format!("{}/data\r", root.path().display());
         assert_eq!(parse(&written), Ok(root.path().join("data")));
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_that_only_a_shell_expands_are_refused_unless_they_exist() {
+    fn shell_syntax_is_rejected_unless_path_exists() {
         for value in ["~/data", "~", "/data/$HOST", "/data/${HOST}", "$(HOST)/data"] {
             assert!(parse(value).unwrap_err().contains("write the whole path"), "{value}");
         }
@@ -82,13 +82,13 @@ mod tests {
             assert_eq!(parse(value), Ok(PathBuf::from(value)));
         }
         let root = tempfile::tempdir().unwrap();
-        let there = root.path().join("$HOME");
-        std::fs::create_dir(&there).unwrap();
-        assert_eq!(parse(there.to_str().unwrap()), Ok(there));
+        let existing = root.path().join("$HOME");
+        std::fs::create_dir(&existing).unwrap();
+        assert_eq!(parse(existing.to_str().unwrap()), Ok(existing));
     }
 
     #[test]
-    fn a_key_in_place_of_a_path_is_refused_and_not_repeated() {
+    fn pem_content_is_rejected_and_not_echoed() {
         let rejected = parse("-----BEGIN PRIVATE KEY-----\nMC4CAQ").unwrap_err();
         assert!(rejected.contains("PEM") && !rejected.contains("MC4CAQ"), "{rejected}");
     }

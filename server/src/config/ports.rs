@@ -102,7 +102,7 @@ pub enum ClientIdentity {
     AllNames,
     /// Only the common name.
     CommonName,
-    /// None: the certificate only admits the connection.
+    /// No name: the certificate allows the connection, but identifies no user.
     None,
 }
 
@@ -166,6 +166,7 @@ pub(super) fn validate(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
         ),
     ] {
         if is_set {
+            // The key, together with where it was set.
             let origin = config.origin(key);
             config
                 .warnings
@@ -175,10 +176,12 @@ pub(super) fn validate(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
     check_peer_port(config)
 }
 
+/// Checks that the `[peer]` keys are set only with a separate peer port, and are complete and consistent.
 fn check_peer_port(config: &RaftNodeConfig) -> Result<(), ConfigError> {
     let RaftNodeConfig { peer, tls, .. } = config;
     let first_set = |keys: &[(&'static str, bool)]| keys.iter().find(|(_, is_set)| *is_set).map(|(key, _)| *key);
-    let verification = first_set(&[
+    // The first key that is set and that concerns the verification of peers.
+    let verification_key = first_set(&[
         ("peer.ca_file", peer.ca_file.is_some()),
         ("peer.allowed_common_names", !peer.allowed_common_names.is_empty()),
         ("peer.allowed_hosts", !peer.allowed_hosts.is_empty()),
@@ -186,12 +189,13 @@ fn check_peer_port(config: &RaftNodeConfig) -> Result<(), ConfigError> {
         ("peer.client_key_file", peer.client_key_file.is_some()),
         ("peer.crl_file", peer.crl_file.is_some()),
     ]);
+    // The first key that is set and that implies TLS on the peer port.
     let tls_key = first_set(&[
         ("peer.cert_file", peer.cert_file.is_some()),
         ("peer.key_file", peer.key_file.is_some()),
         ("peer.self_signed", peer.self_signed),
     ])
-    .or(verification);
+    .or(verification_key);
     if !peer.is_separate() {
         let plain = [("cluster.plain_listen_addresses", !config.extra_addresses.plain.is_empty())];
         return tls_key.or(first_set(&plain)).map_or(Ok(()), |key| {
@@ -210,7 +214,7 @@ fn check_peer_port(config: &RaftNodeConfig) -> Result<(), ConfigError> {
             "remove it, and set peer.cert_file, peer.key_file and peer.ca_file",
         ));
     }
-    if let Some(key) = verification.filter(|_| peer.self_signed) {
+    if let Some(key) = verification_key.filter(|_| peer.self_signed) {
         let problem = "peers with self-signed certificates cannot be verified".to_owned();
         return Err(invalid_setting(
             config,
@@ -224,15 +228,15 @@ fn check_peer_port(config: &RaftNodeConfig) -> Result<(), ConfigError> {
         let problem = "a certificate and its private key belong together".to_owned();
         return Err(invalid_setting(config, key, problem, "set both peer.client_cert_file and peer.client_key_file"));
     }
-    let missing = first_set(&[
+    let missing_key = first_set(&[
         ("peer.cert_file", peer.cert_file.is_none()),
         ("peer.key_file", peer.key_file.is_none()),
         ("peer.ca_file", peer.ca_file.is_none() && !peer.self_signed),
     ]);
-    match (tls_key, missing) {
-        (Some(set), Some(missing)) => {
+    match (tls_key, missing_key) {
+        (Some(set), Some(missing_key)) => {
             let remedy = "TLS for peers needs peer.cert_file, peer.key_file and peer.ca_file";
-            Err(invalid_setting(config, set, format!("{missing} is not set"), remedy))
+            Err(invalid_setting(config, set, format!("{missing_key} is not set"), remedy))
         }
         _ => Ok(()),
     }

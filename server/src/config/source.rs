@@ -158,7 +158,8 @@ pub(crate) fn parse_toml<T: DeserializeOwned>(text: &str) -> Result<T, (Option<u
 }
 
 /// Parses `value` as TOML, and falls back to a bare string. Also tries it without surrounding quotes, which some tools
-/// that read environment files do not remove.
+/// that read environment files do not remove. The first interpretation that fits the key's type is used. If none fits,
+/// the first error is reported.
 fn parse_setting(key: &str, value: &str) -> Result<Assignments, String> {
     let value = text::trim(value);
     let parsed = parse_toml_value(value);
@@ -168,13 +169,14 @@ fn parse_setting(key: &str, value: &str) -> Result<Assignments, String> {
     let mut rejection = None;
     for interpretation in [parsed, unquoted, boolean, Some(text)].into_iter().flatten() {
         match Assignments::deserialize(nested(key, interpretation)) {
-            Ok(config) => return Ok(config),
+            Ok(assignments) => return Ok(assignments),
             Err(error) => rejection = rejection.or_else(|| Some(error.message().to_owned())),
         }
     }
     Err(if value.is_empty() { "the value is empty".to_owned() } else { rejection.unwrap_or_default() })
 }
 
+/// Parses the text that would follow `=` in a TOML file.
 pub(super) fn parse_toml_value(value: &str) -> Option<toml::Value> {
     toml::from_str::<toml::Table>(&format!("value = {value}")).ok()?.remove("value")
 }
@@ -184,6 +186,7 @@ fn nested(key: &str, value: toml::Value) -> toml::Value {
     key.rsplit('.').fold(value, |value, name| toml::Table::from_iter([(name.to_owned(), value)]).into())
 }
 
+/// The byte offset in the file at which the dotted `key` is set.
 fn offset_of(table: &DeTable<'_>, key: &str) -> Option<usize> {
     let (first_name, rest) = key.split_once('.').map_or((key, None), |(first_name, rest)| (first_name, Some(rest)));
     let (name, value): (&Spanned<_>, &Spanned<DeValue<'_>>) =

@@ -226,6 +226,7 @@ fn check_timings(config: &RaftNodeConfig) -> Result<(), ConfigError> {
         let remedy = format!("choose {} to {}", limits::LEASE_MS_MIN, limits::RAFT_TIME_MS_MAX);
         return Err(invalid_setting(config, LEASE, format!("{lease} ms is out of range"), remedy));
     }
+    // The general range of a timing, in milliseconds. `election_timeout_min` has its own, narrower range.
     let (start, end) = (limits::HEARTBEAT_MS_MIN, 2 * limits::RAFT_TIME_MS_MAX);
     // An unset `election_timeout_max` is derived as 1.5 times `election_timeout_min`. In that case, limit the minimum
     // to two thirds of the range, so that the derived maximum is valid too. Otherwise the error would name a value that
@@ -240,6 +241,7 @@ fn check_timings(config: &RaftNodeConfig) -> Result<(), ConfigError> {
             return Err(invalid_setting(config, key, format!("{value} ms is out of range"), remedy));
         }
     }
+    // The lease plus the allowed clock drift. A voter must withhold its vote for longer than that.
     let bound = limits::election_timeout_max_ms_above(lease);
     if max <= bound {
         let problem = format!(
@@ -256,6 +258,7 @@ fn check_timings(config: &RaftNodeConfig) -> Result<(), ConfigError> {
         );
         return Err(invalid_setting(config, MIN, problem, format!("choose less than {max}, or remove both")));
     }
+    // The leader timeout is how long a follower waits for a silent leader before it campaigns.
     let (leader_timeout, leader_timeout_max) = (milliseconds(config.effective_leader_timeout()), 2 * end);
     if !(min + max..=leader_timeout_max).contains(&leader_timeout) {
         let remedy =
@@ -324,6 +327,7 @@ fn check_tls(config: &RaftNodeConfig) -> Result<(), ConfigError> {
             ("tls.crl_file", config.tls_policy.crl_file.is_some()),
             ("tls.self_signed", config.tls_policy.self_signed),
         ];
+        // Leftover TLS keys are an error, unless TLS was disabled explicitly.
         return match others.into_iter().find(|(_, set)| *set && tls.enabled.is_none()) {
             Some((key, _)) => {
                 let remedy = "set tls.cert_file too, or set tls.enabled = false to run without TLS";
@@ -493,11 +497,11 @@ fn check_bounds(config: &RaftNodeConfig) -> Result<(), ConfigError> {
         let problem = format!("{timeout} ms is out of range");
         return Err(invalid_setting(config, "network.call_timeout_ms", problem, format!("choose 1 to {timeout_max}")));
     }
-    for (key, zero) in [
+    for (key, is_zero) in [
         ("network.connections_max", config.network.connections_max == 0),
         ("network.streams_per_connection_max", config.network.streams_per_connection_max == 0),
     ] {
-        if zero {
+        if is_zero {
             return Err(invalid_setting(config, key, "0 would block every client".into(), "choose 1 or more"));
         }
     }

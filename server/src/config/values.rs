@@ -32,6 +32,7 @@ impl<'de, T: ConfigValue> Deserialize<'de> for Parsed<T> {
     }
 }
 
+/// Implements `ConfigValue` for the listed types. The name before the colon is the function below that reads them.
 macro_rules! values {
     ($read:ident: $($type:ty),+) => {$(
         impl ConfigValue for $type {
@@ -160,11 +161,11 @@ impl<'de> Deserializer<'de> for Keyword {
     fn deserialize_enum<V: Visitor<'de>>(
         self,
         name: &'static str,
-        words: &'static [&'static str],
+        variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Self::Error> {
         let canonical =
-            |written: String| match words.iter().find(|word| word.eq_ignore_ascii_case(text::trim(&written))) {
+            |written: String| match variants.iter().find(|word| word.eq_ignore_ascii_case(text::trim(&written))) {
                 Some(word) => (*word).to_owned(),
                 None => written,
             };
@@ -173,9 +174,9 @@ impl<'de> Deserializer<'de> for Keyword {
             toml::Value::Table(table) => {
                 toml::Value::Table(table.into_iter().map(|(key, value)| (canonical(key), value)).collect())
             }
-            other => return Err(Error::unknown_variant(&other.to_string(), words)),
+            other => return Err(Error::unknown_variant(&other.to_string(), variants)),
         };
-        value.deserialize_enum(name, words, visitor)
+        value.deserialize_enum(name, variants, visitor)
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Self::Error> {

@@ -12,6 +12,7 @@ impl Consensus {
     /// Another voter's clock is taken from its last response to the periodic hello request, and advanced by the
     /// monotonic clock. So this method sends no request, and a voter that is down still counts.
     pub(crate) fn cluster_time_ms(&self) -> Option<u64> {
+        // The members as of the last completed membership change.
         let members = self.reported_members();
         let voters = members.iter().filter(|(_, reported)| reported.is_voter);
         let hellos = self.inner.peers.last_hellos.lock();
@@ -19,6 +20,7 @@ impl Consensus {
             if *id == self.node_id() {
                 return Some(milliseconds(unix_time()));
             }
+            // A time of 0 means that the voter did not report its clock.
             let (hello, received) = hellos.get(&id.get()).filter(|(hello, _)| hello.unix_time_ms > 0)?;
             Some(hello.unix_time_ms.saturating_add(milliseconds(Moment::now().since(*received))))
         });
@@ -26,11 +28,13 @@ impl Consensus {
     }
 }
 
+/// `clocks` has one element for each voter: `None` if its clock is unknown.
 fn median_of_quorum(clocks: &[Option<u64>]) -> Option<u64> {
     let mut known: Vec<u64> = clocks.iter().flatten().copied().collect();
     known.sort_unstable();
-    // With an even number of clocks, the earlier of the two middle clocks is the median. At worst, a scheduled time is
-    // then wrongly rejected, which does no lasting harm.
+    // With an even number of clocks, take the earlier of the two middle clocks. Clients that run scheduled jobs reject
+    // a run whose time is too far ahead of this clock. So a clock that is behind can at worst reject a valid run, which
+    // does no lasting harm.
     Quorum::of(clocks.len()).is_reached_by(known.len()).then(|| known[(known.len() - 1) / 2])
 }
 
@@ -39,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_clock_that_is_ahead_never_decides() {
+    fn median_ignores_single_fast_clock() {
         assert_eq!(median_of_quorum(&[Some(900), Some(1), Some(2)]), Some(2));
         assert_eq!(median_of_quorum(&[Some(900), Some(1), None]), Some(1));
         assert_eq!(median_of_quorum(&[Some(900), None, None]), None);

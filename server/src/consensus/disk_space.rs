@@ -10,9 +10,10 @@ use super::handle::Consensus;
 use super::log::SnapshotError;
 
 impl Consensus {
-    /// As [`trigger_snapshot`](Self::trigger_snapshot), but to free disk space: retains no entries for lagging members,
-    /// and does nothing unless the snapshot may free `bytes_min`. While a member catches up from a snapshot, this
-    /// method acts only if the disk is full or the next snapshot is overdue.
+    /// Builds a snapshot and purges the log, as [`trigger_snapshot`](Self::trigger_snapshot) does, but to free disk
+    /// space: retains no entries for lagging members, and does nothing unless the snapshot may free `bytes_min`. While
+    /// a member catches up from a snapshot, this method acts only if the disk is full or the log has grown to several
+    /// times the size at which a snapshot is due.
     pub(crate) async fn compact_log_to_free_space(
         &self,
         bytes_min: u64,
@@ -38,6 +39,7 @@ impl Consensus {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
         let matched = metrics.replication.as_ref().and_then(|members| members.get(&member.get()));
+        // A member whose log ends before the purged part of the leader's log needs a snapshot.
         matched.is_some_and(|matched| *matched >= metrics.purged)
             && metrics.membership_config.voter_ids().any(|id| id == member.get())
     }

@@ -12,7 +12,8 @@ use crate::state_machine::StoreTime;
 use crate::storage::LogPosition;
 
 impl Consensus {
-    /// Whether this node may be a clone that must stay out of the cluster in its log: see `peers::confinement`.
+    /// Whether this node may run on a copy of another node's data directory, and so must stay out of the cluster that
+    /// its log describes.
     #[must_use]
     pub fn is_confined(&self) -> bool {
         self.may_be_clone()

@@ -1,6 +1,6 @@
-//! Entry points for the instruction count benchmark in `bench`. They carry a batch of commands from a leader to a
-//! follower's state machine through the same functions that `proposer`, `network`, `peer_service` and `applier` call,
-//! and must do nothing else. Not part of the API.
+//! Entry points for the benchmark in `bench` that guards against regressions by counting CPU instructions. They carry a
+//! batch of commands from a leader to a follower's state machine through the same functions that `proposer`, `network`,
+//! `peer_service` and `applier` call, and must do nothing else. Not part of the API.
 
 use bytes::Bytes;
 use d_engine_proto::{LogIndex, NodeId, Term, v1};
@@ -23,6 +23,7 @@ pub fn append(index: LogIndex, commands: &[Bytes]) -> v1::AppendRequest {
         entries: [entry].into_iter().collect(),
         leader_commit: None,
     };
+    // `None`: the request has no route header.
     append_to_wire(None, request)
 }
 

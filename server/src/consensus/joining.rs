@@ -1,5 +1,6 @@
 //! Keeps a member that starts empty from serving reads until it has applied everything that was committed when it
-//! joined. Until then, its state machine passes through the cluster's history:
+//! joined. Until then, its state machine passes through the cluster's history, and could show data without the
+//! protection that was added later. In this log, the oldest entry is on the left:
 //!
 //! ```text
 //! put secret ── enable authentication ── delete secret ── add this member ── …
@@ -21,6 +22,8 @@ use super::handle::{Consensus, JoinIndex};
 use crate::limits::FORWARD_RETRY_PAUSE;
 use crate::storage::LogPosition;
 
+/// The value of `JoinIndex`, the cached index of a membership entry that lists this member, until such an entry is
+/// known to be applied.
 const NOT_YET: u64 = u64::MAX;
 
 impl Default for JoinIndex {
@@ -36,7 +39,8 @@ impl Consensus {
             || self.is_listed_in(self.inner.state_machine.applied().membership.as_ref())
     }
 
-    /// As [`has_joined`](Self::has_joined), for a read view of the state, which may be older.
+    /// As [`has_joined`](Self::has_joined), for a read view of the state, which may be older. `applied` is the view's
+    /// last entry, and `members` is its encoded membership with the position of that entry.
     #[inline(always)] // Every read passes here.
     pub(crate) fn has_joined_in_view(
         &self,
@@ -47,6 +51,7 @@ impl Consensus {
         applied.is_some_and(|applied| applied.index.get() >= joined) || self.is_listed_in(members)
     }
 
+    /// Whether the encoded membership lists this node with its current incarnation. If so, caches the entry's index.
     #[cold]
     fn is_listed_in(&self, membership: Option<&(LogPosition, Bytes)>) -> bool {
         let Some((position, membership)) = membership else { return false };
@@ -60,6 +65,7 @@ impl Consensus {
         is_listed
     }
 
+    /// Polls `has_joined`, at the same interval at which a forwarded request is retried.
     pub(crate) async fn wait_until_joined(&self) {
         while !self.has_joined() {
             tokio::time::sleep(FORWARD_RETRY_PAUSE).await;

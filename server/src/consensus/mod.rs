@@ -35,6 +35,25 @@
 //! offline                work on the data directory of a stopped node
 //! ```
 
+// The re-exports whose names do not explain them:
+//
+// Poison                    a node's fatal error, which all of its tasks share
+// StopRecord, StopReason    the record in a data directory that says why its member must not run again
+// FeatureLevel              a set of commands that every member must support; `Unsupported`: why one is not usable yet
+// Flow                      a sequence of proposals that keeps its order, and gets a fair share of the log
+// Ticket, Gathering         identifies a proposal to its caller; collects the answers to one caller's proposals
+// Stamp                     a store time, with the term in which it is valid
+// ProposalLoad              the resources that pending commands use
+// publish_if_changed        updates a watch channel only if the value differs
+// RESTORED_POSITION         the log position of a restored state that does not come from a d-engine log
+// restore_term_from_clock   the term of a restored member: Unix time, which grows faster than a cluster's terms
+// FormerCluster             a cluster from which a data directory was recovered
+// begin_alone               the initial state of a new cluster with this node as its only voter
+// replay                    applies the rest of a stopped node's log, committed or not
+// ExtraConfig               settings that cannot join `ConsensusConfig` without breaking applications
+//
+// The module `instruction_guard` has the entry points of a benchmark that counts CPU instructions.
+
 mod cluster_time;
 mod disk_space;
 mod election;

@@ -34,6 +34,7 @@ pub struct Beginning {
 }
 
 /// Begins a new cluster after `position`, with this node as its only voter. `member` has the node's incarnation.
+/// `position` is `None` for a state that does not come from a d-engine log, which then gets a fixed position.
 #[must_use]
 pub fn begin_alone(node_id: NodeId, member: Member, position: Option<LogPosition>) -> Beginning {
     initial_state_of_new_cluster(fastrand::u64(1..), node_id, BTreeMap::from([(node_id, member)]), position)
@@ -47,8 +48,9 @@ pub(crate) fn initial_state_of_new_cluster(
     position: Option<LogPosition>,
 ) -> Beginning {
     let position = position.unwrap_or(RESTORED_POSITION);
-    // Voters that are restored separately must agree on the cluster ID, so it cannot be random. A new term must then
-    // distinguish their cluster from an earlier cluster with the same ID: see `election::restored`.
+    // Voters that are restored separately must agree on the cluster ID, so it cannot be random, and members of an
+    // earlier restore may have the same ID. So the first term is the Unix time in seconds, which exceeds the terms of
+    // that earlier cluster: the new voters follow none of its leaders.
     let needs_new_term = voters.len() > 1 && !without!("restore-term");
     let term = if needs_new_term { position.term.max(restore_term_from_clock()) } else { position.term };
     let incarnation = voters.get(&node_id).map_or(0, |member| member.incarnation);
@@ -61,7 +63,7 @@ pub(crate) fn initial_state_of_new_cluster(
         membership: entry::encode_membership(&membership),
         operations: vec![
             StorageOperation::SaveIdentity(identity),
-            // The node votes for itself, so that its vote promises nothing to any other node.
+            // The node votes for itself, so that it is not bound to any other leader or candidate.
             StorageOperation::SaveVote(Vote { term, node_id, committed: false }),
             StorageOperation::PurgeTo(position),
             StorageOperation::SaveCommitted(position),
@@ -70,8 +72,8 @@ pub(crate) fn initial_state_of_new_cluster(
 }
 
 /// As [`begin_alone`], for any state machine that has applied the entries up to `last`. Applies the new membership as
-/// the next entry. Members that join later need the state from before the log's first entry, so this function builds a
-/// snapshot in the directory `snapshots`. Blocks.
+/// the next entry. The new log is empty, so members that join later can get the restored state only from a snapshot.
+/// This function builds that snapshot in the directory `snapshots`. Blocks.
 pub(crate) fn begin_single_node_cluster_with_snapshot(
     node_id: NodeId,
     member: Member,
@@ -81,6 +83,7 @@ pub(crate) fn begin_single_node_cluster_with_snapshot(
 ) -> Result<Beginning, StorageError> {
     let position = LogPosition { index: LogIndex(last.index.get().saturating_add(1)), ..last };
     let name = state_machine.state_machine_name().to_owned();
+    // Marks the snapshot directory as belonging to this node and this state machine.
     let owner = SnapshotOwner { node_id, incarnation: member.incarnation, state_machine: name };
     let beginning = begin_alone(node_id, member, Some(position));
     state_machine
@@ -164,7 +167,7 @@ pub fn replay(engine: &dyn StorageEngine, state_machine: &dyn StateMachine) -> R
 }
 
 /// As [`replay`], onto a snapshot that was just installed. A log that lacks the snapshot's last entry does not continue
-/// the snapshot, and is not replayed: see `snapshots::recovery`.
+/// the snapshot, and is not replayed: its entries are older, or belong to a history that was overwritten.
 ///
 /// # Errors
 /// As [`replay`].

@@ -18,7 +18,8 @@ use super::types::{Member, StoredMembership};
 /// A member, as clients see it.
 #[derive(Clone, Debug)]
 pub(crate) struct ReportedMember {
-    /// The member's record. A promotion that an operator has requested does not set `promotable`.
+    /// The member's record. Its `promotable` means that the leader promotes the learner automatically, so a promotion
+    /// that an operator has requested shows only in `awaits_promotion`.
     pub(crate) member: Member,
     pub(crate) is_voter: bool,
     /// Whether it is a learner that becomes a voter without a further request.
@@ -29,8 +30,8 @@ pub(crate) struct ReportedMember {
 pub(crate) type ReportedMembers = BTreeMap<NodeId, ReportedMember>;
 
 impl Consensus {
-    /// Whether this node may be a clone, which must not direct its clients to the cluster in its log: see
-    /// `peers::confinement`.
+    /// Whether this node may run on a clone of a member's data directory, because it started at another address than
+    /// its log records. Such a node reports no members: its clients would otherwise write to the original cluster.
     pub(crate) fn may_be_clone(&self) -> bool {
         self.inner.peers.addresses.current().is_confined_as_possible_clone()
     }
@@ -92,11 +93,12 @@ fn reported(latest: &StoredMembership, committed: &StoredMembership) -> Reported
     let previous = committed.membership().get_joint_config().first();
     let next = latest.membership().get_joint_config().last();
     let report = |(id, member): (&u32, &Member)| {
-        let [voted, will_vote] = [previous, next].map(|voters| voters.is_some_and(|voters| voters.contains(id)));
-        // A voter that has moved or lost its data is demoted and then promoted again, which needs the other voters.
+        let [was_voter, will_vote] = [previous, next].map(|voters| voters.is_some_and(|voters| voters.contains(id)));
+        // A voter that has moved or lost its data is demoted and then promoted again. It cannot vote meanwhile, and the
+        // change depends on the other voters, so it is reported as a learner at once.
         let is_demoted_for_now =
-            voted && !will_vote && latest.membership().get_node(id).is_some_and(|member| member.promotable);
-        let is_voter = voted && !is_demoted_for_now;
+            was_voter && !will_vote && latest.membership().get_node(id).is_some_and(|member| member.promotable);
+        let is_voter = was_voter && !is_demoted_for_now;
         let member = Member { promotable: member.promotable || is_demoted_for_now, ..member.clone() };
         (
             NodeId(*id),
@@ -111,7 +113,7 @@ mod tests {
     use super::*;
     use crate::consensus::types::RaftMembership;
 
-    /// Members 1 to 3, with these sets of voters.
+    /// A membership of nodes 1 to 3 with these sets of voters. Two sets are a joint configuration.
     fn stored(voters: &[&[u32]]) -> StoredMembership {
         stored_of(3, voters)
     }
@@ -154,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_that_will_be_promoted_again_is_reported_as_a_learner_at_once() {
+    fn demotion_of_promotable_voter_is_reported_before_commit() {
         let members = (1..=3).map(|id| (id, Member { promotable: id == 3, ..Member::default() }));
         let joint = RaftMembership::new(vec![[1, 2, 3].into(), [1, 2].into()], members.collect::<BTreeMap<_, _>>());
         let (before, joint) = (stored(&[&[1, 2, 3]]), StoredMembership::new(None, joint.unwrap()));

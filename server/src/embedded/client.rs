@@ -38,13 +38,14 @@ const SNAPSHOT_WATCH_ATTEMPTS_MAX: u32 = 5;
 /// The client may outlive its engine. Every request, including eventual reads, then returns
 /// [`LocalClientError::Stopped`], or [`LocalClientError::Failed`] if the node has failed.
 pub struct EmbeddedClient {
-    /// `None` once the engine has stopped.
+    /// The engine of either the key-value store or a custom state machine. `None` once the engine has stopped.
     any_engine: ArcSwapOption<AnyEngine>,
     /// The error that requests return once the engine is gone.
     closed: OnceLock<LocalClientError>,
-    /// Tells whether the node has failed, without keeping the node alive.
+    /// Holds the node's fatal error, if it has one, without keeping the node alive.
     poison: Poison,
     call_timeout: Duration,
+    /// Whether the engine belongs to a `Replica`, which accepts only its own typed commands.
     is_typed: AtomicBool,
 }
 
@@ -139,6 +140,7 @@ impl EmbeddedClient {
             Ok(_) => Err(LocalClientError::Unsupported { operation, remedy: USE_CUSTOM_API }),
             Err(ended) => Err(ended.clone()),
         };
+        // Yields first if the task has used up its scheduling budget.
         return_cooperatively(result).await
     }
 
@@ -177,6 +179,7 @@ impl EmbeddedClient {
     /// See [`LocalClientError`]. For every write, its [`outcome`](LocalClientError::outcome) tells whether the write
     /// may have been applied.
     pub async fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<(), LocalClientError> {
+        // A TTL of 0: the key does not expire.
         self.put_request(key.as_ref(), value.as_ref(), 0).await
     }
 
@@ -235,13 +238,16 @@ impl EmbeddedClient {
     }
 
     async fn get_with(&self, key: &[u8], consistency: Consistency) -> Result<Option<Bytes>, LocalClientError> {
+        // The fast path reads from memory without waiting.
         let result = 'read: {
             if !self.poison.has_failed()
                 && let Some(any_engine @ AnyEngine::Kv(engine)) = self.any_engine.load().as_deref()
             {
                 match engine.try_get_value(key, consistency) {
+                    // The read needs no yield while the task has scheduling budget left.
                     Ok(Some(found)) if read_may_skip_yield() => return Ok(found),
                     Ok(Some(found)) => break 'read Ok(found),
+                    // The read has to wait, so it takes the slow path below.
                     Ok(None) => {}
                     Err(error) => break 'read Err(self.convert_error(error, any_engine)),
                 }

@@ -38,7 +38,8 @@ impl InProcessEndpoint {
         match self.client.engine() {
             Ok(engine) => {
                 let (mut response, runtime) = (self.services.serve(engine, request), self.runtime().clone());
-                // A request may open a connection to a peer, which must not depend on the caller's runtime.
+                // The request is polled in the context of the node's runtime: it may open a connection to a peer, and
+                // that connection must outlive the caller's runtime.
                 Box::pin(poll_fn(move |context| {
                     let _entered = runtime.enter();
                     response.as_mut().poll(context)
@@ -55,6 +56,7 @@ impl InProcessEndpoint {
     /// Returns whether `address` is this node's client address or peer address in the member list.
     #[must_use]
     pub fn has_address(&self, address: &str) -> bool {
+        // Unlike `engine`, `any_engine` also works with a custom state machine. Both fail once the node has stopped.
         let Ok(any_engine) = self.client.any_engine() else { return false };
         let consensus = any_engine.consensus();
         let membership = consensus.membership();

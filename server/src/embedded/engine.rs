@@ -1,4 +1,9 @@
 //! The lifecycle of an embedded engine: startup, readiness, leadership and shutdown.
+//!
+//! `any_engine()` is the node's request engine, for the key-value store or for a custom state machine. An
+//! `exclusive::scope` runs work that may continue only while this node leads. `cooperative_yield` and
+//! `return_cooperatively` yield if the task has run for too long, and never resume such work once its leadership has
+//! ended.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -74,11 +79,13 @@ struct Inner {
     runtime: Handle,
     leader: watch::Receiver<Option<LeaderInfo>>,
     membership: watch::Receiver<Membership>,
+    /// Set to true to ask the node to stop.
     stop: watch::Sender<bool>,
     /// Closes the clients of the in-process transport, and the leader channel.
     stopped: CancellationToken,
+    /// The result with which the node ended; `None` while it runs.
     ended: watch::Receiver<Option<NodeExitResult>>,
-    /// Closed once the node has nothing open.
+    /// The channel closes once the node has closed all its files and ports.
     released: watch::Receiver<()>,
 }
 
@@ -226,6 +233,7 @@ impl EmbeddedEngine {
         if let Some(state_machine) = state_machine {
             builder = builder.state_machine(state_machine);
         }
+        // The node holds this guard until it has closed its files and ports. `released` then closes.
         let open_guard = builder.open_guard();
         let (directory, released) = (original_config.cluster.db_root_dir.clone(), open_guard.subscribe());
         let engine = OpenEngine {
@@ -234,6 +242,7 @@ impl EmbeddedEngine {
             ended: ended.clone(),
             released: released.clone(),
         };
+        // An earlier engine of this process may still be shutting down in the same directory.
         engine.register_and_wait_for_directory().await;
         // The node starts in a task of its own. If the caller drops this future, the start still completes, and the
         // node then stops.
@@ -395,6 +404,7 @@ impl EmbeddedEngine {
         &self,
         work: impl FnOnce(u64) -> F,
     ) -> Result<Option<F::Output>, LocalClientError> {
+        // If the caller is itself the `work` of a leadership that has ended, it stops here.
         exclusive::checkpoint().await;
         let mut changes = self.leader_change_notifier();
         let leadership = loop {
@@ -405,12 +415,15 @@ impl EmbeddedEngine {
             if let Some(leadership) = published.filter(|_| published == consensus.leader()) {
                 break leadership;
             }
+            // The channel names this node, but is stale: for example, the leader lease has expired. Wait briefly for a
+            // renewal, and check again.
             let lease_was_valid = false;
             consensus.lease_may_have_changed(lease_was_valid).await;
         };
         let (client, term) = (self.client(), leadership.term);
         // Within this scope, every request to the engine first checks that this node still leads in `term`.
         let mut work = pin!(exclusive::scope(move || client.is_leader_in_term(term), work(term)));
+        // `work` is polled only while this node leads in `term`.
         let checked = poll_fn(|context| match self.inner.client.is_leader_in_term(term) {
             true => work.as_mut().poll(context).map(Some),
             false => Poll::Ready(None),
@@ -651,7 +664,7 @@ mod tests {
     use super::*;
     use crate::cluster::TEST_TIMEOUT;
 
-    /// A ready engine for which the test stands in as the task that publishes the membership, and has not run yet.
+    /// An engine that has a leader but has published no membership yet. The test publishes it with the returned sender.
     async fn without_membership(directory: &Path) -> (EmbeddedEngine, watch::Sender<Membership>) {
         let mut config = RaftNodeConfig::dev(directory);
         config.raft.read_consistency.lease_duration = Duration::from_secs(8);
@@ -663,7 +676,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn wait_ready_waits_for_a_membership_that_is_published_after_the_leader() {
+    async fn wait_ready_waits_for_membership_after_leader_is_known() {
         let directory = tempfile::tempdir().unwrap();
         let (engine, publisher) = without_membership(directory.path()).await;
         let mut ready = pin!(engine.wait_ready(TEST_TIMEOUT));
@@ -674,12 +687,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn wait_ready_returns_a_failure_that_is_recorded_after_raft_has_ended() {
+    async fn wait_ready_returns_failure_recorded_after_raft_stops() {
         let directory = tempfile::tempdir().unwrap();
         let (engine, publisher) = without_membership(directory.path()).await;
         drop(publisher);
         let mut ready = pin!(engine.wait_ready(TEST_TIMEOUT));
         assert!(ready.as_mut().now_or_never().is_none());
+        // Records a fatal error of the node.
         engine.consensus().unwrap().poison().fail(StartError::Panicked { task: "the test's task" });
         let error = ready.await.unwrap_err();
         assert!(error.to_string().contains("the test's task"), "{error}");

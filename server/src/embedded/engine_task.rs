@@ -22,6 +22,7 @@ pub(super) struct EngineTask {
     stopped: CancellationToken,
     /// `None` once the leader channel is closed.
     leader: Option<LeaderPublisher>,
+    /// Publishes the result with which the node ended.
     ending: watch::Sender<Option<NodeExitResult>>,
 }
 
@@ -47,7 +48,8 @@ impl EngineTask {
         let close_on_failure = async {
             let failure = failure.wait_for(Option::is_some).await.ok().and_then(|failure| failure.clone());
             self.stopped.cancel();
-            // The application must learn of a failure even if the shutdown hangs.
+            // The application must learn of a failure even if the shutdown hangs, so the failure is published after a
+            // timeout. A shutdown that completes earlier drops this future.
             if let Some(failure) = failure.filter(|failure| !matches!(failure, StartError::Stopped)) {
                 tokio::time::sleep(ABANDON_TIMEOUT).await;
                 self.ending.send_replace(Some(Err(NodeError::from(failure).into())));

@@ -188,21 +188,21 @@ impl LocalClientError {
 
     /// Converts an error of the engine into the error for an embedded client.
     pub(super) fn from_engine_error(error: EngineError, any_engine: &AnyEngine) -> Self {
-        let formed = any_engine.consensus().cluster_id().is_some();
+        let has_cluster_formed = any_engine.consensus().cluster_id().is_some();
         match error {
             EngineError::NotLeader { .. } | EngineError::Unavailable { .. }
                 if any_engine.consensus().poison().has_failed() =>
             {
                 Self::failed(any_engine.consensus().poison())
             }
-            EngineError::NotLeader { .. } if !formed => Self::not_ready(any_engine),
+            EngineError::NotLeader { .. } if !has_cluster_formed => Self::not_ready(any_engine),
             EngineError::NotLeader { hint, .. } => Self::not_leader(hint, any_engine.consensus()),
             EngineError::Unavailable { reason, .. } => Self::NotReady { problem: reason },
             error => Self::Engine(error),
         }
     }
 
-    /// The error of a node that has failed.
+    /// The error of a node that has failed. `poison` holds the node's fatal error.
     pub(super) fn failed(poison: &Poison) -> Self {
         let reason = poison.failure().borrow().as_ref().map_or_else(String::new, ToString::to_string);
         Self::Failed { reason }
@@ -239,7 +239,7 @@ mod tests {
 
     /// For applications that map the errors of [`engine`](crate::embedded::EmbeddedClient::engine).
     #[test]
-    fn a_call_of_the_engine_tells_who_leads_as_other_calls_do() {
+    fn engine_not_leader_error_exposes_leader_hint() {
         let hint =
             v1::LeaderHint { node_id: 2, application_address: "app-2:80".to_owned(), ..v1::LeaderHint::default() };
         let rejected = |hint| LocalClientError::Engine(EngineError::NotLeader { node: NodeId(1), hint });
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_is_worth_another_try_if_it_may_pass_and_takes_effect_once() {
+    fn error_is_retryable_only_if_transient_and_not_applied() {
         use v1::Outcome::{NotApplied, Unknown};
         let late = |outcome| EngineError::DeadlineExceeded { waiting_for: "a quorum", outcome };
         let full = EngineError::Overloaded { reason: "too much waits".to_owned() };
@@ -274,7 +274,7 @@ mod tests {
 
     /// Some applications print the sources of an error after its message.
     #[test]
-    fn an_error_says_its_cause_once_however_it_is_shown() {
+    fn error_chain_shows_root_cause_exactly_once() {
         let denied = || io::Error::other("permission denied");
         let storage = || StorageError::Io { action: "open", path: "db".into(), message: "permission denied".into() };
         let replay = BackupError::Replay { path: "db".into(), source: ReplayError::Storage(storage()) };

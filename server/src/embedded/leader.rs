@@ -44,16 +44,20 @@ impl Drop for LeaderPublisher {
     }
 }
 
+/// Publishes every change of the leader, including the expiry and renewal of this node's leader lease.
 async fn follow(consensus: &Consensus, sender: &watch::Sender<Option<LeaderInfo>>) {
     let mut changes = consensus.leader_changes();
     loop {
         let names_this_node =
             changes.borrow_and_update().is_some_and(|info| info.leader_id == consensus.node_id().get());
+        // Unlike the internal channel, `leader()` reads the clock: it is `None` once this node's lease has expired.
         let leader = consensus.leader();
         publish_if_changed(sender, leader);
         tokio::select! {
             // `consensus` keeps this channel open, so the wait cannot fail.
             _ = changes.changed() => {}
+            // The argument says whether the lease was valid. If so, this waits until the lease expires or is shortened.
+            // If not, it waits a few milliseconds, to poll for a renewal.
             () = consensus.lease_may_have_changed(leader.is_some()), if names_this_node => {}
         }
     }

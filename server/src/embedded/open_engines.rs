@@ -16,7 +16,7 @@ pub(super) struct OpenEngine {
     pub(super) directory: PathBuf,
     pub(super) stop_requested: watch::Receiver<bool>,
     pub(super) ended: watch::Receiver<Option<NodeExitResult>>,
-    /// Closed once the engine has nothing open.
+    /// The channel closes once the engine has closed all its files and ports.
     pub(super) released: watch::Receiver<()>,
 }
 
@@ -30,6 +30,7 @@ impl OpenEngine {
         self.directory = std::path::absolute(&self.directory).unwrap_or(self.directory);
         let stopping: Vec<_> = {
             let mut engines = OPEN_ENGINES.lock();
+            // `has_changed` fails on a closed channel, so this forgets the engines that have released their directory.
             engines.retain(|engine| engine.released.has_changed().is_ok());
             let stopping = engines.iter().filter(|engine| engine.is_stopping()).cloned().collect();
             engines.push(self.clone());

@@ -1,4 +1,7 @@
-//! An embedded node that replicates a [`Machine`], with typed commands and reads.
+//! An embedded node that replicates a [`Machine`], the application's own state machine, with typed commands and reads.
+//!
+//! Two helpers recur below. `any_engine()` returns the node's engine, and fails once the node has stopped or failed.
+//! `return_cooperatively` passes a result on, but first yields if the task has used up its scheduling budget.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -57,7 +60,9 @@ use crate::work::return_cooperatively;
 /// ```
 pub struct Replica<M> {
     engine: EmbeddedEngine,
+    /// Holds this node's copy of the `Machine`, and applies the log to it.
     adapter: Arc<Adapter<M>>,
+    /// Sends commands to the leader, retries them, and confirms reads with a quorum.
     submitter: Arc<Submitter>,
 }
 
@@ -102,9 +107,12 @@ impl<M: Machine> Replica<M> {
         let Ok(consensus) = engine.consensus() else {
             return Err(engine.stop().await.err().unwrap_or(EmbeddedError::Stopped));
         };
+        // Raw bytes must not be proposed, because a log entry that is no `M::Command` would stop every member.
         engine.client().reject_untyped_requests();
         let (submitter, client) =
             (Arc::new(Submitter::new(consensus.clone(), policy)), Arc::downgrade(&engine.client()));
+        // Serve the commands that followers forward. Consensus owns this handler, so the handler reaches consensus
+        // through a weak reference.
         submitter.serve_forwarded::<M>(move || Some(client.upgrade()?.any_engine().ok()?.consensus().clone()));
         let leader_tasks = LeaderTasks {
             consensus: consensus.clone(),
@@ -112,6 +120,7 @@ impl<M: Machine> Replica<M> {
             submitter: submitter.clone(),
             timeout,
         };
+        // The guard turns a panic of the leader's background tasks into a fatal error of the node.
         engine.runtime().spawn(consensus.poison().guard("the machine's timers", leader_tasks.run()));
         Ok(Self { engine, adapter, submitter })
     }
@@ -139,6 +148,7 @@ impl<M: Machine> Replica<M> {
         self.execute_in_term(any_term, command).await
     }
 
+    /// As `execute`. With a `term`, the command is applied in that term or never.
     pub(super) async fn execute_in_term(
         &self,
         term: Option<u64>,
@@ -147,8 +157,8 @@ impl<M: Machine> Replica<M> {
         let submission = Submission::of::<M>(&command).map(|submission| Submission { term, ..submission });
         let adapter = self.adapter.clone();
         drop(command);
-        // The command runs on the node's runtime, because it may open the session and the connection that all commands
-        // share.
+        // The command runs on the node's runtime, because it may open the connection to the leader and the session (for
+        // deduplicating retries) that all commands share.
         let submitted = self.run_on_node_runtime(move |submitter, deadline| async move {
             let reply = submitter.submit(submission?, deadline).await?;
             // The command has succeeded even if this node never applies it.
@@ -173,8 +183,8 @@ impl<M: Machine> Replica<M> {
     ) -> Result<T, LocalClientError> {
         let (client, submitter) = (self.engine.client(), self.submitter.clone());
         let (any_engine, mut task) = (client.any_engine()?, JoinSet::new());
-        let timing = client.clone();
-        task.spawn_on(async move { request(submitter, timing.deadline()).await }, self.engine.runtime());
+        let client_for_deadline = client.clone();
+        task.spawn_on(async move { request(submitter, client_for_deadline.deadline()).await }, self.engine.runtime());
         let result = task.join_next().await.and_then(Result::ok).unwrap_or(Err(EngineError::Stopped));
         result.map_err(|error| client.convert_error(error, &any_engine))
     }
@@ -201,6 +211,8 @@ impl<M: Machine> Replica<M> {
     ) -> Result<T, LocalClientError> {
         let result = async {
             self.confirm_read(consistency).await?;
+            // `pending()` never completes, so this only fails: at the deadline, or when the node stops. It bounds the
+            // wait for access to the state.
             let timeout = self.run_on_node_runtime(|submitter, deadline| async move {
                 submitter.wait_unless_stopped(pending(), deadline).await
             });
@@ -213,6 +225,7 @@ impl<M: Machine> Replica<M> {
         return_cooperatively(result.await).await
     }
 
+    /// Returns once this node's state may be read with this consistency.
     async fn confirm_read(&self, consistency: Consistency) -> Result<(), LocalClientError> {
         if self.engine.client().any_engine().is_ok() && self.submitter.is_readable(consistency) {
             return Ok(());

@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 #[derive(Debug)]
 pub(super) struct NodeRuntime {
     handle: Handle,
+    /// Dropping this sender ends the dedicated runtime. `None` if the node uses the application's runtime.
     _in_use: Option<oneshot::Sender<()>>,
 }
 
@@ -26,7 +27,7 @@ impl NodeRuntime {
         let (handle, own) = (runtime.handle().clone(), OwnRuntime(Some(runtime)));
         let (in_use, unused) = oneshot::channel();
         // A task on the application's runtime owns the dedicated runtime, so that the node has ended when `main`
-        // returns. RocksDB's exit handlers would crash a node that still runs.
+        // returns. Otherwise RocksDB's exit handlers, which run after `main`, would crash a node that is still running.
         tokio::spawn(async move {
             let _ = unused.await;
             drop(crate::work::spawn_blocking(move || drop(own)));

@@ -81,6 +81,7 @@ pub struct EventReceiver {
     /// The current batch of events, and how many of its events have been returned.
     delivery: Option<(Arc<Delivery>, usize)>,
     reason: Option<LocalClientError>,
+    /// Kept between polls for `poll_cooperatively`, which makes a long run of ready events yield to other tasks.
     has_yielded: bool,
 }
 
@@ -115,6 +116,7 @@ impl EventReceiver {
             let Some(watch) = &mut self.watch else { return Poll::Ready(None) };
             match ready!(watch.poll_next(context)) {
                 Some(Ok(Update::Events(delivery))) => self.delivery = Some((delivery, 0)),
+                // A bookmark only reports progress, and has no event.
                 Some(Ok(Update::Bookmark(_))) => {}
                 Some(Err(error)) => self.end(match error {
                     WatchError::Stopping => LocalClientError::Stopped,
@@ -210,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_prefix_ends_before_the_first_key_without_it() {
+    fn prefix_range_end_is_first_key_after_prefix() {
         for (prefix, end) in [(&b"a"[..], &b"b"[..]), (b"a\xff", b"b"), (b"\xff\xff", b""), (b"", b""), (b"a/", b"a0")]
         {
             assert_eq!(prefix_range_end(prefix), end, "{prefix:?}");

@@ -5,10 +5,13 @@ use d_engine_proto::{NodeId, limits, v1};
 use super::{Deadline, EngineError, WAITING_FOR_QUORUM, deadline_exceeded};
 use crate::consensus::{Consensus, LeaderInfo, ProposeError, ReadIndexError, Role};
 
+/// The addresses of the known leader, to which a client is redirected.
 pub(super) fn leader_hint(consensus: &Consensus) -> Option<v1::LeaderHint> {
     leader_hint_for(consensus, consensus.leader()?)
 }
 
+/// The addresses of `leader`. `None` on a node that may run on a copy of a member's data directory (a *clone*): it must
+/// not direct its clients to the original cluster.
 pub(super) fn leader_hint_for(consensus: &Consensus, leader: LeaderInfo) -> Option<v1::LeaderHint> {
     let membership = consensus.membership();
     let member = membership.get(NodeId(leader.leader_id)).filter(|_| !consensus.may_be_clone())?;
@@ -25,7 +28,7 @@ pub(super) fn not_leader(consensus: &Consensus) -> EngineError {
     EngineError::NotLeader { node, hint: leader_hint(consensus).filter(|hint| hint.node_id != node.get()) }
 }
 
-/// The error for a request that only a confirmed leader can serve.
+/// The error for a request that only a leader can serve whose leadership a quorum has confirmed.
 pub(super) fn not_confirmed_leader_error(consensus: &Consensus) -> EngineError {
     match consensus.role() {
         Role::Leader => unavailable(consensus, "its leadership is not confirmed by a quorum"),
@@ -51,7 +54,8 @@ pub(super) fn not_joined_error(consensus: &Consensus) -> EngineError {
     unavailable(consensus, "it has no data yet, or is still receiving it: send the request to another member")
 }
 
-/// Returns once an application's state machine may be read, even by an eventual read.
+/// Returns once this member has applied everything that was committed when it joined. Until then, an application's
+/// state machine must not be read, even by an eventual read.
 pub(super) async fn until_joined(consensus: &Consensus, deadline: Deadline) -> Result<(), EngineError> {
     if consensus.has_joined() {
         return Ok(());
@@ -100,6 +104,8 @@ pub(super) fn staleness_reason(consensus: &Consensus) -> Option<String> {
     first_problem(consensus, replication_problem)
 }
 
+/// The most fundamental reason why this node is not ready. `replication_problem` is the caller's finding that entries
+/// are not being replicated or applied, if that matters to the caller.
 fn first_problem(consensus: &Consensus, replication_problem: Option<String>) -> Option<String> {
     if let Some(failure) = &*consensus.failure().borrow() {
         return Some(failure.to_string());

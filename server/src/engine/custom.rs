@@ -51,7 +51,8 @@ impl CustomEngine {
         }
     }
 
-    /// Queries the state machine after the read barrier of the policy, on the caller's thread.
+    /// Queries the state machine on the caller's thread, after the read barrier (`ReadIndex`, the leader lease, or
+    /// none) that the read's consistency requires.
     ///
     /// # Errors
     /// See [`EngineError`]; a query is always safe to retry.
@@ -63,6 +64,7 @@ impl CustomEngine {
     ) -> Result<Bytes, EngineError> {
         let policy = self.read_policy.choose(consistency)?;
         read_barrier(&self.consensus, policy, deadline).await?;
+        // A new member serves no query until it has applied everything that was committed when it joined.
         availability::until_joined(&self.consensus, deadline).await?;
         self.state_machine.query(query).map_err(|error| EngineError::Storage(Arc::new(error)))
     }

@@ -13,13 +13,15 @@ use crate::watch::WatchError;
 
 const QUOTA_EXCEEDED: &str = "storage quota exceeded";
 
-/// Why a request failed. Each variant determines the error code and the outcome.
+/// Why a request failed. Each variant determines the error code and the *outcome*, which tells the client whether the
+/// request was applied, was not applied, or may have been applied.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum EngineError {
-    /// The request violates a rule of the data model, or asks for a revision that is not available.
+    /// The request violates a rule of the data model, asks for a revision that is not available, or is denied by RBAC.
     #[error(transparent)]
     Refused(#[from] KvError),
-    /// The command reached the state machine, and every replica rejected it in the same way.
+    /// The command reached the state machine, and every replica rejected it in the same way. This variant also carries
+    /// errors that another member sent, and errors without a variant of their own.
     #[error("{message}")]
     Rejected {
         /// The error code.
@@ -42,13 +44,15 @@ pub enum EngineError {
         "the membership change names no member: specify a member ID other than 0, or the peer address of a new node"
     )]
     NoMemberNamed,
-    /// The state of the cluster forbids a membership change or a leadership transfer.
+    /// The state of the cluster forbids a membership change, a leadership transfer, or a password hash that not every
+    /// member supports.
     #[error("{reason}")]
     MembersForbid {
         /// The precondition that is not met.
         reason: String,
     },
-    /// Permission is denied by `tls.access_file`, or by the leader that the request was forwarded to.
+    /// Permission is denied by `tls.access_file` (permissions by client certificate), or by the leader that the request
+    /// was forwarded to.
     #[error("{reason}")]
     Forbidden {
         /// The caller, the denied action, and the permission that would allow it.

@@ -1,5 +1,15 @@
 //! The operations behind etcd's API. A *plan* is a transaction with etcd's semantics, a *selection* is a range read,
-//! and *forget* is a compaction. Any member serves these operations.
+//! and *forget* is a compaction. A selection at revision 0 reads the current state. Any member serves these operations.
+//!
+//! The memory of a large response counts against one of the node's response pools until the response is sent. While a
+//! response is being built, its memory is limited by the read's *allowance*. A read that exceeds its allowance fails
+//! with `AnswerTooLarge`, and is run once more with a larger allowance.
+//!
+//! Each read is described by a `RangeRead`: its function `current` evaluates the read on the store in memory, `past`
+//! evaluates it on the history, and `finish` builds the response. If the read `is_small`, it needs no blocking thread.
+//!
+//! `cooperative_yield` and `return_cooperatively` only let other tasks run, before or after a request that may never
+//! have to wait.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -28,8 +38,9 @@ const PLAN_PAST_BYTES_MAX: usize = 64 << 20;
 
 #[doc(hidden)]
 impl Engine {
-    /// Ensures that the store's revision is at least 1. If it is 0, an empty plan uses up the first revision, unless
-    /// the caller may not even send an empty plan: that caller's request will be denied, and must change nothing.
+    /// Ensures that the store's revision is at least 1, as it is in a new etcd cluster. If it is 0, an empty plan uses
+    /// up the first revision, unless the caller may not even send an empty plan: that caller's request will be denied,
+    /// and must change nothing.
     ///
     /// # Errors
     /// As [`plan`](Self::plan).
@@ -68,8 +79,8 @@ impl Engine {
         .map(drop)
     }
 
-    /// Linearizable if the request asks for it, or if the server's fixed policy promises more than a local read: etcd's
-    /// API has no way to tell clients about the policy.
+    /// The consistency of a read. It is linearizable if the request asks for that, or if the server's read policy
+    /// forbids eventual reads: etcd's API has no way to tell clients about the policy.
     fn etcd_read_consistency(&self, linearizable: bool) -> v1::Consistency {
         consistency_for(linearizable || self.inner.config.read_policy.choose(v1::Consistency::Eventual).is_err())
     }
@@ -99,8 +110,8 @@ impl Engine {
         self.read_with_retry(self.etcd_read_consistency(linearizable), options, deadline, selection, read).await
     }
 
-    /// As [`select`](Self::select), but gives `finish` references into the store, and may defer values: see
-    /// [`read_deferred`](Self::read_deferred).
+    /// As [`select`](Self::select), but gives `finish` references into the store, and may *defer* values of a past
+    /// revision: they stay on disk until [`read_deferred`](Self::read_deferred) loads them for sending.
     pub(crate) async fn select_by_reference<T: Send + 'static>(
         &self,
         selection: v1::Selection,
@@ -109,7 +120,9 @@ impl Engine {
         mut allowance: MemoryAllowance,
         finish: fn(Option<v1::ResponseHeader>, CollectedRange) -> T,
     ) -> Result<T, EngineError> {
-        // Old keys, and old values that are sorted, cannot be deferred, and may be far larger than the current store.
+        // A range at a past revision may be far larger than the current store, and not all of it can stay on disk: its
+        // keys must be in memory, and so must its values if it is sorted by value. So an allowance above the size of a
+        // whole response pool (`WHOLE_POOL_COST.own_bytes`) is cut to the memory that the node can spare.
         let is_limited_by_memory = selection.revision != 0 && allowance.bytes_max > WHOLE_POOL_COST.own_bytes;
         if is_limited_by_memory {
             allowance.bytes_max = self.response_capacity().max(WHOLE_POOL_COST.own_bytes);
@@ -142,7 +155,7 @@ impl Engine {
                 let detail = v1::ErrorDetail::of(ErrorCode::InvalidArgument, v1::Outcome::NotApplied);
                 Err(EngineError::from_detail(detail, message))
             }
-            picked => picked,
+            result_or_error => result_or_error,
         }
     }
 
@@ -184,6 +197,7 @@ impl Engine {
             return_cooperatively(self.propose(Command::Plan(plan), OnFollower::ForwardAndRetry, deadline).await)
                 .await?;
         let Reply::Plan(mut reply) = reply else { return Err(EngineError::unexpected_reply()) };
+        // The state machine leaves selections at past revisions empty, so this node now reads them from its history.
         if let Some(plan) = plan_copy {
             let (selections, result_slots) = past_selections(&plan, &mut reply);
             let selections = &selections;
@@ -282,6 +296,7 @@ impl Engine {
         self.catch_up(deadline).await?;
         match self.wait_for_read_point(v1::Consistency::Eventual, v1::ReadOptions::default(), deadline).await?.0 {
             ReadPoint::Current(store) => {
+                // Lists the leases with an ID above 0, which is all of them.
                 let leases: Vec<_> = store.leases(LeaseId(0)).map(|lease| lease.id).collect();
                 self.authorize_lease_list(&store, &leases)?;
                 Ok((self.header(store.revision()), leases))
@@ -290,15 +305,18 @@ impl Engine {
         }
     }
 
-    /// Enables plans on a cluster that this node has just formed, while all members are up. The first plan raises the
-    /// cluster's feature level, which needs a response from every member, and a member may be down by then. Returns
-    /// once plans are enabled, or once that is not this node's job.
+    /// Enables plans on a cluster that this node has just formed, while all members are up. Otherwise the first plan of
+    /// a client would raise the cluster's feature level (the set of commands that every member must support). That
+    /// needs a response from every member, and a member may be down by then. Returns once plans are enabled, or once
+    /// that is not this node's job.
     pub(crate) async fn enable_etcd_commands(&self) {
         // Until there is a leader, this node may not know the members, and would check none of them.
         if self.consensus().leader_changes().wait_for(Option::is_some).await.is_err() {
             return;
         }
         while self.consensus().has_formed_cluster() {
+            // This compaction removes nothing. `raise` makes a compaction unconditional, so it is never rejected. It
+            // needs the same feature level as a plan, so committing it raises the cluster's level.
             let no_op = Command::Forget(v1::Forget { before: 0, raise: true });
             if self.propose(no_op, OnFollower::ForwardAndRetry, Deadline::now() + CALL_TIMEOUT_MAX).await.is_ok() {
                 if self.consensus().membership().members.len() > 1 {
@@ -310,8 +328,9 @@ impl Engine {
         }
     }
 
-    /// Checks a request against `etcd.request_bytes_max`. A raised limit applies only while every member has a name:
-    /// versions that predate member names could not receive the log entry.
+    /// Checks a request against `etcd.request_bytes_max`. A limit above the default applies only if no started member
+    /// runs an older release, which could not receive so large a log entry. A member is known to run a newer release if
+    /// it has published an etcd member name in its `application_address`.
     pub(super) fn check_request_size(&self, bytes: usize) -> Result<(), EngineError> {
         let is_current = |(member, _): &(Member, bool)| {
             !member.has_started() || EtcdMemberInfo::parse(&member.application_address).is_some()
@@ -323,6 +342,7 @@ impl Engine {
         if bytes > max { Err(EngineError::TooLarge { bytes, max: max as u64 }) } else { Ok(()) }
     }
 
+    /// Limits how many plans read past revisions at the same time.
     async fn acquire_past_plan_slot(&self, deadline: Deadline) -> Result<SemaphorePermit<'_>, EngineError> {
         let slot = tokio::time::timeout_at(deadline, self.inner.past_plan_slots.acquire()).await;
         slot.ok().and_then(Result::ok).ok_or_else(|| deadline_exceeded(WAITING_IN_QUEUE))
@@ -335,6 +355,7 @@ impl Engine {
         mut allowance: MemoryAllowance,
         deadline: Deadline,
     ) -> Result<Vec<v1::Selected>, EngineError> {
+        // A smaller allowance is only the first attempt, after which `AnswerTooLarge` makes the caller retry with more.
         let is_last_attempt = allowance.bytes_max >= PLAN_PAST_BYTES_MAX;
         allowance.bytes_max = allowance.bytes_max.min(PLAN_PAST_BYTES_MAX);
         let mut all = Vec::with_capacity(selections.len());

@@ -11,6 +11,19 @@
 //!
 //! Writes, linearizable reads and lease reads then wait until every overdue lease has expired: see `lease::expiry`.
 
+// admin          members, status, alarms, backups, compaction and consistency checks
+// auth           authentication (a request's `Caller`, a JWT `Issuer`), authorization and the audit log
+// availability   readiness, and the errors of a node that cannot serve a request
+// custom         the engine for an application's state machine whose commands are opaque bytes
+// etcd           the operations behind etcd's API
+// headroom       rejects writes that would exhaust a voter's disk or memory
+// lease          leases: their requests, keep-alive streams, renewal and expiry
+// machine        submits the commands of an application's typed state machine, and runs its tasks on the leader
+// operation      each operation of the protocol, and how it is executed; `OPERATIONS` names their unary methods
+// pipeline       one client's stream of concurrent operations. A `Message` is a batch of responses, `AnswerCount`
+//                counts them for the metrics, and `ENVELOPE_BYTES` is the size of gRPC's message prefix
+// read, write    the read path, with the memory pools for unsent responses, and the write path
+
 mod admin;
 mod auth;
 mod availability;
@@ -108,7 +121,8 @@ pub struct EngineConfig {
     pub history_retention: Option<Duration>,
     /// How often the leader runs a consistency check of the members' states; `None`: only on request.
     pub check_interval: Option<Duration>,
-    /// Directories whose size is part of the status. The first one is marked if the node's state has diverged.
+    /// Directories whose size is part of the status. If a consistency check finds that this node's state has diverged
+    /// from the others', that is recorded in the first directory.
     pub data_directories: Vec<PathBuf>,
 }
 
@@ -146,9 +160,13 @@ struct Inner {
     tuning: Tuning,
     /// The storage quota; 0: there is none.
     store_bytes_max: AtomicU64,
+    /// Proposes the log entries that expire leases and sessions when no other entries flow.
     expirer: Expirer,
+    /// The lease renewals that the leader has confirmed from memory, without a log entry.
     lease_keeper: Arc<LeaseKeeper>,
+    /// Batches the lease renewals that do go through the log.
     renewals: Renewals,
+    /// For each lease that backs a distributed lock, the client that was last confirmed as the lock's holder.
     holders: Mutex<LockHolders>,
     /// Limits the concurrent reads whose responses may be large.
     range_slots: Arc<Semaphore>,
@@ -156,14 +174,20 @@ struct Inner {
     past_range_slots: Arc<Semaphore>,
     /// Limits the concurrent plans that read past revisions: they hold a part of their response between two reads.
     past_plan_slots: Semaphore,
+    /// Bounds the memory of responses that are not sent yet.
     responses: ResponsePools,
+    /// Slows down clients whose forwarded writes make this follower fall behind.
     pacing: Pacing,
+    /// Tracks the members' free disk space and memory, and rejects writes that would exhaust them.
     headroom: Arc<Headroom>,
+    /// Samples of which revision was current at which store time, for compaction by age.
     revision_times: Arc<RevisionTimes>,
+    /// The consistency checks, which compare hashes of the members' states.
     checks: Checks,
     backups: Backups,
     logins: PasswordAuth,
-    /// The Unix second in which the authentication dry run last logged a denial.
+    /// In its dry-run mode, RBAC logs the requests that it would deny, but allows them. This is the Unix second of the
+    /// last such log line.
     dry_run_logged_at: AtomicU64,
     /// Unset: there is no audit log.
     audit: OnceLock<Audit>,
@@ -198,6 +222,7 @@ impl Engine {
         metrics: Arc<Metrics>,
     ) -> Self {
         let inner = |engine: &Weak<Inner>| {
+            // `poison` holds the node's fatal error. Its `guard` turns a panic of the named task into that error.
             let poison = consensus.poison();
             let mut tasks = JoinSet::new();
             let watches =
@@ -213,6 +238,7 @@ impl Engine {
                 tasks.spawn(poison.guard("history compaction", compactor.run()));
             }
             let store = Arc::downgrade(&kv);
+            // Unsent responses may keep overwritten values alive, so the pools track how much was overwritten.
             let replaced = move || store.upgrade().map_or(0, |kv| kv.replaced_bytes());
             let responses = ResponsePools::new(replaced, &metrics);
             tasks.spawn(poison.guard("the response memory pool", responses.clone().run()));
@@ -227,6 +253,7 @@ impl Engine {
                 tasks.spawn(poison.guard("the periodic consistency check", checking));
             }
             tasks.spawn(poison.guard("alarm monitoring", admin::alarms::publish_periodically(engine.clone())));
+            // Registers the counters of the consistency checks.
             metrics.compares_states();
             let checks = Checks::new(consensus.clone(), metrics.clone());
             let backups = Backups::new(metrics.clone(), config.data_directories.first());
@@ -265,7 +292,10 @@ impl Engine {
             }
         };
         let engine = Self { inner: Arc::new_cyclic(inner), caller: None };
+        // Install the handler for requests that followers forward.
         engine.serve_forwarded();
+        // A member without a quorum checks a password against its possibly stale copy, and issues a *provisional*
+        // token. This task tracks when this member is up to date again, and may accept such tokens for reads.
         engine.start_provisional_token_task();
         engine.publish_alarms();
         engine
@@ -334,6 +364,7 @@ impl Engine {
         self.inner.consensus.leader()
     }
 
+    /// The header of a response at `revision`. Its *epoch* counts the cluster's restores from a backup.
     pub(crate) fn header(&self, revision: Revision) -> Option<v1::ResponseHeader> {
         self.header_in(self.inner.kv.with_store(|store| store.state().epoch), revision)
     }
@@ -369,6 +400,7 @@ impl fmt::Debug for Engine {
 #[inline]
 fn header(consensus: &Consensus, epoch: Epoch, revision: Revision) -> Option<v1::ResponseHeader> {
     Some(v1::ResponseHeader {
+        // 0 until this node knows its cluster's ID.
         cluster_id: consensus.cluster_id().unwrap_or(0),
         epoch: epoch.get(),
         revision: revision.get(),
@@ -380,7 +412,8 @@ fn header(consensus: &Consensus, epoch: Epoch, revision: Revision) -> Option<v1:
 /// Fails the node once the state machine can no longer write to disk. Applying the next entry would detect that too,
 /// but there may be no entry for a long time.
 async fn fail_on_write_error(kv: Weak<KvStateMachine>, poison: Poison) {
-    // An installed snapshot brings its own history, and the channel of the old one closes.
+    // The failure channel belongs to the history on disk. Installing a snapshot replaces the history and closes that
+    // channel, so the loop subscribes again.
     while let Some(mut failure) = kv.upgrade().map(|kv| kv.failure()) {
         if let Ok(failure) = failure.wait_for(Option::is_some).await
             && let Some(failure) = failure.clone()

@@ -1,7 +1,7 @@
 //! Every operation of the protocol: its messages, its unary method, and how the engine executes it.
 //!
-//! Unary requests, pipelines, requests that another member forwards, and embedding applications all come through here.
-//! So an operation has the same checks and the same response on every path:
+//! Unary requests, pipelines (streams of concurrent operations), requests that another member forwards, and embedding
+//! applications all come through here. So an operation has the same checks and the same response on every path:
 //!
 //! ```text
 //!           ┌─ Command ── propose ─────► the log ─────┐
@@ -47,7 +47,8 @@ pub(super) enum Query {
     Txn(Box<v1::TxnRequest>),
 }
 
-/// Generates the engine's methods and the dispatch functions from the table below.
+/// Generates the engine's methods and the dispatch functions from the table below. Each method returns through
+/// `return_cooperatively`, which yields if the caller's task has run for too long.
 macro_rules! operations {
     (
         commands { $(
@@ -265,7 +266,8 @@ macro_rules! operations {
 }
 
 operations! {
-    // Named after their commands. `session` marks a command that a client session makes exactly-once.
+    // Each row is `Variant = engine_method(Request) -> Response, "gRPC method"`. The variants are named after their
+    // commands. `session` marks a command that a client session makes exactly-once.
     commands {
         /// Writes one key.
         Put = put(PutRequest session) -> PutResponse, "Kv/Put";
@@ -288,7 +290,8 @@ operations! {
         /// Closes a session.
         SessionClose = close_session(SessionCloseRequest) -> SessionCloseResponse, "Session/Close";
     }
-    // Named after the methods of `Store` that evaluate them. The last column validates a request.
+    // Each engine method has the name of the method of `Store` that evaluates the query. The last column validates a
+    // request.
     queries {
         /// Reads one key.
         Get = get(GetRequest) -> GetResponse, "Kv/Get", kv::validate_get;
@@ -339,7 +342,11 @@ impl Engine {
         let permitted = match request {
             // These two requests must work without a quorum, so they are authorized against the local state.
             Request::Members(_) | Request::Status(_) => self.authorize_keyless_request(&request).map(drop),
+            // Permissions on this member may be stale. `linearizably` catches up with the leader before it decides, and
+            // `retry_denial_after_catch_up` does so only after a denial.
             Request::ChangeAccess(_) => self.authorize_admin_linearizably(deadline).await,
+            // These may write no log entry that is authorized again when it is applied. So only a leader that is known
+            // to be current, by its leader lease or by a quorum, may permit them.
             Request::ChangeMember(_) | Request::TransferLeadership(_) | Request::Compact(_) => {
                 self.retry_denial_after_catch_up(deadline, || {
                     self.authorize_as_confirmed_leader(deadline, || self.authorize_admin())
@@ -351,9 +358,9 @@ impl Engine {
                     .await
             }
         };
-        let writes_own_line = matches!(request, Request::Login(_) | Request::ChangeAccess(_) | Request::Compact(_));
+        let audits_itself = matches!(request, Request::Login(_) | Request::ChangeAccess(_) | Request::Compact(_));
         let done = match permitted {
-            Ok(()) if writes_own_line => return self.run_other(request, deadline).await,
+            Ok(()) if audits_itself => return self.run_other(request, deadline).await,
             Ok(()) => self.run_other(request, deadline).await,
             Err(error) => Err(error),
         };
@@ -373,6 +380,7 @@ impl Engine {
     pub(super) async fn read_unaudited(&self, query: Query, deadline: Deadline) -> Result<Reply, EngineError> {
         query.check()?;
         let options = query.options();
+        // Pass the read barrier, and learn whether the read is of the current store or of the history.
         match self.wait_for_read_point(self.effective_consistency(options.consistency())?, options, deadline).await?.0 {
             ReadPoint::Current(store) => {
                 self.authorize_key_access(&store, query.keys())?;
@@ -419,6 +427,7 @@ fn check_txn(request: &v1::TxnRequest) -> Result<(), EngineError> {
     Ok(kv::validate_txn(request)?)
 }
 
+/// A deep copy of a message, whose `Bytes` fields no longer point into the buffer in which it arrived.
 fn detached<M: Message + Default>(message: M) -> M {
     // Decoding never fails, because the message was encoded a moment ago.
     M::decode(Bytes::from(message.encode_to_vec())).unwrap_or(message)

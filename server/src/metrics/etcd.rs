@@ -48,7 +48,7 @@ const HANDLING_SECONDS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1
 /// etcd's methods by their paths, such as `etcdserverpb.KV/Put`.
 static METHODS: LazyLock<BTreeMap<&'static str, GrpcMethod>> = LazyLock::new(|| {
     let labelled = |method: MethodDescriptor| {
-        // Made once, for as long as the process runs.
+        // The labels must be `'static`. Leaking is harmless, because this table is built only once.
         let path: &'static str = format!("{}/{}", method.parent_service().full_name(), method.name()).leak();
         let (grpc_service, grpc_method) = path.split_once('/')?;
         let grpc_type = match (method.is_client_streaming(), method.is_server_streaming()) {
@@ -113,6 +113,7 @@ impl Metrics {
     pub(crate) fn for_config(config: &RaftNodeConfig) -> Self {
         let mut metrics = Self::new();
         if config.metrics.etcd_names {
+            // A `max_bytes` of 0 means that there is no storage quota.
             metrics.add_etcd_names(config.store.max_bytes != 0);
         }
         metrics
@@ -131,7 +132,7 @@ impl Metrics {
         ] {
             registry.register(name, help, gauge.clone());
         }
-        // etcd's alerts would take 0 for a quota that is exceeded.
+        // Without a quota, the gauge is 0 and is left out: etcd's alerts would read 0 as a quota that is exceeded.
         if has_quota {
             registry.register("etcd_server_quota_backend_bytes", "Storage quota", self.store_max_bytes.clone());
         }
@@ -183,7 +184,8 @@ impl EtcdMetrics {
         }
     }
 
-    /// Sets the values that are read at the time of a scrape, and for which the released `Figures` has no field.
+    /// Sets the values that are read at a scrape. `puts` and `deletes` are running totals. These values are not in
+    /// `Figures` with the other gauges, because adding a field to that public struct would break its users.
     pub(crate) fn set_scrape_values(&self, is_learner: bool, (puts, deletes): (u64, u64)) {
         self.is_learner.set(i64::from(is_learner));
         self.puts.inner().fetch_max(puts, Ordering::Relaxed);
@@ -198,7 +200,8 @@ impl EtcdMetrics {
     pub(crate) fn call_ended(&self, method: GrpcMethod, code: usize, elapsed: Duration) {
         let grpc_code = CODES.get(code).copied().unwrap_or("Unknown");
         self.handled.get_or_create(&HandledLabels { grpc_code, method }).inc();
-        // Waiting for a lock is not slowness, and would fire etcd's alert for slow requests.
+        // `Lock` and `Campaign` wait for other clients by design. Recording their latency would fire etcd's alert for
+        // slow requests.
         if method.is_unary() && !["Lock", "Campaign"].contains(&method.grpc_method) {
             self.handling.get_or_create(&method).observe(elapsed.as_secs_f64());
         }
@@ -215,6 +218,7 @@ mod tests {
     use super::*;
     use crate::metrics::Figures;
 
+    /// A `quota` of 0 means no storage quota.
     fn metrics(etcd_names: bool, quota: u64) -> Metrics {
         let mut config = RaftNodeConfig::default();
         (config.metrics.etcd_names, config.store.max_bytes) = (etcd_names, quota);
@@ -230,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn the_document_lists_exactly_the_series_that_the_setting_exports() {
+    fn exported_etcd_metrics_match_documentation() {
         let all = metrics(true, 1 << 30);
         let method = GrpcMethod::from_path("etcdserverpb.KV/Put").unwrap();
         all.etcd().unwrap().call_ended(method, 0, Duration::ZERO);
@@ -243,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_leader_of_a_new_term_is_a_leader_change() {
+    fn leader_change_is_counted_once_per_term() {
         let metrics = metrics(true, 0);
         let etcd = metrics.etcd().unwrap();
         for (term, has_leader, changes) in [(Some(2), 1, 1), (None, 0, 1), (Some(2), 1, 1), (Some(4), 1, 2)] {

@@ -14,17 +14,18 @@ impl Metrics {
         self.memory_headroom.set(saturating(bytes));
     }
 
-    /// As the leader, this node compacted the history before its retention was over.
+    /// As the leader, this node compacted the history before its retention period was over, because a member was low on
+    /// disk space.
     pub(crate) fn count_early_compaction(&self) {
         self.early_compactions.inc();
     }
 
-    /// A large read has to wait for a memory permit.
+    /// A large read has to wait, because the node's memory budget for responses is used up.
     pub(crate) fn response_delayed(&self) {
         self.responses_delayed.inc();
     }
 
-    /// Stalled responses were aborted.
+    /// Large responses were aborted, because their clients read them too slowly.
     pub(crate) fn responses_aborted(&self, responses: usize) {
         self.responses_aborted.inc_by(responses as u64);
     }

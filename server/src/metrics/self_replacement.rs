@@ -1,5 +1,6 @@
-//! The metrics of self-replacement (`cluster.self_replacement`), in which a node whose data is lost or corrupt asks the
-//! leader to replace its old membership.
+//! The metrics of self-replacement (`cluster.self_replacement`). A node whose data is lost or corrupt starts empty, and
+//! asks the leader to accept it in place of the member with its node ID. The leader demotes that member to a learner,
+//! records the new data directory, and promotes the member again once it has caught up.
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -16,11 +17,12 @@ pub(crate) enum ReplacementStep {
     Quarantined,
     /// This node has asked to replace a member.
     Requested,
-    /// As the leader, this node has rejected a request, or has found another reason to reject it.
+    /// As the leader, this node has rejected a replacement request. The same request counts again if the reason for its
+    /// rejection changes.
     Rejected,
     /// As the leader, this node has demoted the lost member.
     Demoted,
-    /// As the leader, this node has recorded the new data directory.
+    /// As the leader, this node has recorded the incarnation of the new data directory in the membership.
     Replaced,
 }
 

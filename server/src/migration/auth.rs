@@ -82,6 +82,7 @@ impl Auth {
         let (mut auth, mut revision) = (Self { is_enabled: false, users: Vec::new(), roles: BTreeMap::new() }, 1);
         for record in records {
             match v1::StoredAccess::decode(&record[..])?.record {
+                // The record that says whether authentication is enabled, and holds the auth revision.
                 Some(Record::Switch(switch)) => {
                     (auth.is_enabled, revision) = (switch.mode() == AccessMode::On, switch.access_revision);
                 }
@@ -129,8 +130,8 @@ impl Auth {
         })
     }
 
-    /// Reports the passwords that [`from_store_records`](Self::from_store_records) has left out, and that were not set
-    /// in etcd.
+    /// A warning, during a restore from etcd, about users that should have a password and have none. That happens if
+    /// the data was once exported from d-engine, which leaves the passwords out, and they were not set again in etcd.
     pub(super) fn missing_passwords_warning(&self) -> Option<String> {
         let needs_password = |user: &&User| user.options.as_ref().is_some_and(|options| !options.no_password);
         let lost: Vec<_> = self.users.iter().filter(needs_password).filter(|user| user.password.is_empty()).collect();
@@ -207,6 +208,8 @@ impl User {
         (!has_none).then_some(&self.password)
     }
 
+    /// Converts the user's bcrypt hash into d-engine's stored password, which includes the salt of the user's auth
+    /// tokens. The salt is derived from `seed`, so that members that are restored separately store the same salt.
     fn password(&self, seed: &hmac::Key) -> Result<Option<v1::Password>, AccessError> {
         let Some(hash) = self.hash() else { return Ok(None) };
         let derived = hmac::sign(seed, format!("token salt of {}", self.name).as_bytes());
@@ -221,6 +224,8 @@ impl Role {
     fn grants(&self) -> impl Iterator<Item = v1::Grant> {
         let mut ranges: BTreeMap<(Bytes, Bytes), (bool, bool)> = BTreeMap::new();
         for etcd::Permission { perm_type, key, range_end } in &self.permissions {
+            // In etcd, an empty end means the single key, and `\0` means no upper bound. In d-engine, the end is always
+            // exclusive, and an empty end means no upper bound.
             let end = match &range_end[..] {
                 [] => Bytes::from([&key[..], &[0]].concat()),
                 [0] => Bytes::new(),
@@ -248,6 +253,7 @@ pub(crate) fn grant_to_etcd_permission(grant: v1::Grant) -> etcd::Permission {
         _ => Type::Read,
     };
     let v1::KeyRange { start: key, end } = grant.range.unwrap_or_default();
+    // For etcd, a single key has an empty end, and a range without an upper bound has the end `\0`.
     let range_end = match &end[..] {
         _ if end.strip_suffix(&[0]) == Some(&key[..]) => Bytes::new(),
         [] => Bytes::from_static(&[0]),

@@ -38,7 +38,8 @@ const LEAF_PAGE: u16 = 2;
 const BUCKET_ELEMENT: u32 = 1;
 /// A branch has at least two children, so no file is large enough for a deeper tree.
 const DEPTH_MAX: usize = 64;
-/// bbolt splits a page of more than four values, and etcd advises against values above 10 MiB.
+/// The size limit for a page with its overflow pages. Real pages stay far below it: bbolt splits an oversized page that
+/// has more than four values, and etcd advises against values above 10 MiB.
 const NODE_BYTES_MAX: u64 = 256 << 20;
 
 /// How many bytes of a file [`is_etcd_snapshot`] needs.
@@ -85,6 +86,7 @@ impl Bolt {
             Meta::decode(&page)
                 .ok_or_else(|| MigrationError::corrupt(path, format!("the meta page at byte {offset} is invalid")))
         };
+        // bbolt's commits alternate between two meta pages. The page with the higher transaction ID is current.
         let first = read_meta(0)?;
         let second = read_meta(first.page_bytes)?;
         let meta = if second.transaction > first.transaction { second } else { first };
@@ -130,9 +132,11 @@ impl Bolt {
         mut visit: impl FnMut(Bytes, Bytes, u64) -> Result<(), MigrationError>,
     ) -> Result<(), MigrationError> {
         let Some(Bucket(stored)) = self.bucket(bucket)? else { return Ok(()) };
+        // The elements are plain key-value pairs, whose flags are 0.
         let mut walk = Walk::new(self, 0, &mut visit);
         let invalid = || self.corruption_error(format!("the header of bucket {bucket} is invalid"));
         let root = stored.get(..BUCKET_HEADER_BYTES).ok_or_else(invalid)?.get_u64_le();
+        // Root page 0 marks an inline bucket, whose only leaf follows the header. Other trees start at depth 0.
         if root != 0 {
             return walk.page(root, 0);
         }
@@ -221,16 +225,17 @@ impl<'a> Walk<'a> {
     #[expect(clippy::cast_possible_truncation, reason = "sizes are at most NODE_BYTES_MAX, and a word has 64 pages")]
     fn read(&mut self, id: u64) -> Result<Bytes, MigrationError> {
         let Bolt { file, path, meta: Meta { page_bytes, pages, .. } } = self.bolt;
+        // Pages 0 and 1 are the meta pages.
         if !(2..*pages).contains(&id) {
             return Err(self.bolt.corruption_error(format!("it refers to page {id}, but has {pages} pages")));
         }
         let mut node = vec![0; *page_bytes as usize];
         file.read_exact_at(&mut node, id * page_bytes).map_err(io_error("read", path))?;
-        let (stored_id, span) = ((&node[..8]).get_u64_le(), u64::from((&node[12..]).get_u32_le()) + 1);
-        if stored_id != id || span > pages - id || span * page_bytes > NODE_BYTES_MAX {
+        let (stored_id, page_count) = ((&node[..8]).get_u64_le(), u64::from((&node[12..]).get_u32_le()) + 1);
+        if stored_id != id || page_count > pages - id || page_count * page_bytes > NODE_BYTES_MAX {
             return Err(self.bolt.corruption_error(format!("the header of page {id} is invalid")));
         }
-        for page in id..id + span {
+        for page in id..id + page_count {
             let (word, bit) = ((page / 64) as usize, 1 << (page % 64));
             if word >= self.seen.len() {
                 self.seen.resize(word + 1, 0);
@@ -240,10 +245,10 @@ impl<'a> Walk<'a> {
             }
             self.seen[word] |= bit;
         }
-        node.resize((span * page_bytes) as usize, 0);
+        node.resize((page_count * page_bytes) as usize, 0);
         let overflow = &mut node[*page_bytes as usize..];
         file.read_exact_at(overflow, (id + 1) * page_bytes).map_err(io_error("read", path))?;
-        self.read_bytes += span * page_bytes;
+        self.read_bytes += page_count * page_bytes;
         Ok(node.into())
     }
 }
@@ -266,7 +271,9 @@ impl Node {
         let (kind, count) = (header.get_u16_le(), usize::from(header.get_u16_le()));
         let mut end = PAGE_HEADER_BYTES + count * ELEMENT_BYTES;
         let elements = page.get(PAGE_HEADER_BYTES..end)?.chunks(ELEMENT_BYTES).enumerate();
-        // bbolt writes the data of the elements contiguously. A position is relative to its element.
+        // `take` returns the next `bytes` of the page, for the element `index`. bbolt writes keys and values
+        // contiguously, so a key's stored `position`, which is relative to its element's header, must point at exactly
+        // those bytes. A value has no stored position.
         let mut take = |index: usize, position: Option<u32>, bytes: u32| {
             let start = end;
             let expected = start - PAGE_HEADER_BYTES - index * ELEMENT_BYTES;

@@ -1,8 +1,9 @@
 //! Converts an etcd data directory that `etcdutl snapshot restore` has written into a d-engine data directory. This is
-//! possible only if no etcd has joined a leader with that directory since the restore.
+//! possible only if no etcd has appended a log entry to that directory since the restore.
 //!
-//! All members of such a cluster have the same data, so each can convert its own directory. The WAL identifies this
-//! state: it has one entry for each member, a snapshot record for the last of them, and nothing else.
+//! Until then, all members of the restored cluster have the same data, so each can convert its own directory. etcd's
+//! WAL shows that state: its only log entries add the members, one entry each, and its snapshot record has the index of
+//! the last of these entries.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -19,6 +20,7 @@ use super::{EtcdData, Migrated, MigrationError, RestoreOptions};
 use crate::backup::io_error;
 use crate::config::{LogEngine, MemberUrl};
 
+/// `raftpb.EntryConfChange`: the kind of a log entry that changes the membership.
 const MEMBER_ENTRY: i32 = 1;
 
 /// `etcdserverpb.Metadata`
@@ -46,7 +48,9 @@ pub(crate) struct EtcdutlRestore {
     node_id: NodeId,
     members: BTreeMap<NodeId, String>,
     names: BTreeMap<NodeId, String>,
-    /// The time at which the WAL was written or copied here, in Unix seconds, as a Raft term.
+    /// The time at which the WAL was written or copied here, in Unix seconds. It serves as a Raft term: the restored
+    /// member does not vote for a candidate whose log ends in an earlier term, which is left over from an earlier
+    /// restore.
     pub(crate) restored_at: Term,
     /// etcd's cluster ID, which etcdutl derives from the members and its `--initial-cluster-token`.
     cluster_id: u64,
@@ -59,7 +63,9 @@ impl EtcdutlRestore {
     /// If the WAL is missing, corrupt or unreadable.
     pub(crate) fn find(member: &Path, wal: Option<&Path>) -> Result<Option<Self>, MigrationError> {
         let files = wal::files_with_entries_after(wal.unwrap_or(&member.join("wal")), 0)?;
+        // A restore leaves exactly one WAL file, which begins at index 0.
         let [(0, file)] = &files[..] else { return Ok(None) };
+        // `entries` counts the log entries, and `snapshot` is the index in the last snapshot record.
         let (mut metadata, mut members, mut entries, mut snapshot) = (Metadata::default(), BTreeMap::new(), 0, 0);
         let (previous_checksum, is_last_file) = (None, true);
         wal::read_records(file, previous_checksum, is_last_file, |record| {
@@ -75,7 +81,7 @@ impl EtcdutlRestore {
             Ok(())
         })?;
         // Uses ctime, because a copy of the directory that is restored a second time would keep its mtime.
-        let changed = file.metadata().map_err(io_error("read", file))?.ctime();
+        let ctime_seconds = file.metadata().map_err(io_error("read", file))?.ctime();
         // Node IDs follow the order of the names, as in `d-engine etcd`.
         let numbered = || (1..).map(NodeId).zip(members.values());
         let this_member = numbered().find(|(_, (id, _))| *id == metadata.member_id);
@@ -84,7 +90,7 @@ impl EtcdutlRestore {
             node_id,
             members: numbered().map(|(id, (_, address))| (id, address.clone())).collect(),
             names: (1..).map(NodeId).zip(members.keys().cloned()).collect(),
-            restored_at: Term(changed.unsigned_abs()),
+            restored_at: Term(ctime_seconds.unsigned_abs()),
             cluster_id: metadata.cluster_id,
         }))
     }
@@ -94,6 +100,7 @@ impl EtcdutlRestore {
     pub(crate) fn convert(self, into: &Path, log_engine: LogEngine) -> Result<Migrated, MigrationError> {
         let file = File::open(&self.database).map_err(io_error("open", &self.database))?;
         let verify_checksum = true;
+        // The empty closures, here and below, ignore progress reports.
         let data = EtcdData::open(file, &self.database, verify_checksum, &mut |_, _, _| {})?;
         let options = RestoreOptions {
             cluster_token: format!("{:x}", self.cluster_id),

@@ -1,5 +1,7 @@
-//! Exports a checkpoint of d-engine's store as a file in etcd's snapshot format. [`source`](super::source) describes
-//! the buckets.
+//! Exports a checkpoint (a point-in-time copy) of d-engine's store as a file in etcd's snapshot format: a bbolt
+//! database, followed by its SHA-256. The bucket `key` holds the history in revision order, and other buckets hold
+//! leases, users, roles and metadata. One more bucket, which etcd ignores, holds the `BackupExtension`: the data that
+//! d-engine needs in addition to restore the file as a backup.
 //!
 //! The file names no version and no members: `etcdutl snapshot restore` adds the members, and etcd rejects a file whose
 //! version is newer than its own.
@@ -54,11 +56,15 @@ pub(crate) fn write_etcd_database(backup: &Backup, out: &mut dyn BackupOutput) -
     Ok(())
 }
 
+/// Writes the database and returns warnings. It takes two passes, because a bbolt file begins with its layout (the root
+/// page and the page count), which is known only once all pages are laid out.
 fn export(
     checkpoint: &CheckpointReader,
     manifest: &v1::ArchiveManifest,
     out: &mut dyn BackupOutput,
 ) -> Result<Vec<String>, BackupError> {
+    // Sorts the key versions by revision, and notes the encoded size of each for the dry run. `check_open` fails if the
+    // export is no longer wanted.
     let sorted = checkpoint
         .sort_by_revision(|version| out.check_open().map(|()| key_value(version).encoded_len()).map_err(write_error))?;
     let unknown_layout = None;
@@ -83,14 +89,14 @@ fn write(
     let mut writer = Writer::begin(out, layout.unwrap_or_default()).map_err(write_error)?;
 
     let (mut changes, mut last_revision, mut sub_revision) = (0, Revision(0), 0);
-    checkpoint.for_each(sorted, |listed| {
-        sub_revision = if listed.revision == last_revision { sub_revision + 1 } else { 0 };
-        (changes, last_revision) = (changes + 1, listed.revision);
+    checkpoint.for_each(sorted, |change| {
+        sub_revision = if change.revision == last_revision { sub_revision + 1 } else { 0 };
+        (changes, last_revision) = (changes + 1, change.revision);
         let value = match layout {
-            Some(_) => key_value(&checkpoint.read(&listed)?).encode_to_vec(),
-            None => vec![0; listed.size],
+            Some(_) => key_value(&checkpoint.read(&change)?).encode_to_vec(),
+            None => vec![0; change.size],
         };
-        writer.put(revision_key(last_revision, sub_revision, listed.is_deletion), value).map_err(write_error)
+        writer.put(revision_key(last_revision, sub_revision, change.is_deletion), value).map_err(write_error)
     })?;
     // If the revision has jumped past the last change, adds an empty tombstone at the current revision, because etcdutl
     // reads the revision from the last entry, even when it bumps the revision.
@@ -101,6 +107,8 @@ fn write(
     writer.end_bucket("key").map_err(write_error)?;
 
     let invalid = |error: prost::DecodeError| write_error(io::Error::other(error));
+    // The fingerprint is a hash by which a later restore detects whether etcd has changed the file. `access` collects
+    // the store's records of users and roles.
     let (mut fingerprint, mut access) = (Fingerprint::new(changes, last_revision), BTreeMap::new());
     checkpoint.for_each_record(|key, record| match key {
         RecordKey::Lease(id) => {
@@ -114,6 +122,7 @@ fn write(
             access.insert(number, record.to_vec());
             Ok(())
         }
+        // Client sessions are not exported, because every restore ends them.
         RecordKey::Session(_) => Ok(()),
     })?;
     writer.end_bucket("lease").map_err(write_error)?;

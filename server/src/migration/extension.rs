@@ -1,5 +1,6 @@
-//! d-engine's additions to a snapshot in etcd's format, which make it a complete backup: one record in a separate
-//! bucket, and two fields of each lease. etcd ignores them.
+//! d-engine's additions to a snapshot in etcd's format (a bbolt file), which make it a complete backup: one record in a
+//! separate bucket, and two fields of each lease (its exact TTL, and whether a put with a TTL created it). etcd ignores
+//! them.
 //!
 //! etcd also never removes them:
 //! ```text
@@ -22,11 +23,11 @@ pub(super) const BUCKET: &str = "d-engine";
 pub(super) const KEY: &str = "backup";
 /// The record's format version. Raise it for any change that an older version must not ignore.
 pub(super) const FORMAT: u32 = 1;
-/// The largest valid epoch, lease ID or session ID. It is far above any real value, and far enough from an overflow for
-/// the restored cluster to keep counting.
+/// The largest valid restore epoch (a number that grows when a cluster is restored), lease ID or session ID. It is far
+/// above any real value, and far enough from an overflow for the restored cluster to keep counting.
 const COUNTER_MAX: u64 = 3 << 62;
 
-/// The record. Sessions are left out, because every restore ends them.
+/// The record in d-engine's bucket. Client sessions are left out, because every restore ends them.
 #[derive(Message)]
 #[prost(skip_debug)]
 pub(super) struct BackupExtension {
@@ -35,15 +36,18 @@ pub(super) struct BackupExtension {
     /// The backup's manifest, without its list of files.
     #[prost(message, required, tag = "2")]
     pub(super) manifest: v1::ArchiveManifest,
+    // The `Fingerprint` of the data that etcd reads, as d-engine wrote it.
     #[prost(bytes = "vec", tag = "3")]
     pub(super) fingerprint: Vec<u8>,
+    // The last lease ID and the last session ID that the cluster had assigned.
     #[prost(uint64, tag = "4")]
     pub(super) last_lease: u64,
     #[prost(uint64, tag = "5")]
     pub(super) last_session: u64,
+    // The cluster's feature level, which says what commands a member must support.
     #[prost(uint32, tag = "6")]
     pub(super) feature_level: u32,
-    /// The store's records of users and roles, by their numbers.
+    /// The store's records of users and roles, by the numeric ID of the user or role.
     #[prost(btree_map = "uint64, bytes", tag = "7")]
     pub(super) access: BTreeMap<u64, Vec<u8>>,
 }
@@ -76,7 +80,8 @@ impl BackupExtension {
         Ok(Some(extension))
     }
 
-    /// Whether the file still matches the fingerprint. Its history has this many `changes`, up to the revision `last`.
+    /// Whether the file still matches the fingerprint. `changes` is the number of key changes in the file's history,
+    /// and `last` is the history's last revision.
     pub(super) fn matches_fingerprint(
         &self,
         bolt: &Bolt,
@@ -94,7 +99,8 @@ impl BackupExtension {
     }
 }
 
-/// A hash that changes with every write by etcd, but not with a restore by `etcdutl`.
+/// A hash of the history's length and last revision, and of the leases, users and roles. It changes with every write by
+/// etcd, but not with a restore by `etcdutl`.
 pub(super) struct Fingerprint(Context);
 
 impl Fingerprint {

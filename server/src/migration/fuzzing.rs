@@ -24,11 +24,13 @@ pub fn database(buckets: &[Bucket]) -> io::Result<Vec<u8>> {
         writer.finish()
     };
     let mut file = Vec::new();
+    // The inner call is a dry run that computes the page layout, with which the real file begins.
     write(write(Layout::default(), &mut io::sink())?, &mut file)?;
     Ok(file)
 }
 
-/// The fingerprint of a backup with these buckets of leases, users and roles, and `changes` up to the revision `last`.
+/// The hash by which d-engine detects that etcd has changed a backup. `buckets` hold the leases, users and roles, and
+/// the history has `changes` entries, up to the revision `last`.
 pub fn fingerprint(buckets: &[Bucket], changes: u64, last: Revision) -> Vec<u8> {
     let mut fingerprint = Fingerprint::new(changes, last);
     buckets.iter().flat_map(|(_, entries)| entries).for_each(|(key, value)| fingerprint.add(key, value));

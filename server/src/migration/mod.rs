@@ -2,15 +2,15 @@
 //! a node, and a backup into a snapshot. It needs no etcd and no network, and never modifies its input.
 //!
 //! ```text
-//! bolt      the format of the file
-//! source    etcd's keys, leases and metadata in that file
-//! auth      users and roles
-//! wal       the writes that the file lacks
-//! large     values above the default limits
-//! extension d-engine's additions to the files that it writes
-//! restore   the new node
-//! etcdutl   a data directory that etcd's tool has restored
-//! export    a snapshot for etcd
+//! bolt      the format of etcd's database file (bbolt); its first `SIGNATURE_BYTES` identify such a file
+//! source    reads and validates etcd's keys, leases and metadata in the database (`EtcdData`)
+//! auth      converts users and roles
+//! wal       reads the writes that are in etcd's WAL, but not yet in its database
+//! large     finds values above d-engine's default request size limit, to warn the operator
+//! extension d-engine's additions to the etcd snapshots that it writes, such as the `backup_manifest`
+//! restore   creates the new node's data directory, with the result `Migrated`
+//! etcdutl   converts a data directory that `etcdutl snapshot restore` has written
+//! export    writes a d-engine backup as an etcd snapshot, with the result `Converted`
 //! ```
 
 mod auth;

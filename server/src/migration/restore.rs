@@ -3,12 +3,14 @@
 //! As with etcd, every member is restored on its own machine. The members must arrive at the same state, cluster ID and
 //! incarnations (the IDs of their data directories) without communicating, so these are derived from the data and the
 //! options. Members that were restored from different data therefore belong to different clusters, and reject each
-//! other. For members that were restored from the same data at different times, see `consensus::election::restored`.
+//! other. A member that is left over from an earlier restore of the same data has the same IDs; a vote restriction
+//! (`consensus::election::restored`) keeps it from becoming the leader.
 //!
-//! A file that d-engine has written is a backup. If such a file is restored as a single member, the member begins a new
-//! restore epoch: its revision jumps ahead, so that revisions issued after the backup are not issued again. The jump
-//! depends on the clock, so several members would not agree on it. A cluster of several members therefore follows
-//! etcd's rule instead: the operator bumps the revision.
+//! A file that d-engine has written is a backup, and has an *extension*: d-engine's own metadata, which etcd ignores.
+//! If such a file is restored as a single member, the member begins a new *restore epoch*: its revision jumps ahead, so
+//! that revisions issued after the backup are not issued again, and the epoch number lets the store recognize revisions
+//! from before the restore. The jump depends on the clock, so several members would not agree on it. A cluster of
+//! several members therefore follows etcd's rule instead: the operator bumps the revision.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -32,7 +34,7 @@ use crate::storage::versions::{KeyVersion, VersionNumbers};
 
 /// etcd's shortest TTL with its default election timeout.
 const TTL_SECONDS_MIN: i64 = 2;
-/// A shorter cluster token is assumed to be a name, not a secret.
+/// A shorter `cluster_token` is assumed to be a guessable name, which does not keep the derived auth tokens secret.
 const SECRET_BYTES_MIN: usize = 20;
 
 /// The node to create from etcd's data, and its cluster.
@@ -59,7 +61,8 @@ pub struct RestoreOptions {
     pub without_users: bool,
     /// The engine of the node's log.
     pub log_engine: LogEngine,
-    /// Whether `etcdutl` has already settled the revision.
+    /// Whether `etcdutl snapshot restore` wrote the data. The operator has then chosen the revision with that tool, so
+    /// the revision does not jump again.
     pub(super) is_from_etcdutl: bool,
 }
 
@@ -120,6 +123,7 @@ impl EtcdData {
         })
     }
 
+    /// Builds the store in the directory `state`. Returns the initial writes to the node's Raft log, and the result.
     fn import_state(
         &self,
         state: &Path,
@@ -128,6 +132,7 @@ impl EtcdData {
         progress: Progress<'_>,
     ) -> Result<(Vec<StorageOperation>, Migrated), MigrationError> {
         let mut importer = Importer::create(state)?;
+        // etcd allows negative lease IDs, which d-engine does not, so those leases get new IDs.
         let (renumbered, last_lease) = self.lease_ids();
         let lease_id = |id: i64| renumbered.get(&id).copied().unwrap_or(LeaseId(id.cast_unsigned()));
         let mut large = LargeValues::default();
@@ -135,6 +140,7 @@ impl EtcdData {
             Event::Put(kv) => {
                 check_key_length(&self.bolt, &kv.key)?;
                 large.record(&kv.key, kv.value.len());
+                // A current key whose lease does not exist never expires in etcd, so it is restored without a lease.
                 let is_orphan = self.keys_with_missing_lease.get(&kv.key[..]) == Some(&kv.mod_revision);
                 let numbers = VersionNumbers {
                     create_revision: Revision(kv.create_revision.unsigned_abs()),
@@ -146,11 +152,12 @@ impl EtcdData {
             }
             Event::Delete(key) => {
                 check_key_length(&self.bolt, &key)?;
-                large.record(&key, 0);
+                large.record(&key, 0); // A deleted key has a value length of 0.
                 Ok(importer.delete(&key, revision)?)
             }
         })?;
         let backup = self.extension.as_ref();
+        // The revision is bumped either now, or was bumped by an earlier `etcdutl snapshot restore`.
         let is_bumped = options.revision_bump > 0 || self.is_bumped;
         let begins_epoch = backup.is_some() && options.members.len() == 1 && !is_bumped && !options.is_from_etcdutl;
         let epoch = Epoch(backup.map_or(0, |backup| backup.manifest.epoch));
@@ -160,16 +167,17 @@ impl EtcdData {
         };
         importer.set_revisions_and_epoch(revision, compacted, epoch)?;
         if let Some(backup) = backup {
-            // Clients may still use IDs that were assigned after the backup. So the ID counters skip a gap, unless a
-            // new epoch begins, which skips those IDs itself. The gap grows with the revision bump, so that it also
-            // skips the IDs that an earlier restore of this backup has assigned.
+            // Clients may still use lease and session IDs that were assigned after the backup. So the ID counters skip
+            // a gap, unless a new epoch begins, which skips those IDs itself. The gap grows with the revision bump, so
+            // that it also skips the IDs that an earlier restore of this backup has assigned.
             let gap = REVISION_GAP + revision.get().saturating_sub(backup.manifest.revision);
-            let skip = |last: u64| if begins_epoch { last } else { after_gap(last, gap) };
+            let skip_ids = |last: u64| if begins_epoch { last } else { after_gap(last, gap) };
+            // `of_one_key` marks a lease that a put with a TTL has created for its key. etcd has no such leases.
             let leases = self.leases.values().map(|lease| (lease_id(lease.id), lease.ttl_ms, lease.of_one_key));
-            importer.add_leases(leases, LeaseId(skip(backup.last_lease)));
+            importer.add_leases(leases, LeaseId(skip_ids(backup.last_lease)));
             importer.import_backup_metadata(
                 &backup.access,
-                SessionId(skip(backup.last_session)),
+                SessionId(skip_ids(backup.last_session)),
                 backup.feature_level,
             )?;
         } else {
@@ -187,6 +195,7 @@ impl EtcdData {
             replayed.map_err(|what| self.unsupported(what, remedy))?;
         }
         let derive = |purpose: &str| hmac::sign(&seed, purpose.as_bytes()).as_ref().get_u64().max(1);
+        // The membership stores a member's etcd name in the free-form field `application_address`.
         let members = options.members.iter().map(|(id, address)| {
             let client_address = options.client_address.as_ref().filter(|_| options.members.len() == 1);
             let member_info =
@@ -215,9 +224,9 @@ impl EtcdData {
             KvStateMachine::open(state)?.clear_users()?;
         }
         if begins_epoch {
-            let begun =
+            let jumped =
                 KvStateMachine::open(state)?.begin_epoch_at(unix_time(), bootstrap.position, bootstrap.membership)?;
-            (migrated.revision, migrated.compacted, migrated.epoch) = (begun.revision, begun.compacted, begun.epoch);
+            (migrated.revision, migrated.compacted, migrated.epoch) = (jumped.revision, jumped.compacted, jumped.epoch);
         } else if backup.is_some() && !is_bumped {
             migrated.warnings.push(
                 "if the cluster took writes after this backup, their revisions and fencing tokens will be issued again: \
@@ -298,7 +307,7 @@ impl EtcdData {
     }
 }
 
-/// Returns `last + gap`, or `last` if that would leave too few of etcd's signed IDs.
+/// Returns `last + gap`, or `last` if too few IDs would remain below `i64::MAX`, the limit of etcd's signed IDs.
 fn after_gap(last: u64, gap: u64) -> u64 {
     if last < i64::MAX.unsigned_abs() - REVISION_GAP - gap { last + gap } else { last }
 }

@@ -57,7 +57,7 @@ pub struct EtcdData {
     pub(super) bolt: Bolt,
     pub(super) summary: Summary,
     pub(super) leases: BTreeMap<i64, Lease>,
-    /// Set if d-engine has written the file, and no etcd has changed it.
+    /// d-engine's own backup metadata. Set if d-engine has written the file, and no etcd has changed it.
     pub(super) extension: Option<BackupExtension>,
     /// Whether `etcdutl` has bumped the revision, and no etcd has run since.
     pub(super) is_bumped: bool,
@@ -118,9 +118,10 @@ pub(super) struct Lease {
     /// In seconds.
     #[prost(int64, tag = "2")]
     pub(super) ttl: i64,
-    /// This field and the next are d-engine's additions, and are valid only with a [`BackupExtension`].
+    /// The exact TTL. This field and the next are d-engine's additions, and are valid only with a [`BackupExtension`].
     #[prost(uint64, tag = "1001")]
     pub(super) ttl_ms: u64,
+    // Whether a put with a TTL has created this lease for its key.
     #[prost(bool, tag = "1002")]
     pub(super) of_one_key: bool,
 }
@@ -175,6 +176,7 @@ impl EtcdData {
             checksum,
             ..Summary::default()
         };
+        // The current keys. The value is the key's revision if its lease does not exist, and `None` otherwise.
         let mut current: HashMap<Box<[u8]>, Option<i64>> = HashMap::new();
         let mut last_revision = Revision(0);
         for_each_history_event(&bolt, Pass::Validation, progress, |revision, event| {
@@ -205,6 +207,7 @@ impl EtcdData {
             summary,
             leases,
             extension,
+            // A bump by `etcdutl` schedules a compaction beyond the last change, which the next etcd would finish.
             is_bumped: compacted > finished_compaction.max(last_revision),
             auth,
             keys_with_missing_lease,
@@ -246,11 +249,13 @@ pub(super) fn for_each_history_event(
             progress(pass, read_bytes, bolt.bytes());
             reported = read_bytes;
         }
+        // `position` is the bucket's key: 8 bytes of revision, `_`, 8 bytes of sub-revision, and `t` for a deletion.
         let is_deletion = position.get(17..) == Some(b"t");
         let is_valid = (position.len() == 17 || is_deletion) && position[8] == b'_';
         let revision = is_valid.then(|| (&position[..]).get_i64()).filter(|revision| *revision > 0);
         let revision = revision.ok_or_else(|| bolt.corruption_error("the history has an invalid revision"))?;
-        // `etcdutl snapshot restore --bump-revision` leaves this mark, and schedules a compaction at its revision.
+        // An empty value is not a change. `etcdutl snapshot restore --bump-revision` writes one at the new revision,
+        // and schedules a compaction there.
         if value.is_empty() {
             return Ok(());
         }

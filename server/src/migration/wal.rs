@@ -119,7 +119,8 @@ enum AuthChange {
 
 /// An entry after the last one that the database records as applied.
 enum Write {
-    /// A grant or a revocation. etcd 3.4 applies these without recording their index.
+    /// A lease grant or revocation, after which the lease `exists` or not. etcd 3.4 applies these without recording
+    /// their index, so one counts as unapplied only if the database's leases disagree with it.
     Lease {
         id: i64,
         exists: bool,
@@ -153,7 +154,7 @@ pub(super) fn count_unapplied_writes(
                         writes.extend(decode_write(entry.data).map(|write| (entry.index, write)));
                     }
                 }
-                // The leader has sent a snapshot that is not installed yet.
+                // A snapshot beyond `applied` came from the leader and is not installed yet. It counts as one write.
                 SNAPSHOT_RECORD => {
                     let index = Snapshot::decode(record.data)?.index;
                     last_index = last_index.max(index);
@@ -169,14 +170,14 @@ pub(super) fn count_unapplied_writes(
         let what = format!("it ends at log entry {last_index}, but the database has applied entry {applied}");
         return Err(incomplete(directory, what));
     }
-    let (mut non_lease_writes, mut expected) = (0, BTreeMap::new());
+    let (mut non_lease_writes, mut should_exist) = (0, BTreeMap::new());
     for write in writes.into_values() {
         match write {
-            Write::Lease { id, exists } => drop(expected.insert(id, exists)),
+            Write::Lease { id, exists } => drop(should_exist.insert(id, exists)),
             Write::Other => non_lease_writes += 1,
         }
     }
-    Ok(non_lease_writes + expected.iter().filter(|(id, exists)| leases.contains(*id) != **exists).count() as u64)
+    Ok(non_lease_writes + should_exist.iter().filter(|(id, exists)| leases.contains(*id) != **exists).count() as u64)
 }
 
 fn decode_write(data: Bytes) -> Option<Write> {
@@ -262,6 +263,8 @@ pub(super) fn read_records(
             return Err(truncated());
         }
         let Some(record) = decode_verified(data.clone(), checksum) else {
+            // An invalid record is tolerated only as a torn write at the end of the last file. If a prefix of the frame
+            // is a valid record, the frame's length is corrupt instead.
             let has_wrong_length =
                 declared_record(&data).and_then(|declared| decode_verified(declared, checksum)).is_some();
             if is_last && !has_wrong_length && has_unwritten_sector(&data, offset + 8) {
@@ -333,7 +336,8 @@ fn incomplete(path: &Path, what: String) -> MigrationError {
     MigrationError::IncompleteWal { path: path.to_owned(), what }
 }
 
-/// Whether the part of `data` in some sector is all zeros, as the preallocated file was.
+/// Whether the part of `data` in some sector is all zeros, as the preallocated file was. `data` begins at `offset` in
+/// the file.
 fn has_unwritten_sector(data: &[u8], offset: usize) -> bool {
     let (first, rest) = data.split_at((SECTOR_BYTES - offset % SECTOR_BYTES).min(data.len()));
     std::iter::once(first).chain(rest.chunks(SECTOR_BYTES)).any(|sector| sector.iter().all(|byte| *byte == 0))
@@ -364,7 +368,7 @@ mod tests {
         [bytes, &vec![0; 128 << 10]].concat()
     }
 
-    /// The unapplied writes in these files, each with its first index.
+    /// Counts the writes after index `applied` in these WAL files, each given as its first index and its content.
     fn count(files: &[(u64, &[u8])], applied: u64) -> Result<u64, String> {
         let directory = tempfile::tempdir().unwrap();
         for (sequence, (index, bytes)) in files.iter().enumerate() {
@@ -421,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_file_is_rejected_unless_the_database_has_its_entries() {
+    fn missing_wal_file_is_rejected_unless_its_entries_are_applied() {
         let mut checksum = 0;
         let [(a, ends), (b, _), (c, _)] = [1..=3, 4..=6, 7..=9].map(|indexes| file(indexes, &mut checksum));
         let c = preallocated(&c);

@@ -30,12 +30,13 @@ use crate::storage::{FileAccess, StorageState, durable_file};
 use crate::tls::Tls;
 
 /// Pause between two rounds of asking the members.
-const PAUSE: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// Rounds between two log lines about the wait.
 const ROUNDS_PER_REPORT: u32 = 20;
 
-/// Sets the IDs in `config`. Waits for as long as the cluster cannot be reached, or has no member at this node's
-/// address.
+/// Sets the IDs of this node and of the listed members in `config`. `log` is the state of this node's Raft log, and
+/// `recorded` is the latest membership in its data. A node without data waits for as long as the cluster cannot be
+/// reached, or has no member at this node's address.
 pub(super) async fn assign_node_ids(
     config: &mut RaftNodeConfig,
     log: &StorageState,
@@ -49,6 +50,8 @@ pub(super) async fn assign_node_ids(
     let stored_id = log.identity.map(|identity| identity.node_id.get());
     let marker = cluster.db_root_dir.join(FORMER_MEMBER_FILE);
     let is_new = cluster.initial_cluster_state == InitialClusterState::New;
+    // Whether this node keeps its own entry in `initial_cluster`, from which it reports its peer address to the
+    // cluster.
     let mut announces_address = true;
     let (id, others) = match stored_id {
         Some(id) if log.last.or(log.purged).is_some() => {
@@ -56,8 +59,8 @@ pub(super) async fn assign_node_ids(
             // address in the membership.
             announces_address = own.address != ETCD_PEER_ADDRESS_DEFAULT
                 || recorded.get(NodeId(id)).is_some_and(|member| member.peer_address == own.address);
-            // If no member has the name of a listed node, that node gets an unused ID. It is then only asked which
-            // cluster it belongs to.
+            // Each listed node gets the ID of the recorded member with the same name. If there is no such member, the
+            // node gets an unused ID, counted down from `u32::MAX`, and is only asked which cluster it belongs to.
             let identify = |(other, unused): (InitialMember, u32)| {
                 let name = config.etcd.mode.as_ref().and_then(|mode| mode.peer_names.get(&other.address));
                 let known = name.and_then(|name| id_by_name(recorded, name)).filter(|known| *known != id);
@@ -69,6 +72,7 @@ pub(super) async fn assign_node_ids(
         _ => {
             let discovery = DiscoveryClient::new(AddressBook::load(&cluster.db_root_dir).await, tls);
             let addresses: Vec<_> = others.into_iter().map(|other| other.address).collect();
+            // `None` is the marked node that lists other members: it may start as `new` if they have no cluster.
             let remedy = match is_new {
                 true if !addresses.is_empty() => None,
                 true => Some(format!("delete {} and restart this node", text::path(&marker))),
@@ -92,6 +96,7 @@ pub(super) async fn assign_node_ids(
     cluster.initial_cluster_state = InitialClusterState::Existing;
 }
 
+/// The ID of the member with this etcd name, which the membership stores in the field `application_address`.
 fn id_by_name(recorded: &Membership, name: &str) -> Option<u32> {
     recorded.members.iter().find_map(|(id, (member, _))| {
         (EtcdMemberInfo::parse(&member.application_address)?.name == name).then_some(id.get())
@@ -107,6 +112,7 @@ pub(super) async fn mark_if_former_member(failure: &NodeError, data_directory: P
     let path = data_directory.join(FORMER_MEMBER_FILE);
     let mark = move || durable_file::overwrite(&path, content);
     let shown = text::path(&data_directory);
+    // `unless_closed` skips the write if the node has already given up its files.
     if let Ok(Ok(Err(error))) = crate::work::spawn_blocking(access.unless_closed(mark)).await {
         tracing::error!(%error, "cannot write to {shown}: do not restart this node before it is configured to join");
     }
@@ -127,6 +133,7 @@ async fn wait_for_own_member(
         match (own, members) {
             (Some(own), Ok(members)) => return Some((own, members)),
             (_, Err(_)) if remedy.is_none() => return None,
+            // Logs only once in `ROUNDS_PER_REPORT` rounds.
             _ if round != 0 => {}
             (_, Ok(_)) => tracing::warn!(
                 "this node has no data, and the cluster has no member at its peer address, {own_address}: add it with \
@@ -140,6 +147,6 @@ async fn wait_for_own_member(
             ),
         }
         round = (round + 1) % ROUNDS_PER_REPORT;
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }

@@ -115,7 +115,7 @@ impl NodeBuilder {
         self
     }
 
-    /// The guard that the node holds until it has closed everything.
+    /// The guard that the node holds while it has a file or port open. A later start can wait for its release.
     pub(crate) fn open_guard(&self) -> OpenGuard {
         self.components.open_guard.clone()
     }
@@ -131,6 +131,8 @@ impl NodeBuilder {
 
     /// As [`start`](Self::start). The node binds a gRPC port only if `opens_grpc_port` is set.
     pub(crate) async fn start_serving(self, opens_grpc_port: bool) -> Result<Node, NodeError> {
+        // With the built-in storage engine and state machine, all data is in the data directory. Only then can
+        // `cluster.self_replacement` move corrupt data aside (quarantine it), and start the node empty.
         let mut node = match self.components.are_built_in() {
             true => {
                 self_replacement::start_or_quarantine(self.config, self.components.open_guard, opens_grpc_port).await?

@@ -1,5 +1,9 @@
 //! Preflight checks of a node's configured files, directories and addresses. They find what would stop the node from
 //! starting, without starting it and without creating or changing a file.
+//!
+//! `member` is the subdirectory in which etcd keeps its data. A node that runs in place of etcd keeps its own data in
+//! `member/d-engine`; other nodes keep theirs *beside* `member`, directly in the data directory. The *marker* is a text
+//! file that d-engine writes in place of etcd's database, `member/snap/db`, so that etcd cannot start on the directory.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -40,6 +44,7 @@ pub fn check(config: &RaftNodeConfig) -> Result<Vec<String>, NodeError> {
     load_jwt_issuer(config)?;
     audit_file_is_writable(config)?;
     let root = &config.cluster.db_root_dir;
+    // A directory with etcd's data is not checked if the node, running in place of etcd, will convert it at its start.
     warnings.extend(if etcd_mode::will_convert_etcd_data(config)? { None } else { data_directory_is_usable(root)? });
     warnings.extend(crate::tls::OwnCertificates::describe_missing_hosts_in_files(config));
     let remedy = "name a directory that this user can write";
@@ -88,6 +93,7 @@ pub(super) fn audit_file_is_writable(config: &RaftNodeConfig) -> Result<(), Node
     let Some(path) = &config.access.audit_file else { return Ok(()) };
     let may_write = || {
         let file = std::path::absolute(path)?;
+        // The node creates these directories before it opens the audit log, so they need not exist yet.
         let created_first = [Some(&config.cluster.db_root_dir), config.cluster.log_dir.as_ref()].into_iter().flatten();
         let created_first: Vec<_> = created_first.filter_map(|path| std::path::absolute(path).ok()).collect();
         let will_be_directory = |path: &Path| created_first.iter().any(|created| created.starts_with(path));
@@ -111,6 +117,7 @@ pub(super) fn unwritable_audit_file(path: &Path, error: &io::Error) -> NodeError
 
 /// Checks that a node may start on this data directory, and returns a warning if there is one.
 pub(super) fn data_directory_is_usable(root: &Path) -> Result<Option<String>, NodeError> {
+    // Fails if the directory is marked because its state has diverged from that of the other members.
     StopRecord::check_not_diverged(root)?;
     reject_unfinished_restore(root)?;
     if replacement::is_unfinished(root) {
@@ -121,7 +128,9 @@ pub(super) fn data_directory_is_usable(root: &Path) -> Result<Option<String>, No
             remedy: "start `d-engine etcd` on it again",
         });
     }
+    // `is_marked_as_nested`: the marker was written for data in `member/d-engine`.
     data_location_is_valid(root, etcd_marker::is_marked_as_nested)?;
+    // The rest concerns real etcd data. A marker whose text is lost (`is_corrupt`) is not etcd's data.
     if etcd_marker::find_etcd_member_directory(root).is_none() || etcd_marker::is_corrupt(root) {
         return Ok(None);
     }
@@ -142,14 +151,17 @@ pub(super) fn data_directory_is_usable(root: &Path) -> Result<Option<String>, No
     })
 }
 
-/// Checks that the node's data is not both in `member/d-engine` and beside etcd's directory `member`. Also checks that
-/// the data exists if `promises_data` says so, based on d-engine's marker file in `member/snap/db`.
-pub(super) fn data_location_is_valid(root: &Path, promises_data: fn(&Path) -> bool) -> Result<(), NodeError> {
+/// Checks that the node's data is in one place: either in `member/d-engine` or beside `member`. Also detects lost data:
+/// `marker_implies_data` says whether the marker in `root` proves that a node has had data there, which must then
+/// still exist, unless the node has quarantined it (moved it aside as corrupt).
+pub(super) fn data_location_is_valid(root: &Path, marker_implies_data: fn(&Path) -> bool) -> Result<(), NodeError> {
+    // `node` is `member/d-engine` if that exists, and otherwise `root`.
     let node = effective_data_directory(root);
     let is_lost = || {
         let was_moved_aside = node.join(QUARANTINE_DIRECTORY).exists() || quarantine::is_unfinished(&node);
         !has_node_data(&node) && !was_moved_aside && member_directory_is_readable(root).is_ok()
     };
+    // `is_marker_directory(root)`: `root` itself looks like a `member` directory that contains the marker.
     let (problem, remedy) = if etcd_marker::is_marker_directory(root) && !has_node_data(root) {
         ("is a copy of the directory `member`", "move it into an empty data directory, under the name `member`")
     } else if node != root && has_node_data(root) {
@@ -168,7 +180,7 @@ pub(super) fn data_location_is_valid(root: &Path, promises_data: fn(&Path) -> bo
             "has a symbolic link `member` whose target does not exist",
             "mount the disk with the member's data; to start without data, delete the link",
         )
-    } else if promises_data(root) && is_lost() {
+    } else if marker_implies_data(root) && is_lost() {
         (
             "has d-engine's marker in member/snap/db, but not the data that belongs to it",
             "copy the whole original data directory, or restore a snapshot; to start without data, delete `member`",

@@ -1,7 +1,8 @@
 //! Prepares the data directory of a node that runs in place of etcd, so that etcd's recovery procedures keep working.
 //!
 //! `member` is the subdirectory in which etcd keeps its data. The *marker* is a file that d-engine writes in place of
-//! etcd's `member/snap/db`, so that etcd does not start on the directory.
+//! etcd's `member/snap/db`, so that etcd does not start on the directory. etcd's procedures copy, replace or delete
+//! only `member`, so the node keeps its own data inside `member` if it can.
 //!
 //! | found | action |
 //! | --- | --- |
@@ -37,11 +38,13 @@ use crate::storage::{
 };
 use crate::tls::Tls;
 
-/// Precedes the peer address in [`FORCED_FILE`].
+/// The text of the file [`FORCED_FILE`] before the node's peer address. That file, the *force record*, says that the
+/// previous start had `--force-new-cluster`. With the address in it, the flag takes effect again on a copy of the data
+/// at another address.
 const FORCED_AT: &str = "--force-new-cluster is ignored for this data at ";
 
-/// Whether [`prepare_data_directory`] would finish or begin a conversion, so that the directory's present contents are
-/// no obstacle.
+/// Whether [`prepare_data_directory`] would begin or finish a conversion. If so, the etcd data that the directory holds
+/// now is no reason to reject the start.
 pub(super) fn will_convert_etcd_data(config: &RaftNodeConfig) -> Result<bool, NodeError> {
     let is_unfinished = config.etcd.mode.is_some() && replacement::is_unfinished(&config.cluster.db_root_dir);
     Ok(is_unfinished || restored_by_etcdutl(config)?.is_some())
@@ -51,11 +54,13 @@ pub(super) fn will_convert_etcd_data(config: &RaftNodeConfig) -> Result<bool, No
 pub(super) fn prepare_data_directory(config: &RaftNodeConfig, tls: Option<Arc<Tls>>) -> Result<(), NodeError> {
     let root = &config.cluster.db_root_dir;
     let log_engine = config.raft.persistence.engine.unwrap_or(LogEngine::Segments);
+    // Finishes a replacement of the directory's data that a crash has interrupted.
     replacement::resume(root)?;
     reject_unfinished_restore(root)?;
     if let Some(restored) = restored_by_etcdutl(config)? {
         convert(root, restored, log_engine)?;
     }
+    // The flag is obeyed only at the first of several consecutive starts that have it.
     let is_repeated = has_force_flag(config) && was_forced(config);
     if has_force_flag(config) && !is_repeated {
         force_new_cluster(config, log_engine, tls)?;
@@ -77,11 +82,13 @@ pub(super) fn prepare_data_directory(config: &RaftNodeConfig, tls: Option<Arc<Tl
 /// Releases up to 0.6.0 recorded that beside `member` and without an address, so their record counts for any data.
 fn was_forced(config: &RaftNodeConfig) -> bool {
     let root = &config.cluster.db_root_dir;
+    // The force records inside and beside `member`, if they exist.
     let [inside, beside] = [effective_data_directory(root), root.clone()].map(|directory| {
         let file = directory.join(FORCED_FILE);
         file.exists().then(|| fs::read_to_string(file).unwrap_or_default())
     });
-    // A member that changes its address keeps both records. A copy of `member` has only the inner one.
+    // Two equal records mean the same data directory, even if the member's address has changed since. A copy of
+    // `member` has only the inner record, so it counts only at the same address.
     let is_same_directory = inside.is_some() && inside == beside;
     is_same_directory
         || inside == Some(force_record(config))
@@ -93,7 +100,8 @@ fn force_record(config: &RaftNodeConfig) -> String {
     format!("{FORCED_AT}{}\n", own.map_or("", |own| &own.address))
 }
 
-/// Records whether this start has `--force-new-cluster`: also beside `member`, for a move or a downgrade.
+/// Writes the force record if this start has `--force-new-cluster`, and deletes it otherwise. A second record is kept
+/// beside `member`, where it is found after a change of the member's address or a downgrade.
 fn record_force_flag(config: &RaftNodeConfig, root: &Path) -> Result<(), StorageError> {
     let record = force_record(config);
     for directory in [effective_data_directory(root).as_path(), root] {
@@ -132,7 +140,10 @@ fn try_move_data_into_member(root: &Path) -> Result<(), StorageError> {
 pub(super) fn record_start(config: &RaftNodeConfig, root: &Path, log: &dyn StorageEngine) -> Result<(), StorageError> {
     record_force_flag(config, root)?;
     let node = effective_data_directory(root);
-    // The restored cluster's first term must be later than the restores: see `consensus::election::restored`.
+    // The first start after a restore of several members. A restored member's term is the Unix time of its restore, and
+    // it does not vote for a candidate whose log ends in an earlier term, which may be left over from an earlier
+    // restore. So the restore time is saved, and the term is raised to the current time. The new cluster's entries then
+    // have terms after all members' restores, and a member that starts late still votes for them.
     if let Some(vote) = vote_of_restored(&log.state()?).filter(|_| !node.join(RESTORED_AT_FILE).exists()) {
         write_restore_time(&node, vote.term)?;
         let now = restore_term_from_clock();
@@ -140,8 +151,9 @@ pub(super) fn record_start(config: &RaftNodeConfig, root: &Path, log: &dyn Stora
             log.write(&[StorageOperation::SaveVote(Vote { term: now, ..vote })], Durability::Fsync)?;
         }
     }
-    // Record that d-engine has run here in place of etcd. From now on, a procedure that replaces or deletes the marker
-    // is taken to be meant for the member's data.
+    // If the node's data is still beside `member`, `ETCD_MODE_FILE` records that d-engine has run here in place of
+    // etcd. From now on, a replaced or deleted marker means that the operator wants to replace or delete the node's
+    // data too.
     if node == root
         && etcd_marker::has_intact_marker(root)
         && !root.join(ETCD_MODE_FILE).exists()
@@ -171,6 +183,8 @@ fn reject_if_partly_deleted(root: &Path) -> Result<(), NodeError> {
     })
 }
 
+/// Returns the data that `etcdutl snapshot restore` has left in `member`; `None` if there is nothing to convert. Fails
+/// if `member` has other etcd data, or the marker and the node's data do not match.
 fn restored_by_etcdutl(config: &RaftNodeConfig) -> Result<Option<EtcdutlRestore>, NodeError> {
     let root = &config.cluster.db_root_dir;
     let Some(mode) = &config.etcd.mode else { return Ok(None) };
@@ -179,7 +193,8 @@ fn restored_by_etcdutl(config: &RaftNodeConfig) -> Result<Option<EtcdutlRestore>
     let member =
         etcd_marker::find_etcd_member_directory(root).filter(|member| member != root && !etcd_marker::is_corrupt(root));
     let Some(member) = member else { return Ok(None) };
-    // Earlier releases ran beside etcd's data, so the node's own data may be newer.
+    // Without `ETCD_MODE_FILE`, the node's data may come from an earlier release, which ran beside etcd's data and
+    // ignored it. The node's data may then be newer than etcd's, and must not be replaced.
     if has_node_data(root) && !root.join(ETCD_MODE_FILE).exists() {
         return Ok(None);
     }
@@ -198,6 +213,7 @@ fn restored_by_etcdutl(config: &RaftNodeConfig) -> Result<Option<EtcdutlRestore>
     })
 }
 
+/// Replaces the data in `root` with a node's data that is built from etcd's. The replacement survives a crash.
 fn convert(root: &Path, restored: EtcdutlRestore, log_engine: LogEngine) -> Result<(), NodeError> {
     tracing::info!("converting the data that etcdutl has restored");
     let (had_data, replaced) = (has_node_data(&effective_data_directory(root)), root.join(REPLACED_DATA_DIRECTORY));
@@ -232,9 +248,12 @@ fn convert(root: &Path, restored: EtcdutlRestore, log_engine: LogEngine) -> Resu
     Ok(replacement::remove_directory_if_exists(&replaced)?)
 }
 
+/// Replaces the node's data with that of a new single-member cluster, recovered from its state and its whole log. Fails
+/// if the old cluster still has a quorum, and a member at this node's address.
 fn force_new_cluster(config: &RaftNodeConfig, log_engine: LogEngine, tls: Option<Arc<Tls>>) -> Result<(), NodeError> {
     let (cluster, root) = (&config.cluster, &config.cluster.db_root_dir);
     let record = |root: &Path| write(root, FORCED_FILE, &force_record(config));
+    // Data that is marked as diverged from the other members must not become a new cluster.
     StopRecord::check_not_diverged(root)?;
     let own = cluster.initial_cluster.iter().find(|member| member.id == cluster.node_id);
     let (Some(node_id), Some(own)) = (member_id(root)?, own) else {
@@ -273,7 +292,9 @@ fn member_id(root: &Path) -> Result<Option<NodeId>, StorageError> {
     Ok(log.identity.filter(|_| is_member).map(|identity| identity.node_id))
 }
 
-/// The vote of a member that was restored as one of several, and has received no entry since.
+/// The vote of a member that was restored as one of several, and has received no entry since. The log of a restored
+/// member is empty and purged up to `RESTORED_POSITION`, and its vote has a later term only if the restored cluster has
+/// several members.
 fn vote_of_restored(log: &StorageState) -> Option<Vote> {
     let is_as_restored = log.last.is_none() && log.purged == Some(RESTORED_POSITION);
     log.vote.filter(|vote| is_as_restored && vote.term > RESTORED_POSITION.term)

@@ -1,9 +1,8 @@
 //! Keeps a node from starting empty while its data directory holds data in subdirectories that this start does not
-//! open. An application chooses where its log and its state are, but a restore and the other start functions use the
-//! subdirectories `log` and `state`:
-//! ```text
-//! restore into db/log and db/state ── start with db/storage and db/state_machine ── a new, empty cluster serves
-//! ```
+//! open. An embedding application may choose the directories of its log and its state machine, but a restore and the
+//! default startup always use the subdirectories `log` and `state`. For example, an operator restores into `db/log` and
+//! `db/state`, and the application then opens `db/storage` and `db/state_machine`. Without this check, the node would
+//! serve a new, empty cluster.
 
 use std::path::{Path, PathBuf};
 
@@ -17,20 +16,23 @@ use crate::storage::owner_file::SnapshotOwner;
 use crate::storage::versions::{VersionStore, is_history_directory};
 use crate::storage::{StorageEngine, StorageError, StorageState, is_log_directory};
 
-/// Checks the components with which a node is about to start in `root`. `None` stands for a built-in component that is
-/// not open yet, which for the log means that it does not exist. Blocks.
+/// Fails if `root` has data that the given log and state machine would ignore. `log` is `None` if the application
+/// supplied none and the built-in log does not exist yet. `machine` is `None` if the built-in key-value store will be
+/// opened. Blocks.
 pub(super) fn reject_overlooked_data(
     root: &Path,
     log: Option<&dyn StorageEngine>,
     machine: Option<&Machine>,
 ) -> Result<(), NodeError> {
+    // The owner file in the snapshot directory names the node and the state machine that have run here.
     let owner = SnapshotOwner::read(&root.join(SNAPSHOT_DIRECTORY));
-    let is_empty = !log.map(StorageEngine::state).transpose()?.as_ref().is_some_and(has_cluster);
-    // A restored key-value store has no owner file yet. That file names the state machine, and would otherwise cause a
-    // start with a custom state machine to be rejected.
+    let log_is_empty = !log.map(StorageEngine::state).transpose()?.as_ref().is_some_and(has_cluster);
+    // The owner file normally keeps a custom state machine from starting on a key-value store's directory. A store that
+    // was just restored has no owner file yet, so this case is detected by the data in `state`.
     let may_be_restored = owner.is_none() && matches!(machine, Some(Machine::Custom(_)));
-    let found = if is_empty {
-        // The built-in store may be in `state`, or in a successor such as `state.2`, so all of these are skipped.
+    let found = if log_is_empty {
+        // The built-in store will open `state`, or a numbered directory such as `state.2` after a snapshot was
+        // installed. Neither is overlooked, so both are skipped.
         find_unopened_data(root, |path| machine.is_none() && path.with_extension("") == root.join(STATE_DIRECTORY))
     } else {
         Some(root.join(STATE_DIRECTORY)).filter(|state| may_be_restored && has_unopened_data(state))
@@ -61,8 +63,9 @@ pub(super) fn find_unopened_data(root: &Path, skipped: impl Fn(&Path) -> bool) -
     paths.into_iter().find(|path| !skipped(path) && has_unopened_data(path))
 }
 
-/// A rejected start leaves empty directories behind, so only their content counts. An unreadable directory counts as
-/// having data.
+/// Whether `path` holds a log or a key-value store that has data and is not open. A rejected start leaves empty
+/// directories behind, so only their content counts. A locked directory is open. A directory that is unreadable for any
+/// other reason counts as having data.
 fn has_unopened_data(path: &Path) -> bool {
     let has_data = if is_log_directory(path) {
         open_log(None, path).and_then(|log| log.state()).map(|state| has_cluster(&state))

@@ -22,14 +22,17 @@ pub(super) type Serving = BoxFuture<'static, Result<(), ServeError>>;
 #[derive(Default)]
 pub(super) struct Ports {
     client: Vec<TcpListener>,
+    /// Further client ports, which never use TLS.
     plain: Vec<TcpListener>,
+    /// Ports only for other members. Without any, the client ports serve the members too.
     peer: Vec<TcpListener>,
     monitoring: Vec<TcpListener>,
     /// The address that `cluster.listen_address` was bound to.
     pub(super) address: Option<SocketAddr>,
     /// The address that `monitoring.listen_address` was bound to.
     pub(super) monitoring_address: Option<SocketAddr>,
-    /// Outlives the listeners, so that the next start waits until their ports are free.
+    /// Held for as long as a listener is open. The next start of the node waits for its release, so that the ports are
+    /// free.
     open_guard: OpenGuard,
 }
 
@@ -77,6 +80,7 @@ impl Ports {
         metrics: &Arc<Metrics>,
         stopped: &watch::Receiver<bool>,
     ) -> Option<Serving> {
+        // Returns `None` if no gRPC port was bound.
         self.address?;
         let mut for_clients = sockets(self.client, tls.clients.as_ref());
         for_clients.extend(sockets(self.plain, None));
@@ -123,6 +127,7 @@ fn sockets(listeners: Vec<TcpListener>, tls: Option<&Arc<Tls>>) -> Vec<Socket> {
 }
 
 fn serve_all(serving: Vec<Serving>, open_guard: OpenGuard) -> Option<Serving> {
-    // The closure is dropped after the futures, also if they fail or are cancelled.
+    // The closure owns `open_guard`, and is dropped after the futures, also if they fail or are cancelled. So the guard
+    // outlives the listeners.
     (!serving.is_empty()).then(|| try_join_all(serving).map_ok(move |_| drop(open_guard)).boxed())
 }

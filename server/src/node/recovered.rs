@@ -1,6 +1,7 @@
-//! A safety check for disaster recovery. A node that was recovered from a member's data into a new cluster must not
-//! take that member's peer address while the old cluster has a quorum. Otherwise the old members would keep
-//! acknowledging writes, and stop at their next restart: see `consensus::membership::forced`.
+//! A safety check for disaster recovery, in which a new cluster is created from the data of one member, the *survivor*.
+//! The recovered node must not take the survivor's peer address while the old cluster has a quorum. An old member stops
+//! for good once it finds the recovered node at that address, but it may only notice at its next restart. Until then,
+//! the old cluster would keep acknowledging writes that the new cluster lacks.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -38,7 +39,8 @@ impl RecoveryAction {
     }
 }
 
-/// Checks the recovered data in `directory`, with which a node is about to start.
+/// Fails if this node is about to use the peer address of a member of a former cluster that still has a quorum. The
+/// former clusters are those from which the data in `directory` was recovered.
 pub(super) async fn reject_if_former_cluster_runs(
     config: &RaftNodeConfig,
     directory: &Path,
@@ -49,12 +51,14 @@ pub(super) async fn reject_if_former_cluster_runs(
     let own = cluster.initial_cluster.iter().find(|member| member.id == cluster.node_id);
     let Some(own) = own.filter(|_| !without!("former-quorum")) else { return Ok(()) };
     for former in FormerCluster::read_all(directory) {
-        // `--force-new-cluster` may have been left on a member whose log lacks the new address that `etcdctl member
-        // update` has given it. So with that flag, the configured address is always checked.
+        // The survivor's recorded address may be outdated: its log may lack the new address that `etcdctl member
+        // update` has given it, while `--force-new-cluster` was left in its flags. So with that flag, the configured
+        // address is always checked.
         if action == RecoveryAction::Force || own.address == former.survivor_address {
             check_address(config, &former, &own.address, tls.clone(), action).await?;
         }
-        // etcd's flags may have no peer URL, or an outdated one. The old members find this node wherever it listens.
+        // The configured address may be wrong too, because etcd's flags may have no peer URL or an outdated one. The
+        // old members still reach this node at the survivor's address if it listens there.
         if own.address != former.survivor_address && listens_at(config, &former.survivor_address).await {
             check_address(config, &former, &former.survivor_address, tls.clone(), action).await?;
         }

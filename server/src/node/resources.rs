@@ -1,4 +1,7 @@
 //! The resources that a node keeps open. They are closed when the node has stopped, or when its runtime ends first.
+//!
+//! `AnyEngine` is the running node's request layer, for either the key-value store (`Kv`) or an application's own state
+//! machine. It owns the node's background tasks and its consensus layer, which use these resources.
 
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -22,11 +25,13 @@ pub(crate) type OpenGuard = watch::Sender<()>;
 
 /// The open storage engine, state machine and directory lock of a node.
 pub(super) struct Resources {
+    /// This and `state_machine` are proxies. Revoking one rejects further calls and drops the component behind it.
     pub(super) storage: Arc<Revocable<dyn StorageEngine>>,
     pub(super) state_machine: Arc<Revocable<dyn StateMachine>>,
-    /// The key-value store, which readers hold too. `None` if the application continues to use it, or has a custom
-    /// state machine.
+    /// The key-value store, which must be closed explicitly, because readers hold references that bypass the proxy.
+    /// `None` if the application continues to use the store, or has a custom state machine.
     pub(super) to_close: Option<Arc<KvStateMachine>>,
+    /// The permission that background work needs in order to use files. Closing it waits for that work.
     pub(super) file_access: FileAccess,
     pub(super) _lock: DirectoryLock,
     /// Dropped last.
@@ -43,11 +48,12 @@ enum CloseReason {
 impl Resources {
     /// Waits for all file operations and for every call into the components, and closes the components that the
     /// application does not use itself. Blocks.
-    fn close(self, any_engine: Option<AnyEngine>, end: CloseReason) -> Result<(), NodeError> {
+    fn close(self, any_engine: Option<AnyEngine>, reason: CloseReason) -> Result<(), NodeError> {
+        // Lets the log writer thread finish its writes, and ends all other file access.
         let written = any_engine.as_ref().map_or(Ok(()), |any_engine| any_engine.consensus().stop_writing());
         // After a cancelled or failed start, there is no consensus layer that would close the file access.
         self.file_access.close();
-        let flushed = match (&any_engine, end) {
+        let flushed = match (&any_engine, reason) {
             (Some(_), CloseReason::Stopped) => self.state_machine.flush_and_revoke(),
             _ => self.state_machine.revoke(),
         };

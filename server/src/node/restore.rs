@@ -61,6 +61,7 @@ impl Restore {
     /// after the state machine has changed, no node starts on the directory: empty both, and restore again.
     pub fn run(self, config: RaftNodeConfig, state_machine: impl Into<StateMachineHandle>) -> Result<(), NodeError> {
         match state_machine.into().0 {
+            // `ContractChecked` turns a violation of the `StateMachine` contract into an error.
             Machine::Custom(machine) => self.run_checked(new_node(config)?, &ContractChecked::new(machine)),
             Machine::Kv(_) => Err(kv_store_needs_cli(&self.source).into()),
         }
@@ -70,8 +71,8 @@ impl Restore {
         let _lock = lock_data_directory(&node.data_directory)?;
         let snapshots = node.data_directory.join(SNAPSHOT_DIRECTORY);
         self.run_locked(node, machine).inspect_err(|_| {
-            // The snapshot directory is removed only if it is empty. The error may recommend the CLI, which needs an
-            // empty data directory.
+            // Taking the lock has created the snapshot directory. It is removed again if it is empty, because the error
+            // may recommend the CLI, which needs an empty data directory.
             let _ = std::fs::remove_dir(&snapshots);
         })
     }
@@ -90,13 +91,14 @@ impl Restore {
         Ok(target.recover(&self.source, self.survivor_log.as_ref().map(|log| &*log.0))?)
     }
 
-    /// The directory itself need not be empty: the application has opened its components, perhaps inside that
-    /// directory.
+    /// Checks that the new node has no snapshots, log or state. The directory `root` itself need not be empty: the
+    /// application has opened its components, perhaps inside that directory.
     fn check_empty(&self, root: &Path, machine: &dyn StateMachine) -> Result<(), NodeError> {
         check::data_directory_is_usable(root)?;
         let snapshots = root.join(SNAPSHOT_DIRECTORY);
         let mut entries = snapshots.read_dir().map_err(|error| io_error("list", &snapshots, &error))?.flatten();
         let found = entries.find(|entry| entry.file_name() != "lost+found").map(|entry| entry.path());
+        // Also looks for a log or a store that has data and that the application has not opened; no path is exempt.
         if let Some(found) = found.or_else(|| other_layout::find_unopened_data(root, |_| false)) {
             let found = found.strip_prefix(root).unwrap_or(&found).display().to_string();
             return Err(BackupError::NotEmpty { path: root.to_owned(), found }.into());

@@ -22,14 +22,16 @@ use crate::storage::{Durability, LogPosition, LogRecord, StorageEngine, StorageE
 /// A proxy for a component of the node, until it is revoked. The proxy holds the only reference to the component,
 /// unless the application has kept a reference.
 pub(super) struct Revocable<T: ?Sized> {
-    /// Calls never wait for this lock: while a hung call delays `revoke`, they would block the runtime.
+    /// `None` once revoked. Each call holds the read lock, and `revoke` takes the write lock. A call fails instead of
+    /// waiting for the lock: while a hung call delays `revoke`, waiting calls would block the async runtime.
     component: RwLock<Option<Arc<T>>>,
     cause: RootCause,
     /// The failure that may have left the component half changed.
     broken: OnceLock<StorageError>,
 }
 
-/// The first corruption, failed state change, or panic that could not be returned as an error.
+/// The first serious failure in either component: corrupt data, a failed change of the state, or a panic in a method
+/// that cannot return an error. Both proxies and the node share it.
 #[derive(Clone, Default)]
 pub(super) struct RootCause(Arc<OnceLock<StorageError>>);
 
@@ -59,6 +61,8 @@ impl<T: ?Sized> Revocable<T> {
         catch("Drop::drop", || drop(component))
     }
 
+    /// Calls `method` of the component, unless it is revoked. Turns a panic into an error, and records corruption as
+    /// the root cause.
     fn with<R>(
         &self,
         method: &'static str,
@@ -80,7 +84,7 @@ impl<T: ?Sized> Revocable<T> {
         method: &'static str,
         call: impl FnOnce(&T) -> Result<R, StorageError>,
     ) -> Result<R, StorageError> {
-        // Recorded under the lock, so that `flush_and_revoke` sees it.
+        // A failure is recorded in `broken` while the read lock is still held, so that `flush_and_revoke` sees it.
         self.with(method, |component| {
             catch(method, || call(component)).flatten().inspect_err(|error| {
                 self.broken.get_or_init(|| error.clone());
@@ -89,7 +93,8 @@ impl<T: ?Sized> Revocable<T> {
         })
     }
 
-    /// As [`with`](Self::with), for a method that cannot return an error. Its panic ends the calling task.
+    /// As [`with`](Self::with), for a method that cannot return an error. Its panic ends the calling task. Returns the
+    /// default value once the component is revoked.
     fn with_infallible<R: Default>(&self, method: &'static str, call: impl FnOnce(&T) -> R) -> R {
         let component = self.component.try_read();
         let Some(component) = component.as_ref().and_then(|component| component.as_deref()) else {
@@ -184,6 +189,8 @@ impl StateMachine for Revocable<dyn StateMachine> {
 
     fn save(&self, directory: &Path) -> Result<AppliedState, StorageError> {
         self.with("StateMachine::save", |machine| {
+            // `broken` is checked after the save, because a concurrent `apply` may fail halfway while the state is
+            // saved.
             let saved = machine.save(directory)?;
             self.broken.get().map_or(Ok(saved), |error| Err(error.clone()))
         })

@@ -1,5 +1,7 @@
 //! Starts a node with `cluster.self_replacement`: if its data is corrupt or has diverged, and the cluster can do
-//! without it, the data is moved aside and the node starts empty. `consensus::membership::replacement` does the rest.
+//! without it, the data is moved aside (*quarantined*) and the node starts empty. The leader then demotes the member to
+//! a learner, accepts the new data directory, and promotes it once it has caught up
+//! (`consensus::membership::replacement`).
 //!
 //! A node that finds corruption while it runs marks its data directory and stops; its next start moves the data. If the
 //! cluster needs that node, the next start ignores the mark and uses the data as far as it can.
@@ -23,7 +25,7 @@ use crate::storage::{FileAccess, Identity, StorageError, quarantine, read_log_st
 use crate::tls::PortsTls;
 
 /// Pause between two rounds of asking the members.
-const PAUSE: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const TASK: &str = "moving corrupt data aside";
 
 /// Whether a node that has failed with this configuration found its data corrupt, and will replace itself if it is
@@ -34,9 +36,10 @@ pub fn recovers_by_restart(config: &RaftNodeConfig) -> bool {
         && quarantine::read_corruption_marker(&effective_data_directory(&config.cluster.db_root_dir)).is_some()
 }
 
-/// Whether the configuration allows the node to move corrupt data aside (quarantine). The node must list another member
-/// that is not joining. A node that lists no other member may have the only copy of the data, and a node that lists
-/// only joining members could form a new cluster once it is empty.
+/// Whether the configuration allows the node to move corrupt data aside (quarantine). `initial_cluster` must list
+/// another member that does not have the status `joining` (to be added later). A node that lists no other member may
+/// have the only copy of the data, and a node that lists only joining members could form a new cluster once it is
+/// empty.
 pub(super) fn may_quarantine(config: &RaftNodeConfig) -> bool {
     let mut others = config.cluster.initial_cluster.iter().filter(|member| member.id != config.cluster.node_id);
     config.member.self_replacement && others.any(|member| member.status != MemberStatus::Joining)
@@ -65,7 +68,8 @@ pub(super) fn start_or_quarantine(
                 return start_after_quarantine().await;
             }
             quarantine::remove_corruption_marker(&root)?;
-            // If the node finds the corruption again, it must exit instead of restarting itself forever.
+            // If the node finds the corruption again, it must exit instead of restarting itself forever. Without a
+            // `quarantine_directory`, it does not mark its data again.
             let mut node = start_with_data().await?;
             node.quarantine_directory = None;
             return Ok(node);
@@ -82,7 +86,8 @@ pub(super) fn start_or_quarantine(
     })
 }
 
-/// Runs work that locks the data before the node has opened it. The next start waits for it, even if the runtime ends.
+/// Runs blocking work that locks the data before the node has opened it. The work holds `open_guard`, so the next start
+/// of the node waits for it, even if the async runtime ends first.
 async fn blocking_with_guard<T: Send + 'static>(
     open_guard: &OpenGuard,
     work: impl FnOnce() -> T + Send + 'static,
@@ -119,7 +124,7 @@ fn is_corruption(error: &NodeError, root: &Path) -> bool {
     }
     let storage = match error {
         NodeError::Consensus(StartError::Diverged { .. } | StartError::MarkedDiverged { .. }) => return true,
-        // The log is there, but has lost its newest file.
+        // The state is ahead of the log. If the log has entries, it has lost its newest file; otherwise it is missing.
         NodeError::Consensus(StartError::StateWithoutLog { last, .. }) => return last.get() > 0,
         NodeError::Consensus(StartError::Storage(error)) => &**error,
         NodeError::Storage(error) => error,
@@ -128,7 +133,7 @@ fn is_corruption(error: &NodeError, root: &Path) -> bool {
     matches!(storage, StorageError::Corrupt { path, .. } if path.starts_with(root))
 }
 
-/// Returns whether the data was moved aside.
+/// Moves the data aside if the configuration allows it, and the cluster can do without it. Returns whether it did.
 async fn quarantine_if_expendable(
     config: &RaftNodeConfig,
     open_guard: &OpenGuard,
@@ -141,8 +146,8 @@ async fn quarantine_if_expendable(
         reason,
         "self-replacement: this node's data is corrupt; checking that the cluster can do without it"
     );
-    if let Err(obstacle) = wait_until_expendable(config, open_guard).await? {
-        tracing::error!("self-replacement: the corrupt data stays in place, because {obstacle}");
+    if let Err(why_not) = wait_until_expendable(config, open_guard).await? {
+        tracing::error!("self-replacement: the corrupt data stays in place, because {why_not}");
         return Ok(false);
     }
     let root = effective_data_directory(&config.cluster.db_root_dir);
@@ -161,11 +166,11 @@ async fn wait_until_expendable(
         cluster.initial_cluster.iter().partition(|member| member.id == cluster.node_id);
     let own_address = own.first().map_or("", |own| &own.address);
     let addresses: Vec<_> = others.into_iter().map(|other| other.address.clone()).collect();
-    let loaded = config.clone();
+    let owned_config = config.clone();
     let (tls, identity) = blocking_with_guard(open_guard, move || {
-        let has_tls = loaded.tls.is_on() || loaded.peer.cert_file.is_some();
-        let tls = has_tls.then(|| PortsTls::load(&loaded, &Arc::<Metrics>::default()));
-        (tls.transpose(), read_log_state(&loaded.cluster.db_root_dir).and_then(|log| log.identity))
+        let has_tls = owned_config.tls.is_on() || owned_config.peer.cert_file.is_some();
+        let tls = has_tls.then(|| PortsTls::load(&owned_config, &Arc::<Metrics>::default()));
+        (tls.transpose(), read_log_state(&owned_config.cluster.db_root_dir).and_then(|log| log.identity))
     })
     .await?;
     let discovery = DiscoveryClient::new(
@@ -180,11 +185,13 @@ async fn wait_until_expendable(
         if expendable.is_ok() || Moment::now() >= deadline {
             return Ok(expendable);
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
-/// Checks that the members that sent these responses have all committed writes without node `id`, and would replace it.
+/// Checks that the cluster can do without the data of node `id`, and would accept its replacement. `hellos` are the
+/// other members' handshake responses, and `identity` has the node and cluster IDs from the corrupt log, if it is
+/// readable. A quorum of the other voters that follows one leader proves that the cluster has all committed writes.
 fn check_expendable(
     id: u32,
     address: &str,
@@ -253,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_with_a_log_conflict_keeps_even_corrupt_data() {
+    fn log_conflict_prevents_quarantine_of_corrupt_data() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("state");
         let error = StorageError::Corrupt { what: "state".into(), path, message: String::new() }.into();
@@ -263,7 +270,8 @@ mod tests {
     }
 
     #[test]
-    fn data_is_spare_only_if_a_quorum_without_it_would_replace_the_member() {
+    fn data_is_expendable_only_if_other_voters_have_quorum_and_allow_replacement() {
+        // A change to a healthy three-voter cluster, and a part of the expected error (empty: no error).
         type Row = (fn(&mut Vec<v1::HelloResponse>, &mut Identity), &'static str);
         let rows: [Row; 9] = [
             (|_, _| {}, ""),
@@ -289,11 +297,8 @@ mod tests {
             let mut hellos = vec![hello(1), hello(2)];
             let mut identity = Identity { node_id: NodeId(3), incarnation: 33, cluster_id: Some(7) };
             change(&mut hellos, &mut identity);
-            let obstacle = check_expendable(3, "n3", Some(identity), &hellos).err().unwrap_or_default();
-            assert!(
-                obstacle.contains(expected) && obstacle.is_empty() == expected.is_empty(),
-                "{expected}: {obstacle}"
-            );
+            let why_not = check_expendable(3, "n3", Some(identity), &hellos).err().unwrap_or_default();
+            assert!(why_not.contains(expected) && why_not.is_empty() == expected.is_empty(), "{expected}: {why_not}");
         }
     }
 }

@@ -48,7 +48,7 @@ enum Method {
 }
 
 impl AdminService {
-    /// Adds a route for each method.
+    /// Adds a route for each method of `d_engine.v1`. The key-value methods get a route that returns an error.
     pub(super) fn add_routes_to(&self, routes: Router) -> Router {
         METHODS.iter().fold(routes, |routes, name| {
             let unary = |method| {
@@ -65,7 +65,7 @@ impl AdminService {
                 "Maintenance/Snapshot" => any(move |request| service.snapshot(request)),
                 // Left unimplemented, so that clients fall back to unary requests.
                 "Pipeline/Exchange" | "Control/Exchange" => return routes,
-                _ => any(|| ready(no_store())),
+                _ => any(|| ready(no_kv_store_response())),
             };
             routes.route(&format!("{PATH_PREFIX}{name}"), handler)
         })
@@ -114,7 +114,7 @@ pub(super) enum AdminAccess {
     Open,
     /// Callers with a peer certificate.
     Peers,
-    /// Callers with a peer certificate, and those that the access file names.
+    /// Callers with a peer certificate, and those whose certificate's name has the permission in `tls.access_file`.
     File(Arc<AccessFile>),
     /// No caller is allowed. Peers use another port, and a firewall may protect only the peer port, so a caller that
     /// reaches this port may be unable to join the cluster.
@@ -122,6 +122,7 @@ pub(super) enum AdminAccess {
 }
 
 impl AdminAccess {
+    /// Chooses the rule for a port from its TLS settings, and from whether it also serves the other members.
     pub(super) fn for_port(sockets: &[Socket], serves_peers: bool) -> Self {
         match sockets.iter().find_map(|socket| socket.tls.as_ref()).map(|tls| tls.access_file.clone()) {
             Some(Some(file)) => Self::File(file),
@@ -131,6 +132,7 @@ impl AdminAccess {
         }
     }
 
+    /// `caller` is `None` if the request carries no connection details. It then has no certificate identity.
     fn check(&self, caller: Option<&ConnectionInfo>, requirement: Requirement<'_>) -> Result<(), Forbidden> {
         let is_peer = caller.and_then(|caller| caller.identity.as_ref()).is_some_and(|identity| identity.is_member);
         let required = match self {
@@ -163,7 +165,7 @@ fn denied(Forbidden(reason): Forbidden) -> http::Response<Body> {
 
 /// The response to a method of the key-value store. Its code is not `Unsupported`, for which clients recommend an
 /// upgrade.
-fn no_store() -> http::Response<Body> {
+fn no_kv_store_response() -> http::Response<Body> {
     let message = "this node runs a custom state machine, and has no keys, leases or users: it serves only `d-engine \
                    status`, `member`, `check` and `snapshot save`";
     detailed_status(ErrorCode::FailedPrecondition, Outcome::NotApplied, message.to_owned()).into_http()

@@ -17,7 +17,7 @@ const TOKEN: &str = "token";
 #[derive(Clone)]
 pub(super) struct Authenticator {
     engine: Engine,
-    /// `None`: there is no `tls.access_file`.
+    /// The permissions of the names in client certificates. `None`: there is no `tls.access_file`.
     access_file: Option<Arc<AccessFile>>,
     clients: Arc<ClientRegistry>,
     leader_announcement_limiter: ReconnectLimiter,
@@ -57,7 +57,7 @@ impl Authenticator {
         self.is_in_process
     }
 
-    /// Paces the control streams that announce a leader or membership change.
+    /// Paces the streams that notify clients of a leader or membership change, so that not all clients react at once.
     pub(super) fn leader_announcement_limiter(&self) -> &ReconnectLimiter {
         &self.leader_announcement_limiter
     }
@@ -98,6 +98,8 @@ impl Authenticator {
         authenticated.inspect_err(|_| self.count_request(connection, caller.as_ref()))
     }
 
+    /// Builds the engine's view of a request's sender from its client certificate and its token. The engine's `issuer`
+    /// has the keys for verifying a JWT.
     fn caller(&self, token_header: Option<&HeaderValue>, connection: Option<&ConnectionInfo>) -> Option<Arc<Caller>> {
         // The access file does not apply to connections without TLS, which `tls.allow_plain` admits while the cluster
         // migrates to TLS.
@@ -109,6 +111,7 @@ impl Authenticator {
         Caller::new(access_file, connection, token, self.engine.issuer())
     }
 
+    /// Counts a request in the per-client statistics of `d-engine top`.
     fn count_request(&self, connection: Option<&ConnectionInfo>, caller: Option<&Arc<Caller>>) {
         if let Some(connection) = connection {
             self.clients.record_request(connection, caller);
@@ -120,6 +123,8 @@ fn token_header(headers: &HeaderMap) -> Option<&HeaderValue> {
     headers.get(TOKEN).or_else(|| headers.get(header::AUTHORIZATION))
 }
 
+/// The token without its `Bearer ` prefix. `MUST_LOG_IN` keeps the prefix, because it is no token: with that value, a
+/// client asks to be authenticated as a user even if its certificate alone would be accepted.
 fn token(header: &HeaderValue) -> &str {
     let token = header.to_str().unwrap_or_default();
     token.strip_prefix("Bearer ").filter(|_| token != d_engine_proto::MUST_LOG_IN).unwrap_or(token)
@@ -130,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_found_wherever_clients_put_it() {
+    fn token_is_read_from_token_or_authorization_header() {
         let found = |headers: &[(&'static str, &'static str)]| {
             let headers: HeaderMap =
                 headers.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect();

@@ -71,7 +71,9 @@ pub(super) struct AuthorityRewriter {
 enum Stage {
     #[default]
     Preface,
+    /// The first header block, which decides between the next two stages, is not complete yet.
     FirstRequest,
+    /// The first request had an invalid authority, so every header block is inspected.
     Repairing,
     PassThrough,
 }
@@ -92,7 +94,8 @@ impl AuthorityRewriter {
         self.output.extend_from_slice(&std::mem::take(&mut self.input));
     }
 
-    /// Processes all complete frames. `None`: the rest of the connection is valid, or h2 rejects it anyway.
+    /// Processes all complete frames. `None` tells the caller to switch to pass-through: the connection needs no
+    /// repair, or is malformed so that h2 rejects it anyway.
     fn process_frames(&mut self) -> Option<()> {
         if self.stage == Stage::Preface {
             let length = self.input.len().min(PREFACE.len());
@@ -104,6 +107,7 @@ impl AuthorityRewriter {
             self.output.extend_from_slice(&self.input.split_to(length));
             self.stage = Stage::FirstRequest;
         }
+        // A frame header has three bytes of payload length, the type (byte 3), the flags (byte 4) and the stream ID.
         while let [a, b, c, ..] = self.input[..] {
             let payload_bytes = u32::from_be_bytes([0, a, b, c]);
             (payload_bytes <= FRAME_BYTES_MAX).then_some(())?;
@@ -121,7 +125,7 @@ impl AuthorityRewriter {
         Some(())
     }
 
-    /// Adds a frame to the header block, and repairs the block once it is whole.
+    /// Adds a frame to the header block, and repairs the block once it is whole. `None`: switch to pass-through.
     fn collect(&mut self, frame: &[u8]) -> Option<()> {
         let (frames, block) = self.partial_block.get_or_insert_default();
         let expected = if frames.is_empty() { HEADERS } else { CONTINUATION };
@@ -139,6 +143,7 @@ impl AuthorityRewriter {
         } else if self.stage == Stage::Repairing {
             self.output.extend_from_slice(frames);
         } else {
+            // The first request is valid.
             return None;
         }
         self.partial_block = None;
@@ -238,7 +243,7 @@ mod tests {
         [&length[1..], &[kind, flags, 0, 0, 0, 1], payload].concat()
     }
 
-    /// POST, the authority, and another field after it.
+    /// An HPACK header block: `:method POST`, `:authority` with this length-prefixed value, and `:scheme http`.
     fn block(authority: &[u8]) -> Vec<u8> {
         [&[0x83, 0x41][..], authority, &[0x86]].concat()
     }
@@ -258,7 +263,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_invalid_authority_is_repaired_however_its_block_is_framed() {
+    async fn invalid_authority_is_rewritten_in_plain_padded_and_continued_frames() {
         let (invalid, valid) = (block(b"\x05#a,#b"), block(b"\x05xxxxx"));
         let (settings, data) = (frame(4, 0, b"\0\x03\0\0\0\x64"), frame(0, END_STREAM, b"message"));
         let connection = |request: &[u8]| [PREFACE, &settings, request, &data, request, &data].concat();
@@ -273,7 +278,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_long_block_is_passed_on_in_frames_that_h2_accepts() {
+    async fn long_header_block_is_split_at_max_frame_size() {
         let long = |authority| [block(authority), vec![0x86; DEFAULT_MAX_FRAME_BYTES]].concat();
         let sent = [PREFACE, &frame(HEADERS, END_HEADERS | END_STREAM, &long(b"\x01#"))].concat();
         let repaired = long(b"\x01x");
@@ -283,7 +288,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn anything_else_is_passed_on_as_it_is() {
+    async fn valid_malformed_and_non_http2_input_is_forwarded_unchanged() {
         let invalid = frame(HEADERS, END_HEADERS, &block(b"\x05#a,#b"));
         for frames in [
             [frame(HEADERS, END_HEADERS, &block(b"\x09localhost")), invalid.clone()].concat(),
@@ -302,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_that_never_ends_is_not_held_back_without_bound() {
+    fn buffering_of_an_unterminated_header_block_is_bounded() {
         let mut rewriter = AuthorityRewriter::default();
         rewriter.receive(&[PREFACE, &frame(HEADERS, 0, b"")].concat());
         rewriter.receive(&frame(CONTINUATION, 0, b"").repeat(FRAME_BYTES_MAX as usize));

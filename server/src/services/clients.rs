@@ -85,11 +85,14 @@ impl ClientRegistry {
         if count > connections.sweep_threshold
             && (count > CLOSED_KEPT_MAX || self.measurements.available_permits() == MEASUREMENTS_MAX)
         {
+            // A connection is closed if only this map still refers to its counters. During a measurement, closed
+            // connections are kept if possible, so that their traffic is reported.
             connections.by_key.retain(|_, client| Arc::strong_count(&client.traffic) > 1);
             connections.sweep_threshold = SWEEP_MIN.max(2 * connections.by_key.len());
         }
     }
 
+    /// Each connection with its counters: requests, bytes received and bytes sent.
     fn read(&self) -> HashMap<usize, (Client, [u64; 3])> {
         let connections = self.connections.lock();
         connections.by_key.iter().map(|(key, client)| (*key, (client.clone(), client.traffic.counters()))).collect()
@@ -135,6 +138,7 @@ impl ClientRegistry {
     }
 }
 
+/// The `BUSIEST_MAX` clients with the most requests, and as many of the others with the most bytes.
 fn busiest(mut clients: Vec<v1::ClientTraffic>) -> Vec<v1::ClientTraffic> {
     clients.sort_by_key(|client| Reverse(client.requests));
     if let Some(rest) = clients.get_mut(BUSIEST_MAX..) {
@@ -158,6 +162,7 @@ pub(super) async fn serve_top(
         duration if duration <= CALL_TIMEOUT_MAX => duration,
         duration => return Err(invalid(format!("a measurement takes at most {CALL_TIMEOUT_MAX:?}, not {duration:?}"))),
     };
+    // The connection that asks for the measurement is left out of it.
     let (began, excluded) = (Instant::now(), request.extensions().get::<ConnectionInfo>());
     let clients = authenticator
         .clients()
@@ -178,7 +183,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_measurement_counts_what_happens_during_it_including_closed_connections() {
+    async fn measurement_counts_only_its_interval_and_includes_closed_connections() {
         let (clients, busy, idle) = (ClientRegistry::default(), connection(1), connection(2));
         clients.record_request(&busy, None);
         clients.record_request(&idle, None);
@@ -186,6 +191,7 @@ mod tests {
             busy.traffic.count_received(70);
             (0..1000).for_each(|_| clients.record_request(&connection(1), None));
         };
+        // Each `connection(1)` above is a new connection from 127.0.0.1, which closes after one request.
         let expected = v1::ClientTraffic {
             address: "127.0.0.1".into(),
             connections: 1001,
@@ -197,7 +203,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn memory_and_response_are_bounded_and_the_busiest_clients_stay() {
+    async fn registry_is_bounded_and_keeps_busiest_clients() {
         let (clients, large) = (ClientRegistry::default(), connection(u32::from(u16::MAX) * 9));
         (0..10_000).for_each(|host| clients.record_request(&connection(host), None));
         assert!(clients.connections.lock().by_key.len() <= SWEEP_MIN + 1);

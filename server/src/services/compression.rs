@@ -39,14 +39,15 @@ pub(super) fn take_gzip_header(headers: &mut HeaderMap) -> bool {
     encoding(headers) == Some(b"gzip") && headers.remove(ENCODING).is_some()
 }
 
-/// Decompresses one message. Input and output include the gRPC envelope. Fails with `OutOfRange` as soon as the output
-/// exceeds `bytes_max`.
+/// Decompresses one message. Input and output include the gRPC envelope: five bytes with the compression flag and the
+/// length. Fails with `OutOfRange` as soon as the output exceeds `bytes_max`.
 pub(super) async fn decompress(message: Bytes, bytes_max: usize) -> Result<Bytes, Status> {
     let gzip = Some(CompressionEncoding::Gzip);
     match Streaming::new_request(EncodedCodec, Body::from(message), gzip, Some(bytes_max)).message().await {
         Ok(Some(message)) => fill_grpc_envelope([&[0; ENVELOPE_BYTES][..], &message[..]].concat()),
         Ok(None) => Err(Status::internal("the message is truncated")),
-        // tonic uses this code for an uncompressed message that is too large.
+        // tonic reports oversized decompressed output as `ResourceExhausted`, but an oversized uncompressed message as
+        // `OutOfRange`. Both cases get the latter code.
         Err(error) if error.code() == Code::ResourceExhausted => Err(Status::out_of_range(error.message())),
         Err(error) => Err(error),
     }

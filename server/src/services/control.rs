@@ -41,7 +41,8 @@ pub(super) fn serve(
     let (mut leader, mut members) = (engine.consensus().leader_changes(), engine.consensus().membership_changes());
     leader.mark_unchanged();
     members.mark_unchanged();
-    // Renews each lease, and batches the results that are ready.
+    // Renews each lease, and batches the results that are ready. A lease that the caller may not renew yields a result
+    // marked as denied, and does not end the stream.
     let results = engine.clone().serve_lock_keep_alives(renewals).ready_chunks(KEEP_ALIVES_TOGETHER_MAX).fuse().boxed();
     let (draining, limiter) =
         (dispatcher.draining.clone(), dispatcher.authenticator.leader_announcement_limiter().clone());
@@ -54,11 +55,15 @@ pub(super) fn serve(
 
 struct ControlStream {
     engine: Engine,
+    /// Batches of lease renewal results.
     results: BoxStream<'static, Vec<Result<v1::RenewalResult, EngineError>>>,
+    /// Notified when the client sends a ping.
     pinged: Arc<Notify>,
     leader: watch::Receiver<Option<LeaderInfo>>,
     members: watch::Receiver<Membership>,
+    /// Becomes true when the server starts to shut down.
     draining: watch::Receiver<bool>,
+    /// Shared by the streams of a port, so that a failover does not make all clients reconnect at the same moment.
     limiter: ReconnectLimiter,
 }
 
@@ -73,6 +78,7 @@ impl ControlStream {
             changed = self.members.changed() => changed.is_ok(),
             results = self.results.next() => {
                 let Some(results) = results else {
+                    // The client has closed its side. A last ping still gets its response.
                     return self.pinged.notified().now_or_never().map(|()| announcement(&self.engine)).transpose();
                 };
                 let results = results.into_iter().collect::<Result<_, _>>()?;
@@ -91,7 +97,7 @@ impl ControlStream {
     }
 }
 
-/// The response that tells the client the current members.
+/// The response that tells the client the current members. If authentication is enabled, any user may receive it.
 fn announcement(engine: &Engine) -> Result<v1::ControlResponse, EngineError> {
     engine.audit_if_denied(METHOD, engine.authorize_any_user())?;
     // Fails if this node has not joined the cluster yet.

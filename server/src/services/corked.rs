@@ -28,6 +28,8 @@ impl<S: AsyncWrite + Unpin> Corked<S> {
         Self { inner, buffer: Vec::new(), expects_more: false }
     }
 
+    /// Buffers `slices` if `may_buffer` is set and they fit. Otherwise writes the buffer and then `slices`. The caller
+    /// sets `may_buffer` only on connections that carry etcd's `KV` requests.
     pub(super) fn poll_write(
         &mut self,
         cx: &mut Context<'_>,
@@ -39,7 +41,8 @@ impl<S: AsyncWrite + Unpin> Corked<S> {
             ready!(self.poll_write_buffer(cx))?;
             return Pin::new(&mut self.inner).poll_write_vectored(cx, slices);
         }
-        // A second slice is the payload of a data frame, so trailers will follow.
+        // More frames are likely after the first write into an empty buffer, such as a ping acknowledgement. They are
+        // also likely after a write with a second slice: that is the payload of a data frame, so trailers will follow.
         self.expects_more |= self.buffer.is_empty() || slices.len() > 1;
         self.buffer.reserve(bytes);
         for slice in slices {
@@ -84,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_frames_of_a_response_leave_together() {
+    fn response_frames_are_coalesced_into_one_write() {
         let (mut corked, cx) = (Corked::new(Vec::new()), &mut Context::from_waker(Waker::noop()));
         for frames in [&["pong "][..], &["headers ", "data "], &["trailers"]] {
             assert_eq!(corked.inner, b"");

@@ -40,12 +40,14 @@ impl Deadlines {
         Ok(Deadline::now() + minus_margin(timeout))
     }
 
-    /// The time allowed for a pipeline operation with this timeout. 0 selects the server's default.
+    /// The time allowed for one operation on a pipeline, which is a stream that carries many operations, each with its
+    /// own timeout. 0 selects the server's default.
     pub(super) fn operation_timeout(self, timeout_us: u64) -> Duration {
         minus_margin(if timeout_us == 0 { self.default } else { Duration::from_micros(timeout_us) })
     }
 }
 
+/// Caps a timeout at `CALL_TIMEOUT_MAX`, and subtracts a tenth of it, but at most `MARGIN_MAX`.
 fn minus_margin(timeout: Duration) -> Duration {
     let timeout = timeout.min(CALL_TIMEOUT_MAX);
     // Avoids the slow division for long timeouts, which nearly every operation has.
@@ -75,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_unit_of_the_specification_is_understood() {
+    fn all_grpc_timeout_units_are_parsed() {
         for (header, expected) in [
             ("2H", Duration::from_secs(7200)),
             ("3M", Duration::from_secs(180)),
@@ -90,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_else_is_refused() {
+    fn malformed_grpc_timeout_is_rejected() {
         for header in ["", "S", "5", "5s", "5 S", "-5S", "+5S", "1.5S", "123456789S", "S5"] {
             assert_eq!(parse(header.as_bytes()), None, "{header}");
             let mut request = Request::new(());
@@ -103,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn the_server_answers_a_little_before_the_client_gives_up_and_never_waits_forever() {
+    fn server_timeout_is_capped_and_shorter_than_client_timeout() {
         assert_eq!(minus_margin(Duration::from_secs(5)), Duration::from_millis(4995));
         assert_eq!(minus_margin(Duration::from_millis(10)), Duration::from_millis(9));
         assert_eq!(minus_margin(Duration::ZERO), Duration::ZERO);

@@ -11,7 +11,8 @@
 //! Messages are measured as they stream in, without a copy, and a service never receives the end of a message that
 //! breaks a rule. The protobuf descriptors tell which fields are lists, so a new method needs no change here.
 //!
-//! The pipeline applies the rules to each operation, and etcd's gateway applies them to JSON.
+//! Two kinds of request apply the rules themselves: the pipeline, a stream that multiplexes many operations, applies
+//! them to each operation, and etcd's HTTP gateway applies them to JSON.
 //!
 //! HTTP/2 interleaves concurrent requests, so all of them may be almost fully buffered before the engine can reject the
 //! first. Therefore the large unary requests of a connection also share a byte budget while they are being received.
@@ -92,8 +93,8 @@ pub(super) struct RequestLimiter {
     /// `None`: the port serves only peers and operators, whose certificates are checked before a body is read.
     authenticator: Option<Authenticator>,
     etcd: etcd::Settings,
-    /// The most bytes of large unary requests that one connection may have in transit. This is more than the engine
-    /// would accept at once.
+    /// The most bytes of large unary requests that one connection may have in transit. It is twice the engine's limit
+    /// on pending proposals (or twice the largest message), so the engine would not accept more at once anyway.
     arriving_bytes_max: usize,
 }
 
@@ -144,7 +145,7 @@ impl RequestLimiter {
     }
 }
 
-/// One request's share of [`Traffic::arriving_bytes`], released on drop.
+/// One request's share of its connection's byte budget ([`Traffic::arriving_bytes`]), released on drop.
 struct Reservation {
     traffic: Arc<Traffic>,
     bytes: usize,
@@ -160,8 +161,10 @@ impl Drop for Reservation {
 struct BodyReader {
     limiter: Arc<RequestLimiter>,
     method: &'static Method,
-    /// The caller's credentials. Taken and checked when the first large message arrives.
+    /// The caller's credentials. Taken and checked when the first message arrives that is too large for an
+    /// unauthenticated caller. `None` from then on, and for a peer.
     credentials: Option<Credentials>,
+    /// `None` for streams and for peers, which the byte budget does not cover.
     reservation: Option<Reservation>,
     body: BodyDataStream,
     /// Received bytes that are not decompressed yet. `None`: the request is not compressed.
@@ -223,8 +226,10 @@ impl BodyReader {
             }
         };
         let message = compressed.split_to(end).freeze();
-        // One frame may hold hundreds of messages, and heartbeats must not wait for all of them.
+        // One HTTP/2 frame may hold hundreds of compressed messages. Yields after each, so that other tasks, such as
+        // Raft's heartbeats, need not wait for all of them.
         tokio::task::yield_now().await;
+        // The caller is not authenticated yet, so the small limit is tried first.
         if self.credentials.is_some() {
             match decompress(message.clone(), UNAUTHENTICATED_BYTES_MAX).await {
                 Err(error) if error.code() == Code::OutOfRange => self.authenticate().await?,
@@ -239,6 +244,7 @@ impl BodyReader {
     async fn reserve(&mut self, bytes: usize) -> Result<(), Status> {
         // The service rejects a message that is too large, at once and with a better error.
         let fits = bytes <= self.limiter.etcd.message_bytes_max();
+        // `reservation.bytes` is 0 until this request has reserved its bytes.
         let Some(reservation) = self.reservation.as_mut().filter(|reservation| reservation.bytes == 0 && fits) else {
             return Ok(());
         };
@@ -264,7 +270,7 @@ impl BodyReader {
     }
 }
 
-/// The length of the message that follows an envelope.
+/// The length of the message that follows an envelope, which is gRPC's prefix of a compression flag and a length.
 fn message_length(&[_, length @ ..]: &[u8; ENVELOPE_BYTES]) -> usize {
     u32::from_be_bytes(length) as usize
 }
@@ -324,7 +330,8 @@ mod tests {
     use crate::services::pipeline::fill_grpc_envelope;
 
     #[tokio::test]
-    async fn large_requests_of_one_connection_share_a_limit_while_they_arrive() {
+    async fn partly_received_large_requests_share_per_connection_limit() {
+        // No authenticator. A connection's budget is twice the 4 MB given here, so eight requests fit.
         let limiter = RequestLimiter::new(
             None,
             etcd::Settings::from_config(&crate::config::RaftNodeConfig::default()),
@@ -332,6 +339,7 @@ mod tests {
         );
         let put = v1::PutRequest { value: vec![0; 1_000_000].into(), ..Default::default() };
         let message = fill_grpc_envelope([vec![0; ENVELOPE_BYTES], put.encode_to_vec()].concat()).unwrap();
+        // Sends only the first 100 bytes of the 1 MB request. Its reservation lasts while the body is kept.
         let begin = async |caller: &ConnectionInfo| {
             let request = http::Request::post("/d_engine.v1.Kv/Put").extension(caller.clone());
             let request = request.body(Body::from(message[..100].to_vec())).unwrap();
@@ -357,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn each_message_of_a_stream_is_measured_by_itself_wherever_the_stream_is_cut() {
+    fn stream_messages_are_measured_separately_for_any_chunk_size() {
         let message = |keys| v1::GetManyRequest { keys: vec!["key".into(); keys], read: None }.encode_to_vec();
         let framed = |keys| fill_grpc_envelope([vec![0; ENVELOPE_BYTES], message(keys)].concat()).unwrap();
         let body = [framed(3), framed(0), framed(40), framed(2)].concat();

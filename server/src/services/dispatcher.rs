@@ -68,6 +68,8 @@ impl Dispatcher {
                 grpc.server_streaming(service_fn(|request| self.snapshot(request)), request).await
             }
             "Pipeline/Exchange" => {
+                // The pipeline multiplexes many operations on one stream. Each large message of its response counts
+                // against the node's memory budget for responses (`response_pools`).
                 let mut response = pipeline::serve(self, request);
                 response.extensions_mut().insert(MemoryCharge::EachMessage(
                     self.authenticator.engine_without_permission_checks().response_pools().clone(),
@@ -86,6 +88,7 @@ impl Dispatcher {
         let operation = operation.map_err(|error| Status::internal(error.to_string()))?;
         // Large responses count against the node's memory budget for responses. A read may wait for that memory. The
         // response to any other operation is charged without waiting.
+        // `cost_of` is `None` for a response that is too small to count.
         let cost_of = |message: &Vec<u8>| ResponseMemory::of(message.len());
         let (message, permit) = if reads_keys(&operation) {
             // A clone shares the keys with the request.
@@ -97,10 +100,12 @@ impl Dispatcher {
             (message, permit)
         };
         let mut response = Response::new(message);
+        // The response holds the permit, so that its memory stays charged while it is being sent.
         MemoryCharge::attach_permit(permit, response.extensions_mut());
         Ok(response)
     }
 
+    /// Runs a consistency check, which compares the members' states.
     async fn check(&self, request: Request<Bytes>) -> RpcResult<Vec<u8>> {
         let (engine, deadline) =
             (self.authenticator.engine_for_caller(&request), self.deadlines.for_request(&request)?);
@@ -120,8 +125,8 @@ impl Dispatcher {
         let engine = self.authenticator.engine_for_caller(&request);
         let requests = request.into_inner().scan((), move |(), request| ready(read(request)));
         // Renews a lease for each request, and yields one response for each.
-        let answers = engine.keep_leases(requests);
-        Ok(Response::new(answers.map(|answer| answer.map(|answer| answer.encode_to_vec()).map_err(to_status))))
+        let responses = engine.keep_leases(requests);
+        Ok(Response::new(responses.map(|reply| reply.map(|reply| reply.encode_to_vec()).map_err(to_status))))
     }
 
     async fn snapshot(

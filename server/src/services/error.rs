@@ -39,7 +39,8 @@ pub enum ServeError {
     },
 }
 
-/// Converts an engine error into a status with details.
+/// Converts an engine error into a status with details: d-engine's error code, and an outcome that tells the client
+/// whether the request was applied.
 pub(super) fn to_status(error: EngineError) -> Status {
     DetailedStatus { message: error.to_string(), detail: error.detail() }.into()
 }
@@ -53,6 +54,7 @@ pub(super) fn detailed_status(code: ErrorCode, outcome: Outcome, message: String
 /// applied.
 pub(super) fn add_details_to_tonic_error(rejection: &Status) -> Status {
     let (code, message) = match rejection.code() {
+        // tonic uses this code for a message that is too large.
         Code::OutOfRange => {
             let limit = format!("the request exceeds the limit of {REQUEST_BYTES_MAX} bytes (request_bytes_max)");
             (ErrorCode::ResourceExhausted, limit)

@@ -7,7 +7,8 @@ use super::authority::hpack::HpackRewriter;
 use super::authority::{AuthorityRewriter, PREFACE};
 use super::pipeline::{fast_decode_get, fast_decode_put};
 
-/// The bytes that h2 reads from a connection on which `frames` arrive in chunks of `chunk_bytes`.
+/// The bytes that h2 reads from a connection on which `frames` arrive in chunks of `chunk_bytes`. On the way, the
+/// server repairs an invalid `:authority` header, which some gRPC clients send and h2 would reject.
 pub fn repaired_frames(frames: &[u8], chunk_bytes: usize) -> Vec<u8> {
     let mut repair = AuthorityRewriter::default();
     [PREFACE, frames].concat().chunks(chunk_bytes).for_each(|chunk| repair.receive(chunk));
@@ -15,14 +16,16 @@ pub fn repaired_frames(frames: &[u8], chunk_bytes: usize) -> Vec<u8> {
     repair.output.to_vec()
 }
 
-/// Returns the function that repairs the header blocks of one connection.
+/// Returns the function that repairs the `:authority` in the HPACK header blocks of one connection.
 pub fn header_block_repair() -> impl FnMut(&[u8]) -> Option<Vec<u8>> {
     let mut blocks = HpackRewriter::default();
     move |block| blocks.repair(block)
 }
 
-/// Decodes a pipeline operation with the fast path; `None` if the fast path does not apply.
+/// Decodes an operation of a `Pipeline` stream with the hand-written decoders for plain gets and puts; `None` if
+/// neither applies.
 pub fn usual_operation(operation: &Bytes) -> Option<v1::Operation> {
+    // The decoders take the whole received message, and the operation within it. Here the two are the same.
     let Some((id, timeout_us, get)) = fast_decode_get(operation, operation) else {
         return fast_decode_put(operation, operation);
     };

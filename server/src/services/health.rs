@@ -41,7 +41,7 @@ pub(super) struct Health {
 
 impl Health {
     /// Reports the current status of every service. This must precede the first connection: for a service without a
-    /// status, the response is `NOT_FOUND`, which also ends a watch.
+    /// status, the response is `NOT_FOUND`, which also ends a client's `Health/Watch` stream.
     pub(super) async fn new(engine: Engine, reporter: HealthReporter) -> Self {
         for service in ALWAYS_SERVING {
             reporter.set_service_status(service, ServingStatus::Serving).await;

@@ -34,8 +34,8 @@ pub(crate) type InProcessResponse = BoxFuture<'static, http::Response<Body>>;
 #[derive(Debug)]
 pub(crate) struct InProcessServices {
     deadlines: Deadlines,
-    /// The shutdown signal for streams. It is never set, because in-process clients have no other node to fail over to,
-    /// and are closed when this node stops.
+    /// The signal that tells streams that the server is shutting down. It is never set: in-process clients have no
+    /// other node to fail over to, and those clients are closed anyway when this node stops.
     draining: watch::Sender<bool>,
 }
 
@@ -51,6 +51,7 @@ impl InProcessServices {
         let authenticator = Authenticator::in_process(engine);
         let dispatcher = Dispatcher { authenticator, deadlines: self.deadlines, metrics: metrics.clone(), draining };
         let handler = move |request: axum::extract::Request| async move { dispatcher.dispatch(method, request).await };
+        // `observe` is the same middleware for metrics and tracing as on the port.
         let router: Router = Router::new().fallback(handler).layer(from_fn_with_state(metrics, observe));
         Box::pin(async move {
             let Ok(response) = router.oneshot(request).await;

@@ -23,6 +23,7 @@ pub fn pipeline(
     engine: Engine,
     requests: impl Stream<Item = Bytes> + Send + 'static,
 ) -> impl Stream<Item = Bytes> + Send {
+    // `draining` is the server's shutdown signal, which is never set here.
     let (serving, draining) = watch::channel(false);
     let no_access_file = None;
     let (authenticator, deadlines) = (Authenticator::new(engine, no_access_file), Deadlines::new(CALL_TIMEOUT_MAX));

@@ -8,8 +8,8 @@ use prost_reflect::{DescriptorPool, MethodDescriptor};
 
 use crate::engine::OPERATIONS;
 
-/// The methods of `d_engine.v1` that are not unary operations of `Engine::run`. They may run for as long as the client
-/// stays connected.
+/// The client methods of `d_engine.v1` that may run for as long as the client stays connected. All others are the
+/// engine's unary `OPERATIONS`.
 pub(super) const LONG_RUNNING_METHODS: [&str; 7] = [
     "Clients/Top",
     "Control/Exchange",
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_method_for_clients_is_counted_by_its_name() {
+    fn method_list_matches_client_grpc_services() {
         let files = prost_types::FileDescriptorSet::decode(FILE_DESCRIPTOR_SET).unwrap().file;
         let services = files.iter().flat_map(|file| &file.service).filter(|service| service.name() != "Peer");
         let names = services.flat_map(|service| {

@@ -1,8 +1,27 @@
 //! The gRPC server, and the protocol's services as thin adapters over `Engine`.
 //!
 //! Apart from the peer service, only this module uses tonic's server types. This module decides nothing about keys,
-//! values or consensus. It gives every request a deadline and every error its details, and bounds every resource that
-//! clients can use.
+//! values or consensus. It gives every request a deadline, adds structured details to every error (an error code, and
+//! whether the request was applied), and bounds every resource that clients can use.
+//!
+//! ```text
+//! server, listener   the routes and graceful shutdown; binding ports and accepting connections
+//! authority          repairs an invalid `:authority` header, which h2 would reject
+//! corked             coalesces the frames of a small response into one write
+//! small_buffers      shrinks the buffers of mostly idle streams
+//! throttle           paces the start of requests, so that they cannot fill the runtime's task queue
+//! decoding           bounds the memory for decoding a request; `compression` supports gzip
+//! authenticator      identifies the caller by its certificate and its token
+//! observe, slow      spans and metrics, labelled with the names in `methods`; the slow-request log
+//! dispatcher         routes the methods of `d_engine.v1`, most of which are unary operations
+//! pipeline, watch    the streams that multiplex operations, and watches
+//! control            the stream for lease renewals, and for notifications of leader and membership changes
+//! clients            reports which clients cause the load, for `d-engine top`
+//! admin              the administrative API of a node with a custom state machine
+//! etcd               etcd's v3 API, and its health checks (`etcd_probes`)
+//! in_process         d-engine's own services without a connection, for the application that embeds the node
+//! instruction_guard  the pipeline without a connection, for the benchmark that counts CPU instructions
+//! ```
 
 mod admin;
 mod authenticator;

@@ -1,8 +1,8 @@
-//! The middleware that observes every request: it adds a span, records metrics, logs slow requests, and adds details to
-//! errors that tonic itself returned.
+//! The middleware that observes every request: it adds a span, records metrics and logs slow requests. It also adds
+//! d-engine's error details (an error code, and whether the request was applied) to errors that tonic itself returned.
 //!
 //! A request counts as complete when its response begins, so a stream is timed only until it is open. The work on a
-//! stream is counted elsewhere: a pipeline counts each operation as a request.
+//! stream is counted elsewhere: a `Pipeline` stream, which carries many operations, counts each one as a request.
 
 mod etcd_call;
 
@@ -59,6 +59,7 @@ pub(super) async fn observe_etcd(State(metrics): State<Arc<Metrics>>, mut reques
     let started = Instant::now();
     let caller = request.extensions().get::<ConnectionInfo>().cloned();
     let span = trace::call(method, trace_parent(&request).as_ref());
+    // The optional etcd-compatible metrics count a stream until it ends, so the tracker follows the response body.
     let tracker = EtcdRequestTracker::start(&metrics, method, &mut request);
     let mut response = next.run(request).instrument(span.clone()).await;
     let mut code = Code::Ok;
@@ -86,6 +87,7 @@ pub(super) async fn observe(State(metrics): State<Arc<Metrics>>, request: Reques
     let Some(path) = request.uri().path().strip_prefix(PATH_PREFIX) else {
         return observe_etcd(State(metrics), request, next).await;
     };
+    // Requests between members are not observed, because most of them are heartbeats.
     if path.starts_with("Peer/") {
         return next.run(request).await;
     }
@@ -138,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_code_of_grpc_has_its_name() {
+    fn grpc_code_names_match_tonic() {
         for (number, name) in (0..).zip(GRPC_CODES) {
             assert_eq!(format!("{:?}", Code::from_i32(number)), name);
         }

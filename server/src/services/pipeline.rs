@@ -1,11 +1,15 @@
-//! `d_engine.v1.Pipeline`: multiplexes many operations on one stream.
+//! `d_engine.v1.Pipeline`: multiplexes many operations, such as gets and puts, on one stream. This file decodes the
+//! requests and frames the answers; the engine's `Pipeline` runs the operations.
 //!
 //! A message is decoded one operation at a time. Operations beyond the in-flight limit stay encoded. The keys and
 //! values of a decoded operation are not copied, but share the message's memory. Answers are sent from the buffer into
 //! which they were encoded.
 //!
-//! The size limits of the module `decoding` apply to each operation. An operation that exceeds them fails, but the
-//! stream continues. For an unauthenticated caller, the total size of the operations in flight must be small.
+//! The limit on the list entries of a request applies to each operation, not to the whole message. An operation that
+//! exceeds it fails, but the stream continues. For an unauthenticated caller, the total size of the operations in
+//! flight must be small, so that such a caller cannot use much memory.
+//!
+//! The numbers in the patterns of the hand-written decoders are protobuf field numbers.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -72,8 +76,8 @@ struct PipelineStream {
     is_input_open: bool,
     /// The undecoded rest of the current message.
     message: Bytes,
-    /// The caller's authentication, polled only once an operation of the current message needs it. `None`: the
-    /// credentials were valid when the message arrived.
+    /// The attempt to authenticate the caller. It is polled only once an operation of the current message is too large
+    /// for an unauthenticated caller. `None`: the credentials were valid when the message arrived.
     authentication: Option<MaybeDone<BoxFuture<'static, Result<(), EngineError>>>>,
     /// Resolves when the server starts to shut down; `None` once the client has been notified.
     draining: Option<BoxFuture<'static, ()>>,
@@ -96,7 +100,8 @@ impl PipelineStream {
         };
         let mut pipeline = Pipeline::new(engine.clone());
         if dispatcher.authenticator.is_in_process() {
-            // In-process clients have their own limit on the operations in flight.
+            // Some operations, such as reads at a past revision, run as separate requests. The application that embeds
+            // the node has its own limit on how many of those run at once.
             pipeline.set_slow_path_concurrency(IN_PROCESS_CALLS_MAX);
         }
         Self {
@@ -139,7 +144,8 @@ impl PipelineStream {
                         let engine = self.engine.clone();
                         maybe_done(async move { engine.authenticate().await }.boxed())
                     });
-                    // Records the message's arrival, so that its reads do not rely on an earlier read barrier.
+                    // A linearizable read needs a read barrier (a confirmation that this node is up to date) from after
+                    // its arrival. So the reads of this message must not reuse an earlier barrier.
                     self.pipeline.record_message_arrival();
                 }
                 Poll::Ready(Some(Err(rejection))) => return Err(read_error(&rejection)),
@@ -155,6 +161,7 @@ impl PipelineStream {
     fn start_next_operation(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Status>> {
         let mut fields = Fields::of(&self.message);
         let Some(field) = fields.next() else { return Poll::Ready(Ok(())) };
+        // The encoded length of this field: `rest` is the number of bytes that follow it.
         let length = self.message.len() - fields.rest();
         let (OPERATIONS_FIELD, Field::Bytes(operation)) = field.map_err(malformed)? else {
             // Skips an unknown field from a newer version.
@@ -164,6 +171,7 @@ impl PipelineStream {
         let mut denial = None;
         if let Some(authentication) = &mut self.authentication {
             let bytes = self.pipeline.bytes_in_flight() + length;
+            // The size alone is checked first (`entries: 0`), so that an oversized operation is not scanned.
             let is_allowed_unauthenticated = MessageSize { bytes, entries: 0 }.is_allowed_unauthenticated()
                 && MessageSize { bytes, ..MessageSize::of_operation(operation).map_err(malformed)? }
                     .is_allowed_unauthenticated();
@@ -210,7 +218,8 @@ impl PipelineStream {
         Some(bytes)
     }
 
-    /// The next message, with space for its envelope. An error is the status that ends the stream.
+    /// The next message, which begins with space for gRPC's envelope (the compression flag and the length). An `Err` is
+    /// the status that ends the stream, and may be `Ok`.
     fn poll_message(&mut self, context: &mut Context<'_>) -> Poll<Result<Vec<u8>, Status>> {
         if let Some(draining) = &mut self.draining
             && draining.poll_unpin(context).is_ready()
@@ -358,7 +367,8 @@ fn malformed(error: impl std::fmt::Display) -> Status {
 
 /// The status that ends a stream whose client has disconnected, or has sent an unreadable message.
 fn read_error(rejection: &Status) -> Status {
-    // `decoding` has denied a large compressed message from an unauthenticated caller.
+    // A status with details comes from the middleware that limits request sizes: it has denied a large compressed
+    // message from an unauthenticated caller. Earlier operations on the stream may have been applied.
     if let Some(mut denial) = DetailedStatus::from_status(rejection) {
         denial.detail.set_outcome(Outcome::Unknown);
         return denial.into();

@@ -50,7 +50,7 @@ pub(super) struct SlowRequests {
 }
 
 impl SlowRequests {
-    /// Logs a warning, unless the method is rate-limited.
+    /// Logs a warning, unless the method is slow by design or has already logged a line in this period.
     #[cold]
     pub(super) fn log(self, caller: Option<&ConnectionInfo>) {
         let Self { method, code, elapsed, count } = self;
@@ -60,7 +60,7 @@ impl SlowRequests {
         let Some(left_out) = check_rate_limit(&mut RATE_LIMITS.lock(), method, count, Instant::now()) else { return };
         let from = caller.and_then(|caller| caller.address).map(display);
         let identity = caller.and_then(|caller| caller.identity.as_deref());
-        // Some certificates have alternative names only.
+        // Names the client by its certificate's subject, or by the first alternative name if the subject is empty.
         let certificate = identity
             .and_then(|identity| once(&identity.subject).chain(&identity.names).find(|name| !name.is_empty()))
             .map(|name| display(text::visible(name)));
@@ -87,8 +87,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slow_disk_does_not_flood_the_log_nor_hide_what_else_is_slow() {
+    fn slow_request_log_is_rate_limited_per_method() {
         let (mut rate_limits, now) = (RateLimits::new(), Instant::now());
+        // `Some(n)`: log a line, which reports `n` suppressed requests. `None`: log nothing.
         assert_eq!(check_rate_limit(&mut rate_limits, "Kv/Put", 3, now), Some(2));
         assert_eq!(check_rate_limit(&mut rate_limits, "Kv/Put", 5, now), None);
         assert_eq!(check_rate_limit(&mut rate_limits, "Kv/Range", 1, now), Some(0));
@@ -96,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_that_wait_by_design_are_calls_that_there_are() {
+    fn expected_slow_methods_exist() {
         for method in EXPECTED_SLOW {
             assert!(METHODS.contains(&method) || ETCD_METHODS.contains(&method), "{method}");
         }

@@ -3,8 +3,9 @@
 //!
 //! Each unary request is a task, and tasks run in the order in which they wake. Every step of another client's write,
 //! and every heartbeat, would have to wait behind a thousand request tasks. So a busy connection starts only a few
-//! requests in each pass of the scheduler. This is not a rate limit: a pass takes almost no time when there is nothing
-//! else to do.
+//! requests in each pass of the scheduler, that is, each time Tokio runs the tasks that are ready. To that end, a
+//! request holds one of a few semaphore permits while it yields once. This is not a rate limit: a pass takes almost no
+//! time when there is nothing else to do.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -41,7 +42,8 @@ impl ReconnectLimiter {
 pub(super) struct RequestPermit(Arc<Traffic>);
 
 impl RequestPermit {
-    /// Waits until a request on the connection that owns `traffic` may start. Waiters start in FIFO order.
+    /// Waits until a request may start on the connection whose shared counters are `traffic`. Waiters start in FIFO
+    /// order.
     pub(super) async fn acquire(traffic: Arc<Traffic>) -> Self {
         let already_in_progress = traffic.requests_in_progress.fetch_add(1, Ordering::Relaxed);
         let permit = Self(traffic);
@@ -68,13 +70,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_heartbeat_does_not_wait_for_a_whole_fleet_that_came_before_it() {
+    async fn reconnect_storm_does_not_starve_heartbeat() {
         let (limiter, served) = (ReconnectLimiter::default(), Arc::new(AtomicUsize::new(0)));
         let client = |_| {
             let served = Arc::clone(&served);
             tokio::spawn(limiter.clone().wait().map(move |()| served.fetch_add(1, Ordering::Relaxed)))
         };
-        let fleet: Vec<_> = (0..5000).map(client).collect();
+        let clients: Vec<_> = (0..5000).map(client).collect();
         let heartbeat = tokio::spawn(async move {
             // Receiving, handling and responding to a heartbeat takes several tasks.
             for _ in 0..5 {
@@ -84,14 +86,15 @@ mod tests {
         });
         let served_before = heartbeat.await.unwrap();
         assert!(served_before < 500, "{served_before}");
-        futures_util::future::try_join_all(fleet).await.unwrap();
+        futures_util::future::try_join_all(clients).await.unwrap();
     }
 
     #[tokio::test]
-    async fn a_busy_connection_starts_a_few_requests_per_pass_and_another_one_starts_at_once() {
+    async fn busy_connection_is_throttled_without_delaying_others() {
         let (busy, other) = (Arc::<Traffic>::default(), Arc::<Traffic>::default());
         let mut waiting: Vec<_> = (0..1000).map(|_| Box::pin(RequestPermit::acquire(Arc::clone(&busy)))).collect();
         let mut started = Vec::new();
+        // Simulates one pass of the scheduler, and returns how many requests have started so far.
         let mut pass = || {
             // Bypasses Tokio's cooperative budget, which would end the pass early.
             let poll = |request| tokio::task::unconstrained(request).now_or_never();

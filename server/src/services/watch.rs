@@ -28,7 +28,8 @@ use crate::engine::{Engine, EngineError};
 use crate::limits::{CLIENT_MESSAGE_BYTES_MAX, WATCHES_PER_STREAM_MAX};
 use crate::watch::{Delivery, Lane, Update, Watch, WatchError};
 
-/// The IDs of all watches of a stream fit, beside the largest event, in the 4 MiB that generated stubs accept.
+/// The IDs of all watches of a stream (up to 10 bytes each) and the largest event together fit in the 4 MiB that
+/// generated gRPC clients accept.
 const _: () = assert!(
     10 * WATCHES_PER_STREAM_MAX as u64 + 2 * protocol::REQUEST_BYTES_MAX + 4 * protocol::KEY_BYTES_MAX + 1024 < 4 << 20
 );
@@ -74,6 +75,7 @@ fn encode_body(kind: Kind) -> Bytes {
     v1::WatchResponse { kind: Some(kind), ..v1::WatchResponse::default() }.encode_to_vec().into()
 }
 
+/// The response that ends a watch with this error.
 fn ended(error: &EngineError) -> Kind {
     Kind::Ended(v1::WatchEnded { error: Some(error.detail()), message: error.to_string() })
 }
@@ -145,6 +147,7 @@ struct WatchStream {
 
 impl WatchStream {
     fn new(engine: Engine, requests: Streaming<v1::WatchRequest>) -> Result<Self, Status> {
+        // The hub dispatches the store's changes to all watches of this node.
         let Some(hub) = engine.watches() else { return Err(to_status(WatchError::Disabled.into())) };
         // `stale` resolves when this node is partitioned from the leader or lags too far behind it.
         let (stopped, stale, node) = (hub.stopped(), engine.until_too_stale_for_watches(), engine.clone());
@@ -387,8 +390,8 @@ struct GroupAnswer {
 }
 
 impl GroupAnswer {
-    /// Whether both groups allow sharing and have produced the same frame in memory, so that their next frames will be
-    /// the same, too.
+    /// Whether both groups allow sharing, and their answers have the same body: the same memory, not just equal bytes.
+    /// Such groups watch the same keys and have reached the same revision, so their next answers will be the same, too.
     fn can_merge(&self, other: &Self) -> bool {
         std::ptr::eq(self.body.as_ref(), other.body.as_ref()) && self.group.lock().shared && other.group.lock().shared
     }
@@ -411,6 +414,7 @@ impl Stream for GroupAnswers {
         let group = &mut *group;
         let answer = loop {
             if let Some((delivery, sent)) = &mut group.delivery {
+                // A frame is the encoded body of one answer. A large batch of events has several frames.
                 if let Some(body) = delivery.next_frame(sent) {
                     break Ok(body);
                 }
@@ -418,6 +422,7 @@ impl Stream for GroupAnswers {
             }
             match std::task::ready!(group.watch.poll_next(context)) {
                 Some(Ok(Update::Events(delivery))) => group.delivery = Some((delivery, 0)),
+                // A bookmark says that the watch has delivered all its events up to this revision.
                 Some(Ok(Update::Bookmark(revision))) => {
                     break Ok(encode_body(Kind::Bookmark(v1::WatchBookmark { revision: revision.get() })));
                 }

@@ -2,10 +2,8 @@
 //! membership and the store time.
 //!
 //! A running node hardly reads the applied state, so a mistake would show only after a restart, when the wrong state is
-//! already on disk:
-//! ```text
-//! `apply` ignores a membership ── the cluster works ── flush ── restart: no voters, even with corrected code
-//! ```
+//! already on disk. For example, if `apply` ignores a membership entry, the cluster keeps working. But once that state
+//! is flushed, the node restarts without any voters, even if the application has been fixed.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -41,9 +39,11 @@ impl StateMachine for ContractChecked {
         self.machine.applied()
     }
 
-    /// Returns `None` if the state machine reports just the position of the restored snapshot. Releases up to 0.6.0
-    /// required even an in-memory state machine to report a restored snapshot as durable. Such a state machine never
-    /// reports a later position, so the log would never be purged beyond that snapshot.
+    /// The last log position that the state machine has stored durably; `None` if it keeps its state only in memory.
+    ///
+    /// The position of the restored snapshot is also reported as `None`. Releases up to 0.6.0 required even an
+    /// in-memory state machine to report a restored snapshot as durable. Such a state machine never reports a later
+    /// position, so the log would never be purged beyond that snapshot.
     fn durable(&self) -> Option<LogPosition> {
         self.machine.durable().filter(|durable| Some(*durable) != *self.restored.lock())
     }
@@ -58,7 +58,8 @@ impl StateMachine for ContractChecked {
         }
         let answers = self.machine.apply(entry)?;
         let found = self.applied();
-        // Existing applications that do not use the store time work without recording it.
+        // A state machine that never records the store time is accepted, because existing applications that do not use
+        // the store time work that way.
         if [time_before, found.store_time] == [StoreTime::default(); 2] {
             expected.store_time = found.store_time;
         }

@@ -10,7 +10,7 @@ mod name;
 pub(crate) mod typed;
 
 pub(crate) use checked::{ContractChecked, check_applied_state, check_applied_state_after_open};
-/// The key-value store, under the name of the database that holds its history.
+/// An alias of the key-value store, which keeps its MVCC history in RocksDB.
 pub use kv::KvStateMachine as RocksDBStateMachine;
 pub(crate) use name::{KV_STORE_NAME, are_state_machines_compatible, is_custom_state_machine};
 #[doc(hidden)]
@@ -107,7 +107,7 @@ pub struct AppliedState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StateDigest {
     /// Change it whenever a release computes another hash for the same state. Hashes of different versions are not
-    /// compared, so a rolling upgrade stops no member.
+    /// compared, so a rolling upgrade does not make a member stop because of a hash mismatch.
     pub version: u32,
     /// The same on every member that has applied the same entries.
     pub hash: u64,
@@ -130,8 +130,9 @@ pub trait StateMachine: Send + Sync + 'static {
     /// versions.
     ///
     /// The default, `"custom"`, matches every name except that of the key-value store. An empty name matches all, and
-    /// is the default for a state machine that delegates [`applied`](Self::applied) to the key-value store.
+    /// is the default for a wrapper that delegates [`applied`](Self::applied) to the key-value store.
     fn state_machine_name(&self) -> &'static str {
+        // Calls `applied` only to detect whether this state machine wraps the key-value store.
         name::default_name(|| drop(self.applied()))
     }
 
@@ -167,8 +168,8 @@ pub trait StateMachine: Send + Sync + 'static {
         0
     }
 
-    /// Serves a read-only query from the current state. Runs on the caller's thread, so it must be fast. May run while
-    /// `apply` does.
+    /// Serves a read-only query from the current state. Runs directly on the thread that serves the request, so it must
+    /// be fast. May run while `apply` does.
     ///
     /// # Errors
     /// Only for a failing disk.
@@ -204,8 +205,8 @@ pub trait StateMachine: Send + Sync + 'static {
     /// use neither a randomly seeded hasher nor the order of a `HashMap`. With the default, `None`, members are not
     /// compared.
     ///
-    /// Called once when the node starts, and after the entry of each check, which is a batch without commands. It runs
-    /// on a blocking thread, and the next `apply` waits for it.
+    /// Called once when the node starts, and after each log entry that requests a check. Such an entry reaches `apply`
+    /// as a batch without commands. It runs on a blocking thread, and the next `apply` waits for it.
     fn state_digest(&self) -> Option<StateDigest> {
         None
     }

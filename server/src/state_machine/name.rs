@@ -7,7 +7,7 @@ use std::cell::Cell;
 pub(crate) const KV_STORE_NAME: &str = "d-engine-kv";
 /// The name of a state machine that does not choose one.
 const UNNAMED: &str = "custom";
-/// The name that releases up to 0.4.0 report.
+/// The name that releases up to 0.4.0 report, because they have no names. It is compatible with every name.
 const UNKNOWN: &str = "";
 
 thread_local! {
@@ -31,16 +31,18 @@ pub(crate) fn is_custom_state_machine(name: &str) -> bool {
     !are_state_machines_compatible(KV_STORE_NAME, name)
 }
 
-/// The name of a state machine that does not set one. A wrapper of the key-value store that predates names may share a
-/// cluster with servers that run the unwrapped store, so it gets [`UNKNOWN`]. The only way to detect such a wrapper is
-/// that its `applied` method, which `call_applied` calls, delegates to the store.
+/// The name of a state machine that does not set one. An application's wrapper around the key-value store, written
+/// before state machines had names, may share a cluster with servers that run the unwrapped store, so it gets
+/// [`UNKNOWN`]. The only way to detect such a wrapper is that its `applied` method, which `call_applied` calls,
+/// delegates to the store.
 pub(super) fn default_name(call_applied: impl FnOnce()) -> &'static str {
     KV_STORE_APPLIED_WAS_CALLED.set(false);
     call_applied();
     if KV_STORE_APPLIED_WAS_CALLED.get() { UNKNOWN } else { UNNAMED }
 }
 
-/// Must be called from the `applied` method of the key-value store; see [`default_name`].
+/// Must be called from the `applied` method of the key-value store; [`default_name`] detects a wrapper of the store by
+/// this call.
 pub(super) fn mark_kv_store_applied_called() {
     KV_STORE_APPLIED_WAS_CALLED.set(true);
 }

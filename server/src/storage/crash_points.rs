@@ -1,8 +1,8 @@
 //! Named points in operations that must survive a crash, so that tests can interrupt them there.
 //!
 //! Outside of tests, nothing happens at a crash point. In a unit test, it can return an error, which leaves the disk as
-//! a crash would; so an operation with crash points has to clean up when it starts the next time, not when it fails.
-//! With the feature `fault-points`, the process of a test can be killed there.
+//! a crash would; for that to hold, an operation with crash points must not clean up when it fails, but when it next
+//! starts. With the feature `fault-points`, a test can have the server process killed at a crash point.
 
 use super::StorageError;
 
@@ -44,8 +44,8 @@ pub(crate) mod tests {
         })
     }
 
-    /// Runs `work` on this thread, and lets it fail at the crash point after `passing` others. Returns its result and
-    /// the crash points it passed.
+    /// Runs `work` on this thread. The first `passing` crash points succeed, and the next one fails. Returns the result
+    /// and the crash points that succeeded.
     pub(crate) fn interrupted<T>(passing: usize, work: impl FnOnce() -> T) -> (T, Vec<&'static str>) {
         STATE.set((passing, Vec::new()));
         let result = work();

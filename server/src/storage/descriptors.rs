@@ -10,7 +10,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// The retries add up to a minute. A longer shortage is probably a leak, which only a restart ends.
 const RETRIES_MAX: u32 = 1200;
 /// Enough for a RocksDB flush and the start of the compaction that may follow it.
@@ -25,7 +25,7 @@ pub(crate) fn retry_on_fd_exhaustion<T, E: Display>(mut step: impl FnMut() -> Re
                     tracing::warn!(%error, "storage is waiting for file descriptors; raise the open file limit (ulimit -n)");
                 }
                 #[expect(clippy::disallowed_methods, reason = "nothing announces a free descriptor")]
-                std::thread::sleep(PAUSE);
+                std::thread::sleep(RETRY_INTERVAL);
             }
             result => return result,
         }
@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_shortage_of_descriptors_is_retried() {
+    fn only_fd_exhaustion_is_retried() {
         let mut results = [Err(Errno::MFILE), Err(Errno::NFILE), Err(Errno::IO), Ok(())].into_iter();
         assert_eq!(retry_on_fd_exhaustion(|| results.next().unwrap()), Err(Errno::IO));
     }

@@ -134,7 +134,8 @@ impl Directory {
         Ok(())
     }
 
-    /// Marks an empty directory, or one whose creation was interrupted, as incomplete.
+    /// Marks an empty directory as incomplete, by writing `FORMAT.new`. A directory with content is accepted only if it
+    /// already has a valid `FORMAT.new`, which means that its creation was interrupted.
     fn mark_incomplete(&self, format: DirectoryFormat) -> Result<(), StorageError> {
         if !self.other_names()?.is_empty() {
             let interrupted =
@@ -150,12 +151,15 @@ impl Directory {
 
     /// The error for a directory whose `FORMAT` is missing, or has a `text` that d-engine did not write.
     ///
-    /// A node that finds corrupt data may move it aside and later delete it (self-replacement), so familiar file names
-    /// are not enough to report corruption: another application's database has the same names.
+    /// The error is `Corrupt` only if the directory is provably d-engine's, and otherwise `Foreign`, because a node may
+    /// move corrupt data aside and later delete it (`cluster.self_replacement`). Familiar file names are no proof:
+    /// another application's RocksDB has the same names. So the marker must also be blank, or a node must have run
+    /// here.
     fn missing_marker_error(&self, text: Option<&str>) -> Result<StorageError, StorageError> {
         let (path, mut names) = (self.path.clone(), self.other_names()?);
         // A file system repair may leave an empty or zero-filled file.
         let is_blank = text.is_some_and(|text| text.bytes().all(|byte| byte == 0));
+        // A node writes an owner file into the snapshot directory, which is a sibling of this one.
         let has_node_run = || SnapshotOwner::read(&self.path.with_file_name(SNAPSHOT_DIRECTORY)).is_some();
         if names.iter().all(|name| is_storage_file(name)) && (is_blank || has_node_run()) {
             let message = if text.is_some() { "its content is lost" } else { "it is missing" };
@@ -169,7 +173,8 @@ impl Directory {
         Ok(StorageError::Foreign { path, message })
     }
 
-    /// The sorted names in the directory, without the unfinished marker, `lost+found` and the quarantine.
+    /// The sorted names in the directory, without the unfinished marker, `lost+found` and the subdirectory into which
+    /// corrupt data was moved.
     fn other_names(&self) -> Result<Vec<String>, StorageError> {
         let list = || {
             let mut names = Vec::new();
@@ -196,7 +201,7 @@ impl Directory {
     }
 }
 
-/// Whether the log or the history may have a file of this name.
+/// Whether the Raft log or the key-value store's MVCC history may have a file of this name.
 fn is_storage_file(name: &str) -> bool {
     const NAMED: [&str; 9] =
         [FORMAT_FILE, "CURRENT", "IDENTITY", "INSTALLED", "LOCK", "LOG", "MANIFEST", "OPTIONS", "unfinished"];
@@ -298,7 +303,8 @@ pub(crate) fn io_error(action: &'static str, path: &Path, error: &io::Error) -> 
     external_error(action, path, error)
 }
 
-/// Converts an error of the operating system or of RocksDB, and adds advice.
+/// Converts an error of the operating system or of RocksDB, and adds advice: specific to the cause if
+/// `refusal::explain` recognizes it, and otherwise `CHECK_THE_DISK`.
 pub(super) fn external_error(action: &'static str, path: &Path, error: &dyn Display) -> StorageError {
     StorageError::Io { action, path: path.into(), message: refusal::explain(path, error, CHECK_THE_DISK) }
 }
@@ -355,7 +361,7 @@ fn marker(format: DirectoryFormat) -> String {
     format!("{content} {:08x}\n", crc32c::crc32c(content.as_bytes()))
 }
 
-/// The format version in a marker, if this version can read it.
+/// Verifies the text of a marker, and returns its format version if this release can read that format.
 fn check_marker(text: &str, path: &Path, format: DirectoryFormat) -> Result<u32, StorageError> {
     let foreign = |message: String| StorageError::Foreign { path: path.into(), message };
     let corrupt = |message: &str| StorageError::Corrupt {
@@ -407,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_is_new_until_sealed() {
+    fn directory_is_uninitialized_until_marked() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("a/b/c");
         assert!(!Directory::open_locked(&path, LOG_FORMAT).unwrap().is_initialized());
@@ -423,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn the_names_of_new_directories_are_durable_up_to_the_last_that_was_there() {
+    fn create_syncs_parents_of_new_and_deepest_existing_directories() {
         let root = tempfile::tempdir().unwrap();
         let path = |below: &str| root.path().join(below);
         fs::create_dir(path("there")).unwrap();
@@ -442,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn only_errors_of_the_system_come_with_advice_and_only_once() {
+    fn os_error_advice_is_not_repeated_when_wrapped() {
         let rejected = io_error("read", Path::new("db"), &io::Error::from_raw_os_error(5)).to_string();
         assert!(rejected.ends_with(&format!("; {CHECK_THE_DISK}")), "{rejected}");
         let message = format!("an earlier write failed: {rejected}");
@@ -451,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claimed_directory_is_locked_until_dropped() {
+    fn open_directory_is_locked_until_dropped() {
         let root = tempfile::tempdir().unwrap();
         let first = Directory::open_locked(root.path(), LOG_FORMAT).unwrap();
         assert!(matches!(Directory::open_locked(root.path(), LOG_FORMAT), Err(StorageError::Locked { .. })));
@@ -462,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn a_foreign_directory_is_refused_and_left_alone() {
+    fn foreign_directory_is_rejected_and_unmodified() {
         let root = tempfile::tempdir().unwrap();
         fs::write(root.path().join("thesis.tex"), "years of work").unwrap();
         let rejected = Directory::open_locked(root.path(), LOG_FORMAT).unwrap_err();
@@ -481,7 +487,8 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_marker_is_corruption_only_in_a_directory_that_is_provably_ours() {
+    fn lost_marker_is_corruption_only_in_recognized_data_directory() {
+        // `text` is the content of `FORMAT` (`None`: missing), and `file` is another file in the directory.
         for (text, file, has_node_run, is_corrupt) in [
             (Some(""), "000008.sst", false, true),
             (Some("\0\0"), "000008.sst", false, true),
@@ -511,7 +518,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_marker_is_written_again() {
+    fn torn_marker_is_rewritten() {
         let root = tempfile::tempdir().unwrap();
         fs::write(root.path().join(FORMAT_NEW_FILE), "d-eng").unwrap();
         fs::create_dir(root.path().join("lost+found")).unwrap();
@@ -520,25 +527,25 @@ mod tests {
     }
 
     #[test]
-    fn other_formats_are_told_apart() {
+    fn format_mismatches_return_distinct_errors() {
         let root = tempfile::tempdir().unwrap();
-        let claim = |content: &str| {
+        let open = |content: &str| {
             write_marker(root.path(), content);
             Directory::open_locked(root.path(), LOG_FORMAT).map(|_| ())
         };
-        assert!(claim("d-engine raft-log 1").is_ok());
-        assert!(claim("d-engine raft-log 2").is_ok());
-        assert!(matches!(claim("d-engine raft-log 3"), Err(StorageError::NewerFormat { found: 3, supported: 2, .. })));
-        assert!(matches!(claim("d-engine raft-log 0"), Err(StorageError::OlderFormat { found: 0, supported: 1, .. })));
-        assert!(matches!(claim("d-engine versions 1"), Err(StorageError::Foreign { .. })));
-        let other = claim("d-engine raft-log-segments 1").unwrap_err();
+        assert!(open("d-engine raft-log 1").is_ok());
+        assert!(open("d-engine raft-log 2").is_ok());
+        assert!(matches!(open("d-engine raft-log 3"), Err(StorageError::NewerFormat { found: 3, supported: 2, .. })));
+        assert!(matches!(open("d-engine raft-log 0"), Err(StorageError::OlderFormat { found: 0, supported: 1, .. })));
+        assert!(matches!(open("d-engine versions 1"), Err(StorageError::Foreign { .. })));
+        let other = open("d-engine raft-log-segments 1").unwrap_err();
         assert!(matches!(other, StorageError::OtherEngine { found: "Segments", expected: "RocksDB", .. }), "{other}");
-        assert!(matches!(claim("d-engine raft-log many"), Err(StorageError::Corrupt { .. })));
-        assert!(matches!(claim("another-engine raft-log 1"), Err(StorageError::Foreign { .. })));
+        assert!(matches!(open("d-engine raft-log many"), Err(StorageError::Corrupt { .. })));
+        assert!(matches!(open("another-engine raft-log 1"), Err(StorageError::Foreign { .. })));
     }
 
     #[test]
-    fn no_flipped_byte_of_the_marker_goes_unnoticed() {
+    fn bit_flip_in_any_marker_byte_is_detected() {
         let root = tempfile::tempdir().unwrap();
         let good = marker(LOG_FORMAT);
         for position in 0..good.trim_end().len() {
@@ -550,7 +557,7 @@ mod tests {
     }
 
     #[test]
-    fn disk_bytes_counts_all_below() {
+    fn disk_bytes_is_recursive() {
         let root = tempfile::tempdir().unwrap();
         assert_eq!(disk_bytes(&root.path().join("absent")), 0);
         fs::create_dir(root.path().join("a")).unwrap();

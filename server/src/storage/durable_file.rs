@@ -43,6 +43,7 @@ fn write(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     crash_point("file/written")
 }
 
+/// A point at which a test can simulate a crash. Does nothing outside of tests.
 fn crash_point(name: &'static str) -> io::Result<()> {
     crash_points::reach(name).map_err(io::Error::other)
 }
@@ -73,13 +74,13 @@ mod tests {
     }
 
     #[test]
-    fn replaced_file_is_whole_after_a_crash_at_any_step() {
+    fn replace_is_atomic_across_crashes() {
         let contents = contents_after_crashes(|path| replace(path, &path.with_extension("new"), "new"));
         assert_eq!(contents, ["old content", "old content", "new", "new"]);
     }
 
     #[test]
-    fn overwritten_file_has_a_prefix_of_the_new_content_after_a_crash_at_any_step() {
+    fn crash_during_overwrite_leaves_prefix_of_new_content() {
         assert_eq!(contents_after_crashes(|path| overwrite(path, "new")), ["", "new", "new"]);
     }
 }

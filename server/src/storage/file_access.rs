@@ -9,10 +9,12 @@ use super::StorageError;
 
 /// A node's permission to use files, until it is closed. Clones share it.
 ///
-/// Blocking work outlives the task that awaits it. So all blocking work that uses a file, other than through the
-/// storage engine or the state machine, must hold this permission, and must leave no file open.
+/// Work on a blocking thread keeps running even if the async task that awaits it is cancelled. So all blocking work
+/// that uses a file, other than through the storage engine or the state machine, must hold a guard from `try_acquire`
+/// while it runs, and must close its files before it drops the guard.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FileAccess {
+    /// Work in progress holds the read lock, and `close` takes the write lock.
     is_closed: Arc<RwLock<bool>>,
 }
 

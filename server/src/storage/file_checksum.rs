@@ -16,17 +16,17 @@ use rustix::fs::{XattrFlags, fsetxattr, getxattr};
 const ATTRIBUTE: &str = "user.d-engine.crc32c";
 const ATTRIBUTE_BYTES: usize = 12;
 /// The size of the read buffer. The buffer is zeroed for each file, and most files are small.
-const PIECE_BYTES: usize = 64 << 10;
+const BUFFER_BYTES: usize = 64 << 10;
 
 /// Reads `file` from its position to its end, and updates the length and the checksum. After an error, they cover the
 /// bytes that were read before it.
 pub(crate) fn update_from_reader(file: &mut impl Read, (length, crc32c): &mut (u64, u32)) -> io::Result<()> {
-    let mut piece = vec![0; PIECE_BYTES];
+    let mut buffer = vec![0; BUFFER_BYTES];
     loop {
-        match file.read(&mut piece)? {
+        match file.read(&mut buffer)? {
             0 => return Ok(()),
             read => {
-                *crc32c = crc32c::crc32c_append(*crc32c, &piece[..read]);
+                *crc32c = crc32c::crc32c_append(*crc32c, &buffer[..read]);
                 *length += read as u64;
             }
         }
@@ -42,12 +42,12 @@ pub(crate) fn save_in_xattr(file: &File, (length, crc32c): (u64, u32)) {
 
 /// Reads a file that was just written, and saves its length and checksum. A failure only costs time later.
 pub(crate) fn compute_and_save_in_xattr(path: &Path) {
-    let mut read = (0, 0);
+    let mut length_and_checksum = (0, 0);
     if load_from_xattr(path).is_none()
         && let Ok(mut file) = File::open(path)
-        && update_from_reader(&mut file, &mut read).is_ok()
+        && update_from_reader(&mut file, &mut length_and_checksum).is_ok()
     {
-        save_in_xattr(&file, read);
+        save_in_xattr(&file, length_and_checksum);
     }
 }
 

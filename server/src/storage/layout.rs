@@ -1,4 +1,13 @@
 //! The names of the files and subdirectories in a node's data directory (`cluster.db_root_dir`), and checks for them.
+//!
+//! Two features recur below. With *self-replacement*, a node that finds its data corrupt moves the data aside and
+//! starts empty. In *etcd mode*, the node is a drop-in replacement for etcd, and keeps this layout in `member/d-engine`
+//! below the configured directory; `effective_data_directory` returns whichever of the two is in use.
+//!
+//! - `nesting`: moves the data into `member/d-engine`, and finds it there.
+//! - `etcd_marker`: a fake etcd database in `member`, which keeps etcd itself from starting on the directory.
+//! - `replacement`: replaces the contents of a data directory so that a crash at any step loses nothing.
+//! - `working_copy`: a copy of a stopped node's log and state, for reading them without changing the original.
 
 pub(crate) mod etcd_marker;
 pub(crate) mod nesting;
@@ -22,10 +31,11 @@ pub(crate) const BACKUP_DIRECTORY: &str = "snapshot-being-saved";
 pub(crate) const SNAPSHOT_DIRECTORY: &str = "snapshots";
 /// The IP addresses at which the members were last reached. Optional: it is used only while DNS fails.
 pub(crate) const PEER_ADDRESSES_FILE: &str = "PEER_ADDRESSES";
-/// The feature levels that the members last reported. Optional: it is used only for members that are down.
+/// The feature levels (the sets of supported commands) that the members last reported. Optional: it is used only for
+/// members that are down.
 pub(crate) const PEER_LEVELS_FILE: &str = "PEER_LEVELS";
-/// The additional milliseconds during which a restarted member must not vote. Exists only while the link to its leader
-/// is slow.
+/// The additional milliseconds during which a restarted member must not vote, because it has promised its leader a
+/// longer leader lease. The file exists only while the link to that leader is slow.
 pub(crate) const LEASE_EXTENSION_FILE: &str = "LEASE_EXTENSION";
 /// The file that keeps a member whose disk was rolled back from electing a leader without the entries that it lost.
 pub(crate) const ROLLED_BACK_FILE: &str = "ROLLED_BACK";
@@ -49,13 +59,16 @@ pub(crate) const FORMER_MEMBER_FILE: &str = "FORMER_MEMBER";
 /// The file that records that the last start had etcd's `--force-new-cluster`. It contains the peer address, so that
 /// the flag takes effect again on a copy of the directory at another address.
 pub(crate) const FORCED_FILE: &str = "FORCED_NEW_CLUSTER";
-/// The file that says that a node has run in etcd mode with its data beside the [`etcd_marker`]: see [`nesting`].
+/// The file that says that a node has run in etcd mode with its data still beside `member`, instead of
+/// [inside](nesting) it. `member` then held only the [`etcd_marker`], a fake database that keeps etcd from starting. So
+/// the node can tell if an operator has since deleted or replaced `member`.
 pub(crate) const ETCD_MODE_FILE: &str = "ETCD_MODE";
 /// The incarnations of the members from whose data this directory was recovered, and their clusters.
 pub(crate) const FORMER_INCARNATIONS_FILE: &str = "FORMER_INCARNATIONS";
 /// The file that keeps a member stopped once another member has been forced into a new cluster.
 pub(crate) const CLUSTER_REPLACED_FILE: &str = "CLUSTER_REPLACED";
-/// The Unix time, in seconds, at which a member was restored together with others.
+/// The Unix time, in seconds, at which a member was restored together with others. The member compares terms with this
+/// time, to deny its vote to a candidate that is left over from an earlier restore.
 pub(crate) const RESTORED_AT_FILE: &str = "RESTORED_AT";
 
 /// Whether a node has started on this data directory, or a backup was restored into it.
@@ -77,7 +90,8 @@ pub(crate) fn has_node_data(data_directory: &Path) -> bool {
     [LOG_DIRECTORY, STATE_DIRECTORY].iter().any(|name| data_directory.join(name).exists())
 }
 
-/// Allows the nodes to form a new cluster once, if this is the data directory of the node with the lowest ID.
+/// Allows the nodes to form a new cluster once, if this is the data directory of the node with the lowest ID, which
+/// bootstraps the cluster.
 ///
 /// # Errors
 /// If the directory does not exist or is not writable. `InvalidInput`, with the name of the right member, if a node

@@ -32,8 +32,10 @@ impl LogEngine {
 /// is no log, or if the log cannot be opened; starting the node then reports the reason. Blocks.
 #[must_use]
 pub fn read_log_state(data_directory: &Path) -> Option<StorageState> {
+    // A node that replaces etcd keeps its data in the subdirectory `member/d-engine`.
     let data_directory = &effective_data_directory(data_directory);
-    // Opening the remains of a log that is being quarantined could create files in it.
+    // If a crash interrupted moving a corrupt log aside (into quarantine), opening what is left of the log could create
+    // files in it.
     let has_openable_log = has_log(data_directory) && !quarantine::is_unfinished(data_directory);
     has_openable_log.then(|| open_existing_log(&data_directory.join(LOG_DIRECTORY)))?.ok()?.state().ok()
 }

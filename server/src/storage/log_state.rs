@@ -8,7 +8,7 @@ use d_engine_proto::LogIndex;
 
 use super::{LogPosition, StorageError, StorageOperation, StorageState};
 
-/// A [`StorageState`] plus the index of the first entry.
+/// A [`StorageState`] (identity, vote, and the committed, purged and last positions) plus the index of the first entry.
 ///
 /// Invariant: `first` is known if and only if `state.last` is; `state.purged < first <= state.last` by index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,7 +39,8 @@ impl LogState {
 
     /// Applies one operation of a write, and returns the entries that it drops. The caller stores an appended entry.
     ///
-    /// `position_of` looks up an entry of the log; `path` is for the error.
+    /// `position_of` looks up the term and index of a stored entry, which a truncation needs for the new last entry;
+    /// `path` is for the error.
     ///
     /// # Errors
     /// [`StorageError::Refused`], or the error of `position_of`.

@@ -3,6 +3,9 @@
 //! Memory use is measured, not derived from the size of the store: it depends on the allocator, on the load, and on the
 //! application that embeds the node. The page cache does not count, because the kernel reclaims it. Only Linux has the
 //! files that are read here; on other systems no limit is known.
+//!
+//! Part of each limit is a *reserve*, which the store must not grow into, so that a full node can still serve reads and
+//! deletes. Deleting keys temporarily needs additional memory before it frees any.
 
 use std::path::Path;
 use std::sync::OnceLock;
@@ -11,18 +14,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::StorageError;
 
 const MIB: u64 = 1 << 20;
-/// The fixed part of the memory reserve, for responses in flight.
+/// The fixed part of the memory reserve, for responses in flight. The rest grows with the limit.
 const RESERVE_BYTES: u64 = 128 * MIB;
 /// The memory that a node needs after loading its store, to replay the log and to serve deletes.
 const START_BYTES: u64 = 64 * MIB;
-/// With less free memory, the kernel keeps evicting the node's code, and loading crawls instead of failing.
+/// With less free memory than this, the kernel keeps evicting the pages of the node's executable, and loading crawls
+/// instead of failing.
 const CODE_BYTES: u64 = 24 * MIB;
 /// Memory is measured whenever this much more of a store has been loaded.
 const LOAD_STEP_BYTES: u64 = 2 * MIB;
 /// cgroup v1 reports a greater number than this if there is no limit.
 const CGROUP_BYTES_MAX: u64 = 1 << 60;
 
-/// The setting `store.memory_limit_bytes`. `None`: the limits are detected.
+/// The setting `store.memory_limit_bytes`. `None`: the limits are detected. `Some(0)`: no limit applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MemoryLimit(pub(crate) Option<u64>);
 
@@ -35,6 +39,7 @@ impl MemoryLimit {
             return Vec::new();
         }
         #[cfg(simulation)]
+        // `HOST` is set only in a simulation, which decides how much memory is free.
         if let Some(host) = crate::work::HOST.get() {
             let limit_bytes: u64 = 8 << 30;
             let used = (host.free_memory_bytes)().map(|free_bytes| limit_bytes.saturating_sub(free_bytes));
@@ -49,8 +54,8 @@ impl MemoryLimit {
         self.measure_with(&|path| std::fs::read_to_string(path).unwrap_or_default())
     }
 
-    /// Logs how much memory the node needs if a deletion that takes `bytes` may kill it. The deletion is applied
-    /// anyway: it is committed, and `bytes` is the worst case.
+    /// Warns if a deletion that temporarily needs `bytes` of memory may get the process killed, and says how much
+    /// memory the node needs. The deletion is applied anyway: it is committed, and `bytes` is the worst case.
     pub(crate) fn warn_unless_deletion_fits(self, bytes: u64) {
         if bytes >= LOAD_STEP_BYTES
             && let Some(usage) = self.measure().into_iter().find(|usage| usage.free_bytes() < bytes + CODE_BYTES)
@@ -65,8 +70,10 @@ impl MemoryLimit {
         }
     }
 
+    /// As `measure`, with `read` returning the text of a file, or an empty string if it cannot be read.
     fn measure_with(self, read: &dyn Fn(&Path) -> String) -> Vec<MemoryUsage> {
         let status = read(Path::new("/proc/self/status"));
+        // `used` names the line of `/proc/self/status` that has the usage, in KiB.
         let process_usage = |source, limit_bytes: Option<u64>, used: &str| {
             Some(MemoryUsage {
                 source,
@@ -139,6 +146,7 @@ fn number_after(text: &str, name: &str) -> Option<u64> {
 /// One memory limit, and the current use against it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MemoryUsage {
+    /// The name of the limit, for messages.
     source: &'static str,
     /// Whether the limit counts address space, which the allocator reserves in steps of about a fifth of its current
     /// size.
@@ -147,7 +155,7 @@ pub(crate) struct MemoryUsage {
     used_bytes: u64,
 }
 
-/// The properties of the store on which a node's capacity depends.
+/// The inputs from which `store_capacity` computes how large the store may grow.
 #[derive(Clone, Copy)]
 pub(crate) struct StoreUsage {
     pub(crate) bytes: u64,
@@ -175,11 +183,11 @@ impl MemoryUsage {
         self.limit_bytes / 8
     }
 
-    /// Whether loading may continue. Never requires more than the reserve, so that a node can load any store that it
-    /// has accepted.
+    /// Whether loading the store from disk may continue after `loaded_bytes`. Never requires more than the reserve, so
+    /// that a node can load any store that it has accepted.
     fn can_load(self, loaded_bytes: u64) -> bool {
         let reserve = self.reserve_bytes();
-        // Writes in flight can push a store beyond its capacity.
+        // Allow a quarter more than `store_bytes_min`, because writes in flight can push a store beyond its capacity.
         loaded_bytes <= self.store_bytes_min() / 4 * 5
             || self.free_bytes() >= (reserve / 4).clamp(CODE_BYTES, START_BYTES).min(reserve)
     }
@@ -190,30 +198,34 @@ impl MemoryUsage {
         self.free_bytes() >= deletion_bytes.max(self.reserve_bytes() / 2)
     }
 
-    /// The size limit for one response that leaves the reserve untouched. Halved, because a response takes more memory
-    /// than is counted.
+    /// The size limit for one response that leaves the reserve untouched. Halved, because building a response takes
+    /// more memory than its counted size.
     pub(crate) fn response_capacity(self) -> u64 {
         self.free_bytes().saturating_sub(self.reserve_bytes()) / 2
     }
 
-    /// The size up to which a store may grow until the next measurement.
+    /// The size up to which a store may grow until the next measurement. `was_full`: the store had reached the previous
+    /// capacity, so that writes were being rejected.
     pub(crate) fn store_capacity(self, store: StoreUsage, was_full: bool) -> u64 {
         let reserve = self.reserve_bytes();
         // Half of the reserve is for deletions, but deleting a store of many small keys needs more than that half.
-        let wanted = reserve.max(reserve / 2 + store.deletion_bytes);
+        let free_bytes_wanted = reserve.max(reserve / 2 + store.deletion_bytes);
         // The allocator keeps the memory of deleted keys, so that memory still appears used. New keys of another size
         // may not fit into it, so freed memory never replaces the whole reserve.
-        let kept_free = wanted.saturating_sub(store.freed_bytes).max(reserve / 4 + store.deletion_bytes);
+        let kept_free = free_bytes_wanted.saturating_sub(store.freed_bytes).max(reserve / 4 + store.deletion_bytes);
         let spare = self.free_bytes().saturating_sub(kept_free);
-        // Hysteresis: otherwise the alarm would flap with each buffer.
+        // Hysteresis: otherwise the store would flap between full and not full whenever a buffer is allocated or freed.
         let spare_min = if was_full { reserve / 8 } else { 0 };
-        // A store takes more memory than its size says, and more again while it is written.
+        // A store takes more memory than its size says, and more again while it is written, so it may grow by only half
+        // of the spare memory.
+        // With too little spare memory, the capacity falls to the minimum, so a larger store is full.
         let capacity = if spare > spare_min { store.bytes + spare / 2 } else { 0 };
         capacity.max(self.store_bytes_min())
     }
 }
 
-/// Stops loading a store before memory runs out, and keeps counting the size of the whole store.
+/// Stops loading a store before memory runs out, but keeps counting the remaining keys, so that the error can say how
+/// much memory the whole store needs.
 pub(crate) struct LoadMemoryGuard {
     limit: MemoryLimit,
     read_bytes: AtomicU64,
@@ -231,7 +243,8 @@ impl LoadMemoryGuard {
         self.may_continue(self.read_bytes.fetch_add(bytes, Ordering::Relaxed), bytes)
     }
 
-    /// Whether a pass over the store that has processed `done_bytes` may continue with `bytes` more.
+    /// Whether a pass over the store that has processed `done_bytes` may continue with `bytes` more. Measures the
+    /// memory only when the pass crosses a multiple of `LOAD_STEP_BYTES`.
     pub(crate) fn may_continue(&self, done_bytes: u64, bytes: u64) -> bool {
         if done_bytes % LOAD_STEP_BYTES + bytes >= LOAD_STEP_BYTES
             && self.reached.get().is_none()
@@ -282,24 +295,24 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_of_a_parent_cgroup_counts_and_the_page_cache_does_not() {
-        let version_2 = [
+    fn parent_cgroup_limit_applies_and_page_cache_is_excluded() {
+        let cgroup_v2 = [
             ("/proc/self/cgroup", "0::/pod/container\n"),
             ("/sys/fs/cgroup/pod/container/memory.max", "max\n"),
             ("/sys/fs/cgroup/pod/memory.max", "1000\n"),
             ("/sys/fs/cgroup/pod/memory.stat", "anon_thp 7\nanon 300\nfile 600\nshmem 20\n"),
         ];
-        assert_eq!(measured(None, &version_2), [(1000, 320)]);
-        let version_1 = [
+        assert_eq!(measured(None, &cgroup_v2), [(1000, 320)]);
+        let cgroup_v1 = [
             ("/proc/self/cgroup", "5:cpu:/other\n4:memory:/docker/1\n0::/\n"),
             ("/sys/fs/cgroup/memory/docker/memory.limit_in_bytes", "9223372036854771712\n"),
             ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "1000\n"),
             ("/sys/fs/cgroup/memory/memory.stat", "rss 1\ntotal_cache 600\ntotal_rss 300\ntotal_shmem 20\n"),
         ];
-        assert_eq!(measured(None, &version_1), [(1000, 320)]);
+        assert_eq!(measured(None, &cgroup_v1), [(1000, 320)]);
     }
 
-    /// All sizes are in MiB.
+    /// Whether a store of size `store`, which is `freed` below its peak size, may grow. All sizes are in MiB.
     fn may_grow(limit: u64, used: u64, store: u64, freed: u64, was_full: bool) -> bool {
         let usage = MemoryUsage { source: "", is_virtual: false, limit_bytes: limit * MIB, used_bytes: used * MIB };
         usage.store_capacity(StoreUsage { bytes: store * MIB, freed_bytes: freed * MIB, deletion_bytes: 0 }, was_full)
@@ -307,14 +320,14 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_runs_well_is_not_full() {
+    fn store_may_grow_with_enough_reserve_or_while_small() {
         assert!(may_grow(8192, 7600, 7000, 0, false), "far beyond the sizing guide");
         assert!(may_grow(128, 70, 30, 0, false), "a small container");
         assert!(may_grow(8192, 8100, 500, 0, false), "the application uses the memory");
     }
 
     #[test]
-    fn loading_in_a_small_container_leaves_room_for_the_code() {
+    fn loading_in_small_container_reserves_memory_for_executable() {
         let usage =
             |used: u64| MemoryUsage { source: "", is_virtual: false, limit_bytes: 128 * MIB, used_bytes: used * MIB };
         assert!(usage(96).can_load(80 * MIB) && !usage(113).can_load(80 * MIB));
@@ -334,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cache_of_zfs_is_available_down_to_its_minimum() {
+    fn zfs_cache_above_its_minimum_counts_as_free() {
         let files = [
             ("/proc/meminfo", "MemTotal: 8 kB\nMemAvailable: 1 kB\n"),
             ("/proc/spl/kstat/zfs/arcstats", "name   type data\nc_min   4   1024\nsize    4   5120\nhdr_size 4 9\n"),
@@ -343,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_grows_only_while_it_can_be_deleted() {
+    fn store_grows_only_if_memory_suffices_to_delete_it() {
         let usage = MemoryUsage { source: "", is_virtual: false, limit_bytes: 8192 * MIB, used_bytes: 7000 * MIB };
         for freed_bytes in [0, 2000 * MIB] {
             let store = |deletion: u64| StoreUsage { bytes: 5000 * MIB, freed_bytes, deletion_bytes: deletion * MIB };
@@ -355,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn deleting_keys_makes_room_although_the_allocator_keeps_their_memory() {
+    fn memory_of_deleted_keys_counts_as_reusable() {
         assert!(!may_grow(1024, 870, 700, 0, false));
         assert!(!may_grow(1024, 860, 700, 0, true) && may_grow(1024, 860, 700, 0, false));
         assert!(may_grow(1024, 870, 650, 50, true));

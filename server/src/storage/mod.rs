@@ -6,6 +6,18 @@
 //!
 //! A [`StorageEngine`] is only a synchronous, crash-atomic record store. Group commit, the cache of recent entries and
 //! openraft's completion callbacks are implemented once, for every engine, in `consensus`.
+//!
+//! - Engines: `segment_engine` (plain files), `rocksdb_engine` and `memory`. `log_engine` selects one, `log_state`
+//!   tracks a log's first and last positions, and `suite` is their conformance test.
+//! - RocksDB: `record` encodes log entries, `rocksdb_options` has the shared options, and `rocksdb_records` checks
+//!   RocksDB's own files for corruption.
+//! - The data directory: `layout` names its files, `directory` locks it, and `quarantine` moves corrupt data aside.
+//!   `FileAccess` keeps a stopped node's background work away from it. `allow_new_cluster` marks it so that its node
+//!   may bootstrap a cluster once.
+//! - Small files: `durable_file` writes them, `position_file` holds log positions, and `owner_file` names the node that
+//!   owns the snapshots. `file_checksum` saves a file's checksum in an extended attribute.
+//! - Resources: `space` (disk), `memory_limit`, and `descriptors` (retries while file descriptors are exhausted).
+//! - Tests: `crash_points` interrupts operations as a crash would.
 
 pub(crate) mod crash_points;
 pub(crate) mod descriptors;
@@ -248,7 +260,7 @@ pub enum StorageError {
         path: PathBuf,
         /// The engine that wrote it, as the configuration names it.
         found: &'static str,
-        /// The engine that should open it.
+        /// The engine that tried to open it.
         expected: &'static str,
     },
     /// The write would leave a hole in the log. None of it took effect.
@@ -263,8 +275,8 @@ pub enum StorageError {
         /// The entry that would leave the hole.
         message: String,
     },
-    /// The leader's log conflicts with an entry that this node has committed. This node's data is intact, and must be
-    /// kept.
+    /// Other members have lost committed entries: the leader's log conflicts with an entry that this node has
+    /// committed. This node's data is intact, and must be kept.
     #[error(
         "this node committed entry {} in term {}, but the leader has entry {} of term {}: other members lost \
          committed writes, by a rolled-back disk or by a power failure with MemFirst; keep this data directory, which \

@@ -1,7 +1,8 @@
 //! A file in which a member records log positions that must survive a restart, such as the positions of entries that
 //! the member lost when its disk was rolled back.
 //!
-//! It has one line: the incarnation of the data directory in hexadecimal, and the term and index of each position.
+//! The file has one line: the incarnation of the data directory in hexadecimal, and the term and index of each
+//! position.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -19,7 +20,8 @@ pub(crate) struct PositionFile<const N: usize> {
 }
 
 impl<const N: usize> PositionFile<N> {
-    /// Reads the file, and removes it if an earlier incarnation wrote it. Blocks.
+    /// Reads the file, and removes it if an earlier incarnation wrote it, because its positions then refer to a log
+    /// that is gone. Blocks.
     pub(crate) fn open(path: PathBuf, incarnation: u64) -> Result<Self, StorageError> {
         let mut file = Self { path, incarnation, positions: None };
         let bytes = match fs::read(&file.path) {
@@ -27,13 +29,13 @@ impl<const N: usize> PositionFile<N> {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(file),
             Err(error) => return Err(io_error("read", &file.path, &error)),
         };
-        let (owner, positions) = parse(&bytes).ok_or_else(|| StorageError::Corrupt {
+        let (file_incarnation, positions) = parse(&bytes).ok_or_else(|| StorageError::Corrupt {
             what: "record of log positions".into(),
             path: file.path.clone(),
             message: "expected an incarnation, and a term and an index for each position".into(),
         })?;
         file.positions = Some(positions);
-        if owner != incarnation {
+        if file_incarnation != incarnation {
             file.save(None)?;
         }
         Ok(file)
@@ -78,14 +80,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_record_counts_only_for_the_incarnation_that_wrote_it() {
+    fn file_of_another_incarnation_is_discarded() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("POSITIONS");
         let open = |id| PositionFile::open(path.clone(), id);
-        let lost = Some([LogPosition { term: 3.into(), index: 17.into() }]);
-        open(0xab).unwrap().save(lost).unwrap();
+        let positions = Some([LogPosition { term: 3.into(), index: 17.into() }]);
+        open(0xab).unwrap().save(positions).unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "00000000000000ab 3 17\n", "later releases read this");
-        assert_eq!(open(0xab).unwrap().positions(), lost);
+        assert_eq!(open(0xab).unwrap().positions(), positions);
         assert_eq!(open(0xcd).unwrap().positions(), None);
         assert!(!path.exists());
 

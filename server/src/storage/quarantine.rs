@@ -1,4 +1,5 @@
-//! Moves a node's corrupt data aside, so that the node starts empty and the data can still be examined.
+//! Moves a node's corrupt data aside, so that the node starts empty and the data can still be examined. This is part of
+//! *self-replacement* (`cluster.self_replacement`), by which a node replaces its corrupt data without an operator.
 //!
 //! ```text
 //! quarantine.partial/   being filled: the next start finishes the move, since half of the data must never be opened
@@ -50,7 +51,8 @@ pub(crate) fn remove_corruption_marker(root: &Path) -> Result<(), StorageError> 
 /// [`StorageError::Locked`] if a node uses the data; [`StorageError::Io`].
 pub(crate) fn move_aside(root: &Path, reason: &str) -> Result<(), StorageError> {
     let _locks = lock(root)?;
-    // Without the node's data beside it, a corrupt marker would be mistaken for etcd's data.
+    // The etcd marker is a fake etcd database that keeps etcd from starting on this directory. Repair a corrupt one
+    // now: once the node's data is gone, it would be mistaken for etcd's real data.
     if etcd_marker::is_corrupt(root) {
         etcd_marker::ensure_exists(root)?;
     }
@@ -83,19 +85,21 @@ pub(crate) fn resume(root: &Path) -> Result<(), StorageError> {
     finish(root)
 }
 
-/// Locks the log, which a running node holds, and `root`, which excludes a concurrent move once the log is gone.
+/// Locks the log directory, which fails if a node is running, and `root`, which excludes a concurrent move once the log
+/// is gone.
 fn lock(root: &Path) -> Result<Vec<DirectoryLock>, StorageError> {
     [root, &root.join(LOG_DIRECTORY)].into_iter().filter(|path| path.exists()).map(lock_directory).collect()
 }
 
+/// Moves whatever is left of the node's data into `quarantine.partial`, and renames that to `quarantine`.
 fn finish(root: &Path) -> Result<(), StorageError> {
     let partial = root.join(PARTIAL);
     for name in list_names(root)?.into_iter().filter(|name| name.to_str().is_some_and(is_node_data)) {
         crash_points::reach("quarantine/moving")?;
         let path = root.join(&name);
-        // A `state.NUMBER` directory that the node did not install is an operator's copy, which must not be deleted
-        // with the quarantine. The copy must not keep its name either, because the node would open it once `state` is
-        // gone.
+        // A `state.NUMBER` directory that the node did not create by installing a snapshot is an operator's copy, which
+        // must not be deleted with the quarantine. The copy must not keep its name either, because the node would open
+        // it once `state` is gone.
         if name.to_str().and_then(state_generation_number).is_some_and(|number| !is_installed_generation(number, &path))
         {
             let kept = path.with_added_extension("kept");
@@ -152,7 +156,8 @@ pub(super) fn is_node_data(name: &str) -> bool {
         .contains(&name)
 }
 
-/// The number in `state.NUMBER`. The state may be opened from any such directory: see `versions::generations`.
+/// The number in `state.NUMBER`. Installing a snapshot creates such a directory (a generation), which the node then
+/// uses in place of `state`.
 fn state_generation_number(name: &str) -> Option<u64> {
     name.strip_prefix(STATE_DIRECTORY)?.strip_prefix('.')?.parse().ok()
 }
@@ -203,18 +208,19 @@ mod tests {
     }
 
     #[test]
-    fn a_move_survives_a_crash_at_any_point_and_replaces_the_earlier_copy() {
-        for (passing, has_own_disk) in (0..10).flat_map(|passing| [(passing, false), (passing, true)]) {
+    fn move_is_crash_safe_and_replaces_previous_quarantine() {
+        for (steps, log_is_symlink) in (0..10).flat_map(|steps| [(steps, false), (steps, true)]) {
             let (root, disk) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
             let root = root.path();
-            if has_own_disk {
+            if log_is_symlink {
                 std::os::unix::fs::symlink(disk.path(), root.join("log")).unwrap();
             }
             fs::write(root.join("audit.log"), "").unwrap();
             fill(root, "earlier");
             move_aside(root, "first").unwrap();
             fill(root, "later");
-            let (moved, _) = interrupted(passing, || move_aside(root, "second"));
+            // `interrupted` simulates a crash after this many crash points.
+            let (moved, _) = interrupted(steps, || move_aside(root, "second"));
             if is_unfinished(root) {
                 resume(root).unwrap();
             } else if moved.is_err() {
@@ -222,19 +228,19 @@ mod tests {
                 move_aside(root, "second").unwrap();
             }
             for file in FILES {
-                let aside = match file.strip_prefix("log/").filter(|_| has_own_disk) {
+                let aside = match file.strip_prefix("log/").filter(|_| log_is_symlink) {
                     Some(name) => disk.path().join("quarantine").join(name),
                     None => root.join("quarantine").join(file),
                 };
-                assert_eq!(fs::read_to_string(aside).unwrap(), "later", "{file} after {passing} crash points");
-                assert!(!root.join(file).exists(), "{file} after {passing} crash points");
+                assert_eq!(fs::read_to_string(aside).unwrap(), "later", "{file} after {steps} crash points");
+                assert!(!root.join(file).exists(), "{file} after {steps} crash points");
             }
             assert!(root.join("audit.log").exists());
         }
     }
 
     #[test]
-    fn an_operators_copy_of_the_state_outlives_the_quarantine() {
+    fn operator_backup_survives_repeated_quarantine() {
         let root = tempfile::tempdir().unwrap();
         let root = root.path();
         fs::create_dir(root.join("state.20260807")).unwrap();

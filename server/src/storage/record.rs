@@ -17,6 +17,9 @@
 //! first            index u64
 //! ```
 //!
+//! Above, `·` separates consecutive fields, "family" is a RocksDB column family, and `x?` is an optional `x`.
+//! `committed`, `purged` and `last` in the state are positions.
+//!
 //! The state is one record, and part of every write: if a faulty disk loses entries, the state still says which entries
 //! should exist.
 
@@ -222,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn encoded_records_decode_to_themselves() {
+    fn records_round_trip() {
         let mut buffer = Vec::new();
         for payload in [Bytes::new(), Bytes::from_static(b"x"), Bytes::from(vec![7; 100_000])] {
             let record = LogRecord { position: position(9, u64::MAX), payload };
@@ -237,7 +240,7 @@ mod tests {
 
     /// The bytes of format 1. If this fails, the format changed: raise its version and keep reading this one.
     #[test]
-    fn the_format_is_what_it_was() {
+    fn encoding_matches_format_1_golden_bytes() {
         let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         let mut buffer = Vec::new();
         let record = LogRecord { position: position(5, 20), payload: Bytes::from_static(b"payload") };
@@ -251,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn no_changed_bit_and_no_other_key_goes_unnoticed() {
+    fn checksum_detects_bit_flips_truncation_and_wrong_key() {
         let mut buffer = Vec::new();
         encode_entry(&LogRecord { position: position(9, 4), payload: Bytes::from_static(b"payload") }, &mut buffer);
         for bit in 0..buffer.len() * 8 {
@@ -266,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sound_record_of_an_unknown_version_is_named() {
+    fn unknown_format_version_is_reported() {
         let mut buffer = Vec::new();
         begin_value(&mut buffer);
         buffer[CHECKSUM_BYTES] = 2;
@@ -275,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sound_state_that_contradicts_itself_is_malformed() {
+    fn inconsistent_state_with_valid_checksum_is_malformed() {
         let mut buffer = Vec::new();
         let mut log = full_state();
         log.first = Some(LogIndex(21));

@@ -11,8 +11,8 @@ const INFO_LOGS_MAX: usize = 2;
 /// only if the list itself is. By default it grows to 1 GiB, and each snapshot has a copy.
 const MANIFEST_BYTES_MAX: usize = 1 << 20;
 
-/// The format of tables that every release writes. A newer RocksDB may default to one that an older member cannot read
-/// in a snapshot, nor an older version after a rollback.
+/// The format of tables (SST files) that every release writes. It is pinned because a newer RocksDB may default to a
+/// format that an older release cannot read, whether in a snapshot that it receives or after a downgrade.
 const TABLE_FORMAT_VERSION: i32 = 7;
 
 /// The base options for tables.
@@ -22,19 +22,19 @@ pub(super) fn table_defaults() -> BlockBasedOptions {
     table
 }
 
-/// The base options for the history's database.
+/// The base options for the database that holds the key-value store's MVCC history.
 #[cfg(not(simulation))]
 pub(super) fn defaults() -> Options {
     let mut options = Options::default();
-    // Each snapshot opens a copy. By default that starts 15 threads, whose stacks count towards a resource limit with
-    // 120 MiB, and RocksDB aborts the process if one of them cannot start.
+    // Each Raft snapshot opens a copy of the database. By default, opening starts 15 threads, whose stacks count 120
+    // MiB against the process's resource limits, and RocksDB aborts the process if one of them cannot start.
     options.set_max_file_opening_threads(1);
     options
 }
 
 /// In a simulation, the size of a snapshot must depend neither on compactions by other threads nor on the host name.
-/// Only a simulated crash closes a store that is not flushed, so closing must not flush. A node starts every second, so
-/// opening has to be cheap.
+/// Only a simulated crash closes a store that is not flushed, so closing must not flush. Simulated nodes restart about
+/// every second, so opening has to be cheap.
 #[cfg(simulation)]
 #[expect(clippy::expect_used, reason = "the text is constant")]
 pub(super) fn defaults() -> Options {
@@ -63,8 +63,9 @@ pub(super) fn limit_info_log_and_manifest_size(options: &mut Options) {
 /// the compaction, and writes that wait for it would block silently until there is space: the node would hang instead
 /// of stopping.
 ///
-/// RocksDB retries only if the database has one path. A column family with a path of its own counts as a second one,
-/// even if that is `path`, where the whole database is (`DBImpl::Open`, `ErrorHandler::IsBGWorkStopped`).
+/// RocksDB retries only if the database has a single storage path. So this gives one column family a path of its own,
+/// which counts as a second one even though `path` is the database's own directory (`DBImpl::Open`,
+/// `ErrorHandler::IsBGWorkStopped`).
 pub(super) fn fail_when_disk_is_full(family: &mut Options, path: &Path) -> Result<(), Error> {
     family.set_cf_paths(&[DBPath::new(path, u64::MAX)?]);
     Ok(())

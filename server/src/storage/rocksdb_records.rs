@@ -12,8 +12,8 @@
 //! [`check_last_blocks`] looks for a valid record after such an end.
 //!
 //! RocksDB also acts on the type of a record before it verifies the checksum. If one flipped bit turns it into a type
-//! for recycled files, `log::Reader::ReadPhysicalRecord` returns without advancing, and its caller loops forever.
-//! [`check_record_types`] looks for such records.
+//! for recycled files (old log files that RocksDB reuses), `log::Reader::ReadPhysicalRecord` returns without advancing,
+//! and its caller loops forever. [`check_record_types`] looks for such records.
 //!
 //! Finally, RocksDB tolerates a truncated tail in every write-ahead log, not only in the last one. It would apply the
 //! writes after such a gap to the state before it. [`check_wal_continuity`] compares the writes' sequence numbers. All
@@ -83,6 +83,7 @@ pub(super) fn check_wal_continuity(directory: &Path, options: &Options) -> Resul
     let mut logs: Vec<_> =
         record_files(directory)?.into_iter().filter_map(|path| Some((number(&path)?, path))).collect();
     logs.sort();
+    // Go from the newest file to the oldest. `next_start` is the first sequence number of the following file.
     let mut next_start = 0;
     for (number, path) in logs.into_iter().rev() {
         let written = sequence_numbers(&path).map_err(|error| io_error("read", &path, &error))?;
@@ -103,21 +104,22 @@ fn is_obsolete(directory: &Path, options: &Options, number: u64) -> bool {
     matches!(oldest, Ok(Some(oldest)) if number < oldest)
 }
 
-/// The sequence numbers of the complete writes in a write-ahead log; `0..0` if it has none. A write begins with its
-/// first number, a `u64` from 1, and their count, a `u32` (`db/write_batch.cc`).
+/// The sequence numbers of the complete writes in a write-ahead log; `0..0` if it has none. RocksDB numbers the
+/// operations of all writes consecutively from 1. A write begins with the number of its first operation, a `u64`, and
+/// the count of its operations, a `u32` (`db/write_batch.cc`). That header may span two records.
 fn sequence_numbers(path: &Path) -> io::Result<Range<u64>> {
     let file = File::open(path)?;
-    let (mut block, mut beginning, mut written) = (Vec::new(), Vec::<u8>::new(), 0..0);
+    let (mut block, mut write_header, mut written) = (Vec::new(), Vec::<u8>::new(), 0..0);
     while (&file).take(BLOCK_BYTES).read_to_end(&mut block)? > 0 {
         let mut rest = &block[..];
         while let Some(record) = record_length(rest).and_then(|length| rest.split_off(..length)) {
             let kind = record[HEADER_BYTES - 1];
             if matches!(kind, FULL | FIRST) {
-                beginning.clear();
+                write_header.clear();
             }
-            beginning.extend(record[HEADER_BYTES..].iter().take(size_of::<u64>() + size_of::<u32>()));
+            write_header.extend(record[HEADER_BYTES..].iter().take(size_of::<u64>() + size_of::<u32>()));
             if matches!(kind, FULL | LAST)
-                && let Some((first, after)) = beginning.split_first_chunk()
+                && let Some((first, after)) = write_header.split_first_chunk()
                 && let Some(count) = after.first_chunk()
             {
                 let first = u64::from_le_bytes(*first);
@@ -134,6 +136,7 @@ fn corrupt(path: PathBuf, message: String) -> StorageError {
     StorageError::Corrupt { what: "RocksDB file".into(), path, message }
 }
 
+/// The write-ahead logs and manifests in `directory`.
 fn record_files(directory: &Path) -> Result<Vec<PathBuf>, StorageError> {
     let names = fs::read_dir(directory).and_then(|entries| {
         entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect::<io::Result<Vec<_>>>()
@@ -191,6 +194,7 @@ fn record_length(bytes: &[u8]) -> Option<usize> {
 fn is_valid_record(bytes: &[u8]) -> bool {
     let Some(record) = record_length(bytes).map(|length| &bytes[..length]) else { return false };
     let checksum = crc32c::crc32c(&record[HEADER_BYTES - 1..]);
+    // RocksDB stores a checksum in this masked form.
     let masked = checksum.rotate_right(15).wrapping_add(0xa282_ead8);
     (1..=RECORD_TYPE_MAX).contains(&record[HEADER_BYTES - 1]) && record[..4] == masked.to_le_bytes()
 }
@@ -199,6 +203,7 @@ fn is_valid_record(bytes: &[u8]) -> bool {
 mod tests {
     use super::*;
 
+    /// Encodes a valid record of type 1 (`FULL`).
     fn record(content: &[u8]) -> Vec<u8> {
         let mut typed = vec![1];
         typed.extend_from_slice(content);
@@ -208,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tail_truncated_anywhere_is_not_corruption() {
+    fn truncated_tail_is_not_corruption() {
         let block = [record(b"first"), record(b""), record(&[9; 300])].concat();
         for length in 0..=block.len() {
             assert_eq!(premature_end(&block[..length]), None, "cut at {length}");
@@ -218,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_recyclable_type_is_found_in_any_block() {
+    fn recyclable_record_type_is_detected_after_first_block() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("MANIFEST-000005");
         // The record's content consists of bytes that equal a recyclable type, and it leaves a trailer too short for a
@@ -228,16 +233,18 @@ mod tests {
         fs::write(&path, &bytes).unwrap();
         assert_eq!(first_recyclable(&path).unwrap(), None);
         let second = block.len() + record(b"first").len();
+        // One flipped bit turns the type from 1 (`FULL`) into 5, which is recyclable.
         bytes[second + HEADER_BYTES - 1] ^= 4;
         fs::write(&path, &bytes).unwrap();
         assert_eq!(first_recyclable(&path).unwrap(), Some(second));
     }
 
     #[test]
-    fn a_sound_record_after_the_end_is_damage() {
+    fn valid_record_after_apparent_end_indicates_damage() {
         let first = record(b"first");
         let block = [first.clone(), record(b"second"), record(b"third")].concat();
         let mut longer = block.clone();
+        // Flips a bit in the second record's length, so that the record extends past the end of the block.
         longer[first.len() + 5] ^= 0x40;
         assert_eq!(premature_end(&longer), Some(first.len()));
         let mut zeroed = block.clone();

@@ -6,15 +6,23 @@
 //! 0000000000000008.segment   header with the state so far · frame · frame · end · zeros up to the file's end
 //! ```
 //!
+//! A *frame* is one checksummed operation, such as an append or a vote, and has a sequence number. The *state* is the
+//! identity, the vote and the log's positions. A segment's *declared end* is the offset that the next segment's header
+//! records; bytes after it are ignored.
+//!
 //! A write is a sequence of frames, of which the last is marked. It is appended with one system call and, if requested,
 //! one fsync. Small writes go into space that is preallocated with zeros, so that an fsync has no metadata to update:
-//! the first segment is zero-filled one step ahead, and each later one by a background thread, at the pace of the log.
-//! A large write extends the file itself, which adds little to its cost. Only zeros are ever overwritten. Truncations
-//! and purges are frames too, so each is atomic. A segment whose entries are all purged is deleted once the purge is
-//! durable; the state at its end is in the header of the next segment.
+//! the writer zero-fills the first segment one step (`Sizes::step_bytes`) ahead, and a background thread zero-fills
+//! each later segment while the previous one is being written. A large write extends the file itself, which adds little
+//! to its cost. Only zeros are ever overwritten. Truncations and purges are frames too, so each is atomic. A segment
+//! whose entries are all purged is deleted once the purge is durable; the state at its end is in the header of the next
+//! segment.
 //!
 //! Memory holds the [state](super::log_state) and a sparse index of the entries ([`sparse_index`]); the entries
-//! themselves are read from the files.
+//! themselves are read from the files. The other child modules:
+//! - `frame`: the format of headers and frames.
+//! - `recovery`: replays the segments on opening, and finds the end of the log. It reads them with `scanner`.
+//! - `disk`: the file operations, which crash tests record. `uncached` opens a file for direct I/O.
 //!
 //! # Distinguishing a torn write from corruption
 //!
@@ -102,12 +110,14 @@ struct Contents {
 #[derive(Clone, Debug)]
 struct Segment {
     file: Arc<SegmentFile>,
+    /// A random number that seeds the frame checksums, so that client data cannot be mistaken for a frame.
     salt: u64,
 }
 
 /// The state that only the writing thread uses.
 #[derive(Debug)]
 struct Writer {
+    /// The number of the active segment.
     number: u64,
     segment: Segment,
     /// The offset of the next frame.
@@ -116,6 +126,7 @@ struct Writer {
     filled: u64,
     /// Bytes of the segment that came in small writes. The next segment is preallocated to that size.
     small_write_bytes: u64,
+    /// The sequence number of the next frame.
     next_sequence: u64,
     /// Every frame with a smaller sequence number is synced.
     synced: u64,
@@ -157,6 +168,8 @@ impl SegmentStorageEngine {
 
     fn open_sized(path: &Path, sizes: Sizes) -> Result<Self, StorageError> {
         let mut directory = Directory::open_locked(path, LOG_FORMAT)?;
+        // If the directory's creation was interrupted, it holds no acknowledged write, so complete segments are removed
+        // too.
         let also_complete = !directory.is_initialized();
         recovery::remove_unfinished_segments(directory.path(), also_complete)?;
         let mut recovered =
@@ -166,6 +179,7 @@ impl SegmentStorageEngine {
         if let Some(segment) = recovered.contents.segments.get(&recovered.number) {
             segment.file.sync()?;
         }
+        // The log is new, or ends in a torn write, whose remains must not be overwritten.
         if recovered.needs_new_segment {
             let header = SegmentHeader {
                 number: recovered.number + 1,
@@ -207,6 +221,7 @@ impl SegmentStorageEngine {
         self.directory.path()
     }
 
+    /// Encodes the operations as frames, writes them, and then publishes their effects to readers.
     fn append(
         &self,
         writer: &mut Writer,
@@ -222,6 +237,8 @@ impl SegmentStorageEngine {
         let mut sequence = writer.next_sequence;
         writer.buffer.clear();
         for (step, operation) in operations.iter().enumerate() {
+            // `apply` validates the operation, updates `log`, and returns the indexes that a truncation or a purge
+            // drops.
             let dropped = log.apply(operation, self.path(), |index| self.position_of(index, &operations[..step]))?;
             changes.extend(dropped.map(IndexChange::Drop));
             if let StorageOperation::Append(record) = operation {
@@ -281,8 +298,8 @@ impl SegmentStorageEngine {
         writer.filled = segment.file.length()?.max(FIRST_FRAME_OFFSET);
         writer.small_write_bytes = FIRST_FRAME_OFFSET;
         writer.segment = segment;
-        // Under continuous writes, `sync` never finds everything synced, and so never removes segments. Here everything
-        // is synced.
+        // `sync` removes purged segments only if no write arrived during its fsync, which under continuous writes never
+        // happens. Here all writes are synced, so remove them now.
         self.remove_purged_segments(writer);
         Ok(())
     }
@@ -313,7 +330,7 @@ impl SegmentStorageEngine {
         let (permits, steps_to_fill) = mpsc::sync_channel(steps);
         #[cfg(test)]
         if disk::record::is_recording() {
-            // Only the operations of one thread are recorded.
+            // Crash tests record the file operations of only this thread, so fill the file here.
             let filled = file.fill_with_zeros(step_bytes, std::iter::repeat_n((), steps));
             return Ok(NextSegment { permits, steps: 0, file: thread::spawn(|| filled) });
         }
@@ -327,9 +344,9 @@ impl SegmentStorageEngine {
     /// purges, are synced. If a segment cannot be deleted, the next call tries again.
     fn remove_purged_segments(&self, writer: &mut Writer) {
         let mut contents = self.contents.write();
-        let needed = contents.index.first_segment().unwrap_or(writer.number).min(writer.number);
+        let first_needed = contents.index.first_segment().unwrap_or(writer.number).min(writer.number);
         let mut removed = Vec::new();
-        while let Some(oldest) = contents.segments.first_entry().filter(|oldest| *oldest.key() < needed) {
+        while let Some(oldest) = contents.segments.first_entry().filter(|oldest| *oldest.key() < first_needed) {
             if let Err(error) = disk::remove(oldest.get().file.path()) {
                 tracing::warn!(%error, "cannot remove a purged log segment yet");
                 break;
@@ -355,6 +372,7 @@ impl SegmentStorageEngine {
             return Ok(position);
         }
         let after = LogIndex(index.get().saturating_add(1));
+        // A read returns at least one entry, even with a limit of 0 bytes.
         let stored = self.read(index, after, 0)?.pop();
         stored
             .map(|record| record.position)
@@ -368,7 +386,9 @@ impl StorageEngine for SegmentStorageEngine {
     }
 
     fn read(&self, start: LogIndex, end: LogIndex, bytes_max: usize) -> Result<Vec<LogRecord>, StorageError> {
-        // The bytes that the spans refer to never change, even if they are purged, truncated or deleted meanwhile.
+        // A span is a run of requested entries in one segment, with the offset of a frame at or before the first of
+        // them. The spans are read without the lock: their bytes never change, even if they are purged, truncated or
+        // deleted meanwhile.
         let spans: Vec<(ReadSpan, Segment)> = {
             let contents = self.contents.read();
             let located = contents.index.locate(start.get(), end.get());
@@ -406,7 +426,7 @@ impl StorageEngine for SegmentStorageEngine {
             writer.check_poison(self.path())?;
             (writer.segment.clone(), writer.next_sequence)
         };
-        // An earlier segment was synced when this one began.
+        // Only the active segment needs an fsync: each earlier one was synced when its successor began.
         let synced = segment.file.sync();
         let mut writer = self.writer.lock();
         match &synced {
@@ -509,7 +529,7 @@ impl Segment {
                         }
                         next += 1;
                     }
-                    // The rest of the frame is in the file.
+                    // The chunk ends within the frame: read again from the frame's start, with a large enough buffer.
                     ParsedFrame::Partial(frame_bytes) if length == chunk.len() && frame_bytes > rest.len() => {
                         wanted = wanted.max(frame_bytes);
                         break;

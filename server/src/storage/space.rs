@@ -2,6 +2,9 @@
 //! disk and acts on the result. The *history* is the MVCC store on disk, a *table* is one of its SST files, and a
 //! *merge* is a RocksDB compaction of those files.
 //!
+//! The drawing divides the disk. As data is added, the used part grows to the right. The *headroom* is the space that
+//! writes may still take, and the *margin* is the last part of the headroom.
+//!
 //! ```text
 //! │ used │ unwritten history │ headroom ··· │ margin │ space for a merge │ reserve │
 //!                                           ▲        ▲
@@ -34,8 +37,9 @@ pub(crate) struct HistoryUsage {
 }
 
 impl HistoryUsage {
-    /// Includes the space needed to delete `count` keys of this total length. Each key is written to the index and as a
-    /// tombstone, and again to remove its version and that tombstone.
+    /// Includes the space needed to delete `count` keys of this total length. Each key is written four times: to the
+    /// history's index of changes, as a tombstone, and after a compaction in the two deletion markers that remove its
+    /// version and that tombstone.
     pub(crate) fn with_deletion_cost(self, count: u64, key_bytes: u64) -> Self {
         const RECORD_OVERHEAD_BYTES: u64 = 24;
         Self { deletion_bytes: 4 * (key_bytes + RECORD_OVERHEAD_BYTES * count), ..self }
@@ -70,11 +74,13 @@ impl SpaceBudget {
     pub(crate) fn for_disk(disk: &DiskSpace, history: HistoryUsage, was_full: bool) -> Self {
         let reserve = reserve_bytes(disk);
         let merge_bytes = history.bytes().min(MERGE_BYTES_MAX);
+        // The space that the next flush and the next merge still need. Their temporary files are already on the disk.
         let pending_bytes = (history.unwritten_bytes + merge_bytes).saturating_sub(history.temporary_bytes);
         let available = disk.free_bytes.saturating_sub(pending_bytes);
         let reclaim_bytes_min = reserve / 16;
-        // RocksDB may merge before the deleted versions are removed. It then rewrites all of them, with their
-        // tombstones and index entries, while the last snapshot still links the old tables.
+        // The size of a merge after clients have deleted all keys. RocksDB may merge before the deleted versions are
+        // removed. It then rewrites all of them, with their tombstones and index entries (half of `deletion_bytes`).
+        // The old tables are not freed, because the last Raft snapshot still has hard links to them.
         let later_merge_bytes = (history.bytes() + history.deletion_bytes / 2).min(MERGE_BYTES_MAX);
         let headroom = available.saturating_sub(reserve + history.deletion_bytes + later_merge_bytes - merge_bytes);
         // Reclaiming takes longer with a large history, so it has to begin earlier.
@@ -116,8 +122,9 @@ fn reserve_bytes(disk: &DiskSpace) -> u64 {
 
 /// The most live bytes that a merge of all tables may write, after it has flushed `memtable_bytes`.
 ///
-/// Its inputs do not count as freed, because a snapshot may link them. Half of the reserve stays free for the log, and
-/// a fifth of the rest for intermediate levels and for the writes that arrive meanwhile.
+/// The merge's input tables do not count as freed, because a Raft snapshot may have hard links to them. Half of the
+/// reserve stays free for the log, and a fifth of the rest for intermediate levels and for the writes that arrive
+/// meanwhile.
 pub(super) fn merge_budget(disk: &DiskSpace, memtable_bytes: u64) -> u64 {
     disk.free_bytes.saturating_sub(reserve_bytes(disk) / 2 + memtable_bytes) / 5 * 4
 }
@@ -128,6 +135,7 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
+    /// `size` and `free` are in MiB.
     fn space(size: u64, free: u64, history: HistoryUsage, was_full: bool) -> SpaceBudget {
         SpaceBudget::for_disk(&DiskSpace { size_bytes: size * MIB, free_bytes: free * MIB }, history, was_full)
     }
@@ -137,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn space_is_low_before_it_is_full() {
+    fn low_space_threshold_precedes_full_threshold() {
         let state = |free| {
             let space = space(400, free, tables(50), false);
             (space.is_low, space.is_full(), space.spare_bytes > 0)
@@ -154,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn writing_and_merging_the_history_does_not_change_the_headroom() {
+    fn history_flush_and_merge_do_not_change_headroom() {
         let unwritten = HistoryUsage { unwritten_bytes: 30 * MIB, ..tables(20) };
         let merging = HistoryUsage { temporary_bytes: 40 * MIB, ..tables(50) };
         for (free, history) in [(230, unwritten), (200, tables(50)), (160, merging)] {
@@ -163,20 +171,20 @@ mod tests {
     }
 
     #[test]
-    fn a_merge_leaves_half_the_reserve_and_a_margin() {
+    fn merge_budget_excludes_half_the_reserve_and_a_margin() {
         let budget =
             |free: u64| merge_budget(&DiskSpace { size_bytes: 100_000 * MIB, free_bytes: free * MIB }, 0) / MIB;
         assert_eq!([budget(100), budget(128), budget(5128)], [0, 0, 4000]);
     }
 
     #[test]
-    fn a_large_history_is_rewritten_for_little_garbage_only_on_a_full_disk() {
+    fn garbage_threshold_drops_when_disk_is_full() {
         let garbage_min = |free| space(100_000, free, tables(8000), false).garbage_bytes_min(tables(8000)) / MIB;
         assert_eq!([garbage_min(3000), garbage_min(2000)], [1000, 16]);
     }
 
     #[test]
-    fn a_full_disk_needs_some_headroom_to_recover() {
+    fn full_state_clears_with_hysteresis() {
         assert!(!space(400, 101, tables(0), false).is_full());
         assert!(space(400, 101, tables(0), true).is_full());
         assert!(!space(400, 110, tables(0), true).is_full());

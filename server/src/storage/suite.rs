@@ -1,4 +1,5 @@
-//! The conformance test suite for a [`StorageEngine`]: one function that panics if an engine violates the contract.
+//! The conformance test suite for a [`StorageEngine`]: one function that panics if an engine violates the contract. An
+//! engine stores the Raft log, the vote, the committed position and the node's identity.
 //!
 //! An application that provides its own engine calls [`run`] from a test. The suite cannot test what survives a kill or
 //! a power failure, which needs separate processes and disks.
@@ -34,17 +35,18 @@ pub trait Subject {
 /// # Panics
 /// If the engine violates the contract.
 pub fn run<S: Subject>(subject: &mut S, seed: u64) {
-    holds_nothing_at_first(subject);
-    keeps_what_is_saved(subject);
-    reads_what_was_appended(subject);
+    new_engine_is_empty(subject);
+    metadata_survives_reopen(subject);
+    reads_appended_entries(subject);
     stops_reading_at_bytes_max(subject);
     truncates(subject);
     purges(subject);
-    looks_up_what_the_same_write_appended(subject);
-    rejects_holes_and_all_later_writes(subject);
-    follows_the_model(subject, seed, 400, 0.02);
-    follows_the_model(subject, seed.wrapping_add(1), 60, 1.0);
-    reads_whole_writes_while_writing(subject, seed);
+    operations_see_earlier_appends_in_the_same_write(subject);
+    log_gap_fails_the_write_and_all_later_writes(subject);
+    // A long run that rarely reopens the engine, and a short run that reopens it after every write.
+    matches_reference_model(subject, seed, 400, 0.02);
+    matches_reference_model(subject, seed.wrapping_add(1), 60, 1.0);
+    writes_are_atomic_to_concurrent_reads(subject, seed);
 }
 
 /// Checks that an engine holds exactly what the model does, by its state, a read of everything and random reads.
@@ -63,7 +65,7 @@ pub(super) fn assert_matches(engine: &impl StorageEngine, model: &Model, rng: &m
     }
 }
 
-fn holds_nothing_at_first<S: Subject>(subject: &mut S) {
+fn new_engine_is_empty<S: Subject>(subject: &mut S) {
     let engine = subject.empty();
     assert_eq!(state(&engine), StorageState::default());
     assert_eq!(read(&engine, 0, u64::MAX, usize::MAX), []);
@@ -72,7 +74,7 @@ fn holds_nothing_at_first<S: Subject>(subject: &mut S) {
     assert_eq!(read(&engine, 0, u64::MAX, usize::MAX), []);
 }
 
-fn keeps_what_is_saved<S: Subject>(subject: &mut S) {
+fn metadata_survives_reopen<S: Subject>(subject: &mut S) {
     let mut engine = subject.empty();
     let mut expected = StorageState::default();
     for (term, cluster_id) in [(1, None), (2, Some(0)), (u64::MAX, Some(u64::MAX))] {
@@ -95,7 +97,7 @@ fn keeps_what_is_saved<S: Subject>(subject: &mut S) {
     }
 }
 
-fn reads_what_was_appended<S: Subject>(subject: &mut S) {
+fn reads_appended_entries<S: Subject>(subject: &mut S) {
     let mut engine = subject.empty();
     // Indices at which a wrong encoding would no longer sort them, and an entry larger than any buffer.
     for index in 250..260 {
@@ -196,7 +198,7 @@ fn purges<S: Subject>(subject: &mut S) {
     }
 }
 
-fn looks_up_what_the_same_write_appended<S: Subject>(subject: &mut S) {
+fn operations_see_earlier_appends_in_the_same_write<S: Subject>(subject: &mut S) {
     let engine = subject.empty();
     write(&engine, [append(1, 1, b"a"), append(1, 2, b"b"), append(1, 3, b"c")]);
     let operations = [
@@ -213,7 +215,8 @@ fn looks_up_what_the_same_write_appended<S: Subject>(subject: &mut S) {
     assert_eq!(read(&engine, 0, 100, usize::MAX), [record(2, 2, b"B")]);
 }
 
-fn rejects_holes_and_all_later_writes<S: Subject>(subject: &mut S) {
+/// An append that does not directly follow the last entry fails its whole write, and all writes until a reopen.
+fn log_gap_fails_the_write_and_all_later_writes<S: Subject>(subject: &mut S) {
     for rejected in [4, 3, 2, 1, 0, 6] {
         let mut engine = subject.empty();
         write(&engine, [append(1, 3, b"kept"), append(1, 4, b"kept"), StorageOperation::PurgeTo(position(1, 3))]);
@@ -239,7 +242,8 @@ fn rejects_holes_and_all_later_writes<S: Subject>(subject: &mut S) {
     }
 }
 
-fn follows_the_model<S: Subject>(subject: &mut S, seed: u64, steps: usize, reopen_probability: f64) {
+/// Applies the same random writes to the engine and to the in-memory reference `Model`, and compares them after each.
+fn matches_reference_model<S: Subject>(subject: &mut S, seed: u64, steps: usize, reopen_probability: f64) {
     let mut rng = Rng::with_seed(seed);
     let mut model = Model::default();
     let mut engine = subject.empty();
@@ -262,7 +266,7 @@ fn follows_the_model<S: Subject>(subject: &mut S, seed: u64, steps: usize, reope
 
 /// Every write replaces the whole log by three entries of its own term, so that a read that mixes two writes is
 /// noticed.
-fn reads_whole_writes_while_writing<S: Subject>(subject: &mut S, seed: u64) {
+fn writes_are_atomic_to_concurrent_reads<S: Subject>(subject: &mut S, seed: u64) {
     let engine = subject.empty();
     write(&engine, (1..=3).map(|index| append(1, index, b"")));
     let done = AtomicBool::new(false);
@@ -319,6 +323,7 @@ fn read(engine: &impl StorageEngine, start: u64, end: u64, bytes_max: usize) -> 
     succeed(engine.read(LogIndex(start), LogIndex(end), bytes_max))
 }
 
+/// Writes each operation separately, without an fsync.
 fn write(engine: &impl StorageEngine, operations: impl IntoIterator<Item = StorageOperation>) {
     for operation in operations {
         succeed(engine.write(&[operation], Durability::OperatingSystem));

@@ -134,6 +134,7 @@ fn is_within_prefix(keys: Keys<'_>, prefix: &str) -> bool {
     match keys {
         Keys::One(key) => key.starts_with(prefix),
         Keys::Range(v1::KeyRange { start, end }) => {
+            // The end is exclusive, so it may also be the first key after the prefix.
             let ends_within = end.starts_with(prefix) || is_prefix_end(end, prefix);
             prefix.is_empty() || (start.starts_with(prefix) && ends_within)
         }
@@ -160,7 +161,8 @@ impl AccessFilePermissions {
         self.file.changes.subscribe()
     }
 
-    /// Whether any name in the caller's certificate has the permission. Peers have every permission.
+    /// Whether any name in the caller's certificate has the permission. Peers have every permission. A `Requirement` is
+    /// the permission that a request needs.
     pub(crate) fn allows(&self, requirement: Requirement<'_>) -> bool {
         let Some(identity) = self.identity.as_deref() else { return false };
         let acl = self.file.current.load();
@@ -211,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_has_to_lie_within_a_prefix() {
+    fn range_must_lie_within_a_granted_prefix() {
         let team = permissions("[team]\nwrite = [\"team/\"]", "team", &[]).unwrap();
         for (start, end, is_allowed) in [
             ("team/", "team0", true),
@@ -231,23 +233,23 @@ mod tests {
             );
         }
         let reader = permissions("[reader]\nread = [\"\"]", "reader", &[]).unwrap();
-        let all = |right| Requirement::Keys(right, Keys::range(None));
+        let all = |permission| Requirement::Keys(permission, Keys::range(None));
         assert!(reader.allows(all(KeyPermission::Read)) && !reader.allows(all(KeyPermission::Write)));
     }
 
     #[test]
-    fn the_names_of_a_certificate_add_up_and_others_allow_nothing() {
+    fn permissions_are_the_union_over_matching_certificate_names() {
         let text =
             "[team]\nread = [\"shared/\"]\n[\"app.example.org\"]\nwrite = [\"app/\"]\n[operator]\nadmin = true\n";
         let team = permissions(text, "team", &["app.example.org"]).unwrap();
-        for (right, key, is_allowed) in [
+        for (permission, key, is_allowed) in [
             (KeyPermission::Read, "shared/a", true),
             (KeyPermission::Write, "shared/a", false),
             (KeyPermission::Write, "app/a", true),
             (KeyPermission::Read, "app/a", true),
             (KeyPermission::Read, "a", false),
         ] {
-            assert_eq!(team.allows(Requirement::Keys(right, Keys::One(key.as_bytes()))), is_allowed, "{key}");
+            assert_eq!(team.allows(Requirement::Keys(permission, Keys::One(key.as_bytes()))), is_allowed, "{key}");
         }
         let rejection = team.check(Requirement::Keys(KeyPermission::Write, Keys::One(b"shared/a"))).unwrap_err().0;
         for word in ["CN=team", "app.example.org", "\"shared/a\"", "write", "tls.access_file"] {
@@ -259,9 +261,9 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_read_as_editors_save_it_and_a_mistake_is_told_with_its_line() {
-        let marked = permissions("\u{feff}[team]\r\nwrite = [\"team/\"]\r\n", "team", &[]).unwrap();
-        assert!(marked.allows(Requirement::Keys(KeyPermission::Write, Keys::One(b"team/a"))));
+    fn parser_accepts_bom_and_crlf_and_reports_error_lines() {
+        let with_bom = permissions("\u{feff}[team]\r\nwrite = [\"team/\"]\r\n", "team", &[]).unwrap();
+        assert!(with_bom.allows(Requirement::Keys(KeyPermission::Write, Keys::One(b"team/a"))));
         for (text, words) in [
             ("[team]\n\nreads = [\"a\"]", ["line 3", "`reads`", "`read`"]),
             ("[team]\nread = \"a\"", ["line 2", "a sequence", "read = [\"shared/\"]"]),

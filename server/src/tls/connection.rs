@@ -18,14 +18,16 @@ pub(crate) struct ConnectionInfo {
     pub(crate) uses_tls: bool,
     /// The identity in the client's certificate. `None` without TLS, or without a certificate.
     pub(crate) identity: Option<Arc<Identity>>,
-    /// Whether a peer request has arrived on this connection. `None` unless the connection is in one of the slots above
-    /// the connection limit that are reserved for peers.
+    /// A few slots above the connection limit are reserved for peers. For a connection in such a slot, this says
+    /// whether a peer request has arrived on it; if none arrives in time, the connection is closed. `None` for other
+    /// connections.
     pub(crate) has_peer_request: Option<Arc<AtomicBool>>,
     /// The connection's load and counters.
     pub(crate) traffic: Arc<Traffic>,
 }
 
-/// Requests that a busy connection may start in one pass of the scheduler.
+/// The number of requests that a connection with many requests in progress may start before Tokio's other ready tasks
+/// have had their turn. Otherwise Raft's heartbeats could queue behind thousands of request tasks.
 const STARTS_PER_PASS: usize = 16;
 
 /// One connection's current load, and its counters for `d-engine top`.
@@ -33,7 +35,7 @@ const STARTS_PER_PASS: usize = 16;
 pub(crate) struct Traffic {
     /// Requests whose response has not begun.
     pub(crate) requests_in_progress: AtomicUsize,
-    /// The announced bytes of the large unary requests that are still arriving.
+    /// The total length, according to their gRPC headers, of the large unary requests that are still arriving.
     pub(crate) arriving_bytes: AtomicUsize,
     /// Throttles the start of requests while the connection is busy. Has [`STARTS_PER_PASS`] permits.
     pub(crate) request_starts: Semaphore,

@@ -55,6 +55,7 @@ impl Expiry {
 /// one.
 fn has_issued(issuer: &Certificate, certificate: &Certificate) -> bool {
     let key = issuer.tbs_certificate.subject_public_key_info.subject_public_key.raw_bytes();
+    // `tbs_certificate` ("to be signed") is the certificate without its signature.
     let is_signed = |message: Vec<u8>| {
         let mut algorithms = CRYPTO_PROVIDER.signature_verification_algorithms.all.iter();
         algorithms.any(|algorithm| algorithm.verify_signature(key, &message, certificate.signature.raw_bytes()).is_ok())
@@ -69,7 +70,7 @@ mod tests {
 
     use super::*;
 
-    /// A name with its key.
+    /// A certificate subject: its common name and its key pair.
     struct Subject(&'static str, KeyPair);
 
     impl Subject {
@@ -83,24 +84,26 @@ mod tests {
             parameters
         }
 
-        fn issued_by(&self, issuer: &Self, until: i32) -> String {
+        /// A certificate for this subject, in PEM, that expires at the start of the year `expiry_year`.
+        fn issued_by(&self, issuer: &Self, expiry_year: i32) -> String {
             let mut parameters = self.parameters();
-            parameters.not_after = date_time_ymd(until, 1, 1);
+            parameters.not_after = date_time_ymd(expiry_year, 1, 1);
             parameters.signed_by(&self.1, &Issuer::new(issuer.parameters(), &issuer.1)).unwrap().pem()
         }
     }
 
+    /// The year in which the chain expires, and the CA that causes the expiry (`None`: the leaf does).
     fn expiry(chain: &[&str], ca_file: &[&str]) -> (u16, Option<String>) {
         let found = Expiry::of_chain(chain.concat().as_bytes(), [ca_file.concat().as_bytes()]).unwrap();
         (found.time.to_date_time().year(), found.ca)
     }
 
     #[test]
-    fn the_earliest_expiry_on_the_path_counts() {
+    fn chain_expires_with_its_earliest_certificate() {
         let [root, middle, node] = ["root", "middle", "node"].map(Subject::new);
         let leaf = node.issued_by(&middle, 2040);
-        let with = |middle_until, root_until| {
-            expiry(&[&leaf, &middle.issued_by(&root, middle_until)], &[&root.issued_by(&root, root_until)])
+        let with = |middle_year, root_year| {
+            expiry(&[&leaf, &middle.issued_by(&root, middle_year)], &[&root.issued_by(&root, root_year)])
         };
         assert_eq!(with(2045, 2046), (2040, None));
         assert_eq!(with(2035, 2046), (2035, Some("CN=middle".to_owned())));
@@ -108,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ca_that_is_not_needed_does_not_count() {
+    fn unused_ca_does_not_affect_expiry() {
         let [old, new, node] = ["root", "root", "node"].map(Subject::new);
         let bundle = [&*old.issued_by(&old, 2030), &*new.issued_by(&new, 2046), &*new.issued_by(&new, 2031)];
         assert_eq!(expiry(&[&node.issued_by(&new, 2040)], &bundle), (2040, None));
@@ -116,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn cas_that_have_signed_each_other_are_no_endless_path() {
+    fn cross_signed_cas_do_not_cause_infinite_loop() {
         let [one, other, node] = ["one", "other", "node"].map(Subject::new);
         let cycle = [&*one.issued_by(&other, 2035), &*other.issued_by(&one, 2036)];
         assert_eq!(expiry(&[&node.issued_by(&one, 2040)], &cycle).0, 2035);

@@ -34,6 +34,8 @@ impl OwnCertificates {
     /// Describes the first certificate that has expired.
     pub(crate) fn describe_expired(&self) -> Option<String> {
         self.0.iter().find_map(|(CertificateRequirements { key, callers, .. }, tls)| {
+            // The port's earliest expiry. The setting is `None` unless that is the expiry of the separate client
+            // certificate with which this node connects to peers.
             let (expiry, expiring_setting) = &tls.current.load().expiry;
             let (key, time) = (expiring_setting.unwrap_or(key), expiry.time);
             (expiry.unix_seconds() < UnixTime::now().as_secs()).then(|| match &expiry.ca {
@@ -74,6 +76,7 @@ impl OwnCertificates {
 struct CertificateRequirements {
     /// The setting that names the certificate.
     key: &'static str,
+    /// The word for those who connect to the port, in messages: "clients" or "peers".
     callers: &'static str,
     hosts: BTreeSet<String>,
 }

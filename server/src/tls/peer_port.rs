@@ -38,6 +38,7 @@ pub(super) struct PeerRules {
     allowed_hosts: Vec<String>,
     /// The hosts of the initial members; `None` if the source of a connection is not verified.
     member_hosts: Option<Vec<String>>,
+    /// The separate certificate with which this node connects to peers. `None`: it presents its server certificate.
     pub(super) client_cert_file: Option<PathBuf>,
     pub(super) client_key_file: Option<PathBuf>,
 }

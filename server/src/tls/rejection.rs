@@ -61,7 +61,8 @@ impl Rejection {
     pub(super) fn predict(verifier: &dyn ClientCertVerifier, chain: &[CertificateDer<'_>]) -> Option<Self> {
         let (leaf, intermediates) = chain.split_first()?;
         let error = verifier.verify_client_cert(leaf, intermediates, UnixTime::now()).err().or_else(|| {
-            // rustls looks at the client's own key only when it verifies the signature of the handshake.
+            // The chain is valid. But rustls looks at the client's own key only when it verifies the signature of the
+            // handshake, so an unsupported key would still fail there.
             explain_unsupported(&Certificate::from_der(leaf).ok()?.tbs_certificate)?;
             Some(CertificateError::BadSignature.into())
         })?;
@@ -89,6 +90,7 @@ fn explain_unsupported(leaf: &TbsCertificate) -> Option<(String, &'static str)> 
     (!is_known).then(|| ("the type of its key is not supported".to_owned(), REMEDY_NEW_KEY))
 }
 
+/// The problem and the remedy for a supported certificate whose verification failed with `error`.
 fn explain_unverified(leaf: &TbsCertificate, error: &Error) -> (String, &'static str) {
     let issuer = display_name(&leaf.issuer);
     let Error::InvalidCertificate(error) = error else {

@@ -25,7 +25,7 @@ use x509_cert::name::Name;
 use x509_cert::{Certificate, TbsCertificate};
 
 /// A serial number of this length is random, so it identifies a certificate among those of all CAs. A shorter one may
-/// come from a counter.
+/// come from a counter. So a short serial number is revoked only if the issuer's name matches too.
 const RANDOM_SERIAL_BYTES_MIN: usize = 8;
 
 /// Why a file has no usable lists.
@@ -118,7 +118,8 @@ impl CaIdentity {
     }
 
     /// Whether this issuer of a list may be the CA with this name. Go's library, which cfssl uses, changes the string
-    /// types and the order of the attributes, and drops those that it does not know, such as the email address.
+    /// types and the order of the attributes, and drops those that it does not know, such as the email address. So the
+    /// list's attributes only have to be a subset of the CA's.
     fn may_have_name(&self, name: &Name) -> bool {
         let attributes = |name: &Name| -> BTreeSet<String> {
             name.0.iter().flat_map(|part| part.0.iter()).map(|attribute| attribute.to_string().to_lowercase()).collect()
@@ -126,6 +127,7 @@ impl CaIdentity {
         attributes(&self.name).is_subset(&attributes(name))
     }
 
+    /// Whether this issuer of a list may be the CA `other`. Key identifiers are compared only if both have one.
     fn matches(&self, other: &Self) -> bool {
         let mut key_ids = self.key_id.iter().zip(&other.key_id);
         self.may_have_name(&other.name) && key_ids.all(|(one, other)| one == other)

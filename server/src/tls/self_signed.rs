@@ -62,7 +62,8 @@ pub(super) fn is_generated_by_etcd(cert_file: &Path) -> bool {
     })
 }
 
-/// Renames etcd's files. The certificate is renamed last, so that the next start still recognizes it after a crash.
+/// Moves the certificate and the key that etcd has generated aside, by appending `.etcd` to their names. The
+/// certificate is renamed last, so that the next start still recognizes it after a crash.
 pub(super) fn rename_etcd_files(cert_file: &Path, key_file: &Path) -> io::Result<()> {
     for file in [key_file, cert_file].into_iter().filter(|file| file.exists()) {
         fs::rename(file, file.with_added_extension("etcd"))?;

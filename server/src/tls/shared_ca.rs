@@ -12,7 +12,8 @@ use x509_cert::der::Decode;
 use crate::config::RaftNodeConfig;
 
 /// Whether a separate peer port trusts a client CA, and does not restrict peers by name. Reads the CA files, and
-/// ignores their errors, which are reported when they are loaded.
+/// ignores their errors, which are reported when they are loaded. The `peer.*` settings configure that port, and
+/// `tls.*` the client port.
 #[must_use]
 pub fn peer_port_trusts_client_ca(node: &RaftNodeConfig) -> bool {
     let (Some(clients), Some(peers)) = (&node.tls.client_ca_file, &node.peer.ca_file) else { return false };

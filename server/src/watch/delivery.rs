@@ -1,5 +1,7 @@
 //! A *delivery* is a batch of watch events. It is created once, encoded once, and shared by all watches with the same
 //! keys and options (a *group*).
+//!
+//! On the wire, a delivery is one or more *frames*. A frame is the encoded `events` field of one `WatchResponse`.
 
 use std::iter;
 use std::ops::Range;
@@ -19,7 +21,8 @@ use crate::storage::versions::Change;
 /// The memory that an event takes besides its keys and values.
 const EVENT_OVERHEAD_BYTES: usize = 256;
 
-/// Field numbers of the protocol. These messages are encoded by hand, since watches share everything but the
+/// Protobuf field numbers: `events` in `WatchResponse`, and inside that field, one event and the flag that says that
+/// the revision continues in the next frame. These messages are encoded by hand, since watches share everything but the
 /// `watch_id`.
 const RESPONSE_EVENTS: u32 = 3;
 const EVENTS_EVENT: u32 = 1;
@@ -91,11 +94,13 @@ impl Delivery {
             return frames;
         }
         let encode = || encode(&self.changes, self.options, WATCH_FRAME_BYTES_MAX);
+        // If there are many changes, this thread's other async tasks move to another thread meanwhile.
         block_in_place_if_many(self.changes.len(), || self.frames.get_or_init(encode))
     }
 
-    /// The next of the [`frames`](Self::frames), without encoding the later ones for a single watch. `position` is 0 at
-    /// first, and has no meaning for the caller.
+    /// The next of the [`frames`](Self::frames). The caller starts with a `position` of 0, and passes it back
+    /// unchanged. For a group, all frames are cached and `position` counts frames. For a single watch, only the next
+    /// frame is encoded and `position` counts changes.
     #[inline]
     pub(crate) fn next_frame(&self, position: &mut usize) -> Option<Bytes> {
         if self.is_for_group {
@@ -176,6 +181,7 @@ fn encode_frame(changes: &SelectedChanges, next: &mut usize, options: Options, b
         *next += 1;
     }
     let body_bytes = (buffer.len() - FRAME_HEADER_BYTES_MAX) as u64;
+    // Write the header directly before the body, and cut off the unused start of the space reserved for it.
     let start = FRAME_HEADER_BYTES_MAX - key_len(RESPONSE_EVENTS) - encoded_len_varint(body_bytes);
     let mut header = &mut buffer[start..];
     encode_key(RESPONSE_EVENTS, WireType::LengthDelimited, &mut header);
@@ -202,6 +208,7 @@ fn event(change: &Change, options: Options) -> v1::WatchEvent {
 fn cost(change: &Change, options: Options) -> usize {
     let key = change.key().len();
     let before = change.before.as_ref().filter(|_| options.previous).map_or(0, |before| key + before.value().len());
+    // `left()` is the version or tombstone that the change wrote.
     EVENT_OVERHEAD_BYTES + 2 * (key + change.left().value().len() + before)
 }
 
@@ -238,10 +245,10 @@ mod tests {
         }
     }
 
-    /// Random revisions in frames of every size: together they are the events, and each frame but the last of a
-    /// revision that does not fit is marked.
+    /// Encodes random changes with random frame size limits. The frames must contain every event exactly once. If a
+    /// revision exceeds the limit, it is split, and all of its frames but the last are marked `incomplete`.
     #[test]
-    fn frames_hold_every_event_once_and_only_what_does_not_fit_is_divided() {
+    fn frames_keep_all_events_and_split_only_oversized_revisions() {
         let mut random = seeded();
         for _ in 0..200 {
             let mut changes = Vec::new();

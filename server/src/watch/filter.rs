@@ -7,7 +7,8 @@ use super::WatchError;
 use crate::state_machine::kv::{self, Interval, KvError, Store};
 use crate::storage::versions::Change;
 
-/// The keys and options of a watch, without its start revision. Watches with equal filters share their deliveries.
+/// The keys and options of a watch, without its start revision. Watches with equal filters share their batches of
+/// events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct WatchFilter {
     /// Never empty.
@@ -18,6 +19,7 @@ pub(super) struct WatchFilter {
 /// The kinds of changes to deliver, and the fields of each event. At least one of `puts` and `deletes` is set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Options {
+    /// Whether each event includes the key's previous version.
     pub(super) previous: bool,
     pub(super) puts: bool,
     pub(super) deletes: bool,
@@ -27,7 +29,7 @@ pub(super) struct Options {
 impl WatchFilter {
     /// Validates a request.
     pub(super) fn of(create: &v1::WatchCreate) -> Result<Self, WatchError> {
-        // The rules of an interval are those of a read.
+        // A watch's key range is validated like that of a range read.
         let read = v1::RangeRequest { range: create.range.clone(), ..v1::RangeRequest::default() };
         kv::validate_range(&read)?;
         if create.no_puts && create.no_deletes {
@@ -46,12 +48,13 @@ impl WatchFilter {
         Ok(Self { interval: Interval { start, end }, options })
     }
 
-    /// Whether this is a watch of one key that exists and was last changed before `first`. Then the watch has missed
-    /// nothing since, whatever happened to other keys or was compacted. A key that does not exist proves nothing: it
-    /// may have been deleted, or put and deleted.
+    /// Whether this is a watch of one key that exists and was last changed before `first`, the next revision that the
+    /// watch needs. Then the watch has missed nothing since, whatever happened to other keys or was compacted. A key
+    /// that does not exist proves nothing: it may have been deleted, or put and deleted.
     pub(super) fn is_unchanged_from(&self, first: Revision, store: &Store) -> bool {
         let version = self.interval.one_key().and_then(|key| store.current_version(key));
-        // A restore loses the end of the history: the key may have gone back to an older value.
+        // A restore from a backup loses the newest revisions. If the client last saw one of those, the key may have
+        // gone back to an older value, although its `mod_revision` is before `first`.
         store.is_revision_after_last_restore(first) && version.is_some_and(|held| held.mod_revision < first)
     }
 
@@ -70,7 +73,7 @@ impl Options {
     }
 
     pub(super) fn wants(self, change: &Change) -> bool {
-        // A deletion of the empty key stands for a revision that changed nothing.
+        // The store records a revision that changed no key as a deletion of the empty key, which is never delivered.
         if change.after().is_some() { self.puts } else { self.deletes && !change.key().is_empty() }
     }
 }

@@ -1,5 +1,9 @@
 //! A group of watches with the same keys and options: they read the same *deliveries* (batches of events), each at its
 //! own pace. The group's *window* buffers the most recent deliveries.
+//!
+//! The *hub*, one for each node, *dispatches* changes: it adds each applied change to the windows of the matching
+//! groups. A watch's *cursor* is the revision up to which it has delivered events. A watch whose cursor is before the
+//! window *catches up* from the state machine's memory or from disk.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -27,6 +31,7 @@ struct Window {
     deliveries: VecDeque<Arc<Delivery>>,
     /// The watches that have read everything.
     waiting: HashMap<WatchNumber, Waker>,
+    /// The number of watches in the group.
     members: usize,
 }
 
@@ -63,7 +68,8 @@ impl Group {
         self.window.lock().waiting.remove(&watch);
     }
 
-    /// Adds the latest delivery, and moves the waiting watches to `woken`.
+    /// Adds the latest delivery, and moves the waiting watches to `woken`, which the caller wakes after it has released
+    /// its locks.
     pub(super) fn push(&self, delivery: Arc<Delivery>, woken: &mut Vec<Waker>) {
         let mut window = self.window.lock();
         window.deliveries.push_back(delivery);
@@ -98,8 +104,8 @@ impl Group {
         woken.extend(self.window.lock().waiting.drain().map(|(_, waker)| waker));
     }
 
-    /// Returns the delivery after a cursor. If there is none, `idle` decides whether to wait. It runs under the
-    /// window's lock, so that no wake-up is missed.
+    /// Returns the delivery after a cursor. If there is none yet, calls `idle`, which returns a waker if the watch
+    /// wants to wait. `idle` runs under the window's lock, so that no wake-up is missed.
     pub(super) fn next_delivery_after(
         &self,
         cursor: Revision,

@@ -6,6 +6,11 @@
 //! One task follows the store. For each log entry, it finds the groups that watch a changed key, adds one shared
 //! delivery to the window of each, and wakes the watches that wait. It never waits for a watch: the windows of all
 //! groups together are bounded in bytes, and the oldest delivery is dropped first.
+//!
+//! A watch whose next events are not in its window *catches up*: it reads them from the state machine's memory or from
+//! the history on disk. A *mass deletion* is a log entry that deletes too much to be copied, so the watches of key
+//! ranges always get it by catching up. A *consumer*, such as a gRPC stream, receives the events of one or more
+//! watches.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
@@ -39,7 +44,8 @@ const STEP_BYTES: usize = 128 << 10;
 /// How long a mass deletion stays in memory for the watches that have not begun to send it.
 const MASS_DELETION_GRACE: Duration = Duration::from_secs(2);
 
-/// Keeps a mass deletion in memory for [`MASS_DELETION_GRACE`].
+/// Keeps a mass deletion in memory for [`MASS_DELETION_GRACE`]. Then frees it, without stalling this thread's other
+/// tasks.
 async fn keep_for_watches(changes: Arc<Vec<Change>>) {
     tokio::time::sleep(MASS_DELETION_GRACE).await;
     block_in_place_if_many(changes.len(), || drop(changes));
@@ -83,7 +89,8 @@ pub(super) struct HubShared {
     /// Limits how many watches read the history on disk at the same time.
     pub(super) readers: Arc<Semaphore>,
     state: Mutex<HubState>,
-    /// Follows `state.dispatched`: once a revision is visible here, the windows hold everything up to it.
+    /// A copy of `state.dispatched` that is read without the lock, and updated only after the deliveries are added:
+    /// once a revision is visible here, the windows hold everything up to it.
     dispatched: AtomicU64,
     /// Counts the rounds in which idle watches get bookmarks.
     bookmark_round: AtomicU64,
@@ -94,7 +101,8 @@ pub(super) struct HubShared {
 
 /// The mutable state of a hub, under one lock.
 struct HubState {
-    /// Shared while very many changes are dispatched: a watch that begins or ends meanwhile changes a copy.
+    /// Finds the groups that watch a key. Copy-on-write: a very large entry is dispatched without the lock, and a watch
+    /// that begins or ends meanwhile changes a copy.
     index: Arc<Index>,
     /// Every change up to this revision is in the windows of the matching groups, or was there, or is being added.
     dispatched: Revision,
@@ -133,6 +141,7 @@ impl Hub {
             stopping: watch::channel(false).0,
         });
         let dispatching = dispatch_all(StopOnDrop(Arc::downgrade(&shared)), revisions, period);
+        // The guard turns a panic of the task into a fatal error of the node.
         tokio::spawn(poison.guard("watch delivery", dispatching));
         Self { shared }
     }
@@ -146,13 +155,16 @@ impl Hub {
         if self.shared.is_stopping() {
             return Err(WatchError::Stopping);
         }
+        // `from` is the first revision to deliver, and the watch reads the changes after `cursor`. A `from_revision` of
+        // 0 requests only future changes.
         let (applied, from, cursor) = self.shared.kv.with_store(|store| {
             let (applied, minimum) = (store.revision(), store.compacted());
             let from = if create.from_revision == 0 { applied.next() } else { Revision(create.from_revision) };
             if from >= minimum {
                 Ok((applied, from, Revision(from.get() - 1)))
             } else if filter.is_unchanged_from(from, store) {
-                // A client that waits for a lock resumes where the wait began, perhaps days ago.
+                // The start revision is compacted, but the one watched key has not changed since, so nothing was
+                // missed. A client that waits for a lock needs this: it resumes where the wait began, perhaps days ago.
                 Ok((applied, from, applied))
             } else {
                 Err(KvError::Compacted { requested: from, minimum })
@@ -187,7 +199,7 @@ impl Hub {
         self.shared.state.try_lock().map(|state| state.dispatched)
     }
 
-    /// Every change up to this revision was dispatched to the matching watches: see [`Watch::progress`].
+    /// Every change up to this revision was dispatched to the matching watches, which may not have delivered it yet.
     #[must_use]
     pub fn dispatched(&self) -> Revision {
         self.shared.dispatched()
@@ -316,8 +328,8 @@ impl HubState {
     /// unlocked, so that watches can begin and end.
     fn dispatch_entry(state: &mut MutexGuard<'_, Self>, changes: Arc<Vec<Change>>, woken: &mut Vec<Waker>) {
         let (index, after) = (Arc::clone(&state.index), state.dispatched);
-        // Set first: the window of a group that is created meanwhile begins after these changes, and a watch that needs
-        // them there catches up.
+        // Advance `dispatched` before the lock is released. A group that is created meanwhile does not get these
+        // changes, so its window must begin after them. A watch of that group that needs them catches up.
         if let Some(last) = changes.last() {
             state.dispatched = after.max(last.revision());
         }
@@ -344,9 +356,11 @@ impl HubState {
 impl Windows {
     /// Adds deliveries of the changes after a revision to the groups that watch them.
     fn add(&mut self, index: &Index, after: Revision, changes: &Arc<Vec<Change>>, woken: &mut Vec<Waker>) {
-        // Only the watches of single keys get copies from a mass deletion. The slots of the others are skipped.
+        // A *slot* of the index holds the groups that watch one key or one key range. For a mass deletion, only the
+        // slots of single keys get copies of their changes. The slots of ranges are collected in `skipped`, and their
+        // watches catch up.
         let mut skipped = is_mass_deletion(changes).then(BTreeSet::new);
-        let is_interval =
+        let is_key_range =
             |slot: &mut usize| index.groups_of(*slot).iter().any(|group| group.filter.interval.one_key().is_none());
         let mut slots = Vec::new();
         // Which change concerns which slot, in the order of slots and then of changes.
@@ -355,7 +369,7 @@ impl Windows {
             if change.revision() > after {
                 index.find_slots_containing(change.key(), &mut slots);
                 if let Some(skipped) = &mut skipped {
-                    skipped.extend(slots.extract_if(.., is_interval));
+                    skipped.extend(slots.extract_if(.., is_key_range));
                 }
                 hits.extend(slots.drain(..).map(|slot| (slot, position)));
             }
@@ -419,7 +433,7 @@ impl Drop for StopOnDrop {
 async fn dispatch_all(hub: StopOnDrop, mut revisions: watch::Receiver<Revision>, bookmark_period: Duration) {
     let mut bookmarks = tokio::time::interval(bookmark_period);
     bookmarks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut bookmarked = Revision(0);
+    let mut last_bookmarked = Revision(0);
     loop {
         tokio::select! {
             changed = revisions.changed() => {
@@ -433,9 +447,9 @@ async fn dispatch_all(hub: StopOnDrop, mut revisions: watch::Receiver<Revision>,
             _ = bookmarks.tick() => {
                 let Some(hub) = hub.upgrade_if_running() else { return };
                 let dispatched = hub.dispatched();
-                if hub.wants_bookmark.swap(false, Ordering::AcqRel) || dispatched != bookmarked {
+                if hub.wants_bookmark.swap(false, Ordering::AcqRel) || dispatched != last_bookmarked {
                     hub.bookmark();
-                    bookmarked = dispatched;
+                    last_bookmarked = dispatched;
                 }
             }
         }

@@ -14,7 +14,9 @@ use crate::state_machine::kv::Interval;
 /// All groups, by the keys they watch.
 #[derive(Clone, Default)]
 pub(super) struct Index {
+    /// The slot of each single key that is watched.
     keys: HashMap<Bytes, usize>,
+    /// The slot of each key range that is watched.
     intervals: Tree,
     /// Each slot holds the groups of one interval: one group for each combination of options in use.
     slots: Vec<Vec<Arc<Group>>>,
@@ -133,6 +135,7 @@ impl Tree {
 }
 
 impl Node {
+    /// Sets the node's children, and recomputes `max_end`.
     fn with(mut self: Box<Self>, left: Link, right: Link) -> Link {
         let below = [&left, &right].into_iter().flatten().map(|node| &node.max_end);
         let max_end = below.fold(&self.interval.end, |furthest, max_end| match (furthest, max_end) {
@@ -201,6 +204,7 @@ fn without(link: Link, interval: &Interval) -> Link {
     }
 }
 
+/// Adds the slots of the intervals in this subtree that contain `key`.
 fn containing(link: &Link, key: &[u8], found: &mut Vec<usize>) {
     let Some(node) = link else { return };
     if node.max_end.as_ref().is_some_and(|max_end| **max_end <= *key) {
@@ -238,9 +242,9 @@ mod tests {
         }
     }
 
-    /// Groups come and go; a key is always found in the same groups as by a search through all of them.
+    /// Inserts and removes random groups, and checks a random key after each step.
     #[test]
-    fn a_key_finds_exactly_the_groups_that_hold_it() {
+    fn key_lookup_matches_a_linear_scan() {
         let mut random = seeded();
         let mut index = Index::default();
         let mut present: Vec<Arc<Group>> = Vec::new();
@@ -272,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn intervals_in_order_make_no_deep_tree() {
+    fn sorted_inserts_keep_the_tree_balanced() {
         let mut tree = Tree::default();
         for number in 0..10_000_u32 {
             let start = Bytes::copy_from_slice(&number.to_be_bytes());

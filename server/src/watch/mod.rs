@@ -7,14 +7,20 @@
 //!        └── memory, then the history on disk ◀── a cursor the window does not reach ──┘
 //! ```
 //!
-//! Consumers pull. A *group* is a set of watches with the same keys and options, and a *delivery* is a batch of their
-//! events. The hub matches a log entry once for each group, and buffers the delivery in the group's *window*. The
-//! windows of all groups together are bounded in bytes; a delivery is encoded when the first consumer takes it. A watch
-//! keeps only a cursor, so a slow watch costs the others nothing: it reads the state machine's memory or the history
-//! until its cursor is within its group's window again, or learns that its next revision was compacted.
+//! A *consumer*, such as a gRPC stream, pulls events from its watches. A *group* is a set of watches with the same keys
+//! and options, and a *delivery* is a batch of their events. The hub matches a log entry once for each group, and
+//! buffers the delivery in the group's *window*. The windows of all groups together are bounded in bytes; a delivery is
+//! encoded when the first consumer takes it. A watch keeps only a cursor, the revision up to which it has delivered
+//! events, so a slow watch costs the others nothing: it reads the state machine's memory or the history until its
+//! cursor is within its group's window again, or learns that its next revision was compacted.
 //!
-//! A mass deletion may be as large as the store, so it enters no window. Its watches share it with the state machine,
-//! and encode it one frame at a time.
+//! A *mass deletion*, a log entry that deletes very many keys, may be as large as the store, so it enters no window.
+//! Its watches share it with the state machine, and encode it one response at a time.
+//!
+//! A `Watch` is a stream of `Update`s: deliveries and progress notifications. A `Lane` limits how many watches of one
+//! consumer read the history at once. `block_in_place_if_many` keeps work on a very large revision from blocking other
+//! Tokio tasks. `filter` matches a change against one watch, `index` finds the groups that match a key, and `selection`
+//! holds the changes of a delivery.
 //!
 //! This module knows nothing of gRPC, and never makes the state machine wait.
 

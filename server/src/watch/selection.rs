@@ -1,5 +1,6 @@
-//! The changes in one batch of watch events (a *delivery*). They are normally copies. For a mass deletion, which may be
-//! as large as the store, they are positions in the log entry's list of changes, which all watches share.
+//! The changes in one batch of watch events (a *delivery*). They are normally copies. For a log entry that deletes very
+//! many keys (a *mass deletion*), which may be as large as the store, they are positions in the log entry's list of
+//! changes, which all watches share.
 
 use std::sync::Arc;
 
@@ -22,9 +23,10 @@ pub(super) enum SelectedChanges {
 /// Selected changes that are adjacent in their log entry.
 #[derive(Debug)]
 pub(super) struct Run {
-    /// The number of selected changes up to its end.
+    /// The number of selected changes in this run and in all earlier runs.
     selected: usize,
-    /// The number of other changes before it.
+    /// The number of unselected changes before this run. Adding it to a change's number among the selected changes
+    /// gives the change's position in the entry.
     skipped: usize,
 }
 
@@ -41,6 +43,7 @@ impl SelectedChanges {
             for position in within.filter(|position| options.wants(&entry[*position])) {
                 let skipped = position - selected;
                 selected += 1;
+                // If nothing was skipped since the last run, replace that run with one that is longer by this change.
                 runs.pop_if(|run| run.skipped == skipped);
                 runs.push(Run { selected, skipped });
             }

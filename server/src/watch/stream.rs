@@ -9,7 +9,10 @@
 //! ```
 //!
 //! The cursor is all that a watch keeps: the next read begins there, from any source, and nothing at or before the
-//! cursor is ever delivered again. A slow watch is merely served from a lower line of the drawing.
+//! cursor is ever delivered again. A slow watch loses nothing: it only reads from a slower source.
+//!
+//! The *hub*, one for each node, *dispatches* applied changes to the windows. It also starts a periodic *round* of
+//! bookmarks, in which a watch sends at most one. The *consumer*, such as a gRPC stream, polls the watch.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -39,12 +42,15 @@ pub enum Update {
 pub struct Watch {
     hub: Arc<HubShared>,
     group: Arc<Group>,
+    /// Identifies this watch, and its waker, within the group.
     number: WatchNumber,
     /// The number of watches that this one represents: itself, and those that joined it.
     count: usize,
-    /// Limits how many watches of this consumer read the history at the same time.
+    /// Limits how many watches of this consumer read the history on disk at the same time.
     lane: Lane,
+    /// The revision that the node had applied when the watch began.
     applied: Revision,
+    /// The first revision to deliver.
     from: Revision,
     /// Every matching event from `from` up to this revision was delivered.
     cursor: Revision,
@@ -83,7 +89,7 @@ impl Watch {
     }
 
     /// Merges another watch of the same keys, which has delivered the same events, into this one. From now on this
-    /// watch delivers for both, and the other one delivers nothing more.
+    /// watch delivers for both, and the other one delivers nothing more. `part` ends one of the merged watches.
     pub fn join(&mut self, other: &mut Self) {
         debug_assert!(Arc::ptr_eq(&self.group, &other.group), "watches of different keys cannot be one");
         if !matches!(other.state, State::Ended) {
@@ -126,8 +132,8 @@ impl Watch {
     pub fn progress(&self) -> Revision {
         let mut progress = self.cursor;
         if matches!(self.state, State::Beginning | State::Following) {
-            // Read under the window's lock. Every matching change that was dispatched so far is in the window, and the
-            // window has nothing after the cursor.
+            // The closure runs under the window's lock, and only if the window has nothing after the cursor. No
+            // matching change is then pending up to `dispatched()`, the last revision that the hub has dispatched.
             self.group.next_delivery_after(self.cursor, self.number, || {
                 progress = progress.max(self.hub.dispatched());
                 None
@@ -173,16 +179,19 @@ impl Watch {
         }
     }
 
-    /// Takes the next update from the group's window or, if the window begins after the cursor, from memory. If this is
-    /// ready with `None`, it has to be called again.
+    /// Takes the next update from the group's window, or catches up if the window begins after the cursor.
+    /// `Ready(None)` means that there is no update yet, and that the caller has to continue its loop.
     fn poll_window(&mut self, context: &mut Context<'_>) -> Poll<Option<Update>> {
         let (hub, round, last_reported) = (&self.hub, self.bookmark_round, self.last_reported);
         let mut cursor = self.cursor;
         let mut waits = false;
         let next = self.group.next_delivery_after(self.cursor, self.number, || {
-            // All of this is read under the window's lock, so that any later change wakes this watch. Every matching
-            // change that was dispatched so far is in the window, and the window has nothing after the cursor.
+            // This closure runs only if the window has nothing after the cursor. Every matching change up to revision
+            // `hub.dispatched()` is in the window, so the cursor may skip ahead to that revision. The window's lock is
+            // held, so any later change wakes this watch.
             cursor = cursor.max(hub.dispatched());
+            // Wait, unless the hub is stopping or a bookmark is due: a new round has begun, and the cursor has
+            // advanced.
             waits = !hub.is_stopping() && (hub.bookmark_round() == round || cursor <= last_reported);
             waits.then(|| context.waker().clone())
         });
@@ -204,6 +213,8 @@ impl Watch {
         }
     }
 
+    /// Reads the next changes for a watch that is behind its window. A few changes that are still in memory are
+    /// filtered here. Otherwise this starts a read on a thread that may block.
     fn catch_up(&mut self, context: &mut Context<'_>) -> Poll<Option<Update>> {
         if matches!(self.state, State::Following) {
             self.hub.metrics.watch_overrun();
@@ -213,6 +224,7 @@ impl Watch {
             return Poll::Ready(self.advance(None, revision));
         }
         let entries = self.hub.kv.shared_changes_after(self.cursor, self.hub.settings.chunk_bytes);
+        // `None`: the changes are no longer in memory, so they are read from disk.
         let entries = entries.unwrap_or_default();
         let are_few = entries.iter().map(|changes| changes.len()).sum::<usize>() <= CHANGES_AT_ONCE_MAX;
         let recent = if are_few { CatchUpChunk::from_memory(&entries, &self.group.filter, self.cursor) } else { None };

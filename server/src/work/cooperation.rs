@@ -1,6 +1,10 @@
 //! Cooperative scheduling for requests that complete without waiting. An application that loops over such requests
 //! would never yield to Tokio. It would starve other tasks, and leader-only ([`exclusive`]) work would keep running
 //! after leadership has ended. So every public async method of a running node passes a yield point in this module.
+//!
+//! Exclusive work is an application's future that may run only while a condition holds, such as this node being the
+//! leader. `exclusive::must_stop` says whether the caller is such work and the condition has ended. Tokio's *budget* is
+//! the number of operations that a task may complete before it has to yield.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -10,7 +14,7 @@ use std::task::{Context, Poll, Waker};
 use d_engine_common::exclusive;
 use tokio::task::coop;
 
-/// This many reads from memory share a unit of Tokio's budget. Taking a unit for each read would add 3 % to its
+/// This many reads from memory share a unit of Tokio's budget. Taking a unit for each read would add 3 % to a read's
 /// instructions.
 const READS_PER_UNIT: u8 = 8;
 
@@ -43,6 +47,8 @@ pub(crate) async fn cooperative_yield() {
     }
     let mut has_yielded = false;
     poll_fn(move |context| {
+        // A caller that polls only once (`now_or_never`) cannot wait, so it continues at once. Any other caller yields
+        // once, and work that must stop keeps yielding.
         if !exclusive::can_wait(context) || mem::replace(&mut has_yielded, true) && !exclusive::must_stop() {
             return Poll::Ready(());
         }

@@ -31,7 +31,8 @@ pub(crate) fn preemptible<F: Future>(task: &'static str, future: F) -> impl Futu
     })
 }
 
-/// Runs `work` to completion while everything else is paused, so the channel must hold any number of messages.
+/// Runs `work` to completion while everything else is paused, so the channel must hold any number of messages. The
+/// result is the receiver of the messages that `work` has sent.
 pub(crate) fn spawn_producer_thread<T: Send + 'static>(
     name: &str,
     _waiting_max: usize,
@@ -61,7 +62,8 @@ pub struct Host {
     pub free_disk_bytes: fn() -> Option<u64>,
     /// The free part of 8 GiB of memory. A node that gets `None` when it starts has no memory limit.
     pub free_memory_bytes: fn() -> Option<u64>,
-    /// The feature level that the node advertises. `None`: the latest.
+    /// The feature level (the set of supported commands) that the node advertises, to simulate an older release.
+    /// `None`: the latest.
     pub feature_level: fn() -> Option<u32>,
     /// Tells the simulation that renewals of these leases have reached a leader.
     pub on_renewal: fn(&[u64]),
@@ -98,6 +100,7 @@ impl Thread {
     /// Returns at once: the simulation has one thread, so the task could not run while this call blocked.
     pub(crate) fn join(self) {}
 
+    /// Waits until the task has ended.
     pub(crate) async fn ended(self) {
         let _ = self.0.await;
     }

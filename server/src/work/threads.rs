@@ -24,7 +24,7 @@ pub(crate) struct Thread(JoinHandle<()>);
 impl Thread {
     /// Starts a thread that runs `work`, which may block between its awaits, and may await time and messages.
     pub(crate) fn start(name: &str, work: impl Future<Output = ()> + Send + 'static) -> io::Result<Self> {
-        let timer = Timer(Some(Builder::new_current_thread().enable_time().build()?));
+        let timer = TimerRuntime(Some(Builder::new_current_thread().enable_time().build()?));
         let run = move || {
             if let Some(timer) = &timer.0 {
                 timer.block_on(work);
@@ -44,11 +44,12 @@ impl Thread {
     }
 }
 
-/// A runtime that may be dropped in a task, which happens if the thread cannot start. Dropping a plain `Runtime` there
-/// would panic.
-struct Timer(Option<Runtime>);
+/// The thread's own Tokio runtime, which provides only timers. If the thread cannot start, the runtime is dropped in
+/// the caller's async task. Dropping a plain `Runtime` there would panic, so this wrapper shuts it down without
+/// blocking.
+struct TimerRuntime(Option<Runtime>);
 
-impl Drop for Timer {
+impl Drop for TimerRuntime {
     fn drop(&mut self) {
         if let Some(runtime) = self.0.take() {
             runtime.shutdown_background();

@@ -1,6 +1,7 @@
 //! Election backoff: a node gives an election enough time to finish before it starts the next election.
 //!
-//! openraft's election timeout is fixed, and runs while a vote is being synced:
+//! openraft's election timeout is fixed, and runs while a vote is being synced. On slow disks, every election would
+//! time out before it finishes (time runs downwards):
 //! ```text
 //! candidate B, fsyncs of 300 ms            voter C, fsyncs of 300 ms
 //! stores its vote for term 5 ────────────► stores the vote
@@ -35,13 +36,15 @@ pub(super) struct ElectionBackoff {
     pause: Option<(StoredVote, Moment)>,
     /// The number of consecutive elections that have produced no leader that this node knows.
     elections: u32,
-    /// The last term in which this node has let another candidate go first, and until when.
+    /// The last term in which this node has let another candidate go first, and the time until which this node waits
+    /// for that candidate.
     deferred: (u64, Moment),
 }
 
 impl ElectionBackoff {
     /// The earliest time at which this node may campaign for `term`. `vote` is its last stored vote, and
-    /// `last_leader_term` is the last term in which it knew a leader.
+    /// `last_leader_term` is the last term in which it knew a leader. `round_trip` is the time within which a quorum
+    /// responds, or zero if the links to a quorum are fast.
     pub(super) fn earliest_campaign(
         &mut self,
         term: u64,
@@ -51,7 +54,10 @@ impl ElectionBackoff {
         timings: Timings,
     ) -> Moment {
         let deferred = if self.deferred.0 == term { self.deferred.1 } else { Moment::default() };
+        // Only a vote in a term that has produced no known leader causes a pause.
         let Some(vote) = vote.filter(|vote| vote.term > last_leader_term) else { return deferred };
+        // The pause is chosen once for each stored vote. A vote in a new term counts as one more election, unless a
+        // leader was known in between.
         match self.pause {
             Some((last, until)) if last == vote => return until.max(deferred),
             Some((last, _)) if last.term == vote.term => {}
@@ -85,17 +91,19 @@ impl ElectionBackoff {
 /// The pause after the vote in the last of `elections` consecutive elections. `sync` is the time that the fsync of that
 /// vote took.
 fn pause(elections: u32, sync: Duration, round_trip: Duration, timings: Timings) -> Duration {
-    let doubled = timings.election_max.saturating_mul(2_u32.saturating_pow(elections.saturating_sub(1)));
-    let unmeasured = if elections > 1 { doubled / 2 } else { Duration::ZERO };
+    let doubling_timeout = timings.election_max.saturating_mul(2_u32.saturating_pow(elections.saturating_sub(1)));
+    let for_unmeasured = if elections > 1 { doubling_timeout / 2 } else { Duration::ZERO };
     if sync + round_trip < timings.election_min / 2 {
-        return unmeasured.min(PAUSE_MAX);
+        return for_unmeasured.min(PAUSE_MAX);
     }
-    // The winner also has to store the result of the election, and to open its replication streams.
+    // The election needs the fsync and the round trips that were measured. The winner also has to store the result of
+    // the election, and to open its replication streams.
     let measured = sync + 2 * round_trip + 4 * timings.election_max;
     // The measured time is capped, because a disk that hung once may be fast by now.
-    measured.min(doubled.saturating_mul(12)).max(unmeasured).min(PAUSE_MAX)
+    measured.min(doubling_timeout.saturating_mul(12)).max(for_unmeasured).min(PAUSE_MAX)
 }
 
+/// The likely reason why the election is slow, for the log message.
 fn cause(sync: Duration, round_trip: Duration, timings: Timings) -> String {
     let disk = format!("this node's disk took {sync:.1?} to sync a vote");
     let network = format!("a round trip to another member takes {round_trip:.1?}");
@@ -118,6 +126,7 @@ mod tests {
     const TIMINGS: Timings =
         Timings { lease: ms(250), election_min: ms(250), election_max: ms(375), heartbeat: ms(83) };
 
+    /// The backoff in milliseconds before the next campaign, after a vote in `term` that took `sync_ms` to sync.
     fn pause_after(backoff: &mut ElectionBackoff, term: u64, last_leader_term: u64, sync_ms: u64) -> u128 {
         let vote = StoredVote { term, at: Moment::default(), took: ms(sync_ms) };
         backoff
@@ -127,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn pause_doubles_with_each_failed_election_until_a_leader_is_known() {
+    fn backoff_doubles_with_each_failed_election_until_a_leader_is_known() {
         let backoff = &mut ElectionBackoff::default();
         let shortest = [0, 375, 750, 1500, 3000, 6000, 12_000].into_iter().chain([16_000; 70]);
         for (term, shortest) in (2..).zip(shortest) {
@@ -140,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn first_election_allows_for_a_slow_disk_but_not_for_one_that_hung() {
+    fn first_backoff_grows_with_vote_sync_latency_up_to_a_cap() {
         assert_eq!(pause(1, ms(1000), ms(0), TIMINGS), ms(2500));
         assert_eq!(pause(1, ms(60_000), ms(0), TIMINGS), ms(4500));
         assert_eq!(cause(ms(1000), ms(0), TIMINGS), "this node's disk took 1.0s to sync a vote");

@@ -15,10 +15,11 @@ use super::transfer_backoff::{TransferBackoff, TransferReason};
 use crate::clock::Moment;
 use crate::limits::LEARNER_LAG_ENTRIES_MAX;
 
-/// How long a voter has to be eligible before it gets leadership.
+/// How long a voter has to be eligible before it gets leadership because of its priority.
 const ELIGIBLE_FOR: Duration = Duration::from_secs(10);
 
-/// A health problem that makes a node a poor leader. Its text is sent to the leader, which logs it.
+/// A health problem that makes a node a poor leader. A node sends the text of its obstacle to the leader, which logs
+/// it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub(crate) enum Obstacle {
     #[error("its state machine is hung")]
@@ -64,30 +65,35 @@ pub(crate) enum Ineligible {
 /// The conditions that a leader's successor must meet.
 #[derive(Clone, Debug)]
 pub(crate) struct SuccessorRequirements {
-    /// The successor must have stored `last_index` and applied `committed_index`. Both are earlier values of the
-    /// leader's indexes, so that the successor has had as much time to catch up as a transfer would give it.
+    /// The successor must have stored `last_index` and applied `committed_index`. Both are the leader's indexes at its
+    /// previous check for a successor, about an election timeout ago, which is the time that a transfer would give the
+    /// successor to catch up. Both are 0 if the requirements serve only to rank the candidates.
     pub(crate) last_index: u64,
     pub(crate) committed_index: u64,
     /// The voters that respond to the leader, including the leader. A transfer must not leave any of them without a
     /// leader.
     pub(crate) voters: BTreeSet<u32>,
-    /// Set if the leader's own disk is slow. Then only the indexes show whether the successor's disk is worse.
+    /// Set if the leader's own disk is slow. A voter that reports a stalled disk is then still eligible, provided that
+    /// it has reached the two indexes above.
     pub(crate) allows_slow_disk: bool,
 }
 
-/// A voter, as its leader sees it in one check.
+/// A voter, as its leader sees it in one of its periodic checks for a successor.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SuccessorCandidate {
     pub(crate) id: u32,
     /// The voter's process ID, which changes when it restarts.
     pub(crate) process: u64,
+    /// The voter's own report: its configured leader priority, the text of its `Obstacle` (empty if it is healthy), its
+    /// applied index, and the members that it can reach.
     pub(crate) report: v1::Candidacy,
     /// The voter's match index, and how many entries it lacks now; `None`: it does not respond.
     pub(crate) log: Option<(u64, u64)>,
 }
 
 impl SuccessorCandidate {
-    /// A sort key. The candidate with the greatest key is the best successor.
+    /// A sort key. The candidate with the greatest key is the best successor. Having caught up counts most: lacking at
+    /// most `LEARNER_LAG_ENTRIES_MAX` entries, the same limit as for promoting a learner.
     pub(crate) fn rank(&self, required: &SuccessorRequirements) -> impl Ord + use<> {
         let has_caught_up = self.log.is_some_and(|(_, behind)| behind <= LEARNER_LAG_ENTRIES_MAX);
         (has_caught_up, self.check(required).is_ok(), self.report.priority, self.report.applied_index)
@@ -99,8 +105,8 @@ impl SuccessorCandidate {
 
     fn check(&self, required: &SuccessorRequirements) -> Result<(), Ineligible> {
         let (matched, behind) = self.log.ok_or(Ineligible::Unresponsive)?;
-        let is_allowed = required.allows_slow_disk && self.has_stalled_disk();
-        if !self.report.obstacle.is_empty() && !is_allowed {
+        let is_tolerated = required.allows_slow_disk && self.has_stalled_disk();
+        if !self.report.obstacle.is_empty() && !is_tolerated {
             return Err(Ineligible::Reported(self.report.obstacle.clone()));
         }
         let has_applied = self.report.applied_index >= required.committed_index;
@@ -112,7 +118,7 @@ impl SuccessorCandidate {
     }
 }
 
-/// The result of one check.
+/// The result of one check for a successor: the voter that is to take over now, if any, and why other voters may not.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Decision {
     pub(crate) successor: Option<u32>,
@@ -122,7 +128,8 @@ pub(crate) struct Decision {
 /// Selects a successor among the voters of higher priority, and tracks for how long each has been eligible.
 #[derive(Debug, Default)]
 pub(crate) struct PrioritySelector {
-    /// The process of each eligible voter, and since when it has been eligible.
+    /// By node ID: the process ID of each eligible voter, and since when it has been eligible. A restart begins the
+    /// wait again.
     eligible: BTreeMap<u32, (u64, Moment)>,
 }
 
@@ -136,7 +143,7 @@ impl PrioritySelector {
         candidates: &[SuccessorCandidate],
         backoff: &TransferBackoff,
     ) -> Decision {
-        let before = std::mem::take(&mut self.eligible);
+        let previous = std::mem::take(&mut self.eligible);
         let (mut ineligible, mut ranked) = (BTreeMap::new(), Vec::new());
         for candidate in candidates {
             let SuccessorCandidate { id, process, .. } = *candidate;
@@ -144,8 +151,9 @@ impl PrioritySelector {
                 ineligible.insert(id, reason);
                 continue;
             }
-            let since = before.get(&id).filter(|(known, _)| *known == process).map_or(now, |(_, since)| *since);
+            let since = previous.get(&id).filter(|(known, _)| *known == process).map_or(now, |(_, since)| *since);
             self.eligible.insert(id, (process, since));
+            // After a transfer to a voter, the leader waits for a while before it tries the same voter again.
             match backoff.current_pause(now, TransferReason::Priority(id)) {
                 Some(pause) => drop(ineligible.insert(id, Ineligible::Backoff(pause))),
                 None => ranked.push((Reverse(candidate.report.priority), since, id)),
@@ -175,13 +183,14 @@ mod tests {
         }
     }
 
+    /// A voter that meets `required()`: its match index is 500, and it lacks only 3 newer entries.
     fn healthy(id: u32, priority: u32) -> SuccessorCandidate {
         let reachable = [1, 2, 3].into_iter().filter(|other| *other != id).collect();
         let report = v1::Candidacy { priority, obstacle: String::new(), applied_index: 490, reachable };
         SuccessorCandidate { id, process: 7, report, log: Some((500, 3)) }
     }
 
-    fn silent(id: u32, priority: u32) -> SuccessorCandidate {
+    fn unresponsive(id: u32, priority: u32) -> SuccessorCandidate {
         SuccessorCandidate { log: None, ..healthy(id, priority) }
     }
 
@@ -221,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn voter_that_is_down_for_all_does_not_prevent_a_transfer() {
+    fn voter_unreachable_from_leader_does_not_block_transfer() {
         let mut voter = healthy(2, 1);
         voter.report.reachable = vec![1];
         assert_eq!(voter.check(&SuccessorRequirements { voters: [1, 2].into(), ..required() }), Ok(()));
@@ -231,12 +240,12 @@ mod tests {
     fn highest_priority_gets_leadership_after_an_uninterrupted_delay() {
         /// A name, the candidates at each second, and the second and the target of the transfer.
         type Case = (&'static str, fn(u64) -> Vec<SuccessorCandidate>, Option<(u64, u32)>);
-        let up_if = |is_up, id, priority| if is_up { healthy(id, priority) } else { silent(id, priority) };
+        let up_if = |is_up, id, priority| if is_up { healthy(id, priority) } else { unresponsive(id, priority) };
         let cases: [Case; 5] = [
             ("no candidate", |_| vec![], None),
             ("highest", |_| vec![healthy(2, 1), healthy(3, 2)], Some((10, 3))),
             ("tie", |_| vec![healthy(2, 1), healthy(3, 1)], Some((10, 2))),
-            ("highest is down", |_| vec![healthy(2, 1), silent(3, 2)], Some((10, 2))),
+            ("highest is down", |_| vec![healthy(2, 1), unresponsive(3, 2)], Some((10, 2))),
             ("crash loop", |second| vec![SuccessorCandidate { process: second / 8, ..healthy(2, 1) }], None),
         ];
         for (name, timeline, first) in cases {
@@ -252,12 +261,12 @@ mod tests {
     fn eligible_voter_ranks_before_a_higher_priority() {
         let mut full = healthy(3, 9);
         full.report.obstacle = Obstacle::FullDisk.to_string();
-        let voters = [silent(4, 9), full, healthy(2, 0), healthy(2, 1)];
+        let voters = [unresponsive(4, 9), full, healthy(2, 0), healthy(2, 1)];
         assert!(voters.is_sorted_by(|worse, better| worse.rank(&required()) < better.rank(&required())));
     }
 
     #[test]
-    fn next_priority_is_tried_while_the_highest_is_paused() {
+    fn next_priority_is_tried_while_highest_is_in_backoff() {
         assert_eq!(transfers(30, |_| vec![healthy(2, 1), healthy(3, 2)]), [(10, 3), (21, 2)]);
     }
 }

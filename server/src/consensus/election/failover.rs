@@ -1,9 +1,12 @@
 //! Leader failure detection: when followers campaign, and when a leader without a quorum stops sending.
 //!
-//! A follower waits for the leader timeout, so that a paused leader causes no election. Until then, the follower
-//! neither requests nor grants a pre-vote. But the operating system closes the connections of a process that has
-//! exited, while a paused or partitioned process keeps them. So if all of the leader's streams have closed, a follower
-//! waits only for the end of its [promise](super::promise) not to vote:
+//! A follower that hears nothing from its leader waits for the *leader timeout* (`raft.election.leader_timeout`). That
+//! timeout is longer than the election timeout, so that a briefly paused leader causes no election. Until then, the
+//! follower neither requests nor grants a pre-vote. But the operating system closes the connections of a process that
+//! has exited, while a paused or partitioned process keeps them. So if all of the leader's streams have closed, a
+//! follower waits only for the end of its [promise](super::promise): with each acknowledgement, a voter promises not to
+//! vote for `election_max` (the maximum election timeout), and the leader lease relies on that. In this timeline, time
+//! runs to the right, and the numbers are node IDs:
 //! ```text
 //! leader 1 is killed ─── promise ──┬─ 2 campaigns ─ a heartbeat later ─ 3 campaigns ─ ...
 //! leader 1 hangs ───────────────── leader timeout ──────────────────┬─ 2 campaigns ─ ...
@@ -50,15 +53,19 @@ const CHECKS_PER_HEARTBEAT: u32 = 4;
 const TIMER_JITTER: Duration = Duration::from_millis(20);
 
 /// How long a leader keeps sending while a quorum responds, but too late to renew the lease. That happens on slow links
-/// if no member extends the lease.
+/// if no member agrees to lengthen its promise.
 const LEASELESS_MAX: Duration = Duration::from_secs(10);
 
 /// Decides when this node may campaign, grant a pre-vote, and send as a leader.
 pub(crate) struct Failover {
+    /// The configured timeouts, the measured round trips and disk write times, and access to openraft's metrics.
     latency: Arc<Latency>,
+    /// This node's role, term and leader lease, and its promise not to vote.
     leadership: Arc<Leadership>,
+    /// The members' configured leader priorities, which decide the order of the turns.
     priorities: Arc<Priorities>,
     may_campaign: AtomicBool,
+    /// Delays the next campaign while an earlier election may still finish.
     backoff: Mutex<ElectionBackoff>,
     streams: watch::Sender<Streams>,
     pauses: Mutex<Pauses>,
@@ -69,19 +76,23 @@ pub(crate) struct Failover {
 struct Streams {
     term: u64,
     open: usize,
+    /// Whether that leader has announced a leadership transfer.
     is_transferring: bool,
 }
 
 /// Measures the pauses of this process by how late [`Failover::run`] wakes up.
 #[derive(Default)]
 struct Pauses {
+    /// When `Failover::run` is due to wake up.
     wakes_at: Moment,
-    /// When this node last heard from the leader, and for how long this process has been paused since.
+    /// When this node last heard from the leader.
     heard: Moment,
+    /// For how long this process has been paused since it last heard from the leader.
     total: Duration,
 }
 
 impl Pauses {
+    /// Returns for how long this process has been paused since the leader's last message, which arrived at `heard`.
     fn since(&mut self, heard: Moment, now: Moment) -> Duration {
         if std::mem::replace(&mut self.heard, heard) != heard {
             self.total = Duration::ZERO;
@@ -95,7 +106,9 @@ impl Pauses {
 /// A follower's timeout for its current leader.
 struct LeaderWait {
     term: u64,
+    /// When this node last heard from the leader.
     heard: Moment,
+    /// When the leader times out, so that this node may grant pre-votes.
     ends: Moment,
     /// When this node campaigns; `None` unless it is a voter.
     turn: Option<Moment>,
@@ -111,7 +124,8 @@ impl Failover {
     pub(crate) fn set_may_campaign(&self, raft: &Raft, may_campaign: bool) {
         self.may_campaign.store(may_campaign, Ordering::Release);
         // openraft lets a leader campaign once its transfer has taken an election timeout. If that leader won, it would
-        // serve no requests in the new term either: see `transfer`.
+        // serve no requests in the new term either, because it has no lease in any term while its transfer is in
+        // progress. So a leader never campaigns.
         let leads = server_state(raft).borrow_watched().state == ServerState::Leader;
         raft.runtime_config().elect(may_campaign && !leads);
     }
@@ -133,6 +147,7 @@ impl Failover {
         self.change_streams(term, |streams| streams.is_transferring = true);
     }
 
+    /// Applies `change` unless `term` is outdated, and wakes `run` if no stream is open afterwards.
     fn change_streams(&self, term: u64, change: impl FnOnce(&mut Streams)) {
         self.streams.send_if_modified(|streams| {
             if term > streams.term {
@@ -151,9 +166,10 @@ impl Failover {
         let (mut raft_state, mut streams) = (server_state(&raft), self.streams.subscribe());
         loop {
             let (now, step) = (Moment::now(), heartbeat / CHECKS_PER_HEARTBEAT);
-            let pause = match self.leader_wait().and_then(|wait| Some((wait.heard + election_max, wait.turn?))) {
-                // openraft's own vote lease ends just after `promised`, so this node cannot campaign before then.
-                Some((promised, _)) if now <= promised => promised.since(now) + Duration::from_millis(1),
+            let sleep_for = match self.leader_wait().and_then(|wait| Some((wait.heard + election_max, wait.turn?))) {
+                // openraft enforces the promise too, until just after `promise_ends`, so this node cannot campaign
+                // before then.
+                Some((promise_ends, _)) if now <= promise_ends => promise_ends.since(now) + Duration::from_millis(1),
                 Some((_, turn)) if now < turn => turn.since(now).min(step),
                 Some((_, turn)) if now < turn + election_min => {
                     let with_pre_vote = true;
@@ -162,12 +178,13 @@ impl Failover {
                     }
                     step
                 }
-                // If a leader makes contact from now on, the wait for that leader is at least this long.
+                // This node has no turn, or its turn is over. If a leader makes contact during the sleep, that leader
+                // cannot time out before the sleep ends.
                 _ => election_max,
             };
-            self.pauses.lock().wakes_at = Moment::now() + pause;
+            self.pauses.lock().wakes_at = Moment::now() + sleep_for;
             tokio::select! {
-                () = tokio::time::sleep(pause) => {}
+                () = tokio::time::sleep(sleep_for) => {}
                 // The sender lives as long as this task.
                 _ = streams.changed() => {}
                 changed = WatchReceiver::changed(&mut raft_state) => if changed.is_err() {
@@ -185,13 +202,16 @@ impl Failover {
         })??;
         let Timings { election_max, heartbeat, .. } = self.latency.timings;
         let timeout = match *self.streams.borrow() {
+            // The leader has given up its lease, so there is nothing to wait for.
             Streams { term, is_transferring: true, .. } if term == leader.term => return None,
+            // All streams have closed, so the leader has exited: wait only for the promise.
             Streams { term, open: 0, .. } if term == leader.term => election_max,
             _ if without!("leader-timeout") => election_max,
             _ => self.latency.leader_timeout,
         };
-        // Bounded, so that a node that stalls all the time still campaigns.
+        // The time added for this process's pauses is bounded, so that a node that stalls all the time still campaigns.
         let paused = self.pauses.lock().since(heard, Moment::now()).min(self.latency.leader_timeout);
+        // The promise may end later: a leader on a slow link can have it lengthened, and a restart renews it.
         let ends = (heard + timeout + paused).max(self.leadership.vote_promise.ends());
         let before = voters_before(leader.voted_for, me, membership.voter_ids(), |id| self.priorities.priority_of(id));
         Some(LeaderWait { term: leader.term, heard, ends, turn: before.map(|before| ends + heartbeat * before) })
@@ -205,6 +225,7 @@ impl Failover {
         {
             return true;
         }
+        // The last vote that this node has stored, with the duration of its fsync.
         let (vote, round_trip) = (self.latency.writes.lock().vote, self.latency.quorum_round_trip());
         let ends = self.backoff.lock().earliest_campaign(
             term,
@@ -221,6 +242,7 @@ impl Failover {
         let (now, own_term) = (Moment::now(), self.leadership.term().get());
         let term = match self.leader_wait() {
             Some(wait) => (now < wait.ends).then_some(wait.term),
+            // A leader suspends its lease while it transfers leadership, and then grants pre-votes.
             None if self.leadership.role() != Role::Leader || self.leadership.is_lease_suspended(own_term) => None,
             None => self.silence_begins().is_none_or(|begins| now < begins).then_some(own_term),
         };
@@ -228,11 +250,12 @@ impl Failover {
         term.is_some_and(|term| request.vote.leader_id().term <= term.saturating_add(1))
     }
 
-    /// Records that this node, `me`, has granted a pre-vote. Over a slow link, the lower ID campaigns first.
+    /// Records that this node, `me`, has granted a pre-vote. Over a slow link, the lower ID campaigns first: this node
+    /// delays its own campaign until such a candidate has had time to win.
     pub(crate) fn note_pre_vote(&self, me: u32, candidate: u32, term: u64) {
         if let Some(round_trip) = self.latency.slow_round_trip(candidate).filter(|_| candidate < me) {
-            let sync = self.latency.writes.lock().last.min(self.latency.leader_timeout);
-            self.backoff.lock().defer(term, Moment::now() + 2 * (round_trip + sync));
+            let last_write_time = self.latency.writes.lock().last.min(self.latency.leader_timeout);
+            self.backoff.lock().defer(term, Moment::now() + 2 * (round_trip + last_write_time));
         }
     }
 
@@ -240,8 +263,9 @@ impl Failover {
     pub(crate) fn must_stop_sending(&self) -> bool {
         let now = Moment::now();
         let Some(began) = self.silence_begins().filter(|begins| *begins <= now) else { return false };
-        let election = self.latency.leader_timeout + 2 * self.latency.timings.election_max;
-        let is_silent = (now.since(began).as_nanos() / election.as_nanos()).is_multiple_of(2);
+        let election_time = self.latency.leader_timeout + 2 * self.latency.timings.election_max;
+        // Silent periods and sending periods of that length alternate, beginning with a silent period.
+        let is_silent = (now.since(began).as_nanos() / election_time.as_nanos()).is_multiple_of(2);
         if is_silent {
             reached!("leader/silent");
         }
@@ -251,9 +275,11 @@ impl Failover {
     /// When this leader goes silent; `None` unless this node leads and has lost its quorum.
     fn silence_begins(&self) -> Option<Moment> {
         let lost = self.leadership.quorum_lost_at()?;
+        // The silence begins once the heartbeats to a quorum have had no response for `timeout`, and at the latest
+        // `LEASELESS_MAX` after the quorum was lost.
         let timeout = self.latency.timings.election_max + 2 * self.latency.quorum_round_trip();
-        let unanswered = self.latency.quorum_overdue_since().map(|since| lost.max(since + timeout));
-        unanswered.into_iter().chain([lost + LEASELESS_MAX]).min()
+        let deadline = self.latency.quorum_overdue_since().map(|since| lost.max(since + timeout));
+        deadline.into_iter().chain([lost + LEASELESS_MAX]).min()
     }
 }
 
@@ -266,11 +292,11 @@ fn voters_before(
     voters: impl Iterator<Item = u32>,
     priority: impl Fn(u32) -> u32,
 ) -> Option<u32> {
-    let distance = |id: u32| (Reverse(priority(id)), id.wrapping_sub(leader).wrapping_sub(1));
+    let order = |id: u32| (Reverse(priority(id)), id.wrapping_sub(leader).wrapping_sub(1));
     let (mut is_voter, mut before) = (false, 0);
     for voter in voters.filter(|voter| *voter != leader) {
         is_voter |= voter == node_id;
-        before += u32::from(distance(voter) < distance(node_id));
+        before += u32::from(order(voter) < order(node_id));
     }
     is_voter.then_some(before)
 }
@@ -292,7 +318,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_pauses_since_the_leader_was_heard_count() {
+    fn only_pauses_since_last_leader_contact_count() {
         let at = |ms| Moment::default() + Duration::from_millis(ms);
         let mut pauses = Pauses { wakes_at: at(375), ..Pauses::default() };
         assert_eq!(pauses.since(at(0), at(300)).as_millis(), 0);
@@ -303,8 +329,8 @@ mod tests {
     }
 
     #[test]
-    fn voters_take_turns_by_priority_and_then_by_id() {
-        // The leader, the priorities of nodes 1 to 5, and the turns of the others.
+    fn voters_campaign_in_order_of_priority_then_id() {
+        // The leader, the priorities of nodes 1 to 5, and for each other node, how many voters campaign before it.
         for (leader, priorities, turns) in [
             (1, [0, 0, 0, 0, 0], [0, 1, 2, 3]),
             (3, [0, 0, 0, 0, 0], [2, 3, 0, 1]),

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use crate::clock::Moment;
 
-/// A member becomes ready once its data is younger than this. A busy cluster always has entries in flight, and busy
-/// disks stall for a second or two.
+/// A member becomes ready once the age of its data is below this limit. A busy cluster always has entries in flight,
+/// and busy disks stall for a second or two.
 const CAUGHT_UP_AGE: Duration = Duration::from_secs(2);
 /// A member stays ready until its data is this old, or two election timeouts if that is longer.
 const STALE_AGE: Duration = Duration::from_secs(5);
@@ -24,6 +24,7 @@ const RESOLUTION: Duration = Duration::from_millis(50);
 /// The leader's commit index, and when this member received it.
 #[derive(Clone, Copy)]
 pub(super) struct CommitReport {
+    /// When the report arrived.
     pub(super) heard: Moment,
     pub(super) term: u64,
     pub(super) committed: u64,
@@ -32,12 +33,14 @@ pub(super) struct CommitReport {
 /// The age of one member's data.
 #[derive(Default)]
 pub(super) struct Freshness {
+    /// The latest report, even if it was ignored.
     last: Option<CommitReport>,
     /// Reports that arrive before this time are ignored.
     trusted_from: Moment,
-    /// Reports that are not applied yet, oldest first. Reports are dropped once their data would be stale.
+    /// The reports whose commit index this member has not applied yet, oldest first. A report is dropped once it is so
+    /// old that applying its index would not make the data fresh.
     unapplied: VecDeque<CommitReport>,
-    /// `None` until the member has caught up for the first time.
+    /// When the data becomes stale without further reports. `None` until the member has caught up for the first time.
     fresh_until: Option<Moment>,
 }
 
@@ -62,9 +65,11 @@ impl Freshness {
 
     /// Compares the index that this follower has applied with the leader's reports.
     pub(super) fn note_leader_report(&mut self, report: CommitReport, applied: u64, election_timeout: Duration) {
+        // The age of an earlier report is measured at the arrival of this report.
         let age = |earlier: &CommitReport| report.heard.since(earlier.heard);
-        let silence = CAUGHT_UP_AGE.max(election_timeout);
-        if self.last.replace(report).is_some_and(|last| last.term == report.term && age(&last) > silence) {
+        let contact_gap = CAUGHT_UP_AGE.max(election_timeout);
+        // A long gap between two reports of the same leader means that contact was lost and has just resumed.
+        if self.last.replace(report).is_some_and(|last| last.term == report.term && age(&last) > contact_gap) {
             self.trusted_from = report.heard + BACKLOG_TIME;
         }
         if report.heard < self.trusted_from {
@@ -74,6 +79,7 @@ impl Freshness {
             self.unapplied.push_back(report);
         }
         let stale_age = stale_age(election_timeout);
+        // Hysteresis: becoming fresh takes more recent data than staying fresh.
         let age_max = if self.is_fresh(report.heard) { stale_age } else { CAUGHT_UP_AGE };
         while let Some(oldest) =
             self.unapplied.pop_front_if(|oldest| oldest.committed <= applied || age(oldest) >= age_max)
@@ -93,7 +99,8 @@ fn stale_age(election_timeout: Duration) -> Duration {
 mod tests {
     use super::*;
 
-    /// Takes the time in milliseconds, the term, and the committed and applied indexes. Returns whether it is fresh.
+    /// A closure that passes a leader's report to a follower, and returns whether the follower's data is fresh. It
+    /// takes the time in milliseconds, the term, the leader's commit index and the follower's applied index.
     fn follower() -> impl FnMut(u64, u64, u64, u64) -> bool {
         let mut freshness = Freshness::default();
         move |ms, term, committed, applied| {
@@ -104,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn member_is_ready_below_two_seconds_of_lag_and_until_five() {
+    fn member_becomes_ready_below_2s_lag_and_stays_ready_until_5s() {
         let mut is_fresh = follower();
         let phases = [(3000, false), (1500, true), (4500, true), (5500, false), (3000, false), (1500, true)];
         let (mut now, mut applied) = (10_000, 0);
@@ -113,13 +120,14 @@ mod tests {
             for step in 0..200 {
                 now += 100;
                 applied = u64::max(applied, now - lag);
+                // The first 20 steps (2 s) of a phase are a transition, and are not checked.
                 assert!(is_fresh(now, 1, now, applied) == expected || step < 20, "{lag} ms behind, step {step}");
             }
         }
     }
 
     #[test]
-    fn burst_and_election_leave_a_member_ready() {
+    fn member_stays_ready_through_write_burst_and_election() {
         let mut is_fresh = follower();
         assert!(is_fresh(0, 1, 10, 10));
         assert!(is_fresh(100, 1, 1_000_000, 10));
@@ -128,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn old_messages_after_a_partition_do_not_make_a_member_ready() {
+    fn buffered_reports_after_partition_do_not_make_member_ready() {
         let mut is_fresh = follower();
         assert!(is_fresh(0, 1, 10, 10));
         assert!(!is_fresh(20_000, 1, 11, 11));

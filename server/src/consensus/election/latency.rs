@@ -1,6 +1,11 @@
 //! Latency estimates: one for each peer, and one for this node's disk. Timeouts grow with these estimates. A wrong
 //! estimate can harm liveness, but not safety.
 //!
+//! A link is *slow* if its round trips are too long to renew the leader lease before it expires. The leader then
+//! requests a *lease extension* in its heartbeats: the member promises not to vote for that much longer than usual, so
+//! that the lease may last longer too. A member's heartbeat response also reports whether that member has fast links to
+//! a quorum without the leader, in which case the slow links are the leader's own.
+//!
 //! A paused process must not look like a slow link. After a request that waited for a paused peer, the next request is
 //! fast again, while on a slow link every request is slow. So a round trip counts only if it began after the previous
 //! one had ended, and a link is slow only after several slow round trips in a row.
@@ -32,7 +37,8 @@ const SAMPLES_MAX: usize = 8;
 const SLOW_ROUND_TRIP_MIN: Duration = Duration::from_millis(50);
 /// The lease extension for a link whose round trip is not known yet. It suffices for round trips of a second.
 const FIRST_EXTENSION: Duration = Duration::from_secs(2);
-/// After this long without a timeout, new append streams have the shortest timeout again.
+/// The timeout of a member's append streams doubles whenever it is exceeded. After this long without a timeout, new
+/// streams have the shortest timeout again.
 const APPENDS_QUIET: Duration = Duration::from_secs(60);
 
 /// The measurements of one node.
@@ -40,6 +46,7 @@ pub(crate) struct Latency {
     pub(crate) timings: Timings,
     /// How long a follower waits for a silent leader.
     pub(crate) leader_timeout: Duration,
+    /// How long this node's writes to its log take. The log keeps this up to date.
     pub(crate) writes: Arc<Mutex<WriteTimes>>,
     peers: Mutex<BTreeMap<u32, Estimate>>,
     /// Set once openraft runs.
@@ -70,10 +77,12 @@ impl Latency {
         self.with_estimate(id, |peer| peer.note_round_trip(sent, Moment::now(), self.fast_round_trip_max()));
     }
 
+    /// Records that a heartbeat or hello to a member has failed.
     pub(crate) fn note_failure(&self, id: u32) {
         self.with_estimate(id, |peer| peer.responds = false);
     }
 
+    /// Records that a heartbeat was sent to a member and awaits its response.
     pub(crate) fn note_heartbeat(&self, id: u32, sent: Moment) {
         self.with_estimate(id, |peer| peer.waiting_since = peer.waiting_since.or(Some(sent)));
     }
@@ -119,8 +128,8 @@ impl Latency {
         self.peers.lock().get(&id)?.acknowledged.map(|(arrived, _)| arrived)
     }
 
-    /// The timeout for appends to a member. It may exceed `link_timeout`, because appends also wait for the member's
-    /// disk.
+    /// The timeout for appends to a member. It may exceed `link_timeout`, the timeout that allows only for the network,
+    /// because appends also wait for the member's disk.
     pub(crate) fn append_timeout(&self, id: u32, link_timeout: Duration) -> Duration {
         self.peers.lock().get(&id).map_or(link_timeout, |peer| peer.append_timeout(Moment::now(), link_timeout))
     }
@@ -133,6 +142,8 @@ impl Latency {
     /// The round trip within which a quorum responds; zero if the quorum needs no slow link, or if no quorum responds.
     pub(crate) fn quorum_round_trip(&self) -> Duration {
         let slow: Vec<Duration> = self.peers.lock().values().filter_map(Estimate::round_trip_if_slow).collect();
+        // A limit suffices if the members whose round trips are within it form a quorum. A fast link has `None`, which
+        // is within every limit.
         let suffices =
             |limit: &Duration| self.is_quorum(|_, peer| peer.responds && peer.round_trip_if_slow() <= Some(*limit));
         if slow.is_empty() || suffices(&Duration::ZERO) {
@@ -162,11 +173,15 @@ impl Latency {
         };
         let (late, slow, latest) =
             self.with_estimate(id, |peer| (is_late(peer), peer.round_trip_if_slow(), peer.last_heartbeat_round_trip()));
-        // The extension has to last until the next response arrives. The rest is for jitter.
-        let covering = |round_trip: Duration| 3 * round_trip + heartbeat;
+        // The extension has to last until the next response arrives, which is two round trips and a heartbeat interval
+        // after the acknowledged heartbeat was sent. The third round trip is for jitter.
+        let extension_for = |round_trip: Duration| 3 * round_trip + heartbeat;
         let extension = match slow {
-            _ if late && !self.is_quorum(|_, peer| !is_late(peer)) => covering(latest).max(FIRST_EXTENSION),
-            Some(round_trip) if !self.is_quorum(|_, peer| is_prompt(peer)) => covering(round_trip),
+            // The member is unexpectedly late, and the punctual members are no quorum: its link may have just become
+            // slow.
+            _ if late && !self.is_quorum(|_, peer| !is_late(peer)) => extension_for(latest).max(FIRST_EXTENSION),
+            // The link is known to be slow, and the members on fast links are no quorum.
+            Some(round_trip) if !self.is_quorum(|_, peer| is_prompt(peer)) => extension_for(round_trip),
             _ => return Duration::ZERO,
         };
         // A leader without a quorum must not keep the members that it reaches from electing another leader.
@@ -179,10 +194,11 @@ impl Latency {
             || !self.voters_with_faster_quorum().is_empty()
     }
 
-    /// The members that have fast links to a quorum without this leader. Empty unless this leader's round trips to a
-    /// quorum take longer than its lease.
+    /// The members that report fast links to a quorum without this leader, and so would be better leaders. Empty unless
+    /// this leader's round trips to a quorum take longer than its lease.
     pub(crate) fn voters_with_faster_quorum(&self) -> Vec<u32> {
-        // A single report may have been delayed by a pause.
+        // Two reports are required, because a single late acknowledgement may be due to a paused process and not to the
+        // link.
         let faster = self.peers_that(|peer| peer.responds && peer.fast_quorum_reports >= 2 && self.exceeds_lease(peer));
         if faster.is_empty() || self.has_quorum_only_with(|peer| self.exceeds_lease(peer)) {
             faster
@@ -211,12 +227,13 @@ impl Latency {
         self.is_quorum(|id, peer| id != excluded && peer.is_fast_now() && !peer.is_slow)
     }
 
-    /// Whether a member is, or is about to be, the only voter.
+    /// Whether a member is the only voter, in either set of a joint configuration.
     pub(crate) fn is_sole_voter(&self, id: u32) -> bool {
         self.with_metrics(|metrics| metrics.membership_config.get_joint_config().iter().any(|set| set.iter().eq([&id])))
             .unwrap_or(false)
     }
 
+    /// Whether the peer's last heartbeat response took longer than the leader lease lasts.
     fn exceeds_lease(&self, peer: &Estimate) -> bool {
         peer.last_heartbeat_round_trip() > self.timings.lease
     }
@@ -229,6 +246,7 @@ impl Latency {
         self.is_quorum(|_, peer| peer.responds)
     }
 
+    /// Whether a quorum responds, but not without the peers for which `is_slow` returns true.
     fn has_quorum_only_with(&self, is_slow: impl Fn(&Estimate) -> bool) -> bool {
         !self.is_quorum(|_, peer| peer.responds && !is_slow(peer)) && self.quorum_responds()
     }
@@ -252,17 +270,21 @@ impl Latency {
 /// The latency estimate for one peer.
 #[derive(Default)]
 struct Estimate {
+    /// Whether the last heartbeat or hello got a response.
     responds: bool,
-    /// The latest non-overlapping round trips, newest first, and when the newest ended.
+    /// The latest non-overlapping round trips, newest first.
     samples: VecDeque<Duration>,
+    /// When the newest of the `samples` ended.
     sampled: Moment,
+    /// How many of the newest `samples` were slow.
     slow_in_a_row: usize,
     is_slow: bool,
     /// When the last response to a heartbeat arrived, and how long it took.
     acknowledged: Option<(Moment, Duration)>,
     /// Since when heartbeats have had no response; `None` if no heartbeat is pending.
     waiting_since: Option<Moment>,
-    /// How often the peer has reported a fast quorum since an acknowledgement last arrived within the lease.
+    /// How often the peer has reported that it has fast links to a quorum without this leader. Reset when a heartbeat's
+    /// round trip is shorter than the lease.
     fast_quorum_reports: u32,
     /// The last append timeout that was too short, and when.
     exceeded: Option<(Duration, Moment)>,
@@ -317,6 +339,7 @@ impl Estimate {
             .map_or(link_timeout, |(timeout, _)| (2 * timeout).clamp(link_timeout, TIMEOUT_GROWTH_MAX * link_timeout))
     }
 
+    /// Lets the append timeout grow if the stream, opened at `opened`, may have timed out although the member responds.
     /// The timeout stays short for a member that is down or partitioned, so that its return is noticed soon.
     fn note_append_failure(&mut self, now: Moment, opened: Moment, timeout: Duration) {
         if !self.responds {
@@ -339,6 +362,7 @@ mod tests {
         Moment::default() + Duration::from_millis(ms)
     }
 
+    /// The estimated round trip in milliseconds after these samples; `None` unless the link counts as slow.
     fn slow_after(round_trips_ms: &[u64]) -> Option<u128> {
         let (mut peer, mut now) = (Estimate::default(), 0);
         for ms in round_trips_ms {
@@ -349,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn link_is_slow_only_while_its_round_trips_keep_being_slow() {
+    fn link_is_slow_only_under_sustained_high_latency() {
         assert_eq!(slow_after(&[900, 900, 1, 900, 900, 1]), None, "pauses");
         assert_eq!(slow_after(&[300, 5000, 400]), Some(300));
         assert_eq!(slow_after(&[300, 500, 400, 1, 1]), Some(300), "jitter");
@@ -368,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn heartbeats_that_wait_for_one_pause_count_once() {
+    fn heartbeats_delayed_by_one_pause_count_as_one_slow_round_trip() {
         let mut peer = Estimate::default();
         (0..8).for_each(|beat| peer.note_round_trip(at(83 * beat), at(800), FAST_MAX));
         assert_eq!((peer.slow_in_a_row, peer.round_trip_if_slow()), (1, None));

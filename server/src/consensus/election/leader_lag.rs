@@ -2,8 +2,10 @@
 //! then transfers leadership.
 //!
 //! The leader lags while it takes several times as long as another voter to get an entry from append to apply. Equally
-//! slow members differ by a factor of two at most, when an entry has just missed an fsync. Lag accumulates, and each
-//! entry without lag reduces it, so the brief stalls of a busy host have no lasting effect.
+//! slow members differ by a factor of two at most: an entry that has just missed an fsync waits for that fsync and for
+//! its own. A transfer is due when one entry lags for too long, or when the accumulated lag reaches `LOG_STALL_MAX`,
+//! the time after which a disk counts as hung. Each entry without lag reduces the accumulated lag, so the brief stalls
+//! of a busy host have no lasting effect.
 //!
 //! Time is counted in sampling rounds, so that a pause of the whole process does not count.
 
@@ -12,14 +14,14 @@ use std::time::Duration;
 
 use crate::limits::LOG_STALL_MAX;
 
-/// The time between two observations.
+/// The length of a sampling round.
 pub(crate) const LAG_SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// An entry lags once it has taken longer than this, and [`LAG_FACTOR`] times as long as on another voter.
 const SLOW_ENTRY: Duration = Duration::from_millis(400);
 const LAG_FACTOR: u32 = 3;
 
-/// A single entry may always take this long, however short the leader timeout is.
+/// A single entry may always take this long, even if followers wait less than this for a silent leader.
 const STALL_MIN: Duration = Duration::from_secs(1);
 
 const SAMPLES_MAX: usize = 1024;
@@ -33,17 +35,22 @@ pub(crate) struct LeaderLag {
     now: Duration,
     /// The last entry of each round, until it is applied here; the oldest first.
     samples: VecDeque<Sample>,
+    /// The end of the log in the previous round.
     last_index: u64,
+    /// The accumulated time during which an entry lagged.
     lag: Duration,
     /// The time up to which `lag` has been counted, so that overlapping entries count once.
     counted_until: Duration,
     last_entry_was_slow: bool,
+    /// Whether the lag has ever called for a transfer.
     was_ever_overdue: bool,
 }
 
+/// An entry whose time from append to apply is being measured.
 #[derive(Debug)]
 struct Sample {
     index: u64,
+    /// The value of `LeaderLag::now` when the entry was first seen in the log.
     appended: Duration,
     /// How long the fastest other voter took to apply the entry.
     apply_time_elsewhere: Option<Duration>,
@@ -55,15 +62,16 @@ impl Sample {
     }
 
     fn lags(&self, now: Duration) -> bool {
-        // Bounded, because all disks may have hung for long before the others recovered.
+        // The tolerance has an upper bound. If all disks hung for long and only the other voters' disks recovered, a
+        // multiple of that time would delay the transfer too much.
         let tolerated = |elsewhere: Duration| (LAG_FACTOR * elsewhere).clamp(SLOW_ENTRY, elsewhere + 2 * LOG_STALL_MAX);
         self.apply_time_elsewhere.is_some_and(|elsewhere| self.age(now) > tolerated(elsewhere))
     }
 }
 
 impl LeaderLag {
-    /// A single entry may lag for about `leader_timeout`, so that clients wait no longer for a leader's hung disk than
-    /// they would for a leader whose whole process hangs.
+    /// A single entry may lag for about `leader_timeout`, the time for which a follower waits for a silent leader, so
+    /// that clients wait no longer for a leader's hung disk than they would for a leader whose whole process hangs.
     pub(crate) fn new(leader_timeout: Duration) -> Self {
         Self { stall_max: leader_timeout.clamp(STALL_MIN, LOG_STALL_MAX), ..Self::default() }
     }
@@ -94,7 +102,8 @@ impl LeaderLag {
         self.was_ever_overdue |= self.overdue_entry().is_some();
     }
 
-    /// Whether it is worth asking the other voters for their applied indexes.
+    /// Whether it is worth asking the other voters for their applied indexes: this node applies entries late, and does
+    /// not know yet how long a committed entry took on another voter.
     pub(crate) fn needs_reports(&self, committed: u64) -> bool {
         let is_late = self.last_entry_was_slow
             || self.samples.front().is_some_and(|oldest| oldest.age(self.now) > LAG_SAMPLE_INTERVAL);
@@ -132,6 +141,7 @@ impl LeaderLag {
         self.samples.iter().find(|sample| sample.lags(self.now))
     }
 
+    /// Whether an entry that another voter has applied has waited here for at least `LOG_STALL_MAX`.
     pub(crate) fn is_hung(&self) -> bool {
         self.lagging().is_some_and(|oldest| oldest.age(self.now) >= LOG_STALL_MAX)
     }
@@ -142,20 +152,21 @@ mod tests {
     use super::*;
 
     /// The second in which a transfer is first due, within ten minutes. Entry `n` is appended in round `n`, and the
-    /// functions give what is applied in a round: here, and on another voter.
-    fn transfer(here: impl Fn(u64) -> u64, elsewhere: impl Fn(u64) -> u64) -> Option<u64> {
+    /// arguments map a round to the applied index of the leader and of another voter.
+    fn transfer_due_at(leader: impl Fn(u64) -> u64, other_voter: impl Fn(u64) -> u64) -> Option<u64> {
         let mut lag = LeaderLag::new(STALL_MIN);
         let round = (1..6000).find(|round| {
-            lag.observe(*round, here(*round));
+            lag.observe(*round, leader(*round));
             if lag.needs_reports(*round) {
-                lag.note_report(elsewhere(*round), Duration::ZERO);
+                lag.note_report(other_voter(*round), Duration::ZERO);
             }
             lag.overdue_entry().is_some()
         });
         round.map(|round| round / 10)
     }
 
-    /// A disk with group commit, whose fsyncs take so many rounds.
+    /// The applied index by round, on a disk with group commit. Each fsync takes `rounds` rounds, and the fsyncs start
+    /// `phase` rounds early.
     fn disk(rounds: u64, phase: u64) -> impl Fn(u64) -> u64 {
         move |round| ((round + phase) / rounds * rounds).saturating_sub(rounds + phase)
     }
@@ -163,12 +174,12 @@ mod tests {
     #[test]
     fn slow_or_hung_leader_transfers_leadership() {
         for (rounds, second) in [(5, 5), (10, 1), (30, 1), (100_000, 1)] {
-            assert_eq!(transfer(disk(rounds, 0), |round| round), Some(second), "fsyncs of {rounds} rounds");
+            assert_eq!(transfer_due_at(disk(rounds, 0), |round| round), Some(second), "fsyncs of {rounds} rounds");
         }
     }
 
     #[test]
-    fn lag_adds_up_with_one_write_at_a_time() {
+    fn lag_accumulates_across_sequential_writes() {
         let mut lag = LeaderLag::new(STALL_MIN);
         let overdue = (0..60).any(|round| {
             let applied = round / 5;
@@ -182,22 +193,22 @@ mod tests {
     }
 
     #[test]
-    fn leader_stays_if_all_are_equally_slow() {
+    fn no_transfer_if_all_voters_are_equally_slow() {
         for (rounds, phase) in [3, 10, 30].into_iter().flat_map(|n| [0, 1, n / 2, n - 1].map(move |phase| (n, phase))) {
-            assert_eq!(transfer(disk(rounds, 0), disk(rounds, phase)), None, "{rounds} rounds, phase {phase}");
+            assert_eq!(transfer_due_at(disk(rounds, 0), disk(rounds, phase)), None, "{rounds} rounds, phase {phase}");
         }
-        assert_eq!(transfer(|_| 0, |_| 0), None, "an entry that hangs everywhere");
+        assert_eq!(transfer_due_at(|_| 0, |_| 0), None, "an entry that hangs everywhere");
     }
 
     #[test]
     fn leader_that_stays_hung_after_a_shared_outage_transfers_leadership() {
-        assert_eq!(transfer(|_| 0, |round| u64::from(round >= 600)), Some(70));
+        assert_eq!(transfer_due_at(|_| 0, |round| u64::from(round >= 600)), Some(70));
     }
 
     #[test]
-    fn brief_stalls_do_not_add_up() {
+    fn brief_stalls_do_not_trigger_transfer() {
         let stalls_for_800_ms_of_every_second = |round| if round % 10 < 8 { round / 10 * 10 } else { round };
-        assert_eq!(transfer(stalls_for_800_ms_of_every_second, |round| round), None);
+        assert_eq!(transfer_due_at(stalls_for_800_ms_of_every_second, |round| round), None);
     }
 
     #[test]

@@ -6,7 +6,8 @@
 //!
 //! The promise lasts for the voter's own `election_timeout_max`, which differs from the leader's during a rolling
 //! restart with new timeouts. So each acknowledgement includes the duration of the promise, and the leader uses the
-//! shortest. A learner reports the duration too: for that long, it trusts a silent leader. Without this rule:
+//! shortest. A learner reports the duration too: for that long, it trusts a silent leader. If the leader used only its
+//! own timeouts (time runs downwards):
 //!
 //! ```text
 //! leader A, lease 5 s             voters B and C, restarted with a lease of 250 ms
@@ -31,9 +32,9 @@
 //! *Store time* is the clock by which clients' leases expire. It runs only while this node leads and has applied the
 //! first entry of its term. It starts from the last applied store time, and advances by this node's own clock. Nothing
 //! is carried over from an earlier term: a deposed leader keeps counting until it notices, and a client lease that the
-//! next leader granted meanwhile would expire too early by that much. For the same reason, a batch that was stamped in
-//! one term is proposed in that term or not at all. Time that no entry recorded is lost, so a client lease may last
-//! longer than its TTL, but never shorter.
+//! next leader granted meanwhile would expire too early by that much. For the same reason, a batch of commands that was
+//! given its store time (was *stamped*) in one term is proposed in that term or not at all. Time that no entry recorded
+//! is lost, so a client lease may last longer than its TTL, but never shorter.
 //!
 //! Within a term, store time stops `election_timeout_max` after the last append that a quorum acknowledged, which is
 //! when the followers stop trusting a silent leader. It resumes from there with the next acknowledgement. A leader that
@@ -95,7 +96,9 @@ impl Role {
 
 /// The leader lease, known leader and store clock of this node, kept up to date by [`LeadershipMonitor`].
 pub(crate) struct Leadership {
+    /// The *published* leader: the leader that the rest of the server sees.
     info: watch::Sender<Option<LeaderInfo>>,
+    /// A `Role` as `u8`; 0 is `Learner`.
     role: AtomicU8,
     term: AtomicU64,
     /// End of the leader lease as nanoseconds of [`Moment`]; 0: no lease. Read without a lock on every lease read.
@@ -112,12 +115,16 @@ pub(crate) struct Leadership {
     is_leading: watch::Sender<bool>,
     leader_term: Mutex<LeaderTerm>,
     /// When this node last heard from a leader that has a quorum, as nanoseconds of [`Moment`].
-    heard: AtomicU64,
+    last_contact: AtomicU64,
     /// When this leader lost its quorum, as nanoseconds of [`Moment`]; 0: it has not.
     quorum_lost_at: AtomicU64,
+    /// This node's own promise not to vote, where a restart or a leader on a slow link has lengthened it. Its
+    /// `extension` is the extra time for which such a leader may be silent.
     pub(crate) vote_promise: Arc<VotePromise>,
-    /// The last term in which a leader was published.
+    /// The last term in which a leader was published; 0: none yet.
     last_leader_term: AtomicU64,
+    /// Tracks the age of this node's data: the time since the leader reported the latest commit index that is applied
+    /// here.
     freshness: Mutex<Freshness>,
 }
 
@@ -133,7 +140,8 @@ struct LeaderTerm {
     clock_term: Option<u64>,
     /// Set while the lease has no expiry.
     sole_voter: Option<SoleVoter>,
-    /// The log index of the last membership to which this node has proposed a change.
+    /// The log index of the last membership that this node has proposed to change. Only a later membership can make the
+    /// lease unlimited again.
     changed_membership: Option<u64>,
 }
 
@@ -169,7 +177,7 @@ impl Leadership {
             store_time_max: AtomicU64::new(NOT_LEADING),
             is_leading: watch::Sender::new(false),
             leader_term: Mutex::default(),
-            heard: AtomicU64::new(0),
+            last_contact: AtomicU64::new(0),
             quorum_lost_at: AtomicU64::new(0),
             vote_promise: Arc::default(),
             last_leader_term: AtomicU64::new(0),
@@ -203,7 +211,8 @@ impl Leadership {
         }
     }
 
-    /// Waits until [`lease_is_valid`](Self::lease_is_valid) may differ from `was_valid`.
+    /// Waits until [`lease_is_valid`](Self::lease_is_valid) may differ from `was_valid`, the result that the caller
+    /// last saw. The caller has to check again.
     pub(crate) async fn lease_may_have_changed(&self, was_valid: bool) {
         let shortened = self.lease_shortened.notified();
         let _ = tokio::time::timeout(if was_valid { self.lease_left() } else { RENEWAL_CHECK_PERIOD }, shortened).await;
@@ -228,7 +237,7 @@ impl Leadership {
         let mut leader_term = self.leader_term.lock();
         leader_term.suspended_term = Some(term);
         leader_term.transfers += 1;
-        self.set_lease_end(0);
+        self.set_lease_end(0); // No lease.
         LeaseSuspension(self.clone())
     }
 
@@ -251,8 +260,8 @@ impl Leadership {
     }
 
     /// Gives a sole voter's lease an expiry, until a membership after the log index `current` shows that the node is
-    /// still the sole voter. This cannot be left to the monitor, which may not run again before another voter is
-    /// elected.
+    /// still the sole voter. This cannot be left to `LeadershipMonitor`, which may not run again before another voter
+    /// is elected.
     pub(crate) fn limit_sole_voter_lease(&self, current: Option<u64>) {
         let mut leader_term = self.leader_term.lock();
         leader_term.changed_membership = leader_term.changed_membership.max(current);
@@ -274,11 +283,11 @@ impl Leadership {
         self.leader_term.lock().suspended_term == Some(term)
     }
 
-    /// The time since this node last heard from a leader, or since the host's boot if it never has. A lease
-    /// extension that the leader requested for a slow link is subtracted.
+    /// The time since this node last heard from a leader, or since the host's boot if it never has. If a leader on a
+    /// slow link has had this node lengthen its promise not to vote, that extra time is subtracted.
     pub(crate) fn leader_silent_for(&self) -> Duration {
         let now = Moment::now();
-        let silence = Duration::from_nanos(nanoseconds(now).saturating_sub(self.heard.load(Ordering::Relaxed)));
+        let silence = Duration::from_nanos(nanoseconds(now).saturating_sub(self.last_contact.load(Ordering::Relaxed)));
         silence.saturating_sub(self.vote_promise.extension(now))
     }
 
@@ -296,7 +305,7 @@ impl Leadership {
 
     /// Records that an append was accepted from a leader that has not lost its quorum.
     pub(crate) fn note_leader_contact(&self) {
-        self.heard.fetch_max(nanoseconds(Moment::now()), Ordering::Relaxed);
+        self.last_contact.fetch_max(nanoseconds(Moment::now()), Ordering::Relaxed);
     }
 
     /// Whether this node has caught up since it started: at some point, it had applied everything that had been
@@ -305,7 +314,8 @@ impl Leadership {
         self.freshness.lock().has_caught_up()
     }
 
-    /// Whether this node's data is [recent](super::freshness). Reads the clock on every call.
+    /// Whether this node's data is [recent](super::freshness) enough to report ready and to serve watches. Reads the
+    /// clock on every call.
     pub(crate) fn has_fresh_data(&self) -> bool {
         self.lease_is_valid() || self.freshness.lock().is_fresh(Moment::now())
     }
@@ -320,9 +330,9 @@ impl Leadership {
     /// quorum.
     pub(crate) fn store_time(&self) -> Option<StoreTime> {
         let max = self.store_time_max.load(Ordering::Acquire);
-        let ahead = self.store_clock.load(Ordering::Acquire);
+        let offset = self.store_clock.load(Ordering::Acquire);
         (max != NOT_LEADING)
-            .then(|| StoreTime(Duration::from_nanos(nanoseconds(Moment::now()).saturating_add_signed(ahead).min(max))))
+            .then(|| StoreTime(Duration::from_nanos(nanoseconds(Moment::now()).saturating_add_signed(offset).min(max))))
     }
 
     /// As [`store_time`](Self::store_time), but waits up to `timeout` for a newly elected leader to apply its first
@@ -359,6 +369,7 @@ impl Leadership {
             // under the lock that `stamp` takes, so that no two stamps are further apart than the moments at which they
             // were taken.
             let (now, until) = (nanoseconds(Moment::now()), nanoseconds(until));
+            // `time` is the store time from which the clock continues, and `max` is its limit so far (0: a new term).
             let (time, max) = if is_same_term {
                 let max = self.store_time_max.load(Ordering::Acquire);
                 (now.saturating_add_signed(self.store_clock.load(Ordering::Acquire)).min(max), max)
@@ -389,7 +400,8 @@ impl Drop for LeaseSuspension {
         let term = self.0.term().get();
         let mut leader_term = self.0.leader_term.lock();
         leader_term.transfers -= 1;
-        // openraft may have begun the transfer in the current term.
+        // The term may have changed since the lease was suspended, and openraft may have begun the transfer in the new
+        // term. So that term gets no lease either.
         leader_term.suspended_term = leader_term.suspended_term.max(Some(term));
     }
 }
@@ -465,16 +477,17 @@ impl LeadershipMonitor {
         let mut promise_changes = self.promise_durations.0.subscribe();
         let mut last_tick = Instant::now();
         loop {
-            // openraft announces a change before it publishes the metrics that `observe` reads.
+            // openraft announces a change of role, vote or membership on `changes` before it updates the full metrics,
+            // which `observe` reads. Until the two agree, this task also waits for the full metrics.
             let announced = changes.borrow_watched().clone();
-            let is_published = {
+            let metrics_are_current = {
                 let metrics = all_metrics.borrow_watched();
                 (metrics.state, metrics.vote, metrics.membership_config.log_id())
                     == (announced.state, announced.vote, announced.membership_config.log_id())
             };
             let Some(lease) = self.observe() else { break };
             // Watching the metrics also detects at once that this node has caught up.
-            let awaits_metrics = !is_published || !self.leadership.has_fresh_data();
+            let awaits_metrics = !metrics_are_current || !self.leadership.has_fresh_data();
             let lease_left = self.leadership.lease_left();
             // The lease expires by the clock, whatever this task does. The period only bounds how soon the expiry is
             // published, and how much of a renewed lease is used.
@@ -490,7 +503,7 @@ impl LeadershipMonitor {
                 changed = WatchReceiver::changed(&mut all_metrics), if awaits_metrics => if changed.is_err() {
                     break;
                 },
-                // A lease that was published may be longer than a member promises now.
+                // A member's promise has changed, so the current lease may have to be shortened.
                 _ = promise_changes.changed() => {}
                 // The end of the lease is published at once.
                 () = tokio::time::sleep(lease_left), if !lease_left.is_zero() => {}
@@ -543,16 +556,19 @@ impl LeadershipMonitor {
         self.leadership.quorum_lost_at.store(quorum_lost_at.map_or(0, nanoseconds), Ordering::Relaxed);
         self.leadership.role.store(observed.role as u8, Ordering::Relaxed);
         self.leadership.term.store(observed.term, Ordering::Relaxed);
+        // A sole voter is its own quorum.
         let acknowledged = if observed.sole_voter { Some(now) } else { observed.quorum_acknowledged };
-        let heard = self.leadership.heard.load(Ordering::Relaxed);
+        let heard = self.leadership.last_contact.load(Ordering::Relaxed);
         let silence_max = self.timings.election_max + self.leadership.vote_promise.extension(now);
+        // A leader publishes itself only while its lease is valid. Any other node publishes its leader only while it
+        // hears from that leader. Both wait until the first entry of the term is applied.
         let (info, lease_end) = if observed.role == Role::Leader {
             let end = acknowledged.map(|at| if without!("lease-end") { now } else { at } + observed.lease);
             let valid = end.filter(|end| guard!("first-entry", first_entry_is_applied) && *end > now);
             (valid.map(|_| self.raft.node_id()), valid.map_or(0, nanoseconds))
         } else {
-            let fresh = nanoseconds(now).saturating_sub(heard) < duration_nanoseconds(silence_max);
-            (observed.leader.as_ref().filter(|_| fresh && first_entry_is_applied), 0)
+            let in_contact = nanoseconds(now).saturating_sub(heard) < duration_nanoseconds(silence_max);
+            (observed.leader.as_ref().filter(|_| in_contact && first_entry_is_applied), 0)
         };
         let info = info.map(|leader_id| LeaderInfo { leader_id: *leader_id, term: observed.term });
         let is_leading = observed.role == Role::Leader && guard!("first-entry", first_entry_is_applied);
@@ -581,8 +597,9 @@ impl LeadershipMonitor {
         Some(observed.lease)
     }
 
-    /// When this leader lost its quorum, if it has. The election counts as a quorum's response, so that followers need
-    /// not wait for a new leader's lease.
+    /// When this leader lost its quorum, if it has. That is `election_max` after the last append that a quorum
+    /// acknowledged. Before the first such append, the election counts instead, so that followers trust a new leader
+    /// before it has a lease.
     fn quorum_lost_at(&mut self, now: Moment, observed: &Observed) -> Option<Moment> {
         if observed.role != Role::Leader || observed.sole_voter {
             return None;
@@ -615,7 +632,7 @@ impl Drop for LeadershipMonitor {
     fn drop(&mut self) {
         self.leadership.role.store(0, Ordering::Relaxed);
         self.leadership.update_store_clock(None, StoreTime::default(), Moment::default());
-        self.publish(None, 0, None);
+        self.publish(None, 0, None); // No leader and no lease.
     }
 }
 
@@ -643,12 +660,12 @@ mod tests {
         StoreTime(Duration::from_secs(seconds))
     }
 
-    fn far_off() -> Moment {
+    fn in_one_hour() -> Moment {
         Moment::now() + Duration::from_secs(3600)
     }
 
     #[test]
-    fn the_store_clock_stops_without_a_quorum_and_resumes_without_a_jump() {
+    fn store_clock_pauses_without_quorum_and_resumes_without_jump() {
         let leadership = Leadership::new();
         let wait_until = |moment| while Moment::now() < moment {};
         let until = Moment::now() + Duration::from_millis(1);
@@ -663,17 +680,17 @@ mod tests {
         }
 
         let resumed = Moment::now();
-        leadership.update_store_clock(Some(3), seconds(1000), far_off());
+        leadership.update_store_clock(Some(3), seconds(1000), in_one_hour());
         wait_until(Moment::now() + Duration::from_millis(1));
         let now = leadership.store_time().unwrap();
         assert!(stopped < now && now <= stopped.after(Moment::now().since(resumed)), "{stopped:?} became {now:?}");
     }
 
     #[test]
-    fn the_store_clock_runs_within_a_term_and_never_goes_back() {
+    fn store_clock_is_monotonic_within_a_term() {
         let leadership = Leadership::new();
         assert_eq!((leadership.store_time(), leadership.stamp()), (None, None));
-        leadership.update_store_clock(Some(3), seconds(1000), far_off());
+        leadership.update_store_clock(Some(3), seconds(1000), in_one_hour());
         let mut last = seconds(1000);
         for _ in 0..1000 {
             let read = leadership.store_time().unwrap();
@@ -682,12 +699,12 @@ mod tests {
             assert_eq!(stamp.term, 3);
             last = stamp.store_time;
             // Entries that are applied meanwhile do not move the clock.
-            leadership.update_store_clock(Some(3), seconds(5), far_off());
+            leadership.update_store_clock(Some(3), seconds(5), in_one_hour());
         }
     }
 
     #[test]
-    fn a_lease_that_was_given_up_is_gone_at_once_and_for_the_rest_of_its_term() {
+    fn transfer_suspends_lease_for_rest_of_term() {
         let leadership = Arc::new(Leadership::new());
         // As the monitor does when a quorum has acknowledged.
         let renewed = |term| {
@@ -709,16 +726,17 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_is_no_longer_than_any_voter_promises() {
+    fn lease_is_bounded_by_shortest_vote_promise() {
         let promise_durations = PromiseDurations::default();
         let own = Duration::from_secs(5);
+        // Peer 4 reports 0, which means "no duration" and does not bound the lease.
         for (peer, promise_ms) in [(2, 7500), (3, 375), (4, 0)] {
             promise_durations.note(peer, &v1::AppendResponse { promise_ms, ..Default::default() });
         }
         assert_eq!(promise_durations.bound(own, [1, 2, 4].into_iter()), own);
         let bounded = promise_durations.bound(own, [1, 2, 3].into_iter());
-        let by_a_slow_clock = bounded * 105 / 100;
-        assert!(by_a_slow_clock < Duration::from_millis(375), "{bounded:?}");
+        let with_clock_drift = bounded * 105 / 100;
+        assert!(with_clock_drift < Duration::from_millis(375), "{bounded:?}");
     }
 
     #[test]
@@ -735,9 +753,9 @@ mod tests {
     }
 
     #[test]
-    fn lease_of_a_sole_voter_has_no_end_until_the_membership_may_change() {
+    fn sole_voter_lease_is_unlimited_until_membership_change() {
         let (leadership, lease) = (Leadership::new(), Duration::from_secs(600));
-        let is_endless_in = |index| {
+        let is_unlimited_in_membership = |index| {
             let sole_voter = SoleVoter { membership: Some(index), lease };
             leadership.update_lease(
                 1,
@@ -747,26 +765,26 @@ mod tests {
             );
             leadership.lease_left() > lease
         };
-        assert!(is_endless_in(0));
+        assert!(is_unlimited_in_membership(0));
         leadership.limit_sole_voter_lease(Some(0));
         assert!(leadership.lease_is_valid() && leadership.lease_left() <= lease, "even if the monitor does not run");
-        assert!(!is_endless_in(0), "the monitor has not seen the change yet");
-        assert!(is_endless_in(7), "the change has added only a learner");
+        assert!(!is_unlimited_in_membership(0), "the monitor has not seen the change yet");
+        assert!(is_unlimited_in_membership(7), "the change has added only a learner");
     }
 
     #[test]
-    fn a_new_leader_term_carries_no_store_time_over() {
+    fn new_term_restarts_store_clock_from_applied_time() {
         let leadership = Leadership::new();
-        leadership.update_store_clock(Some(3), seconds(1000), far_off());
+        leadership.update_store_clock(Some(3), seconds(1000), in_one_hour());
         for steps_down_first in [true, false] {
             if steps_down_first {
-                leadership.update_store_clock(None, seconds(7), far_off());
+                leadership.update_store_clock(None, seconds(7), in_one_hour());
                 assert_eq!(leadership.store_time(), None);
                 assert!(!*leadership.leading_changes().borrow());
             }
             let before = Moment::now();
             let term = leadership.stamp().map_or(8, |stamp| stamp.term + 2);
-            leadership.update_store_clock(Some(term), seconds(7), far_off());
+            leadership.update_store_clock(Some(term), seconds(7), in_one_hour());
             let Stamp { store_time, term: stamped } = leadership.stamp().unwrap();
             assert!(store_time >= seconds(7) && store_time.0 <= seconds(7).0 + Moment::now().since(before));
             assert_eq!(stamped, term);

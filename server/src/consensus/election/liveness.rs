@@ -1,4 +1,7 @@
-//! The leader's view of which members respond, and how far behind their logs are.
+//! The leader's view of which members respond, and how far behind their logs are. A member *responds* if the leader has
+//! heard from it within the liveness timeout, which is twice the maximum election timeout.
+//!
+//! `Latency` holds this node's timing data: the configured timeouts, and when each member's last response arrived.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,9 +16,9 @@ use crate::consensus::types::Types;
 pub(crate) fn responsive_members(metrics: &RaftMetrics<Types>, latency: &Latency) -> Option<BTreeMap<u32, u64>> {
     let replication = metrics.replication.as_ref()?;
     let (now, last) = (Moment::now(), metrics.last_log_index.unwrap_or(0));
-    let members = last_heard(metrics, latency)?.filter_map(|(id, heard)| {
+    let members = last_heard(metrics, latency)?.filter_map(|(id, heard_at)| {
         let matched = replication.get(&id).and_then(|matched| matched.as_ref().map(|matched| matched.index()));
-        (now.since(heard?) < latency.timings.liveness_timeout())
+        (now.since(heard_at?) < latency.timings.liveness_timeout())
             .then(|| (id, last.saturating_sub(matched.unwrap_or(0))))
     });
     Some(members.chain([(metrics.id, 0)]).collect())
@@ -23,7 +26,7 @@ pub(crate) fn responsive_members(metrics: &RaftMetrics<Types>, latency: &Latency
 
 /// When this leader last heard from each other member in this term. openraft records only when an acknowledged request
 /// was sent. On a slow link, that is long ago even if the member has just responded. So a recent response counts from
-/// its arrival.
+/// its arrival, which `latency` has recorded. `None` unless this node leads.
 fn last_heard(metrics: &RaftMetrics<Types>, latency: &Latency) -> Option<impl Iterator<Item = (u32, Option<Moment>)>> {
     let others = metrics.heartbeat.as_ref()?.iter().filter(|(id, _)| **id != metrics.id);
     let is_recent = |arrived: &Moment| Moment::now().since(*arrived) < latency.timings.liveness_timeout();
@@ -32,7 +35,8 @@ fn last_heard(metrics: &RaftMetrics<Types>, latency: &Latency) -> Option<impl It
     }))
 }
 
-/// The members that do not respond to this leader: since when, and whether that was logged.
+/// The members that do not respond to this leader, by ID. Each has the time at which it was first found unresponsive,
+/// and whether `changes` has already reported it to the caller, which logs it.
 #[derive(Default)]
 pub(crate) struct UnresponsiveMembers(BTreeMap<u32, (Moment, bool)>);
 
@@ -44,27 +48,28 @@ impl UnresponsiveMembers {
             self.0.clear();
             return Vec::new();
         };
-        let quorum = metrics.last_quorum_acked.map(|acknowledged| acknowledged.into_inner().0);
-        self.note(Moment::now(), latency.timings.liveness_timeout(), quorum, others)
+        let quorum_at = metrics.last_quorum_acked.map(|acknowledged| acknowledged.into_inner().0);
+        self.note(Moment::now(), latency.timings.liveness_timeout(), quorum_at, others)
     }
 
-    /// `members` has the time of each member's last response, and `quorum` the time of a quorum's last response.
+    /// Updates the set, and returns the changes. `members` has the time of each member's last response, and `quorum_at`
+    /// is the last time at which a quorum acknowledged this leader.
     fn note(
         &mut self,
         now: Moment,
         timeout: Duration,
-        quorum: Option<Moment>,
+        quorum_at: Option<Moment>,
         members: impl Iterator<Item = (u32, Option<Moment>)>,
     ) -> Vec<(u32, bool)> {
-        let mut before = std::mem::take(&mut self.0);
+        let mut previous = std::mem::take(&mut self.0);
         let mut changes = Vec::new();
-        for (id, heard) in members {
-            let (since, was_logged) = before.remove(&id).unwrap_or((now, false));
-            // Without a quorum, a leader sends heartbeats only intermittently. So a member that responded after the
-            // last quorum still counts as responsive.
-            let responds = heard.is_some_and(|heard| now.since(heard) < timeout || Some(heard) > quorum);
-            // The grace period is for a newly elected leader or a newly added member, where no response can have
-            // arrived yet.
+        for (id, heard_at) in members {
+            let (since, was_logged) = previous.remove(&id).unwrap_or((now, false));
+            // A leader that has lost its quorum sends heartbeats only intermittently, so even a live member may be
+            // silent for longer than `timeout`. A member that has responded since the loss still counts as responsive.
+            let responds = heard_at.is_some_and(|heard_at| now.since(heard_at) < timeout || Some(heard_at) > quorum_at);
+            // A member is reported only after it has been unresponsive for `timeout`, because just after an election or
+            // after the member was added, no response can have arrived yet.
             let is_logged = !responds && (was_logged || now.since(since) >= timeout);
             if is_logged != was_logged {
                 changes.push((id, responds));
@@ -87,39 +92,40 @@ mod tests {
     use super::*;
 
     const TIMEOUT: Duration = Duration::from_secs(1);
-    const NOTHING: [(u32, bool); 0] = [];
+    const NO_CHANGES: [(u32, bool); 0] = [];
 
     fn at(seconds: u64) -> Moment {
         Moment::default() + Duration::from_secs(seconds)
     }
 
     #[test]
-    fn a_member_that_stops_answering_is_told_of_once_and_so_is_its_return() {
+    fn member_outage_and_recovery_are_each_reported_once() {
         let mut unresponsive = UnresponsiveMembers::default();
-        // When member 2 was last heard; member 3 always is.
-        let mut look = |now, heard| {
+        // `heard` is when member 2 last responded; member 3 always responds. Returns (ID, is responsive) changes.
+        let mut check = |now, heard| {
             unresponsive.note(at(now), TIMEOUT, Some(at(now)), [(2, heard), (3, Some(at(now)))].into_iter())
         };
-        assert_eq!(look(100, None), NOTHING, "the leader was just elected");
-        assert_eq!(look(101, Some(at(101))), NOTHING);
-        assert_eq!(look(103, Some(at(101))), NOTHING);
-        assert_eq!(look(104, Some(at(101))), [(2, false)]);
-        assert_eq!(look(105, Some(at(101))), NOTHING);
-        assert_eq!(look(106, Some(at(106))), [(2, true)]);
-        assert_eq!(look(107, Some(at(107))), NOTHING);
+        assert_eq!(check(100, None), NO_CHANGES, "the leader was just elected");
+        assert_eq!(check(101, Some(at(101))), NO_CHANGES);
+        assert_eq!(check(103, Some(at(101))), NO_CHANGES);
+        assert_eq!(check(104, Some(at(101))), [(2, false)]);
+        assert_eq!(check(105, Some(at(101))), NO_CHANGES);
+        assert_eq!(check(106, Some(at(106))), [(2, true)]);
+        assert_eq!(check(107, Some(at(107))), NO_CHANGES);
     }
 
     #[test]
-    fn without_a_quorum_only_those_are_missed_that_it_lacks() {
+    fn quorum_loss_reports_only_members_silent_since_last_quorum_ack() {
         let mut unresponsive = UnresponsiveMembers::default();
         // Two of five members are left, and the leader has paused its heartbeats.
+        // `heard` has each member's last response. A quorum last acknowledged the leader at second 10.
         let heard = [(2, at(12)), (3, at(10)), (4, at(9)), (5, at(10))];
-        let mut look = |now| {
+        let mut check = |now| {
             let members = heard.into_iter().map(|(id, heard)| (id, Some(heard)));
             unresponsive.note(at(now), TIMEOUT, Some(at(10)), members)
         };
-        assert_eq!(look(20), NOTHING);
-        assert_eq!(look(21), [(3, false), (4, false), (5, false)]);
-        assert_eq!(look(30), NOTHING);
+        assert_eq!(check(20), NO_CHANGES);
+        assert_eq!(check(21), [(3, false), (4, false), (5, false)]);
+        assert_eq!(check(30), NO_CHANGES);
     }
 }

@@ -1,6 +1,25 @@
 //! Elections, the leader lease and leadership transfer. This module sends no requests itself: openraft does. Within
 //! `consensus`, this module may use `log` and the modules that `log` uses. `docs/internals/leadership.md` describes the
 //! design.
+//!
+//! - `backoff`: gives an election enough time to finish before the node starts the next one.
+//! - `eligibility`: chooses the target of a leadership transfer. An `Obstacle` is a health problem that makes a node a
+//!   poor leader.
+//! - `failover`: decides when followers campaign, and when a leader without a quorum stops sending.
+//! - `freshness`: decides whether a member's data is recent enough for the member to be ready and to serve watches.
+//! - `latency`: estimates the latency of each peer and of the disk. Timeouts grow with these estimates.
+//! - `leader_lag`: detects a leader that keeps applying entries later than its followers do.
+//! - `leadership`: tracks and publishes the current leader, the leader lease and the store time.
+//! - `liveness`: the leader's view of which members respond, and how far behind their logs are.
+//! - `priorities`: leadership moves to the healthy voter with the highest configured priority, except for
+//!   `MANUAL_TRANSFER_HOLD` after an operator has chosen a leader.
+//! - `promise`: a voter that acknowledges the leader promises not to vote while the leader lease may be valid.
+//!   `VotePromise` upholds that across a restart and over a slow link. `PromiseDurations` says how long each peer's
+//!   promise lasts.
+//! - `restored`: in a cluster restored from etcd's data, denies votes to members left over from an earlier restore.
+//! - `rolled_back`: keeps a voter whose disk was rolled back from electing a leader that lacks the lost entries.
+//! - `transfer`: transfers leadership to another voter.
+//! - `transfer_backoff`: spaces out automatic transfers, so that leadership does not flap.
 
 mod backoff;
 mod eligibility;

@@ -2,8 +2,9 @@
 //! highest priority.
 //!
 //! A priority is a preference, and safety never depends on it. It is neither stored nor replicated: each member reports
-//! its own priority in its responses to the periodic hello requests, so a restart can change it. Up to 0.7.0, a member
-//! with priority 0 reports nothing.
+//! its own priority in its responses to the periodic hello requests, so a restart can change it. A member of version
+//! 0.7.0 or older reports nothing if its priority is 0. With its priority, a member reports any *obstacle*: a health
+//! problem, such as a full disk, that makes it a poor leader.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -43,7 +44,8 @@ impl Priorities {
         self.priorities.lock().get(&id).copied().unwrap_or(0)
     }
 
-    /// Records a member's response to a hello request.
+    /// Records a member's response to a hello request. `candidacy` has the member's priority and obstacle; a member
+    /// that reports none counts as healthy, with priority 0.
     pub(crate) fn note_response(&self, id: u32, candidacy: Option<&v1::Candidacy>) {
         self.set_priority(id, candidacy.map_or(0, |candidacy| candidacy.priority));
         self.responding.lock().insert(id, candidacy.is_none_or(|candidacy| candidacy.obstacle.is_empty()));
@@ -70,7 +72,8 @@ impl Priorities {
         is_healthy.then(|| self.priority_of(id))
     }
 
-    /// Why this node should not become the leader, as far as other parts of the node have reported it.
+    /// Why this node should not become the leader, according to `is_stopping` and `is_disk_full`, which other parts of
+    /// the node set.
     pub(crate) fn obstacle(&self) -> Option<Obstacle> {
         if self.is_stopping.load(Ordering::Relaxed) {
             return Some(Obstacle::Stopping);
@@ -82,6 +85,7 @@ impl Priorities {
         *self.manual_transfer.lock() = Some((term, successor));
     }
 
+    /// Whether the transfer to `successor` in `term` was requested by an operator.
     pub(crate) fn is_manual_transfer(&self, term: u64, successor: u32) -> bool {
         *self.manual_transfer.lock() == Some((term, successor))
     }
@@ -102,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_healthy_member_counts_with_its_priority() {
+    fn priority_of_unhealthy_member_is_ignored() {
         let priorities = Priorities::default();
         let after_report = |obstacle: &str| {
             let candidacy = v1::Candidacy { priority: 5, obstacle: obstacle.to_owned(), ..v1::Candidacy::default() };
@@ -112,12 +116,13 @@ mod tests {
         assert_eq!([after_report("its disk is full"), after_report("")], [None, Some(5)]);
         priorities.note_no_response(2);
         assert_eq!((priorities.priority_if_healthy(2), priorities.priority_of(2)), (None, 5));
+        // A response without a report counts as healthy, with priority 0.
         priorities.note_response(2, None);
         assert_eq!(priorities.priority_if_healthy(2), Some(0), "it has restarted");
     }
 
     #[test]
-    fn operators_choice_holds_for_one_term_and_a_limited_time() {
+    fn manual_transfer_hold_ends_with_term_or_timeout() {
         let (priorities, start) = (Priorities::default(), Moment::default());
         assert!(!priorities.is_chosen_by_operator(7, start));
         priorities.note_chosen_by_operator(7, start);

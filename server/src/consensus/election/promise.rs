@@ -1,5 +1,7 @@
-//! A voter's promise to help elect no other leader, including itself, while the leader lease may be valid. This module
-//! covers the two cases that openraft does not: a restart, and a slow link.
+//! A voter's promise to help elect no other leader, including itself, while the leader lease may be valid. Each
+//! acknowledgement gives that promise for `election_max`, the maximum election timeout, and openraft enforces it. This
+//! module covers the two cases that openraft does not: a restart, and a slow link. Without this module, a restart could
+//! cause a stale read (time runs downwards):
 //!
 //! ```text
 //! leader A                 voter B                          candidate C
@@ -15,11 +17,12 @@
 //! timeouts are shortened on one member at a time: the other members keep their promises until the leader knows the new
 //! timeouts.
 //!
-//! On a slow link, a heartbeat may request an extension of the promise: see `peers::lease_heartbeats`. The extension is
-//! made before openraft sees the heartbeat, and checked after openraft has cast a vote. So if a vote and a heartbeat
-//! race, either the vote comes first and openraft rejects the heartbeat, or the extension comes first and the vote is
-//! withheld. The extension has to survive a restart. So the follower records its length in a file in the data
-//! directory, and confirms to the leader no more than the file records.
+//! On a slow link, the lease would expire before the acknowledgement arrives. So a heartbeat may request an
+//! *extension*: extra time on top of the usual promise. The leader may rely only on the extension that the follower
+//! confirms in its response. The extension is made before openraft sees the heartbeat, and checked after openraft has
+//! cast a vote. So if a vote and a heartbeat race, either the vote comes first and openraft rejects the heartbeat, or
+//! the extension comes first and the vote is withheld. The extension has to survive a restart. So the follower records
+//! its length in a file in the data directory, and confirms to the leader no more than the file records.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -40,7 +43,7 @@ use crate::work::spawn_blocking;
 /// The longest extension, and so the most that an extension adds to a failover.
 const EXTENSION_MAX: Duration = Duration::from_secs(10);
 
-/// The pause between two checks whether the file is still needed.
+/// The interval between two checks whether the file that records the extension is still needed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The part of this node's promise not to vote that openraft does not know about.
@@ -53,11 +56,13 @@ pub(crate) struct VotePromise {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The latest leader's term, the extension that it last requested and was granted, and the end of the promise to
-    /// that leader.
+    /// The latest leader's term.
     term: u64,
+    /// The extension that this leader last requested, capped at `EXTENSION_MAX`.
     requested: Duration,
+    /// The part of `requested` that this node has granted.
     extension: Duration,
+    /// The end of the extended promise to this leader.
     until: Moment,
     /// The end of any promise that this node may have given before it restarted.
     inherited_until: Moment,
@@ -100,8 +105,9 @@ impl VotePromise {
         self.state.lock().inherited_until.since(Moment::now())
     }
 
-    /// Extends the promise by `requested`, up to `limit`, and returns the extension to confirm. Call it for every
-    /// heartbeat, before openraft sees the heartbeat.
+    /// Extends the promise by `requested`, up to `limit`, and returns the extension to confirm. The caller sets a
+    /// `limit` if the other voters could elect a leader over fast links, so that a slow leader does not delay a
+    /// failover. Call it for every heartbeat, before openraft sees the heartbeat.
     pub(crate) fn extend(
         &self,
         now: Moment,
@@ -156,13 +162,16 @@ impl VotePromise {
         forbids
     }
 
-    /// Keeps the file up to date, until nothing else uses the promise or the node stops.
+    /// Keeps the file that records the extension up to date, until nothing else uses the promise or the node stops.
+    /// `access` rejects file operations once the node has stopped.
     pub(crate) async fn keep_extension_persisted(self: Arc<Self>, path: PathBuf, access: FileAccess) {
         let mut is_logged = false;
         while Arc::strong_count(&self) > 1 {
             let due = self.state.lock().due_record(Moment::now());
             if let Some(extension) = due {
                 let file = path.clone();
+                // The three results, from the outside in: the blocking task ran, the node had not stopped, and the
+                // write succeeded.
                 match spawn_blocking(access.unless_closed(move || write(&file, extension))).await {
                     Ok(Ok(Ok(()))) => self.state.lock().recorded = extension,
                     Ok(Ok(Err(error))) if !is_logged => {
@@ -192,7 +201,8 @@ impl State {
         }
         let is_record_too_short = self.requested > self.recorded;
         self.has_file |= is_record_too_short;
-        // With a margin, so that jitter causes few writes.
+        // The file records 25% more than was requested, so that jitter causes few writes. It must also keep covering
+        // the promise from before the restart.
         let wanted = (self.requested * 5 / 4).max(self.inherited_until.since(now)).min(EXTENSION_MAX);
         is_record_too_short.then(|| Duration::from_millis(milliseconds(wanted)))
     }
@@ -228,7 +238,7 @@ mod tests {
         Moment::default() + seconds * SECOND
     }
 
-    fn campaign() -> VoteRequest<Types> {
+    fn vote_request() -> VoteRequest<Types> {
         VoteRequest::new(RaftVote::new(9, 2), None)
     }
 
@@ -239,19 +249,19 @@ mod tests {
             promise.extend(at(0), term, requested * SECOND, Duration::MAX, SECOND);
         }
         promise.release(4);
-        assert!(promise.forbids_vote(at(4), &campaign()) && !promise.forbids_vote(at(5), &campaign()));
-        let transfer = VoteRequest { leadership_transfer_from: Some(RaftVote::new_committed(5, 1)), ..campaign() };
+        assert!(promise.forbids_vote(at(4), &vote_request()) && !promise.forbids_vote(at(5), &vote_request()));
+        let transfer = VoteRequest { leadership_transfer_from: Some(RaftVote::new_committed(5, 1)), ..vote_request() };
         assert!(!promise.forbids_vote(at(4), &transfer));
         promise.extend(at(1), 6, Duration::ZERO, Duration::MAX, SECOND);
-        assert!(!promise.forbids_vote(at(1), &campaign()), "a later leader");
+        assert!(!promise.forbids_vote(at(1), &vote_request()), "a later leader");
         promise.extend(at(1), 6, Duration::MAX, Duration::MAX, SECOND);
-        assert!(promise.forbids_vote(at(11), &campaign()) && !promise.forbids_vote(at(12), &campaign()));
+        assert!(promise.forbids_vote(at(11), &vote_request()) && !promise.forbids_vote(at(12), &vote_request()));
         promise.release(6);
-        assert!(!promise.forbids_vote(at(1), &campaign()));
+        assert!(!promise.forbids_vote(at(1), &vote_request()));
     }
 
     #[test]
-    fn limit_shortens_no_promise_that_was_given() {
+    fn extension_limit_does_not_shorten_existing_promise() {
         let promise = VotePromise::default();
         promise.state.lock().recorded = EXTENSION_MAX;
         assert_eq!(promise.extend(at(0), 5, 4 * SECOND, SECOND, SECOND), SECOND);
@@ -262,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_recorded_extension_is_confirmed() {
+    fn only_persisted_extension_is_confirmed() {
         let promise = VotePromise::default();
         assert_eq!(promise.state.lock().due_record(at(0)), None, "fast links need no file");
         assert_eq!(promise.extend(at(0), 5, 4 * SECOND, Duration::MAX, SECOND), Duration::ZERO);
@@ -278,16 +288,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn promise_outlasts_a_restart() {
+    async fn promise_survives_restart() {
         let directory = tempfile::tempdir().unwrap();
         let (path, promise, start) = (directory.path().join("FILE"), VotePromise::default(), Moment::now());
         promise.resume_after_restart(path.clone(), SECOND).await;
-        assert!(promise.forbids_vote(start, &campaign()) && promise.remaining_from_before_restart() <= SECOND);
+        assert!(promise.forbids_vote(start, &vote_request()) && promise.remaining_from_before_restart() <= SECOND);
         write(&path, 4 * SECOND).unwrap();
         assert_eq!(read(&path), 4 * SECOND);
         promise.resume_after_restart(path.clone(), SECOND).await;
         promise.extend(start, 5, Duration::ZERO, Duration::MAX, SECOND);
-        assert!(promise.forbids_vote(start + 4 * SECOND, &campaign()));
+        assert!(promise.forbids_vote(start + 4 * SECOND, &vote_request()));
         fs::write(&path, "40").unwrap();
         assert_eq!(read(&path), EXTENSION_MAX, "a torn file");
     }

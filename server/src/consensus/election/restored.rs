@@ -2,7 +2,8 @@
 //! earlier restore from becoming the leader of the newly restored members.
 //!
 //! Members that restore etcd's data separately derive their cluster ID and incarnations from the data and the initial
-//! cluster token. If the token is used twice, nothing in a message tells the two clusters apart:
+//! cluster token. If the token is used twice, nothing in a message tells the two clusters apart. Below, time runs
+//! downwards, and (4,90) is the entry of term 4 at index 90:
 //! ```text
 //! members 1 and 2, restored again             member 3, left from the first restore
 //! log ends at (1,1)         ◄──────────────── vote for me: my log ends at (4,90)
@@ -10,18 +11,20 @@
 //! ```
 //! Two rules prevent that:
 //!
-//! - A member begins with the time of its restore as its term. So it follows no leader that was elected earlier, and
-//!   the first entry of the new cluster is more up to date than every old log. The old member then stops: see
-//!   `log::conflict`.
-//! - Until a member has received that entry, it votes for no candidate whose log ends in a term before the restore,
-//!   unless that log is unchanged since its restore.
+//! - A member's initial term is the Unix time of its restore, in seconds, which exceeds every term of an earlier
+//!   restore. So it follows no old leader, and the first entry that the new cluster's leader appends is more up to date
+//!   than every old log. The leftover member then stops, because the new leader's log conflicts with the entries that
+//!   it has committed.
+//! - Until a member has received that first entry, it denies its vote to a candidate whose last log term is less than
+//!   the member's restore time, unless the candidate too has received no entry since being restored.
 //!
-//! In etcd mode, the first start records the time of the restore in a file, and raises the term to the time of the
-//! start. So the terms of the new cluster's entries are later than the restores, and a member that starts late votes
-//! for them. Without that file, the member's term is used as the time of its restore.
+//! The members are not all restored in the same second. If the new cluster's entries had a term below one member's
+//! restore time, the second rule would make that member deny legitimate candidates. So when the server is started as
+//! `d-engine etcd`, its first start saves the restore time in a file, and raises the term to the current time, which is
+//! after the restores. Without that file, the member's current term stands in for its restore time.
 //!
-//! A member that is restored after the others have started raises the term, which costs them an election. Its log is
-//! not more up to date than any other, so it cannot lead without their writes.
+//! A member that is restored after the others have started has a higher term than they do, which forces an election.
+//! Its log has no new entry, so it cannot be elected by members that have newer writes.
 
 use std::path::Path;
 
@@ -56,10 +59,11 @@ pub(crate) fn may_predate_restore(
     restored_at: Option<Term>,
 ) -> bool {
     let restored = Some(from_position(RESTORED_POSITION));
+    // This node has received no entry since its restore.
     let is_as_restored = log.last_purged_log_id == restored && log.last_log_id == restored;
-    let earliest = own_vote.leader_id().term.min(restored_at.map_or(u64::MAX, Term::get));
-    let is_old = request.last_log_id.is_some_and(|last| to_position(&last).term.get() < earliest);
-    is_as_restored && request.last_log_id > restored && is_old
+    let restore_term = own_vote.leader_id().term.min(restored_at.map_or(u64::MAX, Term::get));
+    let ends_before_restore = request.last_log_id.is_some_and(|last| to_position(&last).term.get() < restore_term);
+    is_as_restored && request.last_log_id > restored && ends_before_restore
 }
 
 #[cfg(test)]
@@ -68,8 +72,9 @@ mod tests {
     use crate::consensus::types::LogId;
 
     #[test]
-    fn restored_member_votes_for_no_log_from_before_its_restore() {
+    fn restored_member_denies_vote_to_pre_restore_log() {
         let at = |term, index| Some(LogId::new_term_index(term, index));
+        // Takes the candidate's last log ID, then this member's last purged and last log IDs.
         let denies = |candidate_log, purged, last| {
             let request = VoteRequest::new(RaftVote::new(200, 3), candidate_log);
             let log = LogState { last_purged_log_id: purged, last_log_id: last };

@@ -1,7 +1,8 @@
 //! A vote restriction for a voter whose disk was rolled back to an older copy. The voter must not help to elect a
 //! leader that lacks the entries that the voter has lost.
 //!
-//! The voter's log lacks entries that it has acknowledged, so its vote could elect a leader without them:
+//! The voter's log lacks entries that it has acknowledged, so its vote could elect a leader without them (time runs
+//! downwards):
 //! ```text
 //! leader A                      voter B                              voter C, behind
 //! entry X ────────────────────► acknowledges it: X is committed
@@ -11,7 +12,8 @@
 //! ```
 //! Only a leader remembers what a member has acknowledged. Each heartbeat names such an entry, so a member that lacks
 //! the entry detects its loss at the first heartbeat, and records the loss on disk. If that leader is gone, or is
-//! itself the member that was rolled back, no member knows of the loss. `log::conflict` may then detect it.
+//! itself the member that was rolled back, no member knows of the loss. A member that has committed a lost entry may
+//! still notice that the next leader's log conflicts with its own, and then stops.
 //!
 //! No loss is recorded with the persistence strategy `MemFirst`. It acknowledges entries before the fsync, so any
 //! member may lose the end of its log in a power failure.
@@ -37,7 +39,9 @@ pub(crate) struct RollbackTracker {
     persistence: Persistence,
     /// The last lost entry, as far as the leader has reported.
     lost: watch::Sender<Option<LogId>>,
+    /// The file that keeps `lost`, one log position, across restarts. It exists only while entries are missing.
     file: Mutex<PositionFile<1>>,
+    /// Rejects file operations once the node has stopped.
     access: FileAccess,
 }
 
@@ -90,7 +94,8 @@ impl RollbackTracker {
         saved.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
     }
 
-    /// Records that the log has this entry of the leader on disk.
+    /// Records that the leader's entries up to `acknowledged` are on this node's disk. If they include the last lost
+    /// entry, the vote restriction ends.
     pub(crate) fn record_durable(self: &Arc<Self>, acknowledged: Option<LogId>) {
         let has_caught_up = self.lost.borrow().is_some_and(|lost| acknowledged >= Some(lost));
         if has_caught_up {
@@ -103,7 +108,7 @@ impl RollbackTracker {
         }
     }
 
-    /// Whether a candidate whose log ends here has every entry that this node has lost.
+    /// Whether a candidate whose log ends at `last_log` has every entry that this node has lost.
     pub(crate) fn may_vote_for(&self, last_log: Option<LogId>) -> bool {
         last_log >= *self.lost.borrow()
     }
@@ -117,7 +122,8 @@ impl RollbackTracker {
         self.lost.subscribe()
     }
 
-    /// Reads `lost` under the file's lock, so that the last call leaves the latest value. Blocks.
+    /// Writes `lost` to the file. The value is read under the file's lock, so that concurrent calls leave the latest
+    /// value on disk. Blocks.
     fn save(&self) -> Result<(), StorageError> {
         let _access = self.access.try_acquire()?;
         let mut file = self.file.lock();
@@ -144,6 +150,7 @@ mod tests {
         LogId::new_term_index(1, index)
     }
 
+    /// Loads the tracker as a starting node does, with incarnation 1 and a log whose last index is `log_end`.
     async fn start(directory: &Path, persistence: Persistence, log_end: u64) -> Arc<RollbackTracker> {
         RollbackTracker::load(persistence, directory, 1, Some(to_position(&entry(log_end))), &FileAccess::default())
             .await
@@ -151,7 +158,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_votes_again_once_it_has_everything_that_it_has_acknowledged() {
+    async fn rolled_back_node_votes_again_after_recovering_acknowledged_entries() {
         let directory = tempfile::tempdir().unwrap();
         let rollback = start(directory.path(), Persistence::DiskFirst, 1).await;
         rollback.record_durable(None);
@@ -167,7 +174,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_restart_remembers_the_loss_until_the_log_reaches_it() {
+    async fn recorded_log_loss_survives_restart_until_log_catches_up() {
         let directory = tempfile::tempdir().unwrap();
         start(directory.path(), Persistence::DiskFirst, 1).await.record_loss(entry(7)).await.unwrap();
         assert!(!start(directory.path(), Persistence::DiskFirst, 6).await.has_caught_up());
@@ -176,7 +183,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn after_a_power_cut_with_mem_first_a_node_may_vote_at_once() {
+    async fn log_loss_does_not_block_voting_with_mem_first() {
         let directory = tempfile::tempdir().unwrap();
         let rollback = start(directory.path(), Persistence::MemFirst { entries: 1, interval: Duration::ZERO }, 1).await;
         rollback.record_loss(entry(5)).await.unwrap();

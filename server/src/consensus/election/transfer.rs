@@ -1,9 +1,10 @@
 //! Transfers leadership to another voter.
 //!
-//! The leader gives up its lease before it asks the successor, and gets no lease for the rest of the term, even if the
-//! transfer fails: the leader cannot tell whether the successor is still campaigning. openraft accepts no writes for
-//! the rest of that term either, so a leader whose transfer failed has to
-//! [retry](LeadershipTransfer::retry_or_step_down): see `membership::manager`.
+//! The leader gives up its leader lease before it asks the successor, and gets no lease for the rest of the term, even
+//! if the transfer fails: the leader cannot tell whether the successor is still campaigning. openraft accepts no writes
+//! for the rest of that term either, so a leader whose transfer failed has to
+//! [retry](LeadershipTransfer::retry_or_step_down), or step down. The background task that makes membership changes
+//! triggers that retry.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -77,15 +78,17 @@ struct Voters {
     term: u64,
     /// The voters; during joint consensus, those of the new configuration.
     ids: BTreeSet<u32>,
-    /// The other voters that respond, as the number of log entries that each lacks, and its ID.
+    /// The other voters that respond, each as (number of log entries that it lacks, ID).
     ready: Vec<(u64, u32)>,
     /// The leader priorities of the other healthy voters; empty if priority and health are to be ignored.
     priorities: BTreeMap<u32, u32>,
 }
 
 impl Voters {
+    /// Checks that `to` can take over from this node, `me`. Without `to`, chooses the best successor.
     fn choose(&self, me: u32, to: Option<u32>) -> Result<u32, TransferError> {
-        // openraft accepts no writes until the successor has the whole log, so the successor must not lack much.
+        // openraft accepts no writes until the successor has the whole log, so the successor must not lack much. The
+        // limit is the same as for promoting a learner.
         let has_caught_up = |behind: u64| behind <= LEARNER_LAG_ENTRIES_MAX;
         let Some(to) = to else {
             let caught_up = self.ready.iter().filter(|(behind, _)| has_caught_up(*behind));
@@ -108,7 +111,9 @@ impl Voters {
 pub(crate) struct LeadershipTransfer {
     pub(crate) raft: Raft,
     pub(crate) leadership: Arc<Leadership>,
+    /// The members' configured leader priorities and reported health, and the operator's last choice of a leader.
     pub(crate) priorities: Arc<Priorities>,
+    /// The measured round trips to the members, and the times of this node's disk writes.
     pub(crate) latency: Arc<Latency>,
     pub(crate) timings: Timings,
     pub(crate) metrics: Arc<Metrics>,
@@ -145,7 +150,8 @@ impl LeadershipTransfer {
     /// Steps down without a successor, because this node may be the only one that can win an election.
     async fn resign(&self, vote: RaftVote) -> bool {
         tracing::info!("no other voter can take over the leadership: starting a new term");
-        // openraft has no command for this, but a leader steps down for a candidate that it has authorized.
+        // openraft has no command for this, but a leader steps down for the candidate of its own transfer. So this node
+        // sends itself such a vote request, from `NO_NODE`: no member has that ID, so the vote only raises the term.
         let Ok(last_log_id) = self.raft.with_raft_state(|state| state.log_ids.last().copied()).await else {
             return false;
         };
@@ -154,6 +160,7 @@ impl LeadershipTransfer {
         self.raft.vote(request).await.is_ok_and(|response| response.vote_granted)
     }
 
+    /// Runs a transfer, and counts its outcome in the metrics. If another voter than `to` wins, it counts as failed.
     async fn run_for(&self, origin: Origin, to: Option<u32>) -> Result<LeaderInfo, TransferError> {
         let result = self.transfer(origin, to).await;
         match &result {
@@ -171,14 +178,15 @@ impl LeadershipTransfer {
 
     async fn transfer(&self, origin: Origin, to: Option<u32>) -> Result<LeaderInfo, TransferError> {
         let me = *self.raft.node_id();
-        // A newly elected leader has not heard from any member yet.
-        let until = Moment::now() + self.timings.liveness_timeout();
+        // A newly elected leader has not heard from any member yet, so the choice is retried for as long as a member
+        // may be silent before it counts as down.
+        let deadline = Moment::now() + self.timings.liveness_timeout();
         let (term, successor) = loop {
             let voters = self.voters().ok_or(TransferError::NotLeader)?;
             match voters.choose(me, to) {
                 Ok(successor) => break (voters.term, successor),
                 Err(TransferError::NoVoter { id }) => return Err(TransferError::NoVoter { id }),
-                Err(error) if Moment::now() >= until || voters.ids.iter().all(|id| *id == me) => return Err(error),
+                Err(error) if Moment::now() >= deadline || voters.ids.iter().all(|id| *id == me) => return Err(error),
                 Err(_) => tokio::time::sleep(self.timings.heartbeat).await,
             }
         };
@@ -194,10 +202,10 @@ impl LeadershipTransfer {
         tracing::info!(successor, "transferring leadership");
         let _no_lease_meanwhile = (!without!("transfer")).then(|| self.leadership.suspend_lease(term));
         self.wait_for_successor_to_catch_up(term, successor).await?;
-        let mut leaders = self.leadership.subscribe();
+        let mut leader_changes = self.leadership.subscribe();
         self.raft.trigger().transfer_leader(successor).await.map_err(|_| TransferError::Stopped)?;
         let timeout = self.timeout();
-        let elected = leaders.wait_for(|info| info.is_some_and(|info| info.term > term));
+        let elected = leader_changes.wait_for(|info| info.is_some_and(|info| info.term > term));
         match tokio::time::timeout(timeout, elected).await {
             Ok(Ok(info)) => (*info).ok_or(TransferError::Stopped),
             Ok(Err(_)) => Err(TransferError::Stopped),
@@ -205,8 +213,8 @@ impl LeadershipTransfer {
         }
     }
 
-    /// How long a voter with a disk like this node's needs to store an entry that has just missed an fsync. `None` if
-    /// the minimum election timeout suffices.
+    /// How long a voter with a disk like this node's needs to store an entry that has just missed an fsync: twice the
+    /// duration of this node's last write. `None` if the minimum election timeout suffices.
     pub(crate) fn slow_disk_append_time(&self) -> Option<Duration> {
         let time = 2 * self.latency.writes.lock().last.min(SYNC_AND_ROUND_TRIP_MAX);
         (time > self.timings.election_min && !without!("slow-successor")).then_some(time)
@@ -216,11 +224,12 @@ impl LeadershipTransfer {
     /// timeout for that.
     async fn wait_for_successor_to_catch_up(&self, term: u64, successor: u32) -> Result<(), TransferError> {
         let Some(time) = self.slow_disk_append_time().filter(|_| !without!("transfer-drain")) else { return Ok(()) };
-        let until = Moment::now() + time;
+        let deadline = Moment::now() + time;
         loop {
-            // Only the lease of `term` was given up.
+            // The transfer must not continue in a later term, because it has given up only the lease of `term`.
             let voters = self.voters().filter(|voters| voters.term == term).ok_or(TransferError::NotLeader)?;
-            if voters.ready.contains(&(0, successor)) || Moment::now() >= until {
+            // A lag of 0 entries: the successor has the whole log.
+            if voters.ready.contains(&(0, successor)) || Moment::now() >= deadline {
                 return Ok(());
             }
             tokio::time::sleep(self.timings.heartbeat).await;
@@ -229,9 +238,10 @@ impl LeadershipTransfer {
 
     /// How long a successor may take to win the election and apply the first entry of its term.
     fn timeout(&self) -> Duration {
-        let sync = self.latency.writes.lock().last;
-        // The successor and a voter each store two votes and that entry, and an fsync may be in progress.
-        4 * self.timings.election_max + 7 * (sync + self.latency.quorum_round_trip()).min(SYNC_AND_ROUND_TRIP_MAX)
+        let last_write = self.latency.writes.lock().last;
+        // The successor and a voter each store two votes and that entry, which makes six fsyncs, and a seventh may
+        // already be in progress.
+        4 * self.timings.election_max + 7 * (last_write + self.latency.quorum_round_trip()).min(SYNC_AND_ROUND_TRIP_MAX)
     }
 
     /// The current view of the voters. `None` unless this node leads.
@@ -240,13 +250,14 @@ impl LeadershipTransfer {
         let metrics = metrics.borrow_watched();
         let live = responsive_members(&metrics, &self.latency)?;
         let ids = metrics.membership_config.membership().get_joint_config().last().cloned().unwrap_or_default();
-        // A member that has just stopped still counts as responsive, and a transfer to it would pause writes.
+        // A member that has just stopped is still in `live`, and a transfer to it would pause writes. So its last
+        // heartbeat or hello must have had a response too.
         let others =
             live.iter().filter(|(id, _)| **id != metrics.id && ids.contains(id) && self.latency.responds(**id));
         let ready: Vec<(u64, u32)> = others.map(|(id, behind)| (*behind, *id)).collect();
         let term = metrics.current_term;
         drop(metrics);
-        // After a failed transfer, writes are paused until any voter takes over.
+        // After a failed transfer, writes are paused until any voter takes over, so priority and health are ignored.
         let priorities = match self.leadership.transfer_has_failed(term) {
             true => BTreeMap::new(),
             false => {
@@ -261,6 +272,7 @@ impl LeadershipTransfer {
 mod tests {
     use super::*;
 
+    /// Voters 1 to 3, led by 1. `ready` has (entries behind, ID), and `priorities` has (ID, priority) if healthy.
     fn voters(ready: [(u64, u32); 2], priorities: &[(u32, u32)]) -> Voters {
         Voters { term: 1, ids: [1, 2, 3].into(), ready: ready.into(), priorities: priorities.iter().copied().collect() }
     }
@@ -276,12 +288,12 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_that_lags_never_becomes_the_successor() {
-        const LAGS: u64 = LEARNER_LAG_ENTRIES_MAX + 1;
+    fn lagging_voter_is_never_chosen_as_successor() {
+        const TOO_FAR: u64 = LEARNER_LAG_ENTRIES_MAX + 1;
         let choose = |ready: [(u64, u32); 2], to| voters(ready, &[]).choose(1, to);
-        assert_eq!(choose([(LAGS, 2), (LAGS, 3)], None), Err(TransferError::Nobody));
-        assert_eq!(choose([(LAGS, 2), (5, 3)], None), Ok(3));
-        let rejected = TransferError::NotReady { id: NodeId(2), behind: Some(LAGS) };
-        assert_eq!(choose([(LAGS, 2), (5, 3)], Some(2)), Err(rejected));
+        assert_eq!(choose([(TOO_FAR, 2), (TOO_FAR, 3)], None), Err(TransferError::Nobody));
+        assert_eq!(choose([(TOO_FAR, 2), (5, 3)], None), Ok(3));
+        let rejected = TransferError::NotReady { id: NodeId(2), behind: Some(TOO_FAR) };
+        assert_eq!(choose([(TOO_FAR, 2), (5, 3)], Some(2)), Err(rejected));
     }
 }

@@ -1,10 +1,10 @@
 //! A backoff between automatic leadership transfers, so that leadership does not flap between members. This module
 //! reads no clock.
 //!
-//! Every transfer pauses writes. If the load of leading causes a problem, each successor has the problem too. And a
+//! Every transfer interrupts writes. If the load of leading causes a problem, each successor has the problem too. And a
 //! voter of high priority that is healthy only as a follower would get leadership back as fast as it loses it. So after
-//! each transfer, a node waits before it transfers leadership for the same reason again. The wait doubles if that
-//! reason comes back soon. Otherwise the transfer has helped, and the backoff resets.
+//! each transfer, a node waits before it transfers leadership for the same reason again. That wait is called a *pause*
+//! below. It doubles if that reason comes back soon. Otherwise the transfer has helped, and the backoff resets.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,8 +20,9 @@ const REMEMBERED_PAUSES: u32 = 4;
 /// Why a leader transfers leadership automatically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TransferReason {
+    /// The leader has this health problem, such as a stalled disk.
     Obstacle(Obstacle),
-    /// This voter has a higher priority.
+    /// The voter with this ID has a higher leader priority than the leader.
     Priority(u32),
 }
 
@@ -29,7 +30,7 @@ impl TransferReason {
     fn first_pause(self) -> Duration {
         match self {
             Self::Obstacle(_) => Duration::from_secs(10),
-            // Longer, because the delay does not affect clients.
+            // Longer, because the current leader is healthy, so clients lose nothing by the wait.
             Self::Priority(_) => Duration::from_secs(30),
         }
     }
@@ -45,7 +46,7 @@ impl TransferBackoff {
         self.0.get(&reason).filter(|(at, pause)| now.since(*at) < *pause).map(|(_, pause)| *pause)
     }
 
-    /// Records a transfer. Call it after each transfer that paused writes, whatever its outcome.
+    /// Records a transfer. Call it after each transfer that interrupted writes, whatever its outcome.
     pub(crate) fn note_transfer(&mut self, now: Moment, reason: TransferReason) {
         self.0.retain(|_, (at, pause)| now.since(*at) < REMEMBERED_PAUSES * *pause);
         let first = reason.first_pause();
@@ -64,7 +65,7 @@ mod tests {
         Moment::default() + Duration::from_secs(second)
     }
 
-    /// The seconds of the transfers, if the reason is present in these seconds.
+    /// Attempts a transfer at each of these times, in seconds. Returns the times at which the backoff allowed it.
     fn transfers(reason: TransferReason, seconds: impl Iterator<Item = u64>) -> Vec<u64> {
         let mut backoff = TransferBackoff::default();
         let transfers = seconds.filter(|second| {
@@ -78,19 +79,19 @@ mod tests {
     }
 
     #[test]
-    fn transfers_that_do_not_help_become_rare() {
+    fn repeated_transfers_back_off_exponentially() {
         assert_eq!(transfers(LAG, 0..800), [0, 10, 30, 70, 150, 310, 510, 710]);
         assert_eq!(transfers(TransferReason::Priority(2), 0..2200), [0, 30, 90, 210, 450, 930, 1530, 2130]);
     }
 
     #[test]
-    fn transfer_that_helped_does_not_delay_the_next() {
+    fn backoff_resets_after_a_quiet_period() {
         let episodes = || (0..1000).step_by(45);
         assert_eq!(transfers(LAG, episodes()), episodes().collect::<Vec<_>>());
     }
 
     #[test]
-    fn pause_delays_no_other_reason() {
+    fn backoff_applies_only_to_the_same_reason() {
         let mut backoff = TransferBackoff::default();
         backoff.note_transfer(at(0), TransferReason::Priority(3));
         let pauses = [TransferReason::Priority(3), TransferReason::Priority(2), LAG]

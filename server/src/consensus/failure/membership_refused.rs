@@ -77,7 +77,7 @@ pub enum MembershipRefused {
         /// The node that responds.
         found: u32,
     },
-    /// The nodes have different `initial_cluster` lists.
+    /// The nodes have different `cluster.initial_cluster` lists.
     #[error(
         "cluster.initial_cluster differs between the nodes: this node has [{ours}], but node {peer} ({address}) has \
          [{theirs}]; give every node the same list"

@@ -1,4 +1,10 @@
 //! The fatal errors of a node, and the one place that records them. This module uses no other module of `consensus`.
+//!
+//! - `start_error`: every error that stops a node, at startup or later.
+//! - `membership_refused`: the errors by which peers show that this node must not run as a member.
+//! - `poison`: `Poison` holds the node's first fatal error; like a poisoned mutex, a failed node stays failed.
+//!   `ThreadGuard` turns the panic of a thread into such an error.
+//! - `stop_record`: a file that keeps a member stopped even if its supervisor restarts it, and the reason why.
 
 mod membership_refused;
 mod poison;

@@ -1,5 +1,5 @@
 //! Holds the fatal error that stops a node. Like a poisoned mutex, a node that has failed stays failed, and only its
-//! first error is kept.
+//! first error is kept. That error is a `StartError`, which despite its name also says why a running node had to stop.
 //!
 //! A task or thread that the whole node relies on runs under a guard. If the task panicked unguarded, the node would
 //! keep responding without it. So the guard makes the panic the node's fatal error. A single client's request has no
@@ -67,6 +67,7 @@ impl Poison {
     /// Runs `future`. A panic becomes the node's failure, which names `task`.
     pub fn guard<F: Future>(&self, task: &'static str, future: F) -> impl Future<Output = F::Output> + use<F> {
         let poison = self.clone();
+        // Lets the simulation delay the task whenever it is woken.
         #[cfg(simulation)]
         let future = crate::work::preemptible(task, future);
         async move {
@@ -86,12 +87,13 @@ impl Poison {
         }
     }
 
-    /// As [`guard`](Self::guard), for the thread that holds the result.
+    /// As [`guard`](Self::guard), for a thread: keep the returned guard on that thread for as long as it runs.
     pub(crate) fn guard_thread(&self, task: &'static str) -> ThreadGuard {
         ThreadGuard { poison: self.clone(), task }
     }
 
-    /// Runs `future`, and guards every openraft task that it starts, directly or not.
+    /// Runs `future` with this `Poison` in a task-local variable. The code that spawns openraft's tasks finds it there,
+    /// and so guards every openraft task that `future` starts, directly or not.
     pub(crate) fn guard_openraft_tasks<F: Future>(self, future: F) -> impl Future<Output = F::Output> {
         OF_THIS_TASK.scope(self, future)
     }
@@ -124,6 +126,7 @@ impl Drop for ThreadGuard {
     }
 }
 
+/// In builds for fault injection, panics if a test has asked for a panic in `task`. Otherwise does nothing.
 #[cfg_attr(not(fault_points), expect(unused_variables, reason = "only a test has it panic"))]
 fn fault_point(task: &'static str) {
     #[cfg(fault_points)]
@@ -135,7 +138,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_first_panic_is_the_failure_and_a_task_that_ends_well_is_none() {
+    async fn only_first_task_panic_is_recorded_as_failure() {
         let poison = Poison::default();
         tokio::spawn(poison.guard("well", async {})).await.unwrap();
         assert!(poison.failure().borrow().is_none());
@@ -147,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn the_panic_of_a_thread_is_a_failure() {
+    fn thread_panic_is_recorded_as_failure() {
         let poison = Poison::default();
         let guard = poison.guard_thread("thread");
         std::thread::spawn(move || {

@@ -57,7 +57,7 @@ pub enum StartError {
     /// The directory cannot be used, or the disk failed.
     #[error(transparent)]
     Storage(#[from] Arc<StorageError>),
-    /// The cluster does not know this node.
+    /// The peers' responses show that this node must not run as a member, for example because it was removed.
     #[error(transparent)]
     Refused(#[from] MembershipRefused),
     /// A task or thread that the node relies on panicked: a bug.
@@ -81,7 +81,7 @@ pub enum StartError {
         index: LogIndex,
         /// The hash of this node's state.
         ours: u64,
-        /// The hash of the cluster's state.
+        /// The correct hash: that of the cluster's state.
         right: u64,
     },
     /// As [`Diverged`](Self::Diverged), found in an earlier run.

@@ -1,7 +1,7 @@
 //! Records on disk why a member must stay stopped, even if its supervisor restarts it.
 //!
-//! The record is a file that is named after the reason, because an earlier release looks for those file names after a
-//! downgrade. With one file name for all reasons, that release would either start the member, or treat intact data as
+//! Each reason has its own file name in the data directory. After a downgrade, an earlier release looks for exactly
+//! those names. With one file name for all reasons, that release would either start the member, or treat intact data as
 //! corrupt and replace it.
 
 use std::path::{Path, PathBuf};
@@ -17,12 +17,13 @@ use crate::work::spawn_blocking;
 
 /// Why a member must not run again.
 pub(crate) enum StopReason {
-    /// Its state has diverged. Holds a description of the mismatch.
+    /// A consistency check has found that its state differs from the cluster's. Holds a description of the mismatch.
     Diverged(String),
-    /// The other members have lost committed entries. `committed` is the position that is committed on this node, and
-    /// `leaders` is the position in the leader's log that conflicts with it: see `log::conflict`.
+    /// The other members have lost committed entries. `committed` is this node's last committed entry, and `leaders`
+    /// (read "the leader's") is the leader's entry that conflicts with it. This node may have the only copy of the lost
+    /// entries.
     LogConflict { committed: LogPosition, leaders: LogPosition },
-    /// Another member was forced into a new cluster: see `membership::forced`.
+    /// An operator has forced another member to form a new cluster, which replaces this node's cluster.
     ClusterReplaced,
 }
 
@@ -32,6 +33,7 @@ pub(crate) struct StopRecord {
     pub(crate) directory: PathBuf,
     pub(crate) node_id: u32,
     pub(crate) incarnation: u64,
+    /// Rejects file operations once the node has stopped.
     pub(crate) access: FileAccess,
 }
 
@@ -39,17 +41,20 @@ impl StopRecord {
     /// Fails if an earlier run has recorded a reason to stay stopped. Does blocking I/O.
     pub(crate) fn check(&self, cluster_id: Option<u64>) -> Result<(), StartError> {
         Self::check_not_diverged(&self.directory)?;
+        // This file holds the two positions of `StopReason::LogConflict`, and `LostByOthers` is that reason's error.
         let conflict = self.file(LOG_CONFLICT_FILE).map_err(Arc::new)?.positions();
         if let Some([committed, leaders]) = conflict.filter(|_| !without!("conflict-record")) {
             return Err(Arc::new(StorageError::LostByOthers { committed, leaders }).into());
         }
+        // This file holds no positions: its existence is the record.
         match self.file::<0>(CLUSTER_REPLACED_FILE).map_err(Arc::new)?.positions() {
             Some([]) => Err(self.report_cluster_replaced(cluster_id).into()),
             None => Ok(()),
         }
     }
 
-    /// The part of [`check`](Self::check) that needs no open log. A failure here also rules out recovery from the data.
+    /// The part of [`check`](Self::check) that needs no open log. Data that has diverged must not be used to recover a
+    /// cluster either.
     pub(crate) fn check_not_diverged(directory: &Path) -> Result<(), StartError> {
         read_divergence_marker(directory).map_or(Ok(()), |found| Err(StartError::MarkedDiverged { found }))
     }
@@ -64,7 +69,8 @@ impl StopRecord {
         }
     }
 
-    /// Logs how to recover from a replaced cluster, because the released error type has no variant for that case.
+    /// Logs how to recover from a replaced cluster, and returns `Removed`, because the public error type has no variant
+    /// for that case.
     pub(crate) fn report_cluster_replaced(&self, cluster_id: Option<u64>) -> MembershipRefused {
         tracing::error!(
             "another member was forced into a new cluster, which replaces this one; this node stays stopped; keep its \
@@ -72,6 +78,7 @@ impl StopRecord {
              and delete {}",
             text::path(&self.directory.join(CLUSTER_REPLACED_FILE))
         );
+        // A cluster ID of 0 means that the ID is unknown.
         MembershipRefused::Removed { node_id: self.node_id, cluster_id: cluster_id.unwrap_or(0) }
     }
 
@@ -88,6 +95,7 @@ impl StopRecord {
         }
     }
 
+    /// Opens a file that holds `N` log positions, if it exists. A file from an earlier incarnation is removed.
     fn file<const N: usize>(&self, name: &str) -> Result<PositionFile<N>, StorageError> {
         PositionFile::open(self.directory.join(name), self.incarnation)
     }
@@ -100,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_reason_stops_the_next_start_and_is_stored_as_released() {
+    fn every_stop_reason_blocks_restart_and_keeps_its_file_format() {
         let [committed, leaders] = [3, 5].map(|term: u64| LogPosition { term: term.into(), index: 9.into() });
         for (reason, name, content, error) in [
             (StopReason::Diverged("found wrong".into()), "DIVERGED", "found wrong\n", "found wrong"),

@@ -1,9 +1,9 @@
 //! Applies committed entries to the state machine, and returns its answers to the callers.
 //!
 //! An entry is applied only once it is durable in the local log. A quorum may commit it sooner, but a state machine
-//! that is ahead of its own log after a crash could not be replayed. Under `MemFirst`, durable means written to the
-//! operating system, which survives a killed process. After a power failure the state machine may still be ahead, and
-//! `consensus::start` handles that case.
+//! that is ahead of its own log after a crash could not be replayed. Under the persistence strategy `MemFirst`, which
+//! acknowledges entries before the fsync, durable means written to the operating system, which survives a killed
+//! process. After a power failure the state machine may still be ahead, and `consensus::start` handles that case.
 
 use std::io;
 use std::sync::Arc;
@@ -42,12 +42,15 @@ pub(crate) struct Applied {
 pub(crate) struct Applier {
     state_machine: Arc<dyn StateMachine>,
     log: Log,
+    /// The last entry that is durable in the local log.
     durable: watch::Receiver<Option<LogPosition>>,
     applied: watch::Sender<Applied>,
     snapshots: Arc<Snapshots>,
     metrics: Arc<Metrics>,
+    /// Holds the fatal error that stops the node.
     poison: Poison,
-    /// The end of the log at startup. Consistency checks up to that entry are only being replayed, and no leader waits
+    /// The end of the log at startup. A *consistency check* is an entry after which every member computes a digest of
+    /// its state, for the leader to compare. Checks up to this position are only being replayed, and no leader waits
     /// for their result, so no digest is computed for them.
     replayed_to: Option<LogPosition>,
     /// The digest after the last consistency check of an application's state machine.
@@ -76,7 +79,8 @@ impl Applier {
         io::Error::other(error)
     }
 
-    /// Runs a step of the installation of a snapshot on a blocking thread.
+    /// Runs a step of the installation of a snapshot on a blocking thread. The step fails if the node has stopped and
+    /// closed its file access.
     async fn install_step(&self, step: impl FnOnce() -> Result<(), StorageError> + Send + 'static) -> io::Result<()> {
         let access = self.snapshots.access.clone();
         let done = crate::work::spawn_blocking(move || access.try_acquire().and_then(|_access| step())).await;
@@ -145,6 +149,7 @@ impl RaftStateMachine<Types> for Applier {
         Strm: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
     {
         while let Some((entry, responder)) = entries.try_next().await? {
+            // To save memory, the log hands out large entries without their payload. This reads the payload again.
             let entry = self.log.restore_payload(entry).await?;
             let position = to_position(&entry.log_id);
             let is_durable = |durable: &Option<_>| guard!("own-disk", *durable >= Some(position));
@@ -177,7 +182,8 @@ impl RaftStateMachine<Types> for Applier {
         let started = Instant::now();
         let position = snapshot.position();
         // The state is restored before the log is purged, so that the next start can finish the installation after a
-        // crash: see `snapshots::recovery`.
+        // crash. A marker file shows that the installation is unfinished, until `end_installation` removes it. The
+        // crash points let tests stop the node between the steps.
         let (state_machine, restored, installed) = (self.state_machine.clone(), snapshot.clone(), snapshot.clone());
         self.install_step(move || restored.restore_into(&*state_machine)).await?;
         crash_points::reach("install/restored").map_err(io::Error::other)?;

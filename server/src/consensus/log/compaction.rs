@@ -1,5 +1,6 @@
 //! Log compaction: builds a snapshot and purges the log behind it. A snapshot is due when enough has been applied since
-//! the last snapshot, or when the last snapshot pins much disk space that the state machine has freed.
+//! the last snapshot, or when its hard links keep many bytes on disk that the state machine has deleted (*stale
+//! bytes*).
 //!
 //! openraft never triggers a snapshot here, because it would treat a failure, such as a full disk, as fatal. So the
 //! snapshot is built in the background, and registered with openraft when it is complete.
@@ -9,14 +10,16 @@
 //!
 //! While a member [catches up](CatchUps) from a snapshot, the next snapshot is postponed, because the member would need
 //! the next snapshot too. The log may then use half of the free disk space. If space is low, the log grows only to
-//! [`SNAPSHOT_OVERDUE_FACTOR`] times its usual size, and if the disk is full, it does not grow at all.
+//! [`SNAPSHOT_OVERDUE_FACTOR`] times its usual size, at which the snapshot is *overdue*, and if the disk is full, it
+//! does not grow at all.
 //!
 //! The log is purged at most up to the snapshot, minus the entries retained for slightly lagging members. It is never
 //! purged beyond what the state machine has made durable, because a restart replays the rest. An in-memory state
 //! machine restarts from the snapshot.
 //!
 //! openraft purges nothing that an open append stream may still send. A member that accepts entries more slowly than
-//! they are written would block purging forever, and the disk would fill up:
+//! they are written would block purging forever, and the disk would fill up. Here are the log indexes at three
+//! successive snapshots:
 //! ```text
 //! member at 100, to be purged up to 200     member at 250, to be purged up to 400     member at 400, up to 600, ...
 //! ```
@@ -174,12 +177,13 @@ pub(crate) struct CompactionTask {
     pub(crate) state_machine: Arc<dyn StateMachine>,
     pub(crate) applied: watch::Receiver<Applied>,
     pub(crate) policy: SnapshotPolicy,
+    /// The members that are receiving a snapshot from this node, or the log that follows it.
     pub(crate) catch_ups: Arc<CatchUps>,
     /// A peer whose match index is below this index gets a snapshot instead of the log.
     pub(crate) snapshot_below: Arc<AtomicU64>,
     pub(crate) metrics: Arc<Metrics>,
-    /// Whether the other members let this member build a snapshot now. `None`: the members do not take turns at
-    /// building snapshots.
+    /// Whether it is this member's turn to build a snapshot. `None`: the members do not take turns at building
+    /// snapshots.
     pub(crate) may_build_now: Option<Box<dyn Fn() -> BoxFuture<'static, bool> + Send + Sync>>,
 }
 
@@ -201,8 +205,9 @@ struct PurgeProgress {
 }
 
 impl PurgeProgress {
-    /// Records how far the log is purged when another snapshot is built. If purging has been blocked for too long,
-    /// returns the index up to which the log must be purged even if a member still needs it.
+    /// Records how far the log is purged when another snapshot is built. If purging has been blocked for
+    /// `HELD_LOG_FACTOR` times the snapshot threshold and for at least `HELD_LOG_TIME_MIN`, returns the index up to
+    /// which the log must be purged even if a member still needs it.
     fn overdue(&mut self, purged: u64, now: SnapshotPoint, policy: &SnapshotPolicy) -> Option<u64> {
         if purged >= self.upto {
             self.done = now;
@@ -217,10 +222,12 @@ impl CompactionTask {
         let (requests, incoming) = mpsc::channel(1);
         let snapshots = Arc::clone(&self.snapshots);
         let (publish, phase) = watch::channel(SnapshotPhase::Unspecified);
+        // The guard turns a panic of the task into a fatal error of the node.
         let task = tokio::spawn(poison.guard("log compaction", self.run(incoming, publish, poison.failure())));
         Compactor { requests, snapshots, phase, task: Mutex::new(Some(task)) }
     }
 
+    /// Builds a snapshot whenever one is requested or due. `phase` publishes whether one is due or being built.
     /// `failure` reports the node's fatal error, or its normal shutdown.
     async fn run(
         self,
@@ -231,7 +238,7 @@ impl CompactionTask {
         let mut ticks = tokio::time::interval(SNAPSHOT_CHECK_PERIOD);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut last, mut purging) = (SnapshotPoint::default(), PurgeProgress::default());
-        let (mut not_before, mut reviewed) = (Moment::now(), Moment::now());
+        let (mut retry_at, mut stale_checked_at) = (Moment::now(), Moment::now());
         loop {
             let request = tokio::select! {
                 request = requests.recv() => match request {
@@ -246,10 +253,10 @@ impl CompactionTask {
                 last.index = last.index.max(current.position().index.get());
             }
             let member_needs_log = self.any_member_catches_up();
-            let may_be_due = request.is_none() && Moment::now() >= not_before;
+            let may_be_due = request.is_none() && Moment::now() >= retry_at;
             let is_due = may_be_due
                 && (self.is_due(last, member_needs_log).await
-                    || (!member_needs_log && self.pins_freed_space(&mut reviewed).await));
+                    || (!member_needs_log && self.pins_freed_space(&mut stale_checked_at).await));
             phase.send_replace(if is_due { SnapshotPhase::Due } else { SnapshotPhase::Unspecified });
             if request.is_none() && (!is_due || self.waits_for_turn(last).await) {
                 self.remove_unused().await;
@@ -276,6 +283,7 @@ impl CompactionTask {
                     }
                     let purged = self.raft.metrics().borrow_watched().purged.as_ref().map_or(0, LogId::index);
                     if let Some(upto) = purging.overdue(purged, now, &self.policy) {
+                        // Slow members have blocked purging for too long, so they get a snapshot instead.
                         self.snapshot_below.store(upto, Ordering::Relaxed);
                     }
                     let kept = if reclaim.is_some() { 0 } else { self.policy.retained(last, now) };
@@ -283,7 +291,7 @@ impl CompactionTask {
                     last = now;
                 }
                 Err(error) => {
-                    not_before = Moment::now() + SNAPSHOT_RETRY_PAUSE;
+                    retry_at = Moment::now() + SNAPSHOT_RETRY_PAUSE;
                     tracing::warn!(%error, "cannot build a snapshot; the log keeps growing until a snapshot succeeds");
                 }
             }
@@ -322,12 +330,13 @@ impl CompactionTask {
     }
 
     async fn is_due(&self, last: SnapshotPoint, member_needs_log: bool) -> bool {
-        // Due whatever the policy says: members may need the snapshot in place of purged entries.
+        // A corrupt snapshot is replaced whatever the policy says: members may need it in place of purged entries.
         if self.snapshots.is_current_corrupt() {
             return true;
         }
         let now = self.applied_point();
         let is_due = self.policy.enabled && now.index > last.index && self.policy.threshold_is_reached(last, now, 1);
+        // Postponed for a member that catches up: until the snapshot is overdue, and then while the disk has space.
         if is_due && member_needs_log && (!self.is_overdue(last) || self.has_disk_space(now.bytes - last.bytes).await) {
             reached!("snapshot/log-kept");
             return false;
@@ -357,7 +366,8 @@ impl CompactionTask {
             || (!member_needs_log && self.holds_stale_bytes(bytes_min).await)
     }
 
-    /// Whether the last snapshot pins much disk space that the state machine has freed. Checked only periodically.
+    /// Whether the last snapshot pins much disk space that the state machine has freed. Checked only periodically:
+    /// `reviewed` is the time of the last check.
     async fn pins_freed_space(&self, reviewed: &mut Moment) -> bool {
         if !self.policy.enabled || Moment::now().since(*reviewed) < SNAPSHOT_REVIEW_PERIOD {
             return false;
@@ -441,7 +451,8 @@ impl CompactionTask {
         if durable(&*self.state_machine) < Some(index) {
             let state_machine = self.state_machine.clone();
             match crate::work::spawn_blocking(move || state_machine.flush()).await.ok()? {
-                // If even a flush makes nothing durable, the state machine has no files.
+                // If even a flush makes nothing durable, the state machine has no files, and restarts from the
+                // snapshot.
                 Ok(()) => return durable(&*self.state_machine).or(Some(index)),
                 Err(error) => tracing::error!(%error, "cannot flush the state machine to disk; the log is not purged"),
             }
@@ -465,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_is_due_after_so_many_entries_or_bytes_whichever_comes_first() {
+    fn snapshot_is_due_at_entry_or_byte_threshold() {
         let policy = SnapshotPolicy { log_bytes_max: 1000, ..POLICY };
         let from = SnapshotPoint { index: 50, bytes: 300, ..SnapshotPoint::default() };
         let is_due = |entries, bytes, factor| {
@@ -477,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn as_many_entries_are_kept_as_configured_unless_they_are_large() {
+    fn log_retention_is_capped_by_bytes() {
         let policy = SnapshotPolicy { retained_log_entries: 5000, ..POLICY };
         let from = SnapshotPoint { index: 50, bytes: 300, ..SnapshotPoint::default() };
         let kept = |bytes_each: u64| {
@@ -488,7 +499,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_a_member_keeps_from_being_purged_for_long_is_purged_all_the_same() {
+    fn purge_is_forced_when_lagging_member_blocks_it_too_long() {
         let mut purging = PurgeProgress::default();
         let mut next = |number: u64, purged: u64| {
             let overdue = purging.overdue(purged, point(number), &POLICY);
@@ -499,7 +510,7 @@ mod tests {
         for number in 1..100 {
             assert_eq!(next(number, point(number - 1).index), None);
         }
-        // One member never gets all of these entries.
+        // A lagging member now blocks purging beyond snapshot 98.
         let stuck = point(98).index;
         let (number, upto) = (100..200).find_map(|number| Some((number, next(number, stuck)?))).unwrap();
         assert!(number >= 99 + HELD_LOG_FACTOR, "a member that has just got a snapshot lags too");

@@ -1,8 +1,9 @@
 //! Detects a leader whose log conflicts with what is committed here.
 //!
 //! Committed entries never change, so openraft assumes that it already has every entry that a leader sends up to the
-//! commit index. But a leader can lack committed entries, if it was elected by nodes that lost them to a power failure
-//! under `MemFirst`, or to a disk rollback:
+//! commit index. But a leader can lack committed entries, if it was elected by nodes that lost them to a disk rollback,
+//! or to a power failure under the persistence strategy `MemFirst`, which acknowledges entries before the fsync. Below,
+//! each entry is (term,index):
 //!
 //! ```text
 //! committed here      (3,12) (3,13) (3,14)
@@ -11,7 +12,7 @@
 //! ```
 //!
 //! The node stops, and must stay stopped even if a supervisor restarts it. Once the leader has purged (5,14), it sends
-//! a snapshot that shows no conflict, and that would replace the only copy of the lost entries.
+//! a snapshot instead. The snapshot shows no conflict, and would replace the only copy of the lost entries.
 
 use std::cmp::Ordering;
 
@@ -31,9 +32,10 @@ pub(crate) fn conflicts(committed: LogPosition, entry: LogPosition) -> bool {
 /// entry.
 pub(crate) fn find_conflicting_entry(
     committed: LogPosition,
-    mut leaders: impl Iterator<Item = LogPosition>,
+    mut leader_entries: impl Iterator<Item = LogPosition>,
 ) -> Option<StorageError> {
-    let leaders = leaders.find(|entry| conflicts(committed, *entry))?;
+    // `LostByOthers` says that other members have lost committed entries. `leaders` is the leader's conflicting entry.
+    let leaders = leader_entries.find(|entry| conflicts(committed, *entry))?;
     Some(StorageError::LostByOthers { committed, leaders })
 }
 
@@ -42,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn logs_agree_as_long_as_terms_ascend_through_the_committed_entry() {
+    fn entry_conflicts_if_term_is_inconsistent_with_committed_entry() {
         let at = |term: u64, index: u64| LogPosition { term: term.into(), index: index.into() };
         for entry in [at(1, 2), at(3, 13), at(3, 14), at(3, 15), at(5, 15)] {
             assert!(!conflicts(at(3, 14), entry), "{entry:?}");

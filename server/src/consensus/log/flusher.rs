@@ -1,4 +1,6 @@
-//! Fsyncs the log under `MemFirst`, according to the flush policy, on its own thread so that the writer does not wait.
+//! Fsyncs the log under the persistence strategy `MemFirst`, which acknowledges entries before the fsync. An fsync is
+//! due after a number of entries or after an interval, whichever comes first. The flusher has its own thread, so that
+//! the log's writer thread does not wait.
 //!
 //! The flusher does not decide what is acknowledged. It only bounds the time in which a power failure could lose
 //! acknowledged entries. Votes, the identity, membership entries and truncations do not wait for it: the writer fsyncs
@@ -28,7 +30,9 @@ pub(super) struct Flusher {
 struct Shared {
     unsynced: Mutex<Unsynced>,
     changed: Notify,
+    /// An fsync is due once this many entries are unsynced.
     entries: u64,
+    /// An fsync is due once the oldest unsynced write is this old.
     interval: Duration,
 }
 
@@ -42,7 +46,8 @@ struct Unsynced {
 }
 
 impl Flusher {
-    /// Starts the thread. The first failed fsync is sent to `disk_error`, after which nothing is acknowledged.
+    /// Starts the thread. The first failed fsync is sent to `disk_error`, after which nothing is acknowledged. `guard`
+    /// turns a panic of the thread into a fatal error of the node.
     pub(super) fn start(
         engine: Arc<dyn StorageEngine>,
         disk_error: DiskErrorSender,
@@ -54,6 +59,7 @@ impl Flusher {
         let thread_shared = shared.clone();
         let run = async move {
             while thread_shared.wait_until_due().await {
+                // A test can inject a panic here.
                 guard.fault_point();
                 if let Err(error) = engine.sync() {
                     tracing::error!(%error, "cannot sync the log to disk; the node no longer acknowledges writes");
@@ -73,9 +79,9 @@ impl Flusher {
     pub(super) fn record_unsynced(&self, entries: u64) {
         let mut unsynced = self.shared.unsynced.lock();
         unsynced.entries = unsynced.entries.saturating_add(entries);
-        let is_oldest = unsynced.since.is_none();
+        let is_first_unsynced = unsynced.since.is_none();
         unsynced.since.get_or_insert_with(Instant::now);
-        if is_oldest || unsynced.entries >= self.shared.entries {
+        if is_first_unsynced || unsynced.entries >= self.shared.entries {
             self.shared.changed.notify_one();
         }
     }
@@ -93,22 +99,22 @@ impl Shared {
     /// write is pending.
     async fn wait_until_due(&self) -> bool {
         loop {
-            let due = {
+            let deadline = {
                 let mut unsynced = self.unsynced.lock();
-                let due = unsynced.since.map(|since| since + self.interval);
+                let deadline = unsynced.since.map(|since| since + self.interval);
                 let is_due = unsynced.stopping || unsynced.entries >= self.entries;
-                match due {
-                    Some(due) if is_due || due <= Instant::now() => {
+                match deadline {
+                    Some(deadline) if is_due || deadline <= Instant::now() => {
                         *unsynced = Unsynced { stopping: unsynced.stopping, ..Unsynced::default() };
                         return true;
                     }
                     None if unsynced.stopping => return false,
-                    due => due,
+                    deadline => deadline,
                 }
             };
             let changed = self.changed.notified();
-            match due {
-                Some(due) => drop(timeout(due.saturating_duration_since(Instant::now()), changed).await),
+            match deadline {
+                Some(deadline) => drop(timeout(deadline.saturating_duration_since(Instant::now()), changed).await),
                 None => changed.await,
             }
         }

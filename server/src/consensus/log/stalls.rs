@@ -22,10 +22,12 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Detects a hung disk or state machine on this node. Clones share the state.
 #[derive(Clone)]
 pub(crate) struct StallMonitor {
+    /// How far the state machine has applied the log.
     applied: watch::Receiver<Applied>,
+    /// The last log entry on this node's disk.
     durable: watch::Receiver<Option<LogPosition>>,
     writes: Arc<Mutex<WriteTimes>>,
-    /// The index of the last entry that was found to hang.
+    /// The index of the last entry that the state machine did not apply within `LOG_STALL_MAX`.
     hung: Arc<Mutex<Option<u64>>>,
 }
 
@@ -55,7 +57,7 @@ impl StallMonitor {
     /// Runs until the log is closed.
     pub(crate) async fn run(self, raft: Raft) {
         // Time is counted in check intervals, so that a pause of the whole process does not count.
-        let (mut last, mut waited, mut disk_was_hung) = (None, Duration::ZERO, false);
+        let (mut previously_pending, mut waited, mut disk_was_hung) = (None, Duration::ZERO, false);
         while self.durable.has_changed().is_ok() {
             let disk_is_hung = self.writes.lock().pending_write_duration() >= LOG_STALL_MAX;
             if disk_is_hung && !disk_was_hung {
@@ -68,9 +70,10 @@ impl StallMonitor {
             disk_was_hung = disk_is_hung;
 
             let committed = raft.metrics().borrow_watched().local_committed.as_ref().map_or(0, |id| id.index());
+            // The next entry to apply, if it is committed and on disk, so that only the state machine can delay it.
             let pending = Some(self.applied_index() + 1).filter(|next| *next <= committed.min(self.durable_index()));
-            waited = if pending == last { waited + CHECK_INTERVAL } else { Duration::ZERO };
-            last = pending;
+            waited = if pending == previously_pending { waited + CHECK_INTERVAL } else { Duration::ZERO };
+            previously_pending = pending;
             if let Some(index) = pending.filter(|_| waited >= LOG_STALL_MAX) {
                 let is_new = self.hung.lock().replace(index) != Some(index);
                 if let Some(problem) = self.apply_problem().filter(|_| is_new) {

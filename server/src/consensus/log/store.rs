@@ -1,18 +1,19 @@
 //! The Raft log store between openraft and a [`StorageEngine`]: recent entries in memory, and group commit to the disk.
 //!
 //! Appended entries are readable at once. One writer thread takes all queued jobs, writes them with one fsync, and
-//! reports them complete, while the next group accumulates. Under `MemFirst`, the writer fsyncs only data that must
-//! survive a power failure: see [`flusher`](super::flusher). Operations reach the disk in the order in which openraft
+//! reports them complete, while the next group accumulates. The persistence policy `DiskFirst` fsyncs every group.
+//! Under `MemFirst`, the writer fsyncs only data that must survive a power failure, such as votes, and a second thread,
+//! the [`flusher`](super::flusher), fsyncs the rest later. Operations reach the disk in the order in which openraft
 //! requested them. openraft waits for votes and truncations. It does not wait for a purge, since a purge that a crash
 //! undoes is harmless.
 //!
 //! Truncations must be waited for, because durable and committed positions are compared by term and index, and a tail
-//! that is about to be dropped would make both comparisons wrong:
+//! that is about to be dropped would make both comparisons wrong. In this example, entries are written as (term,index):
 //! ```text
-//! on disk (1,5); queued (3,6) .. (3,39), which no quorum has
-//! the leader of term 4: truncate after (1,5), append (2,6) .. (2,20), committed up to (2,10)
-//! without the wait: (3,24) reaches the disk, is "not below (2,10)", and the crash comes now:
-//! (3,6) .. (3,10) are applied at restart as if they were committed
+//! 1. This node has (1,5) on disk. (3,6) .. (3,39) are queued for the writer, and no quorum has them.
+//! 2. The leader of term 4 truncates this log after (1,5), appends (2,6) .. (2,20), and commits up to (2,10).
+//! 3. Without the wait, (3,24) may reach the disk now. Its term is higher, so (2,10) seems to be on disk too.
+//! 4. The node crashes. At restart, it applies (3,6) .. (3,10) as if they were committed.
 //! ```
 
 use std::io;
@@ -46,7 +47,7 @@ use crate::work::Thread;
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 /// Payload bytes of one group commit.
 const GROUP_BYTES_MAX: usize = 8 << 20;
-/// Payload bytes of an entry that may wait in memory until it is applied.
+/// The largest payload that openraft may hold in memory until its entry is applied. A larger one is read again later.
 const PREFETCHED_BYTES_MAX: usize = 8 << 10;
 /// Jobs that may wait for the writer; openraft waits when the queue is full.
 const JOBS_MAX: usize = 1024;
@@ -55,6 +56,7 @@ const JOBS_MAX: usize = 1024;
 #[derive(Clone)]
 pub(crate) struct Log {
     shared: Arc<Shared>,
+    /// How long the writes take, for timeouts and for the detection of a hung disk.
     pub(crate) write_times: Arc<Mutex<WriteTimes>>,
 }
 
@@ -62,8 +64,8 @@ struct Shared {
     engine: Arc<dyn StorageEngine>,
     recent: RwLock<RecentEntries>,
     vote: Mutex<Option<RaftVote>>,
-    /// The commit position, which is written with the next group commit. If this position is lost, a restarted node
-    /// only has to wait a little longer.
+    /// The commit position, which is written with the next group commit. If a crash loses this position, the restarted
+    /// node only applies those entries later, once a leader has told it that they are committed.
     committed: Mutex<Option<LogPosition>>,
     jobs: mpsc::Sender<WriteJob>,
     durable: watch::Receiver<Option<LogPosition>>,
@@ -95,6 +97,7 @@ impl Log {
         let flusher = match persistence {
             Persistence::DiskFirst => None,
             Persistence::MemFirst { entries, interval } => {
+                // While the thread holds this guard, a panic in the thread becomes a fatal error of the node.
                 let guard = poison.guard_thread("the log sync thread");
                 Some(Flusher::start(engine.clone(), disk_error.clone(), entries, interval, guard)?)
             }
@@ -395,6 +398,7 @@ impl Writer {
         let mut committed = None;
         while !stopping {
             let Some(first) = queue.recv().await else { break };
+            // A test can inject a panic here.
             guard.fault_point();
             let mut group = Group::default();
             let mut next = Some(first);
@@ -548,6 +552,7 @@ mod tests {
         flushed.await.unwrap()
     }
 
+    /// The (term, index) of each entry.
     fn indexes(entries: &[Entry]) -> Vec<(u64, u64)> {
         entries.iter().map(|entry| (**entry.log_id.committed_leader_id(), entry.log_id.index())).collect()
     }
@@ -567,7 +572,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_read_across_the_disk_and_the_window_has_no_hole() {
+    async fn read_spanning_disk_and_memory_has_no_gap() {
         let engine = Arc::new(MemoryStorageEngine::default());
         let mut log = start(&engine);
         append(&mut log, (0..5).map(|index| blank(1, index)).collect()).await.unwrap();
@@ -579,7 +584,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn large_entries_wait_in_the_log_until_they_are_applied() {
+    async fn large_payloads_are_loaded_on_apply_not_prefetched() {
         let mut log = start(&Arc::default());
         let batch = |bytes| Batch::encode(StoreTime::default(), [Bytes::from(vec![7; bytes])].iter());
         let entry = |index, bytes| Entry { payload: Payload::Normal(batch(bytes)), ..blank(1, index) };
@@ -611,7 +616,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_truncation_is_seen_at_once_and_what_follows_replaces_it() {
+    async fn truncation_is_visible_immediately_and_survives_restart() {
         let engine = Arc::new(MemoryStorageEngine::default());
         let mut log = start(&engine);
         append(&mut log, (0..10).map(|index| blank(1, index)).collect()).await.unwrap();
@@ -624,7 +629,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_committed_position_never_runs_ahead_of_the_log() {
+    async fn saved_commit_index_never_exceeds_last_log_index() {
         let engine = Arc::new(MemoryStorageEngine::default());
         let mut log = start(&engine);
         log.save_committed(Some(LogId::new_term_index(2, 7))).await.unwrap();
@@ -648,9 +653,9 @@ mod tests {
     }
 
     /// An engine whose writes block until the test allows each of them.
-    struct Gated(MemoryStorageEngine, Mutex<std::sync::mpsc::Receiver<()>>);
+    struct GatedEngine(MemoryStorageEngine, Mutex<std::sync::mpsc::Receiver<()>>);
 
-    impl StorageEngine for Gated {
+    impl StorageEngine for GatedEngine {
         fn state(&self) -> Result<StorageState, StorageError> {
             self.0.state()
         }
@@ -667,9 +672,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn truncating_waits_until_the_tail_is_gone_from_the_disk() {
+    async fn truncate_waits_until_durable() {
         let (allow, allowed) = std::sync::mpsc::sync_channel(8);
-        let engine = Arc::new(Gated(MemoryStorageEngine::default(), Mutex::new(allowed)));
+        let engine = Arc::new(GatedEngine(MemoryStorageEngine::default(), Mutex::new(allowed)));
         let mut log = start_as(engine.clone(), Persistence::DiskFirst);
         allow.send(()).unwrap();
         append(&mut log, (0..6).map(|index| blank(1, index)).collect()).await.unwrap();
@@ -685,9 +690,9 @@ mod tests {
 
     /// Records the durability of each write, and `None` for each sync.
     #[derive(Default)]
-    struct Recorded(MemoryStorageEngine, Mutex<Vec<Option<Durability>>>);
+    struct RecordingEngine(MemoryStorageEngine, Mutex<Vec<Option<Durability>>>);
 
-    impl StorageEngine for Recorded {
+    impl StorageEngine for RecordingEngine {
         fn state(&self) -> Result<StorageState, StorageError> {
             self.0.state()
         }
@@ -710,11 +715,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn mem_first_syncs_by_the_policy_and_what_must_never_be_lost_at_once() {
+    async fn mem_first_batches_syncs_but_fsyncs_votes_and_membership() {
         const FSYNC: Option<Durability> = Some(Durability::Fsync);
         const WRITTEN: Option<Durability> = Some(Durability::OperatingSystem);
         const SYNCED: Option<Durability> = None;
-        let engine = Arc::new(Recorded::default());
+        let engine = Arc::new(RecordingEngine::default());
         let persistence = Persistence::MemFirst { entries: 3, interval: Duration::from_secs(3600) };
         let mut log = start_as(engine.clone(), persistence);
         log.save_vote(&RaftVote::new(1, 1)).await.unwrap();
@@ -724,15 +729,15 @@ mod tests {
         assert_eq!(*log.watch_durable_position().borrow(), Some(LogPosition { term: 1.into(), index: 2.into() }));
         assert_eq!(*engine.1.lock(), [FSYNC, FSYNC, WRITTEN, WRITTEN]);
         append(&mut log, vec![blank(1, 3)]).await.unwrap();
-        has_synced(&engine).await;
+        wait_for_sync(&engine).await;
         append(&mut log, vec![membership(4)]).await.unwrap();
         append(&mut log, vec![blank(1, 5)]).await.unwrap();
         log.stop().await;
-        // The last write is the empty group that `stop` causes.
+        // The last write is the empty group commit that `stop` causes.
         assert_eq!(engine.1.lock()[4..], [WRITTEN, SYNCED, FSYNC, WRITTEN, WRITTEN, SYNCED]);
     }
 
-    async fn has_synced(engine: &Recorded) {
+    async fn wait_for_sync(engine: &RecordingEngine) {
         let start = Instant::now();
         while !engine.1.lock().contains(&None) {
             assert!(start.elapsed() < Duration::from_secs(60), "never synced");
@@ -742,10 +747,10 @@ mod tests {
 
     #[tokio::test]
     async fn mem_first_syncs_after_the_interval() {
-        let engine = Arc::new(Recorded::default());
+        let engine = Arc::new(RecordingEngine::default());
         let persistence = Persistence::MemFirst { entries: u64::MAX, interval: Duration::from_millis(1) };
         let mut log = start_as(engine.clone(), persistence);
         append(&mut log, vec![blank(1, 0)]).await.unwrap();
-        has_synced(&engine).await;
+        wait_for_sync(&engine).await;
     }
 }

@@ -11,8 +11,8 @@ pub(super) const READ_BYTES_MAX: usize = 1 << 20;
 /// Bytes of entries that are cached. Older entries are read from disk, but a follower that keeps up needs none of them,
 /// and every server uses this memory all the time.
 const WINDOW_BYTES: usize = 4 << 20;
-/// The higher limit that applies while the cache holds no more entries than may be in flight, since all of those
-/// entries are still needed.
+/// The higher limit that applies while the cache holds at most `ENTRIES_IN_FLIGHT_MAX` entries. So many entries may be
+/// proposed but not yet applied, and all of them are then still needed.
 const WINDOW_BYTES_MAX: usize = 16 << 20;
 
 /// The most recent entries, and the bounds of the log.
@@ -76,8 +76,8 @@ impl RecentEntries {
 
     /// Drops every entry after `last`.
     pub(super) fn truncate_after(&mut self, last: Option<LogPosition>) {
-        let keep_until = last.map_or(0, |last| last.index.get() + 1);
-        while self.entries.back().is_some_and(|(entry, _)| entry.log_id.index() >= keep_until) {
+        let first_dropped = last.map_or(0, |last| last.index.get() + 1);
+        while self.entries.back().is_some_and(|(entry, _)| entry.log_id.index() >= first_dropped) {
             if let Some((_, bytes)) = self.entries.pop_back() {
                 self.bytes -= bytes;
             }
@@ -107,7 +107,7 @@ mod tests {
     use crate::consensus::types::{LogId, Payload};
 
     #[test]
-    fn the_window_is_small_but_holds_what_may_be_in_flight() {
+    fn trim_bounds_window_size_but_keeps_in_flight_entries() {
         for (entry_bytes, kept) in [(WINDOW_BYTES / 100, 100), (1 << 19, ENTRIES_IN_FLIGHT_MAX), (4 << 20, 4)] {
             let mut window = RecentEntries::default();
             for index in 0..200 {

@@ -11,7 +11,7 @@ pub(crate) struct WriteTimes {
     pub(super) began: Option<Moment>,
     /// How long the last write took.
     pub(crate) last: Duration,
-    /// The last vote that this process has stored.
+    /// The timing of the last write of this node's Raft vote; `None` if this process has stored no vote.
     pub(crate) vote: Option<StoredVote>,
 }
 
@@ -21,7 +21,7 @@ impl WriteTimes {
         self.began.map_or(Duration::ZERO, |began| Moment::now().since(began))
     }
 
-    /// Returns how long the write took.
+    /// Ends the write in progress, and returns how long it took.
     pub(super) fn end_write(&mut self) -> Duration {
         (self.last, self.began) = (self.pending_write_duration(), None);
         self.last

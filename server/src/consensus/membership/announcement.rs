@@ -1,4 +1,5 @@
-//! Verifies what a node announces in a hello request: that it has moved, or that it asks to join.
+//! Verifies what a node announces in a hello request: that it has *moved* (restarted at a new address), or that it asks
+//! to join. A seeming move may come from a *clone*, a second process on a copy of the member's data directory.
 
 use d_engine_common::reached;
 use d_engine_proto::v1;
@@ -11,7 +12,7 @@ use crate::config::EtcdMemberInfo;
 use crate::consensus::peers::RateLimitedWarning;
 use crate::consensus::types::Member;
 
-/// The advice for a move that too few other voters can confirm.
+/// The advice for a member that has moved while the cluster has no leader that could record the new address.
 pub(crate) const MOVE_WITHOUT_QUORUM: &str = "start the other members; or, only if the process at the old address is \
     stopped for good, restart the running members with the new address in cluster.initial_cluster (--initial-cluster): \
     if that process runs again, there can be two leaders";
@@ -31,14 +32,19 @@ impl Announcement {
     pub(crate) fn from_hello(request: v1::HelloRequest) -> Option<Self> {
         let (route, addresses) = (request.route?, request.addresses?);
         let own = request.initial_cluster.into_iter().find(|member| member.id == route.from)?;
+        // In `initial_cluster`, `joining` asks to be added and then promoted, and `learner` alone asks to stay a
+        // learner.
         let joins_as_voter = (own.joining || own.learner).then_some(own.joining);
         Some(Self { id: route.from, incarnation: route.from_incarnation, addresses, joins_as_voter })
     }
 }
 
 impl MembershipTask {
-    /// Verifies an announcement, and returns it if the membership has to record it. Uses a member's new address at once
-    /// if this node may accept the move on its own, because a leader may need that address to reach a quorum.
+    /// Verifies an announcement, and returns it if this node leads and has to record it in the membership.
+    ///
+    /// Electing a leader or reaching a quorum may need a moved member's new address. So this node uses that address at
+    /// once, without the leader, if its own `initial_cluster` lists the address, or if the two nodes are the only
+    /// voters.
     pub(super) async fn verify_announcement(
         &self,
         announced: Announcement,
@@ -61,8 +67,8 @@ impl MembershipTask {
         if moved.is_none() && !asks_to_join && !is_first_start {
             return None;
         }
-        // The announcement counts only if that same node responds at the address. This hello announces nothing in turn,
-        // or two members that have both moved would exchange hellos forever.
+        // The announcement counts only if that same node responds at the address. The probe is a hello that announces
+        // no addresses, or two members that have both moved would exchange hellos forever.
         let address = &announced.addresses.peer;
         let hello = self.peers.probe_address(announced.id, address).await.and_then(|hello| {
             let is_sender = (hello.node_id, hello.incarnation) == (announced.id, announced.incarnation);
@@ -81,7 +87,9 @@ impl MembershipTask {
         }
         let hello = hello.ok()?;
         let is_left_behind = self.peers.addresses.current().is_stale_copy_at_old_address(address, &hello);
-        // `is_left_behind`: the process is a stale copy that kept running at the member's old address after a move.
+        // `is_left_behind`: the process is a stale copy that kept running at the member's old address after a move. It
+        // is rejected, unless the move is unfinished: a voter that moves is demoted, and may return to its old address
+        // until it is promoted again.
         if is_left_behind
             && !may_return_to_former_address(&self.raft.metrics().borrow_watched().membership_config, announced.id)
         {
@@ -95,15 +103,17 @@ impl MembershipTask {
             return None;
         }
         if let Some(member) = moved {
-            let before = self.peers.address_of(announced.id, member);
-            if before != *address {
-                let hello_at_old_address = self.peers.probe_address(announced.id, &before).await;
+            let old_address = self.peers.address_of(announced.id, member);
+            if old_address != *address {
+                let hello_at_old_address = self.peers.probe_address(announced.id, &old_address).await;
                 let is_member = |other: &v1::HelloResponse| {
                     (other.node_id, other.incarnation) == (announced.id, announced.incarnation)
                 };
+                // `process` is a random ID drawn at startup. Another process at the old address means that this is a
+                // clone.
                 if hello_at_old_address.is_ok_and(|other| is_member(&other) && other.process != hello.process) {
                     reached!("clone/introduces-itself");
-                    tracing::warn!(member = announced.id, at = before, copy = address, "{CLONE_FOUND}");
+                    tracing::warn!(member = announced.id, at = old_address, copy = address, "{CLONE_FOUND}");
                     return None;
                 }
                 let is_accepted = !is_left_behind && self.peers.accept_new_address(announced.id, member, address);
@@ -113,14 +123,15 @@ impl MembershipTask {
                     reached!("membership/move-without-leader");
                     tracing::warn!(
                         member = announced.id,
-                        from = before,
+                        from = old_address,
                         to = address,
                         "a member reports a new address, but it could be a copy: {MOVE_WITHOUT_QUORUM}"
                     );
                 }
             }
         } else if hello.was_added && !is_first_start {
-            // The node was removed and is still running for a moment. Its request must not add it again.
+            // The node's own log says that it was a member, so it was removed and is still running for a moment. Its
+            // request must not add it again.
             return None;
         } else if let Err(unfit) = self.check_compatibility(address, &hello) {
             tracing::warn!(node = announced.id, %unfit, "rejected a node's request to join");
@@ -130,14 +141,15 @@ impl MembershipTask {
     }
 }
 
-/// Whether the member was added before it started, at this peer address: see `placement`.
+/// Whether an operator added the member at this peer address, and no node has started as that member yet.
 pub(super) fn is_unstarted_member_at(member: &Member, addresses: &v1::Addresses) -> bool {
     !member.has_started() && member.peer_address == addresses.peer
 }
 
 /// The member's record, updated with the addresses that the member announces.
 pub(super) fn with_addresses(member: &Member, addresses: v1::Addresses) -> Member {
-    // A member that still announces the peer address that an operator has replaced keeps the new address.
+    // In etcd mode, `application_address` holds an `EtcdMemberInfo`. Its `moved_from` is the peer address that an
+    // operator has replaced. A member that still announces that address keeps the operator's new address.
     if let (Some(recorded), Some(own)) =
         (EtcdMemberInfo::parse(&member.application_address), EtcdMemberInfo::parse(&addresses.application))
         && recorded.moved_from == Some(addresses.peer.as_str())

@@ -8,10 +8,18 @@
 //! Members that are marked as joining are asked too: they may have joined long ago, and have the data that the founder
 //! has lost. But they may also be started only once the cluster runs, so the founder waits for them only briefly.
 //!
-//! A restarted node sends hellos too, to learn whether the cluster still knows its data directory, and whether another
-//! process runs on a clone of it (`peers::identity`). Hellos are also sent by a node that waits to be added, and by a
-//! member that hears from no leader or leads without a quorum: that member may have been removed or replaced, or
-//! addresses may have changed (`membership::manager`). `handshake` interprets the responses.
+//! A restarted node sends hellos too, to learn whether the cluster still knows its data directory, and whether a
+//! *clone* runs: another process on a copy of that directory. Hellos are also sent by a node that waits to be added,
+//! and by an *isolated* member, which hears from no leader or leads without a quorum. That member may have been removed
+//! or replaced, or members may have *moved* to new addresses.
+//!
+//! Hellos are sent in rounds. After each round, `next_step` returns one of these steps:
+//!
+//! - `Confirm`: all members have responded, and the membership records this node's addresses. The hellos pause.
+//! - `Announce`: this node is a member, but the membership records other addresses for it. It tells the leader.
+//! - `Retry`: this node is a member, and asks again the members that have not responded.
+//! - `FormCluster`: this node is the founder, and all initial members have responded without data.
+//! - `Wait`: this node is not a member, and waits for the initial members, the founder or a leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -52,7 +60,7 @@ const ROUNDS_PER_REPORT: u32 = 50;
 /// and much longer if the hellos time out.
 const JOINING_ROUNDS: u32 = 30;
 /// The number of rounds, about a second, after which a node that is still *confined* logs a warning. A confined node
-/// may be a clone, so it stays out of the cluster that its log records.
+/// may be a clone, so it contacts only the addresses in its configuration, and not the cluster that its log records.
 const CONFINED_ROUNDS: u32 = 3;
 
 const CONFINED: &str = "this node may be a copy, and stays out of the cluster in its data: its configuration has the \
@@ -77,14 +85,18 @@ pub(crate) struct Bootstrap {
     pub(crate) timings: Timings,
     /// Whether this node has checked for a running clone of its data directory since it started, and found none.
     pub(crate) has_no_clone: watch::Sender<bool>,
-    /// The route of the first message from a cluster whose member at this node's address has another data directory.
+    /// The route of the first message that was addressed to this node's predecessor: a member at the same address, with
+    /// another data directory. It shows that a cluster exists already.
     pub(crate) misdirected_route: OnceLock<v1::Route>,
-    /// The incarnations from which this data directory was recovered, as by `--force-new-cluster`: see `forced`.
+    /// The incarnations of the data directories from which this one was recovered, as by `--force-new-cluster`. The
+    /// members of those old clusters stop when they find their peer's incarnation in this list.
     pub(crate) former_incarnations: Vec<u64>,
+    /// Records on disk why this node must stay stopped, even if its supervisor restarts it.
     pub(crate) stop_record: StopRecord,
     /// The recorded peer address, while this process responds there and not at its configured address.
     pub(crate) retained_peer_address: Mutex<Option<String>>,
     pub(crate) address_warning: RateLimitedWarning,
+    /// The state of self-replacement, in which an empty node (the *successor*) replaces the member that has its ID.
     pub(crate) self_replacement: Arc<SelfReplacement>,
     /// Why this node was not a member after the last round of hellos in which it had to wait.
     pub(crate) waiting: Mutex<Option<String>>,
@@ -103,12 +115,15 @@ pub(super) const CLONE_FOUND: &str = "two processes use this member's data direc
                                      the member's known address remains the member; stop the copy";
 
 impl Bootstrap {
+    /// Builds the response to a hello from the sender in `route`.
     pub(crate) fn answer_hello(&self, raft: &Raft, leadership: &Leadership, route: &v1::Route) -> v1::HelloResponse {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         let (effective, committed) = (&metrics.membership_config, &metrics.committed_membership_config);
         let of_sender = |member: &Member| member.incarnation == route.from_incarnation;
-        // A leader without a quorum may have been deposed, so it must not stop a node that has joined: see `handshake`.
+        // In `route` and in the response, an ID or incarnation of 0 means "none".
+        // A leader without a quorum may have been deposed. It does not name itself to a node that has joined a cluster,
+        // because that node would trust its outdated membership, and might stop.
         let leader = metrics.current_leader.filter(|_| route.cluster_id == 0 || !leadership.has_lost_quorum());
         let leader = leader.and_then(|id| Some((id, effective.membership().get_node(&id)?)));
         let level = FeatureLevel::advertised();
@@ -130,12 +145,14 @@ impl Bootstrap {
             leader_id: leader.map_or(0, |(id, _)| id),
             leader_address: leader.map_or_else(String::new, |(_, member)| member.peer_address.clone()),
             feature_level: level.number(),
+            // Releases up to 0.4.0 read these four flags instead of `feature_level`.
             applies_plans: level >= FeatureLevel::Etcd,
             knows_users: level >= FeatureLevel::Users,
             knows_bcrypt: level >= FeatureLevel::Bcrypt,
             knows_counters: level >= FeatureLevel::Counters,
             members: committed
                 .nodes()
+                // Only a sender that has no node ID yet needs the member list.
                 .filter(|_| route.from == 0)
                 .map(|(id, member)| v1::InitialMember {
                     id: *id,
@@ -157,11 +174,15 @@ impl Bootstrap {
             state_machine: self.local.state_machine.to_owned(),
             applied_index: Some(metrics.last_applied.as_ref().map_or(0, |id| id.index())),
             unix_time_ms: crate::clock::milliseconds(crate::clock::unix_time()),
+            // The position of this node's latest membership, if this node runs at the address recorded there.
             in_place_at: effective
                 .log_id()
                 .as_ref()
                 .filter(|_| self.is_at_recorded_address(effective, committed))
                 .map(log_id_to_wire),
+            // The sender's committed address. A sender that runs at another address may be a stale copy, and stops.
+            // Empty during a move, such as while the sender still reports an address that an operator has replaced
+            // (`moved_from`).
             committed_address: committed
                 .get_node(&route.from)
                 .filter(|member| {
@@ -208,25 +229,30 @@ impl Bootstrap {
         let mut hellos = HelloResponses::new();
         let mut rounds = 0;
         let mut period = HELLO_PERIOD;
+        // While `Starting`, an incompatible node at a configured address is a configuration error. Once all members
+        // have responded (`Confirmed`), the address may merely have been reassigned.
         let mut stage = HandshakeStage::Starting;
+        // Whether any response or request has shown that a cluster exists already.
         let mut has_met_cluster = false;
         let missing_warning = RateLimitedWarning::default();
         loop {
             let Some(local_membership) = self.local_membership(&raft).await else { return Ok(()) };
             if local_membership.is_member && local_membership.may_be_successor {
-                // A new leader may have discarded the entry that records this node.
+                // This node is replacing a member, and the entry that records it is not committed. A new leader may
+                // have discarded that entry, so all members are asked again.
                 hellos.clear();
             }
             let cluster_id = self.local.cluster_id();
-            let asks_all = hellos.is_empty();
+            let has_asked_all = hellos.is_empty();
             let result = self.send_hellos(&peers, &local_membership, &mut hellos, stage).await;
             if result.is_err()
                 && !guard!("outdated-hellos", local_membership.is_member)
                 && (self.local.cluster_id() != cluster_id
                     || self.local_membership(&raft).await.is_some_and(|now| now.is_member))
             {
-                // This node was added while it waited for a silent member, so the other responses are outdated. It
-                // joins at the leader's first message, before its log has it as a member.
+                // A leader added this node while the round waited for a silent member, so the responses of the round
+                // are outdated. The cluster ID is compared too, because this node gets that ID with the leader's first
+                // message, before its log has it as a member.
                 hellos.clear();
                 continue;
             }
@@ -247,8 +273,9 @@ impl Bootstrap {
             let awaited = missing.keys().filter(|id| awaits_joining || !self.is_joining(**id));
             let step = next_step(self.status(&local_membership), &hellos, awaited.count());
             let is_isolated = local_membership.is_member && self.is_isolated(&leadership);
-            // An isolated node contacts a leader at an unknown address only if it has accepted another member's move.
-            // Otherwise that leader may lead a cluster of clones.
+            // The leader may be at an address that this node's log does not have. An isolated node contacts such a
+            // leader only if it has already accepted another member's move. Otherwise that leader may lead a cluster of
+            // clones.
             let has_missed_move = is_isolated && peers.addresses.current().has_unrecorded_moves();
             if step == NextStep::Announce || has_missed_move {
                 self.announce_to_leader(&peers, &local_membership, &hellos).await;
@@ -276,7 +303,7 @@ impl Bootstrap {
                     // A member that is down must not keep this node from asking the others again.
                     if period == HELLO_PERIOD_MAX && is_isolated {
                         hellos.clear();
-                        if asks_all && missing_warning.is_due() {
+                        if has_asked_all && missing_warning.is_due() {
                             tracing::warn!("{ISOLATED}{}", describe_missing(&missing));
                         }
                     }
@@ -311,14 +338,15 @@ impl Bootstrap {
     /// Whether this node may treat the empty initial members as a new cluster.
     async fn may_form_cluster(&self) -> bool {
         let Some(file) = self.new_cluster_file.clone() else {
+            // A node that has asked for a self-replacement knows that its cluster exists.
             return guard!("empty-majority", !self.self_replacement.was_ever_requested());
         };
         crate::work::spawn_blocking(move || guard!("existing-cluster", file.exists())).await.unwrap_or(false)
     }
 
-    /// The first member of an etcd cluster often lists only itself permanently, so it has no member to ask after it has
-    /// lost its data. So before a member with an etcd name forms a cluster alone, it waits for requests from any former
-    /// peers.
+    /// In etcd deployments, the first member often keeps an `initial_cluster` that lists only itself, so it has no
+    /// member to ask after it has lost its data. So before a node in etcd mode forms a cluster alone, it waits for
+    /// requests from any former peers. Fails if such a request shows that this node has lost its data directory.
     async fn listen_for_former_cluster(&self) -> Result<(), MembershipRefused> {
         if self.initial_cluster.len() > 1 || EtcdMemberInfo::parse(&self.application_address).is_none() {
             return Ok(());
@@ -370,6 +398,7 @@ impl Bootstrap {
                 .to_owned(),
         };
         reason.push_str(&describe_missing(missing));
+        // An `incarnation_to_replace` of 0: this node is not asking to replace an earlier incarnation.
         if round % ROUNDS_PER_REPORT == ROUNDS_PER_REPORT - 1 && self.self_replacement.incarnation_to_replace() == 0 {
             if all_are_empty && (is_joining || self.new_cluster_file.is_some()) {
                 tracing::warn!("{reason}");
@@ -380,9 +409,10 @@ impl Bootstrap {
         *self.waiting.lock() = Some(reason);
     }
 
-    /// Checks for another process on a clone of this node's data directory: see `peers::identity`. Also finds out
-    /// whether the configured peer address is outdated. In a deployment that came from etcd, it may have been outdated
-    /// for years, because etcd reads that address only at the first start.
+    /// Checks for a clone, by sending a hello to every address that is known for this node. Each process has a random
+    /// ID (`process`), which tells this process from a clone. Also finds out whether the configured peer address is
+    /// outdated. In a deployment that came from etcd, it may have been outdated for years, because etcd reads that
+    /// address only at the first start.
     async fn check_for_clone(
         &self,
         peers: &Peers,
@@ -472,7 +502,7 @@ impl Bootstrap {
             .is_some_and(|(recorded, addresses)| !membership_records_addresses(recorded, &addresses))
     }
 
-    /// Whether this node's configured peer address is `address`.
+    /// Whether `address` is the peer address that this node announces; also true if it announces none.
     pub(super) fn is_own_peer_address(&self, address: &str) -> bool {
         self.addresses().is_none_or(|own| own.peer == address)
     }
@@ -546,6 +576,7 @@ impl Bootstrap {
             stage,
             probes: &probes,
         };
+        // A node that was recovered from a member's data has formed a new cluster, which replaces this node's cluster.
         if round.finds_force_recovered_member() {
             self.stop_record.save(StopReason::ClusterReplaced).await;
             return Err(self.stop_record.report_cluster_replaced(self.local.cluster_id()));
@@ -580,7 +611,7 @@ impl Bootstrap {
                 addresses.entry(*id).or_default().push(peers.address_of(*id, member));
             }
         } else {
-            // The leader may not be in `initial_cluster`.
+            // The leader may not be in `initial_cluster`. A `leader_id` of 0: the hello names no leader.
             let leaders = hellos.values().filter(|hello| hello.leader_id != 0);
             for leader in leaders {
                 addresses.entry(leader.leader_id).or_default().push(leader.leader_address.clone());
@@ -588,7 +619,7 @@ impl Bootstrap {
         }
         for initial in &self.initial_cluster {
             // An initial member that was removed is not waited for. A node that has a log forms no cluster, so it need
-            // not ask the joining members, whose IDs `node::auto_id` may have made up.
+            // not ask the joining members, whose listed IDs may be mere placeholders (`node::auto_id`).
             let awaited = if local_membership.is_member {
                 local_membership.members.contains_key(&initial.id)
             } else {
@@ -739,8 +770,8 @@ fn apply_verdict(
     Ok((round.local_membership.is_member && hello.cluster_id == 0).then_some("it has not joined the cluster yet"))
 }
 
-/// Whether the membership records these addresses of the member, or did until an operator replaced the peer address:
-/// see `placement`.
+/// Whether the membership records these addresses of the member, or did until an operator replaced the peer address. In
+/// etcd mode, `application_address` holds an `EtcdMemberInfo`, whose `moved_from` is the replaced address.
 pub(super) fn membership_records_addresses(member: &Member, addresses: &v1::Addresses) -> bool {
     let is_recorded = member.peer_address == addresses.peer && member.application_address == addresses.application;
     let was_replaced = || {
@@ -751,9 +782,9 @@ pub(super) fn membership_records_addresses(member: &Member, addresses: &v1::Addr
     member.client_address == addresses.client && (is_recorded || was_replaced())
 }
 
-/// Whether a member may return to its former address without the entry that records its move. That is so while a moved
-/// member has not been promoted again, and while a member that was absent when its cluster moved has not reported its
-/// addresses (`cluster_move`).
+/// Whether a member may return to its former address without the entry that records its move. A voter that moves is
+/// demoted, and may return until it is promoted again. A member that was absent when its whole cluster moved has had
+/// its addresses erased, and may return until it reports new ones.
 pub(super) fn may_return_to_former_address(membership: &StoredMembership, id: u32) -> bool {
     let Some(member) = membership.get_node(&id).filter(|member| member.moved_from().is_none()) else { return false };
     let is_learner = membership.get_joint_config().last().is_some_and(|voters| !voters.contains(&id));

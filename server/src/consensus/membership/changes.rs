@@ -1,8 +1,8 @@
 //! The leader's steps for one membership change. The leader adds, promotes, demotes, moves or removes a member.
 //!
 //! Removing a voter takes three log entries: one into joint consensus, one out of it, after which the member is a
-//! learner that is not promotable, and one that removes the learner. If the leader fails in between, the learner
-//! remains, and a retry of the request removes it.
+//! learner that is not *promotable* (promoted automatically once it has caught up), and one that removes the learner.
+//! If the leader fails in between, the learner remains, and a retry of the request removes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,25 +22,27 @@ use crate::consensus::types::{LogId, Member, Types, change_membership};
 use crate::state_machine::are_state_machines_compatible;
 
 impl MembershipTask {
-    /// As [`change_now`](Self::change_now), but retries while too few members respond: a newly elected leader has not
-    /// heard from any member yet.
+    /// As [`change_now`](Self::change_now), but retries while too few voters respond, or the learner to promote does
+    /// not (`behind: None`): a newly elected leader has not heard from any member yet.
     pub(super) async fn change_with_retry(&self, change: &ChangeRequest, force: bool) -> Result<(), ChangeError> {
         let timings = self.transfer.timings;
-        let until = Moment::now() + timings.liveness_timeout();
+        let deadline = Moment::now() + timings.liveness_timeout();
         loop {
             match self.change_now(change.clone(), force).await {
                 Err(ChangeError::QuorumAtRisk { .. } | ChangeError::NotCaughtUp { behind: None, .. })
-                    if Moment::now() < until => {}
+                    if Moment::now() < deadline => {}
                 result => return result,
             }
             tokio::time::sleep(timings.heartbeat).await;
         }
     }
 
-    /// Makes a requested change.
+    /// Makes a requested change. With `force`, the change is made even if too few voters respond for a quorum
+    /// afterwards.
     async fn change_now(&self, request: ChangeRequest, force: bool) -> Result<(), ChangeError> {
         let view = self.leader_view().await.ok_or(ChangeError::NotLeader)?;
-        // During a transfer, openraft would reject the change in a way that leaves its outcome unknown.
+        // The leader lease is suspended during a leadership transfer. openraft would then reject the change in a way
+        // that leaves its outcome unknown.
         if self.leadership.is_lease_suspended(view.vote.leader_id().term) {
             return Err(ChangeError::NotLeader);
         }
@@ -49,13 +51,14 @@ impl MembershipTask {
         if !without!("change-complete") {
             view.check_no_change_in_progress()?;
         }
-        // Without its lease, this node may have a successor that has changed the membership.
+        // Without a valid leader lease, another node may have been elected and have changed the membership.
         if !guard!("change-lease", self.leadership.lease_is_valid()) {
             reached!("membership/change-without-lease");
             return Err(ChangeError::NotLeader);
         }
         let change = match request {
             ChangeRequest::Change(change) => change,
+            // A placement adds a member or changes its address before any node runs at that address.
             ChangeRequest::Placement(placement) => return self.apply_placement(&view, placement).await,
         };
         match change {
@@ -93,6 +96,7 @@ impl MembershipTask {
     /// Checks that a node can join this cluster. It must have no data, or this cluster's data: a leader that was adding
     /// the node may have failed before the addition was committed.
     pub(super) fn check_compatibility(&self, address: &str, hello: &v1::HelloResponse) -> Result<(), ChangeError> {
+        // The version of the application's state machine that all members have agreed to use.
         let agreed = self.state_machine.machine_versions().agreed;
         let reason = match self.bootstrap.local.cluster_id() {
             _ if hello.protocol_version != d_engine_proto::PEER_PROTOCOL_VERSION => {
@@ -106,6 +110,7 @@ impl MembershipTask {
                 "it runs the state machine {:?}, but this cluster runs {:?}: run the same application on every member",
                 hello.state_machine, self.bootstrap.local.state_machine
             ),
+            // A feature level numbers the set of commands that a release can apply.
             _ if reported_feature_level(hello) < self.forwarding.cluster_feature_level().number() => {
                 "it runs an older version that cannot apply this cluster's log: upgrade it first".to_owned()
             }
@@ -113,6 +118,7 @@ impl MembershipTask {
                 "the cluster has agreed on version {agreed} of the machine, but it runs version {}: upgrade it first",
                 hello.machine_version
             ),
+            // A node with the cluster ID 0 belongs to no cluster yet.
             Some(ours) if hello.cluster_id == 0 || hello.cluster_id == ours => return Ok(()),
             _ => format!(
                 "its data belongs to cluster {:016x}: move its data directory aside, and list a member of this cluster \
@@ -159,8 +165,10 @@ impl MembershipTask {
         }
         let voters = view.voters.iter().copied().chain([id]).collect();
         view.check_quorum(&voters, force)?;
-        // If this node has accepted another voter's move that would not remain valid under the new voters, that move
-        // must be recorded first. Otherwise this node would forget the new address and lose the quorum.
+        // This node may have accepted that another member has moved to an address that the log does not record yet.
+        // Unless that address is in this node's configuration, that is allowed only while the two are the only voters.
+        // So the move must be recorded before a third voter is added. Otherwise this node would forget the address and
+        // lose the quorum.
         if !self.peers.addresses.current().accepted_moves_stay_valid_under(std::slice::from_ref(&voters)) {
             return Err(ChangeError::InProgress);
         }
@@ -204,7 +212,7 @@ impl MembershipTask {
         self.commit_change_if(change, precondition).await.map(drop)
     }
 
-    /// As [`commit_change`](Self::commit_change), if the precondition holds. Returns the position of the new membership.
+    /// As [`commit_change`](Self::commit_change), if the precondition holds. Returns the new membership's position.
     pub(super) async fn commit_change_if(
         &self,
         change: ChangeMembers<u32, Member>,
@@ -213,6 +221,7 @@ impl MembershipTask {
         let interrupted = |reason: String| ChangeError::Interrupted { reason };
         let timeout = self.transfer.timings.liveness_timeout();
         let current = *self.raft.metrics().borrow_watched().membership_config.log_id();
+        // A sole voter's leader lease never expires. This change may add a voter, so the lease needs an expiry first.
         self.leadership.limit_sole_voter_lease(current.map(|id| id.index()));
         let position = match change_membership(&self.raft, change, precondition, timeout).await {
             Ok(response) => response.log_id,

@@ -1,8 +1,12 @@
 //! Records the new addresses of all members in one log entry, after the whole cluster has moved.
 //!
-//! A node is *confined* (`peers::confinement`) to the addresses in its configuration while it may be a clone. Confined
-//! nodes that elect a leader have all moved, or are clones whose originals are down. If their log kept the address of
-//! an absent member, they would replicate to that member's original once it returns.
+//! If a node's configuration has none of the member addresses in its log, either the whole cluster has moved, or the
+//! node is a *clone*: it runs on a copy of a member's data directory. It cannot tell which, so it is *confined*: it
+//! contacts only the addresses in its configuration, and stays out of the original cluster.
+//!
+//! A leader that confined nodes elect records their new addresses, and erases the old addresses of members that do not
+//! respond. Otherwise a cluster of clones would replicate to a member of the original cluster, once that member returns
+//! at its old address.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +21,8 @@ use crate::config::EtcdMemberInfo;
 use crate::consensus::types::Member;
 
 impl MembershipTask {
-    /// The records of the other members that this leader has to commit together with its own new address.
+    /// The other members with their new addresses, which this leader has to commit together with its own. Empty unless
+    /// this node is confined. Skips members that were added but have never started.
     pub(super) async fn records_for_cluster_move(&self, view: &LeaderView) -> BTreeMap<u32, Member> {
         if !self.peers.addresses.current().is_confined_as_possible_clone() {
             return BTreeMap::new();
@@ -42,6 +47,8 @@ impl MembershipTask {
                      addresses in cluster.initial_cluster (--initial-cluster), or remove it",
                     member.peer_address
                 );
+                // In etcd mode, `application_address` holds the member's etcd name and client URLs. Only the name is
+                // kept.
                 let etcd_info =
                     EtcdMemberInfo::parse(&member.application_address).map(|EtcdMemberInfo { name, .. }| {
                         EtcdMemberInfo { name, client_urls: Vec::new(), moved_from: None }.to_string()

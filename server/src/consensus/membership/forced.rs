@@ -6,9 +6,9 @@
 //! and reports it in its hello responses. An old member that finds the recovered node at the survivor's address stops.
 //! The old member also stays stopped, because its supervisor may restart it while the recovered node is down.
 //!
-//! A copy that is recovered for a disaster recovery drill must not stop the cluster. So an old member stops only if it
-//! finds the recovered node at the survivor's address, and the recovered node does not start at that address while a
-//! quorum of the old members runs (`node::recovered`).
+//! A copy that is recovered for a disaster recovery drill must not stop the cluster. Two rules ensure that. An old
+//! member stops only if it finds the recovered node at the survivor's address. And the recovered node refuses to start
+//! at that address while a quorum of the old members runs (`node::recovered`).
 
 use std::fs;
 use std::io::{self, Write};
@@ -22,8 +22,9 @@ use crate::storage::layout::FORMER_INCARNATIONS_FILE;
 /// How many successive recoveries a node remembers.
 const FORMER_INCARNATIONS_MAX: usize = 16;
 
-/// A cluster from which a data directory was recovered. Its line in [`FORMER_INCARNATIONS_FILE`] is `cluster ID
-/// SURVIVOR PEER...`, which release 0.6.0 ignores.
+/// A cluster from which a data directory was recovered. [`FORMER_INCARNATIONS_FILE`] has one line for each former
+/// incarnation, in hexadecimal, and one line `cluster ID SURVIVOR_ADDRESS PEER_ADDRESS...` for each former cluster.
+/// Release 0.6.0 ignores the cluster lines.
 pub(crate) struct FormerCluster {
     pub(crate) id: u64,
     pub(crate) survivor_address: String,

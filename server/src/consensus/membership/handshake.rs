@@ -1,6 +1,13 @@
 //! The membership handshake. Interprets a round of hello responses: which responses are accepted, whether this node
 //! must stop, and what it does next. This module is pure: `bootstrap` sends the hello requests and acts on the
 //! decisions.
+//!
+//! A *clone* is a second process on a copy of a member's data directory. It has the member's node ID and incarnation,
+//! and differs only in `process`, a random ID drawn at startup. In a response, 0 means "none" for every ID.
+//!
+//! A response says what the responder knows about this node. `membership` is the log position of the responder's last
+//! committed membership, `is_member` says whether that membership has this node, and `committed_address` is this node's
+//! address in it. `known_incarnation` and `known_address` are the responder's record of this node.
 
 use std::collections::BTreeMap;
 
@@ -24,15 +31,15 @@ pub(super) struct LocalMembership {
     pub(super) is_member: bool,
     /// Whether the membership records this node's configured peer address.
     pub(super) is_at_recorded_address: bool,
-    /// Whether this node may request a self-replacement: the feature is enabled, and the node's log has it neither as a
-    /// voter nor as a committed member. It may be an uncommitted learner, if the leader that began its replacement was
-    /// deposed.
+    /// Whether this node may request a self-replacement, in which an empty node (the *successor*) replaces the member
+    /// that has its ID. The feature must be enabled, and the node's log must have it neither as a voter nor as a
+    /// committed member. It may be an uncommitted learner, if the leader that began its replacement was deposed.
     pub(super) may_be_successor: bool,
 }
 
 impl LocalMembership {
-    /// This node's address in the peer's log, unless that log is outdated. A process at a former address is a clone,
-    /// and no reason for the member to stop.
+    /// This node's address according to the responder's log, unless that log is older than this node's. An outdated
+    /// address is not checked for clones: a process there is itself the clone, and no reason for this node to stop.
     pub(super) fn reported_address<'a>(&self, hello: &'a v1::HelloResponse) -> Option<&'a String> {
         let is_current = hello.membership.map(log_id_from_wire) >= self.position;
         Some(&hello.known_address).filter(|address| is_current && !address.is_empty())
@@ -42,10 +49,10 @@ impl LocalMembership {
 /// The progress of this process's handshake with the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum HandshakeStage {
-    /// An incompatible node at a configured address is a configuration error.
+    /// Some member has not responded yet. An unexpected node at a configured address is a configuration error.
     Starting,
-    /// All other members have confirmed this node once. Since then, an address may have been reassigned to another
-    /// node.
+    /// All other members have responded as expected since this process started. So an unexpected node is no
+    /// configuration error: its address was reassigned later.
     Confirmed,
 }
 
@@ -79,8 +86,8 @@ pub(super) struct HelloRound<'a> {
 pub(super) enum Verdict {
     /// The expected node responds.
     Expected,
-    /// The expected member responds at this address and not at its known address. `Peers::accept_new_address` decides which
-    /// address to use.
+    /// The expected member responds at this address and not at its known address. `Peers::accept_new_address` decides
+    /// which address to use.
     Moved,
     /// The node has the member's ID, but another data directory.
     OtherIncarnation,
@@ -93,13 +100,13 @@ pub(super) enum Verdict {
 /// A node's next step after a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NextStep {
-    /// All members have responded, and the membership records this node's addresses.
+    /// The handshake is complete: all members have responded, and the membership records this node's addresses.
     Confirm,
     /// Announce this node's addresses to all members again: only a member that leads at that moment records them.
     Announce,
     /// Ask the members that have not responded again.
     Retry,
-    /// All initial members are empty, and this node is their founder.
+    /// All initial members are empty, and this node is their *founder*: the initial voter with the lowest ID.
     FormCluster,
     /// Wait for the initial members, for the founder, or for a leader.
     Wait,
@@ -187,7 +194,7 @@ impl HelloRound<'_> {
     }
 
     /// Whether a member's data was recovered into a new cluster, as by `--force-new-cluster`, and the recovered node
-    /// responds at the member's known address: see `forced`.
+    /// responds at the member's known address. This node must then stop, or two clusters would accept writes.
     pub(super) fn finds_force_recovered_member(&self) -> bool {
         self.probes.iter().any(|HelloResult { id, address, response }| {
             let (Ok(hello), Some(member)) = (response, self.local_membership.members.get(id)) else { return false };
@@ -214,7 +221,8 @@ impl HelloRound<'_> {
 
     /// Decides whether this node keeps running although an unexpected node responds at `address`.
     fn tolerate(&self, id: u32, address: &str, mismatch: MembershipRefused) -> Result<Verdict, MembershipRefused> {
-        // In etcd mode, a member lists the others as joining, and that list is usually outdated: see `node::auto_id`.
+        // A member that runs with etcd's flags marks the other entries of its `initial_cluster` as `joining`, and that
+        // list is usually outdated. So such an entry says nothing about which node should respond.
         let is_binding = |listed: &v1::InitialMember| !(listed.joining && self.local_membership.is_member);
         let is_configured =
             self.initial_cluster.iter().any(|it| it.id == id && it.address == address && is_binding(it));
@@ -243,7 +251,7 @@ impl HelloRound<'_> {
         Err(MembershipRefused::OtherStateMachine { peer: id, address: address.to_owned(), ours, theirs })
     }
 
-    /// Checks what the peer's membership says about this node.
+    /// Fails if the peer's membership shows that this node was removed, or has lost its data directory.
     fn check_own_membership(&self, hello: &v1::HelloResponse) -> Result<(), MembershipRefused> {
         let (node_id, cluster_id) = (self.node_id, hello.cluster_id);
         let position = hello.membership.map(log_id_from_wire);
@@ -256,17 +264,18 @@ impl HelloRound<'_> {
             reached!("handshake/removed");
             return Err(MembershipRefused::Removed { node_id, cluster_id });
         }
-        // A peer that lags may still know this node by a directory that was lost and has been removed since.
-        // If a leader has added this node, but its log does not show that yet, all peers that respond may lag.
-        let catches_up = self.cluster_id.is_some() && !self.local_membership.is_member;
-        let is_current = position >= self.newest_membership() && (!catches_up || hello.leader_id == hello.node_id);
+        // A peer that lags may still know this node's ID by an earlier data directory that has been removed since. So
+        // only the newest membership counts. If a leader has added this node, but this node's log does not show that
+        // yet, all followers that respond may lag too, so only the leader's response counts.
+        let is_being_added = self.cluster_id.is_some() && !self.local_membership.is_member;
+        let is_current = position >= self.newest_membership() && (!is_being_added || hello.leader_id == hello.node_id);
         if is_current && hello.known_incarnation != 0 {
             check_incarnation_is_known(node_id, self.incarnation, cluster_id, hello.known_incarnation)?;
         }
         Ok(())
     }
 
-    /// Checks that the member has not moved away and left this process behind as a stale copy: see `peers::identity`.
+    /// Fails if this process is a stale copy: a newer committed membership has this member at another address.
     fn check_own_address(&self, hello: &v1::HelloResponse) -> Result<(), MembershipRefused> {
         let (local, there) = (self.local_membership, &hello.committed_address);
         if let Some(own) = &self.own_address
@@ -326,6 +335,7 @@ impl HelloRound<'_> {
     }
 }
 
+/// Whether node `id` is configured to join an existing cluster instead of forming one.
 fn joins(list: &[v1::InitialMember], id: u32) -> bool {
     list.iter().any(|member| member.id == id && member.joining)
 }

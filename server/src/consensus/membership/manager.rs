@@ -5,15 +5,19 @@
 //!
 //! - finishes a change that an earlier leader left in joint consensus, and steps down if this node is not a voter,
 //! - records the new addresses of members that have moved, and adds empty nodes that ask to join; a voter that has
-//!   moved is a learner until it has caught up (`docs/internals/clones-and-moves.md` says why),
-//! - promotes promotable learners that have caught up,
-//! - replaces a member whose empty successor requests it (`replacement`).
+//!   moved is a learner until it has caught up, because the new process may be a *clone*, which runs on a copy of the
+//!   member's data directory (`docs/internals/clones-and-moves.md`),
+//! - promotes learners that have caught up, if they are marked as `promotable`,
+//! - replaces a member that has lost its data, when an empty node with its ID (the *successor*) requests it.
+//!
+//! A node that has moved, or that wants to join or to replace a member, says so in its hello requests. The node ID,
+//! incarnation and addresses in such a request are its *announcement*.
 //!
 //! A node ID may be reused with another data directory, since a node campaigns only while the membership in its log has
 //! its own incarnation. Without that rule:
 //! ```text
-//! members {3} ── {1,2,3} ── {1,2} ── {1,2,3'}      3' has lost the disk of 3, and replays this log from the beginning
-//!            ╰─ 3' is partitioned here: as the "only voter", it leads and commits beside the leader of {1,2}
+//! The log has the memberships {3}, {1,2,3}, {1,2}, {1,2,3'}. 3' is node 3 with a new disk, and replays that log.
+//! If 3' is partitioned after {3}, it leads as the "only voter", and commits beside the real leader.
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -84,6 +88,7 @@ pub(crate) struct MembershipTask {
     pub(crate) peers: Peers,
     pub(crate) bootstrap: Arc<Bootstrap>,
     pub(crate) leadership: Arc<Leadership>,
+    /// Tracks whether this node's disk was rolled back, and so lacks entries that the node has acknowledged.
     pub(crate) rollback: Arc<RollbackTracker>,
     pub(crate) transfer: LeadershipTransfer,
     pub(crate) forwarding: Arc<Forwarding>,
@@ -93,12 +98,18 @@ pub(crate) struct MembershipTask {
 
 /// A change that a leader makes automatically.
 enum Action {
+    /// This leader is no longer a voter.
     StepDown,
+    /// A leadership transfer has failed, and this node still leads.
     RetryTransfer,
+    /// An earlier leader left the cluster in joint consensus.
     LeaveJoint,
+    /// Record a member's new addresses, or the incarnation of a member that has started for the first time.
     UpdateAddresses(u32, Member),
-    /// As `UpdateAddresses`, for a voter whose peers do not all know yet that it has moved.
+    /// As `UpdateAddresses`, but also demotes the voter to a learner, because the process at the new address may be a
+    /// clone.
     Move(u32, Member),
+    /// Add a node that asks to join, as a learner.
     Add(Member, u32),
     Promote(u32),
     /// Decide whether the announced node replaces a member. The duration is how long the leader has led.
@@ -109,6 +120,7 @@ impl MembershipTask {
     pub(crate) fn start(self, poison: &Poison) -> MembershipManager {
         let (changes, requests) = mpsc::channel(MEMBER_CHANGES_WAITING_MAX);
         let (announcements, incoming_announcements) = mpsc::channel(MEMBER_CHANGES_WAITING_MAX);
+        // `poison.guard` turns a panic in a task into a fatal error of the node.
         tokio::spawn(poison.guard("membership monitoring", self.clone().follow_membership()));
         tokio::spawn(poison.guard("self-replacement monitoring", self.clone().count_replacements()));
         let change_lock = Arc::new(Mutex::new(()));
@@ -130,13 +142,16 @@ impl MembershipTask {
             let membership = metrics.borrow_watched().membership_config.clone();
             let members: BTreeMap<u32, Member> = membership.nodes().map(|(id, member)| (*id, member.clone())).collect();
             let own = members.get(&local.node_id).filter(|member| member.incarnation == local.incarnation);
+            // If this node runs at another address than its log records, another process may be running on a copy of
+            // its data. So this node counts as the member only once it has checked for such a process, and found none.
             let is_member =
                 own.is_some_and(|own| self.bootstrap.is_own_peer_address(&own.peer_address) || *has_no_clone.borrow());
             if members != known {
                 self.peers.retain_members(&members);
                 known = members;
             }
-            // Before a restart, this node may have promised a leader not to vote for a while.
+            // A voter that acknowledges a leader promises not to vote for another candidate for a while, and the leader
+            // lease relies on that. A promise from before this node's restart may still hold.
             let promise_time_left = self.leadership.vote_promise.remaining_from_before_restart();
             // The permission to campaign is revoked if the entry that made this node a member is truncated. That is
             // early enough: this node has just heard from the leader that truncates the entry, so no campaign is due.
@@ -162,7 +177,7 @@ impl MembershipTask {
         change_lock: Arc<Mutex<()>>,
         poison: Poison,
     ) {
-        let mut ended = server_state(&self.raft);
+        let mut raft_state = server_state(&self.raft);
         let mut round = tokio::time::interval(CHECK_INTERVAL);
         round.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut verified: VecDeque<Announcement> = VecDeque::new();
@@ -210,7 +225,7 @@ impl MembershipTask {
                     }
                 }
                 _ = round.tick() => self.log_unresponsive(&mut unresponsive),
-                changed = WatchReceiver::changed(&mut ended) => if changed.is_err() {
+                changed = WatchReceiver::changed(&mut raft_state) => if changed.is_err() {
                     return;
                 },
             }
@@ -279,6 +294,7 @@ impl MembershipTask {
             reached!("membership/inherited-joint");
             return Some(Action::LeaveJoint);
         }
+        // The leader itself has new addresses that the membership does not record yet.
         if let Some(member) = view.unrecorded_own_move.clone() {
             return Some(Action::UpdateAddresses(me, member));
         }
@@ -288,6 +304,8 @@ impl MembershipTask {
                     if member.incarnation == incarnation && !membership_records_addresses(member, &addresses) =>
                 {
                     let is_at_recorded_address = member.peer_address == addresses.peer;
+                    // The member keeps its role if its peer address is unchanged, if it is only a learner, or if this
+                    // node can trust the new address on its own, as when its configuration lists that address.
                     let may_decide = is_at_recorded_address
                         || !view.voters.contains(&id)
                         || self.peers.addresses.current().may_accept_move_alone(
@@ -316,6 +334,7 @@ impl MembershipTask {
         }
         let learners = view.members.iter().filter(|(id, member)| member.promotable && !view.voters.contains(id));
         let ready = learners.filter(|(id, _)| view.check_caught_up(**id).is_ok());
+        // Learners whose address an operator has changed, and that still report the old one, come last.
         ready.min_by_key(|(_, member)| member.moved_from().is_some()).map(|(id, _)| Action::Promote(*id))
     }
 
@@ -336,6 +355,7 @@ impl MembershipTask {
             }
             Action::LeaveJoint => {
                 tracing::info!("finishing the membership change that an earlier leader began");
+                // An empty change only makes openraft leave joint consensus.
                 ("finish", self.commit_change(ChangeMembers::AddVoterIds(BTreeSet::new())).await)
             }
             Action::UpdateAddresses(id, member) if !self.may_record_address(&view, id, &member.peer_address).await => {
@@ -348,6 +368,7 @@ impl MembershipTask {
                     client = member.client_address,
                     "a member has new addresses"
                 );
+                // Empty unless the whole cluster has moved. Then all addresses are recorded in one entry.
                 let mut moved = self.records_for_cluster_move(&view).await;
                 moved.insert(id, member);
                 ("move", self.commit_change(ChangeMembers::SetNodes(moved)).await)

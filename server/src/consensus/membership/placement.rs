@@ -3,12 +3,12 @@
 //!
 //! A member that is added before it starts is a learner with incarnation 0. No node has that incarnation, so the member
 //! gets no entries, counts for no quorum and cannot be promoted. The first node that sends a hello with the member's
-//! ID, and responds at its address, becomes the member (`manager`). The leader records that node's incarnation, and
-//! from then on the member is an ordinary learner.
+//! ID, and responds at its address, becomes the member. The leader records that node's incarnation, and from then on
+//! the member is an ordinary learner.
 //!
-//! A voter's address is never replaced while it is a voter, unless it is the only voter:
-//! `docs/internals/clones-and-moves.md` says why. The voter is demoted first, and promoted again once it has caught up
-//! and responds at the new address.
+//! A voter's address is never replaced while it is a voter, unless it is the only voter. Otherwise the processes at the
+//! old and the new address could each count towards a different quorum (`docs/internals/clones-and-moves.md`). The
+//! voter is demoted first, and promoted again once it has caught up and responds at the new address.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,13 +53,14 @@ impl MembershipTask {
 
     /// Whether a member runs at its recorded address, and has the entry that records that address. openraft's match
     /// index proves neither. After a move, the match index belongs to the process at the old address for a while. After
-    /// a self-replacement, the match index belongs to the lost data directory until the successor has rejected an
-    /// append.
+    /// an empty node has replaced a member that lost its data, the match index belongs to the lost data directory until
+    /// the new node has rejected an append.
     pub(super) async fn runs_at_recorded_address(&self, view: &LeaderView, id: u32) -> bool {
         let Some(member) = view.members.get(&id) else { return true };
         let Ok(hello) = self.peers.probe_address(id, &member.peer_address).await else { return false };
-        // An earlier release does not report `in_place_at`, which says that the node runs at its recorded address, and
-        // a node without a configured address cannot.
+        // `was_added` means that the node's own log has it as a member, and `in_place_at` is set if the node runs at
+        // the address which that log records. Two kinds of node never set `in_place_at`: an earlier release, which
+        // sends no list of `connected` peers, and a node that is missing from its own `initial_cluster`.
         let reports_address = !hello.connected.is_empty() && hello.initial_cluster.iter().any(|listed| listed.id == id);
         (hello.node_id, hello.incarnation) == (id, member.incarnation)
             && hello.was_added
@@ -68,7 +69,8 @@ impl MembershipTask {
 
     /// Whether this leader may record `address` for a member. Another member's address was verified when it was
     /// announced. The leader verifies its own address by connecting to it. Not every node can reach itself, so the
-    /// leader also trusts its configured address if its configuration has led it to another member that has moved.
+    /// leader skips that check if it reaches another member at a configured address that the log does not record yet:
+    /// that is evidence that its configuration is newer than the log.
     pub(super) async fn may_record_address(&self, view: &LeaderView, id: u32, address: &str) -> bool {
         let local = &self.bootstrap.local;
         let is_new = view.members.get(&id).is_some_and(|member| member.peer_address != address);
@@ -89,6 +91,8 @@ impl MembershipTask {
         is_here
     }
 
+    /// Changes a member's peer address. If the member is this leader and there are other voters, transfers leadership
+    /// instead and returns `NotLeader`.
     async fn relocate(&self, view: &LeaderView, id: u32, member: &Member, address: &str) -> Result<(), ChangeError> {
         let set = |member: &Member| ChangeMembers::SetNodes(BTreeMap::from([(id, member.clone())]));
         let mut member = member.clone();
@@ -101,7 +105,8 @@ impl MembershipTask {
                 self.transfer.run(any_successor).await.map_err(ChangeError::HandOver)?;
                 return Err(ChangeError::NotLeader);
             }
-            // The demotion keeps the old address, because one of only two voters has to acknowledge its own demotion.
+            // The demotion keeps the old address: with only two voters, it commits only if the member acknowledges it
+            // there. A `promotable` learner becomes a voter again once it has caught up.
             member.promotable = true;
             self.commit_change(ChangeMembers::Batch(vec![
                 set(&member),
@@ -109,8 +114,9 @@ impl MembershipTask {
             ]))
             .await?;
         }
-        // Until it restarts, the member announces its old address. With `moved_from`, `membership_records_addresses`
-        // does not treat that as a move.
+        // Until it restarts, the member announces its old address. That address is saved as `moved_from` in the
+        // member's etcd metadata, which `application_address` holds, so that the leader does not treat the announcement
+        // as a move back.
         if let Some(etcd_info) = EtcdMemberInfo::parse(&member.application_address) {
             let configured = etcd_info.moved_from.unwrap_or(&member.peer_address);
             let moved_from = Some(configured).filter(|configured| *configured != address);

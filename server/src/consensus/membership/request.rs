@@ -28,10 +28,13 @@ pub enum MemberChange {
 #[derive(Clone, Debug)]
 pub(crate) enum ChangeRequest {
     Change(MemberChange),
+    /// Adds a member, or changes its peer address, before any node runs at that address: etcd's `MemberAdd` and
+    /// `MemberUpdate`.
     Placement(v1::MemberPlacement),
 }
 
 impl ChangeRequest {
+    /// The label of the change in metrics.
     pub(super) fn name(&self) -> &'static str {
         match self {
             Self::Change(MemberChange::Add { .. }) | Self::Placement(v1::MemberPlacement { is_new: true, .. }) => "add",

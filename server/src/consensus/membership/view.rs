@@ -17,22 +17,28 @@ use crate::limits::LEARNER_LAG_ENTRIES_MAX;
 
 /// The cluster as its leader sees it.
 pub(super) struct LeaderView {
+    /// The leader's Raft vote, which has its term.
     pub(super) vote: RaftVote,
+    /// The log position of the latest membership.
     pub(super) position: Option<LogId>,
     pub(super) members: BTreeMap<u32, Member>,
     /// The voters; during joint consensus, those of the new configuration.
     pub(super) voters: BTreeSet<u32>,
+    /// Whether the latest membership is a joint configuration.
     pub(super) joint: bool,
+    /// Whether the latest membership is committed.
     pub(super) committed: bool,
-    /// The record that the leader has to commit for itself, if it has moved. Until then, the leader must not change the
-    /// voters: the new voters could commit with this process, and also elect a leader with a clone at the recorded
-    /// address.
+    /// The leader's member record with its actual addresses, if it has restarted at other addresses than the membership
+    /// records. Until that record is committed, the leader must not change the voters. Otherwise, if another process
+    /// runs at the recorded address on a copy of this data directory, the new voters could commit entries with this
+    /// process, and also elect a second leader with the other process.
     pub(super) unrecorded_own_move: Option<Member>,
     /// The members that respond, each with how many log entries it lacks.
     pub(super) responsive_lags: BTreeMap<u32, u64>,
 }
 
 impl LeaderView {
+    /// Fails unless a quorum of `voters` responds, or the change is forced.
     pub(super) fn check_quorum(&self, voters: &BTreeSet<u32>, force: bool) -> Result<(), ChangeError> {
         let live = voters.iter().filter(|id| self.responsive_lags.contains_key(id)).count();
         let needed = Quorum::of(voters.len()).size();
@@ -77,9 +83,11 @@ impl MembershipTask {
             .ok()?;
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
+        // `None` unless this node leads. `latency` has recorded when each member last responded.
         let responsive_lags = responsive_members(&metrics, &self.transfer.latency)?;
         let members: BTreeMap<u32, Member> = effective.nodes().map(|(id, member)| (*id, member.clone())).collect();
         let configs = effective.membership().get_joint_config();
+        // This node's member record, paired with the addresses at which it is configured to run.
         let own = members.get(&self.bootstrap.local.node_id).zip(self.bootstrap.addresses());
         let moved = own.filter(|(member, addresses)| !membership_records_addresses(member, addresses));
         Some(LeaderView {
@@ -99,6 +107,7 @@ impl MembershipTask {
 mod tests {
     use super::*;
 
+    /// A view with no membership change in progress.
     fn complete() -> LeaderView {
         let (members, voters, responsive_lags) = Default::default();
         let vote = RaftVote::new_committed(1, 1);
@@ -123,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_whose_move_is_not_recorded_makes_no_other_change() {
+    fn unrecorded_leader_address_change_blocks_membership_changes() {
         let moved = LeaderView { unrecorded_own_move: Some(Member::default()), ..complete() };
         assert_eq!(moved.check_no_change_in_progress(), Err(ChangeError::InProgress));
     }

@@ -1,4 +1,8 @@
 //! Receives the snapshot that a leader sends, and installs it.
+//!
+//! A *vote* is openraft's pair of a term and the node that was voted for. Every response passes through
+//! `snapshot_response_vote`, which removes the sender's node ID from a vote that rejects the sender. Otherwise a
+//! replaced process with the same ID as the new leader would take that vote for its own election.
 
 use std::sync::Arc;
 
@@ -20,6 +24,7 @@ use crate::state_machine::are_state_machines_compatible;
 
 impl PeerService {
     /// Receives a snapshot and installs it. Ends early if the leader disconnects, and keeps the data received so far.
+    /// Returns the vote for the final response: the leader's own vote means success, and a higher vote deposes it.
     pub(super) async fn receive_snapshot(
         &self,
         mut requests: Streaming<v1::SnapshotRequest>,
@@ -33,6 +38,7 @@ impl PeerService {
         let Some(Part::Begin(begin)) = requests.message().await?.and_then(|request| request.part) else {
             return Err(Status::invalid_argument("a snapshot transfer must begin with a manifest"));
         };
+        // Rejects a request that is not addressed to this data directory, or whose sender was replaced.
         self.admit(begin.route.as_ref(), begin.vote.map(|vote| vote.term)).await?;
         let vote = vote_from_wire(begin.vote)?;
         self.reject_vote_for_own_id(&vote)?;
@@ -48,6 +54,7 @@ impl PeerService {
             return Err(Status::data_loss("the snapshot manifest was corrupted in transit"));
         }
         let manifest = Manifest::decode(&begin.manifest).map_err(Status::invalid_argument)?;
+        // Stops this node if the snapshot's position conflicts with an entry that is committed here.
         self.stop_on_log_conflict(&vote, std::iter::once(manifest.position()))?;
         if own_vote > vote {
             reached!("snapshot/from-deposed-leader");
@@ -58,6 +65,7 @@ impl PeerService {
             return Ok(snapshot_response_vote(vote, self.renew_promise(vote).await?));
         }
         let snapshots = self.snapshots.clone();
+        // `transfer` is the ID of this transfer, and `resume` is the file and offset at which the leader continues.
         let (transfer, resume) = run_blocking(move || snapshots.begin_transfer(manifest)).await?;
         let index = self.node.applied.borrow().position.map_or(0, |position| position.index.get());
         tracing::info!(applied = index, file = resume.file, offset = resume.offset, "receiving a snapshot");
@@ -74,6 +82,7 @@ impl PeerService {
                 reached!("snapshot/unused");
                 snapshots.mark_for_removal(snapshot);
             }
+            // Fails once the node has stopped and must no longer touch its data directory.
             let _access = snapshots.access.try_acquire()?;
             Ok(snapshots.remove_unused()?)
         })
@@ -148,8 +157,9 @@ impl PeerService {
         *logged = failure;
     }
 
-    /// Passes an empty append to openraft, so that this node grants no other vote for a while: the leader counts every
-    /// response towards its lease, as a promise not to vote. Returns this node's vote.
+    /// Passes an empty append to openraft, which then votes for no other candidate for an election timeout. That is
+    /// needed because the leader counts every response towards its lease, as a promise not to vote. Returns this node's
+    /// vote.
     async fn renew_promise(&self, vote: RaftVote) -> Result<RaftVote, Status> {
         let empty_append = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
         match self.node.raft.append_entries(empty_append).await.map_err(unavailable_status)? {

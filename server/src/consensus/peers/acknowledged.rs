@@ -1,5 +1,5 @@
 //! The last entry that each member has acknowledged to this leader. Heartbeats name that entry, so that a member whose
-//! disk was rolled back detects its loss: see `election::rolled_back`.
+//! disk was rolled back detects its loss. That member then votes for no candidate that lacks the entry.
 //!
 //! openraft's heartbeats name the entry too, but openraft forgets the entry as soon as the member rejects an append. If
 //! an append arrives before the first heartbeat, the member never detects its loss:
@@ -50,7 +50,7 @@ mod tests {
     use crate::consensus::peers::wire::append_result_to_wire;
 
     #[test]
-    fn a_leader_remembers_the_last_entry_that_a_data_directory_has_acknowledged_to_it() {
+    fn highest_acknowledged_entry_is_tracked_per_follower_incarnation_and_term() {
         let acknowledged = AcknowledgedEntries::default();
         let follower = FollowerSession { id: 2, incarnation: 7, leader: RaftVote::new_committed(3, 1) };
         let entry = |index| Some(LogId::new_term_index(3, index));

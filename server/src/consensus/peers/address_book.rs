@@ -4,11 +4,9 @@
 //! The file is only a hint. An address is used until DNS lists another address, the node at the other end is still
 //! verified, and unreadable lines are ignored. Each line has a member's `host:port`, the socket address that it
 //! resolved to, and the IP address from which this node connected. A line is used only on a host that would connect
-//! from that IP address again, so that a copy of the disk on another host does not reach the original cluster:
-//! ```text
-//! production  d-engine-0, d-engine-1, d-engine-2
-//! staging     the same names, on copies of the disks, and not in DNS yet: must not find production
-//! ```
+//! from that IP address again, so that a copy of the disk on another host does not reach the original cluster. For
+//! example, a staging cluster may have production's host names and copies of its disks. Until staging's DNS lists those
+//! names, the file would otherwise lead its nodes to production.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -123,6 +121,7 @@ impl AddressBook {
         if std::mem::replace(&mut *self.saved.lock(), entries.clone()) == entries {
             return;
         }
+        // `unless_closed` skips the write once the node has stopped and released its data directory.
         let path = self.path.clone();
         let saving = access.unless_closed(move || write(&path, &entries));
         if let Ok(Ok(Err(error))) = crate::work::spawn_blocking(saving).await {

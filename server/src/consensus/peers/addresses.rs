@@ -1,6 +1,8 @@
 //! Looks up the peer address of each member. That is the address in the membership in this node's log, unless the
 //! member has *moved* (restarted at a new address) and this node has accepted the move before the log records it.
-//! `docs/internals/clones-and-moves.md` says when a node may accept a move.
+//! A node accepts a move without the leader only if its own configuration has the new address, or if the two nodes are
+//! the only voters. Otherwise the new process could be a *clone*, which runs on a copy of the member's data directory,
+//! and voters could disagree on which process is the member (`docs/internals/clones-and-moves.md`).
 //!
 //! Every lookup first reads the latest membership. If a background task updated the addresses instead, a node could
 //! count a member's clone towards a quorum for as long as that task is paused.
@@ -22,7 +24,8 @@ use crate::consensus::types::{LogId, Member, StoredMembership, Types, server_sta
 
 /// The peer addresses of the members, for one node.
 pub(crate) struct Addresses {
-    /// No caller borrows this channel, so a lookup cannot deadlock with the metrics that its caller holds.
+    /// openraft's channel with the latest membership. No caller borrows this channel, so a lookup cannot deadlock with
+    /// the metrics that its caller holds.
     source: OnceLock<WatchReceiverOf<Types, RaftServerMetrics<Types>>>,
     known: Mutex<KnownAddresses>,
 }
@@ -71,12 +74,14 @@ pub(crate) struct KnownAddresses {
     node_id: u32,
     /// The last membership in the log, committed or not.
     membership: Arc<StoredMembership>,
+    /// The log position of the last committed membership.
     committed: Option<LogId>,
-    /// The addresses in `initial_cluster` that this process has not seen committed, or replaced by a later entry.
+    /// The addresses from the setting `initial_cluster`. Each is removed once this process sees it in a membership that
+    /// is committed or superseded, so those that remain may be moves that the log has yet to record.
     configured: BTreeMap<u32, String>,
     /// The new address of each member whose move this node has accepted.
     moves: BTreeMap<u32, String>,
-    /// `None` once the confinement has ended.
+    /// Set while this node is *confined*: it may be a clone, so it contacts only the addresses in its configuration.
     confinement: Option<Confinement>,
 }
 
@@ -87,7 +92,7 @@ impl KnownAddresses {
         latest.map_or(&member.peer_address, |latest| self.moves.get(&id).unwrap_or(&latest.peer_address))
     }
 
-    /// Whether this node may be a clone that must stay out of the cluster in its log: see `confinement`.
+    /// Whether this node may be a clone, and so must stay out of the cluster that its log records.
     pub(crate) fn is_confined_as_possible_clone(&self) -> bool {
         self.confinement.is_some()
     }
@@ -97,12 +102,12 @@ impl KnownAddresses {
         self.confinement.as_ref().is_none_or(|it| it.allows(address) || self.moves.values().any(|to| to == address))
     }
 
-    /// Records a hello response from a node of this node's cluster.
+    /// Records a hello response from a node of this node's cluster, which may end the confinement.
     pub(crate) fn note_response(&mut self, address: &str, hello: &v1::HelloResponse) {
         self.confinement.take_if(|it| it.note_response(address, hello).is_break());
     }
 
-    /// Records a hello request from another node.
+    /// Records a hello request from another node, which may end the confinement.
     pub(crate) fn note_incoming_hello(&mut self) {
         self.confinement.take_if(|it| it.ends_on_incoming_hello());
     }
@@ -137,12 +142,18 @@ impl KnownAddresses {
     pub(crate) fn is_stale_copy_at_old_address(&self, address: &str, hello: &v1::HelloResponse) -> bool {
         let (id, latest) = (hello.node_id, *self.membership.log_id());
         let is_elsewhere = |member: &Member| member.incarnation == hello.incarnation && member.peer_address != address;
-        // If one of two voters abandons its move, the other voter can neither commit nor undo that move alone.
+        // First exception: the move is uncommitted, and the member is one of only two voters. If the member returns to
+        // its old address, this node must accept it there, because this node alone can neither commit nor undo the
+        // move.
         let may_return =
             latest != self.committed && are_the_only_two_voters(self.membership.get_joint_config(), self.node_id, id);
-        // The cluster has moved without this member (`cluster_move`), and the configuration says that it has stayed.
+        // Second exception: the other members all moved while this member was down, and their leader erased its
+        // addresses from the membership (so `client_address` is empty). This node's configuration says that the member
+        // has stayed at `address`.
         let has_stayed = self.member_record(id).is_some_and(|member| member.client_address.is_empty())
             && self.configured_new_address(id) == Some(address);
+        // `in_place_at` is the position of the responder's latest membership, if that membership has it at the address
+        // where it runs. An earlier position than `latest` means that the process has not seen the move.
         self.member_record(id).is_some_and(is_elsewhere)
             && hello.in_place_at.is_some_and(|position| Some(log_id_from_wire(position)) < latest)
             && !may_return
@@ -221,7 +232,7 @@ mod tests {
     use super::*;
     use crate::consensus::types::RaftMembership;
 
-    fn at(address: &str) -> Member {
+    fn member_at(address: &str) -> Member {
         Member { peer_address: address.to_owned(), ..Member::default() }
     }
 
@@ -231,46 +242,47 @@ mod tests {
     }
 
     /// A membership with these voters among members 1 to 3, and with member 1 at `address`.
-    fn entry(index: u64, voters: &[u32], address: &str) -> Arc<StoredMembership> {
-        let members = BTreeMap::from([(1, at(address)), (2, at("second")), (3, at("third"))]);
+    fn membership_entry(index: u64, voters: &[u32], address: &str) -> Arc<StoredMembership> {
+        let members = BTreeMap::from([(1, member_at(address)), (2, member_at("second")), (3, member_at("third"))]);
         let membership = RaftMembership::new(vec![voters.iter().copied().collect()], members).unwrap();
         Arc::new(StoredMembership::new(Some(LogId::new_term_index(1, index)), membership))
     }
 
+    /// Appends and commits a membership with member 1 at `address`.
     fn commit(known: &mut KnownAddresses, voters: &[u32], address: &str) {
-        let next = entry(known.committed.map_or(0, |last| last.index() + 1), voters, address);
+        let next = membership_entry(known.committed.map_or(0, |last| last.index() + 1), voters, address);
         known.update(&next, &next);
     }
 
     #[test]
-    fn a_recorded_move_overrules_an_outdated_record_and_a_decision_by_it() {
+    fn committed_address_overrides_stale_record_and_locally_accepted_address() {
         let mut known = known();
         commit(&mut known, &[1, 2], "first");
-        assert!(known.accept_new_address(1, &at("first"), "accepted"));
+        assert!(known.accept_new_address(1, &member_at("first"), "accepted"));
         commit(&mut known, &[1, 2], "recorded");
-        assert!(!known.accept_new_address(1, &at("first"), "first"));
-        assert!(!known.accept_new_address(1, &at("first"), "accepted"));
-        assert_eq!(known.address_of(1, &at("first")), "recorded");
+        assert!(!known.accept_new_address(1, &member_at("first"), "first"));
+        assert!(!known.accept_new_address(1, &member_at("first"), "accepted"));
+        assert_eq!(known.address_of(1, &member_at("first")), "recorded");
     }
 
     #[test]
-    fn a_configured_address_authorizes_a_move_until_it_has_been_committed() {
+    fn configured_address_authorizes_address_change_only_until_committed() {
         let mut known = known();
         commit(&mut known, &[1, 2, 3], "first");
-        assert!(!known.accept_new_address(1, &at("first"), "elsewhere"));
-        assert!(known.accept_new_address(1, &at("first"), "configured"));
-        assert_eq!(known.address_of(1, &at("first")), "configured");
+        assert!(!known.accept_new_address(1, &member_at("first"), "elsewhere"));
+        assert!(known.accept_new_address(1, &member_at("first"), "configured"));
+        assert_eq!(known.address_of(1, &member_at("first")), "configured");
 
         commit(&mut known, &[1, 2, 3], "configured");
         commit(&mut known, &[1, 2, 3], "elsewhere");
-        assert!(!known.accept_new_address(1, &at("elsewhere"), "configured"));
-        assert_eq!(known.address_of(1, &at("elsewhere")), "elsewhere");
+        assert!(!known.accept_new_address(1, &member_at("elsewhere"), "configured"));
+        assert_eq!(known.address_of(1, &member_at("elsewhere")), "elsewhere");
     }
 
     #[test]
-    fn an_uncommitted_record_ends_a_configured_move_unless_it_is_truncated() {
+    fn uncommitted_entry_consumes_configured_address_unless_truncated() {
         let [first, configured, later] = [(0, "first"), (1, "configured"), (9, "elsewhere")]
-            .map(|(index, address)| entry(index, &[1, 2, 3], address));
+            .map(|(index, address)| membership_entry(index, &[1, 2, 3], address));
         for (next, expected) in [(&later, None), (&first, Some("configured"))] {
             let mut known = known();
             known.update(&configured, &first);
@@ -280,27 +292,29 @@ mod tests {
     }
 
     #[test]
-    fn a_process_is_left_behind_only_where_its_own_older_log_has_it() {
-        let is_left_behind = |voters: &[u32], committed, address, in_place_at: Option<u64>| {
+    fn process_is_stale_copy_only_at_old_address_from_its_outdated_log() {
+        // The entry at index 5 moves member 1 to "new". `in_place_at` is the index of the latest membership of the
+        // process that responds at `address`, if that membership records it there.
+        let is_stale_copy = |voters: &[u32], committed, address, in_place_at: Option<u64>| {
             let mut known = known();
-            known.update(&entry(5, voters, "new"), &entry(committed, voters, "new"));
+            known.update(&membership_entry(5, voters, "new"), &membership_entry(committed, voters, "new"));
             let in_place_at = in_place_at.map(|index| v1::LogId { term: 1, index });
             known.is_stale_copy_at_old_address(
                 address,
                 &v1::HelloResponse { node_id: 1, in_place_at, ..Default::default() },
             )
         };
-        assert!(is_left_behind(&[1, 2, 3], 4, "old", Some(1)));
-        assert!(is_left_behind(&[1, 2], 5, "old", Some(1)));
-        assert!(!is_left_behind(&[1, 2], 4, "old", Some(1)), "the move cannot be committed without it");
-        assert!(!is_left_behind(&[1, 2, 3], 5, "old", None), "it moves back");
-        assert!(!is_left_behind(&[1, 2, 3], 5, "old", Some(6)), "it has moved back");
-        assert!(!is_left_behind(&[1, 2, 3], 5, "new", Some(1)), "it lags");
-        assert!(!is_left_behind(&[1, 2, 3], 5, "configured", Some(1)), "it has never reported from the new address");
+        assert!(is_stale_copy(&[1, 2, 3], 4, "old", Some(1)));
+        assert!(is_stale_copy(&[1, 2], 5, "old", Some(1)));
+        assert!(!is_stale_copy(&[1, 2], 4, "old", Some(1)), "the move cannot be committed without it");
+        assert!(!is_stale_copy(&[1, 2, 3], 5, "old", None), "it moves back");
+        assert!(!is_stale_copy(&[1, 2, 3], 5, "old", Some(6)), "it has moved back");
+        assert!(!is_stale_copy(&[1, 2, 3], 5, "new", Some(1)), "it lags");
+        assert!(!is_stale_copy(&[1, 2, 3], 5, "configured", Some(1)), "it has never reported from the new address");
     }
 
     #[test]
-    fn one_of_two_voters_decides_a_move_only_while_every_quorum_needs_it() {
+    fn two_voter_address_change_requires_this_node_in_every_quorum() {
         assert!(are_the_only_two_voters(&[[1, 2].into()], 2, 1));
         assert!(are_the_only_two_voters(&[[1].into(), [1, 2].into()], 2, 1));
         assert!(are_the_only_two_voters(&[[1, 2].into(), [2].into()], 2, 1));

@@ -34,8 +34,8 @@ const CONGESTED_BYTES: usize = 256 << 10;
 /// node must show the entry too. So every lease read waits for the commit index that was announced before the read
 /// began:
 /// ```text
-/// leader: commits X, tells B ──────────────────────── lease read: without the wait, before X ── applies X
-/// B:                   applies X, a linearizable read here shows it ──╯ ends before that begins
+/// 1. The leader commits X and tells follower B. B applies X, and a linearizable read on B shows X.
+/// 2. A lease read then begins on the leader, which has not applied X yet. Without the wait, it would miss X.
 /// ```
 #[derive(Debug, Default)]
 pub(crate) struct AnnouncedCommit(AtomicU64);
@@ -71,12 +71,12 @@ pub(super) struct PeerStream<R> {
     pub(super) responses: R,
     /// How long the peer may be silent after even a slow link would have delivered a request. openraft purges nothing
     /// that an open stream may still send, so a hung peer would block log compaction. After a timeout, the peer may
-    /// need a snapshot. A link that stops delivering is detected sooner: see `links`.
+    /// need a snapshot. A link that stops delivering is detected sooner, by `TCP_USER_TIMEOUT`.
     pub(super) response_timeout: Duration,
-    /// How many peers share the link.
+    /// How many peers share this node's uplink, and so its bandwidth.
     pub(super) peer_count: usize,
-    /// A peer whose match index is below this index is too slow: the entries that it needs are to be purged. See
-    /// `log::compaction`.
+    /// A peer whose match index is below this index is too slow: log compaction is about to purge the entries that it
+    /// needs.
     pub(super) force_snapshot_below: Arc<AtomicU64>,
 }
 
@@ -163,6 +163,7 @@ where
                 self.input = None;
                 return;
             };
+            // Only these requests are sure to get a response. The peer may omit the response to a later empty request.
             if is_first || !request.entries.is_empty() {
                 if self.unanswered.is_empty() {
                     self.silent_since = Instant::now();
@@ -188,8 +189,8 @@ where
         ready!(self.timer.as_mut().poll(context));
         let oldest = self.unanswered.front().map_or(0, |(_, bytes)| *bytes);
         let all: usize = self.unanswered.iter().map(|(_, bytes)| bytes).sum();
-        let transfer = max_transfer_time(oldest.max(all.min(CONGESTED_BYTES)), self.peer_count);
-        let deadline = self.silent_since + self.response_timeout + transfer;
+        let transfer_time = max_transfer_time(oldest.max(all.min(CONGESTED_BYTES)), self.peer_count);
+        let deadline = self.silent_since + self.response_timeout + transfer_time;
         self.timer.as_mut().reset(deadline);
         self.timer.as_mut().poll(context)
     }
@@ -263,7 +264,7 @@ mod tests {
         LogId::new_term_index(1, index)
     }
 
-    /// Entries after `previous` up to `last`; none if they are equal.
+    /// A request with the entries after `previous` up to `last`. If they are equal, it is a commit-only request.
     fn request(previous: u64, last: u64) -> AppendEntriesRequest<Types> {
         AppendEntriesRequest {
             vote: RaftVote::new_committed(1, 1),
@@ -283,6 +284,7 @@ mod tests {
     }
 
     impl Peer {
+        /// Responds that the peer's log matches the leader's up to index `last`.
         async fn matches(&self, last: u64) {
             let response = append_result_to_wire(&Ok(Some(id(last))));
             self.answers.send(Ok(response)).await.unwrap();
@@ -290,11 +292,11 @@ mod tests {
     }
 
     fn open(first: AppendEntriesRequest<Types>) -> (impl Stream<Item = Answer> + Unpin, Peer) {
-        open_after(0, first)
+        open_with_snapshot_threshold(0, first)
     }
 
-    /// As [`open`], after the streams to peers that match less than `force_snapshot_below` were closed.
-    fn open_after(
+    /// As [`open`], with an initial value for `force_snapshot_below`.
+    fn open_with_snapshot_threshold(
         force_snapshot_below: u64,
         first: AppendEntriesRequest<Types>,
     ) -> (impl Stream<Item = Answer> + Unpin, Peer) {
@@ -317,7 +319,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn answers_to_requests_with_entries_are_passed_on_one_by_one() {
+    async fn append_responses_are_yielded_in_order() {
         let (mut appends, peer) = open(request(0, 1));
         peer.requests.send(request(1, 2)).await.unwrap();
         assert!(poll!(appends.next()).is_pending());
@@ -328,7 +330,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_commit_position_is_sent_at_once_and_needs_no_response() {
+    async fn commit_only_request_is_sent_immediately_and_needs_no_response() {
         let (mut appends, mut peer) = open(request(0, 3));
         peer.requests.send(request(3, 3)).await.unwrap();
         assert!(poll!(appends.next()).is_pending());
@@ -341,7 +343,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_older_peers_response_to_a_commit_position_does_not_count_for_later_entries() {
+    async fn response_to_commit_only_request_does_not_acknowledge_later_entries() {
         let (mut appends, peer) = open(request(0, 3));
         peer.requests.send(request(3, 3)).await.unwrap();
         peer.requests.send(request(3, 4)).await.unwrap();
@@ -354,7 +356,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_conflict_is_passed_on_at_once_and_ends_the_stream() {
+    async fn conflict_is_yielded_immediately_and_ends_stream() {
         let (mut appends, peer) = open(request(3, 3));
         peer.requests.send(request(3, 3)).await.unwrap();
         assert!(poll!(appends.next()).is_pending());
@@ -365,7 +367,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_peer_that_stops_answering_is_given_up_and_an_idle_one_is_not() {
+    async fn unresponsive_peer_times_out_but_idle_peer_does_not() {
         let (mut appends, peer) = open(request(0, 1));
         assert!(poll!(appends.next()).is_pending());
         peer.matches(1).await;
@@ -379,7 +381,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn large_request_gets_the_time_that_a_slow_link_needs() {
+    async fn response_timeout_grows_with_request_size() {
         let large = request(0, 32 << 10);
         let at_one_megabit = Duration::from_micros(8 * entry_bytes(&large) as u64);
         let (mut appends, _peer) = open(large);
@@ -392,7 +394,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_peer_that_answers_and_is_too_slow_is_given_up_and_one_that_gets_a_snapshot_is_told_what_is_committed() {
+    async fn forced_snapshot_closes_lagging_stream_but_allows_commit_only_requests() {
         let (mut appends, peer) = open(request(0, 2));
         peer.requests.send(request(2, 4)).await.unwrap();
         assert!(poll!(appends.next()).is_pending());
@@ -404,7 +406,7 @@ mod tests {
         assert!(matches!(appends.next().await, Some(Err(RPCError::Unreachable(_)))));
         assert!(appends.next().await.is_none());
 
-        let (mut appends, peer) = open_after(5, request(4, 4));
+        let (mut appends, peer) = open_with_snapshot_threshold(5, request(4, 4));
         assert!(poll!(appends.next()).is_pending());
         peer.matches(4).await;
         assert_eq!(appends.next().await.unwrap().unwrap(), Ok(Some(id(4))));

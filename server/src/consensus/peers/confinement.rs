@@ -1,15 +1,19 @@
-//! Quarantines a possible clone of a member, to keep it away from the cluster that its log records.
+//! Quarantines a possible *clone*, a process on a copy of a member's data directory, to keep it away from the cluster
+//! that its log records. In this example, 1, 2 and 3 are production members, and 1', 2' and 3' are their clones:
 //!
 //! ```text
 //! staging node 1' starts on a clone of member 1, and its configuration lists only 2' and 3'
 //! 1 reboots ──► 1' tells 2 and 3, which its log names, that member 1 has moved ──► they accept the move
 //! ```
-//! So a node that starts at another address than its log records is *confined* to the addresses in its configuration,
-//! until that configuration turns out to describe the cluster in the log, which shows that the node has only moved. To
-//! other addresses, the node sends only hello requests that do not announce its own address. Such a hello changes
-//! nothing at the receiver. But it finds the original members, which keeps the clones from electing a leader while
-//! their originals run. A confined node reports neither the members nor the leader to its clients, which would then
-//! write to the originals.
+//! The clone would then have taken the place of member 1 in the production cluster. So a node that starts at
+//! another address than its log records is *confined*: it may contact only the addresses in its configuration, and the
+//! leaders that the nodes there report. The confinement ends once the configuration turns out to describe the cluster
+//! in the log, which shows that the node is no clone and has only moved.
+//!
+//! To any other address, the node sends only hellos that do not announce its own address. Such a hello changes nothing
+//! at the receiver, but it finds the original members, which keeps the clones from electing a leader while their
+//! originals run. A confined node reports neither the members nor the leader to its clients, which would then write to
+//! the originals.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -26,18 +30,18 @@ pub(super) struct Confinement {
     /// The addresses that this node's `initial_cluster` lists.
     listed: Vec<String>,
     /// For each configured address, the address of the leader that the member there has last reported.
-    leaders: BTreeMap<String, String>,
+    reported_leaders: BTreeMap<String, String>,
 }
 
 impl Confinement {
     pub(super) fn new(node_id: u32, initial_cluster: &[v1::InitialMember]) -> Option<Self> {
         let own_address = initial_cluster.iter().find(|member| member.id == node_id).map(|own| own.address.clone());
         let listed = initial_cluster.iter().map(|member| member.address.clone()).collect();
-        Some(Self { own_address, listed, leaders: BTreeMap::new() }).filter(|_| !without!("confinement"))
+        Some(Self { own_address, listed, reported_leaders: BTreeMap::new() }).filter(|_| !without!("confinement"))
     }
 
     pub(super) fn allows(&self, address: &str) -> bool {
-        self.lists(address) || self.leaders.values().any(|leader| leader == address)
+        self.lists(address) || self.reported_leaders.values().any(|leader| leader == address)
     }
 
     fn lists(&self, address: &str) -> bool {
@@ -49,25 +53,30 @@ impl Confinement {
     pub(super) fn applies_under(&self, node_id: u32, membership: &StoredMembership) -> bool {
         let Some(own_record) = membership.get_node(&node_id) else { return false };
         membership.nodes().count() > 1
+            // `moved_from` is this node's former address, if an operator has replaced it in the membership.
             && !own_record.moved_from().is_some_and(|address| self.lists(address))
             && !membership.nodes().any(|(_, member)| self.lists(&member.peer_address))
     }
 
-    /// Records a hello response from a node of the cluster. The confinement ends if an unlisted member's configuration
-    /// shares an address, however outdated, with this node's configuration. A listed member only makes its leader's
-    /// address allowed: that member may belong to a cluster of clones, while this node's log still names the originals.
+    /// Records a hello response from a node of the cluster, and returns `Break` if the confinement ends.
+    ///
+    /// It ends if the responder is outside the allowed addresses, and its `initial_cluster` shares an address, however
+    /// outdated, with this node's: both were then configured for the same cluster. A response from a listed address
+    /// proves less, because the responder may be another clone. It only allows the address of the responder's leader.
     pub(super) fn note_response(&mut self, address: &str, hello: &v1::HelloResponse) -> ControlFlow<()> {
         if !self.allows(address) && hello.initial_cluster.iter().any(|theirs| self.lists(&theirs.address)) {
             return ControlFlow::Break(());
         }
+        // `in_place_at` is set if the responder runs at the address that its own log records. A `leader_id` of 0
+        // means that the responder knows no leader.
         if self.lists(address) && hello.in_place_at.is_some() && hello.leader_id != 0 {
-            self.leaders.insert(address.to_owned(), hello.leader_address.clone());
+            self.reported_leaders.insert(address.to_owned(), hello.leader_address.clone());
         }
         ControlFlow::Continue(())
     }
 
-    /// Whether an incoming hello ends the confinement. A node without a configured address is in no clone's
-    /// configuration, so requests reach it only at the member's address.
+    /// Whether an incoming hello ends the confinement. It does for a node without a configured address. No cluster of
+    /// clones can list such a node, so a request can only have come through the member's recorded address.
     pub(super) fn ends_on_incoming_hello(&self) -> bool {
         self.own_address.is_none()
     }

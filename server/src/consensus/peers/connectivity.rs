@@ -30,7 +30,7 @@ const WAIT_MAX: Duration = Duration::from_secs(120);
 pub(crate) struct Connectivity {
     own_process: v1::MemberProcess,
     started: Moment,
-    /// The last response of each member that has responded on all persistent connections.
+    /// The last hello response of each member that has responded on all connections that this node keeps open to it.
     reached: Mutex<BTreeMap<u32, v1::HelloResponse>>,
     /// The members in `reached` that have sent a request to this node.
     callers: Mutex<BTreeSet<u32>>,
@@ -56,7 +56,8 @@ impl Connectivity {
         }
     }
 
-    /// Records the result of a check. `hello` is `None` unless the member has responded on all persistent connections.
+    /// Records the result of probing member `id`. `hello` is `None` unless the member has responded on all connections
+    /// that this node keeps open to it.
     pub(super) fn note(&self, id: u32, hello: Option<v1::HelloResponse>) {
         match hello {
             Some(hello) => self.reached.lock().insert(id, hello),
@@ -69,13 +70,15 @@ impl Connectivity {
         self.callers.lock().retain(|id| is_member(*id));
     }
 
-    /// The processes to which this process is connected, including itself, for the response to a hello.
+    /// Records a hello from `caller`. Returns, for the response, the processes to which this process is connected,
+    /// including itself. A process is identified by its node ID and a random ID that it draws at startup.
     pub(crate) fn note_hello_and_list_connections(&self, caller: &v1::Route) -> Vec<v1::MemberProcess> {
         self.has_received_hello.fetch_or(caller.from != self.own_process.id, Ordering::Relaxed);
         let reached = self.reached.lock();
         self.callers.lock().extend(reached.contains_key(&caller.from).then_some(caller.from));
         let others = reached.iter().map(|(id, hello)| v1::MemberProcess { id: *id, process: hello.process });
         let report: Vec<_> = others.chain([self.own_process]).collect();
+        // Cluster ID 0 means that the sender belongs to no cluster yet.
         if caller.cluster_id != 0 && report.iter().all(|known| known.process != caller.from_process) {
             self.hello_from_unconnected_peer.notify_one();
         }
@@ -104,15 +107,17 @@ impl Connectivity {
         Some(format!("{link} yet: a DNS cache may have an old address, or a firewall blocks the connection"))
     }
 
+    /// Whether member `id`, whose last response is `hello`, is connected to this process.
     fn is_reached_by(&self, id: u32, hello: &v1::HelloResponse) -> bool {
         if hello.connected.is_empty() {
-            // Release 0.5.0 does not report its connections, but sends hellos regularly. A release without feature
-            // levels may do neither.
+            // Release 0.5.0 does not report its connections, but sends hellos regularly. An older release, which
+            // reports a `feature_level` of 0, may do neither, and is assumed to be connected.
             return hello.feature_level == 0 || self.callers.lock().contains(&id);
         }
         hello.connected.contains(&self.own_process)
     }
 
+    /// Describes a missing connection between this node and a running voter, in either direction.
     fn missing_link(&self, voters: &[u32]) -> Option<String> {
         let reached = self.reached.lock();
         let known = voters.iter().filter(|id| **id == self.own_process.id || reached.contains_key(id)).count();
@@ -123,7 +128,8 @@ impl Connectivity {
         };
         voters.iter().filter(|id| **id != self.own_process.id).find_map(|id| match reached.get(id) {
             Some(hello) if self.is_reached_by(*id, hello) => None,
-            // That member reaches no other member, and must not keep them all from being ready after a cluster restart.
+            // That member lists only itself, so it reaches no other member. It must not keep all the others from being
+            // ready after a cluster restart.
             Some(hello) if hello.connected.len() == 1 => None,
             Some(_) => Some(format!("member {id} does not reach this node")),
             None if is_down(*id) => None,
@@ -136,7 +142,7 @@ impl Connectivity {
 mod tests {
     use super::*;
 
-    /// The link that process 10 of member 1 is missing, if these members respond, each connected to these processes.
+    /// The missing link that member 1 (process 10) reports. Each response is a member and the processes it reaches.
     /// The first digit of a process ID is its member's ID.
     fn missing(responses: &[(u32, &[u32])]) -> Option<String> {
         let connectivity = Connectivity::new(1, 10);

@@ -46,8 +46,9 @@ impl DiscoveryClient {
             .collect())
     }
 
-    /// The addresses of the running voters of this cluster, if they are a quorum and their membership has a member at
-    /// `own_address`. They need not have a leader yet: that member may have led until a moment ago.
+    /// The addresses of the other running voters of this cluster, if they are a quorum and their membership has a
+    /// member at `own_address`. They need not have a leader yet: the member at `own_address` may have led until a
+    /// moment ago.
     pub(crate) async fn running_quorum(
         &self,
         cluster_id: u64,
@@ -78,6 +79,7 @@ impl DiscoveryClient {
 
     async fn hello(&self, address: &str) -> Result<v1::HelloResponse, String> {
         let link = self.0.get(address, ConnectionClass::Control).map_err(|status| root_cause_text(&status))?;
+        // An empty route says that the sender has no node ID. Only such a sender gets the member list.
         let route = Some(v1::Route::default());
         let request = v1::HelloRequest { protocol_version: PEER_PROTOCOL_VERSION, route, ..Default::default() };
         self.0.hello(address, &link, request).await

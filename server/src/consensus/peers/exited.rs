@@ -34,7 +34,8 @@ pub(crate) async fn until_quorum_has_exited(peers: &Peers, membership: Membershi
 async fn has_exited(peers: &Peers, id: u32, member: &Member) -> bool {
     let Ok(link) = peers.links.get(&peers.address_of(id, member), ConnectionClass::Control) else { return false };
     let timeout = peers.links.base_timeout;
-    // The hello comes first, so that a running member gets no connection that closes before its handshake.
+    // The hello comes first, so that a running member is spared the bare TCP probe, which it would see as a connection
+    // that closes before its handshake.
     link.hello(peers.hello_request(id), timeout).await.is_err()
         && link.dialer.connect(timeout).await.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
 }

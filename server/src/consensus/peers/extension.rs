@@ -1,10 +1,14 @@
 //! The follower's side of a leader lease extension. A follower that acknowledges a heartbeat promises not to vote for
-//! another candidate for an election timeout. Over a slow link, the leader requests a longer promise (see
-//! `lease_heartbeats`), and this module decides how much to grant.
+//! another candidate for an election timeout. Over a slow link, the leader requests an *extension* of that promise, and
+//! this module decides how much to grant.
 //!
-//! An extension beyond the leader timeout delays a failover, so it needs evidence that no faster quorum could take
-//! over. A leader also requests an extension when this node was merely paused. The two cases differ in timing: after a
-//! pause the heartbeats arrive in a burst, while on a slow link they keep their interval.
+//! A follower campaigns only after its leader has been silent for the *leader timeout*, which is longer than the
+//! election timeout. A promise within the leader timeout therefore costs nothing. A longer promise delays a failover,
+//! so it needs evidence that there is no *fast quorum* that could take over: a quorum without the leader, whose round
+//! trips are short enough for an ordinary lease.
+//!
+//! A leader also requests an extension when this node was merely paused. The two cases differ in timing: after a pause
+//! the heartbeats arrive in a burst, while on a slow link they keep their interval.
 
 use std::time::Duration;
 
@@ -18,6 +22,7 @@ use crate::consensus::types::RaftVote;
 
 /// A voter's response to a request for a lease extension.
 pub(crate) struct Extension {
+    /// The extension that was granted.
     pub(crate) confirmed: Duration,
     /// Whether the extension was limited because this node has fast links to a quorum without the leader.
     pub(crate) has_fast_quorum: bool,
@@ -40,6 +45,8 @@ impl Peers {
         if requested <= within_leader_timeout {
             return limited;
         }
+        // `lacks_fast_quorum_without` is true only if the links are known to be slow. Otherwise a fast quorum may
+        // exist: unless the heartbeats suggest a pause, measure the links again to find out.
         if !self.latency.lacks_fast_quorum_without(leader.voted_for) && !without!("extension-limit") {
             let is_regular = (heartbeat / 2..2 * heartbeat).contains(&since_last_heartbeat);
             // Boxed, so that the future of an ordinary heartbeat stays small.
@@ -59,13 +66,14 @@ impl Peers {
     async fn measure_links(&self, leader: u32) -> bool {
         // With a margin, so that a timeout counts as slow although timers use a different clock.
         let (sent, timeout) = (Moment::now(), self.latency.fast_round_trip_max() * 9 / 8);
-        let is_running = || Moment::now().since(sent) < 2 * timeout;
+        // The measurement takes much longer than its timeout only if this process is paused.
+        let was_not_paused = || Moment::now().since(sent) < 2 * timeout;
         let measure = async |id: u32| match tokio::time::timeout(timeout, self.probe_member(id)).await {
             Ok(None) => self.latency.note_failure(id),
-            Ok(Some(_)) | Err(_) if is_running() => self.latency.note_round_trip(id, sent),
+            Ok(Some(_)) | Err(_) if was_not_paused() => self.latency.note_round_trip(id, sent),
             Ok(Some(_)) | Err(_) => {}
         };
         join_all(self.latency.fast_peers().into_iter().filter(|id| *id != leader).map(measure)).await;
-        is_running()
+        was_not_paused()
     }
 }

@@ -65,6 +65,7 @@ impl Forwarder {
         self.waiting.lock().has_ended
     }
 
+    /// Sends `call`, an encoded client request, and waits for the leader's response.
     pub(crate) async fn forward(&self, call: Bytes, timeout: Duration) -> Answer {
         let timeout_us = u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX);
         let answered = async {
@@ -187,7 +188,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn messages_of_tasks_that_are_ready_together_are_sent_together() {
+    async fn concurrent_messages_are_coalesced() {
         let connection = tokio::spawn(async {
             let (sender, receiver) = mpsc::channel(20);
             for number in 0..20 {

@@ -21,28 +21,34 @@ use crate::consensus::snapshots::Snapshots;
 #[derive(Clone)]
 pub(crate) struct Health {
     pub(crate) peers: Peers,
+    /// Knows this node's applied index, and whether its state machine is hung.
     pub(crate) stalls: StallMonitor,
+    /// Measures how far this node's state machine lags behind those of the other voters.
     pub(crate) lag: Arc<Mutex<LeaderLag>>,
     /// Weak, so that no task keeps a directory locked after the node has stopped.
     pub(crate) snapshots: Weak<Snapshots>,
+    /// Holds the node's fatal error, if it has one.
     pub(crate) poison: Poison,
 }
 
 impl Health {
-    /// This node's current obstacles. A stalled disk comes last, because only the first is reported, and a leader may
-    /// tolerate a stalled disk.
+    /// This node's current obstacles. A stalled disk comes last, because a hello response reports only the first
+    /// obstacle, and a leader may still choose a successor whose only obstacle is a stalled disk.
     pub(super) fn obstacles(&self) -> impl Iterator<Item = Obstacle> + use<> {
         let Peers { latency, priorities, failover, replication, .. } = &self.peers;
         let lags = self.lag.lock().is_slow();
+        // A write to the Raft log has been pending for a whole election timeout.
         let is_stalled = latency.writes.lock().pending_write_duration() >= latency.timings.election_max;
         let obstacles = [
             self.stalls.apply_problem().map(|_| Obstacle::HungStateMachine),
             lags.then_some(Obstacle::Lag),
             latency.quorum_is_slow().then_some(Obstacle::SlowLinks),
+            // A node may not campaign just after a restart, or after its disk was rolled back.
             (!failover.may_campaign()).then_some(Obstacle::Restarted),
             self.poison.failure().borrow().is_some().then_some(Obstacle::Failed),
             replication.problem().map(|_| Obstacle::Replication),
             self.snapshots.upgrade().filter(|it| it.is_current_corrupt()).map(|_| Obstacle::CorruptSnapshot),
+            // Obstacles that other parts of the node report, such as a shutdown or a full disk.
             priorities.obstacle(),
             is_stalled.then_some(Obstacle::StalledDisk),
         ];
@@ -59,9 +65,11 @@ impl Health {
         }
     }
 
-    /// Compares this node's progress with that of the other voters, until openraft stops.
+    /// While this node leads, measures whether it applies entries later than the other voters do, until openraft stops.
+    /// A voter's *report* is its applied index, which is requested only while this node applies entries late.
     pub(crate) async fn measure_lag(self, raft: Raft) {
-        // No round waits for a response: one slow voter would make all of them look slow.
+        // A round does not wait for all responses, which may arrive in later rounds: otherwise one slow voter would
+        // make all voters look slow. `pending` has the voters whose report has not arrived yet.
         let (mut pending, mut reports) = (Vec::new(), FuturesUnordered::new());
         while let Some((last_index, committed, mut voters)) = self.progress(&raft) {
             let needs_reports = {
@@ -100,7 +108,9 @@ impl Health {
         Some((metrics.last_log_index.unwrap_or(0), metrics.local_committed.as_ref().map_or(0, |id| id.index()), voters))
     }
 
-    /// A voter, the last index that it has applied, and the round trip to it. The index is 0 if it does not respond.
+    /// Asks a voter for its report. Returns the voter's ID, its applied index (0 if it does not respond), and the round
+    /// trip to it if its link is slow. The lag measurement subtracts that network delay, so that a distant voter does
+    /// not seem slow to apply.
     async fn applied_by(&self, id: u32, committed: u64) -> (u32, u64, Duration) {
         // An earlier release does not report its progress, and is assumed to keep up.
         let applied = self.peers.probe_member(id).await.map_or(0, |hello| hello.applied_index.unwrap_or(committed));

@@ -36,6 +36,7 @@ type Round = mpsc::Sender<u32>;
 
 /// The streams to the other voters, for one term and one membership. Dropping this value closes them.
 pub(crate) struct ReadIndexHeartbeats {
+    /// Each voter's ID, and the queue of the task that sends its heartbeats.
     voters: Vec<(u32, mpsc::Sender<Round>)>,
     /// The voters to ask first, and until when.
     preferred: Mutex<Option<(Vec<u32>, Instant)>>,
@@ -51,6 +52,7 @@ impl ReadIndexHeartbeats {
         let start = |(id, member)| {
             let (rounds, queued) = mpsc::channel(READ_ROUNDS_MAX);
             let voter = Voter { peers: peers.clone(), id, member, vote };
+            // `poison.guard` turns a panic in the task into a fatal error of the node.
             tokio::spawn(poison.guard("read confirmation", voter.serve(queued)));
             (id, rounds)
         };
@@ -100,6 +102,7 @@ impl ReadIndexHeartbeats {
     }
 }
 
+/// The task that sends the heartbeats to one voter.
 struct Voter {
     peers: Peers,
     id: u32,
@@ -129,6 +132,7 @@ impl Voter {
                 response = responses.next() => {
                     let result = append_result_from_wire(response?.ok()?, self.peers.local.node_id).ok()?;
                     let round = unanswered.pop_front()?;
+                    // Even a log conflict confirms the leadership. Only a higher vote does not.
                     if !matches!(result, Err(AppendError::HigherVote(_))) {
                         // The round may have its quorum already.
                         let _ = round.try_send(self.id);
@@ -153,7 +157,7 @@ mod tests {
 
     use super::*;
 
-    /// The leader of three voters, and what it sends to voters 2 and 3.
+    /// The leader of three voters, and the queues of the heartbeats that it sends to voters 2 and 3.
     struct Leader(ReadIndexHeartbeats, Vec<mpsc::Receiver<Round>>);
 
     impl Leader {
@@ -162,7 +166,8 @@ mod tests {
             Self(ReadIndexHeartbeats { voters: (2..).zip(senders).collect(), preferred: Mutex::default() }, queues)
         }
 
-        /// Confirms a read that only `voter` acknowledges, after `delay`. Returns the voters that were asked at once.
+        /// Confirms a read that only `voter` acknowledges, after `delay`. Returns the voters that got a heartbeat
+        /// immediately, before any hedging.
         async fn read(&mut self, voter: u32, delay: Duration) -> Vec<u32> {
             let mut read = pin!(self.0.confirm(|voters| !voters.is_empty()));
             assert!(poll!(&mut read).is_pending());
@@ -177,7 +182,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_the_quickest_follower_is_asked_for_a_while() {
+    async fn heartbeats_go_only_to_fastest_follower_until_preference_expires() {
         let mut leader = Leader::new();
         assert_eq!(leader.read(3, Duration::ZERO).await, [2, 3]);
         assert_eq!(leader.read(3, Duration::ZERO).await, [3]);
@@ -186,7 +191,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_follower_that_hangs_delays_only_one_read() {
+    async fn hung_follower_delays_only_one_read() {
         let mut leader = Leader::new();
         leader.read(3, Duration::ZERO).await;
         assert_eq!(leader.read(2, 2 * HEDGE_DELAY).await, [3]);
@@ -195,7 +200,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn distant_followers_are_all_asked_at_once() {
+    async fn heartbeats_go_to_all_followers_when_latency_is_high() {
         let mut leader = Leader::new();
         for _ in 0..2 {
             assert_eq!(leader.read(3, 2 * HEDGE_DELAY).await, [2, 3]);
@@ -203,9 +208,10 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn broken_streams_confirm_nothing() {
+    async fn read_is_not_confirmed_when_all_streams_are_closed() {
         let mut leader = Leader::new();
         leader.read(3, Duration::ZERO).await;
+        // Dropping the queues simulates the loss of all heartbeat streams.
         leader.1.clear();
         assert!(!leader.0.confirm(|voters| !voters.is_empty()).await);
     }

@@ -6,8 +6,7 @@
 //! address, and all voters agree on that address. Each process draws a random *process ID* at startup, by which its
 //! peers tell it from a clone.
 //!
-//! `docs/internals/clones-and-moves.md` lists the rules that follow, each with the failure that it prevents, its code
-//! and its model.
+//! `docs/internals/clones-and-moves.md` lists the rules that follow from this definition.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -115,7 +114,8 @@ mod tests {
     use crate::consensus::types::RaftVote;
 
     #[test]
-    fn a_vote_is_for_one_process_and_not_for_all_that_use_its_name() {
+    fn second_process_with_same_node_id_and_term_conflicts() {
+        // The candidates have node IDs 1 and 2. The numbers 10, 11 and 20 are process IDs.
         let request = |term, id| VoteRequest::new(RaftVote::new(term, id), None);
         let candidates = CandidateProcesses::from_stored_vote(None);
         assert!(!candidates.has_conflicting_process(&request(5, 1), 10));

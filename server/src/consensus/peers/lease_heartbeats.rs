@@ -4,10 +4,11 @@
 //! openraft sends a heartbeat only after the response to the last heartbeat. While openraft waits, this module repeats
 //! the heartbeat, so that the member hears from its leader in every interval, however slow the link is.
 //!
-//! An acknowledgement counts from the time at which its heartbeat was sent. Over a slow link, it has expired when it
-//! arrives, and openraft accepts no writes. So the leader asks such a member to extend its promise not to vote: see
-//! `extension`. During the extension, the member has already promised all that a further heartbeat could ask for, and
-//! the leader acknowledges openraft's heartbeats on the member's behalf:
+//! A member that acknowledges a heartbeat *promises* to vote for no other candidate for an election timeout. The leader
+//! counts that promise from the time at which it sent the heartbeat. Over a slow link, the resulting lease has expired
+//! when the acknowledgement arrives, and openraft accepts no writes. So the leader asks such a member for an
+//! *extension* of its promise. During the extension, the member has already promised all that a further heartbeat could
+//! ask for, and the leader acknowledges openraft's heartbeats on the member's behalf. Time runs to the right:
 //! ```text
 //! leader    sent ───── round trip ─────► acknowledges in the member's place ──┤ lease ┤
 //! member         └──► received ─────────────── extension ─────────────────────────┤ election timeout ┤ may vote
@@ -45,7 +46,9 @@ type Answer = Result<AppendResult<Types>, RPCError<Types>>;
 /// replaces.
 #[derive(Debug, Default)]
 pub(crate) struct LeaseExtensions {
+    /// When each member's extension ends. A `FollowerSession` ties it to one data directory and one leader's term.
     ends: Mutex<BTreeMap<u32, (FollowerSession, Moment)>>,
+    /// When the leader last acknowledged a heartbeat on a member's behalf.
     last_used: Mutex<Option<Moment>>,
 }
 
@@ -58,7 +61,9 @@ impl LeaseExtensions {
     /// Records a confirmed extension. A member never shortens its promise, so a shorter extension does not end an
     /// earlier one.
     fn note(&self, follower: FollowerSession, sent: Moment, extension_ms: u64) {
+        // `lease_ms_below` shortens the extension by the same safety margin as the leader lease.
         let end = sent + Duration::from_millis(lease_ms_below(extension_ms));
+        // 0 means that the member has granted no extension.
         if extension_ms > 0 && !self.covers(follower, end) {
             self.ends.lock().insert(follower.id, (follower, end));
         }
@@ -121,7 +126,8 @@ struct HeartbeatStream {
 struct Heartbeat {
     sent: Moment,
     extension_ms: u64,
-    /// Whether its `prev_log_id` is later than openraft's match index for the member: see `acknowledged`.
+    /// Whether this module raised `prev_log_id` above openraft's match index, to the last entry that the member has
+    /// ever acknowledged to this leader. A member whose disk was rolled back detects its loss that way.
     has_later_prev_log_id: bool,
 }
 
@@ -149,13 +155,17 @@ impl HeartbeatStream {
         request: &AppendEntriesRequest<Types>,
         timeout: Duration,
     ) -> Result<Answer, Status> {
-        // A sole voter elects itself without a vote request, so its promise could not stop it.
+        // Whether the member's extension is in force, so that the leader may acknowledge on its behalf. A member that
+        // is the only voter elects itself without a vote request, so its promise could not stop it, and does not count.
         let is_covered =
             || peers.lease_extensions.covers(follower, Moment::now()) && !peers.latency.is_sole_voter(follower.id);
         let timings @ Timings { heartbeat: interval, .. } = peers.latency.timings;
+        // The responses to the heartbeats of earlier calls arrive first, and do not answer `request`.
         let mut older_unanswered = self.unanswered.len();
         loop {
-            // During a transfer, openraft stops its heartbeats, so that the others can elect a leader.
+            // During a leadership transfer, which suspends the lease, openraft stops its heartbeats so that the others
+            // can elect a leader. The repeats must stop too. A leader that has lost its quorum also goes silent at
+            // times (`must_stop_sending`), for the same reason.
             let is_repeat = self.unanswered.len() > older_unanswered;
             let is_transferring = is_repeat && peers.leadership.is_lease_suspended(follower.leader.leader_id().term);
             if !peers.failover.must_stop_sending() && !is_transferring {
@@ -165,11 +175,11 @@ impl HeartbeatStream {
             }
             // With an extension, the wait only collects responses, and ends before openraft's next heartbeat is due.
             let was_covered = is_covered();
-            let pause =
+            let wait_time =
                 if was_covered { peers.promise_durations.heartbeat_interval(timings) * 3 / 4 } else { interval };
-            let until = Instant::now() + pause;
-            self.waited += pause;
-            while let Some(answer) = self.receive(peers, follower, until).await? {
+            let wait_deadline = Instant::now() + wait_time;
+            self.waited += wait_time;
+            while let Some(answer) = self.receive(peers, follower, wait_deadline).await? {
                 if older_unanswered == 0 || matches!(answer, Ok(Err(AppendError::HigherVote(_)))) {
                     return Ok(answer);
                 }
@@ -185,6 +195,7 @@ impl HeartbeatStream {
                 reached!("lease/extended");
                 // The clock is read under the lock, so that the value never decreases.
                 peers.lease_extensions.last_used.lock().replace(Moment::now());
+                // Acknowledges the heartbeat on the member's behalf, without a match index.
                 return Ok(Ok(Ok(None)));
             }
         }
@@ -194,6 +205,7 @@ impl HeartbeatStream {
         if self.unanswered.len() >= HEARTBEATS_IN_FLIGHT_MAX {
             return;
         }
+        // Lease reads must wait for every commit position that a peer may have seen.
         peers.announced_commit.announce(request.leader_commit.as_ref());
         let openraft_prev_log_id = request.prev_log_id;
         request.prev_log_id = peers.acknowledged.last_log_id(follower).max(openraft_prev_log_id);
@@ -226,13 +238,17 @@ impl HeartbeatStream {
         let response = response.ok_or_else(ended)??;
         let Heartbeat { sent, extension_ms, has_later_prev_log_id } = self.unanswered.pop_front().ok_or_else(ended)?;
         self.waited = Duration::ZERO;
+        // `peers.latency` derives timeouts from these timings, and detects slow links.
         peers.latency.note_acknowledgement(id, sent, !self.unanswered.is_empty());
+        // A round trip that spans a pause of this process says nothing about the link.
         if sent >= self.resumed {
             peers.latency.note_round_trip(id, sent);
+            // The member has fast links to a quorum without this leader, and so might be a better leader.
             if response.has_fast_quorum {
                 peers.latency.note_fast_quorum(id);
             }
         }
+        // Records how long the member's promise lasts, which limits the leader lease.
         peers.promise_durations.note(id, &response);
         let answer = match append_result_from_wire(response, peers.local.node_id) {
             // openraft already knows of the conflict, or finds it with its next append.
@@ -254,7 +270,7 @@ mod tests {
     use crate::consensus::types::RaftVote;
 
     #[test]
-    fn extension_counts_for_one_term_and_data_directory_and_allows_for_clock_drift() {
+    fn extension_is_scoped_to_term_and_incarnation_and_allows_for_clock_drift() {
         let (extensions, at) = (LeaseExtensions::default(), |ms| Moment::default() + Duration::from_millis(ms));
         let follower = FollowerSession { id: 2, incarnation: 7, leader: RaftVote::new_committed(3, 1) };
         extensions.note(follower, at(0), 0);

@@ -71,6 +71,7 @@ impl PeerFeatureLevels {
         }
         self.entries.lock().retain(|id, _| is_member(*id));
         let levels = Arc::clone(self);
+        // `unless_closed` skips the write once the node has stopped and released its data directory.
         let saving = access.unless_closed(move || {
             let path = levels.path.lock();
             let entries = levels.entries.lock().clone();

@@ -42,8 +42,9 @@ const RESPONSE_WINDOW_BYTES: u32 = 8 << 20;
 /// few retransmissions in a row are normal.
 const UNACKNOWLEDGED_TIMEOUT_FACTOR: u32 = 5;
 
-/// By how much a link's timeout exceeds the leader timeout. A process pause that is too short to cause an election must
-/// not break a connection. With the default settings, a round trip that jumps to a second breaks no connection either.
+/// By how much a link's timeout exceeds the *leader timeout*, for which a follower waits for a silent leader. A process
+/// pause that is too short to cause an election must not break a connection. With the default settings, a round trip
+/// that jumps to a second breaks no connection either.
 const TIMEOUT_MARGIN: Duration = Duration::from_millis(500);
 
 /// The kind of traffic on a connection.
@@ -62,6 +63,7 @@ pub(super) enum ConnectionClass {
 #[derive(Clone)]
 pub(super) struct Link {
     channel: Channel,
+    /// Resolves the host name, and falls back to the last known IP address while DNS fails.
     pub(super) dialer: Dialer,
     /// The endpoints of the latest connection, and whether it used a cached address that DNS had not confirmed.
     latest: Arc<Mutex<Option<(Endpoints, bool)>>>,
@@ -136,10 +138,12 @@ impl Link {
     }
 }
 
+/// The connections to one address, and the state that they share.
 struct Destination {
     dialer: Dialer,
     pinned: Pinned,
     links: BTreeMap<ConnectionClass, Link>,
+    /// The request timeout for this address, which grows if the link is measured to be slow.
     timeout: Arc<Mutex<LinkTimeout>>,
     /// Cancels the measurement of `timeout` when dropped.
     measurement: Option<DropGuard>,
@@ -200,8 +204,9 @@ impl Links {
         self.get_unconfined(address, class)
     }
 
-    /// As [`get`](Self::get), but also to an address to which a confined node may send only a plain hello: see
-    /// `confinement`.
+    /// As [`get`](Self::get), but to any address. A node that may run on a copy of a member's data directory is
+    /// *confined* to the addresses in its configuration. To other addresses, it may send only a hello that announces
+    /// nothing.
     pub(super) fn get_unconfined(&self, address: &str, class: ConnectionClass) -> Result<Link, Status> {
         if address.is_empty() {
             return Err(Status::unavailable("its address is unknown: start it with the other members' addresses"));
@@ -210,7 +215,7 @@ impl Links {
         if let Some(destination) = destinations.get(address)
             && let Some(link) = destination.links.get(&class)
             && !link.aborted.is_cancelled()
-            // The timeout of a connection's pings cannot be changed.
+            // The timeout of a connection's pings cannot be changed, so a new timeout needs a new connection.
             && link.timeout == destination.timeout.lock().current
         {
             return Ok(link.clone());
@@ -255,7 +260,8 @@ impl Links {
         response
     }
 
-    /// Starts a measurement for a [`LinkTimeout`].
+    /// Measures the link for its [`LinkTimeout`]: times two hellos in turn, each on a new connection with the longest
+    /// timeout.
     fn measure(&self, address: &str, destination: &mut Destination, request: v1::HelloRequest) {
         let longest = TIMEOUT_GROWTH_MAX * self.shortest_timeout;
         let [first, second] = [request.clone(), request].map(|request| {
@@ -349,11 +355,12 @@ impl Links {
 /// How long this many bytes may take to reach one of `peer_count` members, if all of them receive as much over the
 /// slowest supported link.
 pub(super) fn max_transfer_time(bytes: usize, peer_count: usize) -> Duration {
-    // `transfer_time_on_slowest_link` allows for two peers. Another 50% is for headers, retransmissions and uneven shares.
+    // `transfer_time_on_slowest_link` allows for two peers, hence `peer_count / 2`. Another 50% is for headers,
+    // retransmissions and uneven shares, which makes `peer_count * 3 / 4`.
     transfer_time_on_slowest_link(bytes.saturating_mul(peer_count.max(2)).saturating_mul(3) / 4)
 }
 
-/// A human-readable reason: the innermost cause, such as `Connection rejected`. The outer errors only say "transport
+/// A human-readable reason: the innermost cause, such as `Connection refused`. The outer errors only say "transport
 /// error".
 pub(super) fn root_cause_text(status: &Status) -> String {
     let Some(mut cause) = status.source() else { return status.message().to_owned() };

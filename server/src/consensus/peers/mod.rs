@@ -3,6 +3,42 @@
 //!
 //! The *hello* is the peer protocol's handshake and status request. Its response has the node's identity, addresses,
 //! health and progress.
+//!
+//! Transport:
+//! - `network`: `Peers`, which sends this node's requests, and `ConfirmedReadIndex`, the result of a `ReadIndex` round.
+//! - `links`: the HTTP/2 connections to other nodes, by address.
+//! - `persistent_connections`: keeps the connections to all members open, so that an election needs no DNS lookup.
+//! - `timeouts`: an adaptive request timeout for each peer address.
+//! - `wire`: converts between openraft's messages and protobuf.
+//! - `repeated_warning`: rate-limits a warning that every request from a peer would repeat.
+//!
+//! Replication and reads:
+//! - `appends`: the pipelined stream of `AppendEntries` requests to one peer.
+//! - `acknowledged`: the last entry that each member has acknowledged, by which a member detects a rolled-back disk.
+//! - `lease_heartbeats`: openraft's heartbeats, which renew the leader lease.
+//! - `extension`: lets a follower withhold its vote for longer, so that the leader lease works over a slow link.
+//! - `heartbeats`: the separate, pipelined heartbeats that confirm `ReadIndex` reads.
+//! - `snapshot_sender`: sends a snapshot to one member.
+//! - `snapshot_turns`: staggers the members' snapshots of a custom state machine, which may pause while it is saved.
+//! - `forwarder`: forwards requests to the leader. `coalesce_packets` lets a stream's messages share a packet.
+//! - `silent_leader`: fails the requests that were forwarded to a leader that has stopped responding.
+//!
+//! Addresses and identity (a *clone* is a second process on a copy of a member's data directory):
+//! - `addresses`: the current address of each member, which may have restarted at a new one.
+//! - `address_book`: a saved cache of the members' IP addresses, for a restart while DNS is down.
+//! - `discovery`: finds the members of a running cluster before this node has an ID or can open its data.
+//! - `identity`: tells a member's process from its clone. `CandidateProcesses` does so for the candidates of a term.
+//! - `confinement`: keeps a possible clone away from the original's cluster.
+//! - `predecessor`: fences a process that returns after another process has taken over its node ID.
+//! - `levels`: the feature level (the set of supported commands) that each member last reported.
+//!
+//! Monitoring:
+//! - `health`: the problems that make this node a poor leader.
+//! - `transfer_monitor`: decides when a leader transfers leadership automatically, and to which voter.
+//! - `replication_monitor`: detects members that respond to heartbeats but accept no entries.
+//! - `connectivity`: keeps a restarted node unready until it and the other voters can reach each other.
+//! - `exited`: detects when so many voters' processes have exited that the rest cannot elect a leader.
+//! - `state_hash`: exchanges hashes of the state machines, to detect a member that has diverged.
 
 mod acknowledged;
 mod address_book;

@@ -1,7 +1,11 @@
-//! The requests that this node sends to its peers, over the connections of `links`.
+//! The requests that this node sends to its peers. `links` has a connection to each peer for each `ConnectionClass`:
+//! `Data` carries log entries, and `Control` carries heartbeats, votes and other small requests.
 //!
 //! Every request or stream begins with a [`v1::Route`], which identifies the sender and the incarnation of the intended
-//! receiver: see `peer_service`.
+//! receiver. A receiver with another incarnation rejects the request.
+//!
+//! A *clone* is a second process on a copy of a member's data directory. It differs from the member only in its random
+//! process ID, and the member is whichever process responds at the member's address.
 
 use std::collections::{BTreeMap, HashMap};
 use std::future::ready;
@@ -94,20 +98,31 @@ pub(crate) struct Peers {
     /// even while the member is down.
     pub(crate) last_hellos: Arc<Mutex<HashMap<u32, (v1::HelloResponse, Moment)>>>,
     pub(crate) feature_levels: Arc<PeerFeatureLevels>,
+    /// The progress of the members that are catching up.
     pub(crate) catch_ups: Arc<CatchUps>,
+    /// Which members are connected to each other, for the readiness check.
     pub(crate) connectivity: Arc<Connectivity>,
+    /// The highest commit index that was sent to any peer. Lease reads wait for it.
     pub(crate) announced_commit: Arc<AnnouncedCommit>,
+    /// For how long each peer promises to vote for no other node after it has acknowledged this leader.
     pub(crate) promise_durations: Arc<PromiseDurations>,
+    /// The members' leader priorities, and which members are healthy enough to lead.
     pub(crate) priorities: Arc<Priorities>,
+    /// The measured round trips and disk latency, and the timeouts that follow from them.
     pub(crate) latency: Arc<Latency>,
+    /// The longer promises that peers on slow links have made.
     pub(crate) lease_extensions: Arc<LeaseExtensions>,
+    /// Decides when this node may campaign, grant a pre-vote, and send as a leader.
     pub(crate) failover: Arc<Failover>,
+    /// The last entry that each member has acknowledged. Heartbeats name it, so that a rolled-back member notices.
     pub(super) acknowledged: Arc<AcknowledgedEntries>,
     /// Up to this index, the log is purged even if a peer still needs it. A peer with a lower match index gets a
     /// snapshot instead.
     pub(crate) force_snapshot_below: Arc<AtomicU64>,
+    /// Records failures to replicate, for the diagnosis of members that accept no entries.
     pub(crate) replication: Arc<ReplicationHealth>,
     pub(super) metrics: Arc<Metrics>,
+    /// The permission to use the data directory, which ends when the node stops.
     pub(super) file_access: FileAccess,
 }
 
@@ -252,6 +267,7 @@ impl Peers {
 
     pub(super) fn route(&self, to: u32, to_incarnation: u64) -> v1::Route {
         v1::Route {
+            // 0: this node belongs to no cluster yet.
             cluster_id: self.local.cluster_id().unwrap_or(0),
             from: self.local.node_id,
             from_incarnation: self.local.incarnation,
@@ -295,12 +311,15 @@ impl Peers {
         initial_cluster: Vec<v1::InitialMember>,
         addresses: Option<v1::Addresses>,
     ) -> Result<v1::HelloResponse, String> {
+        // A node that may be a clone announces its addresses only to the nodes in its own configuration. It may still
+        // ask any other address for its identity, so `get_unconfined` skips that restriction.
         let addresses = addresses.filter(|_| self.addresses.current().may_contact(address));
         let request = v1::HelloRequest { initial_cluster, addresses, ..self.hello_request(to) };
         let link =
             self.links.get_unconfined(address, ConnectionClass::Control).map_err(|status| root_cause_text(&status))?;
         let answer = self.links.hello(address, &link, request).await;
-        // Callers treat an unexpected node as a configuration error, but a last known address may simply be stale.
+        // Callers treat an unexpected node as a configuration error. But while DNS fails, the link uses the host's last
+        // known IP address, which may simply have passed to another node.
         let is_stale =
             link.uses_unconfirmed_address() && answer.as_ref().is_ok_and(|hello| self.is_unexpected_node(to, hello));
         // A node sends a hello to its own ID only to check for a clone, and needs that connection for nothing else.
@@ -335,6 +354,7 @@ impl Peers {
 
     /// Whether the response to a hello for node `to` comes from a different node, or from a node of another cluster.
     pub(super) fn is_unexpected_node(&self, to: u32, hello: &v1::HelloResponse) -> bool {
+        // A cluster ID of 0 means no cluster yet, and a `to` of 0 accepts any node.
         let is_of_another_cluster = self.local.cluster_id().is_some_and(|own| ![0, own].contains(&hello.cluster_id));
         to != 0 && (hello.node_id != to || is_of_another_cluster)
     }
@@ -361,13 +381,14 @@ impl Peers {
         let link = self.links.get(&self.address_of(to, member), ConnectionClass::Control)?;
         // The leader may have to ask members that are further away.
         let timeout = link.timeout + self.latency.quorum_round_trip();
-        let (mut client, mut leaders) = (link.client(), self.leadership.subscribe());
+        // `latest` watches the latest known leader, so that the request ends as soon as a later term has a leader.
+        let (mut client, mut latest) = (link.client(), self.leadership.subscribe());
         let is_replaced =
             |leader: &Option<LeaderInfo>| leader.is_some_and(|leader| leader.term > vote.leader_id().term);
         let response = tokio::select! {
             biased;
             response = with_timeout(timeout, client.read_index(request)) => response?.into_inner(),
-            true = leaders.wait_for(is_replaced).map(|it| it.is_ok()) => return Err(Status::unavailable("it was replaced")),
+            true = latest.wait_for(is_replaced).map(|it| it.is_ok()) => return Err(Status::unavailable("it was replaced")),
         };
         let store_time = StoreTime(Duration::from_nanos(response.store_time_ns));
         Ok(ConfirmedReadIndex { index: LogIndex(response.index), store_time })
@@ -497,7 +518,8 @@ impl Connection {
         self.peers.latency.append_timeout(self.target, self.timeout())
     }
 
-    /// Fails while this leader must send nothing. openraft tries again soon.
+    /// Fails while this leader has lost its quorum and stays silent, so that the others can elect a new leader.
+    /// openraft tries again soon.
     fn check_may_send(&self) -> Result<(), Unreachable<Types>> {
         if self.peers.failover.must_stop_sending() {
             Err(Unreachable::from_string("this leader has no quorum"))
@@ -515,10 +537,13 @@ impl Connection {
         }
     }
 
-    /// Probes with empty appends before the first request of a stream is sent. Returns the response to that request if
-    /// the member already has some of its entries or would reject them. A new leader searches for the end of a member's
-    /// log with such requests, and must find it even if large packets are lost. Also, a broken stream may have
-    /// delivered more than was acknowledged.
+    /// Probes with empty appends before a large first request of a stream is sent. If the member already has some of
+    /// the request's entries, or would reject them, returns the probe's response, which stands in for the response to
+    /// the request. `None` means that the request has to be sent.
+    ///
+    /// There are two reasons to probe. A new leader finds where a member's log diverges from its own by opening one
+    /// stream after another, each with one request, and that search must succeed even if large packets are lost. Also,
+    /// a broken stream may have delivered entries that were never acknowledged, and these need not be sent again.
     ///
     /// openraft accepts a match anywhere from `prev_log_id` to the last entry, and continues from there.
     async fn probe_before_sending(
@@ -539,6 +564,7 @@ impl Connection {
                 return Ok(Some(answer));
             }
         }
+        // Next, probe the entry before the request's entries, unless the member has just acknowledged that entry.
         let acknowledged = self.peers.acknowledged.last_log_id(self.follower(request.vote));
         let Some(previous) = request.prev_log_id.filter(|previous| Some(*previous) != acknowledged) else {
             return Ok(None);
@@ -582,6 +608,7 @@ impl NetStreamAppend<Types> for Connection {
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
+        // This is openraft's heartbeat client.
         if self.class == ConnectionClass::Control {
             let answers = stream::unfold((self, input), move |(this, mut input)| async move {
                 let request = input.next().await?;
@@ -644,6 +671,7 @@ impl NetVote<Types> for Connection {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        // This node has promised a leader not to vote for another candidate yet, and that includes itself.
         if self.peers.leadership.vote_promise.forbids_vote(Moment::now(), &rpc) {
             return Err(unreachable_error(Status::failed_precondition("the leader may still hold its lease")));
         }
@@ -703,7 +731,7 @@ impl NetSnapshot<Types> for Connection {
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         self.check_may_send()?;
         let index = snapshot.snapshot.position().index.get();
-        // Looked up for every attempt: openraft retries with the member as it was at the first one.
+        // Looked up for every attempt, because openraft retries with the member's record from the first attempt.
         let address = self.peers.address_of(self.target, &self.member);
         let transfer = self.peers.replication.begin_snapshot_transfer(self.target);
         let sent = tokio::select! {

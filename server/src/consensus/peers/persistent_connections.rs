@@ -2,7 +2,8 @@
 //!
 //! Followers send each other no Raft messages until the leader fails. If they connected only then, an election would
 //! depend on DNS, and forwarding would depend on a leader that still accepts connections. So every member periodically
-//! sends a hello request on each connection that it may need at short notice.
+//! sends a hello request on each connection that it may need at short notice. A hello response has a random `process`
+//! ID, which tells a member from a second process that runs on a copy of the member's data directory.
 //!
 //! DNS caches disagree for a while after a host name has moved. So when DNS stops listing the IP address of a
 //! connection, a member keeps that connection until the peer responds at the newly listed address.
@@ -20,16 +21,18 @@ use super::network::Peers;
 use crate::clock::Moment;
 use crate::consensus::types::{Member, Membership};
 
-/// The pause between two rounds of hellos, in multiples of `Links::base_timeout`.
+/// The pause between two rounds of hellos, in multiples of the base timeout for requests between members.
 const ROUND_PAUSE_FACTOR: u32 = 2;
-/// The pause between two rounds while this node or another node waits for its connections: see `connectivity`.
+/// The pause between two rounds while a node that has just started waits for its connections to become ready.
 const SHORT_PAUSE: Duration = Duration::from_millis(200);
 
+/// Each peer gets one connection for heartbeats and votes (`Control`), one for log entries (`Data`), and one for client
+/// requests to the leader (`Forwarding`).
 const PERSISTENT_CLASSES: [ConnectionClass; 3] =
     [ConnectionClass::Control, ConnectionClass::Data, ConnectionClass::Forwarding];
 
-/// Checks the connections in rounds, and saves the members' IP addresses and feature levels. Runs until `membership` is
-/// closed.
+/// Checks the connections in rounds. After each round, saves the members' IP addresses (the *address book*) and feature
+/// levels (which commands their releases support) to disk. Runs until `membership` is closed.
 pub(crate) async fn maintain_peer_connections(peers: Peers, membership: watch::Receiver<Membership>) {
     let round_ended = Notify::new();
     // Runs separately from the rounds, which must not wait for a hung disk.
@@ -107,6 +110,7 @@ async fn run_rounds(peers: &Peers, mut membership: watch::Receiver<Membership>, 
 async fn check_all_connections(peers: &Peers, id: u32, address: &str, incarnation: u64) {
     let hellos =
         join_all(PERSISTENT_CLASSES.map(|class| check_connection(peers, id, address, incarnation, class))).await;
+    // The member counts as connected only if it has responded on all connections.
     peers.connectivity.note(id, hellos.into_iter().reduce(Option::and).flatten());
 }
 
@@ -126,6 +130,7 @@ async fn check_connection(
         let hello = response.as_ref().ok().filter(|hello| (hello.node_id, hello.incarnation) == (id, incarnation));
         if let Some(hello) = hello {
             peers.latency.note_round_trip(id, began);
+            // `candidacy` has the member's leader priority and health.
             peers.priorities.note_response(id, hello.candidacy.as_ref());
         } else {
             peers.latency.note_failure(id);
@@ -136,9 +141,10 @@ async fn check_connection(
         link.unpin_ip_address();
         peers.links.close(address, class);
         let current_process = None;
+        // Forgets which process was verified at the address, so that the next vote request verifies it again.
         peers.drop_cached_process_unless(id, current_process);
-        // The member is the process at its address: see `identity`. If the process is the same, its streams may
-        // continue.
+        // The member is whichever process responds at its address now. Another process at the old IP address runs on a
+        // copy of the member's data, so its streams are aborted. The streams of the same process may continue.
         if response.is_ok_and(|old| old.process != moved.process) {
             link.abort();
         }
@@ -150,8 +156,10 @@ async fn check_connection(
             peers.drop_cached_process_unless(id, Some(hello.process));
             peers.feature_levels.note(&hello);
             peers.last_hellos.lock().insert(id, (hello.clone(), Moment::now()));
-            // Only one connection counts, or a name with several addresses would change the file in every round.
+            // Only one connection's IP address is saved, or a name with several addresses would change the address
+            // book's file in every round.
             if let Some(endpoints) = link.endpoints().filter(|_| class == ConnectionClass::Data) {
+                // New connections of all classes use this IP address from now on, whatever a stale DNS cache says.
                 link.pin_ip_address();
                 peers.links.address_book.record(address, endpoints);
             }
@@ -162,11 +170,12 @@ async fn check_connection(
             link.unpin_ip_address();
             peers.links.close(address, class);
         }
-        // Pings on such a connection have a long timeout, so they are slow to detect that it is dead. If it is only
-        // busy, its stream continues.
+        // On the data and forwarding connections, pings have a long timeout, and are slow to detect a dead connection.
+        // Closing one that is only busy does no harm: its open stream continues.
         Err(_) if class != ConnectionClass::Control => peers.links.close(address, class),
         Err(_) => {}
     }
+    // Drops the saved IP address if DNS no longer lists it.
     peers.links.address_book.drop_outdated(address, &link.dialer);
     None
 }

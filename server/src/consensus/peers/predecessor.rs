@@ -17,9 +17,9 @@
 //! back and then elected in an earlier term would not step down. It would keep leading without the rejecting member,
 //! whose log would win a later election and replace everything written since.
 //!
-//! A member also rejects every request from a data directory that it knows to be [superseded](is_sender_replaced). The
-//! predecessor then hears from no leader or loses its quorum, asks the members why, and stops
-//! (`membership::bootstrap`).
+//! A member also rejects every request from a data directory that it knows to be [replaced](is_sender_replaced). The
+//! predecessor then hears from no leader or loses its quorum. That makes it send hellos to the members, whose responses
+//! show that it was replaced, and it stops.
 
 use d_engine_common::{reached, without};
 use d_engine_proto::v1;
@@ -49,10 +49,11 @@ pub(crate) fn snapshot_response_vote(sent: RaftVote, receiver_vote: RaftVote) ->
 
 /// Whether the sender's ID has passed to another data directory.
 ///
-/// Incarnations have no order, so to a lagging member, a successor looks like a predecessor. `term` tells them apart:
-/// it is the sender's term if the sender leads, and the last term in its log if it campaigns. A successor has every
-/// committed entry, so its term is at least the term of the `committed` membership. A request without such a term is
-/// treated as coming from a predecessor. That is harmless, because such requests are of no use to a lagging member.
+/// Incarnations have no order, so to a lagging member, the *successor* that has taken over an ID looks like a
+/// predecessor. `term` tells them apart: it is the sender's term if the sender leads, and the last term in its log if
+/// it campaigns. A successor has every committed entry, so its term is at least the term of the `committed` membership.
+/// A request without such a term is treated as coming from a predecessor. That is harmless, because such requests, like
+/// ReadIndex or a forwarded request, are of no use when sent to a lagging member.
 pub(crate) fn is_sender_replaced(
     route: &v1::Route,
     term: Option<u64>,
@@ -73,7 +74,7 @@ mod tests {
     use super::*;
     use crate::consensus::types::{LogId, Member, RaftMembership};
 
-    /// A membership of term 5, in which member 1 has this data directory.
+    /// A membership of term 5, in which member 1 has this incarnation (the ID of its data directory).
     fn with_incarnation(incarnation: u64) -> StoredMembership {
         let members = BTreeMap::from([(1, Member { incarnation, ..Member::default() })]);
         let membership = RaftMembership::new(vec![[1].into()], members).unwrap();
@@ -81,9 +82,9 @@ mod tests {
     }
 
     #[test]
-    fn only_a_directory_from_before_the_committed_membership_is_superseded() {
+    fn sender_is_replaced_only_if_it_predates_committed_membership() {
         let (committed, uncommitted) = (with_incarnation(20), with_incarnation(30));
-        let superseded = |from, from_incarnation, term| {
+        let is_replaced = |from, from_incarnation, term| {
             is_sender_replaced(
                 &v1::Route { from, from_incarnation, ..v1::Route::default() },
                 term,
@@ -91,10 +92,10 @@ mod tests {
                 &uncommitted,
             )
         };
-        assert!(superseded(1, 10, Some(4)) && superseded(1, 10, None));
-        assert!(!superseded(1, 20, None), "its replacement may still be undone");
-        assert!(!superseded(1, 30, None), "a successor that is not committed yet");
-        assert!(!superseded(1, 40, Some(5)), "a successor that this member has not heard of");
-        assert!(!superseded(2, 10, Some(4)), "a member that this one has not heard of");
+        assert!(is_replaced(1, 10, Some(4)) && is_replaced(1, 10, None));
+        assert!(!is_replaced(1, 20, None), "its replacement may still be undone");
+        assert!(!is_replaced(1, 30, None), "a successor that is not committed yet");
+        assert!(!is_replaced(1, 40, Some(5)), "a successor that this member has not heard of");
+        assert!(!is_replaced(2, 10, Some(4)), "a member that this one has not heard of");
     }
 }

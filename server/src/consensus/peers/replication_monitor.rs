@@ -34,9 +34,10 @@ use crate::consensus::log::Raft;
 use crate::consensus::types::Member;
 use crate::storage::LogPosition;
 
-/// How long a member may accept no entries, and how long a diagnosis stays valid, in multiples of
-/// `Links::base_timeout`.
+/// How long a member may accept no entries before it counts as stalled, in multiples of `Links::base_timeout`, the
+/// timeout of an ordinary request between members.
 const STALLED_AFTER_TIMEOUTS: u32 = 3;
+/// How long a diagnosis stays valid, in the same unit.
 const DIAGNOSIS_VALID_TIMEOUTS: u32 = 10;
 
 /// How long a follower may wait for the next committed entry and still be ready, in multiples of `Links::base_timeout`.
@@ -156,9 +157,12 @@ struct LeaderView {
 
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
-    /// Entries reach a quorum, or no quorum responds at all, which the lease already shows.
+    /// Entries reach a quorum, or no quorum responds at all, which the expired leader lease already reports.
     Fine,
+    /// Entries reach no quorum, and the other voters could not elect a leader. This leader reports that it is not
+    /// ready.
     NotReady,
+    /// Entries reach no quorum, and the other voters could elect a leader.
     Transfer,
 }
 
@@ -220,6 +224,7 @@ impl ReplicationMonitor {
         let durable = self.durable.borrow().map_or(0, |position| position.index.get());
         let leadership = &self.peers.leadership;
         let hears_leader = leadership.leader_silent_for() < self.peers.latency.timings.liveness_timeout();
+        // A node that has not caught up since it started is expected to be behind.
         if committed <= last || durable < last || !hears_leader || !leadership.has_caught_up() {
             *waiting = None;
             return false;
@@ -244,6 +249,7 @@ impl ReplicationMonitor {
         })
     }
 
+    /// Publishes this leader's replication problem, if it has one, and logs each new problem.
     fn publish(&self, view: &LeaderView, lags: &BTreeMap<u32, Lag>) {
         let stalled: BTreeMap<u32, &Cause> =
             lags.iter().filter_map(|(id, lag)| Some((*id, &lag.cause.as_ref()?.0))).collect();
@@ -341,7 +347,7 @@ mod tests {
     use super::Cause::{LargePacketsLost, NotStored};
     use super::*;
 
-    /// The verdict of leader 1.
+    /// The verdict of leader 1 in a cluster with voters `1..=voters`. Each `responsive` member is one entry behind.
     fn verdict(voters: u32, responsive: &[u32], stalled: &[(u32, Cause)]) -> Verdict {
         let view = LeaderView {
             me: 1,

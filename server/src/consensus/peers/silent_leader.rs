@@ -1,8 +1,10 @@
 //! Fails the requests that were forwarded to a leader that has stopped responding, so that they can go to its
 //! successor.
 //!
-//! The pings of a forwarding connection wait behind large requests, so their timeout is long. Without this check,
-//! requests to a paused or partitioned leader would wait for their deadlines.
+//! A follower has separate connections to the leader for forwarded requests and for small control messages. Keepalive
+//! pings on the forwarding connection wait behind large requests, so their timeout is long, and requests to a paused or
+//! partitioned leader would wait for their deadlines. So once the leader has changed, this check probes the old leader
+//! on the control connection, and aborts the forwarding connection if the probe fails.
 
 use std::time::Duration;
 
@@ -14,10 +16,10 @@ use super::forwarder::Forwarder;
 use super::links::Link;
 use crate::consensus::election::LeaderInfo;
 
-/// Watches the stream of one [`Forwarder`].
+/// Watches one [`Forwarder`]: the gRPC stream that forwards requests to the leader of one term.
 pub(super) struct SilentLeaderCheck {
     pub(super) forwarder: Forwarder,
-    /// The connection of the stream, and the control connection to the same member.
+    /// The connection that carries the stream, and the control connection to the same leader.
     pub(super) forwarding: Link,
     pub(super) control: Link,
     pub(super) hello: v1::HelloRequest,
@@ -25,15 +27,17 @@ pub(super) struct SilentLeaderCheck {
 }
 
 impl SilentLeaderCheck {
-    /// Aborts the connection once the member no longer leads and does not respond. Runs until the stream has ended.
+    /// Aborts the forwarding connection once its leader is deposed and does not respond. Runs until the stream ends.
     pub(super) async fn run(self, mut leader: watch::Receiver<Option<LeaderInfo>>) {
+        // Waits for a change of leader. The timeout only serves to notice that the stream has ended.
         while timeout(self.response_timeout, leader.changed()).await.is_err() {
             if self.forwarder.has_ended() {
                 return;
             }
         }
         while !self.forwarder.has_ended() {
-            // A member that shuts down rejects the hello at once, but still sends its last responses.
+            // A member that shuts down rejects the hello at once, but still sends its last responses. The sleep gives
+            // it time for that.
             let (response, ()) = tokio::join!(
                 self.control.hello(self.hello.clone(), self.response_timeout),
                 sleep(self.response_timeout)

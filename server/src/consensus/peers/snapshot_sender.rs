@@ -43,7 +43,10 @@ pub(super) async fn send_snapshot(
         state_machine: peers.local.state_machine.to_owned(),
     };
     let (requests, outgoing) = mpsc::channel(1 + SNAPSHOT_CHUNKS_IN_FLIGHT_MAX);
-    let done = |found| vote_from_wire(Some(found)).map(|found| snapshot_response_vote(vote, found));
+    // The receiver returns this leader's vote on success, and otherwise its own higher vote. If that higher vote is for
+    // this node's ID, `snapshot_response_vote` keeps only its term: the vote may be for a node that has replaced this
+    // one.
+    let done = |returned| vote_from_wire(Some(returned)).map(|returned| snapshot_response_vote(vote, returned));
     let ended = || Status::unavailable("the peer ended the snapshot transfer");
     requests.send(v1::SnapshotRequest { part: Some(Part::Begin(begin)) }).await.map_err(|_| ended())?;
     // A separate connection, which closes with the transfer: an idle connection would be pinged forever.
@@ -51,6 +54,7 @@ pub(super) async fn send_snapshot(
     let mut answers = with_timeout(OPEN_TIMEOUT_FACTOR * base_timeout, client.snapshot(ReceiverStream::new(outgoing)))
         .await?
         .into_inner();
+    // Tracks how far the member has caught up.
     let mut progress = peers.catch_ups.begin_transfer(route.to, snapshot.position().index.get());
     // No timeout: the receiver may have to checksum the files that it already has.
     let resume = match answers.message().await?.and_then(|answer| answer.result) {
@@ -72,6 +76,7 @@ pub(super) async fn send_snapshot(
         while in_flight.len() < SNAPSHOT_CHUNKS_IN_FLIGHT_MAX
             && let Some(mut outgoing) = unsent.take()
         {
+            // `unless_closed` skips the read once the node has stopped and released its data directory.
             let read =
                 crate::work::spawn_blocking(peers.file_access.unless_closed(move || (outgoing.next_chunk(), outgoing)));
             let read = read.await.map_err(|error| Status::internal(error.to_string()))?;
@@ -87,8 +92,8 @@ pub(super) async fn send_snapshot(
             }
         }
         let answer = if !in_flight.is_empty() {
-            let transfer = max_transfer_time(SNAPSHOT_CHUNK_BYTES, peers.links.peer_count());
-            with_timeout(WRITE_TIMEOUT_FACTOR * base_timeout + transfer, answers.message()).await?
+            let transfer_time = max_transfer_time(SNAPSHOT_CHUNK_BYTES, peers.links.peer_count());
+            with_timeout(WRITE_TIMEOUT_FACTOR * base_timeout + transfer_time, answers.message()).await?
         } else {
             // The receiver is installing the snapshot. If the receiver is gone, the connection's pings detect that.
             answers.message().await?

@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use super::network::Peers;
 use crate::consensus::types::Membership;
 
-/// How long a member may take to report its phase.
+/// How long a member may take to report whether it is building a snapshot, or waiting to build one.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Peers {

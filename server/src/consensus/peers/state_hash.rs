@@ -33,7 +33,8 @@ pub(crate) struct StateHashes {
     pub(crate) own: watch::Sender<Option<StateHash>>,
     /// The correct hash, once the consistency check has reported that this node's hash is wrong.
     pub(crate) mismatch: watch::Sender<Option<StateHash>>,
-    /// The digests that the applier got from an application's state machine: see `state_check`.
+    /// The latest digest (a versioned hash) that an application's own state machine has computed, with the index of the
+    /// entry after which it did so.
     pub(crate) digests: watch::Sender<Option<(LogIndex, StateDigest)>>,
 }
 
@@ -62,7 +63,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_a_hash_of_the_same_moment_and_kind_is_compared() {
+    async fn hashes_are_compared_only_at_same_index_and_kind() {
         let state_hashes = StateHashes::default();
         let own = StateHash { index: LogIndex(5), kind: 1, hash: 7 };
         let timeout = Duration::from_secs(60);

@@ -26,17 +26,19 @@ impl LinkTimeout {
         Self { shortest, current: shortest, next_measurement: Some(Moment::default()) }
     }
 
-    /// Returns whether to measure the link now, after a hello request took the time `hello_round_trip`. A third of the
-    /// timeout is reason enough, because some requests need two round trips.
+    /// Returns whether to measure the link now, after a hello request took the time `hello_round_trip`. A hello that
+    /// takes a third of the timeout is reason enough, because some requests need two round trips. A timeout that has
+    /// grown is measured again and again, so that it can shrink.
     pub(super) fn begin_measurement(&mut self, now: Moment, hello_round_trip: Duration) -> bool {
         let is_in_doubt =
             (3 * hello_round_trip > self.current || self.current > self.shortest) && !without!("link-timeout");
         self.next_measurement.take_if(|next| is_in_doubt && now >= *next).is_some()
     }
 
-    /// `took` has the durations of two new connections with one hello each; `None` if either failed. The first may have
-    /// waited for the end of an outage. Each change of the timeout replaces the connections, so small differences are
-    /// ignored.
+    /// Adapts the timeout to a measurement. `took` has the durations of two new connections with one hello each; `None`
+    /// if either failed, which resets the timeout to the shortest. Only the faster of the two can raise the timeout,
+    /// because the first may have waited for the end of an outage. Each change of the timeout replaces the connections,
+    /// so small differences are ignored.
     pub(super) fn end_measurement(&mut self, now: Moment, took: Option<(Duration, Duration)>) {
         self.next_measurement = Some(now + MEASUREMENT_PAUSE);
         let (first, second) = took.unwrap_or_default();
@@ -56,9 +58,11 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn link_timeout_grows_only_for_a_link_that_is_slow() {
+    fn link_timeout_grows_only_for_slow_link() {
         let (mut timeout, mut now) = (LinkTimeout::new(SECOND), Moment::default());
         assert!(!timeout.begin_measurement(now, SECOND / 10));
+        // Each case has the durations of the two probe connections (`None`: one failed), and the timeout afterwards,
+        // all in seconds.
         for (took, expected, case) in [
             (None, 1, "down"),
             (Some((9, 0)), 1, "an outage has ended"),

@@ -8,11 +8,19 @@
 //! has yet to store and apply X: responds to no write, and to no read that has to show it
 //! ```
 //! So a leader with an [obstacle](super::health), a health problem, transfers leadership to a voter without that
-//! problem. A healthy leader transfers leadership to a voter of higher priority. While the leader is healthy and no
-//! voter has a higher priority, this task sends no requests.
+//! problem. These obstacles cause a transfer:
 //!
-//! openraft blocks once it waits for the disk to store the vote for the successor. By then this node has given up its
-//! lease, and rejects leader-only requests without asking openraft: see `Leadership::is_lease_suspended`.
+//! - `Lag`: the leader's disk or state machine is slow, so that other voters apply entries long before the leader does.
+//! - `SlowLinks`: the leader's round trips to a quorum are slow.
+//! - `Unreachable`: no voter can open a connection to the leader.
+//! - `Replication`: the leader's log entries reach no quorum.
+//! - `CorruptSnapshot`: the leader's snapshot is corrupt, and a member needs it.
+//!
+//! A healthy leader transfers leadership to a voter of higher priority. While the leader is healthy and no voter has a
+//! higher priority, this task sends no requests.
+//!
+//! If the disk is hung, openraft blocks during the transfer, when it stores its vote for the successor. By then this
+//! node has suspended its leader lease, and so rejects leader-only requests without asking openraft.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -48,7 +56,7 @@ struct LeaderView {
     is_membership_changing: bool,
     last_index: u64,
     committed_index: u64,
-    /// How many entries the log has. A member that lacks more needs a snapshot.
+    /// How many entries the log still has since it was last purged. A member that lacks more needs a snapshot.
     retained: u64,
     /// The members that respond to heartbeats, with how many entries each lacks.
     responsive: BTreeMap<u32, u64>,
@@ -79,15 +87,18 @@ impl LeaderView {
 struct MonitorState {
     /// The term and the membership to which this state belongs.
     scope: (u64, Option<LogId>),
-    /// For how long each obstacle has lasted, counted in rounds.
+    /// For how long each obstacle has lasted. Each iteration of the task's loop adds `LAG_SAMPLE_INTERVAL`.
     obstacles: BTreeMap<Obstacle, Duration>,
+    /// The earliest time at which to search for a successor again.
     next_search: Moment,
     /// When the voters of higher priority were last checked, and the last index and commit index at that time.
     priority_check: Option<(Moment, u64, u64)>,
+    /// Selects a successor among the voters of higher priority, and tracks for how long each has been eligible.
     selector: PrioritySelector,
     /// The last messages that were logged, so that they are not repeated.
     ineligible: BTreeMap<u32, Ineligible>,
     warning: String,
+    /// Whether it was logged that priorities are ignored after a manual transfer.
     has_logged_hold: bool,
 }
 
@@ -95,6 +106,7 @@ struct MonitorState {
 pub(crate) struct TransferMonitor {
     health: Health,
     transfer: LeadershipTransfer,
+    /// The pause after each transfer, before another one for the same reason.
     backoff: TransferBackoff,
     state: MonitorState,
 }
@@ -153,7 +165,8 @@ impl TransferMonitor {
         if due.is_empty() || Moment::now() < self.state.next_search {
             return false;
         }
-        // These voters have already reported a fast quorum, and asking again would take another slow round trip.
+        // These voters have already reported fast links to a quorum without this leader, and asking again would take
+        // another slow round trip.
         let faster = self.transfer.latency.voters_with_faster_quorum();
         let faster = view.responsive_voters().filter(|id| faster.contains(id) && due.contains(&Obstacle::SlowLinks));
         if let Some(successor) = faster.max_by_key(|id| self.transfer.priorities.priority_if_healthy(*id)) {
@@ -164,7 +177,8 @@ impl TransferMonitor {
         self.state.next_search = Moment::now() + SEARCH_PAUSE;
         // The obstacle may have gone meanwhile.
         let Some(view) = self.view().filter(|now| now.term == view.term) else { return false };
-        // The periodic hellos are rare if the lease is long, so their responses may be out of date.
+        // `Unreachable` was derived from the periodic hellos, which are rare if the leader lease is long. So check it
+        // against the responses that have just arrived.
         let is_reachable = candidates.iter().any(|(_, hello)| reports_connection_to(hello, view.me));
         due.retain(|obstacle| *obstacle != Obstacle::Unreachable || !is_reachable);
         // The requirements only rank the candidates here, and demand no minimum index.
@@ -187,7 +201,8 @@ impl TransferMonitor {
         false
     }
 
-    /// Whether an obstacle calls for a transfer now. The backoff does not apply while this leader serves no requests.
+    /// Whether an obstacle calls for a transfer now. A transfer is urgent, and ignores the backoff, if this leader
+    /// serves no requests at all.
     fn is_due(&self, view: &LeaderView, obstacle: Obstacle, lasted: Duration) -> bool {
         let peers = &self.health.peers;
         let (is_due, is_urgent) = match obstacle {
@@ -222,8 +237,9 @@ impl TransferMonitor {
         hello: &v1::HelloResponse,
     ) -> bool {
         match obstacle {
-            // The voter must have applied the overdue entry. If this node's disk lacks that entry, it was committed
-            // without this node, which also proves that the other voters are a quorum.
+            // The overdue entry is the entry that this leader has been too slow to apply. The voter must have applied
+            // it. If this node's disk lacks that entry, it was committed without this node, which also proves that the
+            // other voters are a quorum.
             Obstacle::Lag => {
                 let lag = self.health.lag.lock();
                 let applied = hello.applied_index.unwrap_or(view.committed_index);
@@ -239,6 +255,7 @@ impl TransferMonitor {
             // The voter lacks entries, so it cannot take over at once. But openraft sends no more heartbeats after a
             // transfer has begun, and so the other voters elect a leader among themselves.
             Obstacle::Replication => self.health.peers.replication.transfer_would_help(),
+            // `log` is the voter's match index, and the number of entries that the voter lacks.
             Obstacle::CorruptSnapshot => voter.log.is_some_and(|(_, behind)| view.can_catch_up(behind)),
             _ => false,
         }
@@ -246,7 +263,8 @@ impl TransferMonitor {
 
     /// Whether no voter can connect to this node, as behind a firewall.
     fn is_unreachable(&self, view: &LeaderView) -> bool {
-        // A voter also reports no connection if only one of its connections is congested.
+        // A voter also reports no connection if only one of its connections is congested. So any hello that has reached
+        // this node since the last check overrules those reports.
         if self.health.peers.connectivity.take_has_received_hello() || view.responsive_voters().next().is_none() {
             return false;
         }
@@ -286,6 +304,7 @@ impl TransferMonitor {
         format!("this leader lags behind its quorum: its {part} is slow or hung; member {successor} takes over")
     }
 
+    /// Transfers leadership to a voter of higher priority, if one is ready to lead.
     async fn check_priorities(&mut self, view: &LeaderView) {
         let (priorities, now) = (Arc::clone(&self.transfer.priorities), Moment::now());
         let is_preferred = |id: &u32| priorities.priority_of(*id) > priorities.priority_of(view.me);
@@ -300,11 +319,13 @@ impl TransferMonitor {
             }
             return self.state.selector.reset();
         }
-        // A voter gets as much time to store and apply an entry as a transfer would give it.
-        let allowed = self.transfer.timings.election_min + self.transfer.slow_disk_append_time().unwrap_or_default();
+        // A successor must have reached the indexes that this leader had at the previous check. So the checks are as
+        // far apart as the time that a transfer would give a voter to store and apply an entry: the minimum election
+        // timeout, plus the time of an append if this node's disk is slow.
+        let interval = self.transfer.timings.election_min + self.transfer.slow_disk_append_time().unwrap_or_default();
         let current_indexes = (now, view.last_index, view.committed_index);
         let (checked, last_index, committed_index) = *self.state.priority_check.get_or_insert(current_indexes);
-        if now.since(checked) < allowed {
+        if now.since(checked) < interval {
             return;
         }
         self.state.priority_check = Some(current_indexes);
@@ -339,6 +360,7 @@ impl TransferMonitor {
         }
     }
 
+    /// The conditions for a successor, which must have stored `last_index` and applied `committed_index`.
     fn requirements(&self, view: &LeaderView, last_index: u64, committed_index: u64) -> SuccessorRequirements {
         let voters = view.responsive_voters().chain([view.me]).collect();
         SuccessorRequirements {
@@ -349,7 +371,8 @@ impl TransferMonitor {
         }
     }
 
-    /// Fetches the health reports of these voters. Skips a voter that does not respond to heartbeats.
+    /// Fetches the health reports of these voters. A voter that does not respond gets an empty report, and is not even
+    /// asked if it does not respond to heartbeats.
     async fn fetch_reports(
         &self,
         view: &LeaderView,
@@ -358,6 +381,7 @@ impl TransferMonitor {
         let fetch_report = async |id: u32| {
             let behind = *view.responsive.get(&id)?;
             let hello = self.health.peers.probe_member(id).await?;
+            // `candidacy` is the voter's leader priority and health.
             self.transfer.priorities.note_response(id, hello.candidacy.as_ref());
             let (report, matched) =
                 (hello.candidacy.clone().unwrap_or_default(), view.last_index.saturating_sub(behind));

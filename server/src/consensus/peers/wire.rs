@@ -48,6 +48,7 @@ pub(crate) fn append_to_wire(route: Option<v1::Route>, request: AppendEntriesReq
         previous: request.prev_log_id.as_ref().map(log_id_to_wire),
         entries,
         committed: request.leader_commit.as_ref().map(log_id_to_wire),
+        // openraft does not know these three fields. The sender of the request sets them afterwards, if they apply.
         has_lost_quorum: false,
         omit_repeated_matches: false,
         extension_ms: 0,
@@ -83,6 +84,9 @@ pub(crate) fn append_result_to_wire(result: &AppendResult<Types>) -> v1::AppendR
     v1::AppendResponse { result: Some(result), ..v1::AppendResponse::default() }
 }
 
+/// Decodes a response for the node `leader`. A higher vote for that node's own ID was cast for another process with
+/// that ID, such as one on a copy of its data. `clear_vote_if_for` keeps only the vote's term, or openraft would treat
+/// that election as its own.
 pub(super) fn append_result_from_wire(
     response: v1::AppendResponse,
     leader: u32,
@@ -139,6 +143,8 @@ pub(crate) fn vote_request_from_wire(
     Ok(vote)
 }
 
+/// Encodes a vote response. If a denial carries a vote for the candidate's ID, only its term is sent: that vote may be
+/// for another process with the ID, and the candidate would treat it as its own.
 pub(crate) fn vote_response_to_wire(response: &VoteResponse<Types>, candidate: u32) -> v1::VoteResponse {
     let vote = if response.vote_granted { response.vote } else { clear_vote_if_for(response.vote, candidate) };
     v1::VoteResponse {
@@ -161,16 +167,16 @@ pub(super) fn vote_response_from_wire(
 mod tests {
     use super::*;
 
-    /// Members up to 0.4.0 send such responses.
+    /// Members up to 0.4.0 send such rejections. The receiver is node 1, and a vote for node 0 is a vote for no node.
     #[test]
-    fn a_node_takes_only_the_term_from_a_rejection_that_names_it() {
-        for (named, taken) in [(1, RaftVote::new(3, 0)), (2, RaftVote::new_committed(3, 2))] {
-            let vote = v1::Vote { term: 3, node_id: named, committed: true };
+    fn rejection_with_vote_for_own_id_yields_only_the_term() {
+        for (voted_for, expected) in [(1, RaftVote::new(3, 0)), (2, RaftVote::new_committed(3, 2))] {
+            let vote = v1::Vote { term: 3, node_id: voted_for, committed: true };
             let result = Some(v1::append_response::Result::HigherVote(vote));
             let append = append_result_from_wire(v1::AppendResponse { result, ..Default::default() }, 1);
-            assert_eq!(append.unwrap(), Err(AppendError::HigherVote(taken)));
+            assert_eq!(append.unwrap(), Err(AppendError::HigherVote(expected)));
             let denial = v1::VoteResponse { vote: Some(vote), granted: false, last_log: None };
-            assert_eq!(vote_response_from_wire(denial, 1).unwrap().vote, taken);
+            assert_eq!(vote_response_from_wire(denial, 1).unwrap().vote, expected);
         }
     }
 }

@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 /// A sequence of proposals that keeps its order, and gets the same share of the log as every other flow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Flow {
-    /// Lease renewals and expiry, which go ahead of all other flows. Their senders bound how many are queued, and the
-    /// queue bounds how many are in flight.
+    /// Renewals and expiry of client leases, which go ahead of all other flows. The tasks that propose them limit how
+    /// many are queued, and the proposal queue limits how many are in flight.
     Leases,
     /// Everything without a client connection: the node's own tasks, the embedding application, and requests that a
     /// member of version 0.3.0 forwards. Also clients with a peer certificate.

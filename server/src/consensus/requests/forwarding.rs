@@ -37,10 +37,11 @@ enum StreamClass {
 #[derive(Default)]
 pub(crate) struct Forwarding {
     handler: OnceLock<ForwardHandler>,
+    /// Returns the cluster's feature level: which kinds of log entry its members must be able to apply.
     level: OnceLock<Box<dyn Fn() -> FeatureLevel + Send + Sync>>,
     /// The streams to the last leader that requests were forwarded to, by [`StreamClass`].
     forwarders: [Mutex<Option<(LeaderInfo, Forwarder)>>; 3],
-    /// The cost of each flow's requests that wait for their responses.
+    /// The cost of each flow's requests that wait for their responses: their bytes, plus a fixed overhead for each.
     outstanding: Mutex<BTreeMap<Flow, usize>>,
 }
 
@@ -59,7 +60,8 @@ impl fmt::Debug for Forwarding {
 }
 
 impl Forwarding {
-    /// See [`Consensus::set_forward_handler`](crate::consensus::Consensus::set_forward_handler).
+    /// Sets the handler for forwarded requests, and the function that returns the cluster's feature level. Only the
+    /// first call has an effect.
     pub(crate) fn set_handler(
         &self,
         handler: ForwardHandler,
@@ -73,6 +75,7 @@ impl Forwarding {
         self.handler.get()
     }
 
+    /// Counts a request for its flow, and chooses its stream by the flow's outstanding cost.
     pub(crate) fn track_request(&self, flow: Flow, request: &Bytes) -> OutstandingRequest<'_> {
         let cost = request.len() + PROPOSAL_OVERHEAD_BYTES;
         let total = *self.outstanding.lock().entry(flow).and_modify(|total| *total += cost).or_insert(cost);
@@ -125,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_requests_of_a_busy_client_take_the_stream_for_heavy_flows() {
+    fn only_high_volume_clients_use_heavy_stream() {
         let forwarding = Forwarding::default();
         let client = |port| Flow::Connection(([127, 0, 0, 1], port).into());
         let (small, large) = (Bytes::from_static(b"small"), Bytes::from(vec![0; 1 << 20]));

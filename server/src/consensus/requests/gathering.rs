@@ -1,6 +1,6 @@
-//! A completion queue, [`Gathering`]. It collects the answers to many proposals of one caller, so that one log entry
-//! wakes the caller once. A [`Gathering`] also tells the proposer whether the caller is still waiting, and which
-//! commands were withdrawn.
+//! A completion queue, [`Gathering`]. It collects the answers (responses) to many proposed commands of one caller, so
+//! that one log entry wakes the caller once. A [`Gathering`] also tells the proposer, which dequeues commands and
+//! batches them into log entries, whether the caller is still waiting, and which commands were withdrawn.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -56,12 +56,13 @@ impl Gathering {
     #[must_use]
     pub fn withdraw(&self, serial: u64) -> bool {
         let mut state = self.0.state.lock();
-        // Also false for a rejected proposal whose answer has not been taken yet.
-        let waits = state.last_dequeued.is_none_or(|last_dequeued| serial > last_dequeued);
-        if waits {
+        // A proposal that was rejected from the queue counts as dequeued too, even if the caller has not taken its
+        // answer yet.
+        let is_still_queued = state.last_dequeued.is_none_or(|last_dequeued| serial > last_dequeued);
+        if is_still_queued {
             state.withdrawn.insert(serial);
         }
-        waits
+        is_still_queued
     }
 
     pub(super) fn shared(&self) -> &Arc<SharedGathering> {
@@ -79,6 +80,7 @@ impl Drop for Gathering {
     }
 }
 
+/// The part of a `Gathering` that the caller shares with its pending proposals.
 #[derive(Debug, Default)]
 pub(super) struct SharedGathering {
     state: Mutex<State>,
@@ -92,12 +94,13 @@ struct State {
     last_dequeued: Option<u64>,
     /// Serials of withdrawn proposals that have not been dequeued yet.
     withdrawn: BTreeSet<u64>,
+    /// Whether the caller has dropped its `Gathering`.
     closed: bool,
 }
 
 impl SharedGathering {
-    /// Appends answers, and wakes the caller. Always consumes all of `answers`, since the underlying iterator may
-    /// continue with the answers to other callers.
+    /// Appends answers, and wakes the caller. Always consumes all of `answers`, even if the caller is gone: `answers`
+    /// draws from the answers of a whole log entry, so an answer that is left over would go to the next caller.
     pub(super) fn answer(&self, answers: impl Iterator<Item = (Ticket, Answer)>) {
         let mut state = self.state.lock();
         if state.closed {
@@ -121,7 +124,7 @@ impl SharedGathering {
     }
 }
 
-/// See [`SharedGathering::lock_for_dequeue`].
+/// Holds the lock of a caller's state, so that the caller cannot withdraw a proposal while it is dequeued.
 pub(super) struct DequeueGuard<'a>(parking_lot::MutexGuard<'a, State>);
 
 impl DequeueGuard<'_> {

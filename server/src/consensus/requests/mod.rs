@@ -1,5 +1,17 @@
-//! Client requests to consensus: proposing commands, confirming reads, and forwarding requests to the leader. May use
-//! `peers` and its dependencies.
+//! Client requests to consensus: proposing commands, confirming reads, and forwarding requests to the leader. Within
+//! `consensus`, this module may depend only on the module `peers` and on the dependencies of `peers`.
+//!
+//! - `answer`: the state machine's response to a proposed command, or the reason why there is none.
+//! - `flow`: the source of a proposal, usually a client connection. Flows get equal shares of the log's throughput.
+//! - `forwarding`: sends leader-only requests from a follower to the leader, whose `ForwardHandler` serves them.
+//! - `gathering`: a completion queue for one caller's proposals, each identified by a `Ticket`.
+//! - `proposal`: one caller's queued commands, their memory and cost (`ProposalLoad`), and their constraints on the log
+//!   entry that carries them, such as its term (`EntryRequirements`).
+//! - `proposer`: batches commands into log entries, and delivers the responses. A `PendingProposal` awaits one.
+//! - `queue`: selects the commands for the next entry, by fair queueing between flows.
+//! - `read_index`: confirms linearizable reads. A `ReadIndexRequester` is a member that asks the leader to do so.
+//! - `rounds`: batches reads, so that many share one `ReadIndex` confirmation.
+//! - `window`: the adaptive limit on commands that are proposed and not yet applied.
 
 mod answer;
 mod flow;

@@ -1,4 +1,7 @@
 //! A proposal: the commands of one caller on their way into a log entry, and the recipient of their responses.
+//!
+//! A caller can *withdraw* (cancel) a command while the command is still queued. A withdrawn command is never proposed,
+//! and gets no response.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -16,9 +19,10 @@ use crate::limits::{BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, PROPOSAL_OVERHEAD_BYTES
 /// A command's requirements for the log entry that carries it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct EntryRequirements {
+    /// The set of commands that a member's release must support in order to apply this command.
     pub(crate) level: FeatureLevel,
-    /// Whether the command must be the first of its entry, so that the entry's whole response budget is available to
-    /// it.
+    /// Whether the command must be the first of its entry, because the commands of an entry share a limit on the size
+    /// of their responses, and this command may need all of it.
     pub(crate) must_be_first: bool,
     /// If set, the command is proposed only in this term.
     pub(crate) term: Option<u64>,
@@ -56,7 +60,7 @@ impl std::ops::AddAssign for ProposalLoad {
 pub(super) struct Command {
     pub(super) ticket: Ticket,
     pub(super) encoded: Bytes,
-    /// See [`StateMachine::extra_cost`](crate::state_machine::StateMachine::extra_cost).
+    /// The state machine's estimate of the work to apply the command, beyond its size. Expressed in bytes.
     pub(super) extra_cost: u32,
 }
 
@@ -70,6 +74,7 @@ impl Command {
 pub(super) enum Recipient {
     /// The caller of a single command; `None` once the command has been moved into an entry.
     One(Option<oneshot::Sender<Answer>>),
+    /// The completion queue of a caller with many commands. It also knows which commands the caller has withdrawn.
     Many(Arc<SharedGathering>),
 }
 
@@ -123,6 +128,7 @@ impl Proposal {
     /// Fails the commands of a queued proposal, except those that were withdrawn.
     pub(super) fn reject(mut self, error: &ProposeError) {
         if let Recipient::Many(gathering) = &self.recipient {
+            // `mark_dequeued` returns false for a withdrawn command.
             let mut guard = gathering.lock_for_dequeue();
             self.commands.retain(|command| guard.mark_dequeued(command.ticket.serial));
         }
@@ -143,9 +149,9 @@ impl Proposal {
         Self { commands, needs: self.needs, committed, recipient }
     }
 
-    /// Splits off the first commands, while they fit into `budget` and until they cost `cost_max`. Returns the commands
-    /// that the caller still waits for, and the load of all commands that were split off; `None` if the first command
-    /// does not fit.
+    /// Splits off the first commands, while they fit into the log entry that `budget` describes, and until their cost
+    /// reaches `cost_max`. Returns the commands that the caller still waits for, and the load of all commands that were
+    /// split off; `None` if the first command does not fit.
     pub(super) fn take_prefix(&mut self, budget: &mut EntryBudget, cost_max: usize) -> Option<(Self, ProposalLoad)> {
         if self.needs.must_be_first && !budget.is_empty() {
             return None;

@@ -2,7 +2,8 @@
 //!
 //! No command waits for others to arrive: an idle system adds no delay, and a busy system fills its batches while
 //! earlier batches are in flight. The queue is bounded in bytes. Beyond that bound, a proposal is rejected at once, so
-//! the caller knows that it was not applied.
+//! the caller knows that it was not applied. Each command belongs to a *flow*, such as a client connection. The queue
+//! keeps the order within a flow, and shares the log fairly between flows.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -58,7 +59,8 @@ struct State {
 }
 
 impl Proposer {
-    /// Starts the batching task; it ends when the proposer is dropped.
+    /// Starts the batching task; it ends when the proposer is dropped. `poison` turns a panic of the task into a fatal
+    /// error of the node.
     pub(crate) fn start(
         raft: Raft,
         leadership: Arc<Leadership>,
@@ -75,14 +77,15 @@ impl Proposer {
         Self { shared, leadership, state_machine, pending_bytes_max }
     }
 
-    /// Proposes one command; the receiver gets its response, even if it is rejected.
+    /// Proposes one command; the receiver gets its response, even if it is rejected. `needs` constrains the log entry
+    /// that carries it: the feature level (command set) that members must support, and optionally the term.
     pub(crate) fn propose(&self, flow: Flow, command: Bytes, needs: EntryRequirements) -> oneshot::Receiver<Answer> {
         let (proposal, answer) = self.single(command, needs);
         self.push(flow, proposal);
         answer
     }
 
-    /// Proposes a command of [`Flow::Leases`].
+    /// Proposes a renewal or expiry of client leases. These commands go ahead of all other flows.
     pub(crate) fn propose_lease_command(&self, command: Bytes) -> PendingProposal {
         let (mut proposal, answer) = self.single(command, EntryRequirements::NONE);
         let (sender, committed) = oneshot::channel();
@@ -91,8 +94,8 @@ impl Proposer {
         PendingProposal { committed, answer }
     }
 
-    /// Proposes many commands in the order of their serials; all responses, rejections included, go to `gathering`.
-    /// All commands of a gathering must be in the same flow.
+    /// Proposes many commands in the order of their tickets' serial numbers; all responses, rejections included, go to
+    /// `gathering`. All commands of a gathering must be in the same flow.
     pub(crate) fn propose_all(
         &self,
         flow: Flow,
@@ -106,11 +109,13 @@ impl Proposer {
 
     fn single(&self, command: Bytes, needs: EntryRequirements) -> (Proposal, oneshot::Receiver<Answer>) {
         let (sender, answer) = oneshot::channel();
+        // A ticket matches a response to its command in a gathering. A single command needs only a placeholder.
         let command = self.command(Ticket { id: 0, serial: 0 }, command);
         (Proposal::new([command].into(), needs, Recipient::One(Some(sender))), answer)
     }
 
     fn command(&self, ticket: Ticket, encoded: Bytes) -> Command {
+        // For fair queueing, `extra_cost` estimates the time to apply the command beyond what its size suggests.
         Command { ticket, extra_cost: self.state_machine.extra_cost(&encoded), encoded }
     }
 
@@ -120,6 +125,7 @@ impl Proposer {
         }
         while let Some(at) = proposal.commands.iter().position(|command| command.encoded.len() > COMMAND_BYTES_MAX) {
             let bytes = proposal.commands[at].encoded.len();
+            // Move the oversized command to the front and reject it alone. The other commands keep their order.
             proposal.commands.make_contiguous()[..=at].rotate_right(1);
             proposal.split_to(1).fail(&ProposeError::TooLarge { bytes });
         }
@@ -157,7 +163,8 @@ impl Drop for Proposer {
 }
 
 /// An entry in flight. Dropping it releases its reservation in the queue, also if openraft drops the entry without a
-/// response.
+/// response. `reservation` is the entry's share of the queue's limits. `applied` is when the entry was applied, if it
+/// was.
 struct InFlight {
     shared: Arc<Shared>,
     number: u64,
@@ -175,14 +182,15 @@ impl Drop for InFlight {
     fn drop(&mut self) {
         let mut state = self.shared.state.lock();
         state.queue.finish(&self.reservation, self.applied);
-        let (_batch, is_waited_for) = (state.unapplied.remove(&self.number), state.queue.has_queued());
+        let (_batch, has_queued_commands) = (state.unapplied.remove(&self.number), state.queue.has_queued());
         drop(state);
-        if is_waited_for {
+        if has_queued_commands {
             self.shared.changed.notify_one();
         }
     }
 }
 
+/// The task that takes commands from the queue, and submits them to openraft as log entries.
 struct Batcher {
     raft: Raft,
     leader: watch::Receiver<Option<LeaderInfo>>,
@@ -196,8 +204,8 @@ impl Batcher {
         for number in 0.. {
             let Some((proposals, reservation)) = self.next_entry().await else { return };
             let in_flight = InFlight { shared: self.shared.clone(), number, reservation, applied: None };
-            // The lease is suspended while leadership is being transferred. openraft would then reject the entry, or
-            // never respond.
+            // The leader lease is suspended while leadership is being transferred. openraft would then reject the
+            // entry, or never respond.
             if self.leadership.is_lease_suspended(self.leadership.term().get()) {
                 drop(in_flight);
                 proposals.into_iter().for_each(|proposal| proposal.fail(&ProposeError::NotLeader));
@@ -221,8 +229,9 @@ impl Batcher {
                 {
                     return Some(entry);
                 }
-                // On a partitioned leader, the window stays full of entries that no quorum acknowledges. The commands
-                // behind them are rejected as certainly not applied.
+                // On a partitioned leader, no quorum acknowledges the entries in flight, so the queue never has room
+                // for another entry. Once no leader is known, the queued commands are rejected: they were certainly not
+                // applied.
                 (if is_leaderless { state.queue.drain() } else { Vec::new() }, state.queue.has_queued())
             };
             blocked.into_iter().for_each(|proposal| proposal.reject(&ProposeError::NotLeader));

@@ -1,4 +1,6 @@
-//! Decides which pending commands go into the next log entry: weighted fair queueing between [flows](Flow).
+//! Decides which pending commands go into the next log entry: weighted fair queueing between [flows](Flow). A flow is a
+//! source of commands, usually a client connection. A command's *cost* is its size plus the estimated work to apply it,
+//! in bytes. The *window* is the adaptive limit on the cost *in flight*: proposed, and not yet applied.
 //!
 //! ```text
 //! leases        ──────────────────────────────────────────► at once
@@ -41,7 +43,7 @@ const HEAVY_ENTRIES_MIN: usize = 2;
 const LIGHT_WINDOWS: usize = 8;
 
 /// Entries of [`Flow::Leases`] that may be in flight, in addition to those of other flows. While nothing is applied,
-/// renewals make at most 80 entries a second.
+/// the renewals of client leases make at most 80 entries a second.
 const LEASE_ENTRIES_MAX: usize = 1024;
 
 /// How many waiting heavy flows a light flow can overtake. Bounds the search for the next turn.
@@ -64,19 +66,23 @@ const BACKLOG_TIME_LOGGED: Duration = Duration::from_secs(2);
 pub(super) struct Queue {
     bytes: usize,
     bytes_max: usize,
+    /// Renewals and expiries of client leases, which go ahead of all other flows.
     leases: VecDeque<Proposal>,
     /// The flows with anything queued or in flight, except [`Flow::Leases`].
     flows: BTreeMap<Flow, Backlog>,
     /// The flows with anything queued, each once, by virtual finish time and then by arrival.
     turns: BTreeMap<(u64, u64), Flow>,
+    /// Counts the insertions into `turns`, to break ties between equal finish times.
     arrivals: u64,
     virtual_time: u64,
     window: Window,
     in_flight: InFlight,
+    /// Until when the log counts as shared between light and heavy flows, which lowers the target queueing delay.
     shared_until: Option<Instant>,
-    logged: Option<Instant>,
+    backlog_logged_at: Option<Instant>,
 }
 
+/// The pending commands of one flow.
 struct Backlog {
     proposals: VecDeque<Proposal>,
     /// The cost of the flow's commands that are queued or in flight.
@@ -144,8 +150,8 @@ impl Queue {
     pub(super) fn push(&mut self, flow: Flow, mut proposal: Proposal, now: Instant) -> Option<Proposal> {
         let load = proposal.load();
         if flow == Flow::Leases {
-            // The senders of lease commands limit only the proposals that they still wait for, so the abandoned
-            // proposals are removed here.
+            // The memory limit does not apply to lease commands: their senders limit how many they wait for. That does
+            // not count proposals that a sender has abandoned, so those are removed here.
             while let Some(withdrawn) = self.leases.iter().position(Proposal::is_withdrawn) {
                 self.bytes -= self.leases.remove(withdrawn).map_or(0, |proposal| proposal.load().bytes);
             }
@@ -157,6 +163,7 @@ impl Queue {
             self.admit(flow, proposal, load, now);
             return None;
         }
+        // Only the reserve is left. Admit commands while they fit, and into the reserve only while the flow is light.
         let mut total =
             ProposalLoad { bytes: self.bytes, cost: self.flows.get(&flow).map_or(0, |backlog| backlog.cost) };
         let fitting = proposal.commands.iter().take_while(|command| {
@@ -192,7 +199,8 @@ impl Queue {
     }
 
     /// Takes the commands of the next entry; `None` if nothing is queued or nothing more may be in flight. There may be
-    /// no commands, if all were withdrawn. The reservation has to be passed to [`finish`](Self::finish) in any case.
+    /// no commands, if their senders have withdrawn (cancelled) them all. The reservation has to be passed to
+    /// [`finish`](Self::finish) in any case.
     pub(super) fn next_entry(&mut self, now: Instant) -> Option<(Vec<Proposal>, Reservation)> {
         self.window.record_usage(self.in_flight.cost(), now);
         let mut proposals = Vec::new();
@@ -246,6 +254,7 @@ impl Queue {
             Some((last, sum)) if *last == flow => *sum += load,
             _ => reservation.loads.push((flow, load)),
         }
+        // Virtual time advances by each flow's equal share of the cost that was just served.
         self.virtual_time = (self.virtual_time + load.cost.div_ceil(flows) as u64).max(backlog.start);
         backlog.start += load.cost as u64;
         self.turns.remove(&turn);
@@ -254,9 +263,9 @@ impl Queue {
             self.turns.insert((backlog.virtual_finish_time(), self.arrivals), flow);
             let now = reservation.created_at;
             if now >= backlog.since + BACKLOG_TIME_LOGGED
-                && self.logged.is_none_or(|logged| now >= logged + SLOW_CALL_LOG_PAUSE)
+                && self.backlog_logged_at.is_none_or(|backlog_logged_at| now >= backlog_logged_at + SLOW_CALL_LOG_PAUSE)
             {
-                self.logged = Some(now);
+                self.backlog_logged_at = Some(now);
                 tracing::info!(
                     client = %flow,
                     "a client sends more writes than the cluster can commit at once; they are queued, and other \
@@ -280,6 +289,7 @@ impl Queue {
         if let Some(now) = applied {
             let is_shared = self.shared_until.is_some_and(|until| now < until);
             let queueing = if is_shared { QUEUEING_SHARED } else { QUEUEING_ALONE };
+            // The window adapts its size to the latency of this entry.
             self.window.observe(reservation.in_flight, now - reservation.created_at, queueing);
         }
     }
@@ -312,6 +322,7 @@ impl Backlog {
     fn virtual_finish_time(&self) -> u64 {
         let next = self.proposals.front().and_then(|proposal| proposal.commands.front());
         let cost = next.map_or(0, |command| command.load().cost);
+        // A turn is the next command, or the flow's pending cost up to `LIGHT_COST_MAX` if that is more.
         self.start + cost.max(self.cost.min(LIGHT_COST_MAX)) as u64
     }
 }

@@ -4,8 +4,9 @@
 //!
 //! The leader's commit index covers every completed write if the leader has committed an entry of its own term, and no
 //! later leader was elected before the read began. The second condition holds if each member of a quorum still had the
-//! leader's vote at some moment after the read began: a later election needs one of those members, and votes only grow.
-//! The moments need not be the same, and no clock is involved.
+//! leader's *vote* at some moment after the read began. As in openraft, a vote is the pair of a term and the node that
+//! the member voted for or follows in that term. A later election needs one of those members, and a member's vote never
+//! goes back to an earlier term. The moments need not be the same, and no clock is involved.
 //!
 //! The leader learns of the votes by heartbeats. A follower that asks for a read sends its own vote along, so where the
 //! follower and the leader are a quorum, as with three voters, the leader responds at once:
@@ -18,14 +19,16 @@
 //!
 //! - **Learners** are part of no quorum, so the leader sends heartbeats for their reads.
 //! - **Joint configurations** need a majority of each set of voters. The leader counts by the last configuration in its
-//!   log. The first later leader has all that this leader has committed, and nothing that this leader lacks. So it was
-//!   elected by that configuration or by the previous configuration, and the quorums of those two intersect.
+//!   log. The log of the next leader has every entry that this leader has committed, and no entry that this leader
+//!   lacks. So the next leader was elected by that configuration or by the previous configuration, and the quorums of
+//!   those two intersect.
 //! - **A leadership transfer** ends in an election like any other, which changes the votes of a quorum.
 //! - **A member that lost its disk** has a new incarnation, and is not counted.
-//! - **A rolled-back or cloned data directory** breaks the rule that a member's vote only grows, for heartbeats as much
-//!   as for requests. `election::rolled_back` and `peers::identity` say what is guaranteed then. So that follower reads
-//!   add no further failure case, a request counts only if it comes from the process that was found at the member's
-//!   address, and only while a quorum has recently acknowledged the leader's heartbeats.
+//! - **A rolled-back or cloned data directory** breaks the rule that a member's vote never goes back, whether the
+//!   leader learns the vote by a heartbeat or from a follower's request (see `election::rolled_back` and
+//!   `peers::identity`). A request must be no less safe than a heartbeat. So it counts only if it comes from the
+//!   process that responds at the member's address, and only while a quorum has recently acknowledged the leader's
+//!   heartbeats.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -84,6 +87,7 @@ type Confirmed = Result<ConfirmedReadIndex, ReadIndexError>;
 pub(crate) struct ReadIndexRequester {
     pub(crate) id: u32,
     pub(crate) incarnation: u64,
+    /// A random ID of the member's process, which tells it apart from a clone with the same incarnation.
     pub(crate) process: u64,
     /// The member's vote at a moment after the reads began.
     pub(crate) vote: RaftVote,
@@ -92,6 +96,7 @@ pub(crate) struct ReadIndexRequester {
 /// Confirms the reads of this node's clients and, while it leads, those of other members.
 pub(crate) struct ReadIndex {
     confirmer: Arc<Confirmer>,
+    /// Concurrent reads share one confirmation, a *round*. `join` waits for a round that begins after the call.
     rounds_as_leader: Rounds<Confirmed>,
     rounds_via_leader: Rounds<Confirmed>,
 }
@@ -183,7 +188,7 @@ struct Confirmer {
     timings: Timings,
     poison: Poison,
     heartbeats: Mutex<Option<(OpenedFor, Arc<ReadIndexHeartbeats>)>>,
-    /// The vote at the previous read, which a follower must not rely on.
+    /// The vote at the previous read. The simulation sends it instead of the current vote, to show that this is unsafe.
     #[cfg(simulation)]
     previous_vote: Mutex<Option<RaftVote>>,
 }
@@ -197,6 +202,7 @@ impl Confirmer {
             (metrics.current_leader, metrics.current_term)
         };
         // A leader may transfer leadership because its disk is hung, and then openraft never responds.
+        // The leader lease is suspended during a transfer, so the read is rejected without asking openraft.
         if leader == Some(id) && self.leadership.is_lease_suspended(term) {
             reached!("read/during-transfer");
             return Err(ReadIndexError::NoLeader);
@@ -236,6 +242,7 @@ impl Confirmer {
             _ => state,
         };
         let id = state.vote.leader_id().voted_for;
+        // A vote is committed once a quorum has granted it, so only then does it name an elected leader.
         let leader = state.membership.get_node(&id).filter(|_| state.vote.is_committed() && id != state.id);
         let asked = self.peers.read_index(id, leader.ok_or(ReadIndexError::NoLeader)?, &state.vote).await;
         asked.map_err(|status| ReadIndexError::Unconfirmed { reason: format!("leader {id}: {}", status.message()) })
@@ -275,14 +282,14 @@ impl Confirmer {
         if state.is_quorum_with(&[]) {
             return true;
         }
-        // A leader that hears from no quorum must not keep the others from electing a new leader: see
-        // `election::failover`.
+        // Without a valid leader lease, this leader has not heard from a quorum recently. It sends no heartbeats then,
+        // because they would keep the members that it still reaches from electing a new leader.
         if !self.leadership.lease_is_valid() {
             return false;
         }
         let heartbeats = self.heartbeats(state);
         let quorum = heartbeats.confirm(|voters| state.is_quorum_with(voters));
-        // One round trip may open the stream, and one is for jitter.
+        // Three round trips: one to open the stream, one for the heartbeat, and one for jitter.
         let timeout = timeout + 3 * self.peers.latency.quorum_round_trip();
         tokio::time::timeout(timeout, quorum).await == Ok(true)
     }
@@ -306,8 +313,10 @@ impl Confirmer {
         if !self.peers.lease_extensions.has_acknowledged_for_member_since(began) {
             return Ok(index);
         }
-        // The leader has meanwhile acknowledged a heartbeat on a member's behalf (a lease extension), so openraft may
-        // have counted an acknowledgement that relies on clocks. Confirm the read again with heartbeats.
+        // Over a slow link, a member promises not to vote for an extended time, during which the leader acknowledges
+        // openraft's heartbeats on that member's behalf. That has happened since `began`, so openraft may have counted
+        // an acknowledgement that relies on clocks. Wait until this leader has applied its first entry, which
+        // `with_store_time` does, and confirm the read again with real heartbeats.
         self.with_store_time(index).await?;
         let state = self.state().await?;
         match state.read_index() {
@@ -329,8 +338,8 @@ impl Confirmer {
     }
 
     async fn with_store_time(&self, index: LogIndex) -> Confirmed {
-        // A newly elected leader first has to apply its first entry. `None`: the leader was deposed, and its successor
-        // has its own store clock.
+        // A newly elected leader knows the store time only once it has applied its first entry. `None`: the leader was
+        // deposed, and its successor now counts the store time.
         let store_time = self.leadership.store_time_within(self.timings.election_max).await;
         Ok(ConfirmedReadIndex { index, store_time: store_time.ok_or(ReadIndexError::NoLeader)? })
     }
@@ -371,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_confirms_its_own_read_only_if_it_and_the_leader_are_a_quorum() {
+    fn requester_confirms_read_only_if_it_forms_quorum_with_leader() {
         let cases: [(&[&[u32]], bool, &str); 8] = [
             (&[&[1, 2, 3]], true, "three voters"),
             (&[&[1, 2]], true, "two voters"),
@@ -388,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_with_another_vote_or_another_data_directory_confirms_nothing() {
+    fn requester_with_different_vote_or_incarnation_does_not_count() {
         let leader = leader(&[&[1, 2, 3]]);
         let votes = [RaftVote::new_committed(TERM + 1, 1), RaftVote::new(TERM + 1, 3)];
         let others = votes.map(|vote| ReadIndexRequester { vote, ..follower() });
@@ -398,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_leader_that_has_committed_in_its_own_term_knows_the_read_index() {
+    fn read_index_requires_leader_with_commit_in_current_term() {
         let leader = || leader(&[&[1, 2, 3]]);
         assert_eq!(leader().read_index(), Some(LogIndex(9)));
         assert_eq!(State { leads: false, ..leader() }.read_index(), None);

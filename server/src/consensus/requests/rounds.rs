@@ -1,8 +1,8 @@
 //! Batches linearizable reads, so that many reads share one `ReadIndex` confirmation round.
 //!
-//! A round serves only the reads that arrived before it began: the round may have begun before a write that a later
-//! read must see. Rounds overlap if they take long, so that a read does not first wait for the running round to end. No
-//! round starts unless a read is waiting.
+//! A round serves only the reads that arrived before it began: a read that arrives later must see writes that may have
+//! completed after the round began. Rounds overlap if they take long, so that a read does not first wait for the
+//! running round to end. No round starts unless a read is waiting.
 
 use std::time::Duration;
 
@@ -33,6 +33,7 @@ pub(super) struct Rounds<T> {
 }
 
 impl<T: Clone + Send + 'static> Rounds<T> {
+    /// Spawns the task that calls `run` for each round. `poison` turns its panic into a fatal error of the node.
     pub(super) fn start<F>(poison: &Poison, run: impl Fn() -> F + Send + 'static) -> Self
     where
         F: Future<Output = T> + Send + 'static,
@@ -54,11 +55,12 @@ impl<T: Clone + Send + 'static> Rounds<T> {
 
 async fn serve<T: Clone, F: Future<Output = T>>(mut arrivals: mpsc::Receiver<oneshot::Sender<T>>, run: impl Fn() -> F) {
     let mut running = FuturesUnordered::new();
-    // When the newest round began, until it ends or the spacing has passed.
+    // The start time of the newest round. `None` once that round has ended, or `READ_ROUND_SPACING` has passed.
     let mut newest: Option<Instant> = None;
-    let mut is_slow = false;
+    let mut was_last_round_slow = false;
     loop {
-        let spaced_from = newest.filter(|_| !is_slow || running.len() >= UNSPACED_ROUNDS_MAX);
+        // If set, the next round has to wait for the spacing, counted from this time.
+        let spaced_from = newest.filter(|_| !was_last_round_slow || running.len() >= UNSPACED_ROUNDS_MAX);
         let may_start = spaced_from.is_none() && running.len() < READ_ROUNDS_MAX;
         let spacing = async move {
             tokio::time::sleep_until(spaced_from? + READ_ROUND_SPACING).await;
@@ -68,7 +70,7 @@ async fn serve<T: Clone, F: Future<Output = T>>(mut arrivals: mpsc::Receiver<one
         tokio::select! {
             biased;
             Some(began) = running.next() => {
-                is_slow = Instant::now().duration_since(began) >= SLOW_ROUND;
+                was_last_round_slow = Instant::now().duration_since(began) >= SLOW_ROUND;
                 newest.take_if(|newest| *newest == began);
             }
             Some(()) = spacing => newest = None,
@@ -93,7 +95,7 @@ async fn serve<T: Clone, F: Future<Output = T>>(mut arrivals: mpsc::Receiver<one
 mod tests {
     use super::*;
 
-    /// Rounds whose results the test sends. Each announces itself when it begins.
+    /// Mock rounds. When a round starts, the receiver yields a sender with which the test completes that round.
     fn rounds() -> (Rounds<usize>, mpsc::Receiver<oneshot::Sender<usize>>) {
         let (begin, begun) = mpsc::channel(READ_ROUNDS_MAX);
         let rounds = Rounds::start(&Poison::default(), move || {
@@ -104,20 +106,20 @@ mod tests {
         (rounds, begun)
     }
 
-    /// Joins at once.
+    /// Starts a read, and polls it once so that it is already waiting for a round.
     fn join(rounds: &Rounds<usize>) -> impl Future<Output = Result<usize, JoinError>> {
         let mut read = Box::pin(rounds.join());
         assert_eq!((&mut read).now_or_never(), None);
         read
     }
 
-    /// Time is paused, so the deadline passes only when nothing else can happen.
+    /// The next round that starts, if any. Time is paused, so the timeout fires only once all tasks are idle.
     async fn next<T>(begun: &mut mpsc::Receiver<T>) -> Option<T> {
         tokio::time::timeout(Duration::from_secs(60), begun.recv()).await.ok().flatten()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn later_reads_share_a_round_of_their_own_without_waiting_for_the_running_one() {
+    async fn later_reads_share_a_new_concurrent_round() {
         let (rounds, mut begun) = rounds();
         let early = join(&rounds);
         let first = next(&mut begun).await.unwrap();
@@ -132,7 +134,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn slow_rounds_start_at_once_while_they_are_few() {
+    async fn slow_rounds_are_delayed_only_above_unspaced_limit() {
         let (rounds, mut begun) = rounds();
         let (read, slow) = (join(&rounds), next(&mut begun).await.unwrap());
         tokio::time::advance(4 * SLOW_ROUND).await;
@@ -146,7 +148,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn no_more_rounds_run_than_the_limit() {
+    async fn concurrent_rounds_are_limited() {
         let (rounds, mut begun) = rounds();
         let mut running = Vec::new();
         for _ in 0..READ_ROUNDS_MAX {

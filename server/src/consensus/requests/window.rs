@@ -6,8 +6,9 @@
 //! cluster took for that entry and everything ahead of it, and the window moves towards the amount that takes the
 //! target time. The target is the latency of an empty log plus some queueing, so a long round trip gets a large window.
 //!
-//! Costs are estimates, so a window that suited one kind of command may hold seconds of work of another kind. A large
-//! window therefore shrinks when it is no longer used, as TCP's congestion window does (RFC 7661).
+//! The amount is measured as *cost*: a command's size plus the work to apply it, in bytes. Costs are estimates, so a
+//! window that suited one kind of command may hold seconds of work of another kind. A large window therefore shrinks
+//! when it is no longer used, as TCP's congestion window does (RFC 7661).
 
 use std::time::Duration;
 
@@ -28,7 +29,7 @@ pub(super) struct Window {
     cost: usize,
     /// The estimated latency of an entry with nothing ahead of it; `None` before the first entry.
     base: Option<Duration>,
-    /// When the initial window was last full.
+    /// When at least `COST_INITIAL` was last in flight, so that a larger window was of use.
     last_full: Option<Instant>,
 }
 
@@ -52,24 +53,27 @@ impl Window {
         }
     }
 
-    /// Records that an entry took `latency`, when `in_flight` was in flight including the entry itself. `queueing` is
-    /// the time that entries may spend behind others.
+    /// Adapts the window to an entry that took `latency` from proposal to apply. `in_flight` is the cost that was in
+    /// flight when the entry was proposed, including its own. `queueing` is the time that entries may spend behind
+    /// others.
     pub(super) fn observe(&mut self, in_flight: usize, latency: Duration, queueing: Duration) {
         let base = match self.base {
             None => latency,
             Some(base) if latency < base => base - (base - latency) / 4,
-            // With so little in flight, the disks or the network have become slower. With more in flight, the latency
-            // may be queueing, and counting it would let the window grow without bound.
+            // The latency has risen. With a window this small, the cause is a slower disk or network, so the base
+            // follows. With a larger window, the cause may be queueing, and raising the base would let the window grow
+            // without bound.
             Some(base) if self.cost < 2 * COST_MIN => base + (latency - base) / 8,
             Some(base) => base,
         };
         self.base = Some(base);
         let target = base + queueing.max(base / 2);
+        // The cost that would have taken exactly the target time, at the rate that this entry saw.
         let fitting = in_flight as u128 * target.as_nanos() / latency.as_nanos().max(1);
         let fitting = usize::try_from(fitting).unwrap_or(usize::MAX);
         // A fast entry is no reason to shrink: clients may just have sent little.
-        let aim = if latency > target { fitting.min(self.cost) } else { fitting.clamp(self.cost, 2 * self.cost) };
-        self.cost = ((3 * self.cost + aim) / 4).clamp(COST_MIN, COST_MAX);
+        let desired = if latency > target { fitting.min(self.cost) } else { fitting.clamp(self.cost, 2 * self.cost) };
+        self.cost = ((3 * self.cost + desired) / 4).clamp(COST_MIN, COST_MAX);
     }
 }
 
@@ -92,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_window_takes_the_target_time_and_uses_the_whole_throughput() {
+    fn full_window_meets_target_latency_at_full_throughput() {
         for (round_trip_ms, bytes_per_ms, latency_ms_max) in [(1, 500_000, 12), (1, 20_000, 12), (100, 50_000, 151)] {
             let (latency, used) = saturate(&mut Window::default(), round_trip_ms, bytes_per_ms);
             assert!(latency <= Duration::from_millis(latency_ms_max) && used >= 99, "{latency:?}, {used} %");
@@ -114,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_window_survives_a_short_pause_but_not_a_long_one() {
+    fn window_resets_only_after_a_long_idle_period() {
         let (mut window, now) = (Window::default(), Instant::now());
         saturate(&mut window, 1, 500_000);
         let large = window.cost();

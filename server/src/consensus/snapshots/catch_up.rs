@@ -1,4 +1,5 @@
-//! Tracks the members that catch up from a snapshot, so that the leader retains the log after that snapshot. Otherwise:
+//! Tracks the members that catch up from a snapshot, so that the leader retains the log after that snapshot. Otherwise
+//! this could happen, where the numbers are log indexes:
 //! ```text
 //! member    installs the snapshot at 100, which takes a minute
 //! leader    builds one at 200, and purges the log
@@ -33,9 +34,13 @@ struct CatchUp {
     round: Option<Round>,
 }
 
+/// One round of replication from the log.
 struct Round {
+    /// The member's match index when it last advanced.
     matched: u64,
+    /// The index that ends the round: the leader's last index when the round began, or the snapshot's index at first.
     last_index: u64,
+    /// The entries that the member lacked when the round began. `u64::MAX` in the first round.
     entries: u64,
 }
 
@@ -69,6 +74,8 @@ impl CatchUps {
 }
 
 impl CatchUp {
+    /// Records the member's match index, and returns whether the member is still catching up. Each advance retains the
+    /// log for another `HELD_LOG_TIME_MIN`.
     fn continues(&mut self, now: Moment, last_index: u64, matched: u64) -> bool {
         if let Some(round) = self.round.as_mut().filter(|round| matched > round.matched) {
             round.matched = matched;
@@ -90,6 +97,7 @@ pub(crate) struct OpenTransfer<'a> {
     catch_ups: &'a CatchUps,
     member: u32,
     index: u64,
+    /// Whether this attempt got further than all earlier attempts. If so, the member gets time to resume it.
     has_advanced: bool,
 }
 
@@ -132,7 +140,8 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3600);
 
-    /// Takes the member's and the leader's last index, every 20 s after the snapshot at 100 was installed.
+    /// Whether the log is kept at each step, after a member has installed the snapshot at index 100. Steps are 20 s
+    /// apart, and each is (the member's match index, the leader's last index).
     fn is_kept<const N: usize>(steps: [(u64, u64); N]) -> [bool; N] {
         let (catch_ups, mut now) = (CatchUps::default(), Moment::now());
         catch_ups.begin_transfer(2, 100).record_installed();
@@ -143,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn log_is_kept_during_a_transfer_and_briefly_after_one_that_advanced() {
+    fn log_is_kept_during_and_briefly_after_partial_snapshot_transfer() {
         let (catch_ups, start) = (CatchUps::default(), Moment::now());
         let is_kept = |now| catch_ups.prune_and_check_any_left(now, 500, |_| Some(0));
         drop(catch_ups.begin_transfer(2, 100));

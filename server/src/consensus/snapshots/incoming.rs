@@ -1,7 +1,9 @@
 //! Receives a snapshot chunk by chunk, and resumes an interrupted transfer.
 //!
 //! Every chunk has a checksum, and so has every file. A file that does not match the manifest is fetched again. The
-//! files become a snapshot only once they are complete and their records are intact.
+//! files become a snapshot only once they are complete and the key-value store's records in them match their own
+//! checksums. The *manifest* lists a snapshot's files with their lengths and checksums. `crash_points::reach` marks the
+//! places where tests inject a crash.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
@@ -25,7 +27,8 @@ pub(crate) struct IncomingSnapshot {
     manifest: Manifest,
     /// The number of the transfer that may write to it. A newer transfer takes over.
     transfer: u64,
-    /// The number of the file that is being received, the open file, and the length and checksum of its content so far.
+    /// The file that is being received, as its position in the manifest. The next three fields are its handle, and the
+    /// length and checksum of its content so far.
     file: usize,
     open: Option<File>,
     offset: u64,
@@ -69,8 +72,10 @@ impl Snapshots {
         &self,
         manifest: Manifest,
     ) -> Result<(u64, v1::snapshot_response::Resume), ReceiveError> {
+        // Keeps the node from completing its shutdown while files are in use. Fails once the node has closed its files.
         let _access = self.access.try_acquire()?;
         let mut slot = self.incoming.lock();
+        // An earlier transfer of this snapshot has shown that it is corrupt at the leader.
         if *self.rejected.lock() == Some(manifest.id()) {
             return Err(ReceiveError::CorruptAtLeader);
         }
@@ -133,7 +138,8 @@ impl Snapshots {
         let incoming = slot.take_if(complete).ok_or(ReceiveError::Superseded)?;
         match verify_snapshot(&incoming.directory.join(STATE)) {
             Err(StorageError::Corrupt { message, .. }) => {
-                // If this node's disk has changed a file, the next transfer fetches it again.
+                // A file that no longer matches the manifest was corrupted by this node's disk, and the next transfer
+                // fetches it again. If all files match, the leader has sent corrupt records.
                 if incoming.manifest.verify(&incoming.directory).is_err() {
                     return Err(ReceiveError::Rejected(format!("a file was corrupted after it arrived: {message}")));
                 }

@@ -25,6 +25,7 @@ const FILES_MAX: usize = 65_536;
 /// The description of a snapshot's contents.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Manifest {
+    /// The protobuf message, as it is stored and sent.
     wire: v1::SnapshotManifest,
 }
 
@@ -46,10 +47,10 @@ impl Manifest {
         Ok(Self { wire })
     }
 
-    /// Describes the files below `directory`, and makes them durable. A file is read only if its checksum is neither
-    /// [saved](file_checksum) on it nor known from an earlier snapshot that shares it by a hard link. If that snapshot
-    /// is corrupt, all files are read, and have to match their known checksums. Otherwise a corrupt file of the state
-    /// machine would get a valid checksum.
+    /// Describes the files below `directory`, and makes them durable. A file is not read if its checksum is known:
+    /// [saved](file_checksum) in an extended attribute, or listed by the `earlier` snapshot, which shares the file by a
+    /// hard link. But if `earlier` is corrupt, all files are read, and have to match their known checksums. The state
+    /// machine may share the corrupt file, which must not get a new, valid checksum.
     pub(super) fn describe_directory(
         directory: &Path,
         earlier: Option<&Snapshot>,

@@ -1,4 +1,5 @@
-//! The snapshots of a node. Each is a directory of files with a manifest. May use `failure` and `types`.
+//! The snapshots of a node. Each is a directory of files with a manifest. Within `consensus`, this module may depend
+//! only on the modules `failure` and `types`. `crash_points::reach` marks the places where tests inject a crash.
 //!
 //! ```text
 //! snapshots/OWNER                 the node that writes here: see `ownership`
@@ -7,13 +8,21 @@
 //! snapshots/receiving             a snapshot that is being received; after a crash, the transfer resumes from it
 //! ```
 //! There is one current snapshot, and a second while the current snapshot is being replaced. A replaced snapshot that
-//! is still being sent is removed when the transfer ends. The current snapshot is never older than the last purged
-//! entry. It is never newer than the state, except between its arrival and its installation: after a crash in between,
-//! the next start [installs](recovery) it.
+//! is still being sent is removed when the transfer ends. The current snapshot is never older than the last entry
+//! purged from the log. It is never newer than the *state* (the state machine's applied data), except between its
+//! arrival from the leader and its installation: after a crash in between, the next start [installs](recovery) it.
 //!
 //! The manifest's checksums may have been computed over a file that was already corrupt. So both the sender and the
-//! receiver verify the store's own checksums, because the other side may run an older version that does not verify
-//! them. Building a snapshot does not verify them, because most snapshots are never sent.
+//! receiver verify the checksums of the key-value store's records inside the files. Both do so because the other side
+//! may run an older version that does not verify them. Building a snapshot does not verify them, because most snapshots
+//! are never sent.
+//!
+//! - `manifest`: a snapshot's log position and membership, and the length and checksum of each file.
+//! - `outgoing` and `incoming`: send and receive a snapshot in chunks, resumably.
+//! - `catch_up`: tracks the members that catch up from a snapshot, for which the leader retains its log.
+//! - `ownership`: checks that the snapshots and the state belong to the same node as the log, and records that node.
+//! - `recovery`: reconciles the snapshots, the state and the log at startup, and inspects a stopped node's snapshots.
+//!   `log_contains` says whether the log has the entry with a given term and index.
 
 mod catch_up;
 mod incoming;
@@ -52,7 +61,8 @@ use crate::storage::{
 const COMPLETE_PREFIX: &str = "snapshot-";
 const BUILDING: &str = "building";
 const RECEIVING: &str = "receiving";
-/// A marker file in a snapshot. It distinguishes an interrupted installation from a log that has lost its end.
+/// A marker file that exists in a snapshot while it is being installed. If the state is ahead of the log at startup,
+/// the marker tells an interrupted installation apart from a log that has lost its end.
 const INSTALLING: &str = "INSTALLING";
 /// Directory of the state machine's files.
 const STATE: &str = "state";
@@ -152,6 +162,7 @@ impl Snapshot {
 #[derive(Debug)]
 pub(crate) struct Snapshots {
     root: PathBuf,
+    /// Work on files holds a guard of this, for which the node's shutdown waits. Afterwards, no guard is granted.
     pub(crate) access: FileAccess,
     current: Mutex<Option<Arc<Snapshot>>>,
     /// Replaced snapshots, which may still be being sent.
@@ -291,7 +302,7 @@ impl Snapshots {
             Manifest::describe_directory(&directory, earlier.as_deref(), position, saved.membership.as_ref())?
         };
         if self.is_current_corrupt() {
-            // The state may share the corrupt file.
+            // The state machine may share the corrupt file by a hard link, and then so does the new snapshot.
             verify_snapshot(&state)?;
         }
         manifest.write(&directory)?;

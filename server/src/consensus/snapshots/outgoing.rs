@@ -17,6 +17,7 @@ use crate::storage::{StorageError, descriptors, io_error};
 /// A snapshot that is being sent. Its files stay until this value is dropped.
 pub(crate) struct OutgoingSnapshot {
     snapshot: Arc<Snapshot>,
+    /// The file that is being read, as its position in the snapshot's manifest.
     file: usize,
     offset: u64,
     /// The checksum of the file up to `offset`. `None` if the file was not read from its beginning: then only the
@@ -41,6 +42,7 @@ impl OutgoingSnapshot {
         if self.snapshot.is_corrupt() {
             return Err(io_error("send", &self.snapshot.directory, &io::Error::other("an earlier read failed")));
         }
+        // The first transfer of a snapshot verifies the checksums of the records in its files.
         let read = self.snapshot.verify_once().and_then(|()| self.read());
         read.inspect_err(|_| self.snapshot.is_corrupt.store(true, Ordering::Relaxed))
     }
@@ -57,7 +59,8 @@ impl OutgoingSnapshot {
             }
             (self.file, self.offset, self.crc32c) = (self.file + 1, 0, Some(0));
         };
-        // Opened for each chunk: a transfer that waits for its receiver may outlive the node.
+        // The file is opened for each chunk: a transfer that waits for its receiver may outlive the node, and a stopped
+        // node must have no file open.
         let open = descriptors::retry_on_fd_exhaustion(|| File::open(&path))
             .map_err(|error| io_error("read", &path, &error))?;
         let left = usize::try_from(file.bytes - self.offset).unwrap_or(usize::MAX);

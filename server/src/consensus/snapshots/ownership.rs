@@ -1,9 +1,10 @@
-//! Checks that the snapshots and the state belong to the node whose log was opened. An embedding application chooses
-//! the three locations separately.
+//! Checks at startup that the snapshots and the state machine's files (the *state*) belong to the node whose log was
+//! opened. An embedding application chooses the three locations separately, so it can mix them up.
 //!
-//! The log stores its node's identity, and the snapshot directory has an [`SnapshotOwner`]. The state's format may be the
-//! application's, and snapshots of releases up to 0.4.0 have no owner, so the state and such snapshots are recognised
-//! by the membership that they contain. Incarnations are random, so two clusters have none in common.
+//! The log stores its node's identity, and the snapshot directory has a file that names its owner, a [`SnapshotOwner`].
+//! The state names no owner, because its format may be the application's, and neither do snapshots of releases up to
+//! 0.4.0. Both are therefore recognised by the membership that they contain: it lists the members' incarnations, which
+//! are random, so two clusters have none in common.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,8 +30,8 @@ pub(crate) fn check_and_claim_ownership(
     let recorded = SnapshotOwner::read(&path);
     match (&recorded, snapshots.current()) {
         (Some(owner), _) if owner.incarnation == identity.incarnation => {
-            // A node that was rejected for its state machine is still empty, so it may start again with the right state
-            // machine.
+            // A node without a cluster ID has never joined, for example because the cluster rejected its kind of state
+            // machine. It has no data yet, so it may start again with another state machine.
             let is_compatible =
                 identity.cluster_id.is_none() || are_state_machines_compatible(name, &owner.state_machine);
             if !is_compatible {
@@ -42,7 +43,8 @@ pub(crate) fn check_and_claim_ownership(
             if applied.position < Some(snapshot.position()) {
                 return Err(StartError::OtherNodesSnapshots { path });
             }
-            // The snapshot may merely predate all current members. The state is new enough to build another snapshot.
+            // The snapshot may be another cluster's, or may merely predate all current members. Discarding it is safe
+            // in both cases, because the state is at least as new, and another snapshot can be built from it.
             drop(snapshot);
             snapshots.discard_current().map_err(Arc::new)?;
         }
@@ -60,26 +62,28 @@ pub(crate) fn check_and_claim_ownership(
     Ok(())
 }
 
-/// Whether the snapshot's membership has neither this node nor any member that this node knows. A node that knows no
-/// member may have received a snapshot from before it was added.
+/// Whether the snapshot's membership has neither this node nor any member that this node knows. False if this node
+/// knows no member: it may have received a snapshot from before it was added.
 fn is_unrelated(
     snapshot: &Snapshot,
     identity: Identity,
     engine: &dyn StorageEngine,
     applied: &AppliedState,
 ) -> Result<bool, StartError> {
-    let theirs = snapshot.manifest.membership().and_then(|(_, bytes)| decode_incarnations(bytes));
-    let Some(theirs) = theirs.filter(|theirs| !theirs.contains(&identity.incarnation)) else { return Ok(false) };
-    let ours = match &applied.membership {
+    let listed = snapshot.manifest.membership().and_then(|(_, bytes)| decode_incarnations(bytes));
+    let Some(listed) = listed.filter(|listed| !listed.contains(&identity.incarnation)) else { return Ok(false) };
+    let known = match &applied.membership {
         Some((_, bytes)) => decode_incarnations(bytes),
-        // The state is kept in memory, or was never flushed. So the log was not purged.
+        // The state has no membership: it is kept in memory, or was never flushed. Use the log's first entry instead,
+        // if it has not been purged.
         None => initial_incarnations(engine)?,
     };
-    Ok(ours.is_some_and(|ours| theirs.is_disjoint(&ours)))
+    Ok(known.is_some_and(|known| listed.is_disjoint(&known)))
 }
 
 /// The incarnations of the members that formed the cluster, if the log still has its first entry.
 fn initial_incarnations(engine: &dyn StorageEngine) -> Result<Option<BTreeSet<u64>>, StartError> {
+    // Entry 0 is the initial membership. A read with a byte limit of 0 still returns one entry.
     let record = engine.read(LogIndex(0), LogIndex(1), 0).map_err(Arc::new)?.pop();
     Ok(match record.and_then(|record| entry::decode(record).ok()).map(|entry| entry.payload) {
         Some(Payload::Membership(membership)) => Some(incarnations(&membership)),
@@ -87,10 +91,12 @@ fn initial_incarnations(engine: &dyn StorageEngine) -> Result<Option<BTreeSet<u6
     })
 }
 
-/// Compares the state's membership with the same entry in the log, or in the snapshot if it was purged.
+/// Checks that the state belongs to this log: its last applied membership must equal the log entry at the same
+/// position, or, if that entry was purged, the snapshot's membership.
 fn check_state(snapshots: &Snapshots, engine: &dyn StorageEngine, applied: &AppliedState) -> Result<(), StartError> {
     let Some((position, bytes)) = &applied.membership else { return Ok(()) };
     let next = LogIndex(position.index.get().saturating_add(1));
+    // A read with a byte limit of 0 still returns one entry.
     let record = engine.read(position.index, next, 0).map_err(Arc::new)?.pop();
     let logged = record.filter(|record| record.position == *position).and_then(|record| entry::decode(record).ok());
     let expected = match logged.map(|entry| entry.payload) {
@@ -114,6 +120,7 @@ fn decode_incarnations(membership: &[u8]) -> Option<BTreeSet<u64>> {
     entry::decode_membership(membership).ok().as_ref().map(incarnations)
 }
 
+/// Leaves out members that an operator has added, but as which no node has started yet.
 fn incarnations(membership: &RaftMembership) -> BTreeSet<u64> {
     membership.nodes().filter(|(_, member)| member.has_started()).map(|(_, member)| member.incarnation).collect()
 }

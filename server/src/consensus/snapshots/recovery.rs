@@ -11,7 +11,7 @@
 //! ```
 //!
 //! A leader sends the snapshot to followers that need purged entries, so the snapshot must cover all purged entries.
-//! Otherwise:
+//! Otherwise this could happen, where the numbers are log indexes:
 //! ```text
 //! purged up to 17, snapshot of 10, follower at 12     needs 13, is sent 10, needs 13, is sent 10, ...
 //! ```
@@ -46,6 +46,8 @@ pub(crate) fn recover_at_startup(
     // If the log ends before the state, openraft purges it up to the state.
     let ends_early = state.last.max(state.purged).map(|end| end.index) < applied.map(|applied| applied.index);
     let purged = if ends_early { applied } else { state.purged };
+    // Entries that the state has not applied are purged, so only a snapshot could have restored them. If a snapshot was
+    // unreadable, that is the more precise error.
     if let Some(purged) = purged.filter(|purged| applied.is_none_or(|applied| applied.index < purged.index)) {
         if let Some((_, error)) = snapshots.unreadable.first() {
             return Err(error.clone());
@@ -90,7 +92,8 @@ pub(crate) fn newest_intact_snapshot(root: &Path, after: Option<LogPosition>) ->
     Ok(newest.map(|(_, directory)| directory.join(STATE)))
 }
 
-/// As [`Snapshots::has_interrupted_installation`], for the directory of a lost node. Changes nothing in `root`. Blocks.
+/// Whether a lost node crashed between steps 2 and 3 of an installation, so that its log may end before `applied`.
+/// Changes nothing in `root`. Blocks.
 pub(crate) fn has_interrupted_snapshot_installation(root: &Path, applied: Option<LogPosition>) -> bool {
     fs::read_dir(root).into_iter().flatten().flatten().map(|entry| entry.path()).any(|directory| {
         directory.join(INSTALLING).exists()
@@ -114,6 +117,7 @@ fn finish_installation(
         return Ok(());
     };
     let state = engine.state()?;
+    // The snapshot is needed if entries that the state has not applied are purged.
     let is_needed = state.purged.is_some_and(|purged| applied.is_none_or(|applied| applied.index < purged.index));
     if let Err(error) = verify(&snapshot.manifest, &snapshot.directory) {
         if is_needed {
@@ -165,5 +169,6 @@ fn purge_operations(
 /// Whether the log has the entry with this term and index, and so continues from that position.
 pub(crate) fn log_contains(engine: &dyn StorageEngine, position: LogPosition) -> Result<bool, StorageError> {
     let next = LogIndex(position.index.get() + 1);
+    // With a byte limit of 0, the read still returns one entry.
     Ok(engine.read(position.index, next, 0)?.first().map(|record| record.position) == Some(position))
 }

@@ -8,7 +8,9 @@
 //! kind 2     membership  body = a protobuf StoredMembership
 //! kind 3...  commands    as kind 1, with some of a higher feature level: see `feature_level`
 //! ```
-//! Numbers are little-endian. The encoding is stored on disk, so a change needs a new kind.
+//! Numbers are little-endian. The encoding is stored on disk, so a change needs a new kind. A *feature level* is the
+//! set of commands that a release supports. Each level has its own kind, so that an older release rejects the entry and
+//! does not misread it.
 
 use std::fmt;
 use std::time::Duration;
@@ -219,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_survives_the_log() {
+    fn batch_entry_round_trips() {
         let commands = [Bytes::from_static(b"one"), Bytes::new(), Bytes::from_static(b"three")];
         let time = StoreTime(Duration::from_millis(1234));
         let entry =
@@ -229,9 +231,9 @@ mod tests {
     }
 
     #[test]
-    fn newer_commands_have_an_entry_kind_that_older_versions_refuse() {
+    fn newer_feature_levels_use_entry_kinds_unknown_to_older_versions() {
         let commands = [Bytes::from_static(b"one")];
-        // The kinds of the first release end at 2, those of the second at 3.
+        // The first release knows entry kinds up to 2, and the second release up to 3.
         for (level, kind) in [(FeatureLevel::Etcd, 3), (FeatureLevel::Users, 4), (FeatureLevel::Counters, 5)] {
             let payload = Payload::Normal(Batch::encode_for_level(level, StoreTime::default(), commands.iter()));
             let entry = Entry { log_id: from_position(position()), payload };
@@ -242,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_membership_survives_the_log() {
+    fn membership_entry_round_trips() {
         let member = Member { peer_address: "a:1".into(), incarnation: 7, promotable: true, ..Member::default() };
         let members = std::collections::BTreeMap::from([(1, member.clone()), (2, member)]);
         let membership = RaftMembership::new(vec![[1].into(), [1, 2].into()], members).unwrap();
@@ -251,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn every_truncation_of_a_batch_is_refused() {
+    fn truncated_batch_is_rejected_at_every_length() {
         let commands = [Bytes::from_static(b"one"), Bytes::from_static(b"two")];
         let whole = Batch::encode(StoreTime::default(), commands.iter()).0;
         for length in 0..whole.len() {
@@ -260,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_kind_is_named() {
+    fn unknown_entry_kind_is_reported_in_error() {
         let record = LogRecord { position: position(), payload: Bytes::from_static(&[9]) };
         assert_eq!(decode(record).unwrap_err(), DecodeError::UnknownKind(9));
     }

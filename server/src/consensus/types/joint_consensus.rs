@@ -2,7 +2,8 @@
 //!
 //! openraft skips the joint configuration where the old and the new quorums intersect, as when one voter is added or
 //! removed. The change would then commit without a quorum of the previous voters: the leader of two voters could demote
-//! the other one by itself. The modules `membership` and `roles` rely on that quorum.
+//! the other one by itself. The modules `membership` and `roles` assume that a quorum of the previous voters has
+//! accepted every change.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -51,12 +52,12 @@ pub(crate) async fn change_membership(
     precondition: Option<Precondition<Types>>,
     timeout: Duration,
 ) -> Result<ClientWriteResponse<Types>, RaftError<Types, ClientWriteError<Types>>> {
-    let is_decided = |metrics: &RaftMetrics<Types>| {
+    let is_ready_or_deposed = |metrics: &RaftMetrics<Types>| {
         let committed_in = metrics.local_committed.map(|id| to_position(&id).term.get());
         metrics.state != ServerState::Leader || committed_in == Some(metrics.current_term)
     };
     // After a timeout, the change itself fails with the reason.
-    let _ = raft.wait(Some(timeout)).metrics(is_decided, "the first entry of the term is committed").await;
+    let _ = raft.wait(Some(timeout)).metrics(is_ready_or_deposed, "the first entry of the term is committed").await;
     let retain_as_learners = true;
     let first_step = raft.change_membership_if(JointChange(change), retain_as_learners, precondition).await?;
     if first_step.membership.as_ref().is_none_or(|membership| membership.get_joint_config().len() == 1) {
@@ -74,7 +75,7 @@ mod tests {
 
     use super::*;
 
-    /// The sets of voters after one step, among members 1 to 3.
+    /// The voter sets after `change` is applied to `voters`, among members 1 to 3. Two sets are a joint configuration.
     fn after(voters: &[&[u32]], change: ChangeMembers<u32, Member>) -> Vec<Vec<u32>> {
         let voters = voters.iter().map(|ids| ids.iter().copied().collect()).collect();
         let members: BTreeMap<_, _> = (1..=3).map(|id| (id, Member::default())).collect();
@@ -83,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_of_one_voter_passes_through_joint_consensus() {
+    fn single_voter_change_uses_joint_consensus() {
         assert_eq!(after(&[&[1, 2]], ChangeMembers::RemoveVoters([2].into())), [vec![1, 2], vec![1]]);
         assert_eq!(after(&[&[1, 2]], ChangeMembers::AddVoterIds([3].into())), [vec![1, 2], vec![1, 2, 3]]);
         assert_eq!(after(&[&[1, 2], &[1]], ChangeMembers::AddVoterIds([].into())), [[1]]);

@@ -26,13 +26,13 @@ pub struct Member {
 }
 
 impl Member {
-    /// Whether a node has started as this member: see `membership::placement`.
+    /// Whether a node has started as this member. An operator can add a member before its node exists.
     pub(crate) fn has_started(&self) -> bool {
         self.incarnation != 0
     }
 
     /// The member's former peer address, if an operator has set a new address and the member still reports the former
-    /// one: see `membership::placement`.
+    /// one. It is stored in `application_address`, in the text that also holds the member's etcd name and URLs.
     pub(crate) fn moved_from(&self) -> Option<&str> {
         EtcdMemberInfo::parse(&self.application_address)?.moved_from
     }

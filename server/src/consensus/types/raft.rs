@@ -14,7 +14,8 @@ use super::member::Member;
 use super::runtime::Runtime;
 use crate::storage::{LogPosition, Vote};
 
-/// openraft's type parameters.
+/// openraft's type parameters. A log entry carries a `Batch` of encoded commands, a `Member` is a node's record in the
+/// membership, and a `JointChange` is one step of a membership change by joint consensus.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Types;
 
@@ -95,6 +96,7 @@ pub(crate) fn from_position(position: LogPosition) -> LogId {
     LogId::new_term_index(position.term.get(), position.index.get())
 }
 
+/// In openraft, a vote is *committed* once a quorum has granted it: it then names an elected leader.
 pub(crate) fn to_storage_vote(vote: &RaftVote) -> Vote {
     let leader = vote.leader_id();
     Vote { term: Term(leader.term), node_id: NodeId(leader.voted_for), committed: vote.is_committed() }

@@ -1,4 +1,5 @@
-//! The runtime openraft runs on: tokio's, but with the server's clock.
+//! The runtime openraft runs on: tokio's, but with the server's clock, `Moment`, which keeps running while the host is
+//! suspended.
 //!
 //! openraft measures its leases with the runtime's `Instant`. Tokio's clock stops while the host is suspended, so a
 //! suspended leader would resume with a lease that has expired for its followers.
@@ -94,6 +95,8 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
+        // `Poison` holds the fatal error of the node to which the current task belongs. `guard` turns a panic of the
+        // new task into that error, and `guard_openraft_tasks` does the same for the tasks that the new task spawns.
         match Poison::of_this_task() {
             Some(poison) => {
                 let guarded = poison.guard("a task of openraft", future);

@@ -36,7 +36,8 @@ fn without_contact(mut source: Receiver) -> Receiver {
     };
     let (sender, receiver) = Types::watch_channel(read(&source));
     drop(Types::spawn(async move {
-        // A task that woke up for the shutdown would still call openraft, which logs such a call as an error.
+        // The shutdown state is not published: a watcher that woke up for it would call the stopped openraft, which
+        // logs such a call as an error.
         while source.changed().await.is_ok() && source.borrow_watched().state != ServerState::Shutdown {
             sender.send_if_different(read(&source));
         }
@@ -52,7 +53,7 @@ mod tests {
     use crate::consensus::types::{RaftInstant, RaftVote};
 
     #[tokio::test]
-    async fn contact_with_the_leader_is_not_a_change() {
+    async fn leader_contact_does_not_wake_watchers() {
         let (sender, source) = Types::watch_channel(RaftServerMetrics::<Types> {
             id: 1,
             vote: RaftVote::new(0, 1),

@@ -1,6 +1,6 @@
 //! The single list of alarms: conditions that need an operator although the node is ready. The status (and with it the
-//! CLI and the console), the log and the metric `d_engine_alarm` all derive from this list. `availability` reports why
-//! a node is not ready.
+//! CLI and the console), the log and the metric `d_engine_alarm` all derive from this list. The reasons why a node is
+//! not ready are not alarms: the module `availability` reports those.
 //!
 //! An alarm is computed on demand, so it clears when its cause is gone.
 
@@ -20,10 +20,11 @@ pub(crate) const QUOTA_ALARM: &str = "storage_quota";
 
 /// How often the log and the metric are updated.
 pub(super) const PERIOD: Duration = Duration::from_secs(1);
-/// How long a rejected connection is reported: the operator's own connection succeeds only once the node is below the
-/// limit again.
+/// How long the alarm stays raised after a connection was rejected. It has to outlast its cause, because the operator
+/// can connect and see the alarm only once the node is below the connection limit again.
 const REJECTION_MEMORY: Duration = Duration::from_secs(60);
 
+/// An alarm or a warning, and how to evaluate it on a node of type `T`.
 pub(super) struct Condition<T> {
     name: &'static str,
     is_warning: bool,
@@ -42,6 +43,7 @@ const CONDITIONS: &[Condition<Engine>] = &[
     alarm("session_limit", session_limit),
     alarm("watch_limit", watch_limit),
     alarm("connection_limit", |engine| connection_limit(&engine.inner.metrics)),
+    // The last consistency check found that the members' states differ.
     alarm("divergence", |engine| Some(engine.inner.checks.alarm()).filter(|found| !found.is_empty())),
     alarm("corruption", corruption),
     alarm("certificate_expired", |engine| engine.inner.certificates.get()?.describe_expired()),
@@ -54,7 +56,7 @@ const CONDITIONS: &[Condition<Engine>] = &[
     },
 ];
 
-/// The conditions that do not depend on the key-value store.
+/// The conditions of a node with a custom state machine: those that do not depend on the key-value store.
 pub(super) const CUSTOM_CONDITIONS: &[Condition<CustomAdmin>] = &[
     alarm("connection_limit", |admin| connection_limit(&admin.metrics)),
     alarm("divergence", |admin| Some(admin.checks.as_ref()?.alarm()).filter(|found| !found.is_empty())),
@@ -133,6 +135,7 @@ pub(super) fn active_alarms<T>(conditions: &[Condition<T>], node: &T) -> Vec<v1:
 pub(super) fn update_metric_and_log<T>(conditions: &[Condition<T>], node: &T, metrics: &Metrics) {
     for condition in conditions {
         let (alarm, message) = (condition.name, (condition.message)(node));
+        // `set_alarm` returns whether the alarm was raised before.
         match (metrics.set_alarm(alarm, message.is_some()), message) {
             (false, Some(message)) => tracing::warn!(alarm, "alarm raised: {message}"),
             (true, None) => tracing::info!(alarm, "alarm cleared"),
@@ -146,6 +149,7 @@ pub(in crate::engine) async fn publish_periodically(engine: Weak<Inner>) {
     loop {
         tokio::time::sleep(PERIOD).await;
         if let Some(inner) = engine.upgrade() {
+            // `caller: None`: the node itself acts here, with all permissions.
             Engine { inner, caller: None }.publish_alarms();
         }
     }

@@ -27,8 +27,9 @@ use crate::work::return_cooperatively;
 pub(in crate::engine) struct Backups {
     /// Allows one backup at a time, because each backup keeps files on disk that the store no longer needs.
     slot: Arc<Semaphore>,
-    /// Notified every second while a backup waits for the slot. A backup's thread cannot use a timer itself, because it
-    /// may outlive the runtime.
+    /// Notified every second while a backup waits for the slot. The running backup then checks whether its client has
+    /// stopped reading, and aborts if so. Its thread cannot use a timer for that, because the thread may outlive the
+    /// runtime.
     waiting: Arc<Notify>,
     /// The directory for a backup's temporary files; `None` if this engine has no data directory.
     directory: Option<PathBuf>,
@@ -82,7 +83,8 @@ impl Engine {
                 }
             };
             let slot = slot.and_then(Result::ok).ok_or(EngineError::Stopped)?;
-            // The backup contains the writes up to now, so the current permissions apply.
+            // Check the permissions again after the wait: the backup contains the writes up to now, so the current
+            // permissions apply.
             self.audit_if_denied("Maintenance/Snapshot", self.authorize_admin())?;
             // A new member that has not caught up has only the beginning of the cluster's history.
             if self.is_joining() { Err(self.unavailable("it has no data to back up yet")) } else { Ok(slot) }
@@ -133,12 +135,13 @@ impl Backups {
         let access = consensus.file_access().clone();
         let (stopped, waiting, runtime) = (self.stopped.clone(), self.waiting.clone(), Handle::current());
         let (begin, begun) = oneshot::channel();
-        // The backup runs on a dedicated thread. With a thread of its own pool, the runtime could not shut down while a
-        // receiver holds the stream and reads nothing.
+        // The backup runs on a dedicated thread. On Tokio's blocking pool, it would keep the runtime from shutting down
+        // while a receiver holds the stream and reads nothing.
         let sending =
             crate::work::spawn_producer_thread("d-engine-backup", BACKUP_PIECES_WAITING_MAX + 1, move |pieces| {
-                // The slot is released only after the backup is dropped, because the next backup uses the same directory.
+                // The slot is released only after the backup is dropped: the next backup uses the same directory.
                 let _slot = slot;
+                // The node's shutdown waits for this guard. There is none once the node has closed its files.
                 let Ok(_access) = access.try_acquire() else { return };
                 // A killed process may have left files. This backup holds the slot, so no other one uses the directory.
                 let backup = match remove_leftover_backup_copy(&directory).and_then(|()| copy(&directory, origin)) {
@@ -199,7 +202,8 @@ struct Sender {
     waiting: Arc<Notify>,
     /// Used only to block on `pieces`, `stopped` and `waiting`, which also works after the runtime has shut down.
     runtime: Handle,
-    /// Stays set after a failure, so that a writer that flushes when it is dropped does not wait again.
+    /// When the current send began. Stays set after a failure, so that a writer that flushes when it is dropped does
+    /// not wait again.
     blocked_since: Option<Instant>,
     buffer: BytesMut,
     /// Size of the archive; 0 once the first piece has carried it.
@@ -215,6 +219,7 @@ impl Sender {
         Ok(())
     }
 
+    /// Sends a chunk. Fails if the send has been blocked for `BACKUP_STALL_TIMEOUT` and another backup is waiting.
     async fn send_unless_stalled(&self, piece: v1::SnapshotPiece, since: Instant) -> io::Result<()> {
         let stalled = async {
             while since.elapsed() < BACKUP_STALL_TIMEOUT {

@@ -13,8 +13,9 @@
 //! state is correct, the leader least of all: the check raises the alarm, and stops no member.
 //!
 //! A member that has caught up from the leader's snapshot (a *copy*) agrees with the leader even if the leader's state
-//! is corrupt. So a copy does not count in favour of the leader's state until a check has found all voters equal. Only
-//! the process that sent the snapshot knows about the copy.
+//! is corrupt. So such a member does not count in favour of the leader's state until a check has found all voters
+//! equal. Only the process that sent the snapshot knows which members are copies, so that is forgotten when it
+//! restarts, and unknown to another leader.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -61,6 +62,7 @@ impl Checks {
     pub(in crate::engine) fn alarm(&self) -> String {
         let (term, hashed) = (self.consensus.term(), self.consensus.state_hash().map(|state| state.index));
         let alarm = self.alarm.lock();
+        // If the term has changed and this node has hashed its state at a later index, a later leader has checked.
         let latest = alarm.as_ref().filter(|alarm| alarm.term == term || hashed <= Some(alarm.index));
         latest.map(|alarm| alarm.text.clone()).unwrap_or_default()
     }
@@ -77,6 +79,7 @@ impl Engine {
         let propose = async {
             let command = Command::StateCheck(v1::StateCheck {});
             let (header, _) = self.propose(command, OnFollower::Redirect, deadline).await?;
+            // `Store::checked` is the index of the last check entry that this node has applied.
             Ok((header, self.inner.kv.with_store(Store::checked).unwrap_or(LogIndex(0))))
         };
         self.inner.checks.run(Box::pin(propose), deadline).await
@@ -96,6 +99,7 @@ impl Checks {
         let consensus = &self.consensus;
         let (term, members) = (consensus.term(), consensus.membership());
         let (header, index) = propose.await?;
+        // Each member gets this long to apply the entry and hash its state.
         let timeout = CHECK_PATIENCE.min(deadline.saturating_duration_since(Deadline::now()));
         let hashes = consensus.state_hashes(index, timeout).await;
         let is_quorum = |holders: &[NodeId]| consensus.is_quorum(holders);
@@ -107,6 +111,7 @@ impl Checks {
             *self.alarm.lock() = None;
             let same = result.found(CheckFinding::Same);
             if members.voters().all(|voter| same.contains(&voter)) {
+                // All voters are equal, so these members no longer count as copies.
                 consensus.clear_verified_snapshot_recipients(&same);
             }
             return Ok(response);
@@ -148,6 +153,7 @@ impl Checks {
     }
 }
 
+/// The hash of each member's state; `None` if the member did not report one.
 type Hashes = BTreeMap<NodeId, Option<StateHash>>;
 
 /// The result of comparing the hashes: the reference state, and which members hold it.
@@ -161,16 +167,18 @@ struct CheckResult {
 }
 
 impl CheckResult {
+    /// Finds the reference state. `copies` are the members that got their state from the leader's snapshot.
     fn of(hashes: &Hashes, leader: NodeId, copies: &[NodeId], is_quorum: impl Fn(&[NodeId]) -> bool) -> Self {
         let states = || hashes.values().flatten().copied();
-        let of_leader = hashes.get(&leader).copied().flatten();
+        let leader_hash = hashes.get(&leader).copied().flatten();
         let holders = |state: StateHash| -> Vec<NodeId> {
             let counts = |id: &NodeId| {
                 guard!("check-copy", !copies.contains(id))
-                    || of_leader.is_some_and(|leader_state| leader_state != state)
+                    || leader_hash.is_some_and(|leader_state| leader_state != state)
             };
             hashes.iter().filter(|(_, hash)| **hash == Some(state)).map(|(id, _)| *id).filter(counts).collect()
         };
+        // Two hashes contradict each other if they come from the same version of the hash function, and differ.
         let rivals = |state: StateHash| states().filter(move |other| other.contradicts(state));
         let reference = states().find(|state| {
             let agreeing = holders(*state);
@@ -181,7 +189,8 @@ impl CheckResult {
             Some(reference) => state.contradicts(reference),
             None => rivals(state).next().is_some(),
         };
-        let undisputed = of_leader.filter(|_| !states().any(&is_different));
+        // Without a reference, members that agree with the leader are still `Same` if no two hashes contradict.
+        let undisputed = leader_hash.filter(|_| !states().any(&is_different));
         let finding = |hash: Option<StateHash>| match hash {
             Some(state) if is_different(state) => CheckFinding::Different,
             Some(_) if hash == reference.or(undisputed) => CheckFinding::Same,
@@ -216,6 +225,7 @@ pub(in crate::engine) async fn check_periodically(engine: Weak<Inner>, interval:
     loop {
         tokio::time::sleep(interval).await;
         let Some(inner) = engine.upgrade() else { return };
+        // Without a `caller`, the node acts on its own behalf, with all permissions.
         let engine = Engine { inner, caller: None };
         if engine.is_leader()
             && let Err(error) = engine.check(Deadline::now() + CHECK_TIMEOUT).await
@@ -245,11 +255,13 @@ pub(in crate::engine) async fn stop_if_diverged(consensus: Consensus, directory:
     let Ok(reference) = divergence.wait_for(Option::is_some).await.map(|reference| *reference) else { return };
     let (Some(reference), Some(local)) = (reference, consensus.state_hash()) else { return };
     let failure = StartError::Diverged { index: local.index, ours: local.hash, right: reference.hash };
+    // The record in the data directory keeps this member from starting again.
     if let Some(directory) = directory {
         StopRecord { directory, ..consensus.stop_record().clone() }
             .save(StopReason::Diverged(failure.to_string()))
             .await;
     }
+    // Stops the node with this fatal error.
     consensus.poison().fail(failure);
 }
 
@@ -257,13 +269,15 @@ pub(in crate::engine) async fn stop_if_diverged(consensus: Consensus, directory:
 mod tests {
     use super::*;
 
-    /// Classifies members of which the first leads and the first `voters` vote. A letter is a state, a capital letter
-    /// is hashed by another version, and `-` did not respond. Returns whether there is a reference state, and the
-    /// findings: `=` for the same, `!` for different, and `?` for unknown.
+    /// Compares the members' states. `states` has one character for each member: equal letters are equal hashes, a
+    /// capital letter comes from another version of the hash function, and `-` is no response. The first member is the
+    /// leader, the first `voters` members are voters, and the rest are learners. Returns whether there is a reference
+    /// state, and each member's finding: `=` for the same, `!` for different, and `?` for unknown.
     fn classify(states: &str, voters: u32) -> (bool, String) {
         classify_with_copies(states, voters, &[])
     }
 
+    /// As `classify`. The members in `copies` got their state from the leader's snapshot.
     fn classify_with_copies(states: &str, voters: u32, copies: &[NodeId]) -> (bool, String) {
         let hash =
             |state: char| StateHash { index: LogIndex(9), kind: state.is_uppercase().into(), hash: state.into() };
@@ -279,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_is_right_if_a_quorum_holds_it_and_no_other_state_has_as_many_members() {
+    fn reference_state_needs_a_quorum_and_a_strict_plurality() {
         for (states, voters, findings) in [
             ("a", 1, "="),
             ("aaa", 3, "==="),
@@ -299,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_of_the_leaders_snapshot_counts_only_against_the_leader() {
+    fn member_restored_from_leader_snapshot_cannot_confirm_leader_state() {
         for (states, voters, is_decided, findings) in [
             ("aba", 3, false, "!!!"),
             ("-ba", 3, false, "?!!"),
@@ -318,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_majority_no_state_is_right_not_even_the_leaders() {
+    fn no_reference_state_without_a_quorum_and_a_strict_plurality() {
         for (states, voters, findings) in [
             ("ab", 2, "!!"),
             ("ab-", 3, "!!?"),
@@ -327,12 +341,12 @@ mod tests {
             ("aabb", 4, "!!!!"),
             ("aab-", 4, "!!!?"),
             ("aab--", 5, "!!!??"),
-            // Learners make no quorum, but they can cast doubt on one.
+            // Learners do not count towards a quorum, but they do count towards the plurality.
             ("abaa", 2, "!!!!"),
             ("ab", 1, "!!"),
             ("abb", 1, "!!!"),
             ("aabb", 3, "!!!!"),
-            // Hashes of two versions say nothing about each other.
+            // Hashes from different versions of the hash function are not comparable.
             ("Aab", 3, "?!!"),
             ("aA-", 3, "=??"),
             ("a--", 3, "=??"),

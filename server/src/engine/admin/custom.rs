@@ -33,7 +33,7 @@ pub(crate) struct CustomAdmin {
     state_machine: Arc<dyn StateMachine>,
     config: EngineConfig,
     backups: Backups,
-    /// `None`: the state machine offers no digest.
+    /// The consistency checks; `None` if the state machine offers no digest (a hash of its state) to compare.
     pub(super) checks: Option<Checks>,
     pub(super) certificates: OwnCertificates,
     pub(super) metrics: Arc<Metrics>,
@@ -62,9 +62,11 @@ impl CustomAdmin {
             started: Instant::now(),
             tasks: Mutex::default(),
         });
+        // `poison.guard` turns a panic of a task into a fatal error of the node.
         let (poison, mut tasks) = (consensus.poison(), JoinSet::new());
         tasks.spawn(poison.guard("alarm monitoring", publish_alarms(Arc::downgrade(&admin))));
         if has_digest {
+            // Creates the counters for consistency checks.
             metrics.compares_states();
             tasks.spawn(poison.guard("state hashing", consensus.clone().publish_state_digests()));
             tasks.spawn(poison.guard("divergence detection", stop_if_diverged(consensus.clone(), directory)));
@@ -77,6 +79,7 @@ impl CustomAdmin {
         admin
     }
 
+    /// Aborts the running backup and the background tasks.
     pub(crate) fn end(&self) {
         self.backups.abort();
         self.tasks.lock().abort_all();
@@ -155,7 +158,8 @@ impl CustomAdmin {
         checks.run(propose, deadline).await
     }
 
-    /// The response header. Its epoch and revision are 0, because only the key-value store has them.
+    /// The response header. Its epoch (which grows with each restore of the cluster) and its revision are 0, because
+    /// only the key-value store has them.
     fn header(&self) -> Option<v1::ResponseHeader> {
         header(&self.consensus, Epoch(0), Revision(0))
     }

@@ -22,6 +22,7 @@ impl Engine {
         cooperative_yield().await;
         let command = self.compaction(request);
         let Ok(Some(command)) = command else {
+            // The request is invalid, or there is nothing to compact. Nothing is proposed, so it is audited here.
             let revision = self.revision();
             self.write_audit_event(
                 self.request_audit_event(&Request::Compact(request)),
@@ -30,6 +31,7 @@ impl Engine {
             let compacted_revision = self.compacted().get();
             return command.map(|_| v1::CompactResponse { header: self.header(revision), compacted_revision });
         };
+        // A follower does not forward this command: it returns an error that names the leader.
         match self.propose(command, OnFollower::Redirect, deadline).await? {
             (header, Reply::Compact(response)) => Ok(v1::CompactResponse { header, ..response }),
             _ => Err(EngineError::unexpected_reply()),
@@ -41,6 +43,7 @@ impl Engine {
         let before = |revision| Command::Compact(v1::CompactRequest { target: Some(Target::Revision(revision)) });
         Ok(match request.target.ok_or(EngineError::NoTarget)? {
             Target::Revision(revision) => Some(before(revision)),
+            // Raises the store's revision to `revision` if it is lower, and compacts everything before it.
             Target::RaiseTo(revision) => Some(Command::Forget(v1::Forget { before: revision, raise: true })),
             Target::OlderThanMs(age) => {
                 let now = self.inner.consensus.store_time().ok_or_else(|| self.not_confirmed_leader_error())?;

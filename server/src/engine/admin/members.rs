@@ -10,6 +10,7 @@ use crate::work::cooperative_yield;
 impl Engine {
     /// The members, with every change that was complete when this was called. Needs a quorum.
     pub(crate) async fn linearizable_members(&self, deadline: Deadline) -> Result<ReportedMembers, EngineError> {
+        // A read barrier: waits until this node has applied every entry that is committed now.
         self.catch_up(deadline).await?;
         let members = self.inner.consensus.reported_members_as_applied();
         tokio::time::timeout_at(deadline, members).await.map_err(|_| deadline_exceeded("the member list"))
@@ -32,7 +33,8 @@ impl Engine {
         Ok(v1::ChangeMemberResponse { header, members })
     }
 
-    /// Adds a member that has not started, or records a member's new peer address. Must be called on the leader.
+    /// Adds a member whose node has not started yet, or records a member's new peer address: `placement` says which.
+    /// Must be called on the leader.
     pub(in crate::engine) async fn place_member(
         &self,
         placement: v1::MemberPlacement,
@@ -67,6 +69,7 @@ pub(super) async fn change_membership(
     request: v1::ChangeMemberRequest,
     deadline: Deadline,
 ) -> Result<(), EngineError> {
+    // The ID 0 means that the field is not set.
     let change = match request.change {
         Some(Change::Add(v1::AddMember { peer_address, stays_learner })) if !peer_address.is_empty() => {
             MemberChange::Add { peer_address, promotable: !stays_learner }
@@ -89,6 +92,7 @@ pub(super) async fn transfer_leadership(
     request: v1::TransferLeadershipRequest,
     deadline: Deadline,
 ) -> Result<Option<v1::LeaderHint>, EngineError> {
+    // With the ID 0, the leader chooses its successor.
     let to = Some(NodeId(request.to)).filter(|to| to.get() != 0);
     let transferred = consensus.transfer_leadership(to);
     let info = match tokio::time::timeout_at(deadline, transferred).await {
@@ -96,7 +100,9 @@ pub(super) async fn transfer_leadership(
         Err(_) => return Err(timeout_with_unknown_outcome("the new leader to take over")),
     };
     if let Some(to) = to.filter(|to| to.get() != info.leader_id) {
-        // The error must not be `Unavailable`: clients retry that error, and each attempt would cause another election.
+        // Another node than the requested one was elected. The error is `MembersForbid`, which clients see as
+        // `FailedPrecondition`. It must not be `Unavailable`: clients retry that error, and each attempt would cause
+        // another election.
         let reason = format!(
             "node {to} did not take over, and node {} is now the leader: check that node {to} and the other voters \
              can reach each other",
@@ -107,9 +113,11 @@ pub(super) async fn transfer_leadership(
     Ok(leader_hint_for(consensus, info))
 }
 
+/// Converts the error of a membership change. `MembersForbid` means that the state of the cluster forbids it.
 fn change_error(consensus: &Consensus, error: ChangeError) -> EngineError {
     match error {
         ChangeError::NotLeader => not_confirmed_leader_error(consensus),
+        // The leader had to transfer leadership before its own removal or demotion, and the transfer failed.
         ChangeError::HandOver(error) => transfer_error(consensus, &error),
         ChangeError::InProgress | ChangeError::Unreachable { .. } => unavailable(consensus, error.to_string()),
         ChangeError::Overloaded => EngineError::Overloaded { reason: error.to_string() },

@@ -21,8 +21,8 @@ use crate::limits::{COMPACTION_PAUSE_MIN, COMPACTIONS_PER_RETENTION, HISTORY_SAM
 use crate::state_machine::StoreTime;
 use crate::state_machine::kv::{Author, KvStateMachine, Store};
 
-/// A sample is dropped only if its neighbours are closer together than its age divided by this. About 2000 samples
-/// remain of a year's history.
+/// A sample is dropped only if the gap that it leaves, between the samples before and after it, is shorter than the
+/// sample's age divided by this number. About 2000 samples remain of a year's history.
 const GAPS_PER_AGE: u32 = 64;
 
 /// Maps a store time to the revision that was current then.
@@ -48,6 +48,7 @@ impl RevisionTimes {
         let mut revisions = kv.revisions();
         revision_times.take_sample(&kv);
         let sampler = revision_times.clone();
+        // The guard turns a panic of the task into a fatal error of the node.
         tasks.spawn(poison.guard("revision time sampling", async move {
             while revisions.changed().await.is_ok() {
                 sampler.take_sample(&kv);
@@ -94,14 +95,14 @@ impl Samples {
         self.0.push_back(sample);
     }
 
-    /// Drops samples to free space. Older times become less precise, but always stay within a small fraction of their
-    /// age.
+    /// Drops samples to free space. The gaps between older samples grow, but stay within a small fraction of the
+    /// samples' age.
     fn thin(&mut self, now: StoreTime) {
         let mut samples = mem::take(&mut self.0).into_iter().peekable();
         while let Some(sample) = samples.next() {
-            let tolerated = now.0.saturating_sub(sample.time.0) / GAPS_PER_AGE;
+            let gap_max = now.0.saturating_sub(sample.time.0) / GAPS_PER_AGE;
             let is_needed = match (self.0.back(), samples.peek()) {
-                (Some(before), Some(after)) => after.time.0.saturating_sub(before.time.0) >= tolerated,
+                (Some(before), Some(after)) => after.time.0.saturating_sub(before.time.0) >= gap_max,
                 _ => true,
             };
             if is_needed {
@@ -152,16 +153,18 @@ impl Compactor {
     }
 
     async fn compact(&self) {
-        let pause = (self.retention / COMPACTIONS_PER_RETENTION).max(COMPACTION_PAUSE_MIN);
+        let interval = (self.retention / COMPACTIONS_PER_RETENTION).max(COMPACTION_PAUSE_MIN);
         loop {
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(interval).await;
             let Some(now) = self.consensus.store_time() else { continue };
+            // `kept` is the oldest revision to keep.
             let kept = self.revision_times.revision_before(now, self.retention);
             let by_count = Revision(self.kv.with_store(Store::revision).get().saturating_sub(self.retained_revisions));
             let kept = kept.map(|by_age| by_age.min(by_count));
             let Some(kept) = kept.filter(|kept| *kept > self.kv.with_store(Store::compacted)) else { continue };
             let target = Some(Target::Revision(kept.get()));
             let command = v1::Command::from(Command::Compact(v1::CompactRequest { target }));
+            // `Author::TRUSTED` marks a sender with all permissions, here the node itself.
             let command = v1::Command { author: Author::TRUSTED.0, ..command };
             match self.consensus.propose(Bytes::from(command.encode_to_vec())).await {
                 Ok(_) => tracing::debug!(oldest = kept.get(), "compacted the history by age"),
@@ -184,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_moment_has_the_revision_that_was_current_then_or_an_older_one() {
+    fn lookup_returns_latest_sample_at_or_before_the_time() {
         let mut samples = Samples::default();
         for (seconds, revision) in [(10, 5), (12, 5), (20, 9), (30, 12)] {
             samples.add(sample(seconds, revision));
@@ -197,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn samples_are_bounded_and_never_make_anything_younger() {
+    fn thinning_bounds_samples_and_never_yields_too_new_a_revision() {
         let mut samples = Samples::default();
         let count = 20 * HISTORY_SAMPLES_MAX as u64;
         for second in 1..=count {
@@ -215,7 +218,7 @@ mod tests {
 
     /// Otherwise a long retention would never compact the history, and the disk would fill.
     #[test]
-    fn the_revision_of_a_day_ago_is_found_however_long_a_node_runs() {
+    fn day_old_revision_stays_accurate_over_long_uptime() {
         const DAY: u64 = 86_400;
         let mut samples = Samples::default();
         for second in 1..=3 * DAY {
@@ -228,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn samples_before_a_compacted_revision_are_forgotten() {
+    fn samples_before_compacted_revision_are_dropped() {
         let mut samples = Samples::default();
         for revision in 1..=10 {
             samples.add(sample(revision, revision));

@@ -45,6 +45,7 @@ impl Engine {
         let load = v1::NodeLoad {
             history_retention_ms: config.history_retention.map_or(0, milliseconds),
             alarms: self.alarms(),
+            // A feature level is a set of commands: first the cluster's level, then the level that this node supports.
             feature_level: self.feature_level().number(),
             supported_feature_level: FeatureLevel::advertised().number(),
             ..metrics.load(&self.figures(), &reads, &writes)
@@ -66,6 +67,7 @@ impl Engine {
         status
     }
 
+    /// Serves a request for the member list. Adds the median of the voters' wall clocks, or 0 if it is unknown.
     pub(in crate::engine) fn report_members(
         &self,
         _: v1::MembersRequest,
@@ -155,13 +157,14 @@ pub(super) fn common_status(
             _ if leads => v1::NodeRole::Leader,
             Role::Learner => v1::NodeRole::Learner,
             Role::Candidate => v1::NodeRole::Candidate,
-            // Raft still regards a leader without a responding quorum as the leader.
+            // `Role::Leader` without `leads` is a leader to which no quorum responds. It is reported as a follower.
             Role::Follower | Role::Leader => v1::NodeRole::Follower,
         } as i32,
         leader,
         last_log_index: progress.last_log.get(),
         committed_index: progress.committed.get(),
         applied_index: progress.applied.get(),
+        // 0 once the node has closed its files for the shutdown.
         disk_bytes: consensus.file_access().try_acquire().map_or(0, |_access| sizes.sum()),
         version: VERSION.to_owned(),
         ready: problem.is_none(),

@@ -42,7 +42,8 @@ pub(in crate::engine) struct Audit {
 
 /// The audit record of a request whose outcome is not known yet.
 pub(crate) struct AuditEvent {
-    /// The narrowest scope in which the event is logged. A denial is logged in every scope.
+    /// The narrowest configured scope in which the event is logged. The scopes are ordered: `Changes` (of users and
+    /// roles), then `Writes`, then `All`. A denial is logged in every scope.
     scope: AuditScope,
     line: Map<String, Value>,
 }
@@ -104,9 +105,10 @@ impl Engine {
     pub(in crate::engine) fn command_audit_event(&self, command: &Command) -> Option<Box<AuditEvent>> {
         let audit = self.inner.audit.get()?;
         let is_internal = matches!(command, Command::Tick(_) | Command::StateCheck(_) | Command::LeaseRenewals(_));
-        // `enable_etcd_commands` proposes this in a new cluster. It compacts nothing, and no client has requested it.
-        let accepts_plans = matches!(command, Command::Forget(forget) if forget.raise && forget.before == 0);
-        if is_internal || accepts_plans && self.caller.is_none() {
+        // `Forget` is a compaction. A new cluster proposes an unconditional (`raise`) one before revision 0, which
+        // removes nothing, only to enable etcd's commands. `caller` is then `None`: no client has sent it.
+        let enables_etcd_commands = matches!(command, Command::Forget(forget) if forget.raise && forget.before == 0);
+        if is_internal || enables_etcd_commands && self.caller.is_none() {
             return None;
         }
         let scope = if matches!(command, Command::Access(_)) { AuditScope::Changes } else { AuditScope::Writes };
@@ -131,7 +133,8 @@ impl Engine {
         Some(Box::new(self.event(audit, method, keys, AuditScope::All)))
     }
 
-    /// The audit event of an operation that is not proposed in this form.
+    /// The audit event of a request that is neither a read of keys nor a command that this node proposes, such as a
+    /// status request, or a request that is forwarded to the leader.
     pub(in crate::engine) fn request_audit_event(&self, request: &Request) -> Option<Box<AuditEvent>> {
         let scope = if matches!(request, Request::Compact(_)) { AuditScope::Writes } else { AuditScope::All };
         Some(Box::new(self.event(self.inner.audit.get()?, method_of(request), keys_of(request), scope)))
@@ -142,13 +145,16 @@ impl Engine {
     pub(super) fn audit_login(&self, user: &str, outcome: Result<(), &EngineError>) {
         let Some(mut event) = self.audit_event(LOGIN, None) else { return };
         event.line.insert("user".to_owned(), user.into());
+        // `UsersOff` only says that authentication is disabled, so it is not a failed login. Every other error gets the
+        // scope `Changes`, which is always logged.
         if outcome.is_err_and(|error| !matches!(error, EngineError::UsersOff)) {
             event.scope = AuditScope::Changes;
         }
         self.write_audit_event(Some(event), outcome.map(|()| self.revision()));
     }
 
-    /// Writes the line for the permission check of a request. The rest of the request is a stream, or has its own line.
+    /// Writes the line for the permission check of a request. For requests that continue as a stream, or whose outcome
+    /// gets a separate line.
     pub(crate) fn audit_permission_check(
         &self,
         method: &'static str,
@@ -158,7 +164,7 @@ impl Engine {
         self.write_audit_event(self.audit_event(method, keys), checked.map(|()| self.revision()));
     }
 
-    /// Writes the line of a request that has no other way into the audit log, and passes its result on.
+    /// Writes the line of a completed request for which no `AuditEvent` was created, and returns `result` unchanged.
     pub(crate) fn audit_result<T>(
         &self,
         method: &'static str,
@@ -184,6 +190,8 @@ impl Engine {
         touched: Option<&dyn AccessesKeys>,
         scope: AuditScope,
     ) -> AuditEvent {
+        // `by` is the authentication method. Without a caller, the request is from the node or the embedding
+        // application.
         let (user, by) = match &self.caller {
             Some(caller) => self.inner.kv.with_store(|store| caller.name_and_auth_method(store.access())),
             None => (None, "program"),
@@ -224,10 +232,11 @@ impl Engine {
     ) {
         let (Some(audit), Some(event)) = (self.inner.audit.get(), event) else { return };
         let is_denied = outcome.is_err_and(is_denial);
-        // A client that will log in and retry is only probing whether it has to authenticate, so its denial is not
-        // logged.
+        // `Denied::Nobody` is the denial for lack of credentials. It is not logged for a client that has announced that
+        // it will authenticate and retry: that client is only probing whether authentication is enabled.
         let is_auth_probe = matches!(outcome, Err(EngineError::Refused(KvError::Denied(Denied::Nobody))))
             && self.caller.as_ref().is_some_and(|caller| caller.will_log_in());
+        // A forwarded request may be logged by the member that forwarded it.
         let is_audited_elsewhere = self.caller.as_ref().is_some_and(|caller| caller.is_audited_elsewhere());
         if is_auth_probe || is_audited_elsewhere || event.scope > audit.scope && !is_denied {
             return;

@@ -6,11 +6,22 @@
 //! | a command | before it is proposed, so that a denied one changes nothing, and by every member when it is applied |
 //! | anything else | when it starts |
 //!
-//! A request that is forwarded is checked by both members: see [`staleness`](super::staleness).
+//! A request that is forwarded is checked by both members, because the forwarding member may not have applied the
+//! latest permissions: see [`staleness`](super::staleness).
 //!
-//! A request is allowed if `tls.access_file` (the *access file*) allows all of it, or if the user's roles do. While
-//! authentication is disabled, only the access file applies. The `authorize_*` methods return the request's *author*:
-//! the authenticated identity that a command carries in the log.
+//! There are two sources of permissions: `tls.access_file` (the *access file*), which grants them to names in client
+//! certificates, and the roles of a user. A request is allowed if either source allows all of it. Terms used below:
+//!
+//! - `AccessMode::Off`: authentication is disabled, and only the access file applies.
+//! - `AccessMode::Rehearsal`: a dry run. A request that the roles would deny is counted and logged, but allowed.
+//! - `Author`: the authenticated identity, which the `authorize_*` methods return and a command carries in the log.
+//!   `Author::TRUSTED` marks a request that needs no check against roles: it comes from a node or the embedding
+//!   application, or the access file has allowed it. `Author::ANONYMOUS` marks a request without credentials.
+//! - `self.caller`: the client on whose behalf an `Engine` handle acts. `None` is the node itself or the embedding
+//!   application, which have all permissions.
+//! - A *provisional token* is an auth token that a member issued without a quorum, so against passwords that may be
+//!   stale. `check_provisional_token` rejects it with a retryable error until this member has caught up with a leader.
+//! - To *catch up* is to wait until this member has applied everything that is committed now.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -72,7 +83,8 @@ impl Engine {
         self.authorize_even_if_joining(store, by_file, by_user)
     }
 
-    /// As [`authorize`](Self::authorize), even on a member that has not joined yet.
+    /// As [`authorize`](Self::authorize), even on a member that has not joined yet: one that started empty, and has not
+    /// received the cluster's data, including its users.
     fn authorize_even_if_joining(
         &self,
         store: &Store,
@@ -80,6 +92,8 @@ impl Engine {
         by_user: impl FnOnce(Author) -> Result<(), Denied>,
     ) -> Result<Author, EngineError> {
         let mode = store.access().mode();
+        // Nothing is checked for the node itself (no caller), or for a request that another member has forwarded with
+        // the author `TRUSTED`.
         let Some(caller) = self.caller.as_ref().filter(|caller| caller.forwarded_author() != Author::TRUSTED) else {
             return Ok(if mode == AccessMode::Off { Author::ANONYMOUS } else { Author::TRUSTED });
         };
@@ -90,6 +104,8 @@ impl Engine {
         if matches!(by_file, Some(Ok(()))) {
             return Ok(Author::TRUSTED);
         }
+        // `will_log_in`: the client has a password, and authenticates only after a denial. It is denied even in a dry
+        // run, so that it does authenticate and its roles are tested.
         let is_dry_run = mode == AccessMode::Rehearsal && !caller.will_log_in();
         if is_dry_run && caller.is_forwarded() {
             // The forwarding member has already counted the request for the dry run.
@@ -154,6 +170,7 @@ impl Engine {
 
     /// Checks only that this member can authenticate the caller, or does not need to. Permissions are checked later.
     pub(crate) fn check_credentials(&self) -> Result<(), EngineError> {
+        // `checks_permissions` is true while authentication is enabled or in a dry run.
         if !self.inner.kv.checks_permissions() && !self.has_access_file() {
             return Ok(());
         }
@@ -206,8 +223,9 @@ impl Engine {
         })
     }
 
-    /// Authorizes a command and its session, and records the author in the command. A provisional token is enough,
-    /// since the author is checked again when the command is applied.
+    /// Authorizes a command and the use of its session (which deduplicates the client's retries), and records the
+    /// author in the command. A provisional token is enough, since the author is checked again when the command is
+    /// applied.
     pub(in crate::engine) fn authorize_command(&self, proposal: &mut v1::Command) -> Result<(), EngineError> {
         if self.inner.kv.checks_permissions() || self.has_access_file() {
             self.inner.kv.with_store(|store| {
@@ -276,7 +294,7 @@ impl Engine {
     }
 
     /// Authorizes the renewal of leases. A user needs the permission to revoke them. Under the access file, any caller
-    /// with a table in that file may renew any lease.
+    /// that has an entry in that file may renew any lease.
     pub(in crate::engine) fn authorize_lease_renewal(&self, leases: &[u64]) -> Result<Author, EngineError> {
         self.inner.kv.with_store(|store| {
             let by_user = |author| {
@@ -323,6 +341,7 @@ impl Engine {
             let by_user = |author| {
                 let reads_all = needs().try_for_each(|need| store.authorize_requirement(author, need));
                 reads_all.map_err(|denied| match denied {
+                    // A missing permission. Its message is replaced, because it would reveal the key.
                     Denied::Right(_) => Denied::Right(hidden()),
                     denied => denied,
                 })
@@ -388,12 +407,12 @@ fn check_requirement_by_file(
     store: &Store,
     need: Requirement<'_>,
 ) -> Result<(), Forbidden> {
-    let Requirement::Lease(right, lease) = need else { return file.check(need) };
+    let Requirement::Lease(permission, lease) = need else { return file.check(need) };
     file.check(Requirement::Authenticated)?;
     let allows_all = store
         .lease(lease)
-        .is_none_or(|lease| lease.keys().all(|key| file.allows(Requirement::Keys(right, Keys::One(key)))));
+        .is_none_or(|lease| lease.keys().all(|key| file.allows(Requirement::Keys(permission, Keys::One(key)))));
     // The error names none of the keys.
-    let denial = || Forbidden(format!("lease {lease} has keys that the caller may not {right} (tls.access_file)"));
+    let denial = || Forbidden(format!("lease {lease} has keys that the caller may not {permission} (tls.access_file)"));
     if allows_all { Ok(()) } else { Err(denial()) }
 }

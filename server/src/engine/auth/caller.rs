@@ -26,7 +26,7 @@ pub(crate) struct Caller {
 /// The credentials that a request presents.
 enum Credentials {
     Anonymous,
-    /// A client with a password, which authenticates once the server requires it.
+    /// A client that has a password but no token yet. It authenticates once the server requires it.
     WillLogIn,
     /// `None`: the token is malformed.
     Token(Option<Token>),
@@ -42,9 +42,10 @@ enum Credentials {
 
 impl Caller {
     /// Returns `None` for a caller with all permissions, such as another member. A token takes precedence over a
-    /// certificate, even if the token is invalid. The exception is a client that has a peer certificate and only
-    /// announces a login as `root`: it needs no token. The Helm chart passes both a certificate and a password, and
-    /// must be able to reset an outdated password.
+    /// certificate, even if the token is invalid. `issuer` verifies JWTs. A client that has a password but no token yet
+    /// sends a placeholder as its token: `WILL_LOG_IN` if its user is `root`, and `MUST_LOG_IN` otherwise. With a peer
+    /// certificate, `WILL_LOG_IN` needs no login: the Helm chart passes both a certificate and a password, and must be
+    /// able to reset an outdated password.
     pub(crate) fn new(
         file: Option<AccessFilePermissions>,
         connection: Option<&Connection>,
@@ -64,7 +65,7 @@ impl Caller {
             (None, None) => Credentials::Anonymous,
         };
         let address = connection.and_then(|connection| connection.address);
-        // The file grants a member all permissions, which would override the user's roles.
+        // `tls.access_file` grants a peer certificate all permissions, which would override the user's roles.
         let file = file.filter(|_| !is_member);
         Some(Arc::new(Self { file_permissions: file, credentials, certificate: identity.cloned(), address }))
     }
@@ -89,7 +90,7 @@ impl Caller {
         matches!(self.credentials, Credentials::Forwarded { .. })
     }
 
-    /// The author that was passed to [`forwarded`](Self::forwarded); the default for any other caller.
+    /// The author that was passed to [`forwarded`](Self::forwarded); `Author::ANONYMOUS` for any other caller.
     pub(in crate::engine) fn forwarded_author(&self) -> Author {
         if let Credentials::Forwarded { author, .. } = self.credentials { author } else { Author::ANONYMOUS }
     }
@@ -130,12 +131,12 @@ impl Caller {
         self.file_permissions.as_ref().map(AccessFilePermissions::changes)
     }
 
-    /// The token of the caller's password.
+    /// The token that the caller got by logging in with a password.
     pub(super) fn token(&self) -> Option<&Token> {
         if let Credentials::Token(token) = &self.credentials { token.as_ref() } else { None }
     }
 
-    /// Whether the caller authenticated on a member without a quorum.
+    /// Whether the caller's token is from a member without a quorum, which may have checked a stale password.
     pub(super) fn has_provisional_token(&self) -> bool {
         matches!(&self.credentials, Credentials::Token(Some(token)) if token.is_provisional())
     }
@@ -149,7 +150,8 @@ impl Caller {
         !matches!(self.credentials, Credentials::Anonymous | Credentials::WillLogIn)
     }
 
-    /// Authenticates the caller, and returns the number of its user or of that user's password.
+    /// Authenticates the caller, and returns its author: the unique ID of its user, or of the password with which it
+    /// logged in. `access` holds the users and roles. `Denied::Nobody` means that there are no credentials.
     pub(super) fn authenticate(&self, access: &Access) -> Result<Author, Denied> {
         match &self.credentials {
             Credentials::Anonymous | Credentials::WillLogIn => Err(Denied::Nobody),
@@ -177,6 +179,7 @@ impl Caller {
 impl Engine {
     /// The flow of the caller's writes: the unit among which the leader shares the log fairly.
     pub(in crate::engine) fn fair_queue_flow(&self) -> Flow {
+        // `caller` is `None` for the node itself, the embedding application or another member.
         self.caller.as_ref().and_then(|caller| caller.address).map_or(Flow::Local, Flow::Connection)
     }
 

@@ -37,7 +37,8 @@ pub(crate) struct Issuer {
     /// The claim that names the user.
     user_claim: String,
     expected: JwtConfig,
-    /// The node's `FileAccess`, once the node trusts this issuer.
+    /// Hands out the guard that is held while the key file is read, so that the node's shutdown waits for the read.
+    /// `load` sets a placeholder, which the node replaces with its own `FileAccess` when it begins to use this issuer.
     pub(in crate::engine) file_access: FileAccess,
 }
 
@@ -46,7 +47,7 @@ pub(super) struct VerifiedJwt {
     pub(super) user: String,
     not_before: u64,
     expires: u64,
-    /// The auth revision at which the token was issued, if it says so.
+    /// The auth revision (a counter of the changes to users and roles) at which the token was issued, if it says so.
     revision: Option<u64>,
     signed_by: Arc<PublicKey>,
     keys: Arc<KeyFile>,
@@ -54,7 +55,7 @@ pub(super) struct VerifiedJwt {
     removal_reported: AtomicBool,
 }
 
-/// Whether a token has the three parts of a JWT. The token of a password has two.
+/// Whether a token has the three parts of a JWT. The token from a login with a password has two.
 pub(super) fn is_jwt(token: &str) -> bool {
     token.split('.').count() == 3
 }
@@ -114,7 +115,9 @@ impl Issuer {
 }
 
 impl VerifiedJwt {
-    /// The user that the token authenticates at this moment.
+    /// The user that the token authenticates at this moment, as an `Author`: the sender's ID, which a command carries
+    /// in the log. Each user and each stored password has such an ID (`number`), which is never reused. `access` holds
+    /// the users and roles.
     pub(in crate::engine) fn author(&self, access: &Access) -> Result<Author, Rejection> {
         self.check_at(unix_time().as_secs())?;
         let user = access.user(&self.user).ok_or_else(|| Rejection::UnknownUser { user: self.user.clone() })?;
@@ -122,8 +125,9 @@ impl VerifiedJwt {
             Some(revision) if revision < user.password_revision => {
                 Err(Rejection::OldRevision { revision, needed: user.password_revision })
             }
-            // A password change revokes this token. The author is the ID of the password instead of the user's, so that
-            // the leader also rejects the request once the password has changed.
+            // A password change revokes a token that has an auth revision, but this member may not have applied the
+            // change yet. So the author is the password's ID instead of the user's: that ID matches no user once the
+            // password is removed, and the leader then rejects the request.
             Some(_) => Ok(Author(user.passwords.first().map_or(user.number, |password| password.number))),
             None => Ok(Author(user.number)),
         }

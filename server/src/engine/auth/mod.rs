@@ -1,6 +1,12 @@
-//! Authentication and authorization: who sends a request ([`caller`], with a password's token from [`login`] or a
-//! [`jwt`]), the caller's permissions ([`authorization`], [`session_owner`]), how a lagging member reaches the same
-//! decision as the leader ([`staleness`]), and the [`audit`] log.
+//! Authentication and authorization.
+//!
+//! - [`caller`]: identifies the sender of a request, by a token or a client certificate.
+//! - [`login`]: verifies a user's password, and returns a token for later requests.
+//! - [`jwt`]: verifies tokens that an identity provider has signed.
+//! - [`authorization`]: checks the caller's permissions.
+//! - [`session_owner`]: restricts a client session, which deduplicates retries, to the caller that opened it.
+//! - [`staleness`]: makes a lagging member, whose users and roles may be stale, decide as the leader would.
+//! - [`audit`]: writes the audit log.
 
 pub(super) mod audit;
 mod authorization;

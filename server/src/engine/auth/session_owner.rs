@@ -4,6 +4,12 @@
 //! The member that receives a request checks the owner, because only that member knows the caller's certificate. It may
 //! do so even if it lags: a session never changes its owner, and no ID is reused. The check cannot be part of applying
 //! a command, because members of version 0.4.0 and older would apply the command differently.
+//!
+//! `self.caller` holds the credentials of the request. It is `None` for the node itself and the embedding application,
+//! which have all permissions. `Author::TRUSTED` (1) is the ID that stands for a sender with all permissions.
+//!
+//! An owner is one `u64`: the number (the unique ID) of a user, a hash of a client certificate, `Author::TRUSTED` if
+//! `self.caller` is `None`, or 0 for no owner.
 
 use d_engine_common::guard;
 use d_engine_proto::SessionId;
@@ -20,27 +26,33 @@ const CERTIFICATE: u64 = 1 << 63;
 const NO_SESSION: u64 = u64::MAX;
 
 impl Engine {
-    /// The owner of a session that the caller opens: see [`v1::StoredSession::owner`].
+    /// The owner to record for a session that the caller opens, in [`v1::StoredSession::owner`].
     pub(super) fn session_owner(&self) -> u64 {
         let Some(caller) = &self.caller else { return Author::TRUSTED.0 };
         let user = self.inner.kv.with_store(|store| user_number(caller, store.access()));
+        // A caller with neither a user nor a certificate opens a session without an owner (0).
         user.or_else(|| certificate_number(caller)).unwrap_or(0)
     }
 
-    /// Rejects a command in a session that is not the caller's. The command's author must be set.
+    /// Rejects a command in a session that is not the caller's. `command.author` must already identify the sender: it
+    /// is 0 without credentials, `Author::TRUSTED` for a sender with all permissions, and otherwise the ID of the
+    /// user, or of the stored password with which the user authenticated.
     pub(super) fn authorize_session_use(&self, store: &Store, command: &mut v1::Command) -> Result<(), EngineError> {
         let Some(caller) = &self.caller else { return Ok(()) };
-        let is_of_user = ![0, Author::TRUSTED.0].contains(&command.author);
-        // A user is checked in the dry run too: the leader may have ended the dry run, and would accept the command.
-        if store.access().mode() != AccessMode::On && !self.has_access_file() && !is_of_user {
+        let is_from_user = ![0, Author::TRUSTED.0].contains(&command.author);
+        // Ownership matters only if authentication is enabled, or `tls.access_file` limits the permissions of client
+        // certificates. But a user is also checked while authentication is in dry-run mode, which denies nothing else:
+        // the leader may already have enabled authentication, and does not check owners itself.
+        if store.access().mode() != AccessMode::On && !self.has_access_file() && !is_from_user {
             return Ok(());
         }
         let may_use = |session| match store.session_owner(SessionId(session)) {
-            // An ID that has not been assigned yet is rejected: any caller may get it before the command is applied.
+            // There is no such session. The ID of an ended session may pass, since the state machine rejects it. An ID
+            // that has not been assigned yet is rejected here: any caller may get it before the command is applied.
             None => SessionId(session) <= store.state().last_session,
             // The session has no owner: it was opened without credentials, or under an older version. A user may not
             // use it, because a caller with all permissions may have opened it.
-            Some(0) => !is_of_user,
+            Some(0) => !is_from_user,
             Some(owner) if owner & CERTIFICATE != 0 => certificate_number(caller) == Some(owner),
             Some(owner) => user_number(caller, store.access()) == Some(owner),
         };
@@ -61,7 +73,8 @@ impl Engine {
     }
 }
 
-/// The number of the caller's user, which outlasts its passwords.
+/// The ID of the caller's user. Stored passwords have IDs too, and `authenticate` may return one. That ID is mapped to
+/// its user, so that a session survives a password change.
 fn user_number(caller: &Caller, access: &Access) -> Option<u64> {
     Some(access.user_by_number(caller.authenticate(access).ok()?.0)?.number)
 }

@@ -1,13 +1,18 @@
 //! Authorization on a member that may lag behind the leader.
 //!
-//! If such a member permits a request, the leader checks it again, under the author that the forwarded request names.
-//! If the member would deny a request, or the leader has denied it, the member catches up and checks it again itself.
-//! So the caller gets the leader's decision, with the same message and the same audit line on every member, or is told
-//! that the member is unavailable.
+//! If such a member permits a request, the leader checks it again, under the *author* (the caller's user or password
+//! ID) that the forwarded request names. If the member would deny a request, or the leader has denied it, the member
+//! *catches up* (passes a linearizable read barrier) and checks it again itself. So the caller gets the leader's
+//! decision, with the same message and the same audit line on every member, or is told that the member is unavailable.
 //!
-//! A leader without a valid lease may be behind too: it was just elected, or has been deposed.
+//! A leader without a valid leader lease may be behind too: it was just elected, or has been deposed. `is_leader()` is
+//! true only while that lease is valid.
 //!
-//! Requests that a member serves from its own state, without a quorum, do not come here: see `SECURITY.md`.
+//! `self.caller` is the client for which the engine acts. `None` means the node itself or the embedding application,
+//! which have all permissions.
+//!
+//! Requests that a member serves from its own state, without a quorum, do not come here: they are authorized against
+//! that possibly stale state, as `SECURITY.md` describes.
 
 use d_engine_common::{guard, without};
 use d_engine_proto::v1::Consistency;
@@ -23,7 +28,9 @@ impl Engine {
     /// from those entries, and must not cause load on the cluster.
     fn may_be_stale(&self, error: &EngineError) -> bool {
         let depends_on_state = match error {
+            // This member may not have applied the opening of the session yet.
             EngineError::Refused(KvError::SessionExpired { .. }) => true,
+            // A new member authorizes nothing until it has received the cluster's data.
             EngineError::Unavailable { .. } => self.is_joining(),
             error => is_denial(error) && self.caller.as_ref().is_none_or(|caller| caller.has_credentials()),
         };
@@ -55,18 +62,20 @@ impl Engine {
         }
     }
 
-    /// Denies a forwarded request that a user's roles have permitted, if authentication has been disabled since. Only
-    /// the forwarding member's access file applies then, so that member has to decide again.
+    /// On the leader, denies a forwarded request that the forwarding member permitted by a user's roles, if
+    /// authentication has been disabled since. Roles no longer apply then, but the forwarding member's
+    /// `tls.access_file` (permissions by client certificate) does. The denial, an invalid-token error, makes that
+    /// member catch up and decide again. `names_caller` is false if that member runs version 0.4.0 or older.
     pub(in crate::engine) async fn deny_if_auth_was_disabled(
         &self,
         author: Author,
         names_caller: bool,
         deadline: Deadline,
     ) -> Result<(), EngineError> {
-        // An older member, which does not name its caller, would pass this denial on to its client.
+        // An older member is not denied, because it would pass the denial on to its client instead of deciding again.
         let is_outdated = || names_caller && author.is_user() && !self.inner.kv.checks_permissions();
         if is_outdated() {
-            // A follower may apply `auth enable` before its leader does.
+            // Authentication may only seem disabled here: a follower may apply `auth enable` before its leader does.
             Box::pin(self.catch_up(deadline)).await?;
         }
         if is_outdated() { Err(Denied::Token.into()) } else { Ok(()) }
@@ -90,15 +99,18 @@ impl Engine {
         check()
     }
 
-    /// Makes the last check of a request that only the leader serves, and that may leave no author in the log. A leader
-    /// without a valid lease checks again once a quorum has confirmed it. Other members permit nothing, because they
-    /// may be elected before the request is served.
+    /// Authorizes a leader-only request, such as a membership change, that the state machine may never authorize again
+    /// because no log entry names its author. This check is the last one, so it must see current permissions.
+    ///
+    /// A leader without a valid leader lease first has a quorum confirm its leadership. On a follower the request
+    /// fails: the follower could otherwise permit it from stale state, win an election, and then serve it.
     pub(in crate::engine) async fn authorize_as_confirmed_leader(
         &self,
         deadline: Deadline,
         check: impl Fn() -> Result<(), EngineError>,
     ) -> Result<(), EngineError> {
-        // A simulation that disables one of these guards must find the resulting bug, which this check would mask.
+        // Always false outside the simulation. When the simulation disables one of these two safeguards, it must find
+        // the resulting bug, which the confirmation below would mask.
         let is_skipped = [without!("renewal-lease"), without!("change-lease")].contains(&true);
         if self.caller.is_some() && !guard!("leader-permissions", self.is_leader()) && !is_skipped {
             // A caller who is denied must not cause load on the cluster.

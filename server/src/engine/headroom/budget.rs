@@ -2,6 +2,11 @@
 //!
 //! A fast client writes much between two measurements. So each measurement is turned into a limit on the running count
 //! of accepted bytes, and writes stop at the lowest limit until a new measurement raises it.
+//!
+//! *Headroom* is the disk space that writes may still take. *Accepted bytes* are the bytes of all commands that this
+//! node has applied or has in flight. A member's limit is the applied bytes at its measurement, plus the bytes of
+//! commands that fit into its headroom. A follower's report also carries its *capacity*: the store size at which it
+//! runs out of memory.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +19,7 @@ use super::REPORT_BELOW_BYTES;
 use super::report::is_full;
 use crate::clock::Moment;
 
-/// Headroom that one byte of a command takes: in the log, in the history, and as space for a merge.
+/// Headroom that one byte of a command takes: in the log, in the history, and as space for a RocksDB compaction.
 const COST_PER_BYTE: u64 = 3;
 /// How long a follower's report counts. A member that is down must not block writes.
 const REPORT_LIFETIME: Duration = Duration::from_secs(3);
@@ -43,6 +48,8 @@ impl MemberBudget {
         self.expires.and(self.report.store_capacity_bytes)
     }
 
+    /// The count of accepted bytes at which this member takes no more commands. A command that adds no data, such as a
+    /// delete, may also use part of the disk's reserve, which `spare_bytes` includes.
     fn limit(&self, adds_data: bool) -> u64 {
         let bytes = if adds_data { self.report.headroom_bytes } else { self.report.spare_bytes };
         if bytes == 0 { 0 } else { self.applied_bytes.saturating_add(bytes.div_ceil(COST_PER_BYTE)) }
@@ -99,10 +106,12 @@ impl WriteBudget {
         self.capacity.load(Ordering::Relaxed)
     }
 
+    /// Drops expired reports, runs `action`, and then recomputes `limit` and `capacity` for the lock-free readers.
     fn with_members<T>(&self, action: impl FnOnce(&mut BTreeMap<u32, MemberBudget>) -> T) -> T {
         let (mut members, now) = (self.members.lock(), Moment::now());
         members.retain(|_, member| member.expires.is_none_or(|expires| now < expires));
         let result = action(&mut members);
+        // Above this threshold a follower sends no reports, and a member's headroom counts as plenty.
         let tight = members.values().filter(|member| member.report.headroom_bytes < REPORT_BELOW_BYTES);
         let adds_data = true;
         self.limit.store(tight.map(|member| member.limit(adds_data)).min().unwrap_or(u64::MAX), Ordering::Relaxed);
@@ -121,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_stop_at_the_smallest_disk_until_the_next_measurement() {
+    fn member_with_least_headroom_limits_writes_until_its_next_report() {
         let budget = WriteBudget::default();
         let far_future = Moment::now() + Duration::from_secs(3600);
         budget.set_local_report(report(1, 10 << 30), 1000);

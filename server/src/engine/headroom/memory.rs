@@ -2,7 +2,8 @@
 //!
 //! Each member turns its free memory into a capacity: the size up to which the store may grow (see
 //! `storage::memory_limit`). All members have the same store, so the leader compares the size of its own store with the
-//! smallest reported capacity. That comparison stays valid even if a report arrives late.
+//! smallest reported capacity. That comparison stays valid even if a report arrives late. *Headroom* is the capacity
+//! minus the current size of the store.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,7 +23,8 @@ const GROWTH_BYTES_PER_MS: u64 = 512 << 10;
 const MEASURE_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Headroom that one byte of a command takes until it is applied.
 const COST_PER_PENDING_BYTE: u64 = 2;
-/// Writes in flight may take this much of the reserve.
+/// Writes in flight may always take this much memory, even without headroom. It comes from the reserve that the
+/// capacity leaves free.
 const PENDING_COST_MIN: u64 = 8 << 20;
 
 impl Engine {
@@ -37,10 +39,12 @@ impl Engine {
     /// store.
     pub(crate) fn enforce_memory_limit(&self, limit: MemoryLimit) {
         let _ = self.inner.headroom.memory_limit.set(limit);
+        // `measure` returns the usage under each memory limit that applies to this process. None is known here.
         if limit.measure().is_empty() {
             self.inner.metrics.set_memory_headroom(u64::MAX);
         } else {
             let measuring = Arc::clone(&self.inner.headroom).keep_measuring_memory(limit);
+            // `guard` turns a panic of the task into a fatal error of the node.
             self.inner.tasks.lock().spawn(self.inner.consensus.poison().guard("memory monitoring", measuring));
         }
     }
@@ -53,12 +57,16 @@ impl Headroom {
                 self.kv.upgrade().map(|kv| kv.with_store(|store| (store.bytes(), store.memory_to_delete_all_keys())));
             let (bytes, deletion_bytes) = sizes.unwrap_or_default();
             let freed_bytes = self.peak_store_bytes.fetch_max(bytes, Ordering::Relaxed).saturating_sub(bytes);
+            // `freed_bytes` is how far the store is below its peak size: the allocator may still hold that memory.
+            // `deletion_bytes` is the extra memory needed to delete all keys at once, which must stay available.
             let store = StoreUsage { bytes, freed_bytes, deletion_bytes };
+            // For hysteresis: a store that was full needs more free memory before it may grow again.
             let was_full = self.local_store_capacity().is_some_and(|capacity| bytes >= capacity);
-            let each = limit.measure().into_iter().map(|ram| ram.store_capacity(store, was_full));
-            // A process that has run out of file descriptors cannot measure.
-            let capacity = each.min().or(self.local_store_capacity()).unwrap_or(u64::MAX);
+            let capacity_by_limit = limit.measure().into_iter().map(|ram| ram.store_capacity(store, was_full));
+            // A process that has run out of file descriptors cannot measure, and keeps its previous capacity.
+            let capacity = capacity_by_limit.min().or(self.local_store_capacity()).unwrap_or(u64::MAX);
             let headroom_bytes = capacity.saturating_sub(bytes);
+            // Deleted keys are normally freed by the next write, which may never be admitted now.
             if headroom_bytes == 0
                 && let Some(kv) = self.kv.upgrade()
             {
@@ -71,8 +79,8 @@ impl Headroom {
             if is_low && !self.is_disk_reported() && self.consensus.role() != Role::Leader {
                 self.report_to_leader().await;
             }
-            let pause = Duration::from_millis(headroom_bytes / GROWTH_BYTES_PER_MS);
-            tokio::time::sleep(pause.clamp(MEASURE_PAUSE_MIN, MEASURE_PAUSE_MAX)).await;
+            let interval = Duration::from_millis(headroom_bytes / GROWTH_BYTES_PER_MS);
+            tokio::time::sleep(interval.clamp(MEASURE_PAUSE_MIN, MEASURE_PAUSE_MAX)).await;
         }
     }
 
@@ -102,7 +110,7 @@ impl Headroom {
         Ok(())
     }
 
-    /// The alarm as far as this node knows it: a follower knows only its own memory.
+    /// The alarm message if a member is out of memory, as far as this node knows: a follower knows only its own memory.
     pub(in crate::engine) fn memory_alarm(&self) -> Option<String> {
         self.members_out_of_memory().next().map(|node| self.memory_alarm_of(node))
     }
@@ -132,7 +140,8 @@ impl Headroom {
 }
 
 fn alarm(node: u32, store_bytes: u64, peak_bytes: u64) -> String {
-    // An allocator cannot move the keys that are left, so only keys of a similar size fit between them.
+    // Memory is full although the store has shrunk by more than an eighth, which suggests fragmentation: an allocator
+    // cannot move the keys that are left, so only keys of a similar size fit between them.
     if store_bytes < peak_bytes / 8 * 7 {
         return format!(
             "{MEMORY_FULL}: node {node} has no room for a larger store, although the store has shrunk from {} to {} MiB; \
@@ -152,7 +161,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_alarm_asks_for_a_restart_only_if_deleting_keys_did_not_help() {
+    fn alarm_recommends_restart_only_for_fragmentation() {
+        // Current store sizes in MiB, after a peak of 377 MiB.
         let [full, fragmented] = [370, 167].map(|store| alarm(1, store << 20, 377 << 20));
         assert!(full.contains("delete keys") && !full.contains("restart"), "{full}");
         assert!(fragmented.contains("fragmentation") && fragmented.contains("rolling restart"), "{fragmented}");

@@ -1,7 +1,10 @@
 //! Admission control that keeps clients from exhausting the disk or the [`memory`] of any voter. *Headroom* is the
 //! space that writes may still take. A learner raises its own alarms, and restricts no client.
 //!
-//! Each member measures its own disk, more often the less headroom it has (see `storage::space`).
+//! Each member measures its own disk, more often the less headroom it has (see `storage::space`). The *history* is the
+//! MVCC store on disk. A *compaction* discards its old revisions, but their space returns only after a *merge*, a
+//! RocksDB compaction of its SST files (*tables*). The *reserve* is disk space beyond the headroom, kept for deletes
+//! and compactions. A disk is *low* shortly before its headroom ends, and *full* once it has none.
 //!
 //! | the disk of a member | that member | the leader |
 //! | --- | --- | --- |
@@ -11,7 +14,11 @@
 //!
 //! Nothing here is replicated or stored. Writes are rejected before they are proposed, and an early compaction is an
 //! ordinary command, so all members apply the same log whatever their disks and versions. Followers report to the
-//! leader only while their headroom is small; the alarm ends when the reports show headroom again, or stop.
+//! leader only while their headroom is small; the leader's alarm about a full member ends when the reports show
+//! headroom again, or stop.
+//!
+//! `report` exchanges those reports. `budget` turns each report into a limit on the bytes of commands that may be
+//! accepted before the next one. `memory` limits the store's size to what the memory of every voter can hold.
 
 mod budget;
 mod memory;
@@ -64,12 +71,14 @@ const SMALL_COMMAND_BYTES_MAX: usize = 8 << 10;
 pub(super) struct Headroom {
     consensus: Consensus,
     kv: Weak<KvStateMachine>,
+    /// Samples of which revision was current at which store time.
     revision_times: Arc<RevisionTimes>,
     metrics: Arc<Metrics>,
     /// The data directory and that of the log, which may be on another disk.
     directories: Vec<PathBuf>,
     /// Whether the configuration lets the node compact the history by itself.
     may_compact: bool,
+    /// The members' latest reports, as limits on the bytes of commands that this node may still accept.
     budget: WriteBudget,
     /// The store size at which this node runs out of memory, or `u64::MAX` while it has plenty of headroom.
     store_capacity: AtomicU64,
@@ -78,7 +87,8 @@ pub(super) struct Headroom {
     memory_limit: OnceLock<MemoryLimit>,
     /// The last measurement; `None` before the first.
     last_measurement: watch::Sender<Option<Measurement>>,
-    /// The compacted revision up to which this node has freed all the space that it can.
+    /// The store's compacted revision when this node last freed all the space that it could. Set only while the
+    /// history's disk is still low. The node reports it as `compact_beyond`, which asks the leader to compact further.
     reclaimed: watch::Sender<Option<Revision>>,
     /// The last report of a member that asks for a compaction.
     compaction_request: watch::Sender<Option<DiskReport>>,
@@ -156,7 +166,7 @@ impl Headroom {
             return Ok(());
         }
         // A small put that does not grow the store stays allowed, as under the storage quota. So a client that has won
-        // an election can rewrite its key, and a retried put gets the response to its first attempt.
+        // a client-side leader election can rewrite its key, and a retried put gets the response to its first attempt.
         let grows_store = || self.kv.upgrade().is_none_or(|kv| kv.with_store(|store| may_grow_store(store, command)));
         let adds_data = puts && (!is_small || grows_store());
         if adds_data {
@@ -174,11 +184,12 @@ impl Headroom {
         }
     }
 
-    /// The alarm as far as this node knows it: a follower knows only its own disk.
+    /// The alarm message if a member's disk is full, as far as this node knows: a follower knows only its own disk.
     pub(super) fn disk_alarm(&self) -> Option<String> {
         self.budget.full_disk_reports().first().map(report::disk_full_message)
     }
 
+    /// The running count of the bytes of commands that this node has applied or has in flight.
     fn accepted_bytes(&self) -> u64 {
         self.consensus.applied_bytes() + self.consensus.pending_bytes() as u64
     }
@@ -198,13 +209,14 @@ impl Headroom {
             self.consensus.set_disk_full(measurement.space.is_full());
             log_change(before, measurement.space);
             self.last_measurement.send_replace(Some(measurement));
-            let pause = Duration::from_millis(measurement.space.headroom_bytes / (FILL_BYTES_PER_SECOND / 1000));
-            tokio::time::sleep(pause.clamp(MEASURE_PAUSE_MIN, MEASURE_PAUSE_MAX)).await;
+            let interval = Duration::from_millis(measurement.space.headroom_bytes / (FILL_BYTES_PER_SECOND / 1000));
+            tokio::time::sleep(interval.clamp(MEASURE_PAUSE_MIN, MEASURE_PAUSE_MAX)).await;
         }
     }
 
     /// Measures this node's disks. `None`: no file system reports its size.
     async fn measure(&self, was_full: bool) -> Option<Measurement> {
+        // The simulation provides a fake disk.
         #[cfg(simulation)]
         if let Some(host) = crate::work::HOST.get() {
             let disk = DiskSpace { size_bytes: 64 << 30, free_bytes: (host.free_disk_bytes)()? };
@@ -217,9 +229,11 @@ impl Headroom {
             let (count, key_bytes) = kv.with_store(|store| (store.key_count(), store.key_bytes()));
             let versions = kv.history();
             drop(kv);
+            // The history's disk usage, including the space that the tombstones for deleting every key would need.
             let history = versions.usage().with_deletion_cost(count, key_bytes);
             let history_path = versions.path().to_owned();
-            // A history that a snapshot has replaced stays open while it is used.
+            // Release the handle before the disk is accessed: it would keep open a history that a snapshot has
+            // replaced.
             drop(versions);
             let history_device = device(&history_path);
             directories.push(history_path);
@@ -229,6 +243,7 @@ impl Headroom {
             });
             let _ = measured.send(Measurement::of(disks, history, was_full));
         };
+        // The closure does not run if the node has closed its files by the time the thread starts.
         let measure = self.consensus.file_access().unless_closed(measure);
         // A dedicated thread instead of `spawn_blocking`, which would keep the runtime from shutting down while the
         // disk hangs.
@@ -246,6 +261,7 @@ impl Headroom {
             node: self.consensus.node_id().get(),
             free_bytes: space.free_bytes,
             headroom_bytes: space.headroom_bytes,
+            // The headroom for writes that add no data, which may use half of the reserve.
             spare_bytes: space.spare_bytes,
             compact_beyond: reclaimed.map(Revision::get),
             store_capacity_bytes: self.local_store_capacity(),
@@ -258,6 +274,7 @@ impl Headroom {
         }
     }
 
+    /// Whether this node's disk headroom is so small that it reports each measurement to the leader.
     fn is_disk_reported(&self) -> bool {
         self.last_measurement.borrow().is_some_and(|measurement| measurement.space.headroom_bytes < REPORT_BELOW_BYTES)
     }
@@ -271,11 +288,13 @@ impl Headroom {
         }
     }
 
+    /// While the disk is low, purges the log and frees the space of compacted revisions.
     async fn keep_reclaiming(&self) {
         let mut measurements = self.last_measurement.subscribe();
         // The compacted revision and whether the disk was full at the last attempt, and when to retry it if it failed.
         let (mut attempted, mut retry_at) = (None, None);
         while measurements.changed().await.is_ok() {
+            // Every way to reclaim space begins with a flush of the history, which needs some space itself.
             let low =
                 measurements.borrow().filter(|measurement| measurement.space.is_low && measurement.space.can_flush);
             let (Some(Measurement { space, history, is_history_low }), Some(kv)) = (low, self.kv.upgrade()) else {
@@ -330,33 +349,39 @@ impl Headroom {
     /// Halves the history whenever a member has freed all that the last compaction allows, and is still low.
     async fn keep_compacting(&self) {
         let mut requests = self.compaction_request.subscribe();
-        // The last revision that this task used up only to compact at it.
-        let mut skipped = None;
+        // This task may *bump* the store's revision without changing a key, only to compact at the new revision.
+        // `bumped_to` is the last revision created that way: there is no second bump until a client has written again.
+        let mut bumped_to = None;
         while requests.changed().await.is_ok() {
             let (Some(request), Some(kv)) = (*requests.borrow(), self.kv.upgrade()) else { continue };
             let (compacted, revision) = kv.with_store(|store| (store.compacted().get(), store.revision().get()));
-            let may_skip = skipped != Some(revision) && kv.with_store(Store::feature_level) >= FeatureLevel::Etcd;
+            // Only `Forget`, a command of the feature level `Etcd`, can bump the revision.
+            let may_bump = bumped_to != Some(revision) && kv.with_store(Store::feature_level) >= FeatureLevel::Etcd;
             drop(kv);
+            // Ignore a request from a member that has not yet freed the space of the latest compaction.
             if request.compact_beyond < Some(compacted) || self.consensus.role() != Role::Leader {
                 continue;
             }
             let recent =
                 self.consensus.store_time().and_then(|now| self.revision_times.revision_before(now, RECENT_HISTORY));
+            // A limit of 0 compacts nothing: no revision is known to be older than `RECENT_HISTORY`.
             let limit = if report::is_full(&request) { revision } else { recent.map_or(0, Revision::get) };
             let (oldest, compact) = match halfway(compacted, revision, limit) {
                 Some(oldest) => {
                     (oldest, Command::Compact(v1::CompactRequest { target: Some(Target::Revision(oldest)) }))
                 }
                 // The keys that the last revision deleted are freed only by compacting at a later revision, and a full
-                // cluster admits no put that would create one.
-                None if may_skip && report::is_full(&request) => {
+                // cluster admits no put that would create one. With `raise`, the compaction creates that revision
+                // itself.
+                None if may_bump && report::is_full(&request) => {
                     (revision + 1, Command::Forget(v1::Forget { before: revision + 1, raise: true }))
                 }
                 None => continue,
             };
+            // `Author::TRUSTED` is a caller with every permission: here, this member.
             let command = v1::Command { author: Author::TRUSTED.0, ..v1::Command::from(compact) };
             if self.consensus.propose(Bytes::from(command.encode_to_vec())).await.is_ok() {
-                skipped = (oldest > revision).then_some(oldest);
+                bumped_to = (oldest > revision).then_some(oldest);
                 self.metrics.count_early_compaction();
                 tracing::warn!(
                     node = request.node,
@@ -397,6 +422,7 @@ impl Engine {
             // There is no space for a flush, and a failed flush would stop the node.
             return Err(EngineError::out_of_space(headroom.disk_alarm().unwrap_or_default()));
         }
+        // A minimum of 0 bytes: reclaim the space however little it is.
         headroom.reclaim_history(0).await?;
         headroom.reclaim_log(0).await
     }
@@ -422,8 +448,9 @@ mod tests {
     const GIB: u64 = 1 << 30;
 
     #[test]
-    fn a_separate_log_volume_is_not_charged_for_the_history() {
+    fn history_size_does_not_count_against_separate_log_volume() {
         let history = HistoryUsage { table_bytes: 10 * GIB, ..HistoryUsage::default() };
+        // Returns whether the node is full, whether any disk is low on space, and whether the history's disk is low.
         let state = |log_free, history_free| {
             let log = DiskSpace { size_bytes: 2 * GIB, free_bytes: log_free };
             let disks = [(log, false), (DiskSpace { size_bytes: 100 * GIB, free_bytes: history_free }, true)];

@@ -33,6 +33,9 @@ impl Headroom {
     /// Sends the last measurement to the leader, and returns the members that the leader knows to have no headroom.
     pub(super) async fn report_to_leader(&self) -> Vec<u32> {
         let measurement = *self.last_measurement.borrow();
+        // If the disk has not been measured, report unlimited disk space, so that only the memory counts.
+        // `headroom_bytes` is the space for writes that add data, `spare_bytes` the space for any write, including
+        // deletes, and `store_capacity_bytes` the store size at which this node's memory is full.
         let without_disk = DiskReport {
             node: self.consensus.node_id().get(),
             headroom_bytes: u64::MAX,
@@ -50,11 +53,14 @@ impl Headroom {
         }
     }
 
-    /// Records the report of a follower, unless it is a learner.
+    /// Records the report of a follower, and returns the members without headroom. The report counts only if this node
+    /// leads and is sending log entries to that follower as a voter: a learner must not block writes.
     pub(in crate::engine) fn record_follower_report(&self, report: DiskReport) -> v1::FullDisks {
         let member = NodeId(report.node);
         if member != self.consensus.node_id() && self.consensus.replicates_to_voter(member) {
+            // `budget` deducts later writes from the reported space, so it needs the count of bytes applied so far.
             self.budget.set_follower_report(report, self.consensus.applied_bytes(), Moment::now());
+            // The report may ask for an early compaction of the history, to free disk space.
             self.record_compaction_request(report);
         }
         v1::FullDisks { nodes: self.members_without_headroom() }

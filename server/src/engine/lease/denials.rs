@@ -13,8 +13,8 @@ use tokio::sync::watch;
 
 use crate::engine::{Engine, EngineError};
 
-/// How long the denial of a stream's only lease waits for requests for other leases. Clients send all renewals that are
-/// due together.
+/// After the only lease seen on a stream was denied, how long to wait for a renewal of another lease before ending the
+/// stream. A short wait suffices, because clients send all renewals that are due together.
 const OTHER_LEASES_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Decides on the errors of one keep-alive stream.
@@ -24,7 +24,8 @@ pub(super) struct KeepAliveDenials {
 }
 
 impl KeepAliveDenials {
-    /// Tracks the leases that a stream renews. The returned stream must be polled further while a decision is pending.
+    /// Wraps a stream of lease IDs to notice when a second lease appears. The returned stream must still be polled
+    /// while `ends_stream` waits, or that lease would not be seen.
     pub(super) fn track_leases(leases: impl Stream<Item = u64>) -> (Self, impl Stream<Item = u64>) {
         let (mut first, several) = (None, watch::Sender::new(false));
         let denials = Self { has_several_leases: several.subscribe() };
@@ -43,7 +44,7 @@ impl KeepAliveDenials {
     }
 }
 
-/// Whether an error denies certain leases to a caller that may still renew others.
+/// Whether an error denies certain leases to a caller that may still renew others, because its credentials are valid.
 pub(super) fn is_per_lease_denial(engine: &Engine, error: &EngineError) -> bool {
     error.detail().permission_denied && engine.check_credentials().is_ok() && !without!("lease-denial")
 }

@@ -1,9 +1,11 @@
 //! Expires leases and sessions on time.
 //!
 //! Every log entry carries store time, and first expires every lease and session that is due by then. Leases that the
-//! leader renews in memory expire only on the leader's proposal: see [`keeper`](super::keeper). When no entries flow,
-//! the leader's [`Expirer`] proposes a *tick*, a command that only advances store time. Until the tick is applied, an
-//! overdue key is still in memory, so writes, linearizable reads and lease reads wait for it:
+//! leader renews in memory are the exception: the leader's `LeaseKeeper` builds a *review*, a command that either logs
+//! their later deadlines or expires them. When no entries flow, the leader's [`Expirer`] proposes a *tick*, a command
+//! that only advances store time. Until the tick is applied, an overdue key is still in memory, so writes, linearizable
+//! reads and reads under the leader lease wait for the tick. Here a read arrives at store time `t`, when the lease of
+//! key `k` is already due:
 //! ```text
 //! store time      t ──── read arrives ──── deadline of k ≤ t: wakes the expirer, waits
 //! expirer                                  tick, stamped ≥ t ──► committed ──► applied: k is gone ──► read returns
@@ -54,6 +56,7 @@ impl Engine {
         now: StoreTime,
         deadline: Deadline,
     ) -> Result<(), EngineError> {
+        // Follows the earliest deadline of any lease or session in the store.
         let mut due = self.inner.kv.due_changes();
         let mut leader = self.inner.consensus.leader_changes();
         self.inner.expirer.wake();
@@ -96,6 +99,7 @@ impl Expirer {
             kv,
             lease_keeper,
         };
+        // `guard` turns a panic of the task into a fatal error of the node.
         let poison = task.consensus.poison().clone();
         tasks.spawn(poison.guard("lease expiry", task.run()));
         Self { wakeup }
@@ -112,6 +116,7 @@ struct ExpiryTask {
     kv: Arc<KvStateMachine>,
     lease_keeper: Arc<LeaseKeeper>,
     is_leading: watch::Receiver<bool>,
+    /// The earliest deadline of any lease or session in the store.
     due: watch::Receiver<Option<StoreTime>>,
     wakeup: Arc<Notify>,
     failure: watch::Receiver<Option<StartError>>,
@@ -126,39 +131,40 @@ impl ExpiryTask {
         }
     }
 
-    /// Ends once the consensus node is gone.
+    /// While this node leads, proposes a tick or a review whenever one is due. Ends once the consensus node is gone.
     async fn expire(&mut self) {
         let tick: Bytes = v1::Command::from(Command::Tick(v1::Tick {})).encode_to_vec().into();
-        let mut pause = TICK_PAUSE_MIN;
+        let mut backoff = TICK_PAUSE_MIN;
         loop {
             if self.is_leading.wait_for(|is_leading| *is_leading).await.is_err() {
                 return;
             }
-            // Changes from here on end the sleep.
+            // Mark the earliest deadline as seen, so that only a later change of it ends the sleep below.
             self.due.borrow_and_update();
-            let applied = StoreTime(self.kv.with_store(|store| store.state().store_time));
+            let applied_time = StoreTime(self.kv.with_store(|store| store.state().store_time));
             let wait = match self.consensus.store_time() {
-                Some(now) => next_tick(self.lease_keeper.next_due(), applied, now),
+                Some(now) => next_tick(self.lease_keeper.next_due(), applied_time, now),
                 // This term of leadership is ending: the next iteration waits for another one.
                 None => None,
             };
             if wait != Some(Duration::ZERO) {
                 // Without a quorum, store time may have stopped. The remaining wait then never shrinks, so a minimum
-                // pause prevents a busy loop.
+                // pause prevents a busy loop. `is_leader` is false once the leader lease has lapsed.
                 let at_least = if self.consensus.is_leader() { Duration::ZERO } else { TICK_PAUSE_MIN };
                 self.sleep(wait.map(|wait| until_next_check(wait).max(at_least))).await;
                 continue;
             }
+            // A review advances store time too, so it replaces the tick.
             let review = self.lease_keeper.review().map(|review| v1::Command::from(Command::LeaseReview(review)));
             let command = review.map_or_else(|| tick.clone(), |review| review.encode_to_vec().into());
             match self.consensus.propose_in_flow(Flow::Leases, command, EntryRequirements::NONE).await {
-                Ok(_) => pause = TICK_PAUSE_MIN,
+                Ok(_) => backoff = TICK_PAUSE_MIN,
                 Err(error) => {
                     tracing::debug!(%error, "a log entry that advances the lease clock was not applied");
                     tokio::select! {
-                        () = tokio::time::sleep(pause) => pause = (2 * pause).min(TICK_PAUSE_MAX),
+                        () = tokio::time::sleep(backoff) => backoff = (2 * backoff).min(TICK_PAUSE_MAX),
                         // A new term of leadership is a reason to retry at once.
-                        _ = self.is_leading.changed() => pause = TICK_PAUSE_MIN,
+                        _ = self.is_leading.changed() => backoff = TICK_PAUSE_MIN,
                     }
                 }
             }
@@ -182,11 +188,12 @@ impl ExpiryTask {
     }
 }
 
-/// The time until the next tick: until something is due, or until the store time that no entry has recorded reaches the
-/// amount that may be lost with the leader. `None`: nothing ever expires.
-fn next_tick(due: Option<StoreTime>, applied: StoreTime, now: StoreTime) -> Option<Duration> {
+/// The time until the next tick: until something is due, or until `STORE_TIME_LOST_MAX` has passed since the last
+/// applied entry. A new leader resumes store time from the last entry, so a failover loses the time since then. `None`:
+/// nothing ever expires.
+fn next_tick(due: Option<StoreTime>, applied_time: StoreTime, now: StoreTime) -> Option<Duration> {
     let until = |time: Duration| time.saturating_sub(now.0);
-    due.map(|due| until(due.0).min(until(applied.0 + STORE_TIME_LOST_MAX)))
+    due.map(|due| until(due.0).min(until(applied_time.0 + STORE_TIME_LOST_MAX)))
 }
 
 /// How long to sleep before the deadlines are checked again. Meanwhile the leader may renew a lease in memory, which
@@ -204,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tick_comes_when_something_is_due_and_not_before() {
+    fn tick_is_scheduled_at_next_deadline() {
         assert_eq!(next_tick(None, at(0), at(1_000_000)), None, "nothing ends, nothing is written");
         assert_eq!(next_tick(Some(at(500)), at(400), at(450)), Some(Duration::from_millis(50)));
         assert_eq!(next_tick(Some(at(500)), at(400), at(500)), Some(Duration::ZERO));
@@ -212,25 +219,25 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_is_looked_at_again_before_its_deadline_and_then_at_it() {
+    fn lease_is_checked_shortly_before_and_at_its_deadline() {
         let deadline = Some(at(5000));
         let wait = next_tick(deadline, at(0), at(0)).unwrap();
-        let look = StoreTime(until_next_check(wait));
-        assert_eq!(look, at(5000).before(LEASE_REVIEW_LEAD), "when one that was renewed is reviewed");
-        let rest = next_tick(deadline, at(0), look).unwrap();
-        assert_eq!(look.after(until_next_check(rest)), at(5000));
+        let first_check = StoreTime(until_next_check(wait));
+        assert_eq!(first_check, at(5000).before(LEASE_REVIEW_LEAD), "when one that was renewed is reviewed");
+        let remaining = next_tick(deadline, at(0), first_check).unwrap();
+        assert_eq!(first_check.after(until_next_check(remaining)), at(5000));
     }
 
     #[test]
-    fn an_idle_leader_writes_its_time_down_before_too_much_of_it_could_be_lost() {
-        let far = Some(at(86_400_000));
+    fn idle_leader_persists_store_time_periodically() {
+        let distant_deadline = Some(at(86_400_000));
         let lost_max = u64::try_from(STORE_TIME_LOST_MAX.as_millis()).unwrap();
-        assert_eq!(next_tick(far, at(1000), at(1000)), Some(STORE_TIME_LOST_MAX));
-        assert_eq!(next_tick(far, at(1000), at(1000 + lost_max)), Some(Duration::ZERO));
+        assert_eq!(next_tick(distant_deadline, at(1000), at(1000)), Some(STORE_TIME_LOST_MAX));
+        assert_eq!(next_tick(distant_deadline, at(1000), at(1000 + lost_max)), Some(Duration::ZERO));
     }
 
     #[test]
-    fn expiry_is_due_from_the_deadline_on() {
+    fn expiry_is_due_at_deadline() {
         assert!(!is_due(None, at(5)));
         assert!(!is_due(Some(at(6)), at(5)));
         assert!(is_due(Some(at(5)), at(5)));

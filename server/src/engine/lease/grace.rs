@@ -1,16 +1,18 @@
 //! The grace period in which a new leader expires no lease that is being kept alive.
 //!
-//! The period lasts one TTL of the lease. But thousands of clients may need longer to reconnect, so the period starts
-//! again whenever a lease holder returns late. A holder *returns* when it first renews its lease in this term, and is
-//! late if more than half of its TTL has passed by then. The period also covers holders that have returned, which may
-//! lose their connections again in the reconnect storm.
+//! Leaders renew leases in memory, so a new leader does not know when a lease was last renewed. The period begins with
+//! its term, and lasts one TTL of the lease. But thousands of clients may need longer to reconnect, so the period
+//! starts again whenever a lease holder (a client) returns late; this restart is an *extension*. A holder *returns*
+//! when it first renews its lease in this term, and is late if more than half of its TTL has passed since the term
+//! began. The period also covers holders that have returned, which may lose their connections again in the reconnect
+//! storm.
 //!
 //! Clients renew after a third of the TTL, so an ordinary failover extends nothing. If punctual returns extended the
 //! period too, frequent leader changes would keep the lease of a dead holder alive indefinitely.
 //!
-//! A return counts only for leases with the same or a longer TTL. So the period of a longer TTL never ends before that
-//! of a shorter one, a return restarts no period that has ended, and a lease that the leader has found expired stays
-//! expired.
+//! Each TTL has its own period. A late return extends the period only for leases with the same or a longer TTL. So the
+//! period of a longer TTL never ends before that of a shorter one, a return restarts no period that has ended, and a
+//! lease that the leader has found expired stays expired.
 
 use std::time::Duration;
 
@@ -18,15 +20,17 @@ use d_engine_common::without;
 
 use crate::state_machine::StoreTime;
 
-/// The longest extension, in TTLs. With the default TTL, clients have one minute in total to reconnect.
+/// The period restarts at most this many TTLs after the term began. With a TTL of 10 s, clients have one minute in
+/// total to reconnect.
 const EXTENSION_TTLS_MAX: u32 = 5;
 
 /// The grace periods of one term, for all TTLs.
 #[derive(Default)]
 pub(super) struct GracePeriod {
+    /// When this term of leadership began.
     began: StoreTime,
-    /// Pairs of a TTL and the latest return with at most that TTL. Both ascend. There is at most one pair for each
-    /// lease.
+    /// Pairs of a TTL and the time of the latest late return of a lease with at most that TTL. Both TTLs and times
+    /// ascend. There is at most one pair for each lease.
     returns: Vec<(Duration, StoreTime)>,
 }
 
@@ -56,7 +60,8 @@ impl GracePeriod {
 mod tests {
     use super::*;
 
-    /// The ends for the TTLs 5, 10 and 60, after returns given as (TTL, time). All in seconds since the term began.
+    /// When the grace period ends for the TTLs 5, 10 and 60 s. `returns` has the first renewal of each lease as
+    /// (TTL, time). Times are seconds since the term began.
     fn ends(returns: impl IntoIterator<Item = (u64, u64)>) -> [u64; 3] {
         let began = StoreTime(Duration::from_secs(1000));
         let mut grace = GracePeriod::new(began);
@@ -67,29 +72,29 @@ mod tests {
     }
 
     #[test]
-    fn grace_ends_one_ttl_after_the_last_late_return() {
+    fn grace_ends_one_ttl_after_last_late_renewal() {
         assert_eq!(ends([]), [5, 10, 60]);
         assert_eq!(ends((0..=20).map(|time| (10, time))), [5, 30, 80]);
         assert_eq!(ends([(5, 3), (10, 6), (60, 31)]), [8, 16, 91]);
     }
 
     #[test]
-    fn holders_that_are_on_time_extend_nothing() {
+    fn timely_renewals_do_not_extend_grace() {
         assert_eq!(ends((1..200).map(|ttl| (ttl, ttl / 2))), [5, 10, 60]);
     }
 
     #[test]
-    fn holders_that_return_within_their_ttl_add_at_most_one() {
+    fn renewals_within_ttl_extend_grace_by_at_most_one_ttl() {
         assert_eq!(ends((1..200).map(|ttl| (ttl, ttl - 1))), [9, 19, 119]);
     }
 
     #[test]
-    fn grace_ends_although_holders_keep_returning() {
+    fn grace_extension_is_capped() {
         assert_eq!(ends((0..1000).flat_map(|time| [(5, time), (10, time), (60, time)])), [30, 60, 360]);
     }
 
     #[test]
-    fn grace_that_has_ended_does_not_start_again() {
+    fn expired_grace_does_not_restart() {
         assert_eq!(ends([(10, 10), (5, 11)]), [5, 10, 60]);
     }
 }

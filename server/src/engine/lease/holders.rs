@@ -1,16 +1,20 @@
-//! Lease renewals that also confirm that a lock's key still belongs to its holder.
+//! Lease renewals that also confirm that a lock's key still belongs to its *holder*, the client that has acquired the
+//! lock. The key is attached to the holder's lease.
 //!
 //! The leader checks the key, because a lagging follower would keep confirming a deleted key. The leader's state can
 //! lag too, so it confirms no key that an unapplied command may take away. A holder whose key is not confirmed reads
 //! the key itself.
 //!
-//! A key alone does not identify its holder:
+//! A key alone does not identify its holder, because a rollback reuses lease IDs and revisions. For example, in a
+//! cluster with a single voter:
 //! ```text
-//! A           holds name/…07, created at revision 5, with lease 7
-//! the voter   starts from an older copy of its disk
-//! B           gets lease 7 and revision 5 again, and so the same key
+//! client A    holds the lock's key name/…07, created at revision 5, with lease 7
+//! the voter   restarts from an older copy of its disk, which has neither that key nor that lease
+//! client B    gets lease 7 and revision 5 again, and so the same key
 //! ```
-//! So the leader remembers a nonce of each holder, and of two holders it confirms only the younger one.
+//! So each holder sends a random nonce, and how long ago it asked for the lock. Of two holders with the same key but
+//! different nonces, the leader confirms only the one that asked more recently (B), and tells the other that it is
+//! superseded.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -28,8 +32,10 @@ use crate::state_machine::kv::{
 
 /// How often a follower forwards renewals, in microseconds. The period must divide one second evenly.
 const BATCH_PERIOD_US: u32 = 50_000;
+/// Renewals of leases with a shorter TTL are forwarded without waiting for a batch.
 const BATCHED_TTL_MIN: Duration = Duration::from_secs(5);
-/// How long a check waits for committed entries to be applied, which is cheaper than searching them.
+/// How long a holder check waits for committed entries to be applied, which is cheaper than searching them for
+/// deletions of the key.
 const APPLY_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// The last holder that this node has confirmed for each lease.
@@ -43,30 +49,32 @@ pub(in crate::engine) struct LockHolders {
 struct Holder {
     create_revision: u64,
     nonce: u64,
-    /// The holder's age at the moment `seen`.
-    age: Duration,
-    seen: Moment,
+    /// How long before `checked_at` the holder asked for the lock.
+    lock_age: Duration,
+    checked_at: Moment,
 }
 
 impl LockHolders {
+    /// Decides whether `holder` still holds its lock. `Unspecified` means not confirmed: the client reads the key
+    /// itself.
     fn check(&mut self, store: &Store, lease: LeaseId, holder: &v1::LockHolder, now: Moment) -> HolderState {
         let &v1::LockHolder { create_revision, nonce, age_ms, .. } = holder;
         let key = store.current_version(&holder.key);
         let key = key.filter(|key| key.lease == lease && key.create_revision.get() == create_revision);
-        // The value is compared only in the key's first version: the winner of a client election may have replaced it
-        // since (etcd's `Proclaim`).
+        // The value is compared only in the key's first version: the winner of a client election may have replaced the
+        // value since (etcd's `Proclaim`).
         if !key.is_some_and(|key| key.version > 1 || holder.value == key.value()) {
             return HolderState::Unspecified;
         }
-        let age = Duration::from_millis(age_ms);
+        let lock_age = Duration::from_millis(age_ms);
         if let Some(known) = self.by_lease.get(&lease)
             && known.create_revision == create_revision
             && known.nonce != nonce
-            && known.age.saturating_add(now.since(known.seen)) <= age
+            && known.lock_age.saturating_add(now.since(known.checked_at)) <= lock_age
         {
             return HolderState::Superseded;
         }
-        self.by_lease.insert(lease, Holder { create_revision, nonce, age, seen: now });
+        self.by_lease.insert(lease, Holder { create_revision, nonce, lock_age, checked_at: now });
         if self.by_lease.len() > self.sweep_above {
             self.by_lease.retain(|lease, _| store.lease(*lease).is_some());
             self.sweep_above = SWEEP_THRESHOLD_MIN.max(2 * self.by_lease.len());
@@ -91,9 +99,12 @@ impl Engine {
         mut renewals: Vec<v1::Renewal>,
         deadline: Deadline,
     ) -> Result<Vec<v1::RenewalResult>, EngineError> {
+        // The TTL of each lease in milliseconds, in the order of `renewals`.
         let renewed = self.renew_as_leader(&leases_of(&renewals), deadline).await?;
         self.drop_unauthorized_holder_checks(&mut renewals);
-        // This comes before the store is read, so that a deletion is found either in the log or in the store.
+        // Wait briefly until this node has applied everything that any member may have shown to a reader. If that
+        // fails or the leader lease has expired (`None`), search the unapplied commands instead. This comes before the
+        // store is read, so that a deletion is found either in the log or in the store.
         let applied = tokio::time::timeout(APPLY_TIMEOUT, self.inner.consensus.confirm_read_by_lease()).await;
         if !matches!(applied, Ok(Ok(Some(_)))) {
             self.inner.consensus.for_each_unapplied_command(|command| drop_endangered_holders(command, &mut renewals));
@@ -118,11 +129,11 @@ impl Engine {
         }
     }
 
-    /// A check reveals the value of a key, and can supersede its holder. So the check is dropped unless the caller may
-    /// both read and write the key.
+    /// A holder check reveals the value of a key, and can get the real holder marked as superseded. So the check is
+    /// dropped unless the caller may both read and write the key.
     pub(super) fn drop_unauthorized_holder_checks(&self, renewals: &mut [v1::Renewal]) {
         let is_denied =
-            |right, key: &[u8]| self.authorize_requirement(Requirement::Keys(right, Keys::One(key))).is_err();
+            |permission, key: &[u8]| self.authorize_requirement(Requirement::Keys(permission, Keys::One(key))).is_err();
         for renewal in renewals {
             renewal.holder.take_if(|holder| {
                 is_denied(KeyPermission::Read, &holder.key) || is_denied(KeyPermission::Write, &holder.key)
@@ -131,7 +142,8 @@ impl Engine {
     }
 }
 
-/// Drops the holders whose keys an encoded command may delete, or detach from their leases.
+/// Removes the holder check from each renewal, so that the holder is not confirmed, if an encoded command may delete
+/// the holder's key or detach it from its lease.
 fn drop_endangered_holders(command: &[u8], renewals: &mut [v1::Renewal]) {
     let is_held = |key: &[u8]| renewals.iter().filter_map(|it| it.holder.as_ref()).any(|holder| holder.key == key);
     // Most commands are puts of other keys, and decoding would copy their values.

@@ -1,32 +1,35 @@
 //! Lets the leader renew leases in its own memory, without a log entry, like etcd's lessor.
 //!
-//! The first renewal goes through the log and transfers the lease to the leader, which then *keeps* it. From then on,
-//! the deadline in the log is only the earliest moment at which the lease can expire. At that moment the leader
-//! proposes a *review*, which either records the later deadline or expires the lease. On every node, reads wait for
-//! whatever is due according to the log, and so never show a key whose lease has expired.
+//! A lease's first renewal goes through the log and marks the lease as *kept*: from then on, the current leader renews
+//! it in memory, and alone decides when it expires. The deadline in the log is then only the earliest moment at which
+//! the lease can expire. At that moment the leader proposes a *review*, a command that either records the later
+//! deadline or expires the lease. Once a deadline in the log has passed, reads on every node wait for that review, and
+//! so never show a key whose lease has expired.
 //!
 //! A lease lasts for its TTL from the latest of: its last renewal in the log, its last renewal in memory, and the start
 //! of the leader's term, since the memory of an earlier leader is lost. That [grace period](super::grace) is extended
-//! while holders are returning late.
+//! while clients are still reconnecting. In this example, `0` and `b` are store times:
 //! ```text
 //! leader A    renewal 0: logged ── renewal 1: in memory, confirmed ─── killed
-//! log         due at 0 + TTL                                           that passes, and expires nothing
+//! log         due at 0 + TTL                                           that time passes, but only a review expires it
 //! leader B                                             term begins at b: the lease lasts until b + TTL, or longer
 //! ```
-//! A lease never expires before its TTL has passed since the client sent a renewal that was confirmed:
+//! If a leader has *confirmed* a renewal (responded with success), the lease does not expire until a full TTL after the
+//! client sent that renewal:
 //!
 //! - *Not by the confirming leader.* Renewals and reviews read the clock under one lock. A review expires a lease only
 //!   after its last deadline; a renewal after that also finds the lease expired, and goes through the log.
 //! - *Not by a later leader.* A renewal is confirmed from memory only if this node's leader lease was valid after the
-//!   renewal had arrived. No other node led by then, so `b` is later.
+//!   renewal had arrived. No other node led by then, so any later term begins after the renewal.
 //! - *Not by an earlier leader.* A review names its leader's term, and has no effect in an entry of another term. In
 //!   its own term it precedes the later leader's first entry, and a lease that it expired cannot be renewed.
 //! - *Not by a review that was in flight while the log renewed the lease.* The review names the deadline that it found.
 //!   The lease has another deadline now, so the review has no effect.
 //!
-//! A granted lease is renewed without the state machine, which may be busy with another command for seconds. Only a
+//! A kept lease is renewed without the state machine, which may be busy with another command for seconds. Only a
 //! revocation can end a lease that is alive in memory, so a renewal goes through the log while a revocation is
-//! unapplied. And a first renewal transfers the lease once it is committed before the lease's deadline, applied or not.
+//! unapplied. And a lease counts as kept as soon as its first renewal is committed before the lease's deadline, even if
+//! that renewal is not applied yet.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -47,7 +50,7 @@ use crate::state_machine::kv::{KvStateMachine, LeaseView, Store, lease_revoked_b
 pub(in crate::engine) struct LeaseKeeper {
     consensus: Consensus,
     kv: Arc<KvStateMachine>,
-    /// Lock order: this before the store.
+    /// Lock order: take this lock before that of the store.
     state: Mutex<TermState>,
 }
 
@@ -59,8 +62,8 @@ pub(in crate::engine) struct FirstRenewals {
     leases: Vec<(LeaseId, Grant)>,
 }
 
-/// The deadline and the TTL of a lease that the leader does not keep. They distinguish it from a later lease with the
-/// same ID.
+/// The deadline and the TTL of a lease that the leader does not keep. Together they distinguish the lease from a later
+/// lease with the same ID.
 type Grant = (StoreTime, Duration);
 
 impl LeaseKeeper {
@@ -81,18 +84,21 @@ impl LeaseKeeper {
     pub(in crate::engine) fn renew(&self, leases: &[u64]) -> Vec<u64> {
         let mut ttls_ms = vec![0; leases.len()];
         let mut revoked = BTreeSet::new();
+        // `read_by_lease` is `None` in two cases: the leader lease is not valid, in which case `is_leader` is false
+        // too, or some committed entries are not applied here yet.
         if self.consensus.read_by_lease().is_none() {
             if !guard!("renewal-lease", self.consensus.is_leader()) {
                 return ttls_ms;
             }
-            // Another member may already expose entries that are not applied here. This comes before the store is read,
-            // so that a revocation is found either in the log or in the store.
+            // A follower may already have applied a revocation that this node has not. The search comes before the
+            // store is read, so that a revocation is found either in the log or in the store.
             self.consensus.for_each_unapplied_command(|command| revoked.extend(lease_revoked_by(command)));
         }
         if let Some((mut state, now)) = self.now() {
             self.kv.with_store(|store| {
                 for (lease, ttl_ms) in leases.iter().map(|lease| LeaseId(*lease)).zip(&mut ttls_ms) {
-                    // The renewal is recorded in any case, because the revocation may yet be denied.
+                    // The renewal is recorded in any case, because the revocation may yet fail its permission check
+                    // when it is applied.
                     let renewed = state.renew(store, lease, now);
                     *ttl_ms = renewed.filter(|_| !revoked.contains(&lease)).unwrap_or(0);
                 }
@@ -112,6 +118,7 @@ impl LeaseKeeper {
         let Stamp { term, store_time: began } = self.consensus.stamp()?;
         let leases = self.kv.with_store(|store| {
             let found = leases.iter().filter_map(|id| store.lease(LeaseId(*id)));
+            // An implicit lease, which a put with a TTL creates for its key, is never kept.
             let granted = found.filter(|lease| !lease.kept && !store.is_implicit_lease(lease.id));
             granted.map(|lease| (lease.id, (lease.deadline, lease.ttl))).collect()
         });
@@ -119,8 +126,8 @@ impl LeaseKeeper {
     }
 
     /// Starts to renew the leases of `first_renewals` in memory. Must be called once their renewal is committed. A
-    /// lease whose deadline is still ahead had not expired when the renewal was stamped, so every future leader keeps
-    /// it.
+    /// lease whose deadline is still ahead had not expired at the store time of the renewal's entry, so every future
+    /// leader keeps it.
     pub(super) fn commit_first_renewals(&self, first_renewals: FirstRenewals) {
         if let Some((mut state, now)) = self.now().filter(|(state, _)| state.term == first_renewals.term) {
             self.kv.with_store(|store| {
@@ -140,15 +147,16 @@ impl LeaseKeeper {
         self.now().map_or(lease.deadline, |(state, _)| state.deadline(lease))
     }
 
-    /// The remaining TTL of the key that was written at `revision`, as `IncrementResponse` reports it. `None` unless
-    /// this node leads: only the leader knows the renewals and the current store time.
+    /// The remaining TTL of the key that was written at `revision`, as `IncrementResponse` reports it. It is 0 for a
+    /// key without a lease, and otherwise at least 1 ms. `None` unless this node leads and has applied `revision`: only
+    /// the leader knows the renewals and the current store time.
     pub(super) fn remaining_ttl_ms(&self, key: &[u8], revision: Revision) -> Option<u64> {
         let (state, now) = self.now()?;
         self.kv.with_store(|store| {
             let lease = match store.current_version(key) {
                 _ if store.revision() < revision => return None,
                 Some(version) if version.create_revision <= revision => store.lease(version.lease),
-                // The key has expired or was deleted since.
+                // The key has expired or was deleted since. Report the shortest TTL, because 0 would mean "no TTL".
                 _ => return Some(1),
             };
             Some(lease.map_or(0, |lease| milliseconds(state.deadline(&lease).0.saturating_sub(now.0)).max(1)))
@@ -201,6 +209,7 @@ impl TermState {
             Some(Stamp { term, store_time }) => {
                 *self = Self { term, grace: GracePeriod::new(store_time), ..Self::default() }
             }
+            // Term 0 marks the default state, which needs no reset.
             None if self.term == 0 => {}
             None => *self = Self::default(),
         }
@@ -225,7 +234,9 @@ impl TermState {
         let lease = store
             .lease(id)
             .filter(|lease| self.keeps(lease) && guard!("renewal-in-time", self.deadline(lease) > now))?;
-        // A lease that was granted in this term has been in `renewed` since its first renewal.
+        // A lease that is missing from `renewed` was kept by an earlier leader, so its client has just reconnected,
+        // which may extend the grace period. A lease that was granted in this term has been in `renewed` since its
+        // first renewal.
         if !self.renewed.contains_key(&id) {
             self.grace.record_first_renewal(lease.ttl, now);
         }
@@ -249,6 +260,7 @@ impl TermState {
         let reviewed = due.filter_map(|lease| {
             let deadline = self.deadline(&lease);
             let renewed_deadline_ns = match deadline {
+                // 0 tells the state machine to expire the lease.
                 _ if deadline <= now => 0,
                 _ if deadline > lease.deadline => deadline.as_nanos(),
                 // Not due yet, and not renewed.

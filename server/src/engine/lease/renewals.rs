@@ -1,8 +1,10 @@
-//! Lease renewals. Most are confirmed from the leader's memory: see [`keeper`](super::keeper). The others go through
-//! the log: all waiting renewals, from any stream or request, share one command.
+//! Renewals of client leases. The leader's `lease_keeper` tracks lease deadlines in memory, like etcd's lessor, and
+//! confirms most renewals without a log entry. The others go through the log. Above all, the first renewal of a lease
+//! does, and sets the lease's flag `kept`, which allows renewals in memory from then on. All renewals that wait for the
+//! log, from any stream or request, share one command.
 //!
-//! Like the proposer, this never waits for more to arrive: an idle node proposes a renewal at once, and a busy node
-//! batches the renewals that arrive while earlier commands are in flight.
+//! Batching never waits for more renewals to arrive: an idle node proposes a renewal at once, and a busy node batches
+//! the renewals that arrive while earlier commands are in flight.
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -48,25 +50,30 @@ impl Renewals {
         tasks: &mut JoinSet<()>,
     ) -> Self {
         let (queue, waiting) = mpsc::channel(RENEWALS_WAITING_MAX);
+        // `guard` turns a panic of the task into a fatal error of the node.
         tasks.spawn(poison.guard(NAME, batch_renewals(engine, waiting)));
         Self { queue, metrics }
     }
 }
 
 impl Engine {
-    /// The leader's part of [`renew`](Self::renew). A TTL of 0 means that there is no such lease. It is idempotent.
+    /// The leader's part of [`renew`](Self::renew). Returns the TTL of each lease in milliseconds, or 0 if there is no
+    /// such lease. Renewing is idempotent.
     pub(in crate::engine) async fn renew_as_leader(&self, leases: &[u64], deadline: Deadline) -> Answer {
+        // Only a confirmed leader has current permissions, so a denial on any other member becomes a redirect.
         self.redirect_to_leader_if_denied(
             self.authorize_as_confirmed_leader(deadline, || self.authorize_lease_renewal(leases).map(drop)).await,
         )?;
         #[cfg(simulation)]
         crate::work::HOST.get().inspect(|host| (host.on_renewal)(leases));
         self.inner.renewals.metrics.leases_renewed(leases.len());
+        // Here 0 means that the lease could not be renewed in memory, and has to go through the log.
         let mut ttls_ms = self.inner.lease_keeper.renew(leases);
         let unconfirmed = leases.iter().zip(&mut ttls_ms).filter(|(_, ttl_ms)| **ttl_ms == 0);
         let (late, on_time): (Vec<_>, Vec<_>) =
             unconfirmed.partition(|(lease, _)| self.inner.lease_keeper.is_expired(**lease));
-        // A late renewal must not revive its lease. One that is on time does not wait for the expiry of other leases.
+        // A late renewal, whose lease is past its deadline, must not revive the lease, so it waits until the expiry is
+        // applied. A renewal that is on time does not wait for the expiry of other leases.
         let after_expiry = async {
             if !late.is_empty() {
                 self.wait_for_due_expiries(deadline).await?;
@@ -78,11 +85,11 @@ impl Engine {
     }
 
     /// Renews each lease through the log, and stores its TTL in milliseconds beside it.
-    async fn renew_by_log(&self, wanted: Vec<(&u64, &mut u64)>, deadline: Deadline) -> Result<(), EngineError> {
-        if wanted.is_empty() {
+    async fn renew_by_log(&self, lease_ttls: Vec<(&u64, &mut u64)>, deadline: Deadline) -> Result<(), EngineError> {
+        if lease_ttls.is_empty() {
             return Ok(());
         }
-        let leases = wanted.iter().map(|(lease, _)| **lease).collect();
+        let leases = lease_ttls.iter().map(|(lease, _)| **lease).collect();
         let (answer, answered) = oneshot::channel();
         let renewed = async {
             // While the queue is full this waits, and with it the stream that the renewal came from.
@@ -91,13 +98,15 @@ impl Engine {
             answered.await.unwrap_or(Err(EngineError::Stopped))
         };
         let renewed = tokio::time::timeout_at(deadline, renewed).await.map_err(|_| renewal_timeout_error())??;
-        wanted.into_iter().zip(renewed).for_each(|((_, ttl_ms), renewed)| *ttl_ms = renewed);
+        lease_ttls.into_iter().zip(renewed).for_each(|((_, ttl_ms), renewed)| *ttl_ms = renewed);
         Ok(())
     }
 
-    /// Proposes the renewal of `leases`, which are those of `renewals` in their order, and sends the responses.
+    /// Proposes the renewal of `leases`, which are those of `renewals` in their order, and sends the responses. `slot`
+    /// is one of the `RENEWALS_IN_FLIGHT_MAX` permits for a command in flight.
     async fn renew_all(&self, renewals: Vec<Renewal>, leases: Vec<u64>, slot: OwnedSemaphorePermit) {
         let keeper = &self.inner.lease_keeper;
+        // The leases among these that have never been renewed, and so are not `kept` yet.
         let first_renewals = keeper.begin_first_renewals(&leases);
         let command = Command::LeaseRenewals(v1::LeaseRenewals { leases, kept: true });
         let mut waiting: Vec<_> = renewals.into_iter().map(|renewal| (renewal.leases, Some(renewal.answer))).collect();
@@ -108,9 +117,12 @@ impl Engine {
                 audit: &OnceLock::new(),
                 buffer: &mut BytesMut::new(),
             };
+            // `admit` validates and encodes the command. `committed` resolves at the commit, and `answer` once the
+            // command is applied.
             let PendingProposal { committed, mut answer } = self.propose_renewals(self.admit(command.into(), source)?);
             let is_committed = committed.await.is_ok();
             if let Some(first_renewals) = first_renewals.filter(|_| is_committed) {
+                // From now on these leases are renewed in memory, even before the command is applied.
                 keeper.commit_first_renewals(first_renewals);
             }
             let applied = tokio::time::timeout(APPLY_TIMEOUT, &mut answer).await;
@@ -119,8 +131,10 @@ impl Engine {
             let applied = match applied {
                 Ok(applied) => applied,
                 Err(_) => {
+                    // The state machine is busy. Respond now to each caller whose leases can all be renewed in memory.
                     for (leases, caller) in &mut waiting {
                         let ttls_ms = keeper.renew(leases);
+                        // A TTL of 0 means that the lease could not be renewed in memory.
                         if let Some(caller) = caller.take_if(|_| !ttls_ms.contains(&0)) {
                             // The caller may have stopped waiting, here and below.
                             let _ = caller.send(Ok(ttls_ms));
@@ -188,6 +202,7 @@ async fn batch_renewals(engine: Weak<Inner>, mut waiting: mpsc::Receiver<Renewal
         // The slots bound how many of these tasks wait for a commit, and the timeout how long they wait afterwards.
         let poison = inner.consensus.poison().clone();
         tokio::spawn(poison.guard(NAME, async move {
+            // `caller: None` acts with all permissions. Each renewal was authorized before it was queued.
             Engine { inner, caller: None }.renew_all(renewals, leases, slot).await;
         }));
     }

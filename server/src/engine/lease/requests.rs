@@ -1,4 +1,8 @@
-//! Requests that renew and read leases.
+//! Serves the requests that renew and read client leases.
+//!
+//! Only the leader renews leases, mostly in its memory (`lease_keeper`) and without a log entry. A follower forwards a
+//! renewal or redirects it, as `OnFollower` says. A renewal may name a *holder*: the key of a lock that the client
+//! believes it holds under that lease.
 
 use std::sync::Arc;
 
@@ -28,7 +32,8 @@ impl Engine {
         self.renew_response_or_not_found(request.lease, &results)
     }
 
-    /// Renews leases and checks their [holders](super::holders), for every RPC. The results are in the order of the
+    /// Renews leases; all APIs renew through this method. If a renewal names a lock [holder](super::holders), the
+    /// leader also checks that the lock's key still belongs to that client. The results are in the order of the
     /// renewals, of which there are at most [`RENEWALS_PER_COMMAND_MAX`](crate::limits::RENEWALS_PER_COMMAND_MAX).
     pub(in crate::engine) async fn renew(
         &self,
@@ -37,17 +42,20 @@ impl Engine {
         deadline: Deadline,
     ) -> Result<Vec<v1::RenewalResult>, EngineError> {
         cooperative_yield().await;
+        // A caller that may not read and write a lock's key gets only the renewal.
         self.drop_unauthorized_holder_checks(&mut renewals);
         let ask = |call| self.serve_or_forward(call, on_follower, deadline);
         if renewals.iter().any(|renewal| renewal.holder.is_some()) {
             match ask(Call::HolderRenewals(v1::ControlRequest { renewals: renewals.clone() })).await {
                 Ok(Answer::HoldersRenewed(response)) => return Ok(response.results),
                 Ok(_) => return Err(EngineError::unexpected_reply()),
-                // An older leader checks no keys, so their holders read them.
+                // A leader of an older release cannot check holders. Fall back to plain renewals: each client then
+                // reads its lock's key itself.
                 Err(EngineError::Rejected { code: ErrorCode::Unsupported, .. }) => {}
                 Err(error) => return Err(error),
             }
         }
+        // `kept` lets the leader renew these leases in memory from now on, without log entries.
         let call = Call::Renewals(v1::LeaseRenewals { leases: leases_of(&renewals), kept: true });
         let Answer::Renewed(renewed) = ask(call).await? else { return Err(EngineError::unexpected_reply()) };
         let results = renewals.iter().zip(renewed.ttl_ms);
@@ -61,6 +69,7 @@ impl Engine {
         results: &[v1::RenewalResult],
     ) -> Result<v1::LeaseRenewResponse, EngineError> {
         match results.first().ok_or_else(EngineError::unexpected_reply)?.ttl_ms {
+            // A renewal reports a TTL of 0 if the lease does not exist.
             0 => Err(KvError::LeaseNotFound { lease: LeaseId(lease) }.into()),
             ttl_ms => Ok(self.renew_response(lease, ttl_ms)),
         }
@@ -114,6 +123,7 @@ impl Engine {
             key_count: summary.key_count,
             keys,
         };
+        // The caller needs permission for the keys that the response lists.
         self.authorize_lease_keys(&response).map(|()| response)
     }
 
@@ -129,6 +139,7 @@ impl Engine {
         cooperative_yield().await;
         let (store, now) = self.current_store(request.read, deadline).await?;
         let page = match request.limit {
+            // The client set no limit.
             0 => limits::LEASE_PAGE_MAX,
             limit => limit.min(limits::LEASE_PAGE_MAX),
         };
@@ -146,6 +157,7 @@ impl Engine {
         deadline: Deadline,
     ) -> Result<(Arc<Store>, StoreTime), EngineError> {
         let options = options.unwrap_or_default();
+        // Revision 0 means the current state. Leases cannot be read at a past revision.
         if options.revision != 0 {
             return Err(KvError::PastLeases.into());
         }
@@ -159,7 +171,8 @@ impl Engine {
         }
     }
 
-    /// Adds the remaining TTL of the key `counter` to the reply to an increment that this node has applied.
+    /// If `reply` is that of an increment, adds the remaining TTL of its key, `counter`. Only the leader knows that
+    /// TTL.
     pub(in crate::engine) fn with_remaining_ttl(
         &self,
         mut reply: Reply,
@@ -176,6 +189,7 @@ impl Engine {
         v1::LeaseSummary {
             lease: lease.id.get(),
             ttl_ms: milliseconds(lease.ttl),
+            // On the leader, this deadline includes renewals that are only in memory.
             remaining_ms: milliseconds(self.inner.lease_keeper.deadline(lease).0.saturating_sub(now.0)),
             key_count: lease.key_count,
         }

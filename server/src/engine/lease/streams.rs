@@ -1,4 +1,7 @@
 //! The streams on which clients renew leases. All APIs share one loop, [`Engine::renew_stream`].
+//!
+//! A `v1::Renewal` names a lease, and may also name a lock *holder*, in which case the renewal checks that the client
+//! still holds that lock. `renewal_without_holder` builds a plain renewal, whose ID is the lease ID.
 
 use std::time::Duration;
 
@@ -12,7 +15,8 @@ use crate::engine::write::OnFollower;
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::limits::{CALL_TIMEOUT_DEFAULT, KEEP_ALIVES_PER_STREAM_MAX, KEEP_ALIVES_TOGETHER_MAX};
 
-/// How long a renewal waits for other leases of its stream. Well below etcd's shortest TTL, 2 s.
+/// How long a batch of renewals may take before its leases are renewed one by one. This is well below etcd's shortest
+/// TTL, 2 s.
 const BATCH_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The RPC that a stream serves.
@@ -22,7 +26,8 @@ pub(crate) enum KeepAliveApi {
     Lease,
     /// etcd's `LeaseKeepAlive`: served by any member.
     Etcd,
-    /// `Control/Exchange`: served by any member, which forwards the renewals of all its clients together.
+    /// `Control/Exchange`, the control stream, whose renewals also check that a client still holds its lock. It is
+    /// served by any member, which forwards the renewals of all its clients together.
     Control,
 }
 
@@ -50,7 +55,9 @@ impl Engine {
         })
     }
 
-    /// Serves a protocol that cannot report the [denial](super::denials) of one lease.
+    /// Serves a keep-alive RPC whose responses cannot carry an error for a single lease. If the caller [lacks the
+    /// permission](super::denials) for one of several leases on the stream, that lease gets the TTL 0. Any other error
+    /// ends the stream.
     pub(crate) fn keep_alive(
         self,
         api: KeepAliveApi,
@@ -67,11 +74,13 @@ impl Engine {
                     }
                 }
             });
-        // Further requests must be read while a denial waits for them.
+        // After a denial, `ends_stream` waits briefly to see whether the stream has other leases, so further requests
+        // must be read meanwhile.
         responses.buffered(KEEP_ALIVES_TOGETHER_MAX)
     }
 
-    /// Serves the control stream, on which a denial is a result, and no error.
+    /// Serves the control stream, on which the denial of one lease is reported in that lease's result, and does not end
+    /// the stream.
     pub(crate) fn serve_lock_keep_alives(
         self,
         renewals: impl Stream<Item = v1::Renewal> + Send + 'static,
@@ -97,6 +106,8 @@ impl Engine {
         let on_follower = if api == KeepAliveApi::Lease { OnFollower::Redirect } else { OnFollower::ForwardAndRetry };
         let renew = move |engine: Self, batch: Vec<v1::Renewal>, deadline| async move {
             if api == KeepAliveApi::Control {
+                // A follower waits for its next forwarding interval, so that the renewals of all its clients share a
+                // packet.
                 engine.wait_for_next_batch(&batch).await;
             }
             engine.renew(batch, on_follower, deadline).await
@@ -110,6 +121,7 @@ impl Engine {
             async move {
                 let start = |batch| renew(engine.clone(), batch, deadline).boxed();
                 let mut renewing = start(batch.clone());
+                // Each renewal becomes a future of its result: either ready now, or renewed in a batch of its own.
                 let done = |id, result| Either::Left(ready((id, result)));
                 let alone = |id, renewing| Either::Right(only_result(id, renewing));
                 let results: Vec<_> = match tokio::time::timeout(BATCH_TIMEOUT, &mut renewing).await {

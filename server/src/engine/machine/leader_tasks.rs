@@ -1,6 +1,7 @@
-//! The leader's background tasks for an application's state machine (a [`Machine`]). The leader raises the agreed
-//! version of the state machine once all members support a higher one, and proposes the command of each timer of the
-//! state machine when that timer is due.
+//! The leader's background tasks for an application's state machine (a [`Machine`]). The leader raises the *agreed
+//! version* of the state machine (the version, recorded in the log, whose rules all members apply) once all members
+//! support a higher one, and proposes the command of each timer of the state machine when that timer is due.
+//! `Machine::next_timer` returns the earliest timer: a store time, and the command to propose then.
 //!
 //! A new leader continues the store time from the last log entry. So while a timer is set, an idle leader records the
 //! time in the log, or each change of leader would postpone the timer by the whole idle time.
@@ -27,7 +28,9 @@ const TIMER_RESOLUTION: Duration = Duration::from_millis(10);
 /// The background tasks that a node runs for a [`Machine`] while it is the leader.
 pub(crate) struct LeaderTasks<M> {
     pub(crate) consensus: Consensus,
+    /// Owns the state machine: gives read access to it, and signals each applied entry.
     pub(crate) adapter: Arc<Adapter<M>>,
+    /// Proposes commands with retries and deduplication.
     pub(crate) submitter: Arc<Submitter>,
     /// The timeout of each request.
     pub(crate) timeout: Duration,
@@ -57,11 +60,14 @@ impl<M: Machine> LeaderTasks<M> {
         }
     }
 
+    /// While a timer is set, proposes a no-op every `PERIOD`, whose entry records the store time.
     async fn record_time(&self) {
         loop {
             self.until_leading().await;
             sleep(PERIOD).await;
             let timer = self.adapter.read(|machine| Submission::of::<M>(&machine.next_timer()?.1).ok()).await;
+            // The no-op has to carry some command that every member can decode, although it is never executed. The
+            // timer's own command serves, unless it needs a version that is not agreed yet.
             let supported_timer = timer.filter(|timer| timer.version <= self.consensus.machine_versions().agreed);
             if let Some(request) = supported_timer.map(|timer| Request::no_op(timer.command).to_bytes())
                 && let Err(error) = propose_locally(&self.consensus, request, ANY_TERM, self.deadline()).await
@@ -72,17 +78,18 @@ impl<M: Machine> LeaderTasks<M> {
     }
 
     async fn fire_timers(&self) {
-        let (mut applied, mut fired) = (self.adapter.subscribe(), None);
+        let (mut applied, mut last_fired_at) = (self.adapter.subscribe(), None);
         loop {
             let Stamp { store_time: now, term } = self.until_leading().await;
             applied.mark_unchanged();
-            // Within one term, a later entry never has an earlier time. So the command is never applied before it is
-            // due.
+            // The command may be appended only in this term. Within one term, a later entry never has an earlier store
+            // time, so the command is never applied before it is due.
             let submission = |command| Submission::of::<M>(&command).map(|it| Submission { term: Some(term), ..it });
             let next = |machine: &M| machine.next_timer().map(|(due, it)| (due, (due <= now).then(|| submission(it))));
             match self.adapter.read(next).await {
                 Some((due, Some(submission))) => {
-                    if fired.replace(due) == Some(due) {
+                    // The timer that fired last is still set: avoid a busy loop.
+                    if last_fired_at.replace(due) == Some(due) {
                         sleep(TIMER_RESOLUTION).await;
                     }
                     let submit = async { self.submitter.submit(submission?, self.deadline()).await };
@@ -103,6 +110,7 @@ impl<M: Machine> LeaderTasks<M> {
         }
     }
 
+    /// Waits until this node leads, and returns its term and the current store time.
     async fn until_leading(&self) -> Stamp {
         loop {
             if let Some(stamp) = self.consensus.stamp() {

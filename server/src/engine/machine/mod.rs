@@ -2,9 +2,9 @@
 //! besides applying its commands.
 //!
 //! ```text
-//! version        how the members agree on the state machine's version
-//! submitter      commands and reads on any member
-//! leader_tasks   the leader's background tasks: it raises the version, and runs the timers
+//! version        rolling upgrades: commits the highest version of the state machine that all members support
+//! submitter      accepts a command (a `Submission`) or a read on any member, and forwards, retries and deduplicates
+//! leader_tasks   on the leader: raises that version, and proposes the commands that the state machine has scheduled
 //! ```
 
 mod leader_tasks;
@@ -30,6 +30,8 @@ async fn propose_locally(
     term: Option<u64>,
     deadline: Deadline,
 ) -> Result<Bytes, EngineError> {
+    // The leader shares the log fairly between sources of proposals, called *flows*. Proposals without a client
+    // connection belong to `Flow::Local`.
     let proposed =
         consensus.propose_in_flow(Flow::Local, request, EntryRequirements { term, ..EntryRequirements::NONE });
     let reply = timeout_at(deadline, proposed).await.map_err(|_| write::commit_timeout_error())?;

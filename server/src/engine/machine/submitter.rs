@@ -3,6 +3,9 @@
 //!
 //! The process has one session. A command is retried under the same sequence number until its deadline, on whichever
 //! member leads, and the state machine applies it exactly once.
+//!
+//! For rolling upgrades, each command needs some version of the state machine. It may enter the log only after the
+//! *agreed version*, which a log entry raises once all members support it, has reached that version.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,16 +30,17 @@ use crate::limits::FORWARD_RETRY_PAUSE;
 use crate::state_machine::typed::format::{self, Action, Reply, Request};
 use crate::state_machine::{Machine, MachineVersions, codec};
 
-/// Commands of one node that are in flight. Further ones wait, which keeps them within the session's window.
+/// Commands of one node that are in flight. Further ones wait, which keeps them within the session's window: the range
+/// of sequence numbers whose responses the state machine caches.
 const IN_FLIGHT_MAX: usize = 1024;
 const _: () = assert!(IN_FLIGHT_MAX as u64 <= d_engine_proto::limits::SESSION_WINDOW_CALLS);
 
 /// An encoded command, and the conditions for applying it.
 pub(crate) struct Submission {
     pub(crate) command: Bytes,
-    /// Its [`Machine::required_version`].
+    /// The version of the state machine that the command needs: its [`Machine::required_version`].
     pub(crate) version: u32,
-    /// The only term in which it may be applied. Such a command is never forwarded.
+    /// If set, the command is applied only if this node appends it as the leader of this term. It is never forwarded.
     pub(crate) term: Option<u64>,
 }
 
@@ -64,8 +68,8 @@ impl Submitter {
         Self { consensus, read_policy, in_flight: Semaphore::new(IN_FLIGHT_MAX), session: None.into() }
     }
 
-    /// Serves the commands that other members forward. Consensus owns the handler, which therefore must not own
-    /// consensus: `running` returns it until the node stops.
+    /// Serves the commands that other members forward. `Consensus` owns the handler, so a handler that owned
+    /// `Consensus` would be a reference cycle. Instead, `running` returns the `Consensus` until the node stops.
     pub(crate) fn serve_forwarded<M: Machine>(&self, running: impl Fn() -> Option<Consensus> + Send + Sync + 'static) {
         let node = self.consensus.node_id();
         let handler: ForwardHandler = Arc::new(move |request: Bytes, timeout: Duration| {
@@ -75,23 +79,24 @@ impl Submitter {
                 let consensus = consensus.ok_or_else(stopping)?;
                 // Reject a command that this node cannot decode. Once in the log, it would stop this node and every
                 // other node of the same version.
-                let needed = format::decode_request::<M>(&request).map(|action| match action {
-                    Action::AgreeOnVersion(needed) => Some(needed),
+                let needed_version = format::decode_request::<M>(&request).map(|action| match action {
+                    Action::AgreeOnVersion(needed_version) => Some(needed_version),
                     Action::OpenSession | Action::Apply { .. } => None,
                 });
-                let needed = needed.map_err(|error| {
+                let needed_version = needed_version.map_err(|error| {
                     let message = format!("the leader, node {node}, cannot decode the command: {error}; upgrade it");
                     EngineError::of(ErrorCode::Unsupported, Outcome::NotApplied, message)
                 })?;
                 let deadline = Deadline::now() + timeout;
-                match needed {
-                    Some(needed) => version::raise_agreed_version(&consensus, needed, deadline).await,
+                match needed_version {
+                    Some(needed_version) => version::raise_agreed_version(&consensus, needed_version, deadline).await,
                     None => propose_locally(&consensus, request, ANY_TERM, deadline).await,
                 }
             };
             let failed = |error: EngineError| Reply::failed(error.detail(), error.to_string()).encode_to_vec().into();
             proposed.map(move |reply| reply.unwrap_or_else(failed)).boxed()
         });
+        // Feature levels describe the commands of the key-value store, so this cluster stays at the lowest.
         self.consensus.set_forward_handler(handler, || FeatureLevel::Base);
     }
 
@@ -100,10 +105,12 @@ impl Submitter {
         check_size(submission.command.len())?;
         let _permit =
             timeout_at(deadline, self.in_flight.acquire()).await.map_err(|_| deadline_exceeded(WAITING_IN_QUEUE))?;
-        // Set once an attempt may have been applied. Until then, each attempt takes a new number: an old number would
-        // keep the responses to later commands in the cache, and a full cache may be why the attempt was rejected.
+        // The sequence number of an attempt that may have been applied, which every retry must reuse. While all
+        // attempts were certainly not applied, each retry takes a new number. The session's cache frees responses only
+        // below the oldest pending number, so keeping the old number would keep later responses cached, and a full
+        // cache may be why the attempt was rejected.
         let mut in_doubt: Option<Sequence> = None;
-        let mut pause = FORWARD_RETRY_PAUSE;
+        let mut backoff = FORWARD_RETRY_PAUSE;
         loop {
             let error = match self.attempt(&submission, &mut in_doubt, deadline).await {
                 Ok(reply) => return Ok(reply),
@@ -115,7 +122,7 @@ impl Submitter {
                 ErrorCode::SessionExpired => in_doubt.is_none(),
                 _ => is_transient_error(&error),
             };
-            if !is_retryable || !pause_before_retry(&self.consensus, &mut pause, deadline).await {
+            if !is_retryable || !pause_before_retry(&self.consensus, &mut backoff, deadline).await {
                 return Err(self.final_error(error, in_doubt.is_some()));
             }
         }
@@ -143,6 +150,7 @@ impl Submitter {
             Some(sequence) => sequence,
             None => self.session(deadline).await?.next(),
         };
+        // `version` is set only in a request to raise the agreed version.
         let request = Request { call: Some(sequence.call()), command: command.clone(), version: 0 };
         let sent = self.send(&request, term, deadline).await;
         if let Err(error) = &sent {
@@ -158,6 +166,7 @@ impl Submitter {
         if let Some(session) = current.as_ref().filter(|session| !session.state.lock().has_expired) {
             return Ok(session.clone());
         }
+        // An empty request opens a session.
         let opened = self.prepare(&Request::default(), "its session", deadline).await?;
         // The first command of a new cluster should not run under the rules of version 0. So try to raise the agreed
         // version now. During an upgrade the attempt fails, which is ignored.
@@ -192,9 +201,10 @@ impl Submitter {
                 let forwarded = consensus.forward(request.to_bytes(), timeout).await;
                 return forwarded.map_err(|error| forward_error(consensus, error));
             }
+            // A request with a version asks to raise the agreed version, for which the leader first asks all members.
             match request.version {
                 0 => propose_locally(consensus, request.to_bytes(), term, deadline).await,
-                needed => version::raise_agreed_version(consensus, needed, deadline).await,
+                needed_version => version::raise_agreed_version(consensus, needed_version, deadline).await,
             }
         };
         let reply = tokio::select! {
@@ -233,7 +243,9 @@ impl Submitter {
     /// Whether this node's state may be read with this consistency, without waiting.
     pub(crate) fn is_readable(&self, consistency: Consistency) -> bool {
         match self.read_policy.choose(consistency) {
+            // A new member is readable once it has applied everything that was committed when it joined.
             Ok(Consistency::Eventual) => self.consensus.has_joined(),
+            // `read_by_lease` returns `Some` if this node may serve a read under its leader lease right now.
             Ok(Consistency::Lease) => self.consensus.read_by_lease().is_some(),
             _ => false,
         }
@@ -242,7 +254,7 @@ impl Submitter {
     /// Returns once this node's state may be read with this consistency. Retries through elections.
     pub(crate) async fn confirm_read(&self, consistency: Consistency, deadline: Deadline) -> Result<(), EngineError> {
         let mut policy = self.read_policy.choose(consistency)?;
-        let mut pause = FORWARD_RETRY_PAUSE;
+        let mut backoff = FORWARD_RETRY_PAUSE;
         loop {
             match read_barrier(&self.consensus, policy, deadline).await {
                 // Only the leader has a leader lease, so a follower falls back to a linearizable read.
@@ -251,7 +263,7 @@ impl Submitter {
                 }
                 Err(error)
                     if is_transient_error(&error)
-                        && pause_before_retry(&self.consensus, &mut pause, deadline).await => {}
+                        && pause_before_retry(&self.consensus, &mut backoff, deadline).await => {}
                 Err(error) => return Err(error),
                 Ok(_) => return availability::until_joined(&self.consensus, deadline).await,
             }
@@ -283,6 +295,7 @@ struct Session {
 
 #[derive(Default)]
 struct SessionState {
+    /// The last sequence number that was assigned.
     last: u64,
     /// The sequence numbers that may still be retried.
     pending: BTreeSet<u64>,

@@ -1,10 +1,11 @@
 //! Agreement on the version of an application's state machine, for rolling upgrades. The leader asks every member for
-//! the highest version that it supports, and commits the lowest response in a log entry. So the new version takes
-//! effect at the same log index on every member.
+//! the highest version that it supports, and commits the lowest of these versions in a log entry, as the *agreed
+//! version*. So the new version takes effect at the same log index on every member.
 //!
 //! Members that run d-engine 0.7.0 cannot decode that entry. They count as version 0, and the entry is proposed only
-//! for a higher version, so they never receive it. The version therefore also serves as the [feature
-//! level](crate::feature_level) of an application's state machine.
+//! for a higher version, so they never receive it. The version therefore does for an application's state machine what
+//! the [feature level](crate::feature_level) does for the key-value store: it keeps entries from members that cannot
+//! apply them.
 //!
 //! Every member has to respond, learners too. If a member is down, its earlier response is not reused, because the
 //! operator may be downgrading that member.
@@ -45,6 +46,7 @@ pub(super) async fn raise_agreed_version(
     reply.ok_or_else(|| unavailable(consensus, "the members are changing"))
 }
 
+/// The highest version that every member supports. Fails if that is below `needed`, or if a member does not respond.
 async fn supported_by_all(
     consensus: &Consensus,
     membership: &Membership,

@@ -1,5 +1,7 @@
 //! The output buffer of a pipeline (one client's stream of concurrent operations). Each answer is encoded as soon as it
-//! is known, into the message that will carry it.
+//! is known, into the message that will carry it. Frequent answers are written as protobuf by hand: `put_message`
+//! appends a nested message field, and `put_number` an integer field. An operation's `Telemetry` has its method name,
+//! start time and trace span.
 
 use std::collections::VecDeque;
 use std::ptr;
@@ -33,7 +35,8 @@ pub(super) enum ReadResult {
 }
 
 impl ReadResult {
-    /// The memory of its response; `None` if that is small.
+    /// The memory that the response must reserve in the node's pool until it is sent; `None` if it is too small to be
+    /// counted.
     pub(super) fn cost(&self) -> Option<ResponseMemory> {
         ResponseMemory::of(match self {
             Self::Key(_, version) => version.as_ref().map_or(0, KeyVersion::memory_bytes),
@@ -59,14 +62,15 @@ pub(crate) struct AnswerCount {
     pub(crate) count: u64,
 }
 
-/// Bytes that are left free before a message for the sender's envelope, so that nothing has to be copied.
+/// Bytes that are left free before a message for gRPC's frame header (the *envelope*), which the sender fills in, so
+/// that nothing has to be copied.
 pub(crate) const ENVELOPE_BYTES: usize = 5;
 
 /// Answers that are sent together.
 pub(crate) struct Message {
     /// A `v1::AnswerBatch` behind its envelope.
     pub(crate) bytes: Vec<u8>,
-    /// Its answers, for the metrics.
+    /// The counts of its answers, for the metrics.
     pub(crate) answered: Vec<AnswerCount>,
 }
 
@@ -75,6 +79,7 @@ pub(crate) struct Message {
 pub(super) struct Answers {
     /// No message is empty, and only a message with a single answer may exceed [`PIPELINE_BATCH_BYTES_MAX`].
     messages: VecDeque<Message>,
+    /// The total length of `messages`, without their envelopes.
     bytes: usize,
     /// The initial capacity of the next message: slightly more than the length of the last one.
     next_capacity: usize,
@@ -161,6 +166,7 @@ impl Answers {
             write(answer, &mut self.header);
         });
         self.bytes += message.bytes.len() - start;
+        // If this answer has made the message too long and is not its only one, move the answer to a new message.
         if start > ENVELOPE_BYTES && message.bytes.len() - ENVELOPE_BYTES > PIPELINE_BATCH_BYTES_MAX {
             let mut next = Message::with_capacity(message.bytes.len());
             next.bytes.extend_from_slice(&message.bytes[start..]);
@@ -234,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_answered_as_the_protocol_says() {
+    fn encoded_responses_decode_as_protobuf_messages() {
         let header = v1::ResponseHeader { cluster_id: 1 << 60, epoch: 2, revision: 300, node_id: 4, term: 5 };
         let (create_revision, mod_revision) = (Revision(1), Revision(200));
         let numbers = VersionNumbers { create_revision, mod_revision, version: 3, lease: LeaseId(9) };
@@ -272,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_has_no_more_than_it_may_unless_a_single_answer_has() {
+    fn batch_exceeds_size_limit_only_for_single_oversized_response() {
         let value = |bytes: usize| {
             let kv = Some(v1::KeyValue { value: vec![1; bytes].into(), ..Default::default() });
             Reply::Get(v1::GetResponse { header: None, kv })

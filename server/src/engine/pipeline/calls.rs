@@ -16,7 +16,8 @@ use crate::engine::{Deadline, Engine, EngineError};
 pub(super) enum SlowPathCall {
     /// A read at a past revision.
     Past(Query),
-    /// A write whose admission has to wait for other members.
+    /// A write whose checks have to wait for other members, for instance to learn whether all of them support the
+    /// command.
     Write(Command),
     /// Any infrequent operation.
     Other(Request),
@@ -27,6 +28,7 @@ pub(super) enum SlowPathCall {
 impl SlowPathCall {
     /// The call by which a node that does not lead forwards an operation. `None`: the operation needs no leader.
     pub(super) fn forward_if_leader_only(engine: &Engine, request: &Request) -> Option<Self> {
+        // Of all reads, only those under the leader lease need the leader. A follower serves linearizable reads itself.
         let by_lease = |options: v1::ReadOptions| {
             matches!(engine.effective_consistency(options.consistency()), Ok(Consistency::Lease))
         };
@@ -35,7 +37,7 @@ impl SlowPathCall {
             OperationKind::Query(query) => by_lease(query.options()),
             OperationKind::Other(Request::LeaseTimeToLive(request)) => by_lease(request.read.unwrap_or_default()),
             OperationKind::Other(Request::LeaseList(request)) => by_lease(request.read.unwrap_or_default()),
-            // This member hashes the password, and forwards the command.
+            // A change of users or roles runs on this member, which hashes any password and then forwards the command.
             OperationKind::Other(Request::ChangeAccess(_)) => false,
             OperationKind::Other(request) => !is_read(&request),
         };
@@ -62,11 +64,13 @@ impl SlowPathCall {
     }
 }
 
-/// Forwards an operation to the leader. Commands and renewals use messages that members of the last release understand.
+/// Forwards an operation to the leader. Commands and lease renewals have their own kinds of forwarded request, which
+/// members of the previous release understand too. Any other operation is forwarded whole.
 async fn forward(engine: &Engine, request: Request, deadline: Deadline) -> Result<Reply, EngineError> {
     match OperationKind::of(request.clone()) {
         OperationKind::Command(command) => engine.write(command, OnFollower::Forward, deadline).await,
         OperationKind::Other(Request::LeaseRenew(v1::LeaseRenewRequest { lease })) => {
+            // A renewal can also ask whether the client still holds the lock that the lease backs. This one does not.
             let results = engine.renew(vec![renewal_without_holder(lease)], OnFollower::Forward, deadline).await;
             engine
                 .renew_response_or_not_found(lease, &engine.audit_result("Lease/Renew", results)?)

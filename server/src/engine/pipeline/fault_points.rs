@@ -1,5 +1,6 @@
 //! Fault injection for tests: pauses an operation of a pipeline at an armed [fault point](crate::faults), and then
-//! resumes it on the same path.
+//! resumes it on the same path. A pipeline is one client's stream of concurrent operations, and a fault point is a
+//! named place at which a test can delay or reject one.
 
 use std::task::{Context, Poll};
 
@@ -12,11 +13,16 @@ use super::table::{PendingOperation, Stage, Telemetry};
 use crate::consensus::Ticket;
 use crate::engine::EngineError;
 
+/// The rest of an operation's processing after the fault point.
 type Resume = Box<dyn FnOnce(&mut Pipeline, Telemetry) + Send>;
 
+/// The faults in progress. Each yields its operation's ticket, and either the continuation or the injected error.
 pub(super) type Paused = FuturesUnordered<Abortable<BoxFuture<'static, (Ticket, Result<Resume, EngineError>)>>>;
 
 impl Pipeline {
+    /// Runs `resume` at once, unless `point` is armed for this operation's method. Then the operation waits in the
+    /// pipeline's table of operations in flight, until the fault is over. `id` identifies the operation, and
+    /// `telemetry` holds its data for metrics, traces and the audit log.
     pub(super) fn pass_fault_point(
         &mut self,
         point: &str,
@@ -28,7 +34,8 @@ impl Pipeline {
             return resume(self, telemetry);
         };
         let (handle, registration) = AbortHandle::new_pair();
-        // A test that silences an operation must be able to cancel it.
+        // A fault may pause the operation forever, so the operation is `withdrawable`: its client can cancel it. The 0
+        // is the operation's size in bytes.
         let ticket = self
             .table
             .insert(id, PendingOperation::new(self.now, telemetry, 0, Stage::Running { handle, withdrawable: true }));
@@ -45,6 +52,7 @@ impl Pipeline {
         {
             match passed {
                 Ok(resume) => resume(self, pending.telemetry),
+                // Queues the error as the operation's response.
                 Err(error) => self.push(ticket.id, pending.telemetry, Err(error)),
             }
         }

@@ -4,7 +4,7 @@
 //! An operation needs no task, timer or wake-up of its own:
 //!
 //! ```text
-//! begin ─┬─ reads that can be served now ─────────────────────────────────┐   the lease is checked once per message
+//! begin ─┬─ reads that can be served now ─────────────────────────────────┐   one leader lease check per message
 //!        ├─ other reads ──► one round for all that wait ──► ready ────────┼─► answers
 //!        ├─ writes ──► one message to the proposer ──► one wake-up per entry ┤
 //!        └─ the rest ──► a call: its own future ──────────────────────────┘
@@ -14,10 +14,20 @@
 //! entries refer to an operation by its *ticket*: the ID and a serial number. Once an operation has been answered,
 //! cancelled or timed out, its ticket is stale, and any result that arrives for it is dropped.
 //!
-//! Nothing here blocks or spawns: the owner polls the pipeline.
+//! The *proposer* is the task that batches commands into log entries. Nothing here blocks or spawns: the pipeline's
+//! owner, which reads the client's messages, polls it.
+//!
+//! - `table`: the operations in flight. Each has a `Stage`, which says what it waits for, and a `Telemetry`, with its
+//!   method name, span and audit event.
+//! - `reads`: the rounds. A read is answered at once, waits, or needs the history because it is at a `Past` revision.
+//! - `writes`: proposes writes as a batch, and answers each once its log entry is applied.
+//! - `calls`: the slow path, for reads at past revisions, forwarded operations and infrequent operations.
+//! - `answers`: encodes the answers into the outgoing `Message`s.
+//! - `timer`: one timer for all deadlines.
+//! - `fault_points`: lets a test pause or reject an operation.
 
-/// Passes a fault point, and continues with a closure that gets the pipeline and the operation's telemetry. Without the
-/// feature `fault-points`, only the closure's body remains.
+/// Passes a fault point, at which a test may delay or reject the operation, and continues with a closure that gets the
+/// pipeline and the operation's telemetry. Without the feature `fault-points`, only the closure's body remains.
 macro_rules! pass_fault_point {
     ($pipeline:expr, $point:ident, $id:expr, $from:expr, |$this:ident, $telemetry:ident| $resume:expr) => {{
         #[cfg(fault_points)]
@@ -96,17 +106,22 @@ pub(crate) struct Pipeline {
     now: Deadline,
     /// Writes to be proposed, in the order of the serial numbers of their tickets.
     writes: Vec<(Ticket, AdmittedWrite)>,
-    /// Memory for encoded commands, which are split off: always empty.
+    /// Spare capacity for encoding commands. Each encoded command is split off, so the buffer's length stays 0.
     buffer: BytesMut,
+    /// Writes that are not proposed until all overdue leases and sessions have expired.
     held_writes: Option<HeldWrites>,
     /// Collects the replies to the proposed writes.
     completion_queue: Gathering,
+    /// A reused buffer for the replies that are taken from `completion_queue`.
     applied: Vec<(Ticket, Applied)>,
     /// Operations that wait for a free slot in `calls`.
     waiting: VecDeque<Ticket>,
+    /// The running calls, at most `calls_max`.
     calls: FuturesUnordered<Abortable<Answering>>,
     calls_max: usize,
+    /// One timer for the deadlines of all operations.
     timer: Timer,
+    /// The output buffer of encoded answers.
     answers: Answers,
     #[cfg(fault_points)]
     paused: fault_points::Paused,
@@ -195,6 +210,7 @@ impl Pipeline {
         }
         let deadline = self.now + timeout;
         let telemetry = Telemetry::new(method_of(&request), self.now, trace.as_ref());
+        // A client sets `forward` if it cannot reach the leader, and wants this node to forward instead of redirecting.
         let forward = forward && self.engine.consensus().role() != Role::Leader;
         if forward && let Some(call) = SlowPathCall::forward_if_leader_only(&self.engine, &request) {
             self.queue_call(id, telemetry, call, bytes, deadline);
@@ -286,6 +302,7 @@ impl Pipeline {
     fn cancel(&mut self, id: u64) {
         let cancelled = match self.table.get(id) {
             Some(PendingOperation { stage: Stage::Read(_) | Stage::Queued(_), .. }) => true,
+            // `withdraw` succeeds only if no log entry may hold the write yet.
             Some(PendingOperation { stage: Stage::Write, serial, .. }) => self.completion_queue.withdraw(*serial),
             Some(PendingOperation { stage: Stage::Running { handle, withdrawable: true }, .. }) => {
                 handle.abort();
@@ -326,7 +343,7 @@ impl Pipeline {
                 break;
             }
         }
-        // The term may change before the next poll.
+        // Drop the cached leader lease check and response header, because the term may change before the next poll.
         self.reads.reset_barrier();
     }
 
@@ -376,7 +393,8 @@ impl Pipeline {
                 Poll::Ready(Some(Ok((ticket, result)))) => self.finish(ticket, result),
                 Poll::Ready(None) | Poll::Pending => return,
             }
-            // Answers that wait here are not charged to the memory pool. The owner polls again once it has sent them.
+            // Stop collecting, because answers in the output buffer do not count against the node's limit on response
+            // memory. The owner polls again once it has sent them.
             if self.is_full() {
                 return;
             }

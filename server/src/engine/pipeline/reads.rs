@@ -1,5 +1,9 @@
 //! The reads of a pipeline (one client's stream of concurrent operations). Reads are batched: a *round* is one read
-//! barrier (such as a `ReadIndex` request) that all waiting reads share. A ticket identifies a waiting read.
+//! barrier (such as a `ReadIndex` request) that all waiting reads share. The queues here hold only tickets; the reads
+//! themselves are in the pipeline's `OperationTable`, from which they are removed when they time out or are cancelled.
+//!
+//! After its barrier a read has a `ReadTime`, a store time: it must show nothing that had expired by then. An eventual
+//! read has `None`. A large response also needs a *permit* from the node's memory pool, which bounds unsent responses.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -33,7 +37,7 @@ pub(super) enum Wait {
     Memory(ResponseMemory, ReadTime),
     /// The read barrier: a quorum's confirmation or, for a lease read, that enough entries are applied here.
     Barrier(Consistency),
-    /// A change of the store.
+    /// A change of the store: it must reach the read's minimum revision, or expire overdue leases and sessions.
     Store(ReadBlocker, ReadTime),
 }
 
@@ -45,34 +49,36 @@ pub(super) enum ReadAttempt {
     Past,
 }
 
-/// The waiting reads, by their tickets, and the state that the reads of one message share.
+/// The waiting reads, by their tickets, and the state that the reads of one client message (a batch of operations)
+/// share.
 pub(super) struct Reads {
     /// The header of answers at the revision that was read last.
     header: Option<(Revision, Option<v1::ResponseHeader>)>,
-    /// The read time under the leader lease, `Ok(None)` if reads have to wait for the lease, or the reason why this
-    /// node has none. Checked when the first read of a message needs it.
+    /// The cached check of the leader lease, made when the first read of a message needs it. It is the read time if the
+    /// lease allows reads now, `Ok(None)` if this leader has to pass a barrier first, and an error on a follower.
     lease: Option<Result<ReadTime, EngineError>>,
+    /// Reads that have passed their barrier, and can be tried now.
     ready: VecDeque<(Ticket, ReadTime)>,
     /// Reads for the next round.
     round: Vec<Ticket>,
     /// Whether a read in `round` needs a quorum.
     needs_quorum: bool,
     /// Reads that wait until the leases and sessions that are due at `due_at` have expired.
-    due: Vec<Ticket>,
+    awaiting_expiry: Vec<Ticket>,
     due_at: StoreTime,
     /// The latest deadline of the reads for the next round. The pipeline enforces each operation's own deadline.
-    latest: Option<Deadline>,
+    latest_deadline: Option<Deadline>,
     rounds: FuturesUnordered<BoxFuture<'static, Round>>,
     /// The reads of failed rounds.
     failed: VecDeque<(Vec<Ticket>, EngineError)>,
     /// Reads that wait for a revision.
     pub(super) revision_waiters: Vec<(Revision, Ticket, ReadTime)>,
     revisions: WatchStream<Revision>,
-    /// Reads that wait for memory. Only the first is in the node's queue, as `pending_permit`.
-    large: VecDeque<(Ticket, ResponseMemory, ReadTime)>,
+    /// Reads that wait for memory. Only the first has requested its permit, which `pending_permit` will receive.
+    awaiting_memory: VecDeque<(Ticket, ResponseMemory, ReadTime)>,
     pending_permit: Option<oneshot::Receiver<MemoryPermit>>,
-    /// The permit for the first read in `ready`. It lasts until the response is built: the message is counted when it
-    /// is sent.
+    /// The permit for the first read in `ready`. It is held only until the response is built, because the outgoing
+    /// message is charged to the pool separately when it is sent.
     permit: Option<MemoryPermit>,
 }
 
@@ -91,14 +97,14 @@ impl Reads {
             ready: VecDeque::new(),
             round: Vec::new(),
             needs_quorum: false,
-            due: Vec::new(),
+            awaiting_expiry: Vec::new(),
             due_at: StoreTime::default(),
-            latest: None,
+            latest_deadline: None,
             rounds: FuturesUnordered::new(),
             failed: VecDeque::new(),
             revision_waiters: Vec::new(),
             revisions: WatchStream::from_changes(revisions),
-            large: VecDeque::new(),
+            awaiting_memory: VecDeque::new(),
             pending_permit: None,
             permit: None,
         }
@@ -124,7 +130,7 @@ impl Reads {
         if full { ReadAttempt::Waits(Wait::OutputSpace(read_time)) } else { self.read(engine, query, read_time) }
     }
 
-    /// Serves a read that has passed its barrier from memory, if the store has the requested state.
+    /// Serves a read from memory once it has passed its barrier, if the store has the requested state.
     pub(super) fn read(&mut self, engine: &Engine, query: &Query, read_time: ReadTime) -> ReadAttempt {
         let kv = &engine.inner.kv;
         match query {
@@ -142,6 +148,8 @@ impl Reads {
                 }
                 let header = self.header(store, engine);
                 let found = find(query, store, header).map_err(EngineError::from);
+                // Only a large response has a cost. Without a permit for it, the result is discarded, and the read runs
+                // again once it has one.
                 if let Some(cost) = found.as_ref().ok().and_then(ReadResult::cost)
                     && self.permit.take().or_else(|| engine.response_pools().try_acquire(cost)).is_none()
                 {
@@ -151,7 +159,7 @@ impl Reads {
             }
             ReadAction::Wait(blocker) => ReadAttempt::Waits(Wait::Store(blocker, read_time)),
             ReadAction::Past => ReadAttempt::Past,
-            // Clients can ask other members, even while this node still waits to become one.
+            // This node has applied nothing yet. Fail at once, so that the client asks another member.
             ReadAction::NoData => ReadAttempt::Answered(Err(engine.not_joined_error())),
         }
     }
@@ -169,10 +177,10 @@ impl Reads {
 
     /// Queues an operation of the table until the event that it waits for.
     pub(super) fn park(&mut self, ticket: Ticket, deadline: Deadline, wait: Wait) {
-        self.latest = self.latest.max(Some(deadline));
+        self.latest_deadline = self.latest_deadline.max(Some(deadline));
         match wait {
             Wait::OutputSpace(read_time) => self.ready.push_back((ticket, read_time)),
-            Wait::Memory(cost, read_time) => self.large.push_back((ticket, cost, read_time)),
+            Wait::Memory(cost, read_time) => self.awaiting_memory.push_back((ticket, cost, read_time)),
             Wait::Barrier(policy) => {
                 self.needs_quorum |= policy != Consistency::Lease;
                 self.round.push(ticket);
@@ -182,7 +190,7 @@ impl Reads {
             }
             Wait::Store(ReadBlocker::Expiry(now), _) => {
                 self.due_at = self.due_at.max(now);
-                self.due.push(ticket);
+                self.awaiting_expiry.push(ticket);
             }
         }
     }
@@ -207,12 +215,12 @@ impl Reads {
     }
 
     fn needs_permit(&self) -> bool {
-        !self.large.is_empty() && self.pending_permit.is_none() && self.permit.is_none()
+        !self.awaiting_memory.is_empty() && self.pending_permit.is_none() && self.permit.is_none()
     }
 
     /// Whether something waits for a round that can begin.
     fn has_round(&self) -> bool {
-        let waits = !self.round.is_empty() || !self.due.is_empty();
+        let waits = !self.round.is_empty() || !self.awaiting_expiry.is_empty();
         waits && self.rounds.len() < PIPELINE_ROUNDS_MAX
     }
 
@@ -221,16 +229,16 @@ impl Reads {
     pub(super) fn start_rounds(&mut self, engine: &Engine, table: &OperationTable) {
         self.drop_stale_tickets(table);
         if self.needs_permit() {
-            while self.large.front().is_some_and(|(ticket, ..)| !table.is_pending(*ticket)) {
-                self.large.pop_front();
+            while self.awaiting_memory.front().is_some_and(|(ticket, ..)| !table.is_pending(*ticket)) {
+                self.awaiting_memory.pop_front();
             }
             self.pending_permit =
-                self.large.front().map(|(_, cost, _)| engine.response_pools().acquire_for_pipeline(*cost));
+                self.awaiting_memory.front().map(|(_, cost, _)| engine.response_pools().acquire_for_pipeline(*cost));
         }
         if !self.has_round() {
             return;
         }
-        let deadline = self.latest.take().unwrap_or_else(Deadline::now);
+        let deadline = self.latest_deadline.take().unwrap_or_else(Deadline::now);
         if !self.round.is_empty() {
             let reads = mem::take(&mut self.round);
             let needs_quorum = mem::take(&mut self.needs_quorum);
@@ -241,8 +249,8 @@ impl Reads {
                 Round { reads, read_time }
             }));
         }
-        if !self.due.is_empty() {
-            let (reads, now) = (mem::take(&mut self.due), mem::take(&mut self.due_at));
+        if !self.awaiting_expiry.is_empty() {
+            let (reads, now) = (mem::take(&mut self.awaiting_expiry), mem::take(&mut self.due_at));
             let engine = engine.clone();
             self.rounds.push(Box::pin(async move {
                 let read_time = engine.wait_for_expiry(now, deadline).await.map(|()| Some(now));
@@ -257,7 +265,7 @@ impl Reads {
             && let Poll::Ready(permit) = pending_permit.poll_unpin(context)
         {
             (self.pending_permit, self.permit) = (None, permit.ok());
-            if let Some((ticket, _, read_time)) = self.large.pop_front() {
+            if let Some((ticket, _, read_time)) = self.awaiting_memory.pop_front() {
                 self.ready.push_front((ticket, read_time));
             }
         }
@@ -290,14 +298,14 @@ impl Reads {
     /// Frees the memory of the queues. Must be called only while no operation is in flight, when any tickets left in
     /// the queues are stale.
     pub(super) fn shrink(&mut self) {
-        (self.ready, self.round, self.due, self.revision_waiters) = Default::default();
-        (self.large, self.pending_permit, self.permit) = Default::default();
+        (self.ready, self.round, self.awaiting_expiry, self.revision_waiters) = Default::default();
+        (self.awaiting_memory, self.pending_permit, self.permit) = Default::default();
     }
 
     /// Bounds the number of stale tickets, which operations leave behind when they time out or are cancelled.
     fn drop_stale_tickets(&mut self, table: &OperationTable) {
         const MANY: usize = 2 * PIPELINE_OPERATIONS_MAX;
-        for tickets in [&mut self.round, &mut self.due] {
+        for tickets in [&mut self.round, &mut self.awaiting_expiry] {
             if tickets.len() > MANY {
                 tickets.retain(|ticket| table.is_pending(*ticket));
             }
@@ -305,8 +313,8 @@ impl Reads {
         if self.revision_waiters.len() > MANY {
             self.drop_stale_revision_waiters(table);
         }
-        if self.large.len() > MANY {
-            self.large.retain(|(ticket, ..)| table.is_pending(*ticket));
+        if self.awaiting_memory.len() > MANY {
+            self.awaiting_memory.retain(|(ticket, ..)| table.is_pending(*ticket));
         }
         if self.ready.len() > MANY {
             self.ready.retain(|(ticket, _)| table.is_pending(*ticket));
@@ -339,7 +347,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_read_is_tried_again_only_once_its_revision_has_come() {
+    fn parked_read_is_retried_once_min_revision_is_reached() {
         let revisions = watch::Sender::new(Revision(1));
         let mut reads = Reads::new(revisions.subscribe());
         for minimum in [3, 5, 4] {

@@ -1,5 +1,7 @@
 //! The table of in-flight operations of a pipeline (one client's stream of concurrent operations), by ID. A *ticket* is
 //! an operation's ID plus a serial number, which distinguishes it from earlier operations with the same ID.
+//!
+//! An operation is a read, a write, or a *call*: an infrequent or forwarded operation that runs as its own future.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -22,7 +24,7 @@ const RETAINED_CAPACITY: usize = 256;
 
 /// The data that metrics, traces and the audit log need when an operation completes.
 pub(crate) struct Telemetry {
-    /// The equivalent unary method.
+    /// The name of the equivalent unary gRPC method, such as `Kv/Get`.
     pub(crate) method: &'static str,
     /// When the operation began.
     pub(crate) began: Deadline,
@@ -91,9 +93,9 @@ pub(super) struct PendingOperation {
     pub(super) telemetry: Telemetry,
     /// The size that counts towards [`PIPELINE_BYTES_MAX`].
     pub(super) bytes: usize,
-    /// Whether this is a write whose answer contains values, and so may reach the maximum size of an answer.
+    /// Whether this is a write whose response contains values, and so may reach the maximum response size.
     pub(super) returns_values: bool,
-    /// The key of an increment, whose response has its TTL.
+    /// The key of an increment. It is kept because the response reports the key's remaining TTL.
     pub(super) counter_key: Option<Box<[u8]>>,
     pub(super) stage: Stage,
 }
@@ -143,7 +145,8 @@ impl BuildHasher for IdHasher {
 
 impl Hasher for IdHasher {
     fn write_u64(&mut self, id: u64) {
-        // The higher a bit of the product, the more bits of the id it depends on; the table looks at the lowest first.
+        // The higher a bit of the product, the more bits of the id it depends on; the hash table picks its bucket by
+        // the lowest bits. So the bytes are swapped.
         self.0 = self.0.wrapping_mul(id).swap_bytes();
     }
 
@@ -162,7 +165,7 @@ pub(super) struct OperationTable {
     operations: HashMap<u64, PendingOperation, IdHasher>,
     /// The sum of the sizes of all operations.
     bytes: usize,
-    /// The number of writes whose answers may be large.
+    /// The number of writes whose responses may be large.
     returning_values: usize,
     last_serial: u64,
 }
@@ -228,6 +231,7 @@ impl OperationTable {
         Some(self.removed(pending))
     }
 
+    /// Subtracts a removed operation from the totals.
     fn removed(&mut self, pending: PendingOperation) -> PendingOperation {
         self.bytes -= pending.bytes;
         self.returning_values -= usize::from(pending.returns_values);
@@ -271,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ticket_is_worth_nothing_for_the_next_operation_of_its_id() {
+    fn stale_ticket_does_not_match_a_reused_operation_id() {
         let mut table = OperationTable::default();
         let first = table.insert(7, pending(Deadline::now()));
         assert!(table.is_pending(first));
@@ -284,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn expired_operations_are_taken_out_and_the_next_deadline_is_returned() {
+    fn take_timed_out_removes_expired_operations_and_returns_next_deadline() {
         let mut table = OperationTable::default();
         let now = Deadline::now();
         let later = now + Duration::from_secs(1);

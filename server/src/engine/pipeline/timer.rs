@@ -9,7 +9,8 @@ use crate::engine::Deadline;
 use crate::limits::PIPELINE_DEADLINES_PAUSE;
 
 pub(super) struct Timer {
-    /// No operation has an earlier deadline.
+    /// A lower bound on the deadlines of the operations; `None` if there is nothing to check. The pipeline updates this
+    /// and `checked` after each check.
     pub(super) earliest: Option<Deadline>,
     /// When the deadlines were last checked.
     pub(super) checked: Deadline,

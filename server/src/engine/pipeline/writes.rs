@@ -1,5 +1,10 @@
-//! The writes of a pipeline (one client's stream of concurrent operations). All admitted writes are proposed as one
-//! batch, and each is answered once its log entry is applied.
+//! The writes of a pipeline (one client's stream of concurrent operations). All *admitted* writes (validated,
+//! authorized and encoded) are proposed as one batch, and each is answered once its log entry is applied.
+//!
+//! `id` is the client's ID of an operation, and `telemetry` carries its metrics, trace and audit event. The pipeline's
+//! `table` has the operations in flight: `insert` adds one and returns its ticket, `finish` answers one by its ticket,
+//! and `push` queues the answer to an operation that is not in the table.
+//! `pass_fault_point!` simply runs its closure, unless a test injects a fault there.
 
 use std::mem;
 use std::sync::OnceLock;
@@ -39,19 +44,24 @@ impl Pipeline {
         bytes: usize,
         deadline: Deadline,
     ) {
+        // A write runs as its own future, outside the batch, if admitting it may have to wait for other members: for
+        // example, to ask whether their releases support the command.
         if self.engine.admission_may_wait(&command) {
             return self.queue_call(id, telemetry, SlowPathCall::Write(command), bytes, deadline);
         }
         if self.buffer.capacity() == 0 {
             self.buffer.reserve(BUFFER_BYTES);
         }
-        // An increment reads its key, but returns only a number.
+        // The pipeline limits the writes in flight whose answers contain values, because those may be large. An
+        // increment reads its key, but returns only a number.
         let returns_values = !matches!(command, Command::Increment(_))
             && any_key_access(&command, |access| match access {
                 KeyAccess::Read(_) => true,
                 KeyAccess::Put { .. } | KeyAccess::Increment { .. } | KeyAccess::Delete(_) => false,
             });
+        // The response to an increment reports its key's remaining TTL, so the key is kept.
         let counter_key = incremented_key(&command);
+        // `admit` puts the write's audit event into `audit`, to be logged when the write completes.
         let ((mut telemetry, trace), audit) = (telemetry.begin_proposal(), OnceLock::new());
         let source = WriteSource::Caller { forwards: false, trace, audit: &audit, buffer: &mut self.buffer };
         let admitted = self.engine.admit(command.into(), source);
@@ -72,7 +82,8 @@ impl Pipeline {
         }
     }
 
-    /// Passes the queued writes to the proposer, once no expiry is due.
+    /// Passes the queued writes to the proposer, which batches them into log entries. If a lease or session is overdue,
+    /// the writes are held back until it has expired, so that they do not see its keys.
     pub(super) fn propose(&mut self) {
         if self.writes.is_empty() || self.held_writes.is_some() {
             return;
@@ -95,6 +106,7 @@ impl Pipeline {
         self.held_writes = Some(HeldWrites { writes, expired });
     }
 
+    /// Proposes the held writes once their wait is over, and answers the writes whose results have arrived.
     pub(super) fn poll_writes(&mut self, context: &mut Context<'_>) {
         if let Some(HeldWrites { expired, .. }) = &mut self.held_writes
             && let Poll::Ready(expired) = expired.poll_unpin(context)
@@ -147,6 +159,7 @@ impl Pipeline {
         reply: Bytes,
         counter_key: Option<&[u8]>,
     ) {
+        // `puts::reply` returns the revision if this is the reply to a plain put.
         let Some(revision) = puts::reply(&reply) else {
             let result = self.engine.decode_command_reply(reply).and_then(|(header, reply)| {
                 operation::command_reply_to_response(header, self.engine.with_remaining_ttl(reply, header, counter_key))

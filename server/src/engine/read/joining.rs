@@ -1,5 +1,6 @@
 //! Rejects requests on a member that has not received the cluster's data yet. A member that starts empty serves no
-//! keys, and authorizes no request, until it has [joined](crate::consensus::Consensus::has_joined).
+//! keys, and authorizes no request, until it has [joined](crate::consensus::Consensus::has_joined): it has applied
+//! everything that was committed when it became a member.
 
 use d_engine_proto::LogIndex;
 
@@ -21,8 +22,8 @@ impl Engine {
 
     /// Rejects a request that would be served from a store that has not joined, or checked against it.
     ///
-    /// An application that embeds the node may read before the cluster is formed, and right after: the store is empty
-    /// then because there is nothing else to show.
+    /// There is one exception. The application that embeds the node (`caller` is `None`) may read while nothing beyond
+    /// the bootstrap entries is committed. The empty store is then the correct state, not a stale one.
     #[inline(always)]
     pub(in crate::engine) fn check_has_joined(&self, store: &Store) -> Result<(), EngineError> {
         let is_new = || has_applied_nothing(store) && self.consensus().progress().committed <= BOOTSTRAP_INDEX;
@@ -42,12 +43,15 @@ impl Engine {
     /// Such a node knows no members, or only those of the cluster's past.
     pub(crate) fn check_is_member(&self) -> Result<(), EngineError> {
         let consensus = self.consensus();
+        // The members as of the last complete membership change that this node knows.
         let members = consensus.reported_members();
         let listed_incarnation = members.get(&consensus.node_id()).map(|listed| listed.member.incarnation);
-        // A member that has just been removed still knows the cluster.
+        // Either this very data directory is listed, or the node has joined earlier: a member that has just been
+        // removed still knows the cluster.
         if listed_incarnation == Some(consensus.incarnation()) || !members.is_empty() && !self.is_joining() {
             return Ok(());
         }
+        // Prefer the reason why the node is not ready, which is more specific.
         Err(self.problem().map_or_else(|| self.not_joined_error(), |problem| self.unavailable(problem)))
     }
 }

@@ -1,5 +1,13 @@
 //! The read path. A read first passes the read barrier of its consistency (`ReadIndex`, the leader lease, or none). It
 //! is then served from memory if it is at the current revision, and from the history on disk if it is at a past one.
+//!
+//! A `ReadPoint` says which of the two applies. `check_has_joined` rejects a read on a new member that has not received
+//! the cluster's data yet. Large responses are *charged* to the node's memory pool until they are sent, and the pool
+//! may abort those whose clients read too slowly.
+//!
+//! The submodules are `joining` (the check on a new member), `local` (reads by callers in this process), `responses`
+//! (the memory pool), `rule` (whether a read can be served now, must wait, or needs the history) and `watches` (opens
+//! and authorizes watches).
 
 pub(super) mod joining;
 pub(super) mod local;
@@ -30,6 +38,7 @@ use crate::state_machine::kv::{AccessesKeys, KvError, PastRevision, PastStore, R
 use crate::storage::versions::KeyVersion;
 
 const ABORTED: &str = "the read was aborted";
+/// Completes the error message "timed out while waiting for".
 const HISTORY: &str = "the history to be read";
 
 impl Engine {
@@ -109,6 +118,7 @@ impl Engine {
         let store = revision.into_memory_only_store();
         if is_one_key {
             match read(&store) {
+                // The read needs the disk, which a memory-only store does not access.
                 Err(ReadError::GivenUp) => {}
                 done => return done.map_err(past_read_error),
             }
@@ -117,8 +127,9 @@ impl Engine {
         self.read_blocking(&self.inner.past_range_slots, deadline, read).await
     }
 
-    /// Reads at a past revision for a pipeline, which is not polled while its client reads nothing. So the read gets
-    /// its own task, which blocks no queue, and stores a large response where the memory pool can drop it.
+    /// Reads at a past revision for a pipeline (one client's stream of concurrent operations). A pipeline is not polled
+    /// while its client reads nothing, and a read that is not polled would hold up the queues for threads and memory.
+    /// So the read gets its own task, which stores a large response where the memory pool can drop it.
     pub(super) async fn read_for_pipeline(&self, query: Query, deadline: Deadline) -> Result<Reply, EngineError> {
         let engine = self.clone();
         let reading = async move {
@@ -128,6 +139,7 @@ impl Engine {
             let reply = Arc::new(Mutex::new(Some(reply)));
             if let Some(permit) = &permit {
                 let reply = Arc::clone(&reply);
+                // The pool calls this closure to free the response if the client stalls.
                 permit.begin_sending(move || *reply.lock() = None);
             }
             Ok::<_, EngineError>((reply, permit))
@@ -141,9 +153,10 @@ impl Engine {
         reply.ok_or_else(|| self.unavailable("the client read too slowly while other requests needed the memory"))
     }
 
-    /// Reads a value that a range at `revision` has deferred. Blocks on the disk.
+    /// Reads a value that a range read at `revision` has left on disk (*deferred*) to save memory. Blocks on the disk.
     pub(crate) fn read_deferred(&self, revision: Revision, version: &KeyVersion) -> Result<KeyVersion, EngineError> {
         let ReadPoint::Past(past) = self.inner.kv.at(revision)? else { return Err(self.unavailable(ABORTED)) };
+        // `None`: the read is not aborted when the caller stops waiting.
         let caller_alive = None;
         past.into_memory_only_store()
             .allow_disk_reads(CALL_TIMEOUT_DEFAULT, caller_alive)
@@ -165,7 +178,8 @@ impl Engine {
         let timeout = deadline.saturating_duration_since(Deadline::now());
         let caller_alive = Arc::new(());
         let caller = Arc::downgrade(&caller_alive);
-        // The slot comes back with the result, so that results cannot pile up before they are charged.
+        // The slot is released only when this task receives the result, so that results cannot pile up before they are
+        // charged to the memory pool.
         let reading = crate::work::spawn_blocking(move || (read(timeout, caller), slot));
         match tokio::time::timeout_at(deadline, reading).await {
             Ok(Ok((read, _slot))) => read.map_err(past_read_error),
@@ -189,12 +203,13 @@ impl Engine {
                 ReadAction::Wait(blocker) => self.wait_for(blocker, deadline).await?,
                 ReadAction::Past => {
                     self.check_has_joined(&store)?;
-                    // The revision may have become the current one a moment ago: then the current store has to be
-                    // checked again.
+                    // The requested revision may have been ahead of `store`, and be the current one by now. Then the
+                    // loop checks the current store again.
                     if let past @ ReadPoint::Past(_) = self.inner.kv.at(Revision(options.revision))? {
                         return Ok((past, read_time));
                     }
                 }
+                // `NoData`: this node has not applied any entry yet.
                 ReadAction::Answer | ReadAction::NoData => {
                     self.check_has_joined(&store)?;
                     return Ok((ReadPoint::Current(store), read_time));
@@ -203,7 +218,8 @@ impl Engine {
         }
     }
 
-    /// Waits until `blocker` no longer blocks a read.
+    /// Waits until the store has reached the read's minimum revision, or has removed the leases and sessions that had
+    /// expired at the read's store time, whichever `blocker` names.
     pub(super) async fn wait_for(&self, blocker: ReadBlocker, deadline: Deadline) -> Result<(), EngineError> {
         match blocker {
             ReadBlocker::Revision(minimum) => self.wait_for_revision(minimum, deadline).await,
@@ -245,7 +261,9 @@ pub(super) struct RangeRead<Request, Response, T> {
     pub(super) current: fn(&Store, &Request, &MemoryAllowance) -> Result<Response, KvError>,
     pub(super) past: fn(&PastStore, &Request, &MemoryAllowance) -> Result<Response, ReadError>,
     pub(super) finish: fn(Option<v1::ResponseHeader>, Response) -> T,
+    /// Whether the read is cheap enough to run without a blocking thread.
     pub(super) is_small: bool,
+    /// The memory that the response may take.
     pub(super) allowance: MemoryAllowance,
 }
 

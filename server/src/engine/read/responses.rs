@@ -1,18 +1,20 @@
 //! Bounds the memory of the responses that a node has built and not yet sent.
 //!
 //! A small response is never counted and never waits. Any other needs a [`MemoryPermit`] from one of two pools, so that
-//! pages do not queue behind ranges as large as the store. Readers wait for a permit in the order of their arrival.
+//! *pages* (responses of up to 4 MiB) do not queue behind *ranges*, which may be as large as the store. Readers wait
+//! for a permit in the order of their arrival.
 //!
-//! A large range shares its keys and values with the store. They cost memory only once the store has replaced them, so
-//! a permit counts them only as far as anything was replaced since it was granted. Many clients can therefore list a
-//! quiet store at once, and all of them together keep at most one copy of it alive.
+//! A large range shares its keys and values with the store. They cost memory only once the store has *replaced*
+//! (overwritten or deleted) them. So a permit counts its shared bytes only up to the total bytes that the store has
+//! replaced since the permit was granted. Many clients can therefore list a quiet store at once, and all of them
+//! together keep at most one copy of it alive.
 //!
 //! Memory is charged before it is taken. A read begins with a small [`MemoryAllowance`], and only a few run at once. A
 //! read that outgrows its allowance stops, waits until it can reserve the whole pool for ranges, and runs again.
 //!
 //! A client that does not read its response would keep its permit forever. While other requests wait for a pool,
 //! responses that are read too slowly are therefore aborted, oldest first, until the pool has space. Responses to
-//! writes never wait for a permit, so slow responses are also aborted once such responses have overfilled a pool.
+//! writes never wait for a permit, so slow responses are also aborted once responses to writes have overfilled a pool.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -103,15 +105,17 @@ struct Holder {
     cost: ResponseMemory,
     /// Bytes of `cost` that were freed while it was sent.
     released_bytes: usize,
+    /// The store's count of replaced bytes when the permit was granted.
     replaced_at_start: u64,
-    /// When the response counts as stalled; `None` while it is being built.
+    /// When the response will count as stalled, unless its client reads more of it; `None` while it is being built.
     due: Option<Deadline>,
     abort: Option<Abort>,
 }
 
 struct Waiter {
     cost: ResponseMemory,
-    due_after: Option<Duration>,
+    /// How long after the grant an unused permit counts as stalled; `None`: not before its response is being sent.
+    stall_after: Option<Duration>,
     granted: oneshot::Sender<MemoryPermit>,
 }
 
@@ -228,16 +232,16 @@ impl ResponsePools {
         is_free.then(|| pool.grant(&mut state, cost, replaced, stalled_at))
     }
 
-    /// Waits for a permit on behalf of a pipeline. A pipeline whose client reads nothing is not polled, so the permit
-    /// counts as stalled unless it is used soon.
+    /// Waits for a permit on behalf of a pipeline (one client's stream of concurrent operations). A pipeline whose
+    /// client reads nothing is not polled, so the permit counts as stalled unless it is used soon.
     pub(in crate::engine) fn acquire_for_pipeline(&self, cost: ResponseMemory) -> oneshot::Receiver<MemoryPermit> {
         self.enqueue(cost, Some(REVIEW_PAUSE))
     }
 
-    fn enqueue(&self, cost: ResponseMemory, due_after: Option<Duration>) -> oneshot::Receiver<MemoryPermit> {
+    fn enqueue(&self, cost: ResponseMemory, stall_after: Option<Duration>) -> oneshot::Receiver<MemoryPermit> {
         let (pool, (granted, permit)) = (self.pool(cost), oneshot::channel());
         pool.metrics.response_delayed();
-        pool.state.lock().waiting.push_back(Waiter { cost, due_after, granted });
+        pool.state.lock().waiting.push_back(Waiter { cost, stall_after, granted });
         pool.changed.notify_one();
         permit
     }
@@ -263,8 +267,8 @@ impl Pool {
         state.waiting.retain(|waiter| !waiter.granted.is_closed());
         loop {
             let is_exhausted = state.is_exhausted(replaced);
-            if !is_exhausted && let Some(Waiter { cost, due_after, granted }) = state.waiting.pop_front() {
-                grants.push((granted, self.grant(&mut state, cost, replaced, due_after.map(|after| now + after))));
+            if !is_exhausted && let Some(Waiter { cost, stall_after, granted }) = state.waiting.pop_front() {
+                grants.push((granted, self.grant(&mut state, cost, replaced, stall_after.map(|after| now + after))));
             } else if is_exhausted
                 && (!state.waiting.is_empty() || state.is_overfull())
                 && let Some(stalled) = state.take_stalled(now)
@@ -275,7 +279,7 @@ impl Pool {
             }
         }
         let is_exhausted = state.is_exhausted(replaced);
-        // Dropping a permit takes the lock.
+        // Unlock first: an abort or a failed send below drops a permit, which takes this lock.
         drop(state);
         if !aborts.is_empty() {
             self.metrics.responses_aborted(aborts.len());
@@ -339,7 +343,8 @@ impl State {
             own += held.own_bytes as u64;
             kept_alive += replaced_since(holder).min(held.shared_bytes as u64);
         }
-        // Several responses keep the same replaced data alive, so it counts only once.
+        // Several responses keep the same replaced data alive, so it counts only once: in total, no more than was
+        // replaced since the oldest permit was granted.
         own + kept_alive.min(self.holders.values().next().map_or(0, replaced_since)) >= POOL_BYTES
     }
 }
@@ -357,12 +362,14 @@ impl MemoryPermit {
     /// Notes that `bytes` of the encoded response, and the keys and values in them, are no longer held.
     pub(crate) fn release(&self, bytes: usize) {
         if let Some(holder) = self.pool.state.lock().holders.get_mut(&self.number) {
-            // JSON takes four bytes for three in memory.
+            // The response may be JSON, whose base64 takes four bytes for three in memory. So count only three quarters
+            // as freed.
             holder.released_bytes += bytes / 4 * 3;
         }
     }
 
-    /// Notes that the connection has taken `bytes` of the response.
+    /// Notes that the connection has taken `bytes` of the response. That postpones the time at which it counts as
+    /// stalled, by as long as these bytes take at the minimum rate.
     pub(crate) fn sent(&self, bytes: usize) {
         let (now, earned) = (Deadline::now(), Duration::from_micros(bytes as u64 * 1_000_000 / READ_RATE_MIN));
         if let Some(Holder { due: Some(due), .. }) = self.pool.state.lock().holders.get_mut(&self.number) {
@@ -395,7 +402,7 @@ mod tests {
 
     use super::*;
 
-    /// Also returns the count of replaced bytes.
+    /// Starts the pools. Also returns a mock of the store's count of overwritten or deleted bytes.
     fn start() -> (ResponsePools, Arc<AtomicU64>) {
         let replaced = Arc::new(AtomicU64::new(0));
         let count = Arc::clone(&replaced);
@@ -410,7 +417,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn large_reads_wait_their_turn_and_smaller_ones_pass() {
+    async fn large_reads_queue_in_order_without_blocking_small_reads() {
         let (responses, _) = start();
         let held = responses.charge(WHOLE_POOL_COST);
         assert!(matches!(read(&responses, 5 << 20, 60).await, Err(EngineError::DeadlineExceeded { .. })));
@@ -444,7 +451,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_stalled_response_is_aborted_only_when_its_memory_is_needed() {
         let (responses, _) = start();
-        // Lets the pools do their first review.
+        // Lets the pools' background task start.
         tokio::task::yield_now().await;
         let (stalled, (abort, mut aborted)) = (responses.try_acquire(WHOLE_POOL_COST).unwrap(), oneshot::channel());
         stalled.begin_sending(move || abort.send(()).unwrap());
@@ -454,8 +461,8 @@ mod tests {
         assert!(aborted.try_recv().is_ok());
     }
 
-    /// Takes permits for responses of `mebibytes` each, lets them stall, and returns how many a review leaves.
-    async fn left_of_stalled(count: usize, mebibytes: usize, has_waiter: bool) -> usize {
+    /// Lets `count` responses of `mebibytes` each stall, and returns how many the pool does not abort.
+    async fn count_not_aborted(count: usize, mebibytes: usize, has_waiter: bool) -> usize {
         let responses = ResponsePools::new(|| 0, &Arc::default());
         let permits: Vec<_> =
             (0..count).map(|_| responses.charge(ResponseMemory::of(mebibytes << 20).unwrap())).collect();
@@ -471,14 +478,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn no_more_responses_are_aborted_than_necessary() {
-        assert_eq!(left_of_stalled(1, 500, false).await, 1);
-        assert_eq!(left_of_stalled(8, 10, false).await, 8);
-        assert_eq!(left_of_stalled(8, 10, true).await, 6);
-        assert_eq!(left_of_stalled(30, 10, false).await, 13, "responses to writes are bounded too");
+        assert_eq!(count_not_aborted(1, 500, false).await, 1);
+        assert_eq!(count_not_aborted(8, 10, false).await, 8);
+        assert_eq!(count_not_aborted(8, 10, true).await, 6);
+        assert_eq!(count_not_aborted(30, 10, false).await, 13, "responses to writes are bounded too");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_range_returns_its_memory_as_it_is_sent() {
+    async fn range_response_releases_memory_as_it_is_sent() {
         let (responses, _) = start();
         let slow = responses.charge(WHOLE_POOL_COST);
         assert!(responses.try_acquire(WHOLE_POOL_COST).is_none());
@@ -487,7 +494,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_reader_keeps_its_permit_and_one_that_trickles_does_not() {
+    async fn slow_reader_is_aborted_only_below_the_minimum_rate() {
         for (bytes_per_second, is_aborted) in [(110_000, false), (16 << 10, true)] {
             let (responses, _) = start();
             let permit = responses.charge(WHOLE_POOL_COST);
@@ -503,7 +510,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_responses_share_with_the_store_counts_once_it_is_replaced() {
+    async fn values_shared_with_the_store_are_charged_once_overwritten() {
         let (responses, replaced) = start();
         let list = ResponseMemory { own_bytes: 1 << 20, shared_bytes: 100 << 20 };
         let _lists: Vec<_> = (0..16).map(|_| responses.try_acquire(list).unwrap()).collect();

@@ -1,8 +1,8 @@
-//! The visibility rule for reads, which is the same for every API: a read shows nothing that has expired, nothing older
-//! than it asks for, and nothing from a node without data.
+//! The visibility rule for reads, which is the same for every API: a read must not show keys whose lease has expired, a
+//! revision older than the client's `min_revision`, or the empty store of a node that has applied nothing.
 //!
-//! The rule applies once a read has passed its barrier: see [`read`](crate::engine::read). Each API does its own
-//! waiting.
+//! The rule applies once a read has passed its barrier, the step that makes it as consistent as requested (`ReadIndex`,
+//! the leader lease, or none). This file only decides the next action, and each API does its own waiting.
 
 use d_engine_proto::{Revision, v1};
 
@@ -21,7 +21,7 @@ pub(in crate::engine) enum ReadAction {
     Answer,
     /// Check the store again once this no longer blocks the read.
     Wait(ReadBlocker),
-    /// Serve the read from the history.
+    /// Serve the read from the MVCC history, because it asks for a revision other than the current one.
     Past,
     /// The store is empty because this node has applied nothing yet.
     NoData,
@@ -32,22 +32,24 @@ pub(in crate::engine) enum ReadAction {
 pub(in crate::engine) enum ReadBlocker {
     /// The store has not reached this revision, the oldest that the read accepts.
     Revision(Revision),
-    /// The store still holds leases or sessions that are due at this time.
+    /// The store still holds leases or sessions whose deadline has passed at this time, until their expiry is applied.
     Expiry(StoreTime),
 }
 
-/// The next action for a read that has passed its barrier. `store` must be the snapshot that is read: a later one may
-/// hold something else that is due.
+/// The next action for a read that has passed its barrier. `store` must be the snapshot that is read: a later snapshot
+/// may hold another lease or session that is overdue.
 #[inline(always)] // Every read passes here, and some options are known when this is compiled.
 pub(in crate::engine) fn next_read_action(store: &Store, options: v1::ReadOptions, read_time: ReadTime) -> ReadAction {
     let minimum = Revision(options.min_revision);
     if store.revision() < minimum {
         return ReadAction::Wait(ReadBlocker::Revision(minimum));
     }
+    // A `revision` of 0 requests the current revision.
     if options.revision != 0 && Revision(options.revision) != store.revision() {
         return ReadAction::Past;
     }
     match read_time {
+        // `store.due()` is the earliest deadline of any lease or session.
         Some(now) if is_due(store.due(), now) => ReadAction::Wait(ReadBlocker::Expiry(now)),
         None if has_applied_nothing(store) => ReadAction::NoData,
         _ => ReadAction::Answer,
@@ -73,10 +75,11 @@ mod tests {
     use crate::storage::LogPosition;
 
     #[test]
-    fn a_read_shows_nothing_too_old_nothing_expired_and_nothing_of_a_node_without_data() {
+    fn read_is_not_served_from_stale_expired_or_empty_state() {
         let directory = tempfile::tempdir().unwrap();
         let kv = KvStateMachine::open(directory.path()).unwrap();
         let at = |milliseconds| StoreTime(Duration::from_millis(milliseconds));
+        // A `min_revision` or `revision` of 0 means that the option is not set.
         let next = |min_revision, revision, read_time| {
             let options = v1::ReadOptions { min_revision, revision, ..v1::ReadOptions::default() };
             next_read_action(&kv.current(), options, read_time)

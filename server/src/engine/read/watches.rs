@@ -36,10 +36,12 @@ impl Engine {
         if self.consensus().cluster_id().is_none() {
             return Err(self.unavailable("the cluster is not formed yet: waiting for its initial members"));
         }
+        // Revision 0 means "from now on", which needs the current revision.
         if create.from_revision == 0 && self.inner.kv.with_store(has_applied_nothing) {
             return Err(self.not_joined_error());
         }
         self.authorize_watch(create.range.as_ref())?;
+        // A watch is authorized and audited like a range read of the same keys.
         let keys = v1::Selection { range: create.range.clone(), ..v1::Selection::default() };
         self.audit_permission_check(METHOD, Some(&keys), Ok(()));
         Ok(hub.watch(create, lane)?)
@@ -53,9 +55,11 @@ impl Engine {
         permitted.map(drop).inspect_err(|error| self.audit_permission_check(METHOD, Some(&keys), Err(error)))
     }
 
-    /// Resolves the next time that the caller may have lost a permission.
+    /// Resolves the next time that the caller may have lost a permission: users or roles have changed,
+    /// `tls.access_file` was reloaded, or the key that signed the caller's JWT was removed.
     pub(crate) fn permissions_changed(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut changes = self.inner.kv.subscribe_to_permission_changes();
+        // `None`: the node itself or the embedding application, which have all permissions and no credentials.
         let caller = self.caller.clone();
         let mut access_file_changes = caller.as_ref().and_then(|caller| caller.access_file_changes());
         async move {
@@ -69,7 +73,8 @@ impl Engine {
     }
 
     /// Resolves when a stream of watches that is opened now must move to another node, because the data here is too old
-    /// for this node to be ready. Nothing else would tell its client:
+    /// for this node to be ready. Nothing else would tell its client. For example, one client waits for a lock that
+    /// another client holds:
     /// ```text
     /// waiter      watches the lock on member F
     /// F           is partitioned, or gets or applies the log too slowly
@@ -78,8 +83,9 @@ impl Engine {
     /// ```
     pub(crate) fn until_too_stale_for_watches(&self) -> impl Future<Output = ()> + Send + use<> {
         let consensus = self.consensus().clone();
-        // A stream that is opened during startup or an outage gets a grace period, because no other node may be more
-        // current.
+        // A stream that is opened during startup or an outage gets a grace period, because every other node may be just
+        // as stale. A replica is *fresh* if it has caught up with the leader since it started, and has not fallen far
+        // behind since.
         let may_wait = !consensus.is_replica_fresh() && (consensus.leader().is_none() || !consensus.has_caught_up());
         async move {
             if may_wait {

@@ -1,6 +1,9 @@
 //! Decides whether a write may enter the log. Every write of every API passes [`Engine::admit`], and a forwarded one
 //! passes it again on the leader. Nothing else creates an [`AdmittedWrite`], which is what
 //! [`proposal`](super::proposal) takes.
+//!
+//! Each command has a *feature level*, which identifies the first release that can apply it. Before the first command
+//! of a level enters the log, every member must confirm that it supports that level.
 
 use std::sync::OnceLock;
 
@@ -27,8 +30,8 @@ pub(in crate::engine) enum WriteSource<'a> {
         /// An empty buffer for the encoded command. Many commands may share it.
         buffer: &'a mut BytesMut,
     },
-    /// A member that has admitted the write from its own caller. The encoding is kept, because it may have fields of a
-    /// newer version.
+    /// Another member, which has admitted the write from its own caller and forwarded it. The encoding is kept, because
+    /// it may have fields of a newer version.
     Member { encoded: Bytes },
 }
 
@@ -36,15 +39,16 @@ pub(in crate::engine) enum WriteSource<'a> {
 pub(in crate::engine) struct AdmittedWrite {
     pub(super) encoded: Bytes,
     pub(super) level: FeatureLevel,
+    /// Whether this is an etcd transaction, which is proposed again if its log entry had no budget left for it.
     pub(super) is_plan: bool,
     #[cfg(fault_points)]
     pub(super) method: &'static str,
 }
 
 impl Engine {
-    /// Audits, validates and authorizes a write, checks the quota and the headroom, and encodes the write with its
-    /// trace. A write that [must wait](Self::admission_may_wait) comes here through
-    /// [`wait_and_admit`](Self::wait_and_admit).
+    /// Audits, validates and authorizes a write, checks the quota and the headroom (the members' free disk space and
+    /// memory), and encodes the write with its trace. A write that [must wait](Self::admission_may_wait) comes here
+    /// through [`wait_and_admit`](Self::wait_and_admit).
     #[inline]
     pub(in crate::engine) fn admit(
         &self,
@@ -58,6 +62,7 @@ impl Engine {
                 return Err(EngineError::LeasesDisabled);
             }
             sessions::set_default_ttl(command);
+            // The client session moves from the request to the enclosing command, where deduplication looks for it.
             write.session = take_session(command);
             self.check_request_size(prost::Message::encoded_len(&write))?;
         }
@@ -67,6 +72,8 @@ impl Engine {
             WriteSource::Caller { .. } => self.authorize_command(&mut write),
             WriteSource::Member { .. } => self.authorize_forwarded_command(&write),
         };
+        // A follower's permissions may be stale, so its denial becomes a redirect to the leader. A follower that
+        // forwards instead catches up and tries again, in the caller of this function.
         if source.forwards() { permitted } else { self.redirect_to_leader_if_denied(permitted) }?;
         let command = write.command.as_ref().ok_or_else(|| EngineError::internal("a valid write has no command"))?;
         if self.is_near_storage_limit() {
@@ -89,14 +96,16 @@ impl Engine {
         })
     }
 
-    /// Whether the admission of a command may have to wait for other members.
+    /// Whether the admission of a command may have to wait for other members. That is so if its feature level is not in
+    /// use yet, or if it revokes a lease for a caller whom `tls.access_file` limits: only this node has that file, so
+    /// it must first catch up to know all keys of the lease.
     #[inline]
     pub(in crate::engine) fn admission_may_wait(&self, command: &Command) -> bool {
         matches!(command, Command::LeaseRevoke(_)) && self.has_access_file()
             || !self.is_level_in_use(required_feature_level(command))
     }
 
-    /// As [`admit`](Self::admit), for any write.
+    /// As [`admit`](Self::admit), but also does the waiting that some writes need.
     pub(super) async fn wait_and_admit(
         &self,
         write: v1::Command,

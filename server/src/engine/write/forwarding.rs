@@ -2,14 +2,22 @@
 //!
 //! A forwarded request is never forwarded again: a node that does not lead rejects it.
 //!
-//! The member that receives a request authenticates the caller, applies its access file and writes the audit line. The
-//! forwarded request names its author, and the leader checks that author's permissions again: see `auth::staleness`.
+//! The member that receives a request authenticates the caller, applies its access file (`tls.access_file`, permissions
+//! by client certificate) and writes the audit line. The forwarded request names its *author*, the caller's user or
+//! password ID. The leader checks that author's permissions again, because the member's copy of them may be stale.
+//! An engine's `caller` is the client for which it acts. `None` means the node itself or the embedding application,
+//! which have all permissions, and whose requests are forwarded with the author `Author::TRUSTED`.
 //!
 //! For clients of etcd's API, which expect every member to serve them, a request is retried here. A command is retried
 //! only if it was certainly not applied; if no response came, its outcome stays unknown. Renewals and reads of leases
 //! are always retried, because they are idempotent. d-engine's own clients retry by themselves, and ask for forwarding
 //! only if they cannot reach the leader. The client of an embedded engine always needs forwarding, because it can reach
 //! only its own node.
+//!
+//! A `Call` is a forwarded request. `OnFollower` says what a follower does with a leader-only request: `Redirect`
+//! returns an error that names the leader, `Forward` forwards it once, and `ForwardAndRetry` also retries it. A *flow*
+//! is the unit among which the leader shares the log fairly: one client connection, all lease renewals, or everything
+//! without a connection (`Flow::Local`). To *catch up* is to pass a linearizable read barrier.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -54,10 +62,11 @@ pub(in crate::engine) fn is_transient_error(error: &EngineError) -> bool {
     matches!(error.code(), ErrorCode::NotLeader | ErrorCode::Unavailable | ErrorCode::LeadershipLost)
 }
 
-/// Returns true when it is time for a retry, and false at once if there can be none.
+/// Sleeps for up to `backoff`, adjusts it for the next retry, and returns true. Returns false at once if the node has
+/// stopped or the deadline is too close for a retry.
 pub(in crate::engine) async fn pause_before_retry(
     consensus: &Consensus,
-    pause: &mut Duration,
+    backoff: &mut Duration,
     deadline: Deadline,
 ) -> bool {
     // A stopped node never finds a leader again: its clients have to ask other members.
@@ -68,8 +77,8 @@ pub(in crate::engine) async fn pause_before_retry(
     leader.mark_unchanged();
     // Retries when the leader changes, or else after the pause.
     let left = deadline.saturating_duration_since(Deadline::now());
-    let changed = tokio::time::timeout((left / 2).clamp(FORWARD_RETRY_PAUSE, *pause), leader.changed()).await;
-    *pause = if changed.is_ok() { FORWARD_RETRY_PAUSE } else { RETRY_PAUSE_MAX.min(*pause * 2) };
+    let changed = tokio::time::timeout((left / 2).clamp(FORWARD_RETRY_PAUSE, *backoff), leader.changed()).await;
+    *backoff = if changed.is_ok() { FORWARD_RETRY_PAUSE } else { RETRY_PAUSE_MAX.min(*backoff * 2) };
     true
 }
 
@@ -97,6 +106,8 @@ impl Engine {
                         let flow = client.parse().map_or(Flow::Local, Flow::Connection);
                         engine.run_forwarded(flow, call, Author(author), names_caller, Deadline::now() + timeout).await
                     }
+                    // The engine is gone. The last arm is for a kind of call that this version does not know: the
+                    // sender recognizes that error by its empty message.
                     (None, _) => Err(EngineError::Stopped),
                     _ => Err(EngineError::from_detail(
                         v1::ErrorDetail::of(ErrorCode::Unsupported, v1::Outcome::NotApplied),
@@ -115,8 +126,9 @@ impl Engine {
         self.inner.consensus.set_forward_handler(handler, level);
     }
 
-    /// Serves a request from another member, if its author has the permission. See [`v1::ForwardedCall`] for the
-    /// arguments.
+    /// Serves a request from another member, if its author has the permission. The arguments come from
+    /// [`v1::ForwardedCall`]. `names_caller` is false if the sender runs version 0.4.0 or older, whose `author` is
+    /// valid only for a `Call::Operation`.
     async fn run_forwarded(
         self,
         flow: Flow,
@@ -128,8 +140,11 @@ impl Engine {
         if let Call::Command(encoded) | Call::CounterCommand(encoded) = call {
             return self.commit_forwarded(flow, encoded, names_caller, deadline).await.map(Answer::Reply);
         }
+        // If a user's roles permitted the request, but authentication has been disabled since, only the sender's access
+        // file applies. The denial makes the sender authorize the request again.
         self.deny_if_auth_was_disabled(author, names_caller, deadline).await?;
-        // Otherwise an older member has authorized the request, and names no author.
+        // Without an author, the request comes from an older member, which has authorized it. It then runs with all
+        // permissions.
         let has_author = (names_caller && !without!("forwarded-author")) || matches!(call, Call::Operation(_));
         self.on_behalf_of(has_author.then(|| Caller::forwarded(author, names_caller)))
             .serve_locally(call, deadline)
@@ -173,6 +188,8 @@ impl Engine {
         deadline: Deadline,
     ) -> Result<HeaderAndReply, EngineError> {
         let (flow, retries) = (self.fair_queue_flow(), on_follower == OnFollower::ForwardAndRetry);
+        // Pacing delays a connection's writes while they make this follower fall behind the leader. It adapts to the
+        // lag between the leader's response and the local apply, which is reported below.
         let is_paced = retries && flow != Flow::Local && self.consensus().role() != Role::Leader;
         let permit = if is_paced { Some(self.pace(flow, &write.encoded, deadline).await?) } else { None };
         let attempt = || async {
@@ -182,17 +199,18 @@ impl Engine {
             }
         };
         let reply = if retries { self.retry_while_not_applied(deadline, attempt).await } else { attempt().await }?;
-        let ((header, reply), answered) = (self.decode_command_reply(reply)?, Deadline::now());
+        let ((header, reply), answered_at) = (self.decode_command_reply(reply)?, Deadline::now());
         self.wait_until_applied_here(header, deadline).await;
         if let Some(permit) = permit {
-            permit.finish_with_lag(answered.elapsed());
+            permit.finish_with_lag(answered_at.elapsed());
         }
         Ok((header, reply))
     }
 
     async fn forward_write(&self, write: &AdmittedWrite, deadline: Deadline) -> Result<Bytes, EngineError> {
-        // A leader of version 0.4.0 or older proposes a command without reading it, and a member may have been rolled
-        // back since it was asked. So a new level needs a kind of call that such a leader rejects.
+        // The feature level identifies the first release that can apply the command. A leader of version 0.4.0 or older
+        // proposes a command without reading it, and may have been downgraded since it confirmed that it supports the
+        // level. So a new level needs a kind of call that such a leader rejects.
         let call = match write.level {
             FeatureLevel::Base | FeatureLevel::Etcd | FeatureLevel::Users | FeatureLevel::Bcrypt => Call::Command,
             FeatureLevel::Counters => Call::CounterCommand,
@@ -254,6 +272,7 @@ impl Engine {
         deadline: Deadline,
     ) -> Result<v1::LeaseGrantResponse, EngineError> {
         loop {
+            // Lease ID 0 means that the caller gave no ID.
             let lease = if request.lease == 0 { fastrand::u64(1..RANDOM_LEASE_ID_END) } else { request.lease };
             let grant = v1::LeaseGrantRequest { lease, ..request };
             match return_cooperatively(
@@ -294,6 +313,7 @@ impl Engine {
     /// # Errors
     /// As [`put`](Self::put), but any member accepts the request.
     pub async fn renew_anywhere(&self, leases: Vec<u64>, deadline: Deadline) -> Result<Vec<u64>, EngineError> {
+        // Plain renewals, which do not check that the client still holds a lock.
         let renewals = leases.into_iter().map(renewal_without_holder).collect();
         let results = self.renew(renewals, OnFollower::ForwardAndRetry, deadline).await?;
         Ok(results.iter().map(|result| result.ttl_ms).collect())
@@ -319,8 +339,9 @@ impl Engine {
         }
     }
 
-    /// Checks the keys of a lease that the leader has listed. The leader has no access file, and one of version 0.4.0
-    /// or older checks nothing. A key may be newer than the permissions that this member knows, so it catches up first.
+    /// Checks the keys of a lease that the leader has listed. The leader does not have this member's access file, and a
+    /// leader of version 0.4.0 or older checks nothing. A key may be newer than the permissions that this member knows,
+    /// so it catches up first.
     async fn authorize_lease_keys_from_leader(
         &self,
         lease: &v1::LeaseTimeToLiveResponse,
@@ -332,7 +353,8 @@ impl Engine {
         self.authorize_lease_keys(lease)
     }
 
-    /// As [`place_member`](Self::place_member), on any member, if the caller may change the membership.
+    /// Adds a member that has not started yet, or records a member's new peer address. As
+    /// [`place_member`](Self::place_member), but on any member, if the caller may change the membership.
     pub(crate) async fn place_member_via_leader(
         &self,
         placement: v1::MemberPlacement,
@@ -405,8 +427,8 @@ impl Engine {
             .map_err(|error| self.forwarding_attempt_error(error, deadline))
     }
 
-    /// Authorizes a request other than a command, and returns a handle that acts for the caller as the leader will know
-    /// it.
+    /// Authorizes a request other than a command. Returns an engine handle whose caller is only the author, which is
+    /// all that the leader learns about the caller.
     fn authorize_forwarding(&self, call: &Call) -> Result<Self, EngineError> {
         let author = match call {
             Call::Renewals(renewals) => self.authorize_lease_renewal(&renewals.leases),
@@ -420,8 +442,8 @@ impl Engine {
     }
 
     /// Converts the error of a single forwarding attempt. A request that no leader has accepted fails with `NotLeader`,
-    /// because this node itself is healthy. An embedding application cannot switch to another node, so it gets the
-    /// reason instead.
+    /// not `Unavailable`, because this node itself is healthy. An embedding application cannot switch to another node,
+    /// so it gets the reason instead.
     pub(super) fn forwarding_attempt_error(&self, error: EngineError, deadline: Deadline) -> EngineError {
         let (detail, is_application) = (error.detail(), self.caller.is_none());
         match (ErrorCode::from_number(detail.code), detail.outcome()) {
@@ -442,13 +464,14 @@ impl Engine {
         }
     }
 
+    /// Serves a request on whichever member leads, and retries transient errors until the deadline.
     async fn run_on_leader(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
-        // These requests are retried whatever the outcome of the last attempt. For a change, an earlier error with an
-        // unknown outcome is kept and returned, because a change that may have been made must not be reported as "not
-        // applied". A renewal or a read returns the last error instead: clients rely on nothing after it fails, and
-        // etcd's clients act on "no leader".
+        // These requests are retried whatever the outcome of the last attempt. For a change (any request but a renewal
+        // or a TTL read), an earlier error with an unknown outcome is kept and returned, because a change that may have
+        // been made must not be reported as "not applied". A renewal or a read returns the last error instead: clients
+        // rely on nothing after it fails, and etcd's clients act on "no leader".
         let is_change = !is_renewal(&call) && !matches!(call, Call::TimeToLive(_));
-        let (mut unknown, mut pause) = (None, FORWARD_RETRY_PAUSE);
+        let (mut unknown, mut backoff) = (None, FORWARD_RETRY_PAUSE);
         loop {
             let mut leader = self.inner.consensus.leader_changes();
             let initial_leader = *leader.borrow();
@@ -464,7 +487,7 @@ impl Engine {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
-            if !self.should_retry(&error, &mut pause, deadline).await {
+            if !self.should_retry(&error, &mut backoff, deadline).await {
                 return Err(unknown.unwrap_or(error));
             }
             if is_change && error.detail().outcome() != v1::Outcome::NotApplied && !without!("change-outcome") {
@@ -479,22 +502,22 @@ impl Engine {
         deadline: Deadline,
         attempt: impl Fn() -> F,
     ) -> Result<T, EngineError> {
-        let mut pause = FORWARD_RETRY_PAUSE;
+        let mut backoff = FORWARD_RETRY_PAUSE;
         loop {
             match attempt().await {
                 Err(error)
                     if error.detail().outcome() == v1::Outcome::NotApplied
-                        && self.should_retry(&error, &mut pause, deadline).await => {}
+                        && self.should_retry(&error, &mut backoff, deadline).await => {}
                 done => return done,
             }
         }
     }
 
     /// Whether a retry may help, on another leader or a little later. Returns `true` only after the backoff.
-    async fn should_retry(&self, error: &EngineError, pause: &mut Duration, deadline: Deadline) -> bool {
+    async fn should_retry(&self, error: &EngineError, backoff: &mut Duration, deadline: Deadline) -> bool {
         is_transient_error(error)
             && self.check_running().is_ok()
-            && pause_before_retry(self.consensus(), pause, deadline).await
+            && pause_before_retry(self.consensus(), backoff, deadline).await
     }
 
     async fn forward(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
@@ -511,6 +534,7 @@ impl Engine {
             Err(error) => return Err(forward_error(self.consensus(), error)),
         };
         match answer {
+            // Rebuild the leader's authentication error as a local denial: no credentials, or an invalid token.
             Some(Answer::Error(v1::ForwardedError { detail: Some(detail), .. }))
                 if detail.code == ErrorCode::Unauthenticated.number() =>
             {
@@ -531,8 +555,10 @@ impl Engine {
             Call::Command(_) | Call::CounterCommand(_) => {
                 return Err(EngineError::internal("a write was not admitted"));
             }
+            // A follower reports its free disk space and memory, and learns which members are out of space.
             Call::DiskReport(report) => Answer::FullDisks(self.inner.headroom.record_follower_report(report)),
             Call::Placement(placement) => {
+                // A node that no longer leads may have stale permissions, so it redirects instead of denying.
                 self.redirect_to_leader_if_denied(
                     self.authorize_as_confirmed_leader(deadline, || self.authorize_admin()).await,
                 )?;
@@ -542,6 +568,7 @@ impl Engine {
             Call::Renewals(renewals) => {
                 Answer::Renewed(v1::LeaseRenewed { ttl_ms: self.renew_as_leader(&renewals.leases, deadline).await? })
             }
+            // Renewals that also check that each client still holds its lock.
             Call::HolderRenewals(request) => {
                 let results = self.renew_and_check_lock_holders(request.renewals, deadline).await?;
                 Answer::HoldersRenewed(v1::ControlResponse { results, ..Default::default() })

@@ -6,6 +6,13 @@
 //! a pipeline ──────────────► Pipeline::begin_write ─┼──► admission ─┤
 //! a follower ───────────► Engine::commit_forwarded ─┘               └──► forwarding ──► the leader
 //! ```
+//!
+//! A *pipeline* is one client's stream of concurrent operations. The *proposer* is the task that batches commands into
+//! log entries.
+//!
+//! Besides the modules in the diagram, `quota` enforces the storage quota, `pacing` slows down a connection whose
+//! forwarded writes make this follower fall behind, and `sessions` encodes a command with the client session that
+//! deduplicates its retries.
 
 pub(super) mod admission;
 pub(super) mod forwarding;
@@ -53,6 +60,7 @@ impl Engine {
         on_follower: OnFollower,
         deadline: Deadline,
     ) -> Result<answer::Reply, EngineError> {
+        // The response to an increment also reports the remaining TTL of its key.
         let counter = incremented_key(&command);
         let (header, reply) = self.propose(command, on_follower, deadline).await?;
         command_reply_to_response(header, self.with_remaining_ttl(reply, header, counter.as_deref()))
@@ -65,10 +73,12 @@ impl Engine {
         on_follower: OnFollower,
         deadline: Deadline,
     ) -> Result<HeaderAndReply, EngineError> {
+        // Admission stores the audit event here, so that a write gets one audit line however many attempts it takes.
         let audit = OnceLock::new();
         let replied = match on_follower {
             OnFollower::Redirect => self.attempt(command, on_follower, &audit, deadline).await,
             _ => {
+                // This member's permissions may be stale. After a denial it passes a read barrier, and tries once more.
                 self.retry_denial_after_catch_up(deadline, || {
                     self.attempt(command.clone(), on_follower, &audit, deadline)
                 })
@@ -76,6 +86,8 @@ impl Engine {
             }
         };
         self.write_audit_event(audit.into_inner(), replied.as_ref().map(|(header, _)| revision_of(header.as_ref())));
+        // The client retries a write that was forwarded once. If no leader has accepted the write, the error becomes
+        // `NotLeader` instead of `Unavailable`, because this node itself is healthy.
         replied.map_err(|error| {
             if on_follower == OnFollower::Forward { self.forwarding_attempt_error(error, deadline) } else { error }
         })
@@ -96,6 +108,7 @@ impl Engine {
             // Boxed, to keep the futures of other writes small.
             return Box::pin(self.commit_on_leader(&write, on_follower, deadline)).instrument(span).await;
         }
+        // The flow identifies the caller's connection: the leader shares the log fairly between connections.
         self.decode_command_reply(self.commit(self.fair_queue_flow(), &write, deadline).instrument(span).await?)
     }
 
@@ -110,6 +123,8 @@ impl Engine {
         }
     }
 
+    /// Converts the state machine's rejection of a command. If a revision was out of range, the error names the oldest
+    /// or the newest revision that can be read.
     fn command_error(&self, error: v1::CommandError) -> EngineError {
         if let Some(denied) = Denied::from_wire(error.denial()) {
             return denied.into();

@@ -8,6 +8,9 @@
 //! limit is a congestion window: it halves when consecutive late writes make up more than half of a window, and grows
 //! by a quarter for each window that is used and on time. A connection that has nothing pending starts again with the
 //! initial limit.
+//!
+//! A `Flow` identifies a client connection. Windows are measured in *cost*: the bytes of a command, plus an estimate of
+//! the extra time to apply it, expressed in bytes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +28,8 @@ const EXTRA_LAG_MAX: Duration = Duration::from_millis(10);
 /// The cost that a connection may always have in flight: about a hundred small puts.
 const LIMIT_MIN: usize = 64 << 10;
 
-/// Lag shows only when a write ends, so the first writes of a burst must not be a backlog by themselves.
+/// The initial limit: one full log entry. Lag is measured only when a write ends, so the first writes of a burst must
+/// not be a backlog by themselves.
 const LIMIT_INITIAL: usize = BATCH_BYTES_MAX;
 
 /// Above this many waiting bytes, writes are not paced. They go to the leader, which rejects those that it has no
@@ -51,12 +55,14 @@ struct FlowWindow {
     writes: usize,
     /// The cost in flight. Below [`LIMIT_MIN`], another write of any size may begin.
     in_flight: usize,
+    /// The size of the window: the most cost that may be in flight.
     limit: usize,
     /// How often `limit` has fallen. Writes that began before it last fell do not lower it again.
     round: u64,
     /// The highest cost in flight in this round.
     peak: usize,
-    /// The cost of the late writes since the last one that was on time. Lag that comes and goes is no backlog.
+    /// The cost of the late writes since the last one that was on time. A write that is on time resets this, because
+    /// lag that comes and goes is not a backlog.
     late: usize,
     gate: Arc<Gate>,
 }
@@ -89,7 +95,8 @@ impl Pacing {
             let window = state.flows.entry(flow).or_insert_with(FlowWindow::new);
             window.writes += 1;
             if is_full {
-                // Releases the oldest write: if new writes overtook it, they would use up the limit forever.
+                // Too many bytes are waiting, so pacing is suspended. Wake the oldest write instead of letting this one
+                // skip the queue: if new writes overtook the oldest, they would use up the limit forever.
                 window.gate.capacity_freed.notify_one();
             }
             Arc::clone(&window.gate)
@@ -122,7 +129,8 @@ impl FlowWindow {
 
     fn count_on_time(&mut self, cost: usize) {
         self.late = 0;
-        // A steady trickle of writes says nothing about what a burst would do.
+        // Grow the limit only if at least half of it has been used. A steady trickle of writes says nothing about what
+        // a burst would do.
         if self.limit <= 2 * self.peak {
             self.limit += cost / 4;
         }
@@ -158,6 +166,8 @@ impl PacingPermit<'_> {
         let (cost, is_current) = (self.load.cost, self.round == Some(window.round));
         // The window cannot shrink any further.
         let is_minimal = window.limit <= LIMIT_MIN.max(cost);
+        // The usual lag is a moving average. It rises only while the window is minimal, because only then is the lag
+        // not caused by this connection's own backlog.
         if lag < *usual_lag {
             *usual_lag -= (*usual_lag - lag) / 4;
         } else if is_current && is_minimal {
@@ -208,7 +218,7 @@ mod tests {
         pacing: &'a Pacing,
         waiting: Vec<LocalBoxFuture<'a, PacingPermit<'a>>>,
         in_flight: Vec<PacingPermit<'a>>,
-        /// Keeps the connection known between two rounds.
+        /// An empty write that stays pending, so that the connection's limit is not reset between rounds.
         _pending: PacingPermit<'a>,
     }
 
@@ -218,12 +228,14 @@ mod tests {
             Self { pacing, waiting: Vec::new(), in_flight: Vec::new(), _pending: pending }
         }
 
+        /// Queues this many new writes, then polls all waiting writes and moves the admitted ones to `in_flight`.
         fn send(&mut self, writes: usize) {
             self.waiting.extend((0..writes).map(|_| self.pacing.acquire(connection(1), LARGE).boxed_local()));
             self.waiting.retain_mut(|write| write.now_or_never().map(|permit| self.in_flight.push(permit)).is_none());
         }
 
-        /// In each round, all writes in flight end together, with a lag that depends on their number.
+        /// In each round, all writes in flight end together, with a lag that depends on their number. Returns the
+        /// number of writes in flight after the last round.
         fn run(&mut self, rounds: usize, mut lag: impl FnMut(u32) -> Duration) -> usize {
             for _ in 0..rounds {
                 let writes = self.in_flight.len().try_into().unwrap();
@@ -235,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_client_is_slowed_down_only_while_it_makes_this_member_lag() {
+    fn client_is_throttled_only_while_it_causes_lag() {
         let pacing = Pacing::default();
         let mut client = Client::new(&pacing);
         assert_eq!(client.run(100, |_| MS), CALLERS);
@@ -246,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_starts_small_also_after_a_trickle_of_writes() {
+    fn in_flight_limit_starts_low_even_after_sequential_writes() {
         let pacing = Pacing::default();
         let mut client = Client::new(&pacing);
         client.send(CALLERS);
@@ -259,12 +271,12 @@ mod tests {
     }
 
     #[test]
-    fn constant_lag_slows_no_client_down() {
+    fn constant_lag_does_not_throttle() {
         assert_eq!(Client::new(&Pacing::default()).run(100, |_| 30 * MS), CALLERS);
     }
 
     #[test]
-    fn single_late_writes_do_not_lower_a_large_limit() {
+    fn isolated_slow_writes_do_not_lower_a_large_limit() {
         let pacing = Pacing::default();
         let mut client = Client::new(&pacing);
         client.run(100, |_| MS);
@@ -273,13 +285,14 @@ mod tests {
     }
 
     #[test]
-    fn waiting_writes_are_bounded_and_leave_nothing_behind_when_they_are_cancelled() {
+    fn wait_queue_is_bounded_and_freed_on_cancellation() {
         let pacing = Pacing::default();
         let mut client = Client::new(&pacing);
         client.run(4, |_| 50 * MS);
         let oldest = client.waiting.len();
         client.send(200);
         assert!(oldest > 0 && client.waiting.len() == 200 + oldest, "no write passes the oldest");
+        // Poll the waiting writes again, without adding any.
         client.send(0);
         assert_eq!(client.waiting.len() * LARGE.bytes, WAITING_BYTES_MAX);
         drop(client);

@@ -1,4 +1,7 @@
 //! Passes admitted (validated and authorized) writes to the proposer, which batches them into Raft log entries.
+//!
+//! The leader shares the log fairly between *flows*, which are usually client connections. A write's `level` is its
+//! feature level, which identifies the first release that can apply it.
 
 use std::collections::VecDeque;
 
@@ -42,6 +45,7 @@ impl Engine {
         Ok(reply)
     }
 
+    /// Waits until all overdue leases and sessions have expired, and then drives `proposed` until the deadline.
     async fn await_proposal(
         &self,
         proposed: impl Future<Output = Result<Bytes, ProposeError>>,
@@ -57,7 +61,8 @@ impl Engine {
         }
     }
 
-    /// Proposes the writes of a pipeline, in the order of their serials. The replies arrive in `completion_queue`.
+    /// Proposes the writes of a pipeline (one client's stream of concurrent operations), in the order of the serial
+    /// numbers of their tickets. The replies arrive in `completion_queue`.
     pub(in crate::engine) fn propose_all(
         &self,
         writes: impl Iterator<Item = (Ticket, AdmittedWrite)>,
@@ -85,6 +90,7 @@ impl Engine {
 
 /// Whether a plan was rejected because other plans had used up the budget of its log entry.
 fn lacked_budget(answer: &Bytes) -> bool {
+    // A rejection is short, so a long reply need not be decoded.
     const REJECTION_BYTES_MAX: usize = 512;
     if answer.len() > REJECTION_BYTES_MAX {
         return false;

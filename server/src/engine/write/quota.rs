@@ -4,7 +4,8 @@
 //! Commands are rejected before they are proposed, not when they are applied: members need not agree on the quota, and
 //! every command in the log is applied, even one that was in flight when the store reached the quota.
 //!
-//! The same check rejects commands for which a member has no disk space or memory: see `headroom`.
+//! The same check rejects commands for which a member has no disk space or memory left. That remaining space is called
+//! *headroom*.
 
 use std::sync::atomic::Ordering;
 
@@ -68,11 +69,12 @@ impl Engine {
 /// Whether a command may make the store larger: it grants a lease, creates a key, or gives a key a longer value or a
 /// lease that it lacks.
 ///
-/// Any other put is accepted at the quota. So a client that has won an election can still rewrite its key, and a
-/// retried put still gets the response to its first attempt. Sessions have their own limit: without a session, a client
-/// could not delete anything.
+/// Any other put is accepted at the quota. So a client that has won a client-side leader election can still rewrite its
+/// key, and a retried put still gets the response to its first attempt. Opening a session is accepted too, because a
+/// client needs one to delete keys, and sessions have their own limit.
 pub(in crate::engine) fn may_grow_store(store: &Store, command: &Command) -> bool {
     let grows = |access: KeyAccess<'_>| match access {
+        // A `ttl_ms` of 0 means no TTL.
         KeyAccess::Put { key, value, lease, ttl_ms } => {
             put_grows_store(store, key, value, lease) || (ttl_ms != 0 && !store.key_has_ttl(key))
         }
@@ -84,6 +86,7 @@ pub(in crate::engine) fn may_grow_store(store: &Store, command: &Command) -> boo
 }
 
 fn put_grows_store(store: &Store, key: &[u8], value: &[u8], lease: u64) -> bool {
+    // Lease ID 0 means no lease.
     let grows = |held: &KeyVersion| value.len() > held.value().len() || (lease != 0 && held.lease == LeaseId(0));
     store.current_version(key).is_none_or(grows)
 }

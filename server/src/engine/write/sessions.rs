@@ -1,5 +1,6 @@
 //! Encodes commands for the Raft log. A command in a client session also carries the session, its sequence number and a
-//! hash of its payload, with which the state machine deduplicates retries.
+//! hash of its payload, with which the state machine deduplicates retries: the hash shows whether a repeated sequence
+//! number is really the same command.
 
 use std::hash::Hasher;
 
@@ -26,11 +27,12 @@ pub(in crate::engine) fn set_default_ttl(command: &mut Command) {
 pub(in crate::engine) fn encode(mut command: v1::Command, buffer: &mut BytesMut) -> Bytes {
     let session = command.session.take();
     buffer.reserve(command.encoded_len() + if session.is_some() { SESSION_BYTES_MAX } else { 0 });
-    // The trace context and the author are not hashed: a retry is the same command in another span, and perhaps after
-    // another login.
+    // The trace context and the author (the ID of the caller's user or password) are not hashed: a retry is the same
+    // command in another span, and perhaps after another login. An `author` of 0 identifies no caller.
     let (trace, author) = (command.trace.take(), std::mem::take(&mut command.author));
     command.encode_raw(buffer);
-    // The encodings of two parts of a message, concatenated, are an encoding of the whole.
+    // The buffer now holds only the payload. Append the other fields: in protobuf, the concatenated encodings of two
+    // parts of a message are an encoding of the whole.
     if session.is_some() {
         let payload_hash = payload_hash(buffer);
         v1::Command { command: None, session, payload_hash, trace, author, session_owner: 0 }.encode_raw(buffer);
@@ -65,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_moves_from_the_request_to_the_command_with_a_hash_of_the_rest() {
+    fn encoded_command_carries_session_and_payload_hash() {
         let command = proposed(put("v"));
         assert_eq!(command.session.unwrap().session, 7);
         let Some(Command::Put(request)) = command.command else { panic!("not a put") };
@@ -75,23 +77,23 @@ mod tests {
     }
 
     #[test]
-    fn a_repetition_in_another_span_is_the_same_command() {
-        let under = |trace: Option<v1::TraceContext>| {
+    fn payload_hash_ignores_trace_context() {
+        let encoded_with_trace = |trace: Option<v1::TraceContext>| {
             let mut command = put("v");
             let session = take_session(&mut command);
             let command = v1::Command { command: Some(command), session, trace, ..v1::Command::default() };
             v1::Command::decode(encode(command, &mut BytesMut::new())).unwrap()
         };
         let span = |id| v1::TraceContext::new([7; 16], [id; 8], 1);
-        let (first, second) = (under(span(1)), under(span(2)));
+        let (first, second) = (encoded_with_trace(span(1)), encoded_with_trace(span(2)));
         assert_eq!((first.trace.clone(), second.trace.clone()), (span(1), span(2)));
-        assert_eq!(first.payload_hash, under(None).payload_hash);
+        assert_eq!(first.payload_hash, encoded_with_trace(None).payload_hash);
         assert_eq!(v1::Command { trace: span(1), ..second }, first);
     }
 
     #[test]
-    fn the_hash_is_the_same_in_every_version() {
-        // Computed by another implementation, which agrees with the reference's own vectors.
+    fn payload_hash_is_stable_across_releases() {
+        // The expected values come from an independent implementation that passes the hash's reference test vectors.
         assert_eq!(payload_hash(b""), 0x1e92_4b9d_7377_00d7);
         assert_eq!(payload_hash(b"a command"), 0x25e9_6403_d839_a6f7);
         assert_eq!(proposed(put("v")).payload_hash, payload_hash(&[10, 6, 10, 1, b'k', 18, 1, b'v']));

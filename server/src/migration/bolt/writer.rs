@@ -20,10 +20,12 @@ const PAGE_BYTES: usize = 4096;
 /// A node is written once it is this large. With several pages per node, little is lost to padding, which counts
 /// against etcd's quota. Tests use small nodes to get deep trees.
 const NODE_BYTES: usize = if cfg!(any(test, fuzzing)) { 256 } else { 8 * PAGE_BYTES };
-/// bbolt panics when it rebalances a node that has no sibling.
+/// The fewest children of a branch: bbolt panics when it rebalances a node that has no sibling.
 const CHILDREN_MIN: usize = 2;
+// bbolt's page type flags.
 const META_PAGE: u16 = 4;
 const FREELIST_PAGE: u16 = 16;
+/// The page ID of the freelist, which follows the two meta pages.
 const FREELIST_ID: u64 = 2;
 
 /// The root page and the page count, which the meta pages at the start of the file record.
@@ -57,9 +59,12 @@ pub(in crate::migration) struct Writer<W> {
 }
 
 impl<W: Write> Writer<W> {
+    /// Writes the two meta pages and an empty freelist. The dry run passes the default `layout`.
     pub(in crate::migration) fn begin(out: W, layout: Layout) -> io::Result<Self> {
         let mut writer = Self { out, pages: 0, levels: vec![Node::default()], buckets: Vec::new() };
         for transaction in 0..2 {
+            // A meta page has: magic, version, page size, flags (0), root page, root bucket sequence (0), freelist
+            // page, page count, transaction ID and checksum.
             let mut meta = MAGIC.to_vec();
             [VERSION, narrow(PAGE_BYTES)?, 0].into_iter().for_each(|field| meta.put_u32_le(field));
             [layout.root, 0, FREELIST_ID, layout.pages, transaction]
@@ -78,7 +83,7 @@ impl<W: Write> Writer<W> {
         self.push(0, (key, value))
     }
 
-    /// Names the current bucket, and begins the next one.
+    /// Writes the unfinished nodes of the current bucket, records it under `name`, and begins the next bucket.
     pub(in crate::migration) fn end_bucket(&mut self, name: &str) -> io::Result<()> {
         let mut level = 0;
         let root = loop {
@@ -93,10 +98,12 @@ impl<W: Write> Writer<W> {
             level += 1;
         };
         self.levels.truncate(1);
+        // A bucket's header is its root page, followed by a sequence number, which stays 0.
         self.buckets.push((name.into(), [root, vec![0; 8]].concat()));
         Ok(())
     }
 
+    /// Writes the root page, which lists the buckets.
     pub(in crate::migration) fn finish(mut self) -> io::Result<Layout> {
         let mut buckets = mem::take(&mut self.buckets);
         buckets.sort();
@@ -105,6 +112,7 @@ impl<W: Write> Writer<W> {
         Ok(Layout { root, pages: self.pages })
     }
 
+    /// Adds an element to the unfinished node at `level` (0 is the leaf), and writes that node once it is full.
     fn push(&mut self, level: usize, element: Element) -> io::Result<()> {
         if level == self.levels.len() {
             self.levels.push(Node::default());
@@ -112,7 +120,8 @@ impl<W: Write> Writer<W> {
         let node = &mut self.levels[level];
         node.bytes += ELEMENT_BYTES + element.0.len() + element.1.len();
         node.elements.push(element);
-        // Holds back children for the next branch, which may be the last and still needs the minimum.
+        // A full branch passes its last children on to the next branch. That branch may be the last of its level, and
+        // must still have `CHILDREN_MIN` children.
         let held_back = if level == 0 { 0 } else { CHILDREN_MIN };
         if node.bytes < NODE_BYTES || node.elements.len() < 2 * held_back {
             return Ok(());
@@ -130,6 +139,7 @@ impl<W: Write> Writer<W> {
         self.push(level + 1, (first_key.clone(), page.to_le_bytes().to_vec()))
     }
 
+    /// Writes a leaf (`level` 0), whose elements get these `flags`, or a branch. Returns its page ID.
     fn node(&mut self, level: usize, flags: u32, elements: &[Element]) -> io::Result<u64> {
         let mut body = vec![0; elements.len() * ELEMENT_BYTES];
         body.reserve(elements.iter().map(|(key, value)| key.len() + value.len()).sum());
@@ -155,15 +165,15 @@ impl<W: Write> Writer<W> {
     /// Writes a page with its overflow pages, and returns its ID.
     fn page(&mut self, kind: u16, count: u16, body: &[u8]) -> io::Result<u64> {
         let (id, bytes) = (self.pages, PAGE_HEADER_BYTES + body.len());
-        let span = bytes.div_ceil(PAGE_BYTES);
+        let page_count = bytes.div_ceil(PAGE_BYTES);
         let mut header = id.to_le_bytes().to_vec();
         header.put_u16_le(kind);
         header.put_u16_le(count);
-        header.put_u32_le(narrow(span - 1)?);
-        for part in [&header[..], body, &[0; PAGE_BYTES][..span * PAGE_BYTES - bytes]] {
+        header.put_u32_le(narrow(page_count - 1)?);
+        for part in [&header[..], body, &[0; PAGE_BYTES][..page_count * PAGE_BYTES - bytes]] {
             self.out.write_all(part)?;
         }
-        self.pages += span as u64;
+        self.pages += page_count as u64;
         Ok(id)
     }
 }
@@ -178,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn trees_of_every_size_are_read_back_and_no_branch_has_one_child() {
+    fn trees_round_trip_without_single_child_branches() {
         for keys in 0..150_u8 {
             let elements: Vec<Element> =
                 (0..keys).map(|key| (vec![key; 30], vec![key; usize::from(key) * 30])).collect();
@@ -190,8 +200,10 @@ mod tests {
                 writer.end_bucket("empty").unwrap();
                 (writer.finish().unwrap(), bytes)
             };
+            // The first pass computes the layout that the second pass writes.
             let (layout, bytes) = write(write(Layout::default()).0);
             assert_eq!(layout.bytes(), bytes.len() as u64);
+            // Bytes 8..12 of a page are its flags (1 = branch) and its element count, each a little-endian `u16`.
             assert!(bytes.chunks(PAGE_BYTES).all(|page| page[8..12] != [1, 0, 1, 0]), "{keys} keys");
             let mut file = tempfile::tempfile().unwrap();
             file.write_all(&bytes).unwrap();

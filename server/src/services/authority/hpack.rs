@@ -12,8 +12,8 @@ const FIRST_DYNAMIC: usize = 62;
 /// Rewrites the header blocks of one connection, which must be passed in order.
 #[derive(Default)]
 pub(crate) struct HpackRewriter {
-    /// Which entries of the dynamic table have the name `:authority`; the lowest bit is the newest entry. The table has
-    /// at most 4096 bytes, and an entry takes at least 32.
+    /// Which entries of the dynamic table have the name `:authority`; the lowest bit is the newest entry. 128 bits are
+    /// enough, because the table has at most 4096 bytes, and an entry takes at least 32.
     authorities: u128,
 }
 
@@ -24,9 +24,12 @@ impl HpackRewriter {
         let mut rest = Reader(block);
         while let [first_byte, ..] = *rest.0 {
             let field = rest.0;
+            // The bytes of this field that have been read so far.
             let read = |rest: &Reader<'_>| &field[..field.len() - rest.0.len()];
-            // The first byte selects the field's representation (section 6).
-            let (bits, is_literal, is_indexed) = match first_byte {
+            // The first byte selects the field's representation (section 6). In order: a reference to a table entry, a
+            // literal that is added to the dynamic table, a table size update, and a literal that is not added. `bits`
+            // is the width of the integer in that byte.
+            let (bits, is_literal, is_added_to_table) = match first_byte {
                 0x80.. => (7, false, false),
                 0x40..0x80 => (6, true, true),
                 0x20..0x40 => (5, false, false),
@@ -37,12 +40,13 @@ impl HpackRewriter {
                 repaired.extend_from_slice(read(&rest));
                 continue;
             }
+            // Index 0 means that the name follows as a string.
             let is_authority = match index {
                 0 => rest.string()?.decoded()? == b":authority",
                 1..FIRST_DYNAMIC => index == STATIC_AUTHORITY,
                 _ => self.authorities.checked_shr(u32::try_from(index - FIRST_DYNAMIC).ok()?)? & 1 == 1,
             };
-            if is_indexed {
+            if is_added_to_table {
                 self.authorities = self.authorities << 1 | u128::from(is_authority);
             }
             let name = read(&rest);
@@ -167,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn the_authority_is_found_under_every_encoding_of_its_name() {
+    fn authority_header_is_found_in_every_name_encoding() {
         let huffman = b"\x00\x88\xb8\x3b\x53\x39\xec\x32\x7d\x7f";
         for name in [&b"\x41"[..], b"\x01", b"\x11", b"\x40\x0a:authority", b"\x10\x0a:authority", huffman] {
             let block = |value: &[u8]| [b"\x3f\xe1\x1f\x83", name, value, b"\x86"].concat();
@@ -177,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn the_name_may_come_from_the_dynamic_table() {
+    fn authority_header_is_found_through_dynamic_table() {
         let mut blocks = HpackRewriter::default();
         // Afterwards `te` has the index 62, and `:authority` 63.
         blocks.repair(b"\x41\x01#\x40\x02te\x01#").unwrap();

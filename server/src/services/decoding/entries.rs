@@ -13,8 +13,8 @@ use super::schema::{MessageType, SCHEMA};
 /// The nesting limit for messages with lists. prost's own limit is 100.
 const DEPTH_MAX: usize = 128;
 
-/// Scans one message, which may arrive in chunks. It reads only the keys and lengths of fields, and only in messages
-/// that have lists.
+/// Scans one message, which may arrive in chunks. It reads only the keys (field number and wire type) and lengths of
+/// fields, and only in messages that have lists.
 pub(super) struct EntryCounter {
     entries: usize,
     /// The innermost message that is being read.
@@ -39,6 +39,7 @@ struct OpenMessage {
 #[derive(Clone, Copy)]
 enum Expected {
     Key,
+    /// The value of a varint field, which is ignored.
     Number,
     /// The length of a field. The field's content is scanned if it is a message with lists.
     Length(Option<MessageType>),
@@ -82,7 +83,8 @@ impl EntryCounter {
 
     fn handle(&mut self, varint: u64) -> Result<(), Malformed> {
         match mem::replace(&mut self.expected, Expected::Key) {
-            // The low three bits of a key are the wire type.
+            // The low three bits of a key are the wire type: 0 is a varint, 1 is 64 bits, 2 is length-delimited and 5
+            // is 32 bits.
             Expected::Key => match varint & 7 {
                 0 => self.expected = Expected::Number,
                 1 => self.skip_bytes = self.consume(8)?,
@@ -124,14 +126,14 @@ mod tests {
 
     use super::*;
 
-    fn counted(message: &[u8], chunk_bytes: usize) -> Result<usize, Malformed> {
+    fn count_encoded(message: &[u8], chunk_bytes: usize) -> Result<usize, Malformed> {
         let mut counter = EntryCounter::new(SCHEMA.method("/d_engine.v1.Kv/Txn").input, message.len());
         message.chunks(chunk_bytes).try_for_each(|chunk| counter.read(chunk)).map(|()| counter.entries())
     }
 
-    fn decoded(txn: &v1::TxnRequest) -> usize {
+    fn count_decoded(txn: &v1::TxnRequest) -> usize {
         let operations = txn.then.iter().chain(&txn.otherwise).map(|operation| match &operation.operation {
-            Some(Operation::Txn(nested)) => 1 + decoded(nested),
+            Some(Operation::Txn(nested)) => 1 + count_decoded(nested),
             _ => 1,
         });
         txn.compare.len() + operations.sum::<usize>()
@@ -141,7 +143,7 @@ mod tests {
         let [then, otherwise] = [random.usize(..4), random.usize(..3)].map(|count| {
             let operations = (0..count).map(|_| match random.u32(..3) {
                 0 if depth > 0 => Some(Operation::Txn(random_txn(random, depth - 1))),
-                // A value that looks like a list.
+                // A value whose bytes look like encoded list entries, and must not be counted.
                 1 => Some(Operation::Put(v1::PutRequest { value: b"\x12\0".repeat(70).into(), ..Default::default() })),
                 _ => None,
             });
@@ -152,39 +154,41 @@ mod tests {
     }
 
     #[test]
-    fn no_fewer_entries_are_counted_than_prost_decodes_even_of_a_corrupt_message() {
+    fn entries_are_never_undercounted_even_in_corrupt_message() {
         let mut random = fastrand::Rng::with_seed(crate::seed::seed());
         for _ in 0..2000 {
             let txn = random_txn(&mut random, 3);
             let mut message = txn.encode_to_vec();
-            assert_eq!(counted(&message, random.usize(1..50)), Ok(decoded(&txn)), "{txn:?}");
+            assert_eq!(count_encoded(&message, random.usize(1..50)), Ok(count_decoded(&txn)), "{txn:?}");
 
             let at = random.usize(..message.len());
             message[at] = random.u8(..);
             // `merge` keeps the fields that it decoded before an error.
             let mut partial = v1::TxnRequest::default();
             let _ = partial.merge(&message[..]);
-            let entries = counted(&message, random.usize(1..50));
-            assert!(entries.is_err() || entries.is_ok_and(|entries| entries >= decoded(&partial)), "{message:?}");
+            let entries = count_encoded(&message, random.usize(1..50));
+            assert!(entries.is_err() || entries.is_ok_and(|entries| entries >= count_decoded(&partial)), "{message:?}");
         }
     }
 
     #[test]
-    fn unknown_fields_hide_no_entries() {
+    fn unknown_fields_do_not_affect_entry_count() {
+        // `entry` is an empty operation. The unknown fields are, in order: a varint, 64 bits, bytes that look like an
+        // entry, a group, and 32 bits.
         let entry: &[u8] = &[0x12, 0];
         let group: &[u8] = &[0x2b, 0x30, 1, 0x2c];
         for unknown in [&[0x28, 0x80, 1][..], &[0x29; 9], &[0x2a, 2, 0x12, 0], group, &[0x2d; 5]] {
             let message = [entry, unknown, entry].concat();
-            assert_eq!(v1::TxnRequest::decode(&message[..]).map(|txn| decoded(&txn)), Ok(2), "{unknown:?}");
-            assert_eq!(counted(&message, 1), Ok(2), "{unknown:?}");
+            assert_eq!(v1::TxnRequest::decode(&message[..]).map(|txn| count_decoded(&txn)), Ok(2), "{unknown:?}");
+            assert_eq!(count_encoded(&message, 1), Ok(2), "{unknown:?}");
         }
     }
 
     #[test]
-    fn a_field_that_reaches_beyond_its_message_is_malformed() {
-        // An operation of two bytes, whose nested transaction claims the four that follow.
-        assert_eq!(counted(&[0x12, 2, 0x32, 4, 0x12, 0, 0x12, 0], 8), Err(Malformed));
-        // An operation that ends between the key and the length of its transaction.
-        assert_eq!(counted(&[0x12, 1, 0x32, 4, 0x12, 0, 0x12, 0], 8), Err(Malformed));
+    fn field_overrunning_its_message_is_malformed() {
+        // An operation of two bytes, whose nested transaction declares a length of four bytes.
+        assert_eq!(count_encoded(&[0x12, 2, 0x32, 4, 0x12, 0, 0x12, 0], 8), Err(Malformed));
+        // An operation that ends between the field key and the length of its nested transaction.
+        assert_eq!(count_encoded(&[0x12, 1, 0x32, 4, 0x12, 0, 0x12, 0], 8), Err(Malformed));
     }
 }

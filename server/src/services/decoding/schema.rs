@@ -16,8 +16,9 @@ pub(super) static SCHEMA: LazyLock<Schema> = LazyLock::new(Schema::new);
 pub(super) struct Schema {
     /// Indexed by request path.
     methods: HashMap<String, Method>,
+    /// Returned for a path that names no known method.
     unknown: Method,
-    /// The type of a pipeline's `Operation`.
+    /// The type of an `Operation`, many of which are multiplexed on one `Pipeline` stream and measured separately.
     pub(super) operation: Option<MessageType>,
     /// For each [`MessageType`], its full name and the fields that are or contain lists.
     message_types: Vec<(String, Vec<Field>)>,
@@ -108,8 +109,9 @@ fn is_list(field: &FieldDescriptor) -> bool {
     field.is_map() || field.is_list() && matches!(field.kind(), Kind::Message(_) | Kind::Bytes | Kind::String)
 }
 
-/// A request may contain a message of its own type only through a list. Otherwise the entry count would not bound its
-/// nested messages, and this recursion would not end.
+/// Whether a message has a list, directly or in a nested message. This relies on a rule for the protobuf definitions: a
+/// message may contain its own type only through a list. Otherwise the entry count would not bound its nested messages,
+/// and this recursion would not end.
 fn has_lists(message: &MessageDescriptor) -> bool {
     message.fields().any(|field| is_list(&field) || field.kind().as_message().is_some_and(has_lists))
 }
@@ -120,7 +122,7 @@ mod tests {
     use crate::services::methods::{ETCD_METHODS, METHODS};
 
     #[test]
-    fn every_service_is_known_and_only_requests_with_lists_are_examined() {
+    fn schema_covers_all_methods_and_scans_only_requests_with_repeated_fields() {
         for name in METHODS.iter() {
             assert_eq!(SCHEMA.method(&format!("{PATH_PREFIX}{name}")).name, *name);
         }

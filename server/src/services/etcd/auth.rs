@@ -1,5 +1,9 @@
 //! `etcdserverpb.Auth`: user and role management, and authentication. The state machine validates each change of a user
 //! or role, and supplies most of the error texts.
+//!
+//! The engine calls users, roles and permissions *access*. `Access/Change` and `Access/Show` are the method names under
+//! which the audit log records these requests. `request_context` returns an engine that acts with the caller's
+//! permissions.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
@@ -30,7 +34,8 @@ impl EtcdService {
         Ok(to_etcd_header(changed.map_err(to_auth_status)?.header))
     }
 
-    /// Reads the users and roles that the caller may see.
+    /// Reads the users and roles that the caller may see. With `needs_admin`, any caller but an administrator is
+    /// denied.
     async fn read_users_and_roles<T>(
         &self,
         request: &Request<T>,
@@ -57,7 +62,8 @@ impl EtcdService {
     }
 }
 
-/// Converts an error into etcd's status. [`AccessError`] has the same texts as etcd.
+/// Converts an error into etcd's status. A change that this node (`Refused`) or the state machine (`Rejected`) has
+/// found invalid keeps its text, because [`AccessError`] has the same texts as etcd.
 fn to_auth_status(error: EngineError) -> Status {
     match &error {
         EngineError::Refused(_) | EngineError::Rejected { outcome: v1::Outcome::NotApplied, .. } => {
@@ -234,6 +240,7 @@ impl Auth for EtcdService {
         let name = &request.get_ref().role;
         let role = auth_state.roles.into_iter().find(|role| role.name == *name);
         let role = role.ok_or_else(|| self.not_found(&request, AccessError::RoleNotFound))?;
+        // The role `root` may read and write all keys.
         let perm = if name == ROOT {
             let (perm_type, range_end) = (Type::Readwrite.into(), Bytes::from_static(b"\0"));
             vec![etcd::Permission { perm_type, key: Bytes::new(), range_end }]

@@ -1,10 +1,13 @@
 //! Membership changes and leadership transfer for etcd's clients: `etcdserverpb.Cluster` and `Maintenance/MoveLeader`.
-//! An engine method whose name ends in `_anywhere` works on any member, because a follower forwards it to the leader.
+//! An engine method whose name ends in `_via_leader` works on any member, because a follower forwards it to the leader.
 //!
 //! In etcd, a member is added first and started afterwards, and counts towards the quorum at once. In d-engine, the new
-//! member is a learner until it has started and caught up, so a mistyped URL cannot cost the quorum. The member list
-//! nevertheless shows the role that the client requested. Apart from that, the members and their roles are those of
-//! d-engine's own API.
+//! member is a learner until it has started and caught up, so a mistyped URL cannot cost the quorum. Such a learner is
+//! *promotable*: the leader makes it a voter without a further request. The member list nevertheless shows the role
+//! that the client requested. Apart from that, the members and their roles are those of d-engine's own API.
+//!
+//! A member that is configured as in etcd, with `cluster.name`, has an `EtcdMemberInfo`: its name and client URLs,
+//! which the membership stores in the free-form field `application_address`.
 
 use d_engine_common::quorum::Quorum;
 use d_engine_proto::etcd::cluster_server::Cluster;
@@ -49,6 +52,8 @@ impl Cluster for EtcdService {
         self.check_startup_delay(&old_members)?;
         self.check_quorum_after_add(&old_members).await?;
         let (id, promotable) = (fastrand::u32(RANDOM_ID_RANGE), !request.get_ref().is_learner);
+        // A placement records a peer address in the membership. With `is_new`, it adds a member that has not started
+        // yet.
         let placement = v1::MemberPlacement { id, peer_address: peer_address.clone(), is_new: true, promotable };
         if let Err(error) = engine.audit_result(AUDIT_METHOD, engine.place_member_via_leader(placement, deadline).await)
         {
@@ -84,6 +89,7 @@ impl Cluster for EtcdService {
         // further log entries.
         let mut members = self.members(&request, &old_members);
         members.retain(|member| member.id != u64::from(id));
+        // Any other node waits until it has applied the removal, so that its next member list shows it.
         if engine.consensus().node_id() != NodeId(id) {
             let _ = engine.catch_up(deadline).await;
         }
@@ -112,6 +118,7 @@ impl Cluster for EtcdService {
                      in cluster.initial_cluster",
                 ));
             }
+            // Without `is_new`, a placement changes the address of an existing member.
             let placement = v1::MemberPlacement { id, peer_address: peer_address.clone(), ..Default::default() };
             engine
                 .audit_result(AUDIT_METHOD, engine.place_member_via_leader(placement, deadline).await)
@@ -160,7 +167,7 @@ impl Cluster for EtcdService {
         }
         let promoted = engine.change_member_via_leader(Change::Promote(v1::PromoteMember { id }), deadline).await;
         promoted.map_err(|error| {
-            if is_forbidden_by_members(&error) { etcd_status(LEARNER_NOT_READY) } else { to_status(error) }
+            if is_forbidden_by_cluster_state(&error) { etcd_status(LEARNER_NOT_READY) } else { to_status(error) }
         })?;
         let members = self.members_after_change(&request, deadline).await?;
         Ok(Response::new(etcd::MemberPromoteResponse { header: self.current_header(), members }))
@@ -189,6 +196,8 @@ impl EtcdService {
         let transferred = engine.transfer_leadership(v1::TransferLeadershipRequest { to }, deadline).await;
         match engine.audit_result(TRANSFER_AUDIT_METHOD, transferred) {
             Ok(response) => Ok(etcd::MoveLeaderResponse { header: to_etcd_header(response.header) }),
+            // `MembersForbid` means that the cluster's state did not allow the transfer. If the term has risen, an
+            // election has taken place meanwhile.
             Err(EngineError::MembersForbid { .. }) if engine.consensus().term() > term => {
                 Err(etcd_status((Code::Unavailable, "leader changed")))
             }
@@ -219,7 +228,8 @@ impl EtcdService {
     }
 
     /// etcd's strict reconfiguration check: the reachable voters must still be a quorum after adding a voter that is
-    /// down. A single voter is exempt, because its cluster could never grow.
+    /// down. A single voter is exempt, because its cluster could never grow. `etcd.member_change_delay_ms = 0` disables
+    /// the check.
     async fn check_quorum_after_add(&self, membership: &ReportedMembers) -> Result<(), Status> {
         let voters = count_voters(membership);
         let is_exempt = voters == 1 || self.settings.limits.member_change_delay.is_zero();
@@ -250,6 +260,7 @@ impl EtcdService {
         Ok(self.members(request, &membership))
     }
 
+    /// Converts the membership into etcd's member list.
     fn members<T>(&self, request: &Request<T>, membership: &ReportedMembers) -> Vec<etcd::Member> {
         // The client URLs get the scheme with which the client has connected to this node.
         let uses_tls = request.extensions().get::<ConnectionInfo>().is_some_and(|caller| caller.uses_tls);
@@ -266,7 +277,8 @@ impl EtcdService {
                 Some(EtcdMemberInfo { name, client_urls, .. }) if !client_urls.is_empty() => {
                     (name.to_owned(), client_urls.into_iter().map(str::to_owned).collect())
                 }
-                // The member was restored, and has not reported a client address yet.
+                // In etcd mode (`mode` is set by `d-engine etcd`), equal addresses mean that the member was restored,
+                // and has not reported a client address yet.
                 Some(EtcdMemberInfo { name, .. })
                     if self.settings.limits.mode.is_some() && member.client_address == member.peer_address =>
                 {
@@ -280,6 +292,7 @@ impl EtcdService {
                 name,
                 peer_ur_ls: url(self.settings.peer_port_has_tls.unwrap_or(uses_tls), &member.peer_address),
                 client_ur_ls,
+                // A promotable learner is shown as a voter if it is managed as in etcd, where it would be one already.
                 is_learner: !(*is_voter || member.promotable && is_managed_as_in_etcd),
             }
         };
@@ -302,16 +315,16 @@ fn check_peer_address_unused(membership: &ReportedMembers, peer_address: &str) -
     if is_used { Err(etcd_status(URL_EXISTS)) } else { Ok(()) }
 }
 
-/// The status of a failed membership change. The client's earlier attempt may have completed while this attempt waited
-/// for it. So `check` runs on the current membership, and returns etcd's error for a change that is already made, which
-/// clients such as kubeadm recognize.
+/// The status of a failed membership change. The request may be a client's retry, which the leader has rejected because
+/// the client's first request made the same change in the meantime. So `check` runs again on the current membership,
+/// and returns etcd's error for a change that is already made, which clients such as kubeadm recognize.
 async fn failed_change_status(
     engine: &Engine,
     error: EngineError,
     deadline: Deadline,
     check: impl FnOnce(&ReportedMembers) -> Result<(), Status>,
 ) -> Status {
-    if is_forbidden_by_members(&error)
+    if is_forbidden_by_cluster_state(&error)
         && let Ok(membership) = engine.linearizable_members(deadline).await
         && let Err(status) = check(&membership)
     {
@@ -327,17 +340,19 @@ fn peer_url(urls: &[String]) -> Result<MemberUrl, Status> {
     lowest_url.filter(|url| !url.address.ends_with(":0")).ok_or_else(|| etcd_status(BAD_URLS))
 }
 
-/// Whether this node or the leader has rejected a change because of the members' state.
-fn is_forbidden_by_members(error: &EngineError) -> bool {
+/// Whether a change was rejected because the state of the cluster does not allow it: by this node (`MembersForbid`), or
+/// by the leader to which this node forwarded it (`Rejected`).
+fn is_forbidden_by_cluster_state(error: &EngineError) -> bool {
     matches!(
         error,
         EngineError::MembersForbid { .. } | EngineError::Rejected { code: ErrorCode::FailedPrecondition, .. }
     )
 }
 
-/// Preserves the leader's reason, which [`to_status`] would report as "key not found".
+/// Converts the error of a membership change, and preserves the leader's reason. [`to_status`] would report any
+/// rejection with `FailedPrecondition` as "key not found".
 fn change_status(error: EngineError) -> Status {
-    match is_forbidden_by_members(&error) {
+    match is_forbidden_by_cluster_state(&error) {
         true => Status::failed_precondition(format!("etcdserver: {error}")),
         false => to_status(error),
     }

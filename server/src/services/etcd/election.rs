@@ -1,5 +1,6 @@
-//! `v3electionpb.Election`: leader election for etcd's clients, on top of the wait queue in `queue`. The candidate with
-//! the oldest key is the leader. `Engine::plan` executes a transaction.
+//! `v3electionpb.Election`: leader election among etcd's clients. Each candidate writes a key under the election's
+//! name, attached to its lease. These keys form a queue, and the candidate with the lowest create revision is the
+//! leader. "Leader" means that client here, unless a comment says "Raft leader". `Engine::plan` executes a transaction.
 
 use std::pin::Pin;
 
@@ -41,6 +42,7 @@ impl Election for EtcdService {
             lease: entry.lease.get().cast_signed(),
         };
         let header = context.wait_until_oldest_in_queue(&name, &entry).await?;
+        // If the request had failed or been cancelled, dropping `entry` would have deleted the candidate's key.
         entry.cancel_delete_on_drop();
         Ok(Response::new(CampaignResponse { header: to_etcd_header(header), leader: Some(leader) }))
     }
@@ -62,7 +64,8 @@ impl Election for EtcdService {
 
     async fn observe(&self, request: Request<LeaderRequest>) -> Result<Response<Self::ObserveStream>, Status> {
         let RequestContext { engine, .. } = self.request_context(&request).await?;
-        // The stream ends when this member is partitioned from the leader or lags too far behind it.
+        // If the client has set `hasleader`, the stream ends when this member is partitioned from the Raft leader or
+        // lags too far behind it.
         let leader_lost = self.error_if_required_leader_lost(
             &request,
             self.authenticator.engine_without_permission_checks().until_too_stale_for_watches(),
@@ -95,6 +98,7 @@ impl Election for EtcdService {
 }
 
 impl RequestContext {
+    /// Sets the value of the leader's key, provided that the key is still the one that won the election.
     async fn proclaim_as(&self, leader: &LeaderKey, value: Bytes) -> Result<Option<etcd::ResponseHeader>, Status> {
         let (key, lease) = (leader.key.clone(), leader.lease.cast_unsigned());
         let put = Step::Put(v1::PlanPut { key, value, lease, ..v1::PlanPut::default() });
@@ -113,8 +117,8 @@ type ResponseSender = mpsc::Sender<Result<LeaderResponse, Status>>;
 /// Sends the leader's key, and every change of its value, until the client disconnects.
 async fn observe(engine: &Engine, name: &[u8], responses: &ResponseSender) -> Result<(), EngineError> {
     loop {
-        // The caller's permissions are not checked here, because this member's copy of them may be stale. The
-        // linearizable read checks them once this member has caught up.
+        // `denied` resolves only after a later permission change. The current permissions are not checked here, because
+        // this member's copy of them may be stale. The linearizable read checks them once this member has caught up.
         let denied = permission_lost(engine, name);
         let (header, mut found) =
             read_linearizable(engine, select_oldest_key(name), single_operation_deadline()).await?;

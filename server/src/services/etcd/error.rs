@@ -15,6 +15,7 @@ pub(crate) fn to_status(error: EngineError) -> Status {
         EngineError::Refused(KvError::Denied(denied)) => return denied_status(denied),
         _ if error.is_disk_full() => return etcd_status(NO_SPACE),
         EngineError::LoginFailed => return etcd_status(LOGIN_FAILED),
+        // A client tried to authenticate while authentication is disabled.
         EngineError::UsersOff => return etcd_status(AUTH_NOT_ENABLED),
         _ => {}
     }
@@ -22,12 +23,15 @@ pub(crate) fn to_status(error: EngineError) -> Status {
     let (code, text) = match (ErrorCode::from_number(detail.code), detail.outcome()) {
         (_, Outcome::Unknown | Outcome::Applied) => TIMED_OUT,
         (Some(ErrorCode::NotLeader | ErrorCode::Unavailable | ErrorCode::LeadershipLost), _) => NO_LEADER,
+        // `Behind`: this node did not reach the requested revision before the deadline.
         (Some(ErrorCode::DeadlineExceeded | ErrorCode::Behind), _) => TIMED_OUT,
         (Some(ErrorCode::Compacted), _) => COMPACTED,
         (Some(ErrorCode::FutureRevision), _) => FUTURE_REVISION,
         (Some(ErrorCode::LeaseNotFound), _) => LEASE_NOT_FOUND,
         (Some(ErrorCode::LeaseExists), _) => (Code::FailedPrecondition, "lease already exists"),
+        // The state machine rejected the command: a put with `ignore_value` or `ignore_lease` needs an existing key.
         (Some(ErrorCode::FailedPrecondition), _) if matches!(error, EngineError::Rejected { .. }) => KEY_NOT_FOUND,
+        // Permission was denied by the certificate permissions in `tls.access_file`, or by the leader.
         (Some(ErrorCode::FailedPrecondition), _) if matches!(error, EngineError::Forbidden { .. }) => FORBIDDEN,
         (Some(ErrorCode::ResourceExhausted), _) if matches!(error, EngineError::TooLarge { .. }) => TOO_LARGE,
         (Some(ErrorCode::ResourceExhausted), _) if error.is_quota_exceeded() => NO_SPACE,
@@ -45,6 +49,8 @@ pub(crate) fn too_many_entries_error(method: &str) -> Status {
     etcd_status(if method == "etcdserverpb.KV/Txn" { TOO_MANY_OPERATIONS } else { TOO_LARGE })
 }
 
+/// The status for a denied request: it has no credentials (`Nobody`), an invalid token (`Token`), or a certificate that
+/// names no user (`UnknownUser`), or its user lacks a permission (`Right`).
 fn denied_status(denied: &Denied) -> Status {
     etcd_status(match denied {
         Denied::Nobody => (Code::InvalidArgument, "user name is empty"),

@@ -2,7 +2,8 @@
 //!
 //! A transaction runs as a `Plan`, whose `Step`s are its operations. `Engine::forget` compacts the history. An engine
 //! method whose name ends in `_anywhere` works on any member, because a follower forwards it to the leader. Large
-//! responses are charged to the node's memory budget for responses.
+//! responses are charged to the node's memory budget for responses (`response_pools`): each holds a `MemoryPermit`
+//! until it is sent. The gateway is the front end that serves the same methods as JSON over HTTP.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -45,6 +46,7 @@ impl Kv for EtcdService {
         }
         let bounds =
             [range.min_mod_revision, range.max_mod_revision, range.min_create_revision, range.max_create_revision];
+        // A bound of 0 means no filter.
         if bounds != [0; 4] {
             return Err(Status::unimplemented("RangeStream does not support revision filters"));
         }
@@ -56,7 +58,9 @@ impl Kv for EtcdService {
         rules::check_put(request.get_ref()).map_err(etcd_status)?;
         let RequestContext { engine, deadline } = self.request_context(&request).await?;
         let (copies, put) = (response_copies(&request), request.into_inner());
-        // The response to the engine's native put cannot hold a previous value above the default size limit.
+        // A put runs as a transaction if it needs an option that the engine's native put lacks, or if its previous
+        // value may not fit in the native put's response. That can happen only if the configured request size limit is
+        // above the default, `REQUEST_BYTES_MAX`.
         let may_exceed_put_limit = put.prev_kv && self.settings.limits.request_bytes_max > REQUEST_BYTES_MAX;
         if put.ignore_value || put.ignore_lease || may_exceed_put_limit {
             let (header, outcome) =
@@ -102,6 +106,8 @@ impl Kv for EtcdService {
             let (header, reply) = engine.plan(plan, deadline).await.map_err(to_status)?;
             return Ok(write_response(&engine, translate::txn_response(to_etcd_header(header), reply), copies));
         }
+        // A read-only transaction needs no log entry. `allowance` is the most memory that the read may use. If that is
+        // too little, `read_any_size` runs the read again with more.
         let plan = Arc::new(plan);
         let read = |allowance| engine.read_shared_plan(Arc::clone(&plan), linearizable, deadline, allowance);
         let cost = |(_, reply): &(_, v1::PlanReply)| memory_cost(reply, copies);
@@ -122,7 +128,8 @@ impl Kv for EtcdService {
 }
 
 /// Rewords the size error of a delete, which runs as a transaction although the client sent none. The text cannot be
-/// changed in the state machine, because client sessions cache the responses for deduplication.
+/// changed in the state machine: client sessions cache responses to deduplicate retries, so the text is part of the
+/// replicated state, which must be the same on members of different versions.
 fn delete_status(error: EngineError) -> Status {
     if error.to_string() != KvError::PlanTooLarge.to_string() {
         return to_status(error);
@@ -147,6 +154,7 @@ fn with_permit<T>(message: T, permit: Option<MemoryPermit>) -> Response<T> {
     response
 }
 
+/// The memory that `copies` copies of a response take; `None` if the response is too small to be charged.
 fn memory_cost(message: &impl Message, copies: usize) -> Option<ResponseMemory> {
     ResponseMemory::of(message.encoded_len()).map(|cost| ResponseMemory { own_bytes: copies * cost.own_bytes, ..cost })
 }

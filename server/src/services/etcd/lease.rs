@@ -18,7 +18,8 @@ use crate::limits::WATCH_WITHOUT_LEADER_MAX;
 
 /// The shortest TTL that etcd grants.
 const TTL_SECONDS_MIN: i64 = 2;
-/// etcd rejects longer TTLs. Here a TTL is capped at one year, and the response has the granted TTL.
+/// The longest TTL that a client may request, as in etcd. The granted TTL is capped at one year (`LEASE_TTL_MS_MAX`),
+/// and the response reports the granted TTL.
 const TTL_SECONDS_MAX: i64 = 9_000_000_000;
 
 #[tonic::async_trait]
@@ -52,6 +53,7 @@ impl Lease for EtcdService {
     ) -> Result<Response<etcd::LeaseRevokeResponse>, Status> {
         let RequestContext { engine, deadline } = self.request_context(&request).await?;
         let lease = request.get_ref().id.cast_unsigned();
+        // ID 0 means "no lease".
         if lease == 0 {
             return Err(etcd_status(LEASE_NOT_FOUND));
         }
@@ -64,6 +66,8 @@ impl Lease for EtcdService {
         &self,
         request: Request<Streaming<etcd::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
+        // A client can ask, with etcd's `hasleader` metadata, that its stream fail when this node has no leader. For
+        // any other client, this future never resolves.
         let leader_lost = self.error_if_required_leader_lost(
             &request,
             until_leaderless(self.authenticator.engine_without_permission_checks().clone()),
@@ -95,6 +99,8 @@ impl Lease for EtcdService {
         let RequestContext { engine, deadline } = self.request_context(&request).await?;
         let etcd::LeaseTimeToLiveRequest { id, keys } = request.into_inner();
         let lookup = v1::LeaseTimeToLiveRequest { lease: id.cast_unsigned(), keys, read: None };
+        // `audit_result` writes the result to the audit log, and passes it on. As in etcd, an unknown lease is not an
+        // error, but has the TTL -1. Lease 0, which the engine rejects as invalid, counts as unknown.
         let response =
             match engine.audit_result("Lease/TimeToLive", engine.time_to_live_anywhere(lookup, deadline).await) {
                 Ok(found) => etcd::LeaseTimeToLiveResponse {
@@ -149,8 +155,8 @@ fn has_code(error: &EngineError, code: ErrorCode) -> bool {
     error.detail().code == code.number()
 }
 
-/// Resolves once this node has known no leader for [`WATCH_WITHOUT_LEADER_MAX`]. A node that only lags still renews
-/// leases.
+/// Resolves once this node has known no leader for [`WATCH_WITHOUT_LEADER_MAX`], the same timeout as for watches.
+/// Unlike a watch, a keep-alive stream survives on a node that only lags behind, because that node still renews leases.
 async fn until_leaderless(engine: Engine) {
     let mut leader = engine.consensus().leader_changes();
     // The channel closes when the node stops. This future then never resolves, because the stream reports the stop

@@ -66,8 +66,9 @@ const STORAGE_VERSION: &str = "3.7.0";
 /// The configuration of etcd's API.
 #[derive(Clone)]
 pub(super) struct Settings {
+    /// The etcd section of the node's configuration: its limits, and also its other options.
     limits: EtcdConfig,
-    /// `None`: peers share the client port.
+    /// Whether the separate port for peers uses TLS; `None` if peers share the client port.
     peer_port_has_tls: Option<bool>,
 }
 
@@ -77,8 +78,8 @@ impl Settings {
         Self { limits: config.etcd.clone(), peer_port_has_tls }
     }
 
-    /// The largest message from a client. As in etcd, the margin lets a slightly oversized request reach the check
-    /// whose error clients recognize.
+    /// The largest gRPC message from a client. As in etcd, it is 512 KiB above the request size limit, so that a
+    /// slightly oversized request gets etcd's "request is too large" error, which clients recognize, and not gRPC's.
     pub(super) fn message_bytes_max(&self) -> usize {
         self.limits.request_bytes_max.max(REQUEST_BYTES_MAX) + (512 << 10)
     }
@@ -123,6 +124,7 @@ pub(super) fn add_routes(
 }
 
 fn add_services(routes: Routes, etcd: Arc<EtcdService>) -> Routes {
+    // `Range` and `Watch` have their own routes, because their responses may be too large to be encoded at once.
     let (range, bytes_max) = (range::route(etcd.clone()), etcd.settings.message_bytes_max());
     let watch = watch::route(etcd.clone());
     let routes = routes
@@ -148,9 +150,9 @@ impl EtcdService {
         Ok(RequestContext { engine, deadline })
     }
 
-    /// If the client requires a leader (`hasleader`), the returned future resolves after `lost`, with the error that
-    /// ends the client's stream. For any other client it never resolves: as in etcd, that client's stream stays open
-    /// without messages.
+    /// If the client requires a leader (etcd's `hasleader` metadata), the returned future waits for `lost`, which
+    /// signals that this node has lost the leader, and resolves with the error that ends the client's stream. For any
+    /// other client it never resolves: as in etcd, that client's stream stays open without messages.
     fn error_if_required_leader_lost<T>(
         &self,
         request: &Request<T>,

@@ -20,7 +20,7 @@ pub(crate) fn health_response(
         ("data_corruption", fatal_error),
         ("linearizable_read", fatal_error.or(not_ready_reason)),
     ];
-    // Unlike in etcd, a learner serves all requests, so `/readyz` does not include this check.
+    // Unlike in etcd, a learner serves all requests, so it is ready. Only `/readyz/non_learner` runs this check.
     let learner_check = [("non_learner", is_learner.then_some("this member is a learner"))];
     let checks = match uri.path() {
         _ if is_liveness_probe(uri) => &checks[..1],

@@ -2,7 +2,8 @@
 //! The client whose key has the lowest create revision holds the lock. etcd's client libraries use the same keys, so a
 //! lock taken through such a library and a lock taken through this service are mutually exclusive.
 //!
-//! In the engine's types, a `Plan` is a transaction, a `Step` one of its operations, and a `Selection` a range read.
+//! In the engine's types, a `Plan` is a transaction, a `Step` one of its operations, and a `Selection` a range read. An
+//! engine method whose name ends in `_anywhere` works on any member, because a follower forwards it to the leader.
 
 use bytes::Bytes;
 use d_engine_proto::v1::compare::Relation;
@@ -32,12 +33,14 @@ pub(super) struct QueueEntry {
     pub(super) lease: LeaseId,
     /// The revision at which this request wrote the key. A later request with the same lease writes the key again.
     mod_revision: u64,
+    /// Whether the key stays in the queue when this entry is dropped.
     is_kept: bool,
 }
 
 impl Drop for QueueEntry {
     fn drop(&mut self) {
         if let (false, Ok(runtime)) = (self.is_kept, tokio::runtime::Handle::try_current()) {
+            // The comparison leaves the key alone if a later request has rewritten it.
             let delete_own_key =
                 if_matches(&self.key, Target::ModRevision(self.mod_revision.cast_signed()), delete_key_step(&self.key));
             // An earlier request with the same lease may have acquired the lock, and must keep it. So a key that this
@@ -60,6 +63,8 @@ impl QueueEntry {
         let key = Bytes::from([&prefix(&name)[..], format!("{lease:x}").as_bytes()].concat());
         let put = Step::Put(v1::PlanPut { key: key.clone(), value, lease, ..v1::PlanPut::default() });
         let step = |step| v1::PlanStep { step: Some(step) };
+        // Both branches write the key. If the key already exists, the transaction first reads it, to learn its create
+        // revision, which is its position in the queue.
         let mut plan = if_create_revision_equals(&key, 0, put.clone());
         plan.otherwise.push(step(put));
         let (header, reply) = engine.plan(plan, single_operation_deadline()).await?;
@@ -81,6 +86,7 @@ impl QueueEntry {
         let plan = v1::Plan { then: vec![v1::PlanStep { step: Some(delete_whole_queue) }], ..v1::Plan::default() };
         // The transaction is only authorized, and never executed.
         engine.authorize_plan(&plan, single_operation_deadline()).await?;
+        // With the lease ID 0, the store assigns an ID.
         let grant = v1::LeaseGrantRequest { ttl_ms: LEASE_TTL_MS, lease: 0, session: None };
         let lease = engine.grant_lease_anywhere(grant, single_operation_deadline()).await?.lease;
         let entry = Self::create(engine.clone(), name, lease, value).await;
@@ -167,6 +173,8 @@ fn if_matches(key: &Bytes, target: Target, step: Step) -> v1::Plan {
 
 /// Wraps `plan`, so that it executes only if the queue for `name` has a key that was created before `revision`.
 fn if_older_key_exists(name: &[u8], revision: u64, plan: v1::Plan) -> v1::Plan {
+    // A comparison over a range must hold for every key in it. This one says that all keys were created at `revision`
+    // or later, so it fails, and `otherwise` runs, if an older key exists.
     let target = Some(Target::CreateRevision(revision.cast_signed() - 1));
     let check = v1::PlanCheck { range: Some(queue_key_range(name)), relation: Relation::Greater.into(), target };
     let otherwise = vec![v1::PlanStep { step: Some(Step::Plan(plan)) }];
@@ -174,7 +182,8 @@ fn if_older_key_exists(name: &[u8], revision: u64, plan: v1::Plan) -> v1::Plan {
 }
 
 impl RequestContext {
-    /// Adds the lease's key to the queue for `name`. A key that is already queued keeps its position.
+    /// Adds the lease's key to the queue for `name`. A key that is already queued keeps its position. If `lease` is 0,
+    /// a new lease is granted.
     pub(super) async fn add_key_to_queue(&self, name: &Bytes, lease: i64, value: Bytes) -> Result<QueueEntry, Status> {
         let lease = match lease {
             0 => None,
@@ -230,6 +239,7 @@ impl RequestContext {
         };
         loop {
             match watch.next().await {
+                // A bookmark only reports the watch's progress. Puts are filtered out, so any event is the deletion.
                 Some(Ok(Update::Bookmark(_))) => {}
                 Some(Err(error)) if error.code() != ErrorCode::Compacted => return Err(to_status(error.into())),
                 _ => return Ok(()),

@@ -25,8 +25,8 @@ use crate::services::pipeline::grpc_response;
 use crate::services::server::MemoryCharge;
 use result::RangeResult;
 
-/// The request extension that marks a gateway request. A large range is returned in this slot instead of being encoded
-/// as protobuf.
+/// The request extension that marks a request from the gateway, which serves etcd's API as JSON over HTTP. A large
+/// range is returned in this slot instead of being encoded as protobuf, so that the gateway can stream it as JSON.
 #[derive(Clone, Default)]
 pub(super) struct GatewayRequest(pub(super) Arc<Mutex<Option<RangeResult>>>);
 
@@ -53,7 +53,8 @@ async fn read(
     let (result, permit) = etcd.read_range(request).await?;
     let mut response = match gateway {
         _ if result.is_small() => {
-            // Encoded at once, because even a few short keys may keep large values in memory.
+            // A small response is encoded at once. Until then, the result references the stored versions, so even a few
+            // short keys that are read without their values may keep large values in memory.
             let message = result.into_protobuf()?.next().await;
             grpc_response(ChunkedBody::new(stream::iter(message)))
         }
@@ -68,7 +69,8 @@ async fn read(
 }
 
 impl EtcdService {
-    /// Reads a range. A large range may have to wait for a memory permit.
+    /// Reads a range. A large range also returns a permit from the node's memory budget for responses, for which it may
+    /// have to wait. The permit must be held until the response is sent.
     pub(super) async fn read_range(
         &self,
         request: Request<etcd::RangeRequest>,
@@ -93,6 +95,7 @@ impl EtcdService {
         };
         let (result, permit) =
             engine.response_pools().read_any_size(deadline, read, RangeResult::memory_cost).await.map_err(to_status)?;
+        // A read at a past revision may leave some values on disk. These deferred values are read during encoding.
         let revision = Revision(request.revision.cast_unsigned());
         let result = result
             .with_deferred_value_reader(move |version| engine.read_deferred(revision, version).map_err(to_status));

@@ -56,8 +56,9 @@ fn check_key(key: &Bytes) -> Result<(), EtcdError> {
     if key.is_empty() { Err(KEY_NOT_PROVIDED) } else { Ok(()) }
 }
 
-/// Checks the sizes and operations of a transaction. A nested transaction's limit is `max` minus the longest list of
-/// the outer one.
+/// Checks the sizes and operations of a transaction. `max` bounds each of its lists. A nested transaction's limit is
+/// `max` minus the longest list of the outer one. `total` is the number of list entries that the whole request may
+/// still have, and is reduced by the entries of this transaction.
 fn check_operations(txn: &etcd::TxnRequest, depth: u64, max: usize, total: &mut usize) -> Result<(), EtcdError> {
     if depth > TXN_DEPTH_MAX {
         return Err(NESTED_TOO_DEEP);
@@ -72,6 +73,7 @@ fn check_operations(txn: &etcd::TxnRequest, depth: u64, max: usize, total: &mut 
         Some(Op::RequestPut(put)) => check_put(put),
         Some(Op::RequestDeleteRange(delete)) => check_delete(delete),
         Some(Op::RequestTxn(nested)) => check_operations(nested, depth + 1, left, total),
+        // etcd returns this error for an empty operation.
         None => Err(KEY_NOT_FOUND),
     })
 }
@@ -124,6 +126,7 @@ impl<'a> Writes<'a> {
 }
 
 impl Deletions {
+    /// Adds a range, and merges it with every range that it overlaps or touches. Ignores an empty range.
     fn add(&mut self, mut start: Bytes, mut end: Bytes) {
         if !end.is_empty() && end <= start {
             return;
@@ -177,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn no_key_is_written_twice_by_what_may_be_applied_together() {
+    fn txn_rejects_duplicate_keys_in_one_branch() {
         assert_eq!(checked(vec![put("a"), put("b"), delete("c", "")]), Ok(()));
         assert_eq!(checked(vec![put("a"), put("a")]), Err(DUPLICATE_KEY));
         assert_eq!(checked(vec![put("b"), delete("a", "c")]), Err(DUPLICATE_KEY));
@@ -194,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn nested_operations_share_what_the_outer_ones_leave() {
+    fn nested_txns_count_toward_operation_limit() {
         let deletions = |count| (0..count).map(|_| delete("a", "")).collect::<Vec<_>>();
         assert_eq!(checked(deletions(1024)), Ok(()));
         assert_eq!(checked(deletions(1025)), Err(TOO_MANY_OPERATIONS));

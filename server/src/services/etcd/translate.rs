@@ -12,7 +12,9 @@ use d_engine_proto::v1::plan_check::Target;
 use d_engine_proto::v1::plan_result::Result as StepResult;
 use d_engine_proto::v1::{self, SelectionOrder, plan_step::Step};
 
-/// The range that etcd's `key` and `range_end` denote. An end that is not after the start is kept, and matches no key.
+/// The range that etcd's `key` and `range_end` denote. In etcd, an empty `range_end` means the single key, and `\0`
+/// means all keys from `key` on. In a `KeyRange`, an empty end means unbounded. An end that is not after the start is
+/// kept, and matches no key.
 pub(super) fn key_range(key: &Bytes, range_end: &Bytes) -> v1::KeyRange {
     match &range_end[..] {
         [] => {
@@ -45,6 +47,7 @@ pub(super) fn range_to_selection(range: &etcd::RangeRequest) -> v1::Selection {
     };
     v1::Selection {
         range: Some(key_range(&range.key, &range.range_end)),
+        // As in etcd, 0 or a negative number means the current revision here, and no limit below.
         revision: u64::try_from(range.revision).unwrap_or(0),
         order: order.into(),
         descending: range.sort_order() == SortOrder::Descend,

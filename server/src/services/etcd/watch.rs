@@ -37,7 +37,8 @@ use encoder::{Encoder, PendingResponse};
 
 /// The watch ID in a response that applies to all watches of the stream, or that rejects a new watch.
 const NO_ID: i64 = -1;
-/// The gateway converts a whole message to JSON at once, which takes about this many times the memory of its events.
+/// The HTTP gateway converts a whole message to JSON at once, which takes about this many times the memory of the
+/// message's events.
 const JSON_MEMORY_FACTOR: usize = 6;
 /// Up to this much memory for JSON is allowed without checking the available response memory.
 const JSON_BYTES_ALWAYS_ALLOWED: usize = 48 << 20;
@@ -67,7 +68,8 @@ impl EtcdService {
         let make_retryable =
             |rejected: Status| if rejected.code() == Code::Unavailable { etcd_status(TIMED_OUT) } else { rejected };
         let RequestContext { engine, .. } = self.request_context(&request).await.map_err(make_retryable)?;
-        // The stream ends when this member is partitioned from the leader or lags too far behind it.
+        // If the client requires a leader (etcd's `hasleader` metadata), the stream ends when this member is
+        // partitioned from the leader or lags too far behind it.
         let leader_lost = self.error_if_required_leader_lost(
             &request,
             self.authenticator.engine_without_permission_checks().until_too_stale_for_watches(),
@@ -84,6 +86,7 @@ impl EtcdService {
 struct WatchStream {
     engine: Engine,
     requests: Streaming<Bytes>,
+    /// Whether the client uses the HTTP gateway, which converts each response to JSON.
     is_for_gateway: bool,
     /// Whether the client may still send requests.
     is_input_open: bool,
@@ -136,6 +139,7 @@ impl WatchStream {
         leader_lost: future::BoxFuture<'static, Status>,
         progress_interval: Duration,
     ) -> Result<Self, Status> {
+        // The hub dispatches the store's changes to all watches of this node.
         let hub = engine.watches().ok_or_else(|| to_status(WatchError::Disabled.into()))?;
         let stopped = Box::pin(hub.stopped().map(|()| etcd_status(STOPPED)));
         let terminated = future::select(stopped, leader_lost).map(|ended| ended.factor_first().0).boxed();
@@ -213,6 +217,7 @@ impl WatchStream {
             self.ready.push_back(rejected);
             return Ok(());
         }
+        // With watch ID 0, the client lets the server choose the ID.
         if create.watch_id != 0 && self.watches.contains_key(&create.watch_id) {
             let rejected = rejection(self, "mvcc: duplicate watch ID provided on the WatchStream".to_owned());
             self.ready.push_back(rejected);
@@ -277,7 +282,7 @@ impl WatchStream {
     fn end_watch(&mut self, id: i64) -> bool {
         let Some(entry) = self.watches.remove(&id) else { return false };
         if let Some((watch, abort)) = entry.source {
-            // Unsubscribes the watch from further events.
+            // `part` unsubscribes the watch from further events.
             watch.lock().part();
             abort.abort();
         }
@@ -314,6 +319,8 @@ impl WatchStream {
         etcd::WatchResponse { canceled: true, compact_revision, ..self.response_for(id, Revision(0)) }
     }
 
+    /// Whether the node has enough free memory to convert a batch of events to JSON. Always true for a gRPC client,
+    /// whose messages are encoded in chunks.
     fn has_memory_for(&self, delivery: &Delivery) -> bool {
         let json_bytes = delivery.bytes().saturating_mul(JSON_MEMORY_FACTOR);
         !self.is_for_gateway || json_bytes <= JSON_BYTES_ALWAYS_ALLOWED || json_bytes <= self.engine.response_capacity()
@@ -338,6 +345,7 @@ impl WatchStream {
                     accepts_fragments: entry.accepts_fragments,
                 }));
             }
+            // A bookmark says that the watch has delivered all its events up to this revision.
             Ok(Update::Bookmark(revision)) => {
                 if entry.progress_notify {
                     self.ready.push_back(self.response_for(id, revision));

@@ -1,6 +1,6 @@
 //! Accounts for the memory of large responses while they are sent. Each such response holds a permit from the node's
-//! memory pool for responses (`ResponsePools`). If a client stops reading while other requests need the memory, the pool
-//! aborts that client's response.
+//! memory pool for responses (`ResponsePools`). If a client stops reading while other requests need the memory, the
+//! pool aborts that client's response.
 //!
 //! The connection stops polling a body whose client has stopped reading. So the body is kept behind a shared lock,
 //! where the memory pool can drop it. The connection only ever gets small chunks that own their memory, and the request
@@ -60,7 +60,7 @@ pub(super) fn release_memory_as_sent(mut response: Response) -> Response {
 struct MeteredBody {
     /// `None`: the response was aborted.
     unsent: Arc<Mutex<Option<UnsentBody>>>,
-    /// Set if each message takes its own permit.
+    /// The memory pool, if each message takes its own permit from it.
     responses: Option<ResponsePools>,
 }
 
@@ -87,11 +87,13 @@ impl AsRef<[u8]> for Chunk {
 
 impl Drop for Chunk {
     fn drop(&mut self) {
+        // Reports that the client is reading, which postpones the time at which the pool considers it stalled.
         self.permit.sent(self.bytes.len());
     }
 }
 
 impl MeteredBody {
+    /// Lets the memory pool abort this response, by dropping the part that is not sent yet.
     fn abort_on_eviction(&self, permit: &MemoryPermit) {
         let unsent = Arc::downgrade(&self.unsent);
         // The pool calls this closure if the response stalls while its memory is needed.
@@ -135,9 +137,11 @@ impl http_body::Body for MeteredBody {
         let permit = unsent.permit.clone();
         if unsent.frame.is_empty() {
             unsent.frame = Bytes::new();
+            // The whole frame has been passed on, so its memory no longer counts against the pool.
             if let Some(permit) = &permit {
                 permit.release(unsent.frame_bytes);
             }
+            // A permit for a single message ends with that message's chunks.
             unsent.permit.take_if(|_| self.responses.is_some());
         }
         let bytes = match permit {

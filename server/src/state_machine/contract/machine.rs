@@ -7,8 +7,8 @@ use super::{STEP_MS, Violation, expect_equal, expect_ok};
 use crate::state_machine::typed::codec;
 use crate::state_machine::{Context, Machine};
 
-/// Number of instances that are compared. Two hash maps with two keys have the same order half of the time, so a single
-/// copy would prove little.
+/// The number of instances that are compared, to detect a dependency on the iteration order of a hash map. Two hash
+/// maps with two keys have the same order half of the time, so a single copy would prove little.
 const COPIES: usize = 24;
 /// A timer that is still due after this many of its commands is considered endless.
 const TIMERS_MAX: usize = 1000;
@@ -20,7 +20,8 @@ const TIMERS_MAX: usize = 1000;
 /// - the command and the response survive their encoding;
 /// - a snapshot restores the state, both into a new state machine and over an older state.
 ///
-/// The commands run at the state machine's own version. Whenever a timer is due, its command is checked too.
+/// The commands run as in a cluster whose members all have this state machine's `VERSION`. A state machine can set a
+/// timer, which is a command to be applied at a given store time. Whenever a timer is due, its command is checked too.
 ///
 /// # Errors
 /// The first contract violation.
@@ -89,6 +90,7 @@ where
         expect_equal("a response must survive its encoding", &response, &received)
     }
 
+    /// Restores a snapshot of `reference` into `new`, which replaces `restarted`, and over the state of `lagging`.
     fn restore(&mut self, new: M) -> Result<(), Violation> {
         let mut snapshot = Vec::new();
         expect_ok("save", self.reference.save(&mut snapshot))?;

@@ -16,7 +16,8 @@ use crate::storage::{LogPosition, StorageError};
 ///   membership of the log;
 /// - all state machines give the same responses, results of `queries`, and digests;
 /// - a snapshot restores the state, both into an empty state machine and over an older state, and can then be deleted;
-/// - after reopening, with or without `flush`, the state is that after one entry, and no older than `durable` said.
+/// - after reopening, with or without `flush`, the state is exactly the state after some entry of the log, and is no
+///   older than `durable` reported.
 ///
 /// `open` opens the state machine in a directory, which the check creates below the empty directory `scratch`.
 ///
@@ -33,27 +34,31 @@ pub fn check_state_machine<S: StateMachine>(
     let reference = check.open("first")?;
     expect_equal("an empty state machine must have applied nothing", &AppliedState::default(), &reference.applied())?;
     check.states.push(check.observe(&reference)?);
+    // Each of these is compared with `reference`. `copy` only applies the entries. `lagging` has each snapshot restored
+    // over its older state. `reopened` is closed and opened after each entry. `restored` is a new state machine that
+    // was restored from the previous entry's snapshot.
     let (copy, mut lagging, mut reopened) = (check.open("copy")?, check.open("lagging")?, check.open("reopened")?);
     let mut restored = None;
     for index in 0..check.log.len() {
         let at = |violation: Violation| violation.with_location(&format!("log entry {index}"));
         check.record(&reference).map_err(at)?;
-        check.catch_up("apply must be deterministic", &copy).map_err(at)?;
+        check.replay_log("apply must be deterministic", &copy).map_err(at)?;
         if let Some(restored) = restored.take() {
-            check.catch_up("a restored state machine must behave like the original", &restored).map_err(at)?;
+            check.replay_log("a restored state machine must behave like the original", &restored).map_err(at)?;
         }
         let empty = check.open(&format!("restored-{index}"))?;
         check.restore(&reference, &empty, &lagging).map_err(at)?;
         restored = Some(empty);
         lagging = check.reopen(lagging, "lagging").map_err(at)?;
 
-        check.catch_up("a reopened state machine must behave like the original", &reopened).map_err(at)?;
+        check.replay_log("a reopened state machine must behave like the original", &reopened).map_err(at)?;
         if index.is_multiple_of(2) {
             expect_ok("flush", reopened.flush()).map_err(at)?;
         }
         reopened = check.reopen(reopened, "reopened").map_err(at)?;
-        // A state machine without storage is empty again, and needs a state for the next snapshot to replace.
-        check.catch_up("a reopened state machine must behave like the original", &lagging).map_err(at)?;
+        // An in-memory state machine is empty after reopening. `lagging` replays the log, so that the next snapshot has
+        // an older state to replace.
+        check.replay_log("a reopened state machine must behave like the original", &lagging).map_err(at)?;
     }
     Ok(())
 }
@@ -139,19 +144,22 @@ impl<S: StateMachine> Check<'_, S> {
     }
 
     /// How many entries a state machine claims to have applied.
-    fn progress(&self, machine: &S) -> usize {
+    fn applied_count(&self, machine: &S) -> usize {
         let position = machine.applied().position;
         self.states.iter().position(|state| state.applied.position == position).unwrap_or(0)
     }
 
-    fn catch_up(&self, rule: &str, machine: &S) -> Result<(), Violation> {
-        for index in self.progress(machine)..self.responses.len() {
+    /// Applies the entries that `machine` lacks, and compares each response and state with those of the reference.
+    /// `rule` is the rule that a difference violates.
+    fn replay_log(&self, rule: &str, machine: &S) -> Result<(), Violation> {
+        for index in self.applied_count(machine)..self.responses.len() {
             expect_equal(rule, &self.responses[index], &expect_ok("apply", machine.apply(&self.log[index]))?)?;
             expect_equal(rule, &self.states[index + 1], &self.observe(machine)?)?;
         }
         Ok(())
     }
 
+    /// Saves a snapshot of `reference`, restores it into `empty` and `lagging`, and checks their states.
     fn restore(&self, reference: &S, empty: &S, lagging: &S) -> Result<(), Violation> {
         let (snapshot, state) = (self.directory("snapshot")?, &self.states[self.responses.len()]);
         expect_equal(
@@ -174,7 +182,7 @@ impl<S: StateMachine> Check<'_, S> {
         expect_equal("what durable reports must survive a restart", &durable, &found.applied.position.min(durable))?;
         expect_equal(
             "the state and its position must be stored together",
-            &self.states[self.progress(&machine)],
+            &self.states[self.applied_count(&machine)],
             &found,
         )?;
         Ok(machine)

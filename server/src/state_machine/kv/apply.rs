@@ -1,5 +1,12 @@
 //! Applies log entries to the store. Deterministic: the same state and entry give the same state and responses on every
 //! member.
+//!
+//! - A *session* deduplicates a client's retries: it caches the response to each request, and is replicated state.
+//! - The *author* of a command is its authenticated sender, as recorded in the log.
+//! - The *feature level* is the newest set of commands that the cluster has used. Older versions cannot join once it
+//!   has been raised.
+//! - The leader renews some leases only in its memory, without log entries. Such a lease does not expire by its
+//!   replicated deadline. Instead, the leader proposes a *lease review*, which extends or expires it.
 
 use std::mem;
 use std::sync::Arc;
@@ -36,7 +43,7 @@ pub(super) struct Effects {
     pub(super) answers: Vec<Bytes>,
     /// The key changes, sorted by revision and then by key. A revision changes each key at most once.
     pub(super) changes: Vec<Change>,
-    /// The records of the leases, sessions, users and roles that changed, each once.
+    /// The on-disk records of the leases, sessions, users and roles that changed, each once.
     pub(super) records: Vec<Record>,
     /// The number of leases and sessions that expired.
     pub(super) expired: usize,
@@ -71,6 +78,8 @@ impl Store {
 
     fn apply_commands(&mut self, commands: &[Bytes]) -> Effects {
         let mut changes = Vec::with_capacity(commands.len());
+        // Resets the two budgets that all commands of an entry share: for the keys and bytes of plans (etcd
+        // transactions), and for other large responses.
         self.plan_budget = EntryPlanBudget::default();
         self.large_answer_bytes = 0;
         self.expire(&mut changes);
@@ -84,8 +93,8 @@ impl Store {
                 traced.push(Traced { context, revision: self.revision() });
             }
         }
-        // The changes stay in the cache for a while, and most commands may have changed nothing, so free the unused
-        // capacity.
+        // This vector stays in the cache of recent changes for a while, so free its unused capacity if most commands
+        // changed nothing.
         if changes.len() < changes.capacity() / 2 {
             changes.shrink_to_fit();
         }
@@ -125,9 +134,11 @@ impl Store {
         }
         let now = self.now();
         for ReviewedLease { lease, deadline, renewed } in leases {
+            // Skips a lease that the leader no longer renews in memory, or whose deadline has changed since the review.
             if !self.leases.matches_review(lease, deadline) {
                 continue;
             }
+            // `renewed` is the new deadline; `None` means that the lease has expired.
             match renewed {
                 Some(renewed) => self.leases.extend(lease, renewed, now),
                 None => {
@@ -149,6 +160,7 @@ impl Store {
         buffer: &mut BytesMut,
         changes: &mut Vec<Change>,
     ) -> (Bytes, Option<v1::TraceContext>) {
+        // Recognizes a plain put in its encoded form, without decoding the whole command.
         if let Some(put) = puts::command(command) {
             return (self.apply_simple_put(&put, buffer, changes), None);
         }
@@ -156,14 +168,15 @@ impl Store {
             Ok(command) => command,
             Err(rejection) => return (self.encode_reply(Err(rejection), buffer), None),
         };
-        // Record the feature level even if the command fails, because the command is in the log. Levels below
-        // `Counters` are the exception: released versions record those only while they execute the command, and this
-        // version must do the same.
+        // Record the feature level even if the command fails, because the command is in the log. The levels that are
+        // older than `Counters` are the exception: released versions record those only while they execute the command,
+        // and this version must do the same, or the members' states would differ.
         if let Some(level) =
             command.command.as_ref().map(required_feature_level).filter(|level| *level >= FeatureLevel::Counters)
         {
             self.state.raise_feature_level(level);
         }
+        // `session_owner` identifies the caller that opens a session, and is stored with the new session.
         let (author, session_owner) = (Author(command.author), command.session_owner);
         let authorized = self.authorize_if_auth_enabled(author, command.command.as_ref());
         match (Proposal::try_from(command), authorized) {
@@ -183,6 +196,8 @@ impl Store {
                     let reply = store.apply_command(command, user, session_owner, changes);
                     store.encode_reply(reply, buffer)
                 };
+                // A retry fails with `AnswerNotKept` if the first response was too large to cache. That error says that
+                // the write was applied, which is unknown if the write depended on a comparison.
                 let mut answer =
                     self.apply_exactly_once(session_request, user, buffer, apply).unwrap_or_else(|rejection| {
                         let rejection = match rejection {
@@ -209,7 +224,9 @@ impl Store {
         if let Err(rejection) = validation::validate_simple_put(put) {
             return self.encode_reply(Err(rejection), buffer);
         }
+        // `user` is the ID of the user whose sessions the author may use. 0 allows any session.
         let (author, mut user) = (Author(put.author), 0);
+        // `call` has the session ID and sequence number, and a hash that tells a retry from a different command.
         let session_request = put.call.map(|(session, payload_hash)| SessionRequest::new(session, payload_hash));
         if self.needs_authorization(author) {
             if let Err(denied) =
@@ -233,8 +250,9 @@ impl Store {
 
     /// Returns the denial as the response, even if the session has cached another response for this request.
     ///
-    /// The session is updated as for any other command, because every released version does that. Only a denial for
-    /// lack of credentials is not cached, because the client may retry the same command with credentials.
+    /// The session is updated as for any other command, because every released version does that, and all members must
+    /// reach the same state. Only a denial for lack of credentials is not cached, because the client may retry the same
+    /// command with credentials.
     fn deny(
         &mut self,
         denied: Denied,
@@ -251,7 +269,7 @@ impl Store {
     }
 
     /// Deduplicates a command: returns the cached response for a retry, and otherwise calls `apply`, which also encodes
-    /// the response. Fails if the session rejects the request.
+    /// the response. `user` is the result of `session_user`. Fails if the session rejects the request.
     fn apply_exactly_once(
         &mut self,
         session_request: Option<SessionRequest>,
@@ -268,12 +286,13 @@ impl Store {
         Ok(answer)
     }
 
-    /// Whether the author's permissions have to be checked.
+    /// Whether the author's permissions have to be checked. `Author::TRUSTED` is a caller with every permission: the
+    /// embedding application, a member, or a client to which `tls.access_file` grants everything.
     fn needs_authorization(&self, author: Author) -> bool {
         self.access().mode() == AccessMode::On && author != Author::TRUSTED
     }
 
-    /// The user whose sessions the author may use; 0: any session.
+    /// The ID of the user whose sessions the author may use. 0 allows any session.
     fn session_user(&self, author: Author) -> u64 {
         if self.needs_authorization(author) {
             self.access().user_by_number(author.0).map_or(0, |user| user.number)
@@ -310,7 +329,8 @@ impl Store {
         buffer.split().freeze()
     }
 
-    /// Applies one command. An error, whether returned as `Err` or in the reply, means that nothing changed.
+    /// Applies one command. An error, whether returned as `Err` or in the reply, means that nothing changed. `user` is
+    /// the result of `session_user`, and `session_owner` identifies the caller to store with a new session.
     fn apply_command(
         &mut self,
         command: Command,
@@ -341,6 +361,8 @@ impl Store {
                     deleted: writer.end_lease_and_delete_keys(lease)?,
                 }))
             }),
+            // If `kept` is set, the leader renews these leases in its memory from now on. The reply has the TTL 0 for a
+            // lease that does not exist.
             Command::RenewLeases { leases, kept } => {
                 let now = self.now();
                 let renewed = leases.into_iter().map(|lease| self.leases.renew(lease, now, kept).unwrap_or(0));
@@ -374,6 +396,7 @@ impl Store {
                 Ok(Reply::Access(v1::ChangeAccessResponse::default()))
             }
             Command::Plan(plan) => self.apply_plan(&plan, changes).map(Reply::Plan),
+            // `Forget` is etcd's compaction. Unlike `Compact`, it fails if `oldest` is already the oldest revision.
             Command::Forget(oldest) if oldest == self.compacted() => {
                 Err(KvError::Compacted { requested: oldest, minimum: oldest })
             }
@@ -390,6 +413,7 @@ impl Store {
             }
             // A tick only advances the store time, so that leases and sessions can expire.
             Command::Tick => Ok(Reply::Ticked(v1::Ticked {})),
+            // Changes no keys. Members compare their state hashes as of this entry.
             Command::StateCheck => {
                 self.last_check_index = self.state.position.map(|position| position.index);
                 Ok(Reply::Ticked(v1::Ticked {}))

@@ -17,9 +17,11 @@ pub(super) const WITH_VALUE: bool = true;
 pub(super) struct AnswerBudget {
     /// Bytes left for the whole response. Exceeding them rejects the request.
     bytes: u64,
-    /// Bytes left for all ranges together, which also count towards `bytes`. Keys beyond them are left for the next
-    /// page. A transaction with many ranges gets no more than a single range does.
+    /// Bytes left on the page. Range reads are paginated, and all ranges of a transaction share one page, so many
+    /// ranges get no more than a single range does. Keys that do not fit are left for the client's next request. These
+    /// bytes also count towards `bytes`.
     page_bytes: u64,
+    /// Keys left for all ranges together.
     page_keys: u64,
     page_is_empty: bool,
 }
@@ -84,7 +86,8 @@ impl AnswerBudget {
 pub(super) struct EntryPlanBudget {
     bytes: u64,
     keys: u64,
-    /// Whether this is the first plan of the entry. If that plan alone exceeds the budget, a retry cannot succeed.
+    /// Whether this is the first plan of the entry. That plan has the whole budget, so if it exceeds the budget, a
+    /// retry cannot succeed (`PlanTooLarge`). A later plan may succeed in another entry (`PlansTooLarge`).
     is_first: bool,
 }
 
@@ -153,13 +156,13 @@ pub(crate) fn check_response_size(version: &KeyVersion) -> Result<&KeyVersion, K
 
 /// Borrows a version as the key-value pair of a response, with or without its value.
 pub(crate) fn borrowed_key_value(version: &KeyVersion, with_value: bool) -> KeyValue<'_> {
-    let VersionNumbers { create_revision, mod_revision, version: puts, lease } = **version;
+    let VersionNumbers { create_revision, mod_revision, version: put_count, lease } = **version;
     KeyValue {
         key: version.key(),
         value: if with_value { version.value() } else { &[] },
         create_revision: create_revision.get(),
         mod_revision: mod_revision.get(),
-        version: puts,
+        version: put_count,
         lease: lease.get(),
     }
 }
@@ -194,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_costs_what_its_answer_takes() {
+    fn encoded_size_matches_protobuf_length() {
         for bytes in [0, 1, 100, 127, 128, 20_000] {
             for number in [0, 1, 127, 128, u64::MAX] {
                 let (create_revision, mod_revision) = (Revision(number), Revision(number / 2));

@@ -1,11 +1,12 @@
 //! An in-memory cache of the most recent changes, for watches and for reads at a past revision.
 //!
 //! The cache is limited in bytes, with a much lower limit while the store is idle. A reader that is too slow finds the
-//! changes in the history instead.
+//! changes in the history on disk instead. An *entry* of the cache holds the changes of one log entry.
 //!
 //! An *oversized* entry, which exceeds the limit by itself (such as the deletion of the whole store), evicts no other
-//! entry. The cache owns it only until the next entry arrives, but keeps a weak reference for as long as the history or
-//! a watch holds it: reading it from disk would allocate its memory again for each reader.
+//! entry. The cache owns it only until the next entry arrives, and then keeps a weak reference. So readers can still
+//! share the entry for as long as the history or a watch holds it, whereas reading it from disk would allocate
+//! its memory again for each reader.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -58,6 +59,7 @@ impl State {
 /// The changes of one log entry.
 struct Entry {
     changes: Retained,
+    /// The revision of the last change.
     last: Revision,
     bytes: usize,
 }
@@ -113,12 +115,12 @@ impl ChangeCache {
         }
     }
 
-    /// Whether the last entry is oversized. The next entry then frees it, which is slow.
+    /// Whether the last entry is oversized. If so, the next `push` may free its memory, which is slow.
     pub(super) fn has_oversized_entry(&self) -> bool {
         self.state.lock().oversized.is_some()
     }
 
-    /// Releases the last entry if it is oversized, and returns it.
+    /// Gives up the ownership of the last entry if it is oversized, and returns its changes.
     pub(super) fn take_oversized_entry(&self) -> Option<Arc<Vec<Change>>> {
         self.state.lock().oversized.take()
     }
@@ -163,12 +165,12 @@ impl ChangeCache {
         }
         let first = state.entries.partition_point(|entry| entry.last <= revision);
         let mut bytes = 0;
-        let enough = |entry: &&Entry| {
+        let is_within_limit = |entry: &&Entry| {
             let more = bytes < bytes_max;
             bytes += entry.bytes;
             more
         };
-        let found = state.entries.range(first..).take_while(enough).map(Entry::changes).collect();
+        let found = state.entries.range(first..).take_while(is_within_limit).map(Entry::changes).collect();
         state.busy_bytes = state.busy_bytes.saturating_add(bytes);
         found
     }
@@ -213,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_after_a_revision_are_returned_completely_or_not_at_all() {
+    fn lookup_misses_if_earlier_changes_are_not_cached() {
         let cache = ChangeCache { bytes_max: 3000, ..ChangeCache::empty_at(Revision(4)) };
         assert_eq!(revisions(cache.changes_after(Revision(4))), Some(vec![]));
         assert_eq!(revisions(cache.changes_after(Revision(3))), None);
@@ -238,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn old_changes_are_freed_once_writers_and_readers_are_idle() {
+    fn idle_cache_evicts_old_changes() {
         let cache = ChangeCache::empty_at(Revision(0));
         (1..=10).for_each(|revision| cache.push(&entry(revision..=revision, IDLE_BYTES_MAX / 3)));
         assert!(cache.evict_if_idle().is_empty(), "a client was writing");
@@ -251,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn an_oversized_entry_displaces_nothing_and_is_found_while_a_reader_holds_it() {
+    fn oversized_entry_evicts_nothing_and_is_cached_while_referenced() {
         let (cache, held) = (ChangeCache::empty_at(Revision(0)).with_limit(3000), entry(2..=2, 9000));
         [&entry(1..=1, 10), &held, &entry(3..=3, 10)].into_iter().for_each(|entry| cache.push(entry));
         assert_eq!(revisions(cache.changes_after(Revision(0))), Some(vec![1, 2, 3]));

@@ -1,6 +1,11 @@
 //! Collects the result of a selection (an etcd range) from candidates that arrive in any order: filters, sorts and
 //! limits them. The collector holds little more than the response needs, and fails with [`KvError::AnswerTooLarge`]
 //! instead of exceeding its [`ReadBudget`].
+//!
+//! A candidate is one version of a key. A *current* version shares its memory with the store. A read at a past revision
+//! also needs *past* versions, which have since been overwritten or deleted, and which take memory of their own. To
+//! save memory, the value of a past version can be *deferred*: it is left in the history on disk until the response is
+//! encoded.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -68,7 +73,7 @@ pub(super) struct RangeCollector<'a> {
     read_budget: ReadBudget,
     limit: usize,
     /// A soft memory limit: `limit` is lowered if the entries take much more than this.
-    enough_bytes: usize,
+    soft_limit_bytes: usize,
     entries: Vec<Entry>,
     /// The sum of [`Entry::bytes`].
     bytes: usize,
@@ -103,6 +108,7 @@ impl Entry {
 
 impl<'a> RangeCollector<'a> {
     pub(super) fn new(selection: &'a v1::Selection, read_budget: ReadBudget) -> Self {
+        // As in etcd, a limit of 0 means no limit.
         let limit = match selection.limit {
             0 => usize::MAX,
             limit => usize::try_from(limit).unwrap_or(usize::MAX),
@@ -112,7 +118,7 @@ impl<'a> RangeCollector<'a> {
             selection,
             read_budget,
             limit,
-            enough_bytes: usize::MAX,
+            soft_limit_bytes: usize::MAX,
             entries: Vec::new(),
             bytes: 0,
             is_sorted,
@@ -121,13 +127,13 @@ impl<'a> RangeCollector<'a> {
     }
 
     /// For a caller that can continue with another read: may collect fewer keys than the limit once they take
-    /// `enough_bytes`.
-    pub(super) fn with_soft_memory_limit(selection: &'a v1::Selection, enough_bytes: usize) -> Self {
-        Self { enough_bytes, ..Self::new(selection, ReadBudget::with_bytes_max(usize::MAX)) }
+    /// `soft_limit_bytes`.
+    pub(super) fn with_soft_memory_limit(selection: &'a v1::Selection, soft_limit_bytes: usize) -> Self {
+        Self { soft_limit_bytes, ..Self::new(selection, ReadBudget::with_bytes_max(usize::MAX)) }
     }
 
-    /// Adds versions of the current store, which must be in ascending order and precede all other candidates. Calls
-    /// `visit` for each version that it examines, and returns whether it examined all of them.
+    /// Adds versions of the current store, which must be in ascending key order, and must be added before any other
+    /// candidate. Calls `visit` for each version that it examines, and returns whether it examined all of them.
     pub(super) fn add_current_versions<'k>(
         &mut self,
         mut versions: impl DoubleEndedIterator<Item = &'k KeyVersion>,
@@ -169,7 +175,8 @@ impl<'a> RangeCollector<'a> {
         self.push(self.entry_of_past(version))
     }
 
-    /// Whether the key and the `mod_revision` are enough to decide if a version is in the result.
+    /// Whether the key and the `mod_revision`, which are all that the history's index holds, are enough to decide if a
+    /// version is in the result. That requires no filter on `create_revision`, whose bounds are then 0.
     pub(super) fn can_select_by_index_entry(&self) -> bool {
         matches!(self.selection.order(), SelectionOrder::Key | SelectionOrder::ModRevision)
             && (self.selection.create_revision_min, self.selection.create_revision_max) == (0, 0)
@@ -195,7 +202,7 @@ impl<'a> RangeCollector<'a> {
         self.trim();
         let mut complete_bytes = 0;
         for index in 0..self.entries.len() {
-            if complete_bytes > self.enough_bytes {
+            if complete_bytes > self.soft_limit_bytes {
                 self.limit = index;
                 break;
             }
@@ -217,6 +224,7 @@ impl<'a> RangeCollector<'a> {
         Ok(())
     }
 
+    /// Returns the result. `count` is the number of keys in the range, ignoring the filters and the limit.
     pub(super) fn finish(mut self, count: u64) -> CollectedRange {
         self.trim();
         let own_bytes = self.bytes - self.entries.len() * size_of::<Entry>();
@@ -232,6 +240,7 @@ impl<'a> RangeCollector<'a> {
     }
 
     fn is_candidate(&self, version: &KeyVersion) -> bool {
+        // A bound of 0 means no bound.
         let within = |revision: Revision, min: i64, max: i64| {
             let revision = revision.get().cast_signed();
             (min == 0 || revision >= min) && (max == 0 || revision <= max)
@@ -243,6 +252,8 @@ impl<'a> RangeCollector<'a> {
             && self.last_collected().is_none_or(|last| compare(selection, version, last).is_lt())
     }
 
+    /// The last version within the limit, once the limit has dropped a candidate. Nothing that sorts after it is
+    /// needed.
     fn last_collected(&self) -> Option<&KeyVersion> {
         self.more.then(|| &self.entries[self.limit - 1].version)
     }
@@ -251,6 +262,8 @@ impl<'a> RangeCollector<'a> {
         self.bytes + bytes <= self.read_budget.defer_after_bytes
     }
 
+    /// The entry for a past version. Unless the selection sorts by value, the value is dropped if only keys are
+    /// requested, and deferred if it does not fit in the budget.
     fn entry_of_past(&self, version: &KeyVersion) -> Entry {
         let is_compared = self.selection.order() == SelectionOrder::Value;
         if !is_compared && self.selection.keys_only {
@@ -268,7 +281,7 @@ impl<'a> RangeCollector<'a> {
         self.charge(entry.bytes())?;
         self.entries.push(entry);
         // Allow some slack, so that one sort serves many candidates.
-        if self.entries.len() > self.limit.saturating_add(self.limit / 2) || self.bytes / 4 > self.enough_bytes {
+        if self.entries.len() > self.limit.saturating_add(self.limit / 2) || self.bytes / 4 > self.soft_limit_bytes {
             self.trim();
         }
         Ok(())
@@ -287,11 +300,11 @@ impl<'a> RangeCollector<'a> {
             self.entries.sort_by(|a, b| compare(selection, &a.version, &b.version));
             self.is_sorted = true;
         }
-        if self.bytes > self.enough_bytes {
+        if self.bytes > self.soft_limit_bytes {
             let mut bytes = 0;
             let last = self.entries.iter().position(|entry| {
                 bytes += entry.bytes();
-                bytes > self.enough_bytes
+                bytes > self.soft_limit_bytes
             });
             self.limit = last.map_or(self.limit, |last| self.limit.min(last + 1));
         }

@@ -28,7 +28,9 @@ pub(super) struct Proposal {
 pub(super) struct SessionRequest {
     pub(super) session: SessionId,
     pub(super) sequence: u64,
+    /// The client will not retry this sequence number or an earlier one, so their cached responses can be discarded.
     pub(super) acknowledged_through: u64,
+    /// A hash of the command, which tells a retry from a different command that reuses the sequence number.
     pub(super) payload_hash: u64,
 }
 
@@ -76,11 +78,11 @@ pub(super) enum Command {
     StateCheck,
 }
 
-/// The leader's review of one lease.
+/// The leader's decision to extend or expire one lease that it renews in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ReviewedLease {
     pub(super) lease: LeaseId,
-    /// The deadline that the leader saw when it reviewed the lease.
+    /// The lease's replicated deadline when the leader decided. The decision is ignored if the deadline has changed.
     pub(super) deadline: StoreTime,
     /// The new deadline; `None`: the lease has expired.
     pub(super) renewed: Option<StoreTime>,
@@ -145,6 +147,7 @@ pub(super) enum Target {
     Version(u64),
     CreateRevision(Revision),
     ModRevision(Revision),
+    /// The ID of the key's lease; 0: no lease.
     Lease(u64),
 }
 
@@ -227,6 +230,7 @@ impl TryFrom<v1::command::Command> for Command {
             Wire::SessionClose(close) => Self::CloseSession(SessionId(close.session)),
             Wire::Compact(compact) => match require_field(compact.target, "target")? {
                 v1::compact_request::Target::Revision(revision) => Self::Compact(Revision(revision)),
+                // Clients may request these targets, but they are not valid in the log.
                 v1::compact_request::Target::OlderThanMs(_) | v1::compact_request::Target::RaiseTo(_) => {
                     return Err(KvError::CompactByAge);
                 }
@@ -250,7 +254,7 @@ impl From<v1::ReviewedLease> for ReviewedLease {
 }
 
 impl LeaseAttachment {
-    /// At most one of `lease` and `ttl_ms` is non-zero.
+    /// A `lease` of 0 means no lease, and a `ttl_ms` of 0 means no TTL. At most one of them is non-zero.
     pub(super) fn new(lease: u64, ttl_ms: u64) -> Self {
         match (lease, ttl_ms) {
             (0, 0) => Self::None,
@@ -320,8 +324,8 @@ impl Txn {
     }
 
     /// Whether the transaction can fail after it has written something, and so may need a rollback: its response may
-    /// grow too large, a lease may not exist, or an increment may fail. Most transactions only write or only read, and
-    /// cannot.
+    /// grow too large, a lease may not exist, or an increment may fail. Most transactions only read, or only make
+    /// writes that cannot fail, and need no rollback.
     pub(super) fn may_need_rollback(&self) -> bool {
         [&self.then, &self.otherwise]
             .into_iter()

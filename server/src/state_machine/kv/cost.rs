@@ -14,7 +14,7 @@ const SCANNED_KEY_COST: u64 = 8;
 /// A deleted key also leaves a tombstone in the history.
 pub(super) const DELETED_KEY_COST: u64 = 128;
 
-/// The decoder rejects messages that are nested more deeply.
+/// The protobuf decoder rejects messages that are nested more deeply, so the estimate can stop at this depth.
 const DEPTH_MAX: u32 = 100;
 
 /// Whether this kind of command can have an extra cost. Checks only the first byte, which begins the tag of
@@ -88,6 +88,7 @@ impl Store {
     fn estimate_keys_in_range(&self, message: &[u8]) -> u64 {
         let range = bytes_field(message, 1);
         match (bytes_field(range, 1), bytes_field(range, 2)) {
+            // The range of a single key ends at that key followed by a zero byte.
             (start, [key @ .., 0]) if key == start => 0,
             (start, end) => self.keys.estimate_count(start, Some(end).filter(|end| !end.is_empty())) as u64,
         }

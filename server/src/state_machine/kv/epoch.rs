@@ -9,9 +9,11 @@
 //! - Lease and session IDs jump too. A client that received an ID after the backup may still use it, and must not renew
 //!   another client's lease or session.
 //!
-//! A backup has no record of earlier restores, which may have used a newer backup. Only the wall clock orders all
-//! restores. So the epoch is the Unix time of the restore in seconds, and the revision and the IDs continue from
-//! [`revision_at`] that time.
+//! A restore must also jump past the revisions of every earlier restore of the same cluster. The backup cannot tell
+//! what those were: an earlier restore may have happened after the backup was taken, and may have used a newer backup.
+//! Only the wall clock orders all restores. So the *epoch*, which identifies a restore, is the Unix time of the restore
+//! in seconds (0 for a store that was never restored), and the revision and the IDs continue from [`revision_at`] that
+//! time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -101,8 +103,12 @@ impl Store {
     /// restore.
     pub(crate) fn is_revision_after_last_restore(&self, revision: Revision) -> bool {
         let (current, epoch) = (self.state.revision.get(), self.state.epoch);
-        // A restore of etcd's data may raise the revision by too little to tell the old revisions from the new ones.
+        // A restored store whose revision is below the gap was restored from etcd's data, with a revision bump that the
+        // operator chose. That bump may be too small to tell the old revisions from the new ones.
         let was_bumped = epoch.get() > 0 && current < REVISION_GAP;
+        // Otherwise, a restore since `revision` has left one of two traces between `revision` and the current revision:
+        // the clock-derived revision at which the epoch began, or a distance so large that only a jump by
+        // `REVISION_GAP` explains it.
         let jumped_to_clock = (revision.get()..=current).contains(&revision_at_epoch_start(epoch));
         let jumped_by_gap = current.saturating_sub(revision.get()) >= REVISION_GAP / 2;
         !was_bumped && guard!("restore-watch", !jumped_to_clock) && !jumped_by_gap
@@ -112,6 +118,7 @@ impl Store {
         let now = StoreTime(self.state.store_time);
         let leases: Vec<LeaseId> = self.leases.records().map(|(id, _)| id).collect();
         for lease in leases {
+            // `true` would make the leader handle the lease's later renewals in memory, without log entries.
             let move_renewals_to_leader = false;
             self.leases.renew(lease, now, move_renewals_to_leader);
         }
@@ -143,8 +150,8 @@ impl Store {
 }
 
 /// The value from which a counter (the revision, or the last lease or session ID) continues after a restore. `last` is
-/// the counter's value in the backup, and `epoch` is the backup's restore epoch. `clock` is the [`revision_at`] the
-/// time of the restore.
+/// the counter's value in the backup, and `epoch` is the backup's restore epoch. `clock` is the result of
+/// [`revision_at`] for the time of the restore.
 fn counter_after_restore(last: u64, epoch: Epoch, clock: u64) -> u64 {
     // A clock that was never set starts in 1970, and must not be used.
     if clock > last.max(REVISION_GAP) {
@@ -162,7 +169,7 @@ fn counter_after_restore(last: u64, epoch: Epoch, clock: u64) -> u64 {
     if with_gap_and_epoch_age < CLIENT_CHOSEN_LEASE_ID_MAX - REVISION_GAP { with_gap_and_epoch_age } else { with_gap }
 }
 
-/// The [`revision_at`] the start of an epoch.
+/// The result of [`revision_at`] for the time at which an epoch began.
 fn revision_at_epoch_start(epoch: Epoch) -> u64 {
     revision_at(Duration::from_secs(epoch.get())).get()
 }
@@ -172,7 +179,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn revisions_before_a_bump_are_recognized_at_any_height() {
+    fn pre_bump_revision_is_detected_for_small_and_large_revisions() {
+        // `before` is the revision in the backup. Clients have seen 10 more, and the operator bumps by a million.
         for before in [5, 20 * REVISION_GAP] {
             let mut store = Store::default();
             store.state.revision = Revision(before + 1_000_000);

@@ -1,4 +1,7 @@
 //! The errors with which the store rejects a command or a read.
+//!
+//! Several errors concern *sessions*, which deduplicate retries. A client gives each write of its session a sequence
+//! number. The session caches the response, and returns it to a retry, until the client acknowledges that number.
 
 use std::fmt;
 
@@ -13,7 +16,8 @@ use crate::storage::StorageError;
 /// [`outcome`](Self::outcome) tells whether the command was applied.
 // Sessions cache responses, and members compare their states, sessions included, even while they run different
 // versions. So the texts of `LeaseNotFound`, `LeaseExists` and `AnswerTooLarge`, which sessions cache, must never
-// change. The texts of `Compacted` and `FutureRevision` are in the error details that `tests/released` compares.
+// change. Nor may the texts of `Compacted` and `FutureRevision`: they are in the error details that the compatibility
+// tests in `tests/released` compare.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KvError {
     /// A key is empty.
@@ -223,7 +227,7 @@ pub enum KvError {
         limits::SESSION_ANSWERS_BYTES_MAX
     )]
     TooManyAnswers,
-    /// A compaction in the log that does not name the oldest revision to keep.
+    /// A compaction in the log has `older_than_ms` or `raise_to` as its target, instead of the oldest revision to keep.
     #[error("older_than_ms and raise_to are not allowed in a replicated compaction command")]
     CompactByAge,
     /// The store's revision cannot be raised this high.
@@ -352,7 +356,8 @@ impl From<KvError> for v1::CommandError {
             outcome => outcome,
         };
         let code = rejection.code().number().unsigned_abs();
-        // Sessions cache this error, so it has no text: the receiver of the response adds one.
+        // Sessions cache a denial, which would make its text part of the replicated state. So only the kind of denial
+        // is encoded, and the receiver of the response adds a text.
         if let KvError::Denied(denied) = &rejection {
             return Self { code, denial: denied.to_wire().into(), ..Self::default() };
         }
@@ -369,7 +374,7 @@ pub enum ReadError {
     /// The history cannot be read.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The revision is applied, but did not reach the history in time.
+    /// The revision is applied in memory, but was not written to the history on disk in time.
     #[error("revision {requested} did not become readable in time: the history is written up to {written}")]
     NotWritten {
         /// The requested revision.

@@ -1,5 +1,9 @@
 //! Executes selections, which are etcd's `Range` requests. Selections are not paginated, and support counts, filters
 //! and sorting.
+//!
+//! `Store` is the current state, whose keys are in a `KeyTree`, and `PastStore` is a view of it at a past revision. A
+//! `ReadBudget` limits the memory of one read. An `EntryPlanBudget` limits the keys and bytes that all etcd
+//! transactions of one log entry may scan and return; it is unlimited for a read outside a transaction.
 
 use d_engine_proto::v1::{self, SelectionOrder};
 
@@ -68,8 +72,9 @@ impl KeyTree {
         Ok(collected.into_selected(selection.keys_only, usize::MAX)?.0)
     }
 
-    /// Charges every key of the range to the budget, including keys that are only counted, because older members do so,
-    /// and all members must reject the same transactions.
+    /// Collects the keys of a selection. Charges every key of the range to `budget`, including keys that are only
+    /// counted: older releases do so, and all members must reject the same transactions. Only a count of the whole
+    /// store is free.
     fn collect_range(
         &self,
         selection: &v1::Selection,
@@ -95,7 +100,7 @@ impl KeyTree {
         self.leaves_in_interval(interval).flatten()
     }
 
-    /// As [`in_interval`](Self::in_interval), leaf by leaf.
+    /// As [`in_interval`](Self::in_interval), with one slice for each leaf of the tree.
     pub(super) fn leaves_in_interval<'a>(
         &'a self,
         interval: &'a Interval,

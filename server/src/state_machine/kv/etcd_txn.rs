@@ -1,6 +1,9 @@
 //! Executes plans, which are etcd's `Txn` requests. A plan's *checks* are etcd's comparisons, and its *steps* are the
 //! operations of its two branches. All branches are chosen and all steps are checked before the first write, so a
 //! rollback is rarely needed.
+//!
+//! A `RevisionWriter` makes all changes of one command at the same new revision. An `EntryPlanBudget` limits the keys
+//! that all plans of one log entry may scan, and the bytes that they may return.
 
 use std::hint;
 
@@ -65,6 +68,8 @@ impl Store {
         self.state.newer_commands = true;
         let (before, mut budget) = (self.plan_budget, self.plan_budget);
         let reply = self.at_next_revision(changes, |writer| writer.execute_plan(plan, &mut budget));
+        // The entry's next plan gets the rest of the budget. A rejected plan is charged for the keys that it scanned,
+        // but not for its response.
         self.plan_budget = if reply.is_ok() { budget } else { budget.refund_answer_bytes(before) }.for_next_plan();
         reply
     }
@@ -88,8 +93,8 @@ fn may_write(plan: &v1::Plan) -> bool {
 }
 
 /// Checks a plan before it is proposed, and again when it is applied. Only the protobuf decoder's recursion limit
-/// bounds the nesting here. `txn_depth_max` is checked only where a request arrives: older members apply deeper plans,
-/// so rejecting one here would make the members diverge.
+/// bounds the nesting here. The lower limit `txn_depth_max` is checked only when a client's request arrives: members of
+/// older versions apply deeper plans, so rejecting one here would make the members diverge.
 pub(super) fn validate(plan: &v1::Plan) -> Result<(), KvError> {
     for check in &plan.checks {
         require_field(check.range.as_ref(), "range of a check")?;
@@ -126,13 +131,15 @@ fn choose_branch<'a>(
     Ok(ChosenBranch { succeeded, steps, nested })
 }
 
+/// Whether a comparison holds for every key in its range. A range without keys is compared as one missing key.
 fn comparison_holds(keys: &KeyTree, check: &v1::PlanCheck, budget: &mut EntryPlanBudget) -> Result<bool, KvError> {
     let Some(interval) = non_empty_interval(check.range.as_ref()) else {
         return Ok(comparison_holds_for_key(check, None));
     };
     let mut found = false;
     for leaf in keys.leaves_in_interval(&interval) {
-        // Prefetch: each version is a cache miss, and in a loop this short the CPU overlaps many of them.
+        // `leaf` is one leaf of the key tree: pointers to the current versions of its keys. Following each pointer is a
+        // cache miss, so prefetch them all in a loop so short that the CPU overlaps the misses.
         hint::black_box(leaf.iter().fold(0, |any, existing| any | existing.version));
         for version in leaf {
             budget.charge_scanned_key()?;
@@ -147,6 +154,7 @@ fn comparison_holds(keys: &KeyTree, check: &v1::PlanCheck, budget: &mut EntryPla
 
 /// Compares as etcd does: numbers are signed, and every value comparison fails for a missing key.
 fn comparison_holds_for_key(check: &v1::PlanCheck, existing: Option<&KeyVersion>) -> bool {
+    // The version, the revisions and the lease ID of a missing key are all 0.
     let number = |of: fn(&KeyVersion) -> u64| existing.map_or(0, of).cast_signed();
     let ordering = match (&check.target, existing) {
         (Some(Target::Value(value)), Some(existing)) => existing.value().cmp(value),
@@ -169,8 +177,8 @@ impl RevisionWriter<'_> {
         let chosen = choose_branch(&self.store.keys, plan, budget)?;
         self.check_steps(&chosen)?;
         let first_change_index = self.changes.len();
-        // The only error that can follow a write is a response that is too large. A single step builds its response
-        // before it writes, so it needs no copy for a rollback.
+        // The only error that can follow a write is a response that is too large, for which `before` keeps a copy of
+        // the store to roll back to. A single step builds its response before it writes, so it needs no copy.
         let before = (chosen.steps.len() > 1 || !chosen.nested.is_empty()).then(|| self.store.clone());
         let reply = self.execute(&chosen, first_change_index, budget);
         if let (Err(_), Some(before)) = (&reply, before) {
@@ -187,6 +195,7 @@ impl RevisionWriter<'_> {
         for step in chosen.steps {
             match &step.step {
                 Some(PlanOperation::Put(put)) => {
+                    // Lease ID 0 means that the put has no lease.
                     if put.lease != 0 {
                         self.store.leases.check_attachable(LeaseId(put.lease))?;
                     }
@@ -228,7 +237,8 @@ impl RevisionWriter<'_> {
             let outcome = match &step.step {
                 Some(PlanOperation::Put(put)) => Outcome::Put(self.put_planned(put, budget)?),
                 Some(PlanOperation::Delete(deletion)) => Outcome::Delete(self.delete_planned(deletion, budget)?),
-                // A read at an explicit revision may need the disk, so it is left to the caller.
+                // A read at an explicit revision may need the disk. So it gets an empty placeholder here, and the
+                // caller performs the read afterwards.
                 Some(PlanOperation::Select(selection)) if selection.revision != 0 => {
                     Outcome::Select(v1::Selected::default())
                 }
@@ -250,6 +260,7 @@ impl RevisionWriter<'_> {
         let previous = existing.as_ref().filter(|_| put.return_previous);
         previous.map_or(Ok(()), |existing| budget.charge(existing, WITH_VALUE))?;
         let previous = previous.map(key_value);
+        // `LeaseAttachment::new` takes a lease ID and a TTL, of which 0 means none. etcd's puts have no TTL.
         let (value, attachment) = match &existing {
             Some(existing) => (
                 if put.keep_value { existing.value() } else { &put.value },
@@ -261,8 +272,8 @@ impl RevisionWriter<'_> {
         Ok(v1::PlanPutResult { previous })
     }
 
-    /// The attachment that preserves a key's lease. An implicit lease ends with the key's next put, so the key gets a
-    /// new one with the same TTL.
+    /// The attachment that preserves a key's lease. A key that was written with a TTL has an implicit lease, which ends
+    /// with the key's next put. Such a key therefore gets a new implicit lease with the same TTL.
     fn attachment_of(&self, existing: &KeyVersion) -> LeaseAttachment {
         match self.store.leases.implicit_lease_ttl_ms(existing.lease) {
             Some(ttl_ms) => LeaseAttachment::ImplicitLease { ttl_ms },

@@ -1,8 +1,9 @@
 //! Hashes of the key-value store, which members compare to detect corruption or divergence.
 //!
 //! [`Store::hash`] covers everything that members must agree on: keys with their revisions and leases, leases and
-//! sessions with their deadlines, users and roles, and the revision and ID counters. Hashing may take long, so it runs
-//! on a clone while the store keeps serving, and never as part of applying an entry.
+//! sessions with their deadlines, users and roles (`access`), the revision and ID counters, and the `epoch`, which
+//! identifies the last restore from a backup. Hashing may take long, so it runs on a clone while the store keeps
+//! serving, and never as part of applying an entry.
 
 use std::hash::Hasher;
 
@@ -76,10 +77,10 @@ impl Store {
 }
 
 impl PastStore {
-    /// As [`Store::hash_keys`], at this revision.
+    /// As [`Store::hash_keys`], for the past revision that this view of the store shows.
     ///
     /// # Errors
-    /// As [`select`](Self::select).
+    /// If the history cannot be read, or the revision has been compacted.
     pub fn hash_keys(&self) -> Result<u32, ReadError> {
         self.fail_if_compacted_meanwhile((|| {
             let mut cursor = self.scan(&Interval { start: Bytes::new(), end: None })?;

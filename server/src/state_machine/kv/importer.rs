@@ -24,10 +24,12 @@ const SUBMISSION_BYTES: usize = 256 << 10;
 /// A store under construction. The history is added first, then the leases and users.
 pub(crate) struct Importer {
     store: Store,
+    /// The history on disk.
     versions: VersionStore,
     /// The changes that are not submitted yet, in revision order.
     changes: Vec<Change>,
     changes_bytes: usize,
+    /// The on-disk records of the leases, users and roles, which `finish` writes.
     records: BTreeMap<RecordKey, Record>,
 }
 
@@ -39,8 +41,8 @@ impl Importer {
     pub(crate) fn create(path: &Path) -> Result<Self, StorageError> {
         let versions = VersionStore::open(path)?;
         let mut store = Store::default();
-        // Every member is created by this version, so the first etcd transaction need not wait for all members to
-        // report their feature level.
+        // Marks etcd's transactions as already in use. The first one would otherwise wait for every member to confirm
+        // that it supports them, which is unnecessary because this version creates all members.
         store.state.newer_commands = true;
         Ok(Self { store, versions, changes: Vec::new(), changes_bytes: 0, records: BTreeMap::new() })
     }
@@ -62,6 +64,7 @@ impl Importer {
             self.submit(Vec::new())?;
         }
         self.store.state.revision = change.revision();
+        // `left` is the version that the change wrote (a tombstone for a deletion), and `before` the one it replaced.
         self.changes_bytes += change.left().memory_bytes() + change.before.as_ref().map_or(0, KeyVersion::memory_bytes);
         self.changes.push(change);
         Ok(())
@@ -80,14 +83,15 @@ impl Importer {
         Ok(())
     }
 
-    /// Adds all leases, and attaches their keys. Each item has the ID, the TTL in milliseconds, and whether it is the
-    /// implicit lease of one key. The store assigns new IDs after `last_lease_id`.
+    /// Adds all leases, and attaches their keys. Each item has the ID, the TTL in milliseconds, and whether the lease
+    /// is implicit, that is, created for the TTL of a single key. The store assigns new IDs after `last_lease_id`.
     pub(crate) fn add_leases(&mut self, granted: impl Iterator<Item = (LeaseId, u64, bool)>, last_lease_id: LeaseId) {
         let Store { keys, leases, state, .. } = &mut self.store;
         state.last_lease = last_lease_id;
         for (id, ttl_ms, is_implicit) in granted {
             leases.open(id, ttl_ms, StoreTime(state.store_time), is_implicit);
         }
+        // Lease ID 0 means no lease.
         for version in keys.iter().filter(|version| version.lease != LeaseId(0)) {
             leases.attach(version.lease, Bytes::copy_from_slice(version.key()));
         }
@@ -96,6 +100,7 @@ impl Importer {
 
     /// Applies a change of users or roles.
     pub(crate) fn change_access(&mut self, change: access_change::Change) -> Result<(), AccessError> {
+        // Records that the cluster uses users and roles, which every member must therefore support.
         self.store.state.knows_users = true;
         let access = Arc::make_mut(&mut self.store.access);
         access.apply_change(&v1::AccessChange { change: Some(change) })?;
@@ -104,7 +109,7 @@ impl Importer {
     }
 
     /// Imports the data that only a d-engine backup has: the records of users and roles, the last session ID and the
-    /// feature level.
+    /// feature level (the newest set of commands that the cluster has used).
     pub(crate) fn import_backup_metadata(
         &mut self,
         access: &BTreeMap<u64, Vec<u8>>,
@@ -120,6 +125,7 @@ impl Importer {
         for (number, record) in access {
             let (key, record) = (RecordKey::Access(*number), Bytes::copy_from_slice(record));
             let restored = Arc::make_mut(&mut self.store.access).restore(*number, &record);
+            // `contradiction` builds the error for corrupt data.
             restored.map_err(|violation| self.versions.contradiction(violation.to_string()))?;
             self.records.insert(key, Record { key, value: Some(Arc::new(Verbatim(record))) });
         }
@@ -149,6 +155,7 @@ impl Importer {
         changes.dedup_by(|later, earlier| {
             let is_same = (later.revision(), later.key()) == (earlier.revision(), earlier.key());
             if is_same {
+                // The merged change keeps the earlier change's previous version, and takes the later one's result.
                 earlier.end_as(later);
             }
             is_same
@@ -157,6 +164,7 @@ impl Importer {
     }
 }
 
+/// A record that is already encoded.
 struct Verbatim(Bytes);
 
 impl RecordValue for Verbatim {

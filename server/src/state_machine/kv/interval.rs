@@ -23,6 +23,7 @@ impl Interval {
 
     /// The only key, if the interval covers exactly one key.
     pub(crate) fn one_key(&self) -> Option<&Bytes> {
+        // The interval of a single key ends at that key followed by a zero byte.
         let (last, rest) = self.end.as_deref()?.split_last()?;
         (*last == 0 && *rest == self.start).then_some(&self.start)
     }

@@ -1,4 +1,4 @@
-//! The invariants of the store between entries. If a node continued after a violation, replicas could diverge.
+//! The invariants of the store between log entries. If a node continued after a violation, replicas could diverge.
 
 use bytes::Bytes;
 use d_engine_proto::{LeaseId, Revision, limits};
@@ -10,19 +10,19 @@ use crate::storage::versions::{KeyVersion, RecordKey};
 /// A violated invariant.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Violation {
-    /// `compacted <= revision`.
+    /// The compacted revision is greater than the current revision.
     #[error("the compacted revision is ahead of the current one")]
     CompactedAhead,
-    /// A rule about each key.
+    /// A key breaks `rule`.
     #[error("key \"{}\" breaks the rule: {rule}", key.escape_ascii())]
     Key { key: Bytes, rule: &'static str },
-    /// A rule about each lease, session, user and role, or a record that cannot be decoded.
+    /// A lease, session, user or role breaks a rule, or its on-disk record cannot be decoded.
     #[error("{key:?} breaks the rule: {message}")]
     Record { key: RecordKey, message: String },
-    /// Every deadline and attachment belongs to a lease that exists.
+    /// An expiry deadline or an attached key refers to a lease that does not exist.
     #[error("a lease is missing to which a key or a deadline belongs")]
     LeaseMissing,
-    /// Every deadline belongs to a session that exists, and the number of sessions is within the limit.
+    /// An expiry deadline refers to a session that does not exist, or there are too many sessions.
     #[error("a session is missing to which a deadline belongs, or there are too many")]
     SessionMissing,
 }
@@ -55,6 +55,7 @@ impl Store {
             if previous.is_some_and(|previous| previous.key() >= version.key()) {
                 return violation("keys ascend");
             }
+            // Lease ID 0 means no lease.
             if version.lease != LeaseId(0) {
                 if !self.leases.contains(version.lease) || !self.leases.is_attached(version.lease, version.key()) {
                     return violation("a leased key is known to its lease");

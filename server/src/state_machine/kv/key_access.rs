@@ -159,6 +159,7 @@ impl AccessesKeys for v1::TxnRequest {
     }
 }
 
+/// A plan is an etcd transaction: its checks are the comparisons, and its steps are the operations.
 impl AccessesKeys for v1::Plan {
     fn visit_accesses(&self, visit: Visitor<'_>) {
         self.checks.iter().for_each(|check| visit(KeyAccess::Read(Keys::range(check.range.as_ref()))));

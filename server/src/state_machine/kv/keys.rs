@@ -16,7 +16,8 @@ use super::interval::Interval;
 use super::node_items::{ITEMS_MAX, Keyed, NodeItems};
 use crate::storage::versions::{Change, KeyVersion};
 
-/// Every key that exists, with its current version.
+/// Every key that exists, with its current version. A `KeyVersion` holds the key, its value, its revisions and its
+/// lease.
 #[derive(Clone, Default)]
 pub(super) struct KeyTree {
     root: Node,
@@ -31,7 +32,7 @@ pub(super) struct KeyTree {
 /// rounding.
 const KEY_OVERHEAD_BYTES: usize = 100;
 
-/// A node with fewer items is merged with a neighbour, if both fit into one.
+/// A node with fewer items than this is merged with a neighbour, if both fit into one node of `ITEMS_MAX` items.
 const MERGE_BELOW: usize = 9;
 
 /// A node of the tree. All leaves have the same depth.
@@ -45,7 +46,7 @@ enum Node {
 /// its `start`. Children are sorted by `start`.
 struct Child {
     start: ThinArc<(), u8>,
-    /// Changed only through [`node_mut`](Self::node_mut).
+    /// Changed only through [`node_mut`](Self::node_mut), which resets `cached_count`.
     node: Node,
     /// The number of keys in the subtree; 0: not counted since the last change. Readers compute it lazily, so that a
     /// put need not walk back up the tree once it knows that its key is new.
@@ -118,7 +119,8 @@ impl KeyTree {
         }
     }
 
-    /// Stores the next version of a key, which `next` builds from the current version, if there is one.
+    /// Stores the next version of a key, which `next` builds from the current version, if there is one. Returns both
+    /// versions as a `Change`.
     pub(super) fn put(&mut self, key: &[u8], next: impl FnOnce(Option<&KeyVersion>) -> KeyVersion) -> Change {
         let mut node = &mut self.root;
         let versions = loop {
@@ -140,6 +142,8 @@ impl KeyTree {
             }
             Err(at) => {
                 let after = next(None);
+                // A full leaf must be split, which takes a second descent from the root. If the root is split too, its
+                // two halves become the children of a new root.
                 if !versions.is_full() {
                     versions.insert(at, after.clone());
                 } else if let Some(right) = self.root.insert(after.clone()) {
@@ -163,6 +167,7 @@ impl KeyTree {
 
     pub(super) fn remove(&mut self, key: &[u8]) -> Option<KeyVersion> {
         let removed = self.root.remove(key)?;
+        // While the root has only one child, that child becomes the root.
         while let Node::Branch(children) = &self.root
             && let [only] = &children[..]
         {
@@ -177,6 +182,7 @@ impl KeyTree {
 
     /// Removes the keys of an interval, and passes their versions to `removed` in ascending order.
     pub(super) fn remove_interval(&mut self, interval: &Interval, mut removed: impl FnMut(KeyVersion)) {
+        // Compute the final totals first, because `remove_inner` does not update them.
         let (mut len, mut bytes, mut key_bytes) = (self.len, self.bytes, self.key_bytes);
         for version in self.scan_interval(interval) {
             (len, bytes, key_bytes) = (len - 1, bytes - memory_bytes_of(version), key_bytes - version.key().len());
@@ -187,8 +193,8 @@ impl KeyTree {
         if self.len - len > ITEMS_MAX {
             self.root.remove_inner(&interval.start, interval.end.as_deref());
         }
-        let ends: Vec<_> = self.scan_interval(interval).cloned().collect();
-        ends.iter().for_each(|version| drop(self.remove(version.key())));
+        let remaining: Vec<_> = self.scan_interval(interval).cloned().collect();
+        remaining.iter().for_each(|version| drop(self.remove(version.key())));
         (self.len, self.bytes, self.key_bytes) = (len, bytes, key_bytes);
     }
 
@@ -261,16 +267,19 @@ impl Node {
                 let children = Arc::make_mut(children);
                 let right = Child::from(children[at].node_mut().insert(version)?);
                 if right.key() <= children[0].key() {
-                    // The first child was split among the keys before its start, so it gets a new start.
+                    // The first child also holds keys before its `start`, and was split among those keys. Rebuild it
+                    // with a `start` taken from its contents, so that the children stay sorted.
                     let first = children.remove(0);
                     children.insert(0, first.node.into());
                 }
-                let half = children.insert(at + 1, right);
-                if half.is_none() && children[at + 1].node.len() < MERGE_BELOW {
-                    // Otherwise keys inserted in descending order after a full node would each get a node of their own.
+                let new_sibling = children.insert(at + 1, right);
+                if new_sibling.is_none() && children[at + 1].node.len() < MERGE_BELOW {
+                    // A split near the end of a node leaves a nearly empty sibling. Merge that sibling with the next
+                    // child: otherwise keys inserted in descending order after a full node would each get a node of
+                    // their own.
                     merge(children, at + 1);
                 }
-                half.map(|half| Self::Branch(Arc::new(half)))
+                new_sibling.map(|items| Self::Branch(Arc::new(items)))
             }
         }
     }
@@ -294,7 +303,7 @@ impl Node {
     }
 
     /// Removes the subtrees that lie between the paths to `start` and to `end`. The first child of a branch stays,
-    /// because its start is the branch's own.
+    /// because the parent holds that child's `start` as the `start` of the whole branch.
     fn remove_inner(&mut self, start: &[u8], end: Option<&[u8]>) {
         let Self::Branch(children) = self else { return };
         let (first, last) = children_between(children, start, end);
@@ -406,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_in_the_order_of_their_bytes_and_found_whatever_they_begin_with() {
+    fn keys_sort_bytewise_and_are_found_despite_equal_prefixes() {
         // Keys shorter than the 8-byte prefix, as long, and longer; and keys whose zero-padded prefixes are equal.
         let mut expected: Vec<Vec<u8>> = Vec::new();
         for length in 1..=10 {
@@ -438,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_found_that_came_in_any_order_before_or_among_those_that_were_there() {
+    fn keys_are_found_after_ascending_and_descending_inserts() {
         let name = |kind: &str, number: u32| format!("/registry/{kind}/{number:05}").into_bytes();
         let pods: Vec<_> = (0..3000).map(|number| name("pods", number)).collect();
         let earlier: Vec<_> = (0..3000).map(|number| name("configmaps", number)).collect();
@@ -461,14 +470,14 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_come_before_each_other_behind_a_full_leaf_share_leaves() {
-        for together in [1, 2, 5, 10] {
+    fn descending_inserts_after_full_leaf_do_not_create_sparse_leaves() {
+        for run_length in [1, 2, 5, 10] {
             let mut keys = KeyTree::default();
             for number in 0..10 * ITEMS_MAX {
                 keys.insert(version(format!("a{number:04}").as_bytes(), 1));
             }
-            for first in (0_usize..1000).rev().step_by(together) {
-                for number in (first + 1).saturating_sub(together)..=first {
+            for first in (0_usize..1000).rev().step_by(run_length) {
+                for number in (first + 1).saturating_sub(run_length)..=first {
                     keys.insert(version(format!("a0035/{number:04}").as_bytes(), 1));
                 }
             }
@@ -478,11 +487,11 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_come_nearly_in_their_order_fill_their_leaves() {
-        for late in [2, 4, 8] {
+    fn nearly_sorted_inserts_fill_leaves() {
+        for reversed_run_length in [2, 4, 8] {
             let mut keys = KeyTree::default();
-            for first in (0..100 * ITEMS_MAX).step_by(late) {
-                for number in (first..first + late).rev() {
+            for first in (0..100 * ITEMS_MAX).step_by(reversed_run_length) {
+                for number in (first..first + reversed_run_length).rev() {
                     keys.insert(version(format!("{number:04}").as_bytes(), 1));
                 }
             }
@@ -539,8 +548,8 @@ mod tests {
         let mut copies = Vec::new();
         for step in 1..=40_000 {
             // The tree alternately grows to thousands of keys and shrinks to a few.
-            let (shrinks, any) = (step / 10_000 % 2 == 1, if step % 20_000 < 5_000 { 100 } else { 5_000 });
-            let key = any_key(&mut rng, any);
+            let (shrinks, key_space) = (step / 10_000 % 2 == 1, if step % 20_000 < 5_000 { 100 } else { 5_000 });
+            let key = any_key(&mut rng, key_space);
             if rng.u8(..4) == 0 || (shrinks && rng.u8(..8) != 0) {
                 // Remove the next existing key, so that the tree also shrinks when few keys are left.
                 let key = expected.range(key.clone()..).next().map_or(key, |(key, _): (&Vec<u8>, _)| key.clone());
@@ -553,11 +562,11 @@ mod tests {
                 });
                 assert_eq!(change, Change::put(version(&key, step), before));
             }
-            let probe = any_key(&mut rng, any);
+            let probe = any_key(&mut rng, key_space);
             assert_eq!(keys.get(&probe), expected.get(&probe));
             if step % 500 == 0 {
                 copies.push((keys.clone(), expected.clone()));
-                let end = any_key(&mut rng, any);
+                let end = any_key(&mut rng, key_space);
                 let (end, until) = if rng.bool() { (Some(end.clone()), end) } else { (None, vec![0xff; 60]) };
                 let interval = Interval { start: probe.clone().into(), end: end.map(Bytes::from) };
                 let within: Vec<_> = if probe < until {

@@ -3,9 +3,13 @@
 //!
 //! A lease expires when the store time of an entry reaches its deadline. After its first renewal, a lease is *kept* by
 //! the leader, which renews it in memory without log entries. The replicated deadline is then only the earliest
-//! possible expiry, and the leader extends or expires the lease with a *review* command (see `engine::lease`).
+//! possible expiry, and reaching it expires nothing by itself. Instead the leader proposes a *review*: a command that,
+//! for each such lease, either sets a later deadline or expires the lease.
 //!
 //! A put with a TTL creates an *implicit* lease, to which only that key is attached.
+//!
+//! Each lease is persisted as one *record* in the history on disk. The record omits the attached keys, because each
+//! key's own version names its lease.
 
 use std::fmt;
 use std::ops::Bound;
@@ -41,7 +45,7 @@ pub(super) struct Leases {
     attached_bytes: usize,
     /// The deadline of every lease that the leader does not renew in memory.
     deadlines: OrdSet<(StoreTime, LeaseId)>,
-    /// The deadline of every lease that the leader renews in memory.
+    /// The deadline of every lease that the leader renews in memory, which is when the lease needs a review.
     reviews: OrdSet<(StoreTime, LeaseId)>,
     /// The leases whose record the current entry has changed, possibly with duplicates. Empty between entries.
     dirty: Vec<LeaseId>,
@@ -179,7 +183,8 @@ impl Leases {
         Some(before.ttl_ms)
     }
 
-    /// Whether the leader renews the lease in memory, and the lease still has the deadline that the review saw.
+    /// Whether a review applies to this lease: the leader renews the lease in memory, and its deadline is still
+    /// `reviewed`, the deadline that the leader saw when it proposed the review.
     pub(super) fn matches_review(&self, id: LeaseId, reviewed: StoreTime) -> bool {
         self.by_id.get(&id).is_some_and(|lease| lease.kept && guard!("review-deadline", lease.deadline == reviewed))
     }
@@ -256,7 +261,8 @@ impl Leases {
         }
     }
 
-    /// Takes the records that the current entry has changed, sorted by ID.
+    /// Takes the records that the current entry has changed, sorted by ID. A record without a value removes an ended
+    /// lease from the disk.
     pub(super) fn take_dirty_records(&mut self) -> impl Iterator<Item = Record> + use<'_> {
         let mut dirty = std::mem::take(&mut self.dirty);
         dirty.sort_unstable();
@@ -284,7 +290,8 @@ impl Leases {
         Ok(())
     }
 
-    /// Checks the invariants that hold between entries. `last_id` is the greatest ID assigned so far.
+    /// Checks the invariants that hold between entries; an error states the rule that was broken. `last_id` is the
+    /// greatest ID assigned so far.
     pub(super) fn validate(&self, now: StoreTime, last_id: LeaseId) -> Result<(), Violation> {
         let mut keys = 0;
         for (id, lease) in &self.by_id {

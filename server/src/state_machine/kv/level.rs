@@ -1,6 +1,8 @@
 //! Computes the [feature level](crate::feature_level) that a member needs to apply a command, and the highest level
 //! that a store already uses. Feature levels keep a cluster of mixed versions from logging a command that an older
-//! member cannot apply.
+//! member cannot apply. Each level includes the lower ones. In ascending order: `Base` (keys, leases and sessions),
+//! `Etcd` (etcd's transactions and compactions), `Users` (users and roles), `Bcrypt` (standard bcrypt hashes) and
+//! `Counters` (increments).
 
 use d_engine_proto::v1::{self, command::Command, plan_step::Step, txn_operation::Operation};
 
@@ -28,6 +30,7 @@ pub(crate) fn required_feature_level(command: &Command) -> FeatureLevel {
         Command::Txn(txn) => level_of_txn(txn),
         Command::Plan(plan) => level_of_plan(plan),
         Command::Forget(_) => FeatureLevel::Etcd,
+        // Changes to users, roles or the authentication mode.
         Command::Access(_) => FeatureLevel::Users,
         Command::Increment(_) => FeatureLevel::Counters,
     }
@@ -54,6 +57,8 @@ fn level_of_plan(plan: &v1::Plan) -> FeatureLevel {
 impl Store {
     /// The highest level in use, which every member therefore supports.
     pub(crate) fn feature_level(&self) -> FeatureLevel {
+        // The state records the highest level of the commands applied so far. The level `Bcrypt` belongs to no command:
+        // it is in use while a user has a bcrypt password hash.
         match self.state.feature_level() {
             FeatureLevel::Users if self.access.has_bcrypt_password_hash() => FeatureLevel::Bcrypt,
             level => level,

@@ -5,9 +5,14 @@
 //!             └─────▶ changes, leases, sessions ──▶ VersionStore (written behind)
 //! ```
 //!
+//! The `VersionStore` is the *history*: the MVCC versions in RocksDB, which a background thread writes after `apply`
+//! has returned. Leases, client sessions (which deduplicate retries), users and roles are stored there too, as
+//! *records*.
+//!
 //! An entry changes the store in place, under a lock that readers also take: both need only microseconds. A slow reader
-//! clones the store instead. The clone is free, but later entries have to copy the shared nodes that they change. A
-//! slow entry is also applied to a clone, which then replaces the store.
+//! clones the store instead. The store is copy-on-write, so the clone is free, but later entries have to copy the
+//! shared tree nodes that they change. A slow entry, such as one that deletes very many keys, is also applied to a
+//! clone, which then replaces the store.
 
 use std::fmt;
 use std::mem;
@@ -53,14 +58,14 @@ pub struct KvStateMachine {
     /// The MVCC history on disk. Installing a snapshot replaces this field and then `current`, under the write lock of
     /// `current`.
     versions: ArcSwap<VersionStore>,
-    /// A copy of the history's count of replaced bytes. A reader that loaded `versions` to get the count could become
-    /// its last owner, and would then have to close RocksDB.
+    /// A copy of the history's count of the bytes of overwritten and deleted versions. A reader that loaded `versions`
+    /// to get the count could become its last owner, and would then have to close RocksDB.
     replaced_bytes: AtomicU64,
     /// A clone of the corruption flag of `versions`, so that readers need not load `versions` for the flag either.
     corruption: Mutex<CorruptionFlag>,
     /// The directory of the history. After a snapshot is installed, `versions` may temporarily be in another directory.
     path: PathBuf,
-    /// The most recent changes to `current`.
+    /// The most recent changes to `current`, for watches and for reads at a past revision.
     change_cache: Arc<ChangeCache>,
     /// The memory limit under which the store was loaded.
     memory: MemoryLimit,
@@ -68,16 +73,20 @@ pub struct KvStateMachine {
     revision: watch::Sender<Revision>,
     /// Publishes the next lease or session deadline in `current`.
     due: watch::Sender<Option<StoreTime>>,
-    /// The size of `current`, which is checked before every write.
+    /// The size of `current`, copied here so that the check before every write needs no lock.
     bytes: AtomicU64,
-    /// Publishes the authentication mode and the access revision of `current`.
+    /// Publishes the authentication mode and the access revision of `current`: a counter that changes with the users,
+    /// roles and permissions.
     access: watch::Sender<(AccessMode, u64)>,
     /// Whether authentication is enabled or in dry-run mode. Checked before every write.
     checks_permissions: AtomicBool,
+    /// The number of leases and sessions that expired since the node started.
     expired: AtomicU64,
     puts: AtomicU64,
     deletes: AtomicU64,
-    /// The state for the pending consistency check, until [`next_check`](Self::next_check) takes it.
+    /// The index of the last consistency check entry, and the store right after it, until
+    /// [`next_check`](Self::next_check) takes them. Such an entry makes every member hash its store, so that the
+    /// members can be compared.
     check: Mutex<Option<(LogIndex, Arc<Store>)>>,
     check_requested: Notify,
 }
@@ -175,7 +184,8 @@ impl KvStateMachine {
         Arc::downgrade(&self.current)
     }
 
-    /// Changes the store without a log entry. The store must not have any readers or watches yet.
+    /// Changes the store without a log entry. The store must not have any readers or watches yet. `change` returns the
+    /// `Submission`: the changes, records and counters to write to the history.
     pub(super) fn modify_without_log_entry(
         &self,
         change: impl FnOnce(&mut Store) -> Submission,
@@ -228,8 +238,9 @@ impl KvStateMachine {
         self.change_cache.changes_after_up_to_bytes(revision, bytes_max.max(1))
     }
 
-    /// Frees the keys that the last entry has deleted as soon as possible, if there are many. Otherwise only the next
-    /// change would free them, and a node that is out of memory may reject every further change. Does not block.
+    /// If the last entry has deleted very many keys, frees them as soon as possible: the change cache and the history's
+    /// write buffer still hold them. Otherwise only the next change would free them, and a node that is out of memory
+    /// may reject every further change. Does not block.
     pub(crate) fn free_deleted_keys(&self) {
         if let Some(changes) = self.change_cache.take_oversized_entry() {
             self.versions.load().begin_flush();
@@ -239,9 +250,9 @@ impl KvStateMachine {
 
     /// Evicts most of the cached changes if hardly any were added or read since the last call. Does not block.
     pub(crate) fn shrink_change_cache_if_idle(&self) {
-        let idle = self.change_cache.evict_if_idle();
-        if !idle.is_empty() {
-            crate::work::spawn_blocking(move || drop(idle));
+        let evicted = self.change_cache.evict_if_idle();
+        if !evicted.is_empty() {
+            crate::work::spawn_blocking(move || drop(evicted));
         }
     }
 
@@ -295,7 +306,8 @@ impl KvStateMachine {
             // runtime, before the next start.
             return;
         }
-        // A history that a snapshot has replaced may also still have readers, and the next start needs its path.
+        // Also wait for the readers of a predecessor, a history that an installed snapshot has replaced: the next start
+        // needs the predecessor's path.
         while Arc::strong_count(&versions) > 1 || versions.has_open_predecessor(&self.path) {
             std::thread::park_timeout(CLOSE_POLL_INTERVAL);
         }
@@ -400,7 +412,9 @@ impl StateMachine for KvStateMachine {
         let apply = |store: &mut Store| {
             let effects = store.apply(entry);
             #[cfg(simulation)]
+            // Checks the store's invariants, and reports the entry to the simulation.
             store.inspect(entry, &effects);
+            // If this entry requests a consistency check, keep a clone of the store for hashing.
             let state_to_check = (store.checked() == Some(entry.position.index)).then(|| Arc::new(store.clone()));
             (
                 effects,
@@ -428,8 +442,8 @@ impl StateMachine for KvStateMachine {
         self.bytes.store(bytes, Ordering::Relaxed);
         let changes_access = *self.access.borrow() != access;
         self.publish_access(access);
-        // The spans end when this function returns, which is when the changes of their commands are readable on this
-        // node.
+        // Each traced command gets a tracing span. The spans end when this function returns, which is when the changes
+        // of their commands are readable on this node.
         let _spans: Vec<_> =
             traced.iter().map(|command| trace::apply(&command.context, entry.position, command.revision)).collect();
         // Publish the store first, then the changes, then the revision: a reader that sees a revision finds its
@@ -447,7 +461,8 @@ impl StateMachine for KvStateMachine {
             self.due.send_replace(due);
         }
         self.expired.fetch_add(expired as u64, Ordering::Relaxed);
-        // A deletion of the empty key, which only advances the revision, removes no key and is not counted.
+        // A revision that changes no key is recorded as a deletion of the empty key. That deletion has no `before`, and
+        // is not counted.
         let (puts, deletes) = changes.iter().fold((0, 0), |(puts, deletes), change| match change.after() {
             Some(_) => (puts + 1, deletes),
             None => (puts, deletes + u64::from(change.before.is_some())),
@@ -465,12 +480,15 @@ impl StateMachine for KvStateMachine {
     }
 
     fn may_block(&self, entry: &CommittedEntry) -> bool {
+        // `apply` is slow if it must wait for the history's write queue, free the keys of a preceding mass deletion, or
+        // process very many keys itself.
         self.versions.load().is_full()
             || self.change_cache.has_oversized_entry()
             || self.with_store(|store| store.is_slow_to_apply(entry))
     }
 
     fn extra_cost(&self, command: &[u8]) -> u32 {
+        // Only range deletions, transactions and lease revocations have an extra cost, so other commands take no lock.
         if !may_cost_extra(command) {
             return 0;
         }
@@ -496,6 +514,8 @@ impl StateMachine for KvStateMachine {
     fn restore(&self, directory: &Path) -> Result<(), StorageError> {
         let _applying = self.applying.lock();
         let load = |copy: &VersionStore| load_store(copy, MemoryLimit::OFF);
+        // The snapshot is copied, and replaces the history on disk only if `load` can build a valid store from the
+        // copy.
         let (versions, store) =
             VersionStore::install_validated(&self.path, &directory.join(SNAPSHOT_HISTORY_DIRECTORY), load)?;
         *self.corruption.lock() = versions.corruption();
@@ -526,6 +546,8 @@ pub(crate) fn verify_snapshot(directory: &Path) -> Result<(), StorageError> {
     if is_history_directory(&history) { verify_checkpoint(&history, &history) } else { Ok(()) }
 }
 
+/// Gives each deletion a tombstone with its own key. In the cache, the deletions of one revision may share a tombstone
+/// without a key, which callers outside this crate must not see.
 fn unshare_deletions(mut entries: Vec<Arc<Vec<Change>>>) -> Vec<Arc<Vec<Change>>> {
     for changes in entries.iter_mut().filter(|changes| changes.iter().any(|change| change.after().is_none())) {
         *changes = Arc::new(changes.iter().map(Change::unshared).collect());
@@ -540,8 +562,13 @@ fn applied_state(state: StoreState) -> AppliedState {
 
 /// Reads a whole store into memory.
 fn load_store(versions: &VersionStore, memory: MemoryLimit) -> Result<Store, StorageError> {
+    // First the counters and the records that were durable when the history was opened, then the keys. `contradiction`
+    // turns a violated invariant into `StorageError::Corrupt`.
     let restored = Store::restore(versions.recovered().clone(), &versions.recovered_records()?);
     let mut store = restored.map_err(|violation| versions.contradiction(violation.to_string()))?;
+    // The first closure runs on the threads that read the disk, and decides whether a key is kept; the second adds the
+    // key to the store. Once memory is short, the guard only counts the remaining keys, and `finish` fails with the
+    // memory that the whole store needs.
     let (guard, mut restored_bytes) = (LoadMemoryGuard::new(memory), 0);
     versions.load(
         |version| guard.admit(Store::bytes_of_key(version)),

@@ -2,8 +2,32 @@
 //!
 //! [`Store`] is the current state, in memory. It is deterministic: it takes an entry, and returns responses and
 //! changes. It includes leases and sessions, which expire by the store time in the entries. [`KvStateMachine`] exposes
-//! the store to readers, and submits its changes to the history in [`storage`](crate::storage::versions). Nothing here
-//! reads a clock or depends on Raft, gRPC or RocksDB; linearizability is up to the caller.
+//! the store to readers, and submits its changes to the history (the MVCC versions on disk) in
+//! [`storage`](crate::storage::versions). Nothing here reads a clock or depends on Raft, gRPC or RocksDB;
+//! linearizability is up to the caller.
+//!
+//! ```text
+//! validation, command   check a request, and convert it into the store's own types
+//! apply                 applies a log entry; `revision_writer` makes the writes of one command
+//! keys, node_items      the B+ tree of the current keys, and its nodes
+//! counter               keys whose value is an integer
+//! access                RBAC; an `Author` is a command's sender, and a `Requirement` the permission that it needs
+//! key_access            the keys that each operation reads and writes
+//! sessions              deduplicate retries, with a `reply_cache` each; `session_table` wraps them for typed machines
+//! read, page            execute reads and transactions, and paginate ranges
+//! past, past_page       read at a past revision; a `ReadPoint` says whether a read is of the current store or the past
+//! change_cache          the most recent changes, in memory
+//! etcd_range, etcd_txn  etcd's `Range` and `Txn`; `names_one_key` tells whether a range can match only one key
+//! collector             filters, sorts and limits the keys of an etcd range, within a memory limit (`ReadBudget`)
+//! budget                limits the size of responses; `key_value` and its variants convert a version for a response
+//! cost, slow_entries    estimate the work of a command, and predict which entries are slow to apply
+//! epoch                 after a restore, raises the revision past any that clients have seen: to `revision_at` the
+//!                       current time, or by at least `REVISION_GAP` if the clock cannot be used
+//! level                 the feature level (the set of commands of a release) that a member needs for a command
+//! hash, invariants      detect divergence and corruption; `STATE_HASH_KIND` is the version of the hash algorithm
+//! importer              builds a store from an imported history, such as etcd's
+//! inspection            hooks for the simulation; `ON_APPLIED` is called after each entry
+//! ```
 
 mod access;
 mod apply;

@@ -1,7 +1,8 @@
 //! A sorted array of keyed items: one node of the B+ tree [`KeyTree`](super::keys::KeyTree).
 //!
-//! A search compares eight-byte key prefixes in a contiguous array, and rarely reads a key itself, which would be a
-//! cache miss. If all keys share their first bytes, as in `/registry/pods/…`, the prefixes start after the shared part.
+//! A search compares eight-byte key *prefixes*, stored as big-endian, zero-padded integers in a contiguous array, and
+//! rarely reads a key itself, which would be a cache miss. If all keys share their first bytes, as in
+//! `/registry/pods/…`, each prefix is instead the eight bytes after the shared part.
 
 use std::ops::{Deref, DerefMut, Range};
 
@@ -24,7 +25,7 @@ pub(super) trait Keyed {
 /// The sorted items of a node. Derefs to a slice, through which the keys must not be changed.
 #[derive(Clone)]
 pub(super) struct NodeItems<T> {
-    /// All keys have a common prefix of at least this length.
+    /// The number of leading bytes that the prefixes skip. All keys in the node have at least these bytes in common.
     shared: usize,
     /// The [`prefix`] of each key after the shared bytes. Unused slots hold `u64::MAX`.
     prefixes: [u64; ITEMS_MAX],
@@ -44,13 +45,14 @@ impl<T: Keyed> NodeItems<T> {
                 None => return Err(if key < shared { 0 } else { self.len() }),
             }
         }
-        let wanted = prefix(rest);
-        let first = self.prefixes.partition_point(|prefix| *prefix < wanted);
+        let key_prefix = prefix(rest);
+        let first = self.prefixes.partition_point(|prefix| *prefix < key_prefix);
         let candidates = &self.prefixes[first..self.len()];
-        if candidates.first() != Some(&wanted) {
+        if candidates.first() != Some(&key_prefix) {
             return Err(first);
         }
-        let equal_prefixes = candidates.iter().take_while(|prefix| **prefix == wanted).count();
+        // Different keys can have the same prefix, so compare the whole keys of those items.
+        let equal_prefixes = candidates.iter().take_while(|prefix| **prefix == key_prefix).count();
         let found = self[first..first + equal_prefixes].binary_search_by(|item| item.key().cmp(key));
         found.map(|at| first + at).map_err(|at| first + at)
     }
@@ -64,9 +66,9 @@ impl<T: Keyed> NodeItems<T> {
         if self.is_full() {
             // For sequential or nearly sequential keys, split at the new key: that leaves the left node full or nearly
             // full.
-            let middle = if at + OUT_OF_ORDER_KEYS_MAX >= ITEMS_MAX { at } else { ITEMS_MAX / 2 };
-            let mut right = self.split_off(middle);
-            let (half, at) = if at < middle { (self, at) } else { (&mut right, at - middle) };
+            let split_index = if at + OUT_OF_ORDER_KEYS_MAX >= ITEMS_MAX { at } else { ITEMS_MAX / 2 };
+            let mut right = self.split_off(split_index);
+            let (half, at) = if at < split_index { (self, at) } else { (&mut right, at - split_index) };
             half.insert(at, item);
             return Some(right);
         }
@@ -106,11 +108,13 @@ impl<T: Keyed> NodeItems<T> {
         right
     }
 
-    /// Makes the prefixes start after the bytes that all keys share, unless the keys' first eight bytes already differ.
+    /// Makes the prefixes start after the bytes that all keys share, unless no bytes are skipped yet and the first
+    /// eight bytes already tell all keys apart.
     fn update_shared_prefix(&mut self) {
         if self.shared == 0 && self.prefixes[..self.len()].windows(2).all(|two| two[0] != two[1]) {
             return;
         }
+        // The keys are sorted, so the bytes that the first and the last key share are common to all keys.
         let shared = match &self[..] {
             [first, .., last] => first.key().iter().zip(last.key()).take_while(|(first, last)| first == last).count(),
             _ => 0,

@@ -1,5 +1,9 @@
 //! Pagination of range reads: fills one page of keys within the size limits of a response, and computes where the next
 //! page begins.
+//!
+//! An `AnswerBudget` counts down the keys and bytes that still fit on the page, and the bytes left for the whole
+//! response. A full page only ends the page, whereas exceeding the response's limit fails the request. The first key of
+//! a response always fits on the page.
 
 use bytes::Bytes;
 use d_engine_proto::v1;
@@ -17,9 +21,10 @@ pub(crate) struct Page {
     pub(crate) versions: Vec<KeyVersion>,
     /// Whether the response includes the values.
     pub(crate) with_values: bool,
-    /// The number of keys, if this is the last page.
+    /// The number of keys on this page, or in the whole interval for a count-only request. `None` if more pages follow.
     pub(crate) count: Option<u64>,
-    /// The start of the next page, or its end in descending order. `None` on the last page.
+    /// The bound for the next page's request: its start (inclusive), or in descending order its end (exclusive). `None`
+    /// on the last page.
     pub(crate) next: Option<Bytes>,
 }
 
@@ -88,11 +93,12 @@ pub(super) fn fill_page<E: From<KvError>>(
     Ok(Page { versions, with_values, count: Some(count), next: None })
 }
 
+/// The value of `Page::next`. `last` is the last version on this page, and `left_out` is the first that is not on it.
 fn bound_of_next_page(query: &RangeQuery, last: Option<&KeyVersion>, left_out: &KeyVersion) -> Bytes {
     match (query.order, last) {
         (ScanOrder::Ascending, _) => left_out.to_bytes().0,
         (ScanOrder::Descending, Some(last)) => last.to_bytes().0,
-        // Nothing fitted, so the next page begins where this one did.
+        // Earlier ranges of the transaction used up the page, so the next page begins where this one did.
         (ScanOrder::Descending, None) => query.interval.end.clone().unwrap_or_default(),
     }
 }
@@ -106,7 +112,7 @@ mod tests {
     use crate::storage::versions::VersionNumbers;
 
     #[test]
-    fn a_page_asks_for_only_one_key_more_than_it_takes() {
+    fn page_fetches_only_one_key_beyond_its_limit() {
         let (create_revision, mod_revision) = (Revision(1), Revision(1));
         let numbers = VersionNumbers { create_revision, mod_revision, version: 1, lease: LeaseId(0) };
         let version = |number: u64| KeyVersion::new(&number.to_be_bytes(), b"", numbers);

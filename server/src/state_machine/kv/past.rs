@@ -1,10 +1,13 @@
 //! Reads the key-value store at a past revision (an MVCC snapshot read).
 //!
+//! A read uses three sources: a clone of the store at a later revision (the *newer store*), the *cache* of recent
+//! changes in memory, and the *history* on disk. The history is written in the background, and holds every version and
+//! an *index* of the changes by revision.
+//!
 //! The versions at revision R are two sets: the current versions that were written up to R, and the versions written up
 //! to R that a later change has replaced. No key is in both sets, and only a key's first change after R contributes to
 //! the second set. So a page and a count of the current store can be corrected in one pass over the changes since R,
-//! without per-key state. The newest changes are in the cache, and the history's index lists the older ones without
-//! their values.
+//! without per-key state. The newest changes are in the cache, and the index lists the older ones without their values.
 //!
 //! A compaction may race with a read. The store advances its compacted revision before the history removes anything, so
 //! a read is complete if its revision is still readable *after* the read.
@@ -31,7 +34,8 @@ use crate::storage::versions::{Cursor, KeyVersion, ScanOrder, VersionStore};
 const CACHE_STEP_BYTES: usize = 256 << 10;
 /// The number of versions of one key that are followed back in the cache before a seek on disk is cheaper.
 const CACHED_VERSIONS_MAX: usize = 64;
-/// Rough cost of scanning the versions on disk, for each key and each byte. A byte of the index costs 1.
+/// Rough cost of scanning the versions on disk, for each key and each byte, relative to reading one byte of the
+/// history's index.
 const SCANNED_KEY_COST: u64 = 2000;
 const SCANNED_BYTE_COST: u64 = 4;
 
@@ -92,6 +96,7 @@ impl fmt::Debug for PastStore {
 /// The version that a change replaced.
 enum Replaced<'a> {
     InMemory(&'a KeyVersion),
+    /// Only the revision at which the version was put is known; its value has to be loaded from the history.
     OnDisk(Revision),
 }
 
@@ -114,13 +119,15 @@ impl PastStore {
         &self.at.newer_store
     }
 
-    /// Loads the complete version of a key whose value was [deferred](CollectedRange::deferred).
+    /// Loads the complete version of a key whose value was [deferred](CollectedRange::deferred): collected without the
+    /// value, which is read from the history later.
     pub(crate) fn read_deferred(&self, version: &KeyVersion) -> Result<KeyVersion, ReadError> {
         self.fail_if_compacted_meanwhile(self.load(version.key(), version.mod_revision))
     }
 
     /// Collects the keys of an interval with the cheapest strategy: a point lookup, a scan, or a pass over the later
-    /// changes.
+    /// changes. The `collector` takes versions in any order, and filters, sorts and limits them. Its `finish` takes the
+    /// number of keys in the interval.
     pub(super) fn collect_interval(
         &self,
         interval: &Interval,
@@ -141,6 +148,7 @@ impl PastStore {
     /// much has changed.
     fn is_scan_cheaper(&self, interval: &Interval) -> bool {
         let PastRevision { revision, newer_store, change_cache, versions, .. } = &self.at;
+        // If the cache has all later changes, reading them needs no disk.
         if *revision >= change_cache.start_revision() {
             return false;
         }
@@ -149,6 +157,7 @@ impl PastStore {
         cost < versions.index_bytes(revision.next())
     }
 
+    /// Collects an interval by scanning the history on disk at this revision.
     pub(super) fn collect_by_scan(
         &self,
         interval: &Interval,
@@ -163,16 +172,21 @@ impl PastStore {
         Ok(collector.finish(count))
     }
 
+    /// Collects an interval from the keys that have not changed since this revision, plus the versions that later
+    /// changes have replaced.
     pub(super) fn collect_by_changes(
         &self,
         interval: &Interval,
         mut collector: RangeCollector<'_>,
     ) -> Result<CollectedRange, ReadError> {
         let (keys, revision) = (&self.at.newer_store.keys, self.revision());
+        // The closure is a callback for each examined version, which is not needed here.
         collector.add_current_versions(
             keys.scan_interval(interval).filter(|version| version.mod_revision <= revision),
             || Ok(()),
         )?;
+        // Keys deleted minus keys created since this revision. Adding it to the newer store's count gives the past
+        // count.
         let mut net_deleted = 0;
         self.for_each_later_change(|key, deletes, replaced| {
             if !interval.contains(key) {
@@ -183,6 +197,8 @@ impl PastStore {
                 Some(Replaced::InMemory(version)) if version.mod_revision <= revision => {
                     collector.add_past_version(version)?;
                 }
+                // If the key and its revision suffice to filter and sort, `load_missing_versions` below loads only the
+                // versions that end up in the result.
                 Some(Replaced::OnDisk(put)) if put <= revision && collector.can_select_by_index_entry() => {
                     collector.add_index_entry(key, put)?;
                 }
@@ -227,8 +243,8 @@ impl PastStore {
         Ok(())
     }
 
-    /// Looks up one key. If the key does not exist now or was created later, only the history knows whether it was
-    /// deleted since this revision.
+    /// Looks up one key, by following its versions back from the newer store through the cache. If the key does not
+    /// exist now or was created later, only the history knows whether it was deleted since this revision.
     fn version(&self, key: &[u8]) -> Result<Option<KeyVersion>, ReadError> {
         let mut next = self.at.newer_store.keys.get(key).cloned();
         for _ in 0..CACHED_VERSIONS_MAX {
@@ -241,6 +257,7 @@ impl PastStore {
         Ok(self.wait_for_history(self.revision())?.get(key, self.revision())?)
     }
 
+    /// Reads from the history the version of `key` that was written at revision `put`.
     fn load(&self, key: &[u8], put: Revision) -> Result<KeyVersion, ReadError> {
         self.check_cancelled()?;
         Ok(self.wait_for_history(put)?.version(key, put)?)
@@ -285,6 +302,7 @@ impl PastStore {
             return Err(KvError::Compacted { requested: self.revision(), minimum }.into());
         }
         if let Err(ReadError::Storage(error)) = &answer {
+            // Set the flag through which the rest of the node learns that the history is corrupt.
             self.at.versions.corruption().set_if_corrupt(error);
         }
         answer
@@ -318,7 +336,7 @@ mod tests {
     const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
     /// Puts every key, with the revision as its value. The test compacts all but the last few revisions, so the history
-    /// is cleaned while it is read.
+    /// is compacted while it is read.
     fn put_all(revision: Revision, existing: &mut [Option<KeyVersion>]) -> Vec<Change> {
         let (create_revision, version, lease) = (Revision(1), revision.get(), LeaseId(0));
         let numbers = VersionNumbers { create_revision, mod_revision: revision, version, lease };
@@ -331,11 +349,11 @@ mod tests {
     }
 
     #[test]
-    fn a_read_that_a_compaction_overtakes_is_refused_and_never_wrong() {
+    fn read_racing_with_compaction_is_correct_or_rejected() {
         let directory = tempfile::tempdir().unwrap();
         let versions = Arc::new(VersionStore::open_tiny(directory.path()).unwrap());
         let current = Arc::new(RwLock::new(Store::default()));
-        let (done, pause) = (AtomicBool::new(false), parking_lot::Mutex::new(()));
+        let (done, writer_lock) = (AtomicBool::new(false), parking_lot::Mutex::new(()));
         thread::scope(|scope| {
             scope.spawn(|| {
                 let mut existing = vec![None; KEYS];
@@ -344,19 +362,20 @@ mod tests {
                     let compacted = Revision(revision.get().saturating_sub(2));
                     let state = StoreState { revision, compacted, ..StoreState::default() };
                     let Ok(store) = Store::restore(state.clone(), &[]) else { return };
-                    let running = pause.lock();
+                    let running = writer_lock.lock();
                     // Update the store before the history, as the state machine does.
                     *current.write() = store;
                     versions.submit(Submission { changes, records: Vec::new(), state }).unwrap();
                     parking_lot::MutexGuard::unlock_fair(running);
                 }
             });
-            let (mut whole, mut rejected) = (0, 0);
+            let (mut succeeded, mut rejected) = (0, 0);
             // Run until both outcomes have occurred often enough.
-            while whole < 100 || rejected < 100 {
-                // The writer may win every race. If so, pause it for the remaining reads.
-                let _paused = (rejected >= 100).then(|| pause.lock());
+            while succeeded < 100 || rejected < 100 {
+                // The compaction may win every race. After 100 rejections, pause the writer for each read.
+                let _paused = (rejected >= 100).then(|| writer_lock.lock());
                 let revision = current.read().compacted();
+                // Nothing has been compacted yet.
                 if revision == Revision(0) {
                     continue;
                 }
@@ -373,11 +392,11 @@ mod tests {
                     past.collect_by_scan(&all, RangeCollector::new(&selection, ReadBudget::with_bytes_max(usize::MAX))),
                 ) {
                     Ok(page) => {
-                        whole += 1;
-                        let is_right = |version: &KeyVersion| version.value() == revision.get().to_be_bytes();
-                        let right = page.versions.len() == KEYS && page.versions.iter().all(is_right);
-                        done.fetch_or(!right, Ordering::Relaxed);
-                        assert!(right, "{} keys at {revision}", page.versions.len());
+                        succeeded += 1;
+                        let has_expected_value = |version: &KeyVersion| version.value() == revision.get().to_be_bytes();
+                        let is_correct = page.versions.len() == KEYS && page.versions.iter().all(has_expected_value);
+                        done.fetch_or(!is_correct, Ordering::Relaxed);
+                        assert!(is_correct, "{} keys at {revision}", page.versions.len());
                     }
                     Err(ReadError::Refused(KvError::Compacted { requested, minimum })) => {
                         rejected += 1;

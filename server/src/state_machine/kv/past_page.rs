@@ -1,8 +1,11 @@
-//! Reads one page at a past revision, with the [collector](PastStore::collect_interval) that also serves etcd's ranges.
+//! Reads one page of a paginated range read at a past revision. `PastStore` is a view of the store at that revision,
+//! and an `AnswerBudget` counts the keys and bytes that still fit on the page.
 //!
-//! The collector processes its whole interval, but a page needs only the beginning. So this module first collects from
-//! only a leading part of the interval: the part whose current keys would fill the page. If the keys and values were
-//! smaller at the past revision, the page is not full yet, and the next part is twice as large.
+//! [`collect_interval`](PastStore::collect_interval) feeds the keys of an interval, as of that revision, to a
+//! `RangeCollector`, which sorts them and keeps them up to a limit. It scans the whole interval, but a page needs only
+//! the beginning. So this module first scans only a leading *part* of the interval, whose keys would fill the page at
+//! their current sizes. If the keys and values were smaller at the past revision, the page is not full yet, and the
+//! next part is twice as large.
 
 use bytes::Bytes;
 use d_engine_proto::{limits, v1};
@@ -21,6 +24,8 @@ const COLLECTED_KEY_BYTES: u64 = 96;
 
 impl PastStore {
     pub(super) fn page(&self, query: &RangeQuery, budget: &mut AnswerBudget) -> Result<Page, ReadError> {
+        // `query.part` is unrelated to the parts of the interval: it selects whether the client wants only a count,
+        // only keys, or keys with values.
         if query.part == RangePart::Count {
             let counting = v1::Selection { count_only: true, ..v1::Selection::default() };
             return Ok(Page::count_only(
@@ -28,16 +33,19 @@ impl PastStore {
                     .count,
             ));
         }
-        let (keys, mut part_bytes) = budget.page_remaining();
+        let (page_keys, mut part_bytes) = budget.page_remaining();
         let selection = v1::Selection {
             // The extra key tells where the next page begins.
-            limit: keys.min(query.limit.unwrap_or(u64::MAX)) + 1,
+            limit: page_keys.min(query.limit.unwrap_or(u64::MAX)) + 1,
             descending: query.order == ScanOrder::Descending,
             keys_only: query.part == RangePart::Keys,
             ..v1::Selection::default()
         };
+        // Once the collected keys take this much memory, they fill a page, and the collector may stop before its limit.
         let enough_bytes = limits::RANGE_PAGE_BYTES_MAX + selection.limit * COLLECTED_KEY_BYTES;
         let enough_bytes = usize::try_from(enough_bytes).unwrap_or(usize::MAX);
+        // `rest` is the interval that is still to be collected, and `versions` has the collected keys that are not on
+        // the page yet. `fill_page` calls the closure for one key at a time, until the page is full.
         let (mut rest, mut versions) = (Some(query.interval.clone()), Vec::new().into_iter());
         page::fill_page(query, budget, || {
             while versions.len() == 0
@@ -47,6 +55,8 @@ impl PastStore {
                 let (part, after) = self.last_of_part(&interval, &selection, part_bytes).map(split).unzip();
                 let collector = RangeCollector::with_soft_memory_limit(&selection, enough_bytes);
                 let collected = self.collect_interval(part.as_ref().unwrap_or(&interval), collector)?;
+                // If the collector stopped within the part (`more`), continue after its last key; otherwise after the
+                // part.
                 rest = collected.versions.last().filter(|_| collected.more).map(|last| split(last).1).or(after);
                 versions = collected.versions.into_iter();
                 part_bytes = part_bytes.saturating_mul(2);
@@ -55,8 +65,9 @@ impl PastStore {
         })
     }
 
-    /// The last key of the next part: the current key at which the keys that already existed at this revision reach the
-    /// limit, or exceed `bytes_max`.
+    /// The last key of the next part. Walks the keys of the in-memory store (`newer_store`) that already existed at the
+    /// past revision, until they reach the selection's limit or exceed `bytes_max`. `None`: they do neither, so the
+    /// part is the whole interval.
     fn last_of_part<'a>(
         &'a self,
         interval: &'a Interval,
@@ -78,6 +89,7 @@ impl PastStore {
 /// Splits an interval into the keys up to and including `key` in this order, and the rest.
 fn split_after(interval: &Interval, key: &[u8], order: ScanOrder) -> (Interval, Interval) {
     let is_ascending = order == ScanOrder::Ascending;
+    // An interval excludes its end, and `key` followed by a zero byte is the smallest key after `key`.
     let bound = Bytes::from(if is_ascending { [key, &[0]].concat() } else { key.to_vec() });
     let below = Interval { start: interval.start.clone(), end: Some(bound.clone()) };
     let above = Interval { start: bound, end: interval.end.clone() };

@@ -1,4 +1,7 @@
 //! Executes reads and transactions, with the same code for the current store and for a past revision.
+//!
+//! Each request has an `AnswerBudget`: the bytes that its response may still take. Everything that is returned is
+//! *charged* to the budget, and exceeding it fails the request with `KvError::AnswerTooLarge`.
 
 use std::cmp::Ordering;
 
@@ -22,8 +25,8 @@ pub(super) trait KeySource {
     /// Reads one page of an interval, and charges it to the response's budget.
     fn range(&self, query: &RangeQuery, budget: &mut AnswerBudget) -> Result<v1::RangeResponse, Self::Error>;
 
-    /// Applies a write, which later reads see, unless the source is read-only. The result is charged to the response's
-    /// budget; if it does not fit, nothing is written.
+    /// Applies a write, which later reads see. A read-only source keeps this default, which rejects the write. The
+    /// result is charged to the response's budget; if it does not fit, nothing is written.
     fn write(&mut self, _write: Write, _budget: &mut AnswerBudget) -> Result<WriteResponse, Self::Error> {
         Err(KvError::NotReadOnly.into())
     }
@@ -59,13 +62,14 @@ impl From<WriteResponse> for txn_result::Result {
     }
 }
 
-/// Generates each read method for both [`Store`] and [`PastStore`].
+/// Generates each read method for both [`Store`] (the current revision) and [`PastStore`] (a past one). Each method
+/// calls the free function of the same name below.
 macro_rules! reads {
     ($($(#[$doc:meta])+ $read:ident($request:ident) -> $response:ident;)+) => {
         impl Store {
             $(
                 $(#[$doc])+
-                /// The header is left to the caller.
+                /// The caller fills in the response header.
                 ///
                 /// # Errors
                 /// The first validation error, or [`KvError::AnswerTooLarge`].

@@ -1,7 +1,7 @@
 //! A session's cache of responses for retried requests, by sequence number.
 //!
 //! Sequence numbers are nearly consecutive, so responses are stored in fixed-size chunks. Clones share the chunks,
-//! because every log entry makes a clone for the session's record.
+//! because every log entry that uses the session clones it for the background write to disk.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,7 +15,8 @@ const CHUNK_LEN: usize = 32;
 /// Memory use of a chunk, including allocator rounding. Measured with 60 000 chunks.
 const CHUNK_BYTES: usize = 1400;
 
-/// The responses in the window above the last acknowledged sequence number.
+/// The responses in the session's *window*: the `SESSION_WINDOW_CALLS` sequence numbers after the last acknowledged
+/// one. A client acknowledges a sequence number to say that it will retry no request up to that number.
 #[derive(Clone, Default)]
 pub(super) struct ReplyCache {
     /// The greatest sequence number that the client has acknowledged.
@@ -28,7 +29,8 @@ pub(super) struct ReplyCache {
 
 type Chunk = [Option<CachedAnswer>; CHUNK_LEN];
 
-/// A cached response, with the hash of its request.
+/// A cached response, with the hash of its request, which tells a retry from another request that reuses the sequence
+/// number.
 #[derive(Clone)]
 pub(super) struct CachedAnswer {
     pub(super) payload_hash: u64,
@@ -38,7 +40,8 @@ pub(super) struct CachedAnswer {
 /// An encoded `CommandReply`.
 #[derive(Clone)]
 enum Reply {
-    /// The reply to a put that has only a revision. Nearly all replies are of this kind, which needs no allocation.
+    /// A put's reply that contains nothing but this revision. Nearly all replies are of this kind, which needs no
+    /// allocation.
     Put(u64),
     /// Any other reply; empty if it was too large to be cached.
     Other(Arc<[u8]>),
@@ -93,11 +96,11 @@ impl ReplyCache {
             return;
         }
         self.acknowledged_through = through;
-        let passed = usize::try_from(chunk_of(through) - chunk_of(before)).unwrap_or(usize::MAX);
+        let obsolete_chunks = usize::try_from(chunk_of(through) - chunk_of(before)).unwrap_or(usize::MAX);
         let mut freed: u64 =
-            self.chunks.drain(..passed.min(self.chunks.len())).map(|chunk| reply_bytes(&chunk[..])).sum();
+            self.chunks.drain(..obsolete_chunks.min(self.chunks.len())).map(|chunk| reply_bytes(&chunk[..])).sum();
         if let Some(chunk) = self.chunks.front_mut() {
-            let first = if passed == 0 { slot_of(before) } else { 0 };
+            let first = if obsolete_chunks == 0 { slot_of(before) } else { 0 };
             let answers = &mut Arc::make_mut(chunk)[first..=slot_of(through)];
             freed += reply_bytes(answers);
             answers.fill(None);
@@ -113,6 +116,7 @@ impl ReplyCache {
     /// Caches the response to a request. The sequence number must be within the window, and must not have a response
     /// yet.
     pub(super) fn insert(&mut self, sequence: u64, payload_hash: u64, reply: &[u8]) {
+        // `puts::reply` returns the revision if the bytes are a put's reply with nothing else in it.
         let reply = match puts::reply(reply) {
             Some(revision) => Reply::Put(revision),
             None => Reply::Other(reply.into()),
@@ -133,6 +137,7 @@ impl ReplyCache {
         slots.filter_map(move |(slot, answer)| Some((first + slot as u64, answer.as_ref()?)))
     }
 
+    /// The position in `chunks` of the chunk for a sequence number.
     fn index_of(&self, sequence: u64) -> usize {
         usize::try_from(chunk_of(sequence) - chunk_of(self.acknowledged_through)).unwrap_or(usize::MAX)
     }
@@ -157,26 +162,27 @@ mod tests {
 
     use super::*;
 
-    type Found = BTreeMap<u64, (u64, Vec<u8>)>;
+    /// The payload hash and the encoded reply, by sequence number.
+    type Contents = BTreeMap<u64, (u64, Vec<u8>)>;
 
-    fn all(answers: &ReplyCache) -> Found {
-        let found = |(sequence, answer): (u64, &CachedAnswer)| {
+    fn contents(answers: &ReplyCache) -> Contents {
+        let to_entry = |(sequence, answer): (u64, &CachedAnswer)| {
             let mut reply = BytesMut::new();
             answer.encode_into(&mut reply);
             assert_eq!(answer.bytes(), reply.len() as u64);
             (sequence, (answer.payload_hash, reply.to_vec()))
         };
-        answers.iter().map(found).collect()
+        answers.iter().map(to_entry).collect()
     }
 
     #[test]
-    fn answers_are_there_from_their_call_to_their_acknowledgement_and_copies_keep_them() {
+    fn replies_are_cached_until_acknowledged_and_clones_are_independent() {
         let mut rng = fastrand::Rng::with_seed(crate::seed::seed());
-        let (mut answers, mut expected) = (ReplyCache::default(), Found::new());
-        let mut copies = Vec::new();
+        let (mut answers, mut expected) = (ReplyCache::default(), Contents::new());
+        let mut clones = Vec::new();
         for step in 0..5000 {
-            let near = [3, 100, limits::SESSION_WINDOW_CALLS][rng.usize(..3)];
-            let sequence = answers.acknowledged_through() + 1 + rng.u64(..near);
+            let max_offset = [3, 100, limits::SESSION_WINDOW_CALLS][rng.usize(..3)];
+            let sequence = answers.acknowledged_through() + 1 + rng.u64(..max_offset);
             let mut reply = BytesMut::new();
             match rng.u8(..4) {
                 0 => reply.extend_from_slice(&vec![7; rng.usize(..50)]),
@@ -189,22 +195,22 @@ mod tests {
             }
             assert!(answers.get(sequence).is_some());
             if rng.u8(..3) == 0 {
-                let near = [2, 70, 5000][rng.usize(..3)];
-                let through = answers.acknowledged_through() + rng.u64(..near);
+                let max_offset = [2, 70, 5000][rng.usize(..3)];
+                let through = answers.acknowledged_through() + rng.u64(..max_offset);
                 answers.acknowledge(through);
                 expected = expected.split_off(&(through + 1));
             }
             assert_eq!(answers.bytes(), expected.values().map(|(_, reply)| reply.len() as u64).sum::<u64>());
             if step % 50 == 0 {
-                copies.push((answers.clone(), expected.clone()));
+                clones.push((answers.clone(), expected.clone()));
             }
         }
         answers.acknowledge(u64::MAX - 1);
         assert!(answers.iter().next().is_none() && answers.bytes() == 0);
         answers.insert(u64::MAX, 1, b"the last one");
-        assert_eq!(all(&answers), [(u64::MAX, (1, b"the last one".to_vec()))].into());
-        for (answers, expected) in copies {
-            assert_eq!(all(&answers), expected);
+        assert_eq!(contents(&answers), [(u64::MAX, (1, b"the last one".to_vec()))].into());
+        for (answers, expected) in clones {
+            assert_eq!(contents(&answers), expected);
         }
     }
 }

@@ -21,6 +21,7 @@ use crate::storage::versions::{Change, KeyVersion, StoreState, VersionNumbers};
 pub(super) struct RevisionWriter<'a> {
     pub(super) store: &'a mut Store,
     pub(super) revision: Revision,
+    /// The changes of the whole log entry so far, including those of its earlier commands.
     pub(super) changes: &'a mut Vec<Change>,
 }
 
@@ -40,6 +41,7 @@ impl RevisionWriter<'_> {
             if let Some(existing) = existing.filter(|_| is_reattached) {
                 detach(leases, existing);
             }
+            // `LeaseId(0)` means that the key has no lease.
             let lease = match attachment {
                 LeaseAttachment::None => LeaseId(0),
                 LeaseAttachment::Lease(lease) => lease,
@@ -55,6 +57,7 @@ impl RevisionWriter<'_> {
             let numbers = VersionNumbers { create_revision, mod_revision: self.revision, version, lease };
             KeyVersion::new(key, value, numbers)
         });
+        // `left` is the version that the change leaves behind, that is, the new one.
         let lease = change.left().lease;
         self.changes.push(change);
         Ok(lease)
@@ -63,6 +66,7 @@ impl RevisionWriter<'_> {
     /// Adds to a counter, and returns its new value. An error leaves the store unchanged.
     fn increment(&mut self, increment: &Increment) -> Result<i64, v1::CommandError> {
         let stored = self.store.keys.get(&increment.key).map(KeyVersion::value);
+        // An existing counter keeps its lease. A new one gets a lease of its own if `ttl_ms` is not 0.
         let attachment =
             if stored.is_some() { LeaseAttachment::Unchanged } else { LeaseAttachment::new(0, increment.ttl_ms) };
         let value = increment.add_to(stored)?;
@@ -89,7 +93,8 @@ impl RevisionWriter<'_> {
         count as u64
     }
 
-    /// Reserves capacity for `count` deletions, and returns the tombstone that they share.
+    /// Reserves capacity for `count` deletions, and returns the tombstone that they share. It has no key: each deletion
+    /// takes its key from the deleted version, and so allocates nothing.
     fn prepare_deletions(&mut self, count: usize) -> KeyVersion {
         // Also reserve for the entry's other commands, so that one further put does not double the capacity of a vector
         // with millions of changes.
@@ -116,6 +121,7 @@ impl RevisionWriter<'_> {
         Ok(v1::CompareAndSwapResponse { header: None, succeeded, current })
     }
 
+    /// Executes a transaction. If it fails after a write, the store is rolled back to a copy-on-write clone.
     pub(super) fn txn(&mut self, txn: Txn, budget: &mut AnswerBudget) -> Result<v1::TxnResponse, v1::CommandError> {
         let changed_before = self.changes.len();
         let store_before = (txn.may_need_rollback() && !without!("txn-rollback")).then(|| self.store.clone());
@@ -142,6 +148,7 @@ impl RevisionWriter<'_> {
         for next in 1..changes.len() {
             if changes[next].key() == changes[last].key() {
                 let later = changes[next].clone();
+                // Keep the first change's previous version, and take the later change's new version.
                 changes[last].end_as(&later);
             } else {
                 last += 1;
@@ -223,8 +230,9 @@ impl KeySource for RevisionWriter<'_> {
                 WriteResponse::DeleteRange(v1::DeleteRangeResponse { header: None, deleted, previous })
             }
             Write::Increment(increment) => {
-                // The engine fills in `remaining_ms` later. Sessions cache this reply, so its encoding must be the same
-                // in every release.
+                // `remaining_ms`, the counter's remaining TTL, is filled in outside the state machine. Client sessions
+                // cache this reply for retries as part of the replicated state, so its encoding must be the same in
+                // every release.
                 let value = self.increment(&increment)?;
                 WriteResponse::Increment(v1::IncrementResponse { header: None, value, remaining_ms: None })
             }

@@ -26,7 +26,8 @@ impl SessionTable {
         self.0.open(SessionId(id), ttl_ms, now, ANY_USER)
     }
 
-    /// Returns the response of `apply`, or the cached response if the command is a retry.
+    /// Returns the response of `apply`, or the cached response if the command is a retry. `payload_hash`, the hash of
+    /// the command, tells a retry from another command that reuses the sequence number.
     pub(in crate::state_machine) fn apply_once(
         &mut self,
         session_call: v1::SessionCall,
@@ -44,7 +45,8 @@ impl SessionTable {
         Ok(response)
     }
 
-    /// Discards the list of changed sessions, which only the key-value store needs, for its history.
+    /// Discards the list of changed sessions, which would otherwise grow forever. Only the key-value store uses that
+    /// list, to write the changed sessions to disk.
     pub(in crate::state_machine) fn clear_dirty_sessions(&mut self) {
         drop(self.0.take_dirty_records());
     }

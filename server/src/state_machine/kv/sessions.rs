@@ -1,5 +1,9 @@
 //! Client sessions, which deduplicate retries (Raft dissertation, section 6.3). A session caches the response to each
 //! request, so that any command is applied exactly once.
+//!
+//! A client numbers its requests, and *acknowledges* the sequence number up to which it will retry none; those
+//! responses are discarded. It may use only a limited *window* of numbers after the acknowledged one. Each session is
+//! persisted as one *record* in the history on disk.
 
 use std::sync::Arc;
 
@@ -19,7 +23,7 @@ use crate::storage::versions::{Record, RecordKey, RecordValue};
 /// Memory use of a session, without its cached responses. Measured with 60 000 sessions in a restarted node.
 const SESSION_BYTES: usize = 330;
 
-/// All sessions, at most `sessions_max`. Cloning is free, as for [`KeyTree`](super::keys::KeyTree).
+/// All sessions, at most `limits::SESSIONS_MAX`. Cloning is free, as for [`KeyTree`](super::keys::KeyTree).
 #[derive(Clone, Default)]
 pub(super) struct Sessions {
     by_id: OrdMap<SessionId, Arc<Session>>,
@@ -38,8 +42,9 @@ struct Session {
     answers: ReplyCache,
     /// The only user who may use the session; 0: the session is bound to the first user who uses it.
     user: u64,
-    /// Identifies the caller that opened the session: see [`v1::StoredSession::owner`]. The value may differ between
-    /// members, so applying a command must never depend on it.
+    /// Identifies the caller that opened the session, which may be a client certificate instead of a user; 0: unknown.
+    /// It is checked only before a command is proposed. Releases up to 0.4.0 do not record it, so the value may differ
+    /// between members, and applying a command must never depend on it.
     owner: u64,
 }
 
@@ -98,8 +103,9 @@ impl Sessions {
         }
     }
 
-    /// Returns the cached response if the request is a retry. After `None`, the caller must apply the request, and pass
-    /// its response to [`cache_answer`](Self::cache_answer).
+    /// Renews the request's session, discards the responses that it acknowledges, and returns the cached response if
+    /// the request is a retry. After `None`, the caller must apply the request, and pass its response to
+    /// [`cache_answer`](Self::cache_answer).
     pub(super) fn admit_or_replay(
         &mut self,
         request: &SessionRequest,
@@ -117,7 +123,8 @@ impl Sessions {
         cached
     }
 
-    /// Caches the response to an admitted request.
+    /// Caches the response to an admitted request. A response that is too large is cached as empty: a retry is then not
+    /// applied again, but gets `KvError::AnswerNotKept`.
     pub(super) fn cache_answer(&mut self, request: &SessionRequest, answer: &[u8]) {
         let fits = answer.len() as u64 <= limits::SESSION_ANSWER_BYTES_MAX;
         let cached_bytes = if fits { answer } else { &[] };
@@ -140,6 +147,7 @@ impl Sessions {
     fn touch(&mut self, id: SessionId, now: StoreTime, user: u64) -> Result<&mut Session, KvError> {
         let session = self.by_id.get_mut(&id).filter(|session| !session.belongs_to_other_user(user));
         let session = Arc::make_mut(session.ok_or(KvError::SessionExpired { session: id })?);
+        // The two IDs are equal or one is 0, so the maximum is the user, if there is one.
         session.user = session.user.max(user);
         let deadline = now.after_ms(session.ttl_ms);
         if session.deadline != deadline {
@@ -181,7 +189,8 @@ impl Sessions {
         Ok(())
     }
 
-    /// Checks the invariants that hold between entries. `last` is the greatest ID assigned so far.
+    /// Checks the invariants that hold between entries; an error states the rule that was broken. `last` is the
+    /// greatest ID assigned so far.
     pub(super) fn validate(&self, now: StoreTime, last: SessionId) -> Result<(), Violation> {
         let mut answer_bytes = 0;
         for (id, session) in &self.by_id {

@@ -13,16 +13,17 @@ use crate::state_machine::{CommittedEntry, EntryContent};
 /// While the store has at most this many keys, no entry is slow enough to be worth an estimate.
 const SMALL_STORE_KEYS_MAX: u64 = 10_000;
 
-/// An entry with a greater [extra cost](super::cost) takes milliseconds.
+/// An entry with a greater [extra cost](super::cost) takes milliseconds. The extra cost is the work that a command
+/// causes beyond its size, in units of about 10 ns.
 const FAST_ENTRY_COST_MAX: u64 = 200_000;
 
-/// Temporary memory for deleting one key, before any is freed: its change, in a vector that may grow and be sorted, and
-/// its hash for the history's Bloom filter.
+/// Temporary memory for deleting one key, before any is freed: its `Change`, in a vector that may grow and be sorted,
+/// and its hash for the Bloom filter of the MVCC history on disk.
 const KEY_DELETION_BYTES: u64 = 48;
-/// Temporary memory for deleting one attached key. A slow entry is applied to a clone of the store, and the keys of a
-/// lease are scattered over the store's trees, so at worst all tree nodes are copied.
+/// Temporary memory for deleting one key that is attached to a lease. A slow entry is applied to a clone of the store,
+/// and the keys of a lease are scattered over the store's trees, so at worst all tree nodes are copied.
 const ATTACHED_DELETION_BYTES: u64 = 128;
-/// As [`ATTACHED_DELETION_BYTES`], for each lease, including the removal of its record.
+/// As [`ATTACHED_DELETION_BYTES`], for each lease, including the removal of its record from the disk.
 const LEASE_DELETION_BYTES: u64 = 256;
 
 impl Store {
@@ -45,6 +46,8 @@ impl Store {
         self.key_count() > SMALL_STORE_KEYS_MAX && self.cost_of(entry) > FAST_ENTRY_COST_MAX
     }
 
+    /// The extra cost of an entry: that of its commands, plus the deletions for the leases that expire at its store
+    /// time.
     fn cost_of(&self, entry: &CommittedEntry) -> u64 {
         let EntryContent::Commands { store_time, commands } = &entry.content else { return 0 };
         let mut cost = DELETED_KEY_COST * self.leases.count_keys_expiring_by(*store_time);
@@ -57,14 +60,17 @@ impl Store {
         cost
     }
 
+    /// The number of keys that an encoded lease review deletes; 0 for any other command. A review is the command by
+    /// which the leader extends or expires the leases that it renews in memory.
     fn keys_ended_by_review(&self, command: &[u8]) -> u64 {
-        /// The tag of `Command.lease_review`.
+        /// The protobuf tag of `Command.lease_review`: field 15, length-delimited.
         const REVIEW: u8 = 15 << 3 | 2;
         if command.first() != Some(&REVIEW) {
             return 0;
         }
         let Some(Ok((_, Field::Bytes(review)))) = Fields::of(command).next() else { return 0 };
         let leases = v1::LeaseReview::decode(review).unwrap_or_default().leases;
+        // A new deadline of 0 means that the review expires the lease.
         let expired = leases.iter().filter(|reviewed| reviewed.renewed_deadline_ns == 0);
         expired.filter_map(|reviewed| self.lease(LeaseId(reviewed.lease))).map(|lease| lease.key_count).sum()
     }

@@ -32,9 +32,11 @@ pub struct Store {
     pub(super) access: Arc<Access>,
     /// Invariants: `compacted <= revision`, and no lease or session has an ID above the last one assigned.
     pub(super) state: StoreState,
-    /// The last consistency check entry since the node started. Not part of the replicated state.
+    /// The index of the last entry, since the node started, that told the members to hash their state for a consistency
+    /// check. Not part of the replicated state.
     pub(super) last_check_index: Option<LogIndex>,
-    /// The remaining budget for the plans (etcd transactions) of the current entry.
+    /// The bytes that the plans (etcd transactions) of the current entry may still return, and the keys that they may
+    /// still scan.
     pub(super) plan_budget: EntryPlanBudget,
     /// Bytes of the large responses that the current entry has returned, except for responses to plans.
     pub(super) large_answer_bytes: u64,
@@ -51,7 +53,8 @@ impl fmt::Debug for Store {
 }
 
 impl Store {
-    /// Restores a store from its persisted state and records. The keys are added afterwards.
+    /// Restores a store from its persisted counters, and from the encoded records of its leases, sessions, users and
+    /// roles. The keys are added afterwards.
     ///
     /// # Errors
     /// If a record cannot be decoded, or violates an invariant.
@@ -67,7 +70,7 @@ impl Store {
         Ok(store)
     }
 
-    /// Adds the current version of a key, in any order, to a store that is being restored.
+    /// Adds the current version of a key, in any order, to a store that is being restored. Lease ID 0 means no lease.
     pub(super) fn restore_key(&mut self, version: KeyVersion) {
         if version.lease != LeaseId(0) {
             self.leases.attach(version.lease, Bytes::copy_from_slice(version.key()));
@@ -136,7 +139,8 @@ impl Store {
     }
 
     /// The next deadline of a lease or session, which expires with the first entry at or after this store time. A lease
-    /// that the leader renews in memory is instead expired or extended by the leader's next review.
+    /// that the leader renews in memory is instead expired or extended by a command that the leader proposes at that
+    /// time (a review).
     #[must_use]
     pub fn due(&self) -> Option<StoreTime> {
         self.next_expiry().into_iter().chain(self.leases.next_review_deadline()).min()
@@ -205,7 +209,8 @@ impl Store {
         self.keys.scan_interval(&interval).map(KeyVersion::to_bytes).collect()
     }
 
-    /// As [`range`](Self::range), for callers that encode the response themselves, without copying every key.
+    /// Reads one page of a range, as [`range`](Self::range) does, for callers that encode the response themselves,
+    /// without copying every key.
     pub(crate) fn page(&self, request: &v1::RangeRequest) -> Result<Page, KvError> {
         self.keys.page(&RangeQuery::new(request)?, &mut AnswerBudget::default())
     }

@@ -3,6 +3,8 @@
 //!
 //! Commands are validated again when they are applied, since the log may have commands that another version accepted.
 //! All replicas must therefore agree on these rules: changing one needs care in a cluster of mixed versions.
+//!
+//! As usual in protobuf, an ID, a TTL or a revision of 0 means that the field is not set.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -22,12 +24,13 @@ const SESSION_TTL_MS: RangeInclusive<u64> = limits::SESSION_TTL_MS_MIN..=limits:
 /// leaves the store enough IDs to assign.
 pub(super) const CLIENT_CHOSEN_LEASE_ID_MAX: u64 = u64::MAX / 2;
 
-/// The greatest revision to which a store can be raised. Every JSON reader represents numbers below 2^53 exactly, and
-/// this limit leaves another 2^52 such revisions to be issued.
+/// The greatest revision to which a `Forget` command with `raise` may make the store's revision jump. Every JSON reader
+/// represents numbers below 2^53 exactly, and this limit leaves another 2^52 such revisions to be issued.
 pub(super) const RAISED_REVISION_MAX: u64 = 1 << 52;
 
-/// Validates a command before it is proposed. Its session, if any, must be set on the command, and not inside the
-/// request.
+/// Validates a command before it is proposed. Its session (the client's session ID and sequence number, for
+/// deduplication), if any, must be in `Command.session`, and not in the `session` field of the request that the command
+/// wraps.
 ///
 /// # Errors
 /// The first validation error.
@@ -69,6 +72,7 @@ pub fn validate(command: &v1::Command) -> Result<(), KvError> {
             validate_session(session, revoke.session)?;
             validate_id(revoke.lease, "lease")
         }
+        // The server itself proposes these commands, so they belong to no client session.
         Command::LeaseRenewals(_) | Command::LeaseReview(_) | Command::Tick(_) | Command::StateCheck(_) => {
             reject_session(session)
         }
@@ -101,6 +105,7 @@ pub fn validate(command: &v1::Command) -> Result<(), KvError> {
             reject_session(session)?;
             match require_field(compact.target.as_ref(), "target")? {
                 compact_request::Target::Revision(_) => Ok(()),
+                // Only a client's request may have these targets. In the log, a compaction must name its revision.
                 compact_request::Target::OlderThanMs(_) | compact_request::Target::RaiseTo(_) => {
                     Err(KvError::CompactByAge)
                 }
@@ -109,7 +114,7 @@ pub fn validate(command: &v1::Command) -> Result<(), KvError> {
     }
 }
 
-/// As [`validate`], for a put that the fast path has decoded.
+/// As [`validate`], for a put that was parsed in place from its encoded bytes, without building a `v1::Command`.
 pub(super) fn validate_simple_put(put: &Put<'_>) -> Result<(), KvError> {
     let session_in_request = None;
     validate_session(put.call.as_ref().map(|(session, _)| session), session_in_request)?;
@@ -211,7 +216,7 @@ pub fn is_read_only(txn: &v1::TxnRequest) -> bool {
     })
 }
 
-/// Unwraps a message that proto3 cannot mark as required.
+/// Unwraps a field that must be set, which proto3 cannot express.
 pub(super) fn require_field<T>(message: Option<T>, field: &'static str) -> Result<T, KvError> {
     message.ok_or(KvError::Missing { field })
 }

@@ -2,6 +2,9 @@
 //! tracks the applied position, the membership, the agreed version of the state machine, and the client sessions.
 //!
 //! The adapter has no files. A node that starts restores its latest snapshot and replays the log.
+//!
+//! The *agreed version* is the highest `Machine::VERSION` that all members support. A log entry raises it, so that
+//! every member switches to the new rules at the same index.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Write};
@@ -39,6 +42,7 @@ pub(crate) struct Adapter<M> {
 #[derive(Default)]
 struct Sessions {
     table: SessionTable,
+    /// The ID of the last session that was opened.
     last_id: u64,
 }
 
@@ -49,7 +53,8 @@ impl<M: Machine> Adapter<M> {
         Self { sessions: Mutex::default(), machine, version: Mutex::default(), applied }
     }
 
-    /// Reads the state between two entries, without blocking the thread. Never returns once a change has failed.
+    /// Reads the state between two entries, without blocking the thread. Never returns once `apply` or `restore` has
+    /// failed or panicked.
     pub(crate) async fn read<T>(&self, read: impl FnOnce(&M) -> T) -> T {
         let mut read = Some(read);
         self.wait_for(move |machine| read.take().map(|read| read(machine))).await
@@ -57,8 +62,8 @@ impl<M: Machine> Adapter<M> {
 
     /// Evaluates `condition` now and after later entries, until it returns `Some`.
     pub(crate) async fn wait_for<T>(&self, mut condition: impl FnMut(&M) -> Option<T>) -> T {
-        // An async lock would be granted to a waiting task, and would stall `apply` while that task's runtime is
-        // blocked.
+        // Use `try_read`, and retry after the next entry. An async lock would be granted to a waiting task, and would
+        // stall `apply` while that task's runtime is blocked.
         let mut applied = self.subscribe();
         loop {
             if let Some(found) = self.machine.try_read().and_then(|machine| condition(machine.as_ref()?)) {
@@ -79,6 +84,8 @@ impl<M: Machine> Adapter<M> {
         let _ = self.applied.subscribe().wait_for(has_reached_index).await;
     }
 
+    /// Takes the machine out of its slot, and puts it back only if `change` succeeds, so that an error or a panic
+    /// leaves `None`.
     fn modify_state<T>(&self, change: impl FnOnce(&mut M) -> Result<T, StorageError>) -> Result<T, StorageError> {
         let mut slot = self.machine.write();
         let mut machine = slot.take().ok_or_else(StorageError::node_stopped)?;
@@ -113,6 +120,7 @@ impl<M: Machine> Adapter<M> {
             };
             Ok(actions.into_iter().map(apply).collect())
         })?;
+        // The table lists the changed sessions for incremental writes to disk, which this adapter does not make.
         sessions.table.clear_dirty_sessions();
         let failed =
             |error: KvError| Reply::failed(v1::ErrorDetail::of(error.code(), error.outcome()), error.to_string());
@@ -130,6 +138,8 @@ impl Sessions {
         Ok(Reply { session: self.last_id, ..Reply::default() })
     }
 
+    /// Applies a command, or returns the cached response if it is a retry. `call` has the client's session and sequence
+    /// number, and `hash` is the checksum of the encoded command.
     fn apply<M: Machine>(
         &mut self,
         machine: &mut M,
@@ -140,7 +150,8 @@ impl Sessions {
     ) -> Result<Reply, KvError> {
         let response = self.table.apply_once(call, hash, context.time, || {
             let encoded = codec::encode(&machine.apply(command, context));
-            // The state is intact, so only the client gets an error.
+            // If encoding fails, the state is still intact, so the node continues. The empty response tells the client
+            // of the failure.
             encoded.inspect_err(|error| tracing::error!(%error, "cannot encode a response")).unwrap_or_default().into()
         })?;
         Ok(Reply { response, ..Reply::default() })

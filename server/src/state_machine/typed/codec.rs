@@ -2,8 +2,8 @@
 //! [`Machine`](super::Machine)). An application can use it in its own `save` and `restore`.
 //!
 //! The encoding is MessagePack. Fields and variants are stored by name, so that types can evolve. Unlike JSON, it keeps
-//! every float exactly and takes any map key. Types such as `IpAddr` use their text form, the only one that serde reads
-//! inside tagged enums.
+//! every float exactly and takes any map key. Serde's human-readable mode is on, so types such as `IpAddr` use their
+//! text form, the only form that serde reads inside tagged enums.
 
 use std::io::{self, Read, Write};
 
@@ -46,13 +46,14 @@ pub(crate) fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
 /// every member.
 pub(crate) fn encode_command<C: Serialize + DeserializeOwned>(command: &C) -> io::Result<Vec<u8>> {
     let encoded = encode(command)?;
-    // In the normal form, each byte of a `Vec<u8>` takes up to two bytes. The compact form is only a fallback, because
-    // some types, such as tagged enums, cannot read it.
+    // In the normal form, each byte of a `Vec<u8>` takes up to two bytes. The compact form, a MessagePack byte string,
+    // is only a fallback for a command that would be too large, because some types, such as tagged enums, cannot read
+    // it.
     if encoded.len() as u64 > REQUEST_BYTES_MAX {
         let mut compact = Vec::new();
         write_with(command, &mut compact, BytesMode::ForceIterables)?;
-        let is_same = |decoded: C| encode(&decoded).is_ok_and(|again| again.len() == encoded.len());
-        if compact.len() as u64 <= REQUEST_BYTES_MAX && read(&compact[..]).is_ok_and(is_same) {
+        let survives_round_trip = |decoded: C| encode(&decoded).is_ok_and(|again| again.len() == encoded.len());
+        if compact.len() as u64 <= REQUEST_BYTES_MAX && read(&compact[..]).is_ok_and(survives_round_trip) {
             return Ok(compact);
         }
     }

@@ -9,8 +9,12 @@
 //! a snapshot's file `machine`                  what Machine::save wrote
 //! ```
 //!
+//! Above, `MAGIC` and `format` (the format number) are one byte each, and "forwarded" means sent from a follower to the
+//! leader.
+//!
 //! Protobuf skips unknown fields, so a new field that affects the state needs a new format. Format 2 adds
-//! [`Machine::VERSION`]. Messages with version 0 are written in format 1, so a rollback to 0.7.0 stays possible.
+//! [`Machine::VERSION`]. Messages whose machine version is 0 are written in format 1, so a rollback to release 0.7.0
+//! stays possible.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -52,8 +56,9 @@ impl Request {
         Self { version, ..Self::default() }
     }
 
-    /// A request that only advances the store time. Format 1 has no such request, so this is a command in a session
-    /// that never exists. Every member must be able to decode `command`.
+    /// A request that only advances the store time. Format 1 has no no-op, so this is a command in a session that never
+    /// exists, which every member rejects without applying it. A member decodes the command before it looks up the
+    /// session, so `command` must be decodable by every member.
     pub(crate) fn no_op(command: Bytes) -> Self {
         Self {
             call: Some(v1::SessionCall { session: u64::MAX, sequence: 1, acknowledged_through: 0 }),
@@ -98,9 +103,11 @@ pub(super) struct SnapshotMetadata {
     pub(super) membership_position: Option<Position>,
     #[prost(bytes = "bytes", tag = "4")]
     pub(super) membership: Bytes,
+    /// The ID of the last session that was opened.
     #[prost(uint64, tag = "5")]
     pub(super) last_session: u64,
-    /// Encoded [`v1::StoredSession`]s. The hash of a command is its CRC-32C.
+    /// Encoded [`v1::StoredSession`]s. The key is the session ID. Each cached response in a session carries the CRC-32C
+    /// of its command, by which a retry is recognized.
     #[prost(btree_map = "uint64, bytes", tag = "6")]
     pub(super) sessions: BTreeMap<u64, Vec<u8>>,
     /// The [`Machine::VERSION`] that the cluster has agreed on.

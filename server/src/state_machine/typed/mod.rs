@@ -1,5 +1,8 @@
 //! State machines that live in memory and take typed commands. The application implements [`Machine`], and [`Adapter`]
 //! makes a [`StateMachine`](super::StateMachine) of it.
+//!
+//! `codec` is the default encoding (MessagePack) of the application's values, and `strict` makes decoding reject
+//! unknown fields. `format` has the protobuf envelopes around those values in the log and in snapshots.
 
 mod adapter;
 pub mod codec;
@@ -51,17 +54,18 @@ pub trait Machine: Serialize + DeserializeOwned + Send + Sync + 'static {
     fn apply(&mut self, command: Self::Command, context: &Context) -> Self::Response;
 
     /// The version that introduced a command, or a field that is set in it. Until the cluster has agreed on that
-    /// version, the command is rejected as not applied.
+    /// version, the command is rejected, with an error that says that it was not applied.
     fn required_version(_command: &Self::Command) -> u32 {
         0
     }
 
     /// The earliest time at which something in this state expires, and the command that expires it. The leader executes
-    /// that command once [`Context::time`] has reached the time, and repeats it for as long as the timer stays.
+    /// that command once [`Context::time`] has reached the time, and repeats it for as long as this method returns a
+    /// time that has passed.
     ///
-    /// The command should expire everything that is due. Other commands may come in between, so `apply` must compare
-    /// the time again. The leader calls this method up to a hundred times a second, on one of the node's threads: keep
-    /// it short.
+    /// The command should expire everything that is due. Other commands may be applied between this call and that
+    /// command, so `apply` must check again what is due. The leader calls this method up to a hundred times a second,
+    /// on one of the node's threads: keep it short.
     fn next_timer(&self) -> Option<(StoreTime, Self::Command)> {
         None
     }
@@ -105,7 +109,7 @@ pub trait Machine: Serialize + DeserializeOwned + Send + Sync + 'static {
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Context {
-    /// When the leader accepted the command. It never decreases.
+    /// The store time (the cluster's logical clock) at which the leader accepted the command. It never decreases.
     pub time: StoreTime,
     /// The highest [`Machine::VERSION`] that all members supported at this entry. It never decreases.
     pub version: u32,

@@ -12,7 +12,8 @@ use serde::de::{
     Deserialize, DeserializeSeed, Deserializer, EnumAccess, Error, MapAccess, SeqAccess, VariantAccess, Visitor,
 };
 
-/// Longer strings are assumed to be data instead of field names, and are not copied.
+/// The last string that was read is remembered, to name an unknown field in the error. A string longer than this is
+/// assumed to be data instead of a field name, and is not copied.
 const NAME_BYTES_MAX: usize = 128;
 
 pub(super) fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(input: D) -> Result<T, D::Error> {

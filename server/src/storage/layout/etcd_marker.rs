@@ -9,6 +9,9 @@
 //! ```
 //! k0s and RKE2 are Kubernetes distributions that manage etcd. If these paths were missing, they would treat the member
 //! as new, and add it to the cluster again.
+//!
+//! The node's own data is either beside `member`, or *nested* in `member/d-engine`. Given the nested directory,
+//! `outer_data_directory` returns the one that contains `member`; `effective_data_directory` does the reverse.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -30,7 +33,8 @@ const EXPLANATION: &str = "The data directory belongs to d-engine, and this file
 /// They treat a file with a different first line and length as etcd's database, and do not start.
 const NESTED_FIRST_LINE: &str = "This is not an etcd database: d-engine keeps this member's data in ../d-engine.\n";
 
-/// Marks a data directory, unless it is marked or etcd has data there. Durable on return. Blocks.
+/// Creates the marker, or rewrites a corrupt one. Does nothing if the marker is intact or etcd has data there. Durable
+/// on return. Blocks.
 pub(crate) fn ensure_exists(data_directory: &Path) -> Result<(), StorageError> {
     let data_directory = outer_data_directory(data_directory);
     let (member, unfinished) = (data_directory.join(ETCD_MEMBER_DIRECTORY), data_directory.join(UNFINISHED));
@@ -41,14 +45,14 @@ pub(crate) fn ensure_exists(data_directory: &Path) -> Result<(), StorageError> {
     if looks_like_etcd_member_directory(&member) || is_nested_data_directory(data_directory) {
         return Ok(());
     }
-    let make = || -> io::Result<()> {
+    let create_marker = || -> io::Result<()> {
         create_durably(&unfinished.join("snap"))?;
         create_durably(&unfinished.join(WAL))?;
         write_database(&unfinished, FIRST_LINE)?;
         fs::rename(&unfinished, &member)?;
         durable_file::sync_parent(&member)
     };
-    make().map_err(|error| {
+    create_marker().map_err(|error| {
         // If the directory cannot be removed, the next attempt reuses it.
         let _ = fs::remove_dir_all(&unfinished);
         io_error("create", &member, &error)
@@ -66,19 +70,19 @@ fn write_database(member: &Path, first_line: &str) -> io::Result<()> {
     durable_file::replace(&database, &database.with_extension("partial"), [first_line, EXPLANATION].concat())
 }
 
-/// Whether a node's data directory has a marker whose text is lost. Real etcd data would have a write-ahead log or a
-/// larger database file.
+/// Whether a node's data directory has a marker whose text is lost. The file `db` is then missing, empty, or has a
+/// marker's length but not its first line. Real etcd data would have a write-ahead log or a larger database file.
 pub(crate) fn is_corrupt(data_directory: &Path) -> bool {
     let data_directory = outer_data_directory(data_directory);
     let member = data_directory.join(ETCD_MEMBER_DIRECTORY);
-    let has_no_log = fs::read_dir(member.join(WAL)).is_ok_and(|mut files| files.next().is_none());
-    let length = |first_line: &str| (first_line.len() + EXPLANATION.len()) as u64;
+    let has_empty_wal = fs::read_dir(member.join(WAL)).is_ok_and(|mut files| files.next().is_none());
+    let marker_length = |first_line: &str| (first_line.len() + EXPLANATION.len()) as u64;
     let has_no_database = match fs::metadata(member.join(DATABASE)) {
-        Ok(file) => [0, length(FIRST_LINE), length(NESTED_FIRST_LINE)].contains(&file.len()),
+        Ok(file) => [0, marker_length(FIRST_LINE), marker_length(NESTED_FIRST_LINE)].contains(&file.len()),
         Err(error) => error.kind() == io::ErrorKind::NotFound && member.join("snap").is_dir(),
     };
     super::has_node_data(&effective_data_directory(data_directory))
-        && has_no_log
+        && has_empty_wal
         && has_no_database
         && !is_marker_directory(&member)
 }
@@ -131,10 +135,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn marker_has_the_paths_of_a_member_and_is_not_etcds_data() {
+    fn marker_mimics_etcd_layout_but_is_not_detected_as_etcd_data() {
         let root = tempfile::tempdir().unwrap();
         let root = root.path();
-        // The state that a crash leaves.
+        // A partial marker, left by a crash during an earlier attempt.
         fs::create_dir_all(root.join("member.partial/snap")).unwrap();
         fs::write(root.join("member.partial/snap/db"), "").unwrap();
         ensure_exists(root).unwrap();

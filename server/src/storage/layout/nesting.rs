@@ -2,14 +2,18 @@
 //! data nested inside etcd's subdirectory `member`, because etcd's operating procedures copy, replace and delete only
 //! that subdirectory.
 //!
+//! `member` also holds the *marker*: a text file in place of etcd's database, which keeps etcd from starting there.
 //! `member/d-engine` has the layout of a data directory. Restores, and releases up to 0.5.0, put the data beside
-//! `member`, from where it is moved:
+//! `member` instead. It is moved from there in three steps, which are safe against a crash, even if the node is then
+//! downgraded to 0.5.0:
 //!
-//! | step | after a crash, this version and 0.5.0 |
-//! | --- | --- |
-//! | move each entry into `replacement.moving` | move them back, as for an interrupted [`replacement`] |
-//! | delete `ETCD_MODE`, and write a marker that 0.5.0 takes for etcd's database | the same |
-//! | rename `replacement.moving` to `member/d-engine` | this version serves the data; 0.5.0 rejects the directory |
+//! 1. Move each file and subdirectory into the staging directory `replacement.moving`. The module [`replacement`],
+//!    which swaps in restored data, uses the same name. So after a crash, this release and 0.5.0 both move the staged
+//!    entries back into the data directory.
+//! 2. Delete the file `ETCD_MODE`, and rewrite the marker so that 0.5.0 mistakes it for a real etcd database. A crash
+//!    has the same effect as in step 1.
+//! 3. Rename `replacement.moving` to `member/d-engine`. From now on this release serves the nested data, and 0.5.0
+//!    rejects the directory because of the marker.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -34,7 +38,8 @@ pub(crate) fn nested_data_path(root: &Path) -> PathBuf {
     root.join(ETCD_MEMBER_DIRECTORY).join(NESTED)
 }
 
-/// Whether this is the `member/d-engine` of another data directory, whose marker may be corrupt.
+/// Whether this is the `member/d-engine` of an outer data directory. The marker's text is not checked, because it may
+/// be corrupt.
 pub(super) fn is_nested_data_directory(directory: &Path) -> bool {
     directory.ends_with(NESTED) && directory.parent().is_some_and(etcd_marker::looks_like_etcd_member_directory)
 }
@@ -63,6 +68,7 @@ pub(crate) fn move_data_into_member_directory(root: &Path) -> Result<(), Storage
     create(&log)?;
     let _log = lock_directory(&log)?;
     etcd_marker::ensure_exists(root)?;
+    // `ensure_exists` wrote no marker, so `member` holds etcd's own data.
     if !etcd_marker::has_intact_marker(root) {
         return Ok(());
     }
@@ -76,6 +82,7 @@ pub(crate) fn move_data_into_member_directory(root: &Path) -> Result<(), Storage
     create(&moving)?;
     replacement::move_matching_entries(root, belongs_to_node, &moving)?;
     crash_points::reach("nesting/gathered")?;
+    // This file says that a node has run with its data beside `member`, which is about to become untrue.
     let mode_file = root.join(ETCD_MODE_FILE);
     if mode_file.exists() {
         let removed = fs::remove_file(&mode_file).and_then(|()| fs::File::open(root)?.sync_all());
@@ -101,7 +108,8 @@ mod tests {
 
     const DATA: [&str; 6] = ["log/1", "state/1", "state.2/1", "snapshots/1", "ROLLED_BACK", "FORMER_MEMBER"];
 
-    fn released() -> tempfile::TempDir {
+    /// A data directory as releases up to 0.5.0 wrote it, with the data beside `member`.
+    fn flat_data_directory() -> tempfile::TempDir {
         let root = tempfile::tempdir().unwrap();
         for file in DATA.iter().chain(&[ETCD_MODE_FILE, "audit.log"]).map(|name| root.path().join(name)) {
             fs::create_dir_all(file.parent().unwrap()).unwrap();
@@ -116,7 +124,8 @@ mod tests {
     }
 
     #[test]
-    fn two_crashes_at_any_steps_lose_nothing() {
+    fn move_survives_two_crashes_at_any_step() {
+        // Simulates a start that crashes after passing `steps` crash points, and returns whether the move finished.
         let start = |root: &Path, steps| {
             let is_done =
                 interrupted(steps, || replacement::resume(root).and_then(|()| move_data_into_member_directory(root)))
@@ -127,11 +136,12 @@ mod tests {
         };
         for first in 0.. {
             for second in 0.. {
-                let root = released();
+                let root = flat_data_directory();
                 let root = root.path();
                 let is_done = [first, second, usize::MAX].map(|steps| start(root, steps));
                 assert!(is_complete(&root.join("member/d-engine")) && etcd_marker::is_marked_as_nested(root));
                 assert!(root.join("audit.log").exists() && root.read_dir().unwrap().count() == 2);
+                // Each loop ends once its start passes all crash points.
                 match is_done {
                     [true, ..] => return assert!(first > DATA.len()),
                     [_, true, _] => break,
@@ -142,8 +152,8 @@ mod tests {
     }
 
     #[test]
-    fn data_that_is_in_use_or_on_another_disk_stays() {
-        let root = released();
+    fn locked_or_symlinked_data_is_not_moved() {
+        let root = flat_data_directory();
         let (root, log) = (root.path(), root.path().join(LOG_DIRECTORY));
         let running = lock_directory(&log).unwrap();
         assert!(matches!(move_data_into_member_directory(root), Err(StorageError::Locked { .. })));

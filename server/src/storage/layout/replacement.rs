@@ -72,6 +72,7 @@ pub(crate) fn remove_directory_if_exists(directory: &Path) -> Result<(), Storage
     }
 }
 
+/// Moves the old data out, unless that is already done, and then moves the new data in. Can be repeated after a crash.
 fn finish(root: &Path) -> Result<(), StorageError> {
     let [ready, moving, replaced] = [READY, MOVING_DIRECTORY, REPLACED_DATA_DIRECTORY].map(|name| root.join(name));
     if ready.exists() {
@@ -83,7 +84,8 @@ fn finish(root: &Path) -> Result<(), StorageError> {
     remove_directory_if_exists(&moving)
 }
 
-/// Finds a data subdirectory or file that is a symbolic link or a mount point.
+/// Finds a data subdirectory or file that is a symbolic link or a mount point, whose data a rename would not move. Also
+/// searches `member/d-engine`, where a node that replaces etcd keeps its data.
 pub(super) fn find_symlink_or_mount_point(root: &Path) -> Result<Option<PathBuf>, StorageError> {
     let device = |path: &Path| path.metadata().map(|found| found.dev()).ok();
     let mut parts = entries(root, is_data)?.into_iter().chain(entries(&effective_data_directory(root), is_data)?);
@@ -97,6 +99,8 @@ pub(super) fn move_matching_entries(from: &Path, is_wanted: fn(&str) -> bool, in
         .try_for_each(|path| rename_durably(path, &into.join(path.file_name().unwrap_or_default())))
 }
 
+/// Whether an entry is replaced: etcd's `member` directory, or the node's log, state, snapshots and marker files. Other
+/// entries, such as an audit log, stay.
 fn is_data(name: &str) -> bool {
     name == ETCD_MEMBER_DIRECTORY || is_node_data(name)
 }
@@ -122,17 +126,19 @@ mod tests {
     const DATA: [&str; 3] = ["log", "state", "member"];
 
     #[test]
-    fn crash_at_any_step_leaves_all_of_the_old_data_or_all_of_the_new() {
-        let fill = |root: &Path, age: &str| {
-            DATA.iter().for_each(|name| fs::create_dir_all(root.join(name).join(age)).unwrap());
+    fn data_replacement_is_crash_atomic() {
+        // A subdirectory named "old" or "new" marks which data a directory holds.
+        let fill = |root: &Path, marker: &str| {
+            DATA.iter().for_each(|name| fs::create_dir_all(root.join(name).join(marker)).unwrap());
             Ok::<_, StorageError>(())
         };
-        let has = |root: &Path, age: &str| DATA.iter().all(|name| root.join(name).join(age).exists());
+        let has = |root: &Path, marker: &str| DATA.iter().all(|name| root.join(name).join(marker).exists());
         for steps in 0.. {
             let root = tempfile::tempdir().unwrap();
             let root = root.path();
             fill(root, "old").unwrap();
             fs::write(root.join("audit.log"), "").unwrap();
+            // Simulates a crash after `steps` renames.
             let (result, _) = interrupted(steps, || replace_data(root, |new| fill(new, "new")));
             assert_eq!(is_unfinished(root), steps > 0 && result.is_err());
             resume(root).unwrap();

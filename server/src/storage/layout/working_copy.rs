@@ -24,6 +24,7 @@ impl WorkingCopy {
     /// # Errors
     /// [`StorageError::Locked`] if the node runs; [`StorageError::Io`].
     pub(crate) fn of_log(original: &Path, copy: &Path) -> Result<Self, StorageError> {
+        // A crash interrupted a move of the directory's contents, so some of the data may be in a staging directory.
         if replacement::is_unfinished(original) {
             let message =
                 "a move of its data was interrupted: start `d-engine etcd` on it to finish the move".to_owned();
@@ -37,6 +38,7 @@ impl WorkingCopy {
 
     /// Copies the state too, and fails as [`of_log`](Self::of_log) does. Blocks.
     pub(crate) fn with_state(self) -> Result<Self, StorageError> {
+        // After a snapshot was installed, the state in use may be in `state.NUMBER`, a generation, instead of `state`.
         copy_current_generation(&self.original.join(STATE_DIRECTORY), &self.copy.join(STATE_DIRECTORY)).map(|()| self)
     }
 

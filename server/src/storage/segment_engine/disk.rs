@@ -65,6 +65,7 @@ impl SegmentFile {
         self.write_by(&self.file, bytes, offset)
     }
 
+    /// Writes through `file`, which is this file's ordinary handle or a second one for direct I/O.
     fn write_by(&self, file: &File, bytes: &[u8], offset: u64) -> Result<(), StorageError> {
         #[cfg(test)]
         record::note(record::Step::Write(
@@ -84,14 +85,16 @@ impl SegmentFile {
         synced
     }
 
-    /// Fills an empty file with zeros, `step_bytes` for each item of `permits`. The zeros are never read, so this
-    /// bypasses the page cache if the file system supports direct I/O.
+    /// Fills an empty file with zeros, `step_bytes` for each item of `permits`. The caller sets the pace, since the
+    /// iterator may block. The zeros are never read, so this bypasses the page cache if the file system supports direct
+    /// I/O.
     pub(super) fn fill_with_zeros(
         self,
         step_bytes: usize,
         permits: impl IntoIterator<Item = ()>,
     ) -> Result<Self, StorageError> {
         let direct = uncached::open_for_direct_io(&self.path).ok();
+        // Direct I/O needs a page-aligned buffer, so allocate one page more and use an aligned slice.
         let zeros = vec![0; step_bytes + PAGE_BYTES];
         let zeros = &zeros[zeros.as_ptr().align_offset(PAGE_BYTES)..][..step_bytes];
         for (step, ()) in permits.into_iter().enumerate() {

@@ -15,8 +15,10 @@
 //!          2 truncate  the last entry left: position?      5 committed  position
 //!          3 purge     position                            6 identity   node u32 · incarnation u64 · cluster u64?
 //! ```
-//! Numbers are little-endian; `x?` and `position` are those of [`record`](super::super::record). The last byte of a
-//! frame is not zero, so that a missing end of a frame is noticed.
+//! Numbers are little-endian, and `·` separates fields. As in [`record`](super::super::record), `x?` is the byte 0, or
+//! the byte 1 followed by `x`; a `position` is a term and an index, both `u64`; and the state is the identity, the
+//! vote, and the log's first, last, committed and purged positions. A *write* is a group of frames that take effect
+//! together. The last byte of a frame is not zero, so that a missing end of a frame is noticed.
 
 use bytes::{Buf, BufMut};
 use d_engine_proto::{LogIndex, Term};
@@ -273,20 +275,23 @@ pub(super) enum Tail {
 /// `offset`.
 pub(super) fn classify_tail(bytes: &[u8], offset: usize, salt: u64, sequence: u64) -> Tail {
     let tail = &bytes[offset.min(bytes.len())..];
-    let Some(written) = tail.iter().rposition(|byte| *byte != 0) else { return Tail::Empty };
+    let Some(last_nonzero) = tail.iter().rposition(|byte| *byte != 0) else { return Tail::Empty };
+    // If a later frame says that the expected frame had been synced, the expected frame cannot be a torn write.
     let proves_durable =
         |start: usize| FrameHeader::decode(&tail[start..], salt).is_some_and(|header| header.synced > sequence);
-    if (1..=written).any(proves_durable) {
+    if (1..=last_nonzero).any(proves_durable) {
         return Tail::Corrupt;
     }
-    // The length of the frame. If its header is corrupt, only the header and the first byte of the body can be checked:
-    // the end of a header may be all zeros, while a body begins with a term, an ID or the like.
+    // The length of the frame. If its header is corrupt, the length is unknown, so only the header and the first byte
+    // of the body are checked. That byte is included because an intact header may end in zeros, which would look like a
+    // lost sector, while a body begins with a term, an ID or the like.
     let length = FrameHeader::decode(tail, salt).map_or(FRAME_HEADER_BYTES + 1, |header| header.frame_bytes());
-    let is_truncated = written + 1 < length;
+    let is_truncated = last_nonzero + 1 < length;
     if is_truncated || lacks_a_sector(tail, offset, length) { Tail::Torn } else { Tail::Corrupt }
 }
 
-/// Whether the first `length` bytes are all zeros within one of the sectors that they span.
+/// Whether the first `length` bytes of `tail` are all zeros within one of the sectors that they span, which means that
+/// the sector never reached the disk. `offset` is the position of `tail` in the file.
 fn lacks_a_sector(tail: &[u8], offset: usize, length: usize) -> bool {
     let mut start = 0;
     while start < length.min(tail.len()) {
@@ -309,16 +314,16 @@ mod tests {
 
     /// The frame is the only one of its write, and no later frame says that it was synced.
     #[test]
-    fn a_last_frame_that_was_damaged_is_told_from_one_that_was_torn_wherever_sectors_end() {
+    fn damaged_and_torn_last_frames_are_distinguished_at_any_offset() {
         let (salt, sequence) = (7, 9);
         let vote = Vote { term: Term(3), node_id: NodeId(2), committed: true };
         let mut frame = Vec::new();
         encode(&StorageOperation::SaveVote(vote), None, salt, sequence, 0, true, &mut frame);
         for offset in SEGMENT_HEADER_BYTES..SEGMENT_HEADER_BYTES + SECTOR_BYTES {
-            let mut whole = vec![0; 2 * SEGMENT_HEADER_BYTES];
-            whole[offset..offset + frame.len()].copy_from_slice(&frame);
+            let mut intact = vec![0; 2 * SEGMENT_HEADER_BYTES];
+            intact[offset..offset + frame.len()].copy_from_slice(&frame);
             for changed in 0..frame.len() {
-                let mut bytes = whole.clone();
+                let mut bytes = intact.clone();
                 bytes[offset + changed] ^= 1;
                 assert_eq!(
                     classify_tail(&bytes, offset, salt, sequence),
@@ -326,10 +331,10 @@ mod tests {
                     "byte {changed} of one at {offset}"
                 );
             }
-            let border = offset.next_multiple_of(SECTOR_BYTES);
-            if border > offset && border < offset + frame.len() {
-                for missing in [offset..border, border..offset + frame.len()] {
-                    let mut bytes = whole.clone();
+            let sector_boundary = offset.next_multiple_of(SECTOR_BYTES);
+            if sector_boundary > offset && sector_boundary < offset + frame.len() {
+                for missing in [offset..sector_boundary, sector_boundary..offset + frame.len()] {
+                    let mut bytes = intact.clone();
                     bytes[missing].fill(0);
                     assert_eq!(classify_tail(&bytes, offset, salt, sequence), Tail::Torn, "of one at {offset}");
                 }

@@ -1,5 +1,10 @@
 //! Crash recovery for the Raft log: replays the segments of a directory, and determines where the log ends. Corrupt
 //! files are left unchanged, so that they can be examined.
+//!
+//! A segment is a header followed by *frames*: one checksummed, consecutively numbered record for each operation. The
+//! frames of one write take effect together, and the last of them is marked. A header holds the log's metadata at the
+//! start of its segment, the offset at which the previous segment ends, and a random salt that seeds the checksums of
+//! the segment's frames.
 
 use std::fs;
 use std::io;
@@ -26,13 +31,15 @@ const UNFINISHED: &str = "new";
 
 /// The log as the last process left it.
 pub(super) struct RecoveredLog {
+    /// The log's metadata, the index from entries to file offsets, and the open segments.
     pub(super) contents: Contents,
     /// Number of the newest segment; 0: none.
     pub(super) number: u64,
     /// The offset at which the newest segment's last complete write ends.
     pub(super) end: u64,
+    /// The sequence number of the next frame.
     pub(super) next_sequence: u64,
-    /// Whether the remains of a torn write follow `end`, so that the next frame needs a new segment.
+    /// Whether the next frame needs a new segment: there is none yet, or the remains of a torn write follow `end`.
     pub(super) needs_new_segment: bool,
 }
 
@@ -42,7 +49,8 @@ impl RecoveredLog {
         Self { contents: Contents::default(), number: 0, end: 0, next_sequence: 1, needs_new_segment: true }
     }
 
-    /// Replays the frames of one segment.
+    /// Replays the frames of one segment. `declared_end` is where the next segment's header says that this one ends;
+    /// `None` for the newest segment.
     fn replay(
         &mut self,
         file: &SegmentFile,
@@ -84,6 +92,8 @@ impl RecoveredLog {
                 false => Err(corrupt(file.path(), offset, "the frame is corrupt")),
             };
         }
+        // This is the newest segment. Decide whether the bytes after its last valid frame are unused space, a torn
+        // write, or a synced write that was corrupted later.
         let tail = match scanner.has_only_zeros(offset)? {
             true => Tail::Empty,
             false => {
@@ -103,9 +113,11 @@ impl RecoveredLog {
         Ok(())
     }
 
+    /// Applies one frame of a complete write to the log's metadata and to the index.
     fn apply(&mut self, decoded: &DecodedFrame, offset: usize, path: &Path) -> Result<(), StorageError> {
         let contradicts = || corrupt(path, offset, "the frame is inconsistent with the preceding frames");
         let DecodedFrame { operation, last_entry } = decoded;
+        // Only a truncation looks up a position, that of the last remaining entry, which its frame records.
         let position_of = |_| last_entry.ok_or_else(contradicts);
         let dropped = self.contents.log.apply(operation, path, position_of).map_err(|_| contradicts())?;
         if let Some(dropped) = dropped {
@@ -177,6 +189,7 @@ pub(super) fn recover(directory: &Path) -> Result<RecoveredLog, StorageError> {
         recovered.contents.segments.insert(header.number, Segment { file: Arc::clone(file), salt: header.salt });
         recovered.replay(file, header, declared_end)?;
     }
+    // Segment number 0 stands for the entries that were added above without a segment, and that no frame has purged.
     match (recovered.contents.index.first_segment(), recovered.contents.log.first) {
         (Some(0), Some(first)) => Err(super::corrupt_entry(first.get(), directory, "its segment is missing".into())),
         _ => Ok(recovered),

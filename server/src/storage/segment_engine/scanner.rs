@@ -5,7 +5,8 @@ use super::READ_BYTES;
 use super::disk::SegmentFile;
 use crate::storage::StorageError;
 
-/// The number of bytes that are read at once. Small in tests, so that frames cross the buffer's end in every way.
+/// The number of bytes that are read at once. Small in tests, so that frames (the records of a segment) cross the
+/// buffer's end in every way.
 const STEP_BYTES: usize = if cfg!(test) { 1000 } else { READ_BYTES };
 
 /// A sliding window over a file.
@@ -13,7 +14,7 @@ pub(super) struct Scanner<'a> {
     file: &'a SegmentFile,
     /// The offset at which reading stops.
     end: usize,
-    /// Begins with the bytes of the file from `start` to `filled`.
+    /// Begins with the bytes of the file from offset `start` up to offset `filled`; the rest is unused.
     buffer: Vec<u8>,
     start: usize,
     filled: usize,
@@ -29,13 +30,13 @@ impl<'a> Scanner<'a> {
     /// Returns at least `bytes_min` bytes from `offset` on, or all remaining bytes. `offset` must lie within the
     /// previous result, or at its end.
     pub(super) fn bytes_at(&mut self, offset: usize, bytes_min: usize) -> Result<&[u8], StorageError> {
-        let kept = self.filled - offset;
-        if kept < bytes_min && self.filled < self.end {
+        let buffered = self.filled - offset;
+        if buffered < bytes_min && self.filled < self.end {
             self.buffer.copy_within(offset - self.start..self.filled - self.start, 0);
             let wanted = bytes_min.max(STEP_BYTES).min(self.end - offset);
             self.buffer.resize(wanted.max(self.buffer.len()), 0);
             self.start = offset;
-            self.filled += self.file.read(&mut self.buffer[kept..wanted], self.filled as u64)?;
+            self.filled += self.file.read(&mut self.buffer[buffered..wanted], self.filled as u64)?;
         }
         Ok(&self.buffer[offset - self.start..self.filled - self.start])
     }
@@ -44,7 +45,7 @@ impl<'a> Scanner<'a> {
     pub(super) fn has_only_zeros(mut self, mut offset: usize) -> Result<bool, StorageError> {
         loop {
             let bytes = self.bytes_at(offset, 1)?;
-            // Without an early exit, the compiler uses vector instructions.
+            // `fold` instead of `any`: without an early exit, the compiler uses vector instructions.
             if bytes.is_empty() || bytes.iter().fold(0, |all, byte| all | byte) != 0 {
                 return Ok(bytes.is_empty());
             }

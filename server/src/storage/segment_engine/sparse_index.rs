@@ -1,5 +1,8 @@
 //! Maps the indexes of Raft log entries to offsets in the log's segment files. The index is sparse, so that a long log
 //! takes little memory.
+//!
+//! A *frame* is one record in a segment file. Only some entries have an *index point*, which gives the offset of their
+//! frame. A reader reaches any other entry by reading forward from the point before it.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -53,10 +56,10 @@ impl SparseIndex {
         match last.filter(|run| run.segment == segment && !run.is_closed && run.last + 1 == point.index) {
             Some(run) => {
                 run.last = point.index;
-                let is_far = |known: &IndexPoint| {
+                let needs_new_point = |known: &IndexPoint| {
                     point.index - known.index >= ENTRIES_PER_POINT || point.offset - known.offset >= BYTES_PER_POINT
                 };
-                if run.points.last().is_none_or(is_far) {
+                if run.points.last().is_none_or(needs_new_point) {
                     run.points.push(point);
                 }
             }
@@ -67,14 +70,16 @@ impl SparseIndex {
         }
     }
 
-    /// Adds entries whose segment no longer exists. Later frames must purge them; otherwise the log is corrupt.
+    /// During recovery, adds placeholders for entries whose segment file was deleted. A frame that is replayed later
+    /// must purge these entries; otherwise the log is corrupt.
     pub(super) fn append_without_segment(&mut self, indices: RangeInclusive<u64>) {
         let (first, last) = indices.into_inner();
         let points = vec![IndexPoint { index: first, offset: 0 }];
+        // Segment number 0 marks a placeholder: real segments are numbered from 1.
         self.0.push_back(Run { segment: 0, first, last, points, is_closed: true });
     }
 
-    /// Drops entries at one end, or all.
+    /// Drops a suffix of the log (a truncation), a prefix (a purge), or all entries.
     pub(super) fn drop_entries(&mut self, dropped: &RangeInclusive<u64>) {
         let (start, end) = (*dropped.start(), *dropped.end());
         if self.0.back().is_some_and(|run| run.last <= end) {
@@ -92,6 +97,7 @@ impl SparseIndex {
             }
             if let Some(run) = self.0.front_mut() {
                 run.first = run.first.max(end.saturating_add(1));
+                // Keep the last point at or before the new first entry, because a read of that entry begins there.
                 let needed = run.points.partition_point(|point| point.index <= run.first).saturating_sub(1);
                 run.points.drain(..needed);
             }
@@ -155,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_purge_keeps_the_point_before_what_is_left() {
+    fn purge_keeps_index_point_of_first_remaining_entry() {
         let mut entries = SparseIndex::default();
         for index in 1..200 {
             entries.append(index / 100 + 1, IndexPoint { index, offset: index * 10 });

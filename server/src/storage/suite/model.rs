@@ -94,6 +94,7 @@ impl Model {
     }
 
     fn random_record(&self, rng: &mut Rng) -> LogRecord {
+        // Only an empty log may continue after a gap in the indexes.
         let gap = if self.records.is_empty() && rng.u8(0..4) == 0 { rng.u64(0..300) } else { 0 };
         let length = match rng.u8(0..20) {
             0..3 => 0,

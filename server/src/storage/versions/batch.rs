@@ -3,7 +3,8 @@
 //! versions.
 //!
 //! A *submission* holds the effects of one log entry. The *index* lists all changes in revision order. A *mass
-//! deletion* is a log entry that deletes too much to be copied in memory.
+//! deletion* is a log entry that deletes too much to be copied in memory. Its changes are shared instead, and encoded
+//! only when the batch is written.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -19,7 +20,8 @@ use super::encoding::{self, EPOCH_KEY, INDEX_RECORD_CHANGES_MAX, IndexEntry, NEW
 use super::write_behind::Watermark;
 use super::{Change, KeyVersion, RecordKey, RecordValue, StoreState, Submission, prefix, split_by_revision};
 
-/// In key order, the records of leases come before the state, and the records of sessions after it.
+/// The smallest key of a session's record. RocksDB keys have to be written in ascending order: the records of leases,
+/// then the store's state, then the records of sessions and users. This key divides the records at that point.
 const FIRST_SESSION: RecordKey = RecordKey::Session(SessionId(0));
 /// Bytes of keys in one index record of a mass deletion. RocksDB copies a record several times.
 const INDEX_RECORD_KEY_BYTES_MAX: usize = 1 << 20;
@@ -64,12 +66,13 @@ pub(super) struct Batch {
     /// not kept. Mass deletions are only in `index`.
     versions: Vec<KeyVersion>,
     index: Vec<IndexPart>,
-    /// The last value of each record.
+    /// The last value of each record; `None` deletes the record.
     records: BTreeMap<RecordKey, Option<Arc<dyn RecordValue>>>,
     state: StoreState,
     /// The number of submissions by this process, up to the last one in this batch.
     submissions: u64,
-    /// The bytes that the submissions count towards the queue's limit.
+    /// The bytes that the submissions count towards the limit on unwritten data, at which the state machine has to
+    /// wait.
     bytes: usize,
 }
 
@@ -115,6 +118,7 @@ impl Batch {
         self.versions.len()
     }
 
+    /// Identifies the last submission in this batch, to track how far the history is written or durable.
     pub(super) fn watermark(&self) -> Watermark {
         Watermark { submissions: self.submissions, position: self.state.position, revision: self.state.revision }
     }
@@ -155,8 +159,8 @@ pub(super) struct Encoder {
 }
 
 impl Encoder {
-    /// Writes the removals and an optional batch. Every key is written once, in ascending order: an SST file requires
-    /// that, and a memtable is fastest that way.
+    /// Writes `removals`, the deletions of compacted versions and their index records, and an optional batch. Every key
+    /// is written once, in ascending order: an SST file requires that, and a memtable is fastest that way.
     pub(super) fn write(
         &mut self,
         batch: Option<&Batch>,
@@ -169,11 +173,11 @@ impl Encoder {
         }
         if let Some(batch) = batch {
             batch.index.iter().try_for_each(|part| match part {
-                IndexPart::Encoded(run) => sink.put(&run.key, &run.record),
+                IndexPart::Encoded(encoded) => sink.put(&encoded.key, &encoded.record),
                 IndexPart::MassDeletion(changes) => {
                     let longest = changes.iter().map(|change| change.key().len()).fold(1, usize::max);
                     let changes_per_record = (INDEX_RECORD_KEY_BYTES_MAX / longest).clamp(1, INDEX_RECORD_CHANGES_MAX);
-                    IndexRecord::all_of(changes, changes_per_record).try_for_each(|run| sink.put(&run.key, &run.record))
+                    IndexRecord::all_of(changes, changes_per_record).try_for_each(|one| sink.put(&one.key, &one.record))
                 }
             })?;
             write_records(batch, ..FIRST_SESSION, sink)?;
@@ -183,6 +187,8 @@ impl Encoder {
         self.write_versions(batch, removals, sink)
     }
 
+    /// Merges three sorted streams into one in key order: the batch's ordinary versions, the tombstones of its mass
+    /// deletions, and the removals of compacted versions.
     fn write_versions(
         &mut self,
         batch: Option<&Batch>,
@@ -236,7 +242,8 @@ fn merge_by_key(mut revisions: Vec<&[Change]>) -> impl Iterator<Item = &Change> 
     })
 }
 
-/// Prefetches versions, which in key order are scattered over memory, so that their cache misses overlap.
+/// Prefetches versions, which in key order are scattered over memory, so that their cache misses overlap. It reads one
+/// byte of each cache line, and `black_box` keeps the compiler from removing those reads.
 fn prefetch(versions: &[&KeyVersion]) {
     const LINE_BYTES: usize = 64;
     // The CPU itself prefetches the rest.
@@ -266,6 +273,7 @@ fn sorted_by_key(versions: &[KeyVersion]) -> Vec<&KeyVersion> {
 /// keys themselves, each of which would be a cache miss.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct SortKey {
+    /// The eight bytes as a big-endian number, padded with zeros.
     next: u64,
     /// The length of the key after the shared prefix. All bytes beyond `next` count as one.
     bytes: usize,
@@ -303,6 +311,9 @@ fn write_records(
 
 fn write_state(state: &StoreState, sink: &mut impl BatchSink) -> Result<(), rocksdb::Error> {
     sink.put(STATE_KEY, &encoding::encode_state(state))?;
+    // These fields were added to the format later, so each has its own key, which exists only once the field is set.
+    // The epoch rises with each restore from a backup. The flags record that the log has had commands which older
+    // releases cannot apply: any such command, a change of users, or an increment of a counter.
     if state.epoch != Epoch(0) {
         sink.put(EPOCH_KEY, &encoding::encode_epoch(state.epoch))?;
     }
@@ -325,9 +336,9 @@ mod tests {
     use super::*;
 
     /// Counts how often it is encoded.
-    struct Counted(AtomicUsize);
+    struct EncodeCounter(AtomicUsize);
 
-    impl RecordValue for Counted {
+    impl RecordValue for EncodeCounter {
         fn encode(&self) -> Vec<u8> {
             vec![u8::try_from(self.0.fetch_add(1, Relaxed)).unwrap()]
         }
@@ -336,7 +347,7 @@ mod tests {
     #[test]
     fn only_the_last_value_of_a_record_is_encoded_and_written() {
         let (lease, session) = (RecordKey::Lease(LeaseId(1)), RecordKey::Session(SessionId(1)));
-        let values: Vec<_> = (0..3).map(|_| Arc::new(Counted(AtomicUsize::new(0)))).collect();
+        let values: Vec<_> = (0..3).map(|_| Arc::new(EncodeCounter(AtomicUsize::new(0)))).collect();
         let mut batch = Batch::empty_after(7);
         for value in &values {
             let records = [(lease, Some(Arc::clone(value) as Arc<dyn RecordValue>)), (session, None)];
@@ -352,11 +363,11 @@ mod tests {
         assert_eq!(encoded, [0, 0, 1]);
     }
 
-    /// Records the keys.
+    /// A sink that records each written or deleted key, in order.
     #[derive(Default)]
-    struct Keys(Vec<Vec<u8>>);
+    struct KeyRecorder(Vec<Vec<u8>>);
 
-    impl BatchSink for Keys {
+    impl BatchSink for KeyRecorder {
         fn put(&mut self, key: &[u8], _: &[u8]) -> Result<(), rocksdb::Error> {
             self.0.push(key.to_vec());
             Ok(())
@@ -372,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_come_once_and_in_order() {
+    fn written_keys_are_unique_and_sorted() {
         let mut rng = fastrand::Rng::with_seed(crate::seed::seed());
         let mut batch = Batch::empty_after(0);
         for revision in 1..=1000 {
@@ -388,7 +399,7 @@ mod tests {
             let index = if rng.bool() { shared } else { IndexPart::encoded(&submission) };
             batch.add(submission, index, 10);
         }
-        let mut sink = Keys::default();
+        let mut sink = KeyRecorder::default();
         Encoder::default().write(Some(&batch), &GarbageChunk::default(), &mut sink).unwrap();
         assert_eq!(sink.0.len(), 4 * 1000 + 3);
         assert!(sink.0.windows(2).all(|pair| pair[0] < pair[1]));

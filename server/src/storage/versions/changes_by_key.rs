@@ -15,17 +15,19 @@ use super::{Change, KeyVersion, encoding};
 use crate::storage::StorageError;
 
 impl ChangesQuery<'_> {
-    /// As [`run_by_index`](Self::run_by_index), but only the changes returned count towards `bytes_max`. `None` if the
-    /// interval is so large that the index is cheaper.
+    /// Returns one page of the changes that match the query: whole revisions, until the returned changes reach
+    /// `bytes_max`. Returns `None` if the interval is so large that the caller should read the revision index instead.
     pub(super) fn run_by_scanning_versions(&self, database: &Database) -> Result<Option<ChangesPage>, StorageError> {
+        // `covered` is the last revision of the page. It is lowered whenever the page grows too large.
         let (first, mut covered) = (*self.revisions.start(), *self.revisions.end());
         let (estimate, step_bytes) = (database.version_bytes(self.start, self.end), self.bytes_max.max(1) as u64);
-        // Each page of results scans the whole interval. At worst all versions are returned, which takes one page for
-        // every `step_bytes`.
+        // `estimate` is the size of the interval's versions on disk, and `step_bytes` the size of a page. Each page
+        // scans the whole interval, and at worst all versions are returned. Compare the cost of all those scans with
+        // the size of the index from revision `first` on.
         if estimate.saturating_mul(estimate.div_ceil(step_bytes)) > database.index_bytes(first) {
             return Ok(None);
         }
-        // The estimate does not include unflushed data.
+        // The estimate does not include unflushed data, so abandon a scan that turns out to be much longer.
         let mut scan_bytes_left = step_bytes.saturating_add(2 * estimate);
 
         let (lower, upper) = encoding::version_bounds(self.start, self.end);
@@ -49,7 +51,7 @@ impl ChangesQuery<'_> {
                 bytes += bytes_of(&change);
                 found.entry(change.revision()).or_default().push(change);
             }
-            // The first revision is returned whole, however large it is.
+            // Drop the newest revisions until the page fits. The first revision is returned whole, however large it is.
             while bytes > self.bytes_max
                 && found.len() > 1
                 && let Some((revision, changes)) = found.pop_last()

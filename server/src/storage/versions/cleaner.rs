@@ -7,9 +7,9 @@
 //! just before the compacted revision are all kept, because watch events at that revision report them as previous
 //! values.
 //!
-//! A version is written once and deleted once, as `single_delete` requires. Unlike an ordinary deletion,
+//! A version is written once and deleted once, as RocksDB's `single_delete` requires. Unlike an ordinary deletion,
 //! `single_delete` leaves no RocksDB tombstone, but only memtables support it. An index record may be rewritten, if
-//! only some of its changes are removed.
+//! only some of its changes are removed. (An index record holds the index entries of several consecutive changes.)
 
 use std::ops::Range;
 
@@ -78,7 +78,8 @@ impl GarbageCollector {
     }
 
     /// Allows cleaning the changes of revisions before `compacted`. The state with this `compacted` must already be
-    /// written, so that no crash leaves a removal without the state that allows it: see [`Database`].
+    /// written, so that no crash leaves a removal without the state that allows it: batches become durable in the order
+    /// in which they are written.
     pub(super) fn set_compacted_revision(&mut self, compacted: Revision) {
         if compacted > self.compacted {
             self.compacted = compacted;
@@ -108,12 +109,14 @@ impl GarbageCollector {
         while removals.key_bytes < self.chunk_bytes.start
             || (cleaned < changes && removals.key_bytes < self.chunk_bytes.end)
         {
-            let (Some(run), Some(index_key)) = (index_record_at(database, &iterator)?, iterator.key()) else {
+            let (Some(entries), Some(index_key)) = (index_record_at(database, &iterator)?, iterator.key()) else {
                 self.has_work = false;
                 break;
             };
-            let (collectable, rest) = run.split_at(run.partition_point(|entry| entry.revision < self.compacted));
+            let (collectable, rest) =
+                entries.split_at(entries.partition_point(|entry| entry.revision < self.compacted));
             for entry in collectable {
+                // Remove the version that the change replaced and, if the change is a deletion, its tombstone.
                 for revision in entry.before.into_iter().chain(entry.deletes.then_some(entry.revision)) {
                     let mut key = Vec::with_capacity(entry.key.len() + encoding::VERSION_KEY_OVERHEAD_BYTES);
                     encoding::put_version_key(&mut key, entry.key, revision);
@@ -125,6 +128,7 @@ impl GarbageCollector {
             cleaned += collectable.len();
             self.resume_key.clear();
             self.resume_key.extend_from_slice(index_key);
+            // This record reaches the compacted revision, so it is the last one to clean. Its newer entries are kept.
             if !rest.is_empty() {
                 if !collectable.is_empty() {
                     let (mut key, mut record) = (Vec::new(), Vec::new());

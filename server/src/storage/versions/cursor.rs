@@ -77,7 +77,7 @@ struct Scan<'a> {
     order: ScanOrder,
     started: bool,
     /// The encoded user key at the iterator's position; a scratch buffer.
-    escaped: Vec<u8>,
+    encoded_key: Vec<u8>,
     /// The seek target; a scratch buffer.
     target: Vec<u8>,
     /// The candidate version: its full key and its record.
@@ -105,7 +105,7 @@ impl<'a> Scan<'a> {
             revision,
             order,
             started: false,
-            escaped: Vec::new(),
+            encoded_key: Vec::new(),
             target: Vec::new(),
             found_key: Vec::new(),
             found_record: Vec::new(),
@@ -128,6 +128,7 @@ impl<'a> Scan<'a> {
             if found {
                 let version = encoding::decode_version(&self.found_key, &self.found_record)
                     .map_err(|malformed| self.database.corrupt_version_error(&self.found_key, &malformed))?;
+                // `None` is a tombstone: the key does not exist at this revision.
                 if version.is_some() {
                     return Ok(version);
                 }
@@ -141,9 +142,9 @@ impl<'a> Scan<'a> {
         let Some(full) = self.iterator.key() else {
             return self.end_of_iterator();
         };
-        let (escaped, _) = split(self.database, full)?;
-        self.escaped.clear();
-        self.escaped.extend_from_slice(escaped);
+        let (encoded_key, _) = split(self.database, full)?;
+        self.encoded_key.clear();
+        self.encoded_key.extend_from_slice(encoded_key);
         Ok(true)
     }
 
@@ -160,7 +161,8 @@ impl<'a> Scan<'a> {
                 }
                 Some(_) if steps == STEPS_BEFORE_SEEK => {
                     self.seek_backward(self.revision);
-                    // After a failed seek, the candidate of the last step must not be mistaken for the visible version.
+                    // The seek lands on the visible version, unless it fails. Then the candidate from the last step is
+                    // an older version, and must not be returned.
                     let landed = self.current_revision()?.is_some();
                     self.take_candidate();
                     self.seek_forward(Revision(u64::MAX));
@@ -192,7 +194,7 @@ impl<'a> Scan<'a> {
                 }
                 Some(_) => {
                     self.take_candidate();
-                    // No change ever has revision 0.
+                    // No change ever has revision 0, so this seek moves on to the previous key.
                     self.seek_backward(Revision(0));
                     return Ok(true);
                 }
@@ -206,10 +208,11 @@ impl<'a> Scan<'a> {
             self.end_of_iterator()?;
             return Ok(None);
         };
-        let (escaped, revision) = split(self.database, full)?;
-        Ok((escaped == self.escaped).then_some(revision))
+        let (encoded_key, revision) = split(self.database, full)?;
+        Ok((encoded_key == self.encoded_key).then_some(revision))
     }
 
+    /// Copies the version at the iterator's position, as the newest visible version found so far.
     fn take_candidate(&mut self) {
         if let Some((key, record)) = self.iterator.item() {
             self.found_key.clear();
@@ -233,7 +236,7 @@ impl<'a> Scan<'a> {
 
     fn set_seek_target(&mut self, revision: Revision) {
         self.target.clear();
-        self.target.extend_from_slice(&self.escaped);
+        self.target.extend_from_slice(&self.encoded_key);
         self.target.extend_from_slice(&revision.get().to_be_bytes());
     }
 
@@ -246,6 +249,7 @@ impl<'a> Scan<'a> {
     }
 }
 
+/// Splits the RocksDB key of a version into the encoded user key and the revision, which follows that key.
 fn split<'b>(database: &Database, full: &'b [u8]) -> Result<(&'b [u8], Revision), StorageError> {
     encoding::split_version_key(full).map_err(|malformed| database.corrupt_version_error(full, &malformed))
 }

@@ -3,18 +3,19 @@
 //!
 //! Everything is in one ordered key space. A version's key is the user's key, in an order-preserving, prefix-free
 //! encoding, followed by its revision. So the versions of a key are adjacent, oldest first, and keys are in byte order.
-//! The index lists the same changes sorted by revision and then by key; the changes of one log entry
-//! share one or a few records, each stored under its last change.
+//! The index lists the same changes sorted by revision and then by key; the changes of one log entry share one or a few
+//! records, each stored under its last change. The table shows each kind of RocksDB key, which begins with a letter,
+//! and its value. `[..]` is optional, and `[..]*` repeats.
 //!
 //! ```text
 //! e <revision> <key>                   checksum [, revision, length of key, key, change]*, change
 //!                                      a change: kind, revision of the version before or 0, bytes of its value
 //! l <lease id>                         checksum, the lease
-//! m                                    checksum, state
-//! n                                    checksum, restore epoch; missing: 0
-//! o                                    checksum [, 1: users are supported]; missing: the first release supports every
-//!                                      command that was applied
-//! p                                    checksum; missing: the log has had no increment
+//! m                                    checksum, the store's state: revision, applied log position, membership, etc.
+//! n                                    checksum, the epoch, which each restore from a backup raises; 0 if missing
+//! o                                    checksum [, 1 if users or roles were ever changed]; exists once a command was
+//!                                      applied that d-engine's first release does not support
+//! p                                    checksum; exists once a command that increments a counter was applied
 //! s <session id>                       checksum, the session
 //! t <number>                           checksum, a user, a role, or the authentication mode
 //! v <escaped key> 00 01 <revision>     checksum, kind [, create revision, version, lease, value]
@@ -34,7 +35,8 @@ use crate::storage::LogPosition;
 /// Key of the state record.
 pub(super) const STATE_KEY: &[u8] = b"m";
 
-/// Key of the record of the restore epoch, which was added to the format after the state record.
+/// Key of the record of the restore epoch, which was added to the format after the state record. The epoch rises with
+/// each restore from a backup.
 pub(super) const EPOCH_KEY: &[u8] = b"n";
 
 /// Key of the record that exists once a command was applied that the first release does not support, such as an etcd
@@ -51,7 +53,7 @@ pub(super) const AFTER_INDEX: &[u8] = b"f";
 const LEASE_TAG: u8 = b'l';
 const SESSION_TAG: u8 = b's';
 const ACCESS_TAG: u8 = b't';
-/// The intervals that hold the keys of records, in their order.
+/// The two key intervals (end exclusive) of the records of leases, and of sessions, users and roles.
 pub(super) const RECORD_INTERVALS: [(&[u8], &[u8]); 2] = [(b"l", b"m"), (b"s", b"u")];
 
 const VERSION_TAG: u8 = b'v';
@@ -229,18 +231,19 @@ pub(super) fn decode_index_record<'a>(
     if record.try_get_u32()? != checksum(index_key, record) {
         return Err(Malformed::Checksum);
     }
-    let mut run = Vec::new();
+    let mut entries = Vec::new();
+    // The last change is shorter than the others, because its revision and its key are in `index_key`.
     while record.len() > INDEX_CHANGE_BYTES {
         let revision = Revision(record.try_get_u64()?);
         let key_bytes = record.try_get_u32()? as usize;
         let (key, rest) = record.split_at_checked(key_bytes).ok_or(Malformed::TooShort)?;
         record = rest;
-        run.push(IndexEntry::get_change(revision, key, &mut record)?);
+        entries.push(IndexEntry::get_change(revision, key, &mut record)?);
     }
     let rest = index_key.strip_prefix(&[INDEX_TAG]).ok_or(Malformed::Key)?;
     let (revision, key) = rest.split_first_chunk::<REVISION_BYTES>().ok_or(Malformed::Key)?;
-    run.push(IndexEntry::get_change(Revision(u64::from_be_bytes(*revision)), key, &mut record)?);
-    Ok(run)
+    entries.push(IndexEntry::get_change(Revision(u64::from_be_bytes(*revision)), key, &mut record)?);
+    Ok(entries)
 }
 
 /// The index's entry for one change.
@@ -293,7 +296,7 @@ pub(super) fn index_bound(revision: Revision) -> [u8; 1 + REVISION_BYTES] {
     tagged(INDEX_TAG, revision.get())
 }
 
-/// The key of a record.
+/// The RocksDB key of the record of a lease, a session, a user, a role or the authentication mode.
 pub(super) fn record_key(key: RecordKey) -> [u8; 1 + ID_BYTES] {
     match key {
         RecordKey::Lease(lease) => tagged(LEASE_TAG, lease.get()),
@@ -338,6 +341,7 @@ fn checksum(key: &[u8], body: &[u8]) -> u32 {
 }
 
 /// Fills in the checksum in the first four bytes of `record`.
+/// The encoders reserve those bytes with `put_u32(0)`.
 fn put_checksum(record: &mut [u8], key: &[u8]) {
     let (checksum_field, body) = record.split_at_mut(CHECKSUM_BYTES);
     checksum_field.copy_from_slice(&checksum(key, body).to_be_bytes());
@@ -407,7 +411,8 @@ pub(super) fn decode_epoch(mut record: &[u8]) -> Result<Epoch, Malformed> {
     Ok(Epoch(record.try_get_u64()?))
 }
 
-/// The record under [`NEWER_COMMANDS_KEY`].
+/// The record under [`NEWER_COMMANDS_KEY`]. `knows_users` says that users or roles were ever changed, which shows that
+/// every member supports them.
 pub(super) fn encode_newer_commands(knows_users: bool) -> Vec<u8> {
     encode_record(NEWER_COMMANDS_KEY, if knows_users { &[1] } else { &[] })
 }
@@ -455,7 +460,7 @@ mod tests {
     }
 
     /// Every key of up to four bytes over the bytes that matter to the encoding.
-    fn awkward_keys() -> Vec<Vec<u8>> {
+    fn edge_case_keys() -> Vec<Vec<u8>> {
         let mut keys = vec![Vec::new()];
         for length in 1..=4 {
             for mut number in 0..5_usize.pow(length) {
@@ -472,8 +477,8 @@ mod tests {
     }
 
     #[test]
-    fn key_forms_keep_the_order_and_are_never_prefixes_of_one_another() {
-        for pair in awkward_keys().windows(2) {
+    fn escaped_keys_preserve_order_and_are_prefix_free() {
+        for pair in edge_case_keys().windows(2) {
             let (smaller, larger) = (escaped(&pair[0]), escaped(&pair[1]));
             assert!(smaller < larger, "{:?} {:?}", pair[0], pair[1]);
             assert!(!larger.starts_with(&smaller), "{:?} {:?}", pair[0], pair[1]);
@@ -485,14 +490,14 @@ mod tests {
     }
 
     #[test]
-    fn keys_survive_their_encoding() {
-        for key in awkward_keys() {
+    fn keys_round_trip() {
+        for key in edge_case_keys() {
             assert_eq!(unescaped(&escaped(&key)).unwrap(), key);
         }
     }
 
     #[test]
-    fn malformed_keys_are_refused() {
+    fn malformed_keys_are_rejected() {
         for bad in [&b""[..], b"v", b"va", b"x\0\x01", b"va\0\x02b\0\x01", b"va\0\0\x01"] {
             assert_eq!(unescaped(bad), Err(Malformed::Key), "{bad:?}");
         }
@@ -509,7 +514,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_survive_their_encoding() {
+    fn changes_round_trip() {
         let (key, put) = sample_put();
         let mut record = Vec::new();
         encode_version(&mut record, &key, put.left());
@@ -521,33 +526,33 @@ mod tests {
     }
 
     #[test]
-    fn any_flipped_bit_of_a_record_or_its_key_is_noticed() {
+    fn bit_flip_in_record_or_key_is_detected() {
         let (key, put) = sample_put();
         let mut record = Vec::new();
         encode_version(&mut record, &key, put.left());
-        assert_damage_is_noticed(&key, &record, |key, record| decode_version(key, record).is_err());
+        assert_damage_is_detected(&key, &record, |key, record| decode_version(key, record).is_err());
     }
 
     /// Checks that every flipped bit of the key or the record, and every truncation of the record, is detected.
-    fn assert_damage_is_noticed(key: &[u8], record: &[u8], is_noticed: impl Fn(&[u8], &[u8]) -> bool) {
+    fn assert_damage_is_detected(key: &[u8], record: &[u8], is_detected: impl Fn(&[u8], &[u8]) -> bool) {
         let flipped = |bytes: &[u8], bit: usize| {
             let mut damaged = bytes.to_vec();
             damaged[bit / 8] ^= 1 << (bit % 8);
             damaged
         };
         for bit in 0..key.len() * 8 {
-            assert!(is_noticed(&flipped(key, bit), record), "bit {bit} of the key");
+            assert!(is_detected(&flipped(key, bit), record), "bit {bit} of the key");
         }
         for bit in 0..record.len() * 8 {
-            assert!(is_noticed(key, &flipped(record, bit)), "bit {bit} of the record");
+            assert!(is_detected(key, &flipped(record, bit)), "bit {bit} of the record");
         }
         for length in 0..record.len() {
-            assert!(is_noticed(key, &record[..length]), "length {length}");
+            assert!(is_detected(key, &record[..length]), "length {length}");
         }
     }
 
     #[test]
-    fn index_runs_survive_their_encoding_and_damage_is_noticed() {
+    fn index_records_round_trip_and_damage_is_detected() {
         let (_, put) = sample_put();
         let delete = Change::deletion(put.key(), Revision(10), put.after().cloned());
         assert_eq!(IndexEntry::of(&put).before, None);
@@ -560,32 +565,32 @@ mod tests {
             assert_eq!(decode_index_record(&key, &record), Ok(expected));
             let last = run.last().unwrap().revision();
             assert!(key[..] >= index_bound(last)[..] && key[..] < index_bound(last.next())[..]);
-            assert_damage_is_noticed(&key, &record, |key, record| decode_index_record(key, record).is_err());
+            assert_damage_is_detected(&key, &record, |key, record| decode_index_record(key, record).is_err());
         }
     }
 
     #[test]
-    fn records_survive_their_encoding_and_damage_is_noticed() {
+    fn records_round_trip_and_damage_is_detected() {
         for key in [RecordKey::Lease(LeaseId(7)), RecordKey::Session(SessionId(u64::MAX)), RecordKey::Access(3)] {
             let stored_key = record_key(key);
             assert!(RECORD_INTERVALS.iter().any(|(start, end)| stored_key[..] >= **start && stored_key[..] < **end));
             let record = encode_record(&stored_key, b"what it holds");
             assert_eq!(decode_record(&stored_key, &record), Ok((key, Bytes::from_static(b"what it holds"))));
-            assert_damage_is_noticed(&stored_key, &record, |key, record| decode_record(key, record).is_err());
+            assert_damage_is_detected(&stored_key, &record, |key, record| decode_record(key, record).is_err());
         }
         let stray = encode_record(b"x2345678", b"");
         assert_eq!(decode_record(b"x2345678", &stray), Err(Malformed::Key));
     }
 
     #[test]
-    fn the_state_survives_its_encoding_and_damage_is_noticed() {
+    fn state_round_trips_and_damage_is_detected() {
         let position = |index| LogPosition { term: Term(4), index: LogIndex(index) };
         assert_eq!(decode_epoch(&encode_epoch(Epoch(7))), Ok(Epoch(7)));
-        assert_damage_is_noticed(&[], &encode_epoch(Epoch(7)), |_, record| decode_epoch(record).is_err());
+        assert_damage_is_detected(&[], &encode_epoch(Epoch(7)), |_, record| decode_epoch(record).is_err());
         for knows_users in [false, true] {
             let record = encode_newer_commands(knows_users);
             assert_eq!(decode_newer_commands(&record), Ok(knows_users));
-            assert_damage_is_noticed(&[], &record, |_, record| decode_newer_commands(record).is_err());
+            assert_damage_is_detected(&[], &record, |_, record| decode_newer_commands(record).is_err());
         }
         let full = StoreState {
             epoch: Epoch(0),
@@ -603,14 +608,14 @@ mod tests {
         for state in [StoreState::default(), full] {
             let record = encode_state(&state);
             assert_eq!(decode_state(&record), Ok(state));
-            assert_damage_is_noticed(&[], &record, |_, record| decode_state(record).is_err());
+            assert_damage_is_detected(&[], &record, |_, record| decode_state(record).is_err());
         }
     }
 
     /// The bytes that format 3 has on disk. If this fails, the format changed: give it a new number instead. Format 2
     /// had a record for each change in its index, which reads the same.
     #[test]
-    fn layout_three_is_remembered() {
+    fn format_3_encoding_is_stable() {
         let (key, put) = sample_put();
         assert_eq!(key, b"vk\0\xff\xff\0\x01\0\0\0\0\0\0\0\x09");
         let mut record = Vec::new();

@@ -51,13 +51,15 @@ pub(super) fn finish_install(path: &Path) -> Result<(), StorageError> {
             remove(older)?;
         }
         remove(path)?;
+        // Tests simulate a crash at each crash point. In other builds, a crash point does nothing.
         crash_points::reach("settle/removed")?;
         let renamed = fs::rename(newest, path).and_then(|()| sync_parent(path));
         renamed.map_err(|error| io_error("rename", newest, &error))?;
     } else {
         remove_unfinished(path)?;
     }
-    // Otherwise a copy of the directory under its old number would be mistaken for an installed one.
+    // Remove the marker. If an operator later copied the directory to its old numbered name, the marker would make that
+    // copy look installed.
     let _ = fs::remove_file(path.join(INSTALLED));
     Ok(())
 }
@@ -82,10 +84,11 @@ fn installed_and_others(path: &Path) -> Result<(Generations, Generations), Stora
     let (mut installed, mut others): (Vec<_>, Vec<_>) =
         generations(path)?.into_iter().partition(|(number, directory)| is_installed_generation(*number, directory));
     if installed.is_empty() && !path.exists() {
-        // The first release did not mark the directories that it installed, so use the newest complete one. That
-        // directory may be an operator's copy, which is harmless: its greater number shows that it was made later, and
-        // the snapshot and the log bring it up to date. If the plain directory exists, the first release was killed
-        // before it removed that directory, which is brought up to date in the same way.
+        // The first release wrote no `INSTALLED` file, so its generations look like an operator's copies. Without the
+        // plain directory, use the newest numbered one that is complete, which its `FORMAT` file shows. If that is an
+        // operator's copy after all, no harm is done: its greater number shows that it was made later, and the Raft
+        // snapshot and log bring it up to date. If the plain directory still exists, that release was killed before it
+        // removed the directory. The plain directory is then used, and is brought up to date in the same way.
         let newest = others.iter().rposition(|(_, path)| path.join(FORMAT_FILE).exists());
         installed.extend(newest.map(|index| others.remove(index)));
     }
@@ -205,7 +208,7 @@ mod tests {
 
     /// The first release did not mark the directories that it installed.
     #[test]
-    fn a_foreign_directory_with_a_greater_number_does_not_hide_an_installed_one() {
+    fn finish_install_ignores_unrelated_directory_with_higher_number() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("versions");
         let [installed, kept] = ["1", "20260807"].map(|number| with_suffix(&path, number));

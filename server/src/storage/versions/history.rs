@@ -1,5 +1,6 @@
 //! Reads the MVCC history on disk: changes in revision order through the revision index, single versions, and the
-//! records of leases, sessions and users.
+//! records of leases, sessions and users. The index has one *entry* for each change, and stores several consecutive
+//! entries in one RocksDB record.
 //!
 //! The index and the versions are written, and removed, by the same batches. So in one snapshot of the database, every
 //! version that the index lists exists, and so does the one that it replaced.
@@ -18,8 +19,8 @@ use crate::storage::StorageError;
 /// The bytes that scanning an index entry counts besides its key.
 pub(super) const ENTRY_OVERHEAD_BYTES: usize = 64;
 
-/// A read that has collected this many bytes is large: it checks for free memory, and checks again after each further
-/// step.
+/// A read that has collected this many bytes is large: it checks for free memory, and checks again after every further
+/// `LARGE_STEP_BYTES`.
 const LARGE_BYTES: usize = if cfg!(test) { 2 << 10 } else { 8 << 20 };
 const LARGE_STEP_BYTES: usize = LARGE_BYTES / 8;
 
@@ -30,6 +31,7 @@ pub(crate) struct ChangesQuery<'a> {
     pub(crate) revisions: RangeInclusive<Revision>,
     /// Whether each change includes the key's previous version.
     pub(crate) includes_previous: bool,
+    /// No further revision is started once this many bytes were read.
     pub(crate) bytes_max: usize,
     /// Whether there is memory for a large read to continue. A revision is never split, and may have deleted the whole
     /// store.
@@ -69,10 +71,13 @@ impl ChangesQuery<'_> {
         let options = index_read_options(encoding::index_bound(first));
         let mut iterator = snapshot.raw_iterator_opt(options);
         iterator.seek_to_first();
+        // `bytes` counts towards `bytes_max`, and includes the entries of other keys. `covered` is the revision being
+        // read.
         let (mut changes, mut bytes, mut covered) = (Vec::new(), 0, first);
+        // The memory that `changes` takes, and the amount at which free memory is checked next.
         let (mut kept_bytes, mut allowed_bytes) = (0, LARGE_BYTES);
-        while let Some(run) = index_record_at(database, &iterator)? {
-            for entry in run.into_iter().skip_while(|entry| entry.revision < first) {
+        while let Some(entries) = index_record_at(database, &iterator)? {
+            for entry in entries.into_iter().skip_while(|entry| entry.revision < first) {
                 if entry.revision > last {
                     return Ok(ChangesPage::new(changes, last));
                 }
@@ -93,6 +98,7 @@ impl ChangesQuery<'_> {
                         Change::put(version(entry.key, entry.revision)?, before)
                     };
                     bytes += change.value_bytes();
+                    // The version or tombstone that the change wrote.
                     let new_version = change.left();
                     kept_bytes +=
                         new_version.memory_bytes() + change.before.as_ref().map_or(0, KeyVersion::memory_bytes);
@@ -157,9 +163,9 @@ pub(super) fn for_each_indexed<E: From<StorageError>>(
 ) -> Result<(), E> {
     let mut iterator = database.rocks().raw_iterator_opt(index_read_options(encoding::index_bound(*revisions.start())));
     iterator.seek_to_first();
-    while let Some(run) = index_record_at(database, &iterator)? {
-        run.iter().filter(|entry| revisions.contains(&entry.revision)).try_for_each(&mut visit)?;
-        if run.last().is_some_and(|entry| entry.revision > *revisions.end()) {
+    while let Some(entries) = index_record_at(database, &iterator)? {
+        entries.iter().filter(|entry| revisions.contains(&entry.revision)).try_for_each(&mut visit)?;
+        if entries.last().is_some_and(|entry| entry.revision > *revisions.end()) {
             break;
         }
         iterator.next();
@@ -167,7 +173,7 @@ pub(super) fn for_each_indexed<E: From<StorageError>>(
     Ok(())
 }
 
-/// All records, leases first, each kind sorted by ID.
+/// The records of all leases, then of all sessions, then of all users and roles, each kind sorted by ID.
 pub(super) fn read_records(database: &Database) -> Result<Vec<(RecordKey, Bytes)>, StorageError> {
     let mut records = Vec::new();
     for (start, end) in RECORD_INTERVALS {

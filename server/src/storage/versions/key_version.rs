@@ -61,7 +61,8 @@ impl KeyVersion {
         Self(ThinArc::from_header_and_slice(header, joined))
     }
 
-    /// The tombstone for the deletion of `key` at `revision`.
+    /// The tombstone for the deletion of `key` at `revision`. Version 0 marks it as a tombstone. It has no create
+    /// revision and no lease, so both are 0 too.
     pub(crate) fn tombstone(key: &[u8], revision: Revision) -> Self {
         let (create_revision, lease) = (Revision(0), LeaseId(0));
         Self::new(key, &[], VersionNumbers { create_revision, mod_revision: revision, version: 0, lease })
@@ -185,12 +186,12 @@ impl Change {
         Self { written: tombstone.clone(), before: Some(before) }
     }
 
-    /// A copy whose [`left`](Self::left) has the key.
+    /// A copy that has its own tombstone with the key, if this is a shared deletion.
     pub(crate) fn unshared(&self) -> Self {
         Self { written: self.written_version(), before: self.before.clone() }
     }
 
-    /// As [`left`](Self::left), also for a shared deletion, whose key it copies.
+    /// The version or tombstone that the change wrote, always with its key: a shared deletion gets a new tombstone.
     #[inline]
     pub(super) fn written_version(&self) -> KeyVersion {
         if self.written.key().is_empty() && self.written.is_deletion() {
@@ -221,8 +222,8 @@ impl Change {
         if self.written.is_deletion() { None } else { Some(&self.written) }
     }
 
-    /// The version that the change wrote, as watch events report it: for a deletion, a tombstone with only the key and
-    /// the revision.
+    /// The version that the change left behind, as watch events report it: for a deletion, a tombstone with only the
+    /// key and the revision.
     #[must_use]
     pub fn left(&self) -> &KeyVersion {
         &self.written
@@ -269,7 +270,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn key_and_value_are_told_apart_and_outlive_their_version() {
+    fn key_and_value_round_trip_and_stay_valid_after_drop() {
         for (key, value) in [("key", "value"), ("key", ""), ("k", "eyvalue")] {
             let numbers = VersionNumbers {
                 create_revision: Revision(1),
@@ -280,10 +281,10 @@ mod tests {
             let version = KeyVersion::new(key.as_bytes(), value.as_bytes(), numbers);
             assert_eq!((version.key(), version.value()), (key.as_bytes(), value.as_bytes()));
             assert_eq!(*version, numbers);
-            let (apart, alone) = (version.to_bytes(), version.to_value());
+            let (key_and_value, value_only) = (version.to_bytes(), version.to_value());
             drop(version);
-            assert_eq!(apart, (Bytes::from(key), Bytes::from(value)));
-            assert_eq!(alone, value);
+            assert_eq!(key_and_value, (Bytes::from(key), Bytes::from(value)));
+            assert_eq!(value_only, value);
         }
     }
 }

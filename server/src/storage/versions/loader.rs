@@ -34,6 +34,7 @@ pub(super) fn load(
 }
 
 /// Starts a thread at each boundary. This thread reads the first interval, and any for which no thread can be started.
+/// The `boundaries` are the keys at which the second and later intervals begin.
 pub(super) fn load_in_parallel(
     database: &Database,
     boundaries: &[Vec<u8>],
@@ -43,7 +44,8 @@ pub(super) fn load_in_parallel(
     let interval = |number: usize| {
         let start = number.checked_sub(1).map_or(&[][..], |before| &boundaries[before]);
         let end = boundaries.get(number).map(Vec::as_slice);
-        // Read at the greatest possible revision, so that the caller notices keys beyond the store's own revision.
+        // Read at the greatest possible revision. A version newer than the store's revision is corruption, which the
+        // caller can only notice if it gets that version.
         let mut cursor = Cursor::uncached(database, start, end, Revision(u64::MAX));
         iter::from_fn(move || cursor.advance().transpose()).filter(move |read| read.as_ref().map_or(true, keep))
     };
@@ -78,7 +80,8 @@ pub(super) fn boundaries(database: &Database, intervals: u64) -> Vec<Vec<u8>> {
     keys
 }
 
-/// Finds a key that has `bytes` before it, or up to `tolerance` less, by bisecting one byte after the other.
+/// Finds a key such that the versions of all smaller keys take `bytes` on disk, or up to `tolerance` less. The key is
+/// built byte by byte: a binary search finds the greatest next byte with which the estimate stays within `bytes`.
 fn key_after(database: &Database, bytes: u64, tolerance: u64) -> Vec<u8> {
     let mut key = Vec::new();
     while key.len() < BOUNDARY_BYTES_MAX && database.version_bytes(&[], Some(&key)) + tolerance < bytes {

@@ -33,14 +33,14 @@ pub(crate) struct CheckpointReader {
     in_memory: MemoryLookup,
 }
 
-/// Looks up a key's version in memory, which may not be the version that is needed.
+/// Looks up a key's current version in the node's memory. That version may be newer than the one that is needed.
 type MemoryLookup = Box<dyn Fn(&[u8]) -> Option<KeyVersion>>;
 
 /// An entry of the sorted file: a version whose value may not have been read yet.
 pub(crate) struct SortedVersion<'a> {
     pub(crate) revision: Revision,
     pub(crate) is_deletion: bool,
-    /// As measured for [`CheckpointReader::sort_by_revision`].
+    /// The size that the `measure` callback of [`CheckpointReader::sort_by_revision`] returned for this version.
     pub(crate) size: usize,
     version_key: &'a [u8],
     /// The encoded version; empty if it is too large to be sorted with its key.
@@ -98,15 +98,18 @@ impl CheckpointReader {
     ) -> Result<SortedRuns, E> {
         let mut sorter = ExternalSorter::create(self.copy.path().join(ORDER_FILE))?;
         let (start, end) = encoding::version_bounds(&[], None);
+        // Each version is held back in `previous`, and encoded in `entry`, until the next one shows whether it is
+        // needed.
         let (mut previous, mut entry) = (None::<KeyVersion>, Vec::new());
         self.scan::<E>(&start, &end, |key, record| {
             let next = self.decode(key, record)?;
             let is_compacted = next.mod_revision < self.state.compacted;
-            // Garbage collection may not have run yet, so skip a version that another compacted version replaced.
+            // Garbage collection may not have run yet. So skip the previous version if `next` replaced it before the
+            // compacted revision.
             if let Some(kept) = previous.take().filter(|previous| !is_compacted || previous.key() != next.key()) {
                 sorter.add(kept.mod_revision, &entry)?;
             }
-            // The empty key only marks a jump of the revision.
+            // A tombstone of the empty key is no change: it only records that the revision was raised, as by a restore.
             if next.key().is_empty() || next.is_deletion() && is_compacted {
                 return Ok(());
             }
@@ -132,6 +135,7 @@ impl CheckpointReader {
         })
     }
 
+    /// Reads the whole version: from the sorted entry, else from the node's memory, else from the checkpoint.
     pub(crate) fn read(&self, sorted_version: &SortedVersion<'_>) -> Result<KeyVersion, StorageError> {
         if !sorted_version.record.is_empty() {
             return self.decode(sorted_version.version_key, sorted_version.record);

@@ -1,5 +1,6 @@
-//! A stable external merge sort of byte strings by revision. Sorted runs follow one another in a single file, and are
-//! merged while they are read.
+//! A stable external merge sort of byte strings by revision. A backup in etcd's format needs it, because the history is
+//! stored by key and etcd's database by revision. Sorted runs follow one another in a single file, and are merged while
+//! they are read.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -17,8 +18,9 @@ use crate::storage::{StorageError, directory};
 const RUN_BYTES: usize = if cfg!(test) { 1 << 10 } else { 8 << 20 };
 /// A merge takes this much memory for each run.
 const BUFFER_BYTES: usize = 32 << 10;
-/// The disk space that is left free for a node on the same disk, which stops if a write fails.
+/// The sort fails if less disk space than this is free, because a node on the same disk would stop if its write failed.
 const DISK_RESERVE_BYTES: u64 = 128 << 20;
+/// Names the operation in I/O errors.
 const ACTION: &str = "sort keys in";
 
 /// Collects entries. All methods block on the disk.
@@ -26,6 +28,7 @@ pub(super) struct ExternalSorter {
     sorted: SortedRuns,
     /// The unfinished run as it will be written: the revision, the length and the bytes of each entry.
     bytes: Vec<u8>,
+    /// The revision of each entry of the unfinished run, and its position in `bytes`.
     spans: Vec<(Revision, Range<usize>)>,
 }
 
@@ -78,6 +81,7 @@ impl ExternalSorter {
 
     fn check_space(&self) -> Result<(), StorageError> {
         match directory::disk_space(&self.sorted.path) {
+            // A file system that reports a size of 0 cannot be checked.
             Ok(disk) if disk.size_bytes > 0 && disk.free_bytes < DISK_RESERVE_BYTES => Err(StorageError::Io {
                 action: ACTION,
                 path: self.sorted.path.clone(),
@@ -160,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_of_one_revision_keep_their_order_across_runs() {
+    fn sort_is_stable_across_runs() {
         let (mut rng, directory) = (fastrand::Rng::with_seed(crate::seed::seed()), tempfile::tempdir().unwrap());
         for count in [0, 1, 1000] {
             let mut entries: Vec<_> = (0..count).map(|_| (rng.u64(..20), vec![rng.u8(..); rng.usize(..90)])).collect();

@@ -1,5 +1,6 @@
 //! [`VersionStore`], the interface for writing and reading the MVCC history on disk. A *submission* holds the effects
-//! of one log entry. It is first queued, then *written* (readable from RocksDB), and then *durable*.
+//! of one log entry. It is first queued, then *written* (readable from RocksDB), and then *durable*. A *record* is the
+//! stored form of a lease, a session, a user or a role.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -26,6 +27,7 @@ use crate::storage::{LogPosition, StorageError, descriptors};
 pub struct VersionStore {
     /// `None`: closed.
     open: Option<OpenStore>,
+    /// The state that was durable when the directory was opened.
     recovered: StoreState,
     path: PathBuf,
 }
@@ -52,10 +54,10 @@ impl VersionStore {
         Self::open_with_limits(&crate::storage::directory::absolute_path(path)?, BufferLimits::default())
     }
 
-    pub(super) fn open_with_limits(path: &Path, bounds: BufferLimits) -> Result<Self, StorageError> {
+    pub(super) fn open_with_limits(path: &Path, limits: BufferLimits) -> Result<Self, StorageError> {
         let (database, recovered) = Database::open(path)?;
         let database = Arc::new(database);
-        let write_behind = WriteBehind::start(Arc::clone(&database), &recovered, bounds)?;
+        let write_behind = WriteBehind::start(Arc::clone(&database), &recovered, limits)?;
         Ok(Self { open: Some(OpenStore { write_behind, database }), recovered, path: path.into() })
     }
 
@@ -71,8 +73,8 @@ impl VersionStore {
         })
     }
 
-    /// As [`open`](Self::open), after completing an [`install`](Self::install) whose directory does not have the plain
-    /// name yet.
+    /// As [`open`](Self::open), but first completes any [`install`](Self::install). An installed directory has a
+    /// numbered name, such as `state.1`, until this function renames it to `path`.
     ///
     /// # Errors
     /// As [`open`](Self::open).
@@ -104,8 +106,9 @@ impl VersionStore {
         Ok((descriptors::retry_on_fd_exhaustion(|| Self::open(&installed))?, validated))
     }
 
-    /// The flag through which readers report corruption. A reader of a past revision must set the flag itself, because
-    /// a version may be missing only due to a concurrent compaction.
+    /// The flag that raises the alarm for a corrupt history. A read of a past revision does not set the flag, because a
+    /// missing version may also be due to a concurrent compaction. The reader's caller sets the flag once it has ruled
+    /// out a compaction.
     pub(crate) fn corruption(&self) -> CorruptionFlag {
         self.open.as_ref().map(|open| open.database.corruption.clone()).unwrap_or_default()
     }
@@ -117,7 +120,8 @@ impl VersionStore {
         }
     }
 
-    /// Whether a directory that this store has replaced is still open, because it has readers.
+    /// Whether a directory that this store has replaced is still open, because it has readers. `path` is the path that
+    /// was passed to `install`, without the number of an installed directory.
     pub(crate) fn has_open_predecessor(&self, path: &Path) -> bool {
         self.open.is_some() && generations::is_other_generation_open(path, &self.path)
     }
@@ -131,13 +135,13 @@ impl VersionStore {
     /// Opens with limits so small that a short test exceeds all of them many times.
     #[cfg(test)]
     pub(crate) fn open_tiny(path: &Path) -> Result<Self, StorageError> {
-        let bounds = BufferLimits {
+        let limits = BufferLimits {
             queue_bytes_max: 8 << 10,
             table_bytes: 4 << 10,
             buffer_time: Duration::from_millis(10),
             clean_bytes: 64,
         };
-        Self::open_with_limits(path, bounds)
+        Self::open_with_limits(path, limits)
     }
 
     /// The state that was durable when the directory was opened.
@@ -148,13 +152,13 @@ impl VersionStore {
 
     /// Queues the effects of one log entry. Waits while the queue is full.
     ///
-    /// Once a submission raises `compacted`, the versions that are visible only at older revisions are removed in the
-    /// background, even across a restart. Everything from revision `compacted` on is kept: the keys, the changes, and
-    /// the versions that those changes replaced. A reader of a past revision has to check afterwards that the revision
-    /// was not compacted meanwhile.
+    /// Once a submission raises `compacted`, the oldest readable revision, the versions that are visible only at older
+    /// revisions are removed in the background, even across a restart. Everything from revision `compacted` on is kept:
+    /// the keys, the changes, and the versions that those changes replaced. A reader of a past revision has to check
+    /// afterwards that the revision was not compacted meanwhile.
     ///
-    /// The `before` of a change must be the key's version after all earlier submissions, because the removal relies on
-    /// it.
+    /// A change's previous version (`Change::before`) must be the key's version after all earlier submissions, because
+    /// the removal relies on it.
     ///
     /// # Errors
     /// [`StorageError::Io`] after any write has failed; nothing is written from then on.
@@ -216,6 +220,8 @@ impl VersionStore {
         // Read the written revision before the database: later writes must not count as covered.
         query.revisions = *query.revisions.start()..=write_behind.written().min(*query.revisions.end());
         let is_everything = query.start.is_empty() && query.end.is_none();
+        // For a narrow key interval, scanning its versions is cheaper than reading the revision index, which lists the
+        // changes to all keys. `None` means that the index is cheaper.
         let by_key = if is_everything { None } else { query.run_by_scanning_versions(database).transpose() };
         by_key
             .unwrap_or_else(|| query.run_by_index(database))

@@ -59,7 +59,7 @@ pub struct Submission {
 pub struct StoreState {
     /// The last entry applied.
     pub position: Option<LogPosition>,
-    /// Store time of the last batch applied.
+    /// The greatest store time of the log entries applied so far.
     pub store_time: Duration,
     /// The last membership applied, with its position.
     pub membership: Option<(LogPosition, Bytes)>,
@@ -83,7 +83,8 @@ pub struct StoreState {
 }
 
 impl StoreState {
-    /// The highest feature level that was [recorded](Self::raise_feature_level).
+    /// The highest feature level that was [recorded](Self::raise_feature_level). A feature level is a set of commands
+    /// that a release supports, and includes all lower levels.
     pub(crate) fn feature_level(&self) -> FeatureLevel {
         match self {
             Self { knows_counters: true, .. } => FeatureLevel::Counters,
@@ -98,6 +99,7 @@ impl StoreState {
         match level {
             FeatureLevel::Base => {}
             FeatureLevel::Etcd => self.newer_commands = true,
+            // Bcrypt password hashes have no flag of their own, and are recorded as `Users`.
             FeatureLevel::Users | FeatureLevel::Bcrypt => (self.newer_commands, self.knows_users) = (true, true),
             FeatureLevel::Counters => self.knows_counters = true,
         }

@@ -11,7 +11,8 @@ use crate::storage::file_checksum;
 
 /// Bytes that are synced at a time. An fsync of the log waits for one such step at most.
 const STEP_BYTES: u64 = 256 << 10;
-/// As [`STEP_BYTES`], for an urgent table, whose writer never pauses: fewer syncs let it keep up.
+/// As [`STEP_BYTES`], for an urgent table: one that a caller waits for, or that is falling behind the incoming writes.
+/// Its writer never pauses, and fewer syncs let it keep up.
 const URGENT_STEP_BYTES: u64 = 1 << 20;
 
 /// A throttling callback. It receives the size of the table after each step, and may block to slow the writer down.
@@ -25,6 +26,7 @@ pub(super) type ThrottleFn<'a> = &'a dyn Fn(u64) -> bool;
 /// snapshot would otherwise have to read the whole file from disk.
 pub(super) struct SstWriter<'a> {
     writer: SstFileWriter<'a>,
+    /// A second handle to the file, to sync it and to compute its checksum. `None` if it could not be opened.
     file: Option<File>,
     bytes: u64,
     /// The size at which the file is synced next.
@@ -52,6 +54,7 @@ impl<'a> SstWriter<'a> {
         Ok(())
     }
 
+    /// Counts added bytes. After each step, updates the checksum, syncs the file, and lets the throttle pause.
     fn grow(&mut self, bytes: usize) {
         self.bytes += bytes as u64;
         if self.bytes >= self.next_sync {

@@ -32,6 +32,7 @@ pub(crate) fn verify_checkpoint(copy: &Path, source: &Path) -> Result<(), Storag
         other => other,
     };
     let rocks = descriptors::retry_on_fd_exhaustion(|| {
+        // Finds corruption in RocksDB's own metadata files that RocksDB would miss or hang on.
         rocksdb_records::check_record_types(copy)?;
         let error_if_wal_exists = false;
         DB::open_for_read_only(&rocksdb_options::defaults(), copy, error_if_wal_exists).map_err(to_error)
@@ -43,6 +44,8 @@ pub(crate) fn verify_checkpoint(copy: &Path, source: &Path) -> Result<(), Storag
     records.seek_to_first();
     while let Some((key, record)) = records.item() {
         let is_in = |start: &[u8], end: &[u8]| start <= key && key < end;
+        // The key's range tells the kind of record: a key version, a part of the revision index, or a lease, session or
+        // user. Decoding a record verifies its checksum.
         let malformed = if is_in(&versions.0, &versions.1) {
             encoding::decode_version(key, record).err()
         } else if is_in(&index, AFTER_INDEX) {
@@ -50,7 +53,7 @@ pub(crate) fn verify_checkpoint(copy: &Path, source: &Path) -> Result<(), Storag
         } else if RECORD_INTERVALS.iter().any(|(start, end)| is_in(start, end)) {
             encoding::decode_record(key, record).err()
         } else {
-            // A state record, which was verified when the checkpoint was made.
+            // The store's metadata, such as its revision, which was verified when the checkpoint was made.
             None
         };
         if let Some(malformed) = malformed {

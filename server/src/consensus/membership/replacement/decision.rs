@@ -22,7 +22,7 @@ pub(super) struct Evidence<'a> {
     pub(super) successor: &'a v1::HelloResponse,
     /// Whether that address is the member's, according to the membership or to the leader's configuration.
     pub(super) is_at_member_address: bool,
-    /// The hello response from the member's known address.
+    /// The hello response from the member's known address, where its old process may still run.
     pub(super) incumbent: Option<&'a v1::HelloResponse>,
     /// The responses of the other voters, without the leader.
     pub(super) voters: &'a [v1::HelloResponse],
@@ -65,17 +65,20 @@ pub(super) enum Rejection {
         SELF_REPLACEMENT_WINDOW.as_secs() / 60
     )]
     TooOften,
+    /// The successor is incompatible with the cluster; the text says why.
     #[error("{0}")]
     Unfit(String),
 }
 
+/// Grants the replacement, or says why not.
 pub(super) fn decide(evidence: &Evidence<'_>) -> Result<(), Rejection> {
     let Evidence { id, view, successor, .. } = *evidence;
     let member = view.members.get(&id).filter(|member| member.has_started()).ok_or(Rejection::NotRequested)?;
-    // The successor already has this cluster's ID if an earlier leader recorded the successor, and was deposed before
-    // that entry was committed.
+    // An empty node has cluster ID 0. But the successor already has this cluster's ID if an earlier leader recorded the
+    // successor, and was deposed before that entry was committed.
     let is_of_this_cluster = [0, evidence.cluster_id].contains(&successor.cluster_id);
     let is_successor = successor.node_id == id && ![0, member.incarnation].contains(&successor.incarnation);
+    // Incarnation 0 means none. `replaces` is the incarnation that the successor asks to replace.
     if !is_successor || !is_of_this_cluster || successor.replaces != member.incarnation {
         return Err(Rejection::NotRequested);
     }
@@ -91,6 +94,7 @@ pub(super) fn decide(evidence: &Evidence<'_>) -> Result<(), Rejection> {
         reached!("replacement/still-responds");
         return Err(Rejection::StillResponds);
     }
+    // `responsive_lags` has the members that respond to the leader's heartbeats.
     if view.responsive_lags.contains_key(&id) && !without!("replace-silent") {
         return Err(Rejection::RecentlyHeard);
     }
@@ -98,8 +102,9 @@ pub(super) fn decide(evidence: &Evidence<'_>) -> Result<(), Rejection> {
     if !without!("replace-one") {
         check_no_other_change(id, view)?;
     }
-    let counts = evidence.voters.iter().map(|hello| &hello.replaced_too_often[..]);
-    let is_at_limit = counts.chain([evidence.replaced_too_often]).any(|at_limit| at_limit.contains(&id));
+    // Each voter counts recent replacements in memory, and lists the members that have reached the limit.
+    let lists_at_limit = evidence.voters.iter().map(|hello| &hello.replaced_too_often[..]);
+    let is_at_limit = lists_at_limit.chain([evidence.replaced_too_often]).any(|at_limit| at_limit.contains(&id));
     if is_at_limit && !without!("replace-limit") {
         reached!("replacement/too-often");
         return Err(Rejection::TooOften);
@@ -128,9 +133,9 @@ fn check_quorum(evidence: &Evidence<'_>) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Checks that no other change is in progress. A promotable learner is an unfinished replacement, move or addition. A
-/// learner that does not respond delays only the replacement of voters: two learners that have both lost their data
-/// would otherwise wait for each other.
+/// Checks that no other change is in progress. A promotable learner, which is to become a voter once it has caught up,
+/// is an unfinished replacement, move or addition. If that learner does not respond, it delays only the replacement of
+/// voters: two learners that have both lost their data would otherwise wait for each other.
 fn check_no_other_change(id: u32, view: &LeaderView) -> Result<(), Rejection> {
     view.check_no_change_in_progress().map_err(|_| Rejection::ChangeInProgress)?;
     let learners = view.members.iter().filter(|(other, member)| member.promotable && !view.voters.contains(other));

@@ -17,6 +17,7 @@ impl MembershipTask {
     pub(crate) async fn count_replacements(self) {
         let (local, state) = (&self.bootstrap.local, &self.bootstrap.self_replacement);
         let incarnation = |members: &BTreeMap<u32, Member>, id| members.get(&id).map(|member| member.incarnation);
+        // A watch channel with openraft's state, which includes the committed membership.
         let mut metrics = server_state(&self.raft);
         let mut before = BTreeMap::new();
         loop {
@@ -27,6 +28,7 @@ impl MembershipTask {
             if incarnation(&before, local.node_id) == Some(local.incarnation) {
                 state.history.lock().observe(&before, &after, Moment::now());
             }
+            // The reason for which a replacement was rejected is obsolete once that member is replaced or removed.
             state.rejections.lock().retain(|id, _| incarnation(&before, *id) == incarnation(&after, *id));
             before = after;
             if WatchReceiver::changed(&mut metrics).await.is_err() {
@@ -41,7 +43,8 @@ impl MembershipTask {
 pub(super) struct ReplacementHistory(BTreeMap<u32, VecDeque<Moment>>);
 
 impl ReplacementHistory {
-    /// Records the members whose incarnation has changed. A member's count is reset when an operator removes it.
+    /// Records the members whose incarnation has changed, except those that had none yet because their node had never
+    /// started. A member's count is reset when an operator removes it.
     pub(super) fn observe(&mut self, before: &BTreeMap<u32, Member>, after: &BTreeMap<u32, Member>, now: Moment) {
         self.0.retain(|id, _| after.contains_key(id));
         for (id, member) in after {
@@ -55,6 +58,7 @@ impl ReplacementHistory {
         }
     }
 
+    /// The members that were replaced `SELF_REPLACEMENTS_MAX` times within the last `SELF_REPLACEMENT_WINDOW`.
     pub(super) fn at_limit(&self, now: Moment) -> Vec<u32> {
         let is_at_limit = |times: &VecDeque<Moment>| {
             times.iter().filter(|time| now.since(**time) < SELF_REPLACEMENT_WINDOW).count() >= SELF_REPLACEMENTS_MAX
@@ -69,6 +73,7 @@ mod tests {
 
     use super::*;
 
+    /// A membership with only member 3. Incarnation 0 means that its node has never started.
     fn with(incarnation: u64) -> BTreeMap<u32, Member> {
         BTreeMap::from([(3, Member { incarnation, ..Member::default() })])
     }
@@ -78,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_replaced_three_times_in_any_hour() {
+    fn replacements_are_limited_to_three_per_member_per_hour() {
         let mut history = ReplacementHistory::default();
         // The member's first start is not a replacement.
         for incarnation in 0..4 {

@@ -1,6 +1,8 @@
 //! The leader's side of self-replacement, in which an empty node (the *successor*) replaces the member that has its ID
-//! and has lost its data. The leader queues the nodes that may ask for a replacement, gathers the evidence, and changes
-//! the membership.
+//! and has lost its data. The leader queues the nodes that may ask for a replacement. For each, it sends a hello to
+//! that node, to the member's known address and to the other voters; the responses are the *evidence*. `decide` grants
+//! the request if the successor is at the member's address, the old process is silent, the other voters form a quorum,
+//! no other change is in progress, and the member was not replaced too often. The leader then changes the membership.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -38,7 +40,8 @@ impl ReplacementQueue {
         }
     }
 
-    /// Returns the next node, and for how long this node has led. Call it regularly while this node leads.
+    /// Returns the next node to check, and for how long this node has led with `vote`. Call it regularly while this
+    /// node leads, because that time is measured from the first call.
     pub(crate) fn pop(&mut self, vote: RaftVote) -> Option<(Announcement, Duration)> {
         let now = Moment::now();
         self.leading_since.take_if(|(known, _)| *known != vote);
@@ -58,8 +61,9 @@ impl MembershipTask {
             && member.is_some_and(|member| member.has_started() && member.incarnation != node.incarnation)
     }
 
-    /// Replaces the member with the ID of `node`, if that is safe. Returns false if the leader should back off before
-    /// its next change.
+    /// Replaces the member with the ID of `node`, if that is safe. `before` is the leader's view from before it gathers
+    /// the evidence, and `led_for` is how long it has led. Returns false if the leader should back off before its next
+    /// change.
     pub(in crate::consensus::membership) async fn consider_replacement(
         &self,
         before: &LeaderView,
@@ -69,7 +73,8 @@ impl MembershipTask {
         let (id, state) = (node.id, &self.bootstrap.self_replacement);
         let (view, successor) = match self.evaluate_request(before, &node, led_for).await {
             Ok(granted) => granted,
-            // None of these needs an operator's attention.
+            // None of these needs an operator's attention: the node does not ask for a replacement, this leader was
+            // only just elected, or the old member has responded to a recent heartbeat.
             Err(Rejection::NotRequested | Rejection::NewLeader | Rejection::RecentlyHeard) => return true,
             Err(rejection) => {
                 let reason = rejection.to_string();
@@ -100,12 +105,14 @@ impl MembershipTask {
         let (id, address, leader_id) = (node.id, &node.addresses.peer, self.bootstrap.local.node_id);
         let known_address = |id: u32| before.members.get(&id).map(|member| self.peers.address_of(id, member));
         let hello = async |id: u32, address: Option<String>| self.peers.probe_address(id, &address?).await.ok();
-        // A silent voter would delay the decision until its hello times out.
+        // Only voters that respond to heartbeats (`responsive_lags`) are asked. A silent voter would delay the decision
+        // until its hello times out.
         let voters = before
             .voters
             .iter()
             .filter(|voter| ![id, leader_id].contains(voter) && before.responsive_lags.contains_key(voter));
         let voters: Vec<_> = voters.map(|voter| hello(*voter, known_address(*voter))).collect();
+        // `incumbent` is whichever process responds at the member's known address.
         let (successor, incumbent, voters) =
             tokio::join!(hello(id, Some(address.clone())), hello(id, known_address(id)), join_all(voters));
         let successor = successor.ok_or_else(|| Rejection::Unreachable(address.clone()))?;
@@ -113,6 +120,7 @@ impl MembershipTask {
         decide(&Evidence {
             id,
             leader_id,
+            // 0 stands for no cluster ID, as in hello responses.
             cluster_id: self.bootstrap.local.cluster_id().unwrap_or(0),
             view: &view,
             has_waited_for_responses: led_for >= self.transfer.timings.liveness_timeout(),
@@ -138,12 +146,14 @@ impl MembershipTask {
         let (id, metrics) = (successor.node_id, &self.bootstrap.self_replacement.metrics);
         let mut member = view.members.get(&id).cloned().ok_or(ChangeError::NoMember { id: id.into() })?;
         let set = |member: &Member| ChangeMembers::SetNodes(BTreeMap::from([(id, member.clone())]));
-        let after = |last_membership_log_id| Some(Precondition::LastMembershipLogId { last_membership_log_id });
+        let if_still_at = |last_membership_log_id| Some(Precondition::LastMembershipLogId { last_membership_log_id });
+        // The log ID of the latest membership entry.
         let mut position = view.position;
         if view.voters.contains(&id) && !without!("replace-learner") {
+            // The leader promotes a promotable learner automatically once it has caught up.
             member.promotable = true;
             let demotion = ChangeMembers::Batch(vec![set(&member), ChangeMembers::RemoveVoters(BTreeSet::from([id]))]);
-            position = Some(self.commit_change_if(demotion, after(position)).await?);
+            position = Some(self.commit_change_if(demotion, if_still_at(position)).await?);
             tracing::warn!(member = id, "self-replacement: demoted a voter that has lost its data");
             metrics.count(ReplacementStep::Demoted);
         }
@@ -153,7 +163,7 @@ impl MembershipTask {
             application: successor.application_address,
         };
         let learner = Member { incarnation: successor.incarnation, ..with_addresses(&member, addresses) };
-        self.commit_change_if(set(&learner), after(position)).await?;
+        self.commit_change_if(set(&learner), if_still_at(position)).await?;
         tracing::warn!(
             member = id,
             lost = format_args!("{:016x}", member.incarnation),

@@ -1,4 +1,5 @@
-//! Self-replacement: a node without data, the *successor*, replaces the member that has its node ID.
+//! Self-replacement: a node without data, the *successor*, replaces the member that has its node ID. Below, X is the
+//! incarnation of that member's lost data directory, and a *promotable* learner becomes a voter once it has caught up.
 //!
 //! ```text
 //! successor                                   leader
@@ -17,6 +18,11 @@
 //! The ID never leaves the membership, and the member stays promotable. So any leader can continue after any step, and
 //! sees from the membership alone that a replacement is in progress. The incarnation changes only after the demotion is
 //! committed: otherwise the empty successor would vote in place of a member that has acknowledged entries.
+//!
+//! - `successor`: finds out which incarnation this node has to replace.
+//! - `leader`: queues the nodes to check (`ReplacementQueue`), sends the hellos, and changes the membership.
+//! - `decision`: the rules by which the leader grants or rejects a request.
+//! - `history`: limits how often one member may be replaced.
 
 mod decision;
 mod history;
@@ -35,9 +41,11 @@ use successor::ReplacementRequest;
 
 /// This node's state for self-replacements: as a successor, as a leader, and as a member that counts replacements.
 pub(crate) struct SelfReplacement {
-    /// `cluster.self_replacement`
+    /// The setting `cluster.self_replacement`.
     pub(crate) is_enabled: bool,
+    /// As a successor: the incarnation that this node asks to replace.
     request: Mutex<ReplacementRequest>,
+    /// As a member: when each member was last replaced.
     history: Mutex<ReplacementHistory>,
     /// Why this node last rejected a request, by the member's ID.
     rejections: Mutex<BTreeMap<u32, String>>,

@@ -8,11 +8,13 @@ use crate::consensus::membership::handshake::HelloResponses;
 use crate::consensus::peers::wire::log_id_from_wire;
 use crate::metrics::self_replacement::ReplacementStep;
 
-/// This process's request to replace a member.
+/// This process's request to replace the member that has its node ID, but an earlier incarnation (a lost data
+/// directory).
 #[derive(Default)]
 pub(super) struct ReplacementRequest {
     /// The incarnation to replace; 0: none.
     replaces: u64,
+    /// Whether this process has ever requested a replacement.
     was_ever_made: bool,
     /// The last logged reason why the request is waiting.
     obstacle: String,
@@ -24,7 +26,7 @@ impl SelfReplacement {
         self.request.lock().replaces
     }
 
-    /// Whether this process has learned that its ID belongs to a cluster.
+    /// Whether this process has ever requested a replacement, which shows that its ID belongs to a cluster.
     pub(crate) fn was_ever_requested(&self) -> bool {
         self.request.lock().was_ever_made
     }
@@ -39,13 +41,17 @@ impl SelfReplacement {
         (request.replaces != 0).then(|| format!("this node has no data, and self-replacement is waiting: {reason}"))
     }
 
-    /// Updates the request after a round of hellos. Without `is_candidate`, the node requests nothing.
-    pub(crate) fn update_request(&self, own_incarnation: u64, is_candidate: bool, hellos: &HelloResponses) {
+    /// Updates the request after a round of hellos. `may_be_successor` is false if self-replacement is disabled, or if
+    /// this node is a member already. The node then requests nothing.
+    pub(crate) fn update_request(&self, own_incarnation: u64, may_be_successor: bool, hellos: &HelloResponses) {
+        // Trust the response with the newest membership, and the leader's among equals. A responder with the cluster ID
+        // 0 belongs to no cluster yet.
         let of_cluster = hellos.values().filter(|hello| hello.cluster_id != 0);
         let newest = of_cluster.max_by_key(|hello| (hello.membership.map(log_id_from_wire), leads(hello)));
         let request = &mut *self.request.lock();
+        // `known_incarnation` is the incarnation that the responder's membership has for this node's ID; 0: none.
         let replaces = match newest {
-            _ if !is_candidate => 0,
+            _ if !may_be_successor => 0,
             Some(hello) if hello.known_incarnation == own_incarnation => 0,
             Some(hello) => hello.known_incarnation,
             None => request.replaces,

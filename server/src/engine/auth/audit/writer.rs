@@ -57,6 +57,7 @@ impl Writer {
         Ok(Self { path: path.to_owned(), file: open(path)?, is_torn: is_torn(path), is_failing: false, lost_lines })
     }
 
+    /// Writes lines until an empty line arrives, which is the signal to stop, or until the channel closes.
     pub(super) fn run(mut self, lines: &Receiver<Vec<u8>>) {
         loop {
             let first = lines.recv_timeout(if self.is_failing { RETRY_PAUSE } else { AUDIT_CHECK_PAUSE });
@@ -81,7 +82,7 @@ impl Writer {
         }
     }
 
-    /// Records earlier losses, then appends the lines. Counts those that were not written.
+    /// Writes the count of earlier lost lines, then appends `batch`. Lines that were not written count as lost.
     fn write_batch(&mut self, batch: &[u8]) -> io::Result<()> {
         let mut rest = batch;
         let written = self.record_lost_lines().and_then(|()| self.append(&mut rest));
@@ -119,6 +120,7 @@ impl Writer {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) => error,
             };
+            // Remove the written part of the last line, so that the file ends with a whole line.
             let partial = all[..all.len() - lines.len()].iter().rev().take_while(|byte| **byte != b'\n').count();
             self.is_torn = partial > 0 && self.truncate_tail(partial as u64).is_err();
             return Err(error);
@@ -162,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_never_continues_one_that_a_crash_left_unfinished() {
+    fn torn_last_line_is_terminated_before_appending() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "{\"a\":1}\n{\"b\"").unwrap();
         for _ in 0..2 {

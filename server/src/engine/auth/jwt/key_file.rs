@@ -84,12 +84,13 @@ impl KeyFile {
         self.reload_requested.notify_one();
     }
 
-    /// Trusts the keys that were added to the file, if it was modified. Removes none.
+    /// Trusts the keys that were added to the file, if it was modified. Removes none. Called for a request whose token
+    /// matches no trusted key.
     pub(super) fn add_new_keys(&self) {
         // If the file's mount hangs, only the thread that holds the lock may hang with it.
         let Some(mut modified) = self.modified.try_lock_for(READ_TIME) else { return };
-        let now = std::fs::metadata(&self.path).and_then(|file| file.modified()).ok();
-        if self.is_reloadable && std::mem::replace(&mut *modified, now) != now {
+        let modified_now = std::fs::metadata(&self.path).and_then(|file| file.modified()).ok();
+        if self.is_reloadable && std::mem::replace(&mut *modified, modified_now) != modified_now {
             let added = read(&self.path).unwrap_or_default().into_iter().filter(|key| !self.trusts(key));
             self.store(self.trusted().iter().cloned().chain(added).collect());
         }
@@ -111,6 +112,7 @@ impl KeyFile {
                 last_failure = None;
                 continue;
             }
+            // A trusted key is missing, or the file is invalid. It may be half written, so read it again after a while.
             tokio::time::sleep(REWRITE_TIME).await;
             let failure =
                 self.in_background(access, Self::reload).await.and_then(Result::err).map(|error| error.to_string());
@@ -122,7 +124,8 @@ impl KeyFile {
         }
     }
 
-    /// Runs `work` on a blocking thread. Returns `None` if the node or the runtime is shutting down.
+    /// Runs `work` on a blocking thread, for which `access` makes the node's shutdown wait. Returns `None` if the node
+    /// or the runtime is shutting down.
     async fn in_background<T: Send + 'static>(
         self: &Arc<Self>,
         access: &FileAccess,
@@ -164,6 +167,7 @@ fn read(path: &Path) -> Result<Keys, KeyFileError> {
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(KeyFileError::TooLarge);
     }
+    // Converts the file to UTF-8, whatever encoding an editor has saved it in.
     let bytes = text::pem(bytes);
     let text = String::from_utf8_lossy(&bytes);
     let begins: Vec<usize> = text.match_indices("-----BEGIN ").map(|(at, _)| at).chain([text.len()]).collect();

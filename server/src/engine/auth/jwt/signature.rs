@@ -43,8 +43,9 @@ impl PublicKey {
     }
 }
 
-/// The public key of a certificate, as a PEM block. Given the whole certificate, `jsonwebtoken` takes the first
-/// algorithm that it knows for the key's, and that is the CA's if the CA signs with Ed25519.
+/// The public key of a certificate, as a PEM block. Given the whole certificate, `jsonwebtoken` assumes that the first
+/// algorithm identifier that it recognizes is the key's. If the CA signs with Ed25519, that identifier is the CA's
+/// signature algorithm instead.
 fn subject_key(block: &str) -> Option<String> {
     // Strict PEM parsers reject an indented block, which `jsonwebtoken` accepts.
     let (body, _) = block.strip_prefix("-----BEGIN CERTIFICATE-----")?.split_once("-----END")?;
@@ -73,7 +74,7 @@ impl<'a> UnverifiedJwt<'a> {
         let header = token.split('.').next().and_then(|header| BASE64_URL_SAFE_NO_PAD.decode(header).ok());
         let header: Claims =
             header.and_then(|header| serde_json::from_slice(&header).ok()).ok_or(Rejection::Malformed)?;
-        // RFC 7515, section 4.1.11.
+        // `crit` lists extensions that the recipient must understand, and none is supported: RFC 7515, section 4.1.11.
         if header.contains_key("crit") {
             return Err(Rejection::Extension);
         }

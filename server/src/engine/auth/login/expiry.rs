@@ -12,7 +12,9 @@ use super::Token;
 use crate::clock::{milliseconds, unix_time};
 use crate::engine::Engine;
 
-/// The last use of at least this many tokens is remembered. An evicted token only expires earlier.
+/// The last use of at least this many tokens is remembered. Once that many are recorded, they become the older
+/// generation, and the previous older generation is evicted. The idle time of an evicted token counts from its login,
+/// so eviction can only make a token expire earlier.
 const TOKENS_PER_GENERATION: usize = 32_768;
 
 /// The ID of a token's password, and the time of its login.
@@ -40,13 +42,15 @@ impl TokenExpiry {
         (self.ttl > 0 || self.idle_timeout > 0).then(|| milliseconds(unix_time()))
     }
 
-    /// Whether a token without an issue time may be used `now`. During the rolling restart that sets a limit, the other
-    /// members still issue such tokens, so a new login would not help the client.
+    /// Whether a token without an issue time may be used `now`. Its age is counted from this member's start. It is not
+    /// rejected at once: during the rolling restart that first sets a TTL or an idle timeout, the other members still
+    /// issue such tokens, so a new login would not help the client.
     fn admits_without_issue_time(&self, now: u64) -> bool {
         [self.ttl, self.idle_timeout].into_iter().all(|limit| limit == 0 || now.saturating_sub(self.started) <= limit)
     }
 
-    /// Whether a token may be used `now`. Only the use of a genuine token postpones its idle timeout.
+    /// Whether a token may be used `now`. Only the use of a genuine token, one that matches a stored password,
+    /// postpones its idle timeout.
     fn admits(&self, id @ (_, issued): TokenId, now: u64, is_genuine: impl FnOnce() -> bool) -> bool {
         if self.ttl > 0 && now.saturating_sub(issued) > self.ttl {
             return false;
@@ -69,7 +73,7 @@ impl TokenExpiry {
 }
 
 impl Engine {
-    /// Whether `text` is the token of a password and has expired. Counts as a use of the token.
+    /// Whether `text` is a token from a login with a password, and has expired. Counts as a use of the token.
     pub(crate) fn has_token_expired(&self, text: &str) -> bool {
         let Some(now) = self.inner.logins.expiry.now() else { return false };
         Token::parse(text).is_some_and(|token| !self.use_token(&token, now))
@@ -77,6 +81,7 @@ impl Engine {
 
     /// Counts a request on an open stream as a use of the caller's token. A token that has expired stays expired.
     pub(crate) fn note_token_use(&self) {
+        // `caller` is `None` for the node itself, another member or the embedding application, which need no token.
         if let Some(token) = self.caller.as_ref().and_then(|caller| caller.token())
             && let Some(now) = self.inner.logins.expiry.now()
         {
@@ -100,8 +105,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn use_postpones_the_idle_timeout_but_not_the_ttl() {
+    fn token_use_resets_idle_timeout_but_not_ttl() {
         let expiry = TokenExpiry::new(Duration::from_millis(25), Duration::from_millis(10));
+        // The TTL is 25 ms and the idle timeout 10 ms. All tokens were issued at 100 ms; the third is not genuine.
         assert_eq!([110, 120, 125, 126].map(|now| expiry.admits((1, 100), now, || true)), [true, true, true, false]);
         assert_eq!([105, 116, 117].map(|now| expiry.admits((2, 100), now, || true)), [true, false, false]);
         assert_eq!([110, 111].map(|now| expiry.admits((3, 100), now, || false)), [true, false]);

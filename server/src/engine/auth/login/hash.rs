@@ -1,13 +1,15 @@
-//! Password hashes. bcrypt turns a password into a secret, which is what a token carries. Only the SHA-256 of the
-//! secret is stored, as the verifier, so nothing in the store or in a backup authenticates.
+//! Password hashes, in two steps. First, bcrypt and SHA-256 derive a 32-byte key from the password: the `Secret`. A
+//! login returns that key inside the client's token. Second, the key is hashed again with SHA-256, and only this hash
+//! is stored, as `StoredPassword.verifier`. So neither the store nor a backup contains a valid token.
 //!
 //! | version | `StoredPassword.salt` | the secret is the SHA-256 of |
 //! | --- | --- | --- |
 //! | 1, legacy | bcrypt's salt | `token`, and raw bcrypt of the password without its terminating NUL |
 //! | 2 | the byte 2, bcrypt's salt, a token salt | `token`, the token salt, and the standard `$2b$` hash |
 //!
-//! The version is in `salt` because a member of 0.3.0 would drop a new field, and its state would diverge. It stores a
-//! version 2 hash unchanged and accepts its tokens, but no password matches it there.
+//! In the table, `token` is that literal text, and the token salt is a second salt for the SHA-256. The version is in
+//! `salt` because a member of release 0.3.0 would drop a new field, and its state would diverge. Such a member stores a
+//! version 2 hash unchanged and accepts its tokens, but cannot verify a password against it.
 //!
 //! bcrypt repeats its key until it has 72 bytes. Without the NUL, `abc` and `abcabc` are therefore the same key, and a
 //! legacy hash cannot tell which of them was set. That is why a login never replaces a legacy hash: it could replace
@@ -107,14 +109,17 @@ pub(super) fn is_repeated_substring(password: &str) -> bool {
     (1..=bytes.len() / 2).any(|period| bytes.chunks(period).all(|chunk| *chunk == bytes[..period]))
 }
 
+/// The standard bcrypt hash of a password, with the terminating NUL.
 fn standard(password: &str, cost: u32, salt: Salt) -> Option<HashParts> {
-    // bcrypt would take a NUL for the end of a repetition: `a\0a` would match `a`. No UTF-8 text contains 0xFF, so
-    // different passwords stay different keys. A key of 72 bytes has no space for the terminating NUL, and needs none.
+    // bcrypt repeats the password with a NUL after each copy, so `a\0a` would match `a`. Each NUL is therefore replaced
+    // with 0xFF. No UTF-8 text contains 0xFF, so different passwords stay different keys. A key of 72 bytes has no
+    // space for the terminating NUL, and needs none.
     let key: Vec<u8> = password.bytes().map(|byte| if byte == 0 { 0xFF } else { byte }).collect();
     bcrypt::hash_with_salt(key, cost, salt).ok()
 }
 
-/// Without a `token_salt`, anyone who has an imported bcrypt hash could compute the token.
+/// Builds the stored form, version 2, of a standard bcrypt hash. Without a `token_salt`, anyone who has an imported
+/// bcrypt hash could compute the token.
 fn wrap(hash: &HashParts, token_salt: Salt) -> StoredPassword {
     let salt = [&[VERSION_2][..], &hash.get_salt_raw(), &token_salt].concat();
     stored(salt, hash.get_cost(), &secret_of(hash, token_salt))
@@ -152,18 +157,18 @@ fn internal(reason: &str) -> EngineError {
 mod tests {
     use super::*;
 
-    fn cheap(password: &str) -> StoredPassword {
+    fn low_cost_hash(password: &str) -> StoredPassword {
         wrap(&standard(password, 4, [1; 16]).unwrap(), random_salt().unwrap())
     }
 
     #[test]
-    fn no_two_passwords_match_each_other() {
+    fn password_matches_only_its_own_hash() {
         let short = ["abc", "abcabc", "abcabcabcabc", "abc\0", "abc\0abc", "abc\u{ff}", "\0", "\0\0", "a"];
         let long = ["a".repeat(71), "a".repeat(71) + "\0", "a".repeat(72), "a".repeat(71) + "b"];
         let passwords: Vec<&str> = short.into_iter().chain(long.iter().map(String::as_str)).collect();
         let too_long = "a".repeat(73);
         for set in &passwords {
-            let stored = cheap(set);
+            let stored = low_cost_hash(set);
             for tried in passwords.iter().chain(&["", too_long.as_str()]) {
                 assert_eq!(verify(tried, &stored).is_some(), tried == set, "{tried:?} for {set:?}");
             }
@@ -184,20 +189,20 @@ mod tests {
 
     #[test]
     fn a_hash_of_an_unknown_version_matches_nothing() {
-        let stored = cheap("abc");
+        let stored = low_cost_hash("abc");
         let salt = [&[3][..], &stored.salt[1..]].concat().into();
         assert_eq!(verify("abc", &StoredPassword { salt, ..stored }), None);
     }
 
     #[test]
-    fn a_legacy_hash_keeps_working_and_is_recognised() {
+    fn legacy_hash_is_detected_and_still_verifies() {
         let stored = new_legacy("hunter2").unwrap();
-        assert!(Access::is_legacy_hash(&stored) && !Access::is_legacy_hash(&cheap("hunter2")));
+        assert!(Access::is_legacy_hash(&stored) && !Access::is_legacy_hash(&low_cost_hash("hunter2")));
         assert!(verify("hunter2", &stored).is_some() && verify("hunter3", &stored).is_none());
     }
 
     #[test]
-    fn repetitions_are_recognised() {
+    fn repeated_substrings_are_detected() {
         assert_eq!(
             ["aa", "abcabc", "a", "abcab", "abcabd"].map(is_repeated_substring),
             [true, true, false, false, false]

@@ -6,6 +6,18 @@
 //! read barrier ──► throttle ──► verifier (cache, then hash) ──► token
 //!      └─ without a quorum, the token is provisional
 //! ```
+//!
+//! - `throttle` limits the password guesses of each client address.
+//! - `hash` derives a *secret* from a password with bcrypt. The store keeps only the SHA-256 of that secret.
+//! - `verifier` checks a password against the stored hashes, and caches matches because bcrypt is slow.
+//! - `token` builds the token, which carries the secret. So any member can validate a token against the stored SHA-256,
+//!   and no member stores tokens.
+//! - `expiry` enforces the TTL and the idle timeout of tokens.
+//! - `provisional` handles logins without a quorum. The password is then checked only against this member's state,
+//!   which may be stale, so the token is marked as *provisional*. A member serves reads and watches for such a token
+//!   only if that member has passed a linearizable read barrier since it last issued a provisional token, and since its
+//!   leader last changed or was lost. After that barrier, the member knows whether the password had been revoked.
+//! - `users` changes and lists users and roles.
 
 mod expiry;
 mod hash;
@@ -33,7 +45,10 @@ use verifier::{MatchedPassword, Verifier};
 pub(in crate::engine) struct PasswordAuth {
     throttle: Throttle,
     verifier: Verifier,
+    /// Whether this member has passed the read barrier that provisional tokens need, and whether its recent barriers
+    /// were slow.
     confirmation: Arc<Confirmation>,
+    /// The lifetime of tokens. Its `now()` is the login time to put into a token, or `None` if tokens never expire.
     expiry: TokenExpiry,
 }
 
@@ -58,7 +73,8 @@ impl Engine {
 
     async fn issue_token(&self, request: &v1::LoginRequest, deadline: Deadline) -> Result<String, EngineError> {
         self.check_running()?;
-        // This member may lag behind, and not know yet that the password was set or revoked.
+        // This member may lag behind, and not know yet that the password was set or revoked. So first try a
+        // linearizable read barrier (`catch_up`), with a short timeout.
         let timeout = LOGIN_QUORUM_TIMEOUT.min(deadline.saturating_duration_since(Deadline::now()) / 2);
         let is_current = self.catch_up(Deadline::now() + timeout).await.is_ok();
         let confirmation = &self.inner.logins.confirmation;
@@ -70,8 +86,11 @@ impl Engine {
             self.catch_up(deadline).await?;
             confirmation.record_passed_barrier(began);
         } else if !is_current {
+            // No quorum has responded, so check the password against this member's own state.
             match self.check_password(request, deadline).await {
                 Ok(Some((stored, secret))) => {
+                    // The password may be revoked already, so this member must pass a new barrier before the token may
+                    // read keys.
                     confirmation.invalidate();
                     return Ok(token::issue_provisional(&stored, &secret, self.inner.logins.expiry.now()));
                 }
@@ -83,6 +102,8 @@ impl Engine {
                          know a recent password change",
                     ));
                 }
+                // This member sees a wrong password, or that authentication is disabled (`UsersOff`). Either may be
+                // stale, so catch up, and check again below.
                 Ok(None) | Err(EngineError::UsersOff) => self.catch_up(deadline).await?,
                 Err(error) => return Err(error),
             }
@@ -94,13 +115,15 @@ impl Engine {
         Ok(token::issue_ordinary(&stored, &secret, self.inner.logins.expiry.now()))
     }
 
-    /// Checks a password against this member's state, if the throttle admits the attempt.
+    /// Checks a password against this member's state, if the throttle admits the attempt. Returns the stored password
+    /// that matched and its secret, or `None` if the user name or the password is wrong.
     async fn check_password(
         &self,
         request: &v1::LoginRequest,
         deadline: Deadline,
     ) -> Result<Option<MatchedPassword>, EngineError> {
         let v1::LoginRequest { user, password } = request;
+        // The user's valid password hashes. The outer `None`: authentication is disabled. The inner one: no such user.
         let candidates = self.inner.kv.with_store(|store| {
             let access = store.access();
             (access.mode() != AccessMode::Off).then(|| access.user(user).map(|user| user.passwords.clone()))
@@ -115,12 +138,16 @@ impl Engine {
         let candidates = candidates.unwrap_or_default();
 
         let PasswordAuth { throttle, verifier, .. } = &self.inner.logins;
+        // `caller` is the requesting client, or `None` for the node itself and the embedding application.
         let address = self.caller.as_ref().and_then(|caller| caller.address());
         let (source, attempt) = (throttle.source(address), verifier.fingerprint(user, password, &candidates));
+        // `source` is the throttle's state for this address, and `attempt` is a fast hash that identifies the
+        // credentials. There is no permit if the same attempt has already failed from this address.
         let Some(permit) = source.admit(attempt, deadline).await? else { return Ok(None) };
         let (engine, user, password) = (self.clone(), self.loggable(user).to_owned(), password.clone());
-        // In its own task, so that the result settles the throttle's charge even if the client stops waiting. Otherwise
-        // a correct password that took too long would count as a wrong one.
+        // The throttle counts an attempt as failed until it is known to have succeeded. So the check runs in its own
+        // task, which finishes even if the client stops waiting. Otherwise a correct password that took too long would
+        // count as a wrong one.
         let checking = tokio::spawn(async move {
             let deadline = deadline.max(Deadline::now() + CALL_TIMEOUT_DEFAULT);
             let found = engine.inner.logins.verifier.verify(attempt, &password, candidates, deadline).await?;

@@ -6,11 +6,14 @@
 //! 2. The others change a password that has leaked.
 //! 3. The leaked password still matches on M, and M still serves eventual reads and watches.
 //!
-//! So M issues a provisional token. A member accepts it for diagnostics (status and member list) at any time, but for
-//! reads and watches only while the member is *confirmed*: it has passed a linearizable read barrier that began after
-//! its leader last changed or was lost, and after it last issued such a token. By then it has applied every change of a
-//! password that was committed before the barrier, and rejects the token if the password was revoked. A member that was
-//! confirmed all along learns of a revocation within the usual replication lag, as it does for ordinary tokens. Writes
+//! So M marks the token that it issues as *provisional*. Every member accepts such a token for diagnostics (status and
+//! member list) at any time. Before a member accepts it for reads and watches, that member must catch up with a quorum
+//! by a *barrier*: a linearizable `ReadIndex` that reads no key. The member has then applied every password change that
+//! was committed before the barrier, and rejects the token if its password was revoked.
+//!
+//! A successful barrier makes the member *confirmed*. The member needs a new barrier whenever its copy of the users may
+//! be stale again: when its leader changes or is lost, and when the member itself issues a provisional token. A member
+//! that stays confirmed learns of a revocation within the usual replication lag, as it does for ordinary tokens. Writes
 //! are checked again when they are applied, and linearizable reads after their own barrier.
 //!
 //! The token does not have to be replaced once the quorum is back. That keeps released clients working: they
@@ -38,7 +41,8 @@ const SLOW_QUORUM_FACTOR: u32 = 4;
 pub(super) struct Confirmation {
     /// Counts the events after which the member's state may be stale, apart from its start.
     invalidations: AtomicU64,
-    /// One more than `invalidations` was when the last successful barrier began; 0: there was none.
+    /// The value of `invalidations` at the start of the last successful barrier, plus one; 0: no barrier has succeeded.
+    /// The member is confirmed while this exceeds `invalidations`.
     confirmed_through: AtomicU64,
     /// Wakes the task that passes the barrier.
     barrier_needed: Notify,
@@ -53,15 +57,16 @@ impl Confirmation {
         self.barrier_needed.notify_one();
     }
 
-    /// Records that a barrier has just been passed.
+    /// Records how long a successful barrier took, for `quorum_is_slow`. This does not confirm the member.
     pub(super) fn record_passed_barrier(&self, began: Deadline) {
         let until = Deadline::now() + SLOW_QUORUM_FACTOR * began.elapsed();
         let mut slow_until = self.slow_until.lock();
         *slow_until = slow_until.max(Some(until));
     }
 
-    /// Whether logins should wait for their barriers. If each got a provisional token instead, the next login would end
-    /// the confirmation before a slow barrier could restore it.
+    /// Whether a recent barrier has shown that the quorum is slow, not lost. A login then waits for its own barrier. If
+    /// each login got a provisional token instead, the next login would end the confirmation before a slow barrier
+    /// could restore it.
     pub(super) fn quorum_is_slow(&self) -> bool {
         *self.slow_until.lock() > Some(Deadline::now()) && !without!("slow-login")
     }
@@ -74,6 +79,7 @@ impl Confirmation {
     async fn maintain(self: Arc<Self>, consensus: Consensus, kv: Arc<KvStateMachine>) {
         let (mut leader, mut access) = (consensus.leader_changes(), kv.subscribe_to_permission_changes());
         loop {
+            // `AccessMode::On` means that authentication is enabled.
             let is_needed = !self.is_confirmed()
                 && consensus.leader().is_some()
                 && kv.with_store(|store| store.access().mode() == AccessMode::On);
@@ -107,17 +113,21 @@ impl Engine {
     pub(in crate::engine) fn start_provisional_token_task(&self) {
         let confirmation = Arc::clone(&self.inner.logins.confirmation);
         let task = confirmation.maintain(self.inner.consensus.clone(), Arc::clone(&self.inner.kv));
+        // `guard` turns a panic of the task into a fatal error of the node.
         self.inner.tasks.lock().spawn(self.inner.consensus.poison().guard("the check of provisional tokens", task));
     }
 
-    /// Returns the author of a permitted request, unless the request relies on a provisional token and this member is
-    /// not confirmed. The error is retryable.
+    /// Passes on `author`, the identity under which a request was permitted. Fails with a retryable error instead if
+    /// the request relies on a provisional token and this member is not confirmed. `Author::TRUSTED` is a caller with
+    /// every permission and no need for a token: the embedding application, a member, or a client to which
+    /// `tls.access_file` grants everything.
     pub(in crate::engine) fn check_provisional_token(
         &self,
         author: Author,
         access: &Access,
     ) -> Result<Author, EngineError> {
         let confirmation = &self.inner.logins.confirmation;
+        // `self.caller` is `None` if the node itself or the embedding application makes the request.
         let is_provisional = self.caller.as_ref().is_some_and(|caller| caller.has_provisional_token());
         if !is_provisional
             || author == Author::TRUSTED

@@ -1,8 +1,10 @@
 //! Limits how fast one address can guess passwords.
 //!
-//! The logins of an address are serialized, before the password is compared with anything. Each attempt is charged to
-//! the address in advance, and refunded if the password was correct. So correct passwords are not limited, a client
-//! gains nothing by not waiting for the response, and an address occupies at most one slot in the queue for bcrypt.
+//! This is a leaky bucket for each address: its *allowance* is a burst of failed logins, and then one per
+//! `LOGIN_FAILURE_INTERVAL`. The logins of an address are serialized, before the password is compared with anything.
+//! Each attempt is charged to the address in advance, and refunded if the password was correct. So correct passwords
+//! are not limited, a client gains nothing by not waiting for the response, and an address occupies at most one slot in
+//! the queue for bcrypt.
 //!
 //! An attempt that has failed before from the same address is not a new guess, and is not charged. Otherwise a fleet of
 //! clients with an outdated password would use up the allowance of every client behind the same NAT or proxy. The price
@@ -21,13 +23,14 @@ use crate::limits::{LOGIN_ADDRESSES_MAX, LOGIN_FAILURE_INTERVAL, LOGIN_FAILURES_
 /// Failed attempts that are remembered for each address.
 const REMEMBERED_MAX: usize = 64;
 
-/// A keyed hash that identifies an attempt.
+/// A keyed hash that identifies an attempt: the user name, the password that was sent, and the IDs of the user's stored
+/// passwords. The IDs make an attempt count as new once the user's password has changed.
 pub(super) type Fingerprint = [u8; 32];
 
 /// The allowances of all addresses.
 #[derive(Default)]
 pub(super) struct Throttle {
-    /// `None` stands for callers without an address, and for all new ones while the table is full.
+    /// The key `None` is shared by callers without an address, and by all new addresses while the table is full.
     sources: Mutex<HashMap<Option<IpAddr>, Arc<SourceAddress>>>,
 }
 
@@ -49,6 +52,8 @@ pub(super) struct AttemptPermit {
 }
 
 impl Throttle {
+    /// The entry of an address, which is created if necessary. A full table first drops the entries that are neither in
+    /// use nor charged.
     pub(super) fn source(&self, address: Option<IpAddr>) -> Arc<SourceAddress> {
         let mut key = address.map(|address| match address.to_canonical() {
             IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).into(),
@@ -67,7 +72,8 @@ impl Throttle {
 }
 
 impl SourceAddress {
-    /// Waits for a permit. `None`: this attempt has failed before.
+    /// Waits for a permit, and charges the attempt to this address. `None`: this attempt has failed before, so the
+    /// password is wrong and need not be checked.
     ///
     /// # Errors
     /// `Overloaded` if the address has no allowance within [`LOGIN_FAILURE_INTERVAL`]; `DeadlineExceeded`.
@@ -80,7 +86,7 @@ impl SourceAddress {
         if has_failed() {
             return Ok(None);
         }
-        let latest = deadline.min(Instant::now() + LOGIN_FAILURE_INTERVAL);
+        let latest_start = deadline.min(Instant::now() + LOGIN_FAILURE_INTERVAL);
         let Ok(first_in_queue) = tokio::time::timeout_at(deadline, Arc::clone(&self.queue).lock_owned()).await else {
             return Err(if self.throttled_until().is_some() {
                 throttled()
@@ -92,7 +98,7 @@ impl SourceAddress {
             return Ok(None);
         }
         match self.throttled_until() {
-            Some(until) if until > latest => return Err(throttled()),
+            Some(until) if until > latest_start => return Err(throttled()),
             Some(until) => tokio::time::sleep_until(until).await,
             None => {}
         }
@@ -109,10 +115,12 @@ impl SourceAddress {
 }
 
 impl AttemptPermit {
+    /// Refunds the charge.
     pub(super) fn succeeded(self) {
         *self.source.charged_until.lock() -= LOGIN_FAILURE_INTERVAL;
     }
 
+    /// Keeps the charge, and remembers the attempt so that a retry of it is not charged again.
     pub(super) fn failed(self) {
         let mut failed = self.source.failed.lock();
         if failed.len() >= REMEMBERED_MAX {
@@ -123,7 +131,7 @@ impl AttemptPermit {
 }
 
 fn throttled() -> EngineError {
-    // Clients recognise the first three words, which 0.3.0 sends too.
+    // Clients recognise this error by the first three words of its message, which version 0.3.0 sends too.
     let reason = "too many failed authentication attempts from this client's address: stop the clients there that \
                   send wrong passwords (the server log names their users), then retry";
     EngineError::Overloaded { reason: reason.to_owned() }
@@ -138,54 +146,56 @@ mod tests {
     use super::*;
 
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-    enum Seen {
+    enum Outcome {
+        /// The attempt was admitted, and its password was checked.
         Checked,
+        /// The same attempt has failed before, so it was rejected without a check.
         Remembered,
         Throttled,
     }
 
-    async fn attempt(throttle: &Throttle, address: &str, number: usize, is_right: bool) -> Seen {
+    async fn attempt(throttle: &Throttle, address: &str, password_id: usize, is_correct: bool) -> Outcome {
         let source = throttle.source(Some(address.parse().unwrap()));
-        let fingerprint = crate::engine::auth::caller::sha256(&number.to_le_bytes());
+        let fingerprint = crate::engine::auth::caller::sha256(&password_id.to_le_bytes());
         match source.admit(fingerprint, Instant::now() + Duration::from_secs(60)).await {
-            Ok(Some(permit)) if is_right => permit.succeeded(),
+            Ok(Some(permit)) if is_correct => permit.succeeded(),
             Ok(Some(permit)) => permit.failed(),
-            Ok(None) => return Seen::Remembered,
-            Err(_) => return Seen::Throttled,
+            Ok(None) => return Outcome::Remembered,
+            Err(_) => return Outcome::Throttled,
         }
-        Seen::Checked
+        Outcome::Checked
     }
 
-    fn count(seen: &[Seen], wanted: Seen) -> usize {
+    fn count(seen: &[Outcome], wanted: Outcome) -> usize {
         seen.iter().filter(|seen| **seen == wanted).count()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_right_guess_among_many_is_throttled_like_the_others() {
+    async fn correct_guess_is_throttled_like_wrong_guesses() {
         let throttle = Throttle::default();
         let seen = join_all((0..1000).map(|guess| attempt(&throttle, "192.0.2.1", guess, guess == 500))).await;
-        assert_eq!(count(&seen, Seen::Checked), LOGIN_FAILURES_PER_ADDRESS_MAX + 1);
-        assert_eq!(seen[500], Seen::Throttled);
+        assert_eq!(count(&seen, Outcome::Checked), LOGIN_FAILURES_PER_ADDRESS_MAX + 1);
+        assert_eq!(seen[500], Outcome::Throttled);
 
         let before = Instant::now();
-        assert_eq!(attempt(&throttle, "192.0.2.2", 500, true).await, Seen::Checked);
+        assert_eq!(attempt(&throttle, "192.0.2.2", 500, true).await, Outcome::Checked);
         assert_eq!(Instant::now(), before, "another address does not wait");
         for guess in 1000..1020 {
-            assert_eq!(attempt(&throttle, "192.0.2.1", guess, false).await, Seen::Checked);
+            assert_eq!(attempt(&throttle, "192.0.2.1", guess, false).await, Outcome::Checked);
         }
         assert_eq!(before.elapsed(), LOGIN_FAILURE_INTERVAL * 20);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_outdated_password_costs_one_turn_and_right_ones_none() {
+    async fn repeated_wrong_password_is_checked_once_and_throttles_no_login() {
         let (throttle, before) = (Throttle::default(), Instant::now());
         let seen = join_all((0..4000).map(|client| attempt(&throttle, "192.0.2.1", client % 2, client % 2 == 0))).await;
-        assert_eq!((count(&seen, Seen::Checked), count(&seen, Seen::Remembered)), (2001, 1999));
+        assert_eq!((count(&seen, Outcome::Checked), count(&seen, Outcome::Remembered)), (2001, 1999));
         assert_eq!(Instant::now(), before);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_abandoned_attempt_stays_charged() {
+    async fn abandoned_attempt_counts_as_failure() {
         let source = Throttle::default().source(None);
         for _ in 0..LOGIN_FAILURES_PER_ADDRESS_MAX {
             drop(source.admit([0; 32], Instant::now() + Duration::from_secs(60)).await.unwrap());
@@ -194,7 +204,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_host_cannot_escape_by_changing_its_address() {
+    async fn ipv6_is_grouped_by_prefix_and_mapped_ipv4_by_address() {
         let throttle = Throttle::default();
         let source = |address: &str| throttle.source(Some(address.parse().unwrap()));
         let same = |one, other| Arc::ptr_eq(&source(one), &source(other));
@@ -203,13 +213,13 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_table_is_bounded_and_forgets_no_charge() {
+    async fn address_table_is_bounded_and_evicts_only_expired_entries() {
         let throttle = Throttle::default();
         for network in 0..LOGIN_ADDRESSES_MAX + 5 {
             attempt(&throttle, &format!("2001:db8:0:{network:x}::1"), network, false).await;
         }
         assert_eq!(throttle.sources.lock().len(), LOGIN_ADDRESSES_MAX + 1);
-        assert_eq!(attempt(&throttle, "2001:db8::1", 0, false).await, Seen::Remembered);
+        assert_eq!(attempt(&throttle, "2001:db8::1", 0, false).await, Outcome::Remembered);
         tokio::time::advance(LOGIN_FAILURE_INTERVAL * 10).await;
         attempt(&throttle, "192.0.2.1", 0, true).await;
         assert_eq!(throttle.sources.lock().len(), 1);

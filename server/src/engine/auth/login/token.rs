@@ -1,12 +1,19 @@
-//! The tokens that a login returns. A token is the secret of a password (see [`hash`](super::hash)), so every member
-//! can check it against the stored verifier, and it needs no state of its own.
+//! The bearer tokens that password authentication returns. No member stores tokens. Instead, there are two hashes:
 //!
-//! A provisional token carries the same secret, masked with a key that is derived from the verifier. Every member can
-//! remove the mask. The client cannot, so it cannot turn the token into an ordinary one: see
-//! [`provisional`](super::provisional) for why that matters.
+//! ```text
+//! secret   = a SHA-256 hash derived from the password's bcrypt hash    in the token, and never stored
+//! verifier = SHA-256(secret)                                           in the replicated store
+//! ```
+//! So any member can check a token, by hashing its secret and comparing the result with the verifier.
 //!
-//! A token that [expires](super::expiry) is masked too. Its mask depends on the time of the login, so the client can
-//! neither change nor remove that time.
+//! A member without a quorum can check a password only against its own, possibly stale, copy. It therefore issues a
+//! *provisional* token, which a member accepts for reading keys only after it has caught up with the leader. The client
+//! must not be able to turn that token into an ordinary one, or it could read from a partitioned member with a revoked
+//! password. So the token's secret is *masked*: XORed with an HMAC whose key is the verifier. Every member knows the
+//! verifier and can remove the mask; the client cannot.
+//!
+//! The secret of a token that [expires](super::expiry) is masked too. That HMAC covers the time of the login, so the
+//! client can neither change nor remove that time.
 
 use d_engine_proto::v1::StoredPassword;
 use ring::hmac::{self, HMAC_SHA256};
@@ -30,11 +37,12 @@ pub(in crate::engine) struct Token {
 enum Proof {
     /// The hash of the secret, computed once for all requests of a stream.
     Verifier([u8; 32]),
+    /// The masked secret of a provisional or expiring token. Only the stored password can unmask it.
     Masked(Secret),
 }
 
 impl Token {
-    /// `<number of the password>[-<time>].<32 bytes in hexadecimal>`, with a prefix if it is provisional.
+    /// Parses `<password ID>[-<login time>].<32 bytes in hexadecimal>`, which has a prefix if it is provisional.
     pub(in crate::engine) fn parse(text: &str) -> Option<Self> {
         let provisional = text.strip_prefix(PROVISIONAL_PREFIX);
         let (number, digits) = provisional.unwrap_or(text).split_once('.')?;
@@ -50,7 +58,8 @@ impl Token {
         Some(Self { number: number.parse().ok()?, issued_ms, is_provisional, proof })
     }
 
-    /// Whether the token was issued for a password that is still valid.
+    /// Whether the token was issued for a password that is still valid. `access` is the table of users and roles, in
+    /// which a password's ID also finds its user.
     pub(in crate::engine) fn matches_stored_password(&self, access: &Access) -> bool {
         access
             .user_by_number(self.number)
@@ -93,7 +102,7 @@ fn text(password: &StoredPassword, bytes: &Secret, issued_ms: Option<u64>) -> St
 }
 
 /// Masks or unmasks a secret with XOR. Each password has masks of its own, which only ever hide the one secret of that
-/// password.
+/// password, so a mask is never reused for different data.
 fn toggle_mask(bytes: &Secret, password: &StoredPassword, is_provisional: bool, issued_ms: Option<u64>) -> Secret {
     let mut mask = hmac::Context::with_key(&hmac::Key::new(HMAC_SHA256, &password.verifier));
     mask.update(if is_provisional { "provisional token" } else { "expiring token" }.as_bytes());
@@ -122,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn time_of_a_token_cannot_be_changed_or_removed() {
+    fn token_timestamp_cannot_be_changed_or_removed() {
         let secret = [7; 32];
         let password = StoredPassword { number: 3, verifier: sha256(&secret).to_vec().into(), ..Default::default() };
         let matches = |text: &str| Token::parse(text).unwrap().matches(&password);

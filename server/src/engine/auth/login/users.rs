@@ -1,5 +1,8 @@
 //! Changes and lists users and roles. The member that receives a new password hashes it, so the log never has one in
 //! clear text.
+//!
+//! There are two kinds of hash: standard bcrypt (hash version 2, since release 0.4.0), and the *legacy* hash of release
+//! 0.3.0. An older member cannot verify a standard hash.
 
 use d_engine_proto::v1::{self, access_change::Change, command::Command, password::Form};
 
@@ -17,7 +20,7 @@ impl Engine {
         deadline: Deadline,
     ) -> Result<v1::ChangeAccessResponse, EngineError> {
         let change = self.prepare_change(request.change.unwrap_or_default(), deadline).await;
-        // Once the command is proposed, the write path audits it.
+        // Only a failure to prepare the change is audited here. Once the command is proposed, the write path audits it.
         let change = change.inspect_err(|error| self.audit_permission_check("Access/Change", None, Err(error)))?;
         let (header, _) = self.propose(Command::Access(change), OnFollower::ForwardAndRetry, deadline).await?;
         Ok(v1::ChangeAccessResponse { header })
@@ -42,8 +45,10 @@ impl Engine {
         Ok(v1::Password { form: Some(Form::Stored(hash::from_bcrypt(text)?)) })
     }
 
-    /// As [`password_from_bcrypt`](Self::password_from_bcrypt), for members that must compute the same result
-    /// independently. Anyone who knows both arguments can compute the user's token.
+    /// As [`password_from_bcrypt`](Self::password_from_bcrypt), but deterministic, so that members that are restored
+    /// separately from an etcd snapshot store the same password record. A user's auth token is derived from the bcrypt
+    /// hash and a salt, which is usually random, and here is `token_salt`. Anyone who knows both arguments can compute
+    /// the token.
     pub(crate) fn password_from_bcrypt_with(text: &str, token_salt: [u8; 16]) -> Result<v1::Password, EngineError> {
         Ok(v1::Password { form: Some(Form::Stored(hash::from_bcrypt_with(text, token_salt)?)) })
     }
@@ -53,6 +58,7 @@ impl Engine {
         let verifier = &self.inner.logins.verifier;
         let text = match form {
             Some(Form::Text(text)) => text,
+            // The client has sent a hash instead of a password.
             Some(Form::Stored(stored)) if hash::is_valid_version_2(&stored) => {
                 let checked = self.check_all_members_support(FeatureLevel::Bcrypt, deadline).await;
                 return checked.map(|()| stored).map_err(|reason| needs_all_members("a hashed password", &reason));
@@ -64,6 +70,7 @@ impl Engine {
         let Err(reason) = self.check_all_members_support(FeatureLevel::Bcrypt, deadline).await else {
             return verifier.run_hashing(deadline, move || hash::new(&text)).await?;
         };
+        // The legacy hash of a password such as `abcabc` would also match `abc`.
         if hash::is_repeated_substring(&text) {
             return Err(needs_all_members("a password that repeats a shorter one", &reason));
         }
@@ -82,6 +89,7 @@ impl Engine {
         deadline: Deadline,
     ) -> Result<v1::ShowAccessResponse, EngineError> {
         self.authorize_requirement(Requirement::Authenticated)?;
+        // Waits until this member has applied all committed changes. That wait needs none of the caller's permissions.
         self.with_all_permissions().catch_up(deadline).await?;
         let sees_all = match self.authorize_admin() {
             // This error is not a denial, so the caller may be an administrator, who must not get a partial view.
@@ -91,7 +99,10 @@ impl Engine {
         let header = self.header(self.revision());
         self.inner.kv.with_store(|store| {
             let access = store.access();
+            // `self.caller` is `None` for the node itself, a member or the embedding application, which see all users.
             let caller = self.caller.as_ref().filter(|_| !sees_all);
+            // `author.0` is the ID of the caller's user, or of the password with which the caller authenticated.
+            // `user_by_number` accepts both.
             let author = caller.map(|caller| caller.authenticate(access)).transpose()?;
             let only_user = author.and_then(|author| access.user_by_number(author.0)).map(|user| &**user);
             Ok(v1::ShowAccessResponse { header, ..access.list_users_and_roles(only_user, request.range.as_ref()) })
@@ -101,5 +112,6 @@ impl Engine {
 
 fn needs_all_members(what: &str, reason: &Unsupported) -> EngineError {
     let reason = format!("{what} can be set only once every member is running 0.4.0 or later: {reason}");
+    // This variant is a failed precondition on the cluster's members.
     EngineError::MembersForbid { reason }
 }

@@ -1,7 +1,13 @@
-//! Verifies passwords against their stored bcrypt hashes, on the member that receives a login.
+//! Verifies passwords with bcrypt, on the member that receives a login.
 //!
 //! bcrypt is slow on purpose, so it runs on blocking threads, on at most half of the cores. Thousands of clients may
-//! reconnect at once, so a password that has matched before is recognised by a fast hash, whose key stays in memory.
+//! reconnect at once, so successful logins are cached. The cache holds no password, only a `Fingerprint`: an HMAC of
+//! the user name and the password, under a random key that stays in memory.
+//!
+//! A successful check yields a `Secret`: a SHA-256 derived from the password's bcrypt hash. The client's auth token
+//! carries that value. The store holds neither, but only the salts and a further SHA-256 of the `Secret`, so its
+//! contents cannot be used to authenticate. A login is checked against `candidates`: those of the user's stored
+//! passwords that are currently valid.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,12 +27,14 @@ use crate::limits::LOGINS_WAITING_MAX;
 pub(super) struct Verifier {
     /// Bounds the cores that hash passwords.
     hashing: Arc<Semaphore>,
+    /// Bounds the hashing jobs that are queued or running.
     waiting: Semaphore,
     cache: Arc<Mutex<Cache>>,
+    /// The key of the fingerprints.
     key: hmac::Key,
 }
 
-/// The login attempts that matched, by the ID of the stored password.
+/// The login attempts that matched, by the ID of the stored password (`StoredPassword::number`).
 type Cache = HashMap<u64, (Fingerprint, Secret)>;
 
 /// The stored password that matched, and its secret.
@@ -35,7 +43,7 @@ pub(super) type MatchedPassword = (StoredPassword, Secret);
 impl Verifier {
     pub(super) fn new() -> Self {
         let cores = if cfg!(simulation) { 2 } else { std::thread::available_parallelism().map_or(1, usize::from) };
-        // Without random numbers, a guessable key is enough: its hashes never leave the memory.
+        // If the system provides no random numbers, an empty key is enough: fingerprints never leave this process.
         let key = hmac::Key::generate(HMAC_SHA256, &SystemRandom::new());
         Self {
             hashing: Arc::new(Semaphore::new(cores.div_ceil(2))),
@@ -71,6 +79,7 @@ impl Verifier {
         if let Some(found) = cached(&self.cache.lock(), &candidates, attempt) {
             return Ok(Some(found));
         }
+        // A password that could never have been set matches nothing.
         if hash::validate_new_password(password).is_err() {
             return Ok(None);
         }
@@ -81,6 +90,7 @@ impl Verifier {
             if let Some(found) = cached(&cache.lock(), &candidates, attempt) {
                 return Some(found);
             }
+            // Take as long as a real check, so that the response time does not reveal which users exist.
             if candidates.is_empty() {
                 hash::verify_dummy(&password);
             }

@@ -1,5 +1,5 @@
-//! The body of a gateway request. It is read incrementally, so that little is buffered before the sender is
-//! authenticated.
+//! The body of a request to the gateway, which serves etcd's API as JSON over HTTP. The body is read incrementally, so
+//! that little is buffered before the sender is authenticated.
 
 use axum::body::{Body, BodyDataStream};
 use futures_util::stream::Fuse;
@@ -9,6 +9,7 @@ use tonic::Status;
 pub(super) struct IncomingBody {
     received: Vec<u8>,
     rest: Fuse<BodyDataStream>,
+    /// The number of bytes after which draining a rejected body stops.
     discarded_bytes_max: usize,
 }
 

@@ -1,4 +1,4 @@
-//! Turns the JSON body of a gateway request into encoded gRPC messages.
+//! Turns the JSON body of a request to the gateway (etcd's API as JSON over HTTP) into encoded gRPC messages.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -17,7 +17,8 @@ const MESSAGES_MAX: usize = 65_536;
 /// Every way to write a line break in a JSON string.
 const LINE_BREAKS: [&[u8]; 6] = [br"\n", br"\r", br"\u000a", br"\u000A", br"\u000d", br"\u000D"];
 
-/// Whether a body may be parsed for a caller that is not authenticated.
+/// Whether a body is small enough to be parsed for a caller that is not authenticated. The estimate of its decoded size
+/// counts bytes and list entries. The bytes alone are checked first, so that a large body is never scanned.
 pub(super) fn is_allowed_unauthenticated(body: &[u8]) -> bool {
     let bytes = body.len();
     MessageSize { bytes, entries: 0 }.is_allowed_unauthenticated()
@@ -34,6 +35,7 @@ pub(super) fn json_to_grpc_messages(
     entries_max: usize,
 ) -> Result<Vec<Vec<u8>>, Status> {
     let input = method.input();
+    // Every entry takes at least one byte, so a short text needs no count.
     let check_entries = |json: &[u8]| match json.len() > entries_max && list_entries(json) > entries_max {
         true => Err(too_many_entries_error(&format!("{}/{}", method.parent_service().full_name(), method.name()))),
         false => Ok(()),
@@ -132,7 +134,7 @@ fn first_character(string: &[u8]) -> Option<&[u8]> {
     Some(&string[..length.min(string.len())])
 }
 
-/// Both JSON names of every `bytes` field of `message` and of the messages nested in it.
+/// Both JSON names (`range_end` and `rangeEnd`) of every `bytes` field of `message` and of its nested messages.
 fn bytes_fields(message: &MessageDescriptor) -> BTreeSet<Vec<u8>> {
     let (mut names, mut messages, mut next) = (BTreeSet::new(), vec![message.clone()], 0);
     while let Some(message) = messages.get(next).cloned() {
@@ -183,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_on_entries_holds_for_each_message() {
+    fn array_entry_limit_applies_per_message() {
         let watch = |filters: &str| {
             let message = format!(r#"{{"create_request":{{"filters":[{filters}]}}}}"#);
             read("etcdserverpb.Watch", "Watch", &message.repeat(2)).map(|messages| messages.len())

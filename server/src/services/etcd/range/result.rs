@@ -47,11 +47,13 @@ pub(in super::super) struct RangeResult {
     deferred: VecDeque<(usize, usize)>,
     reader: Option<DeferredReader>,
     with_values: bool,
-    /// Bytes of the keys in the encoded response.
+    /// The encoded size of the response's `kvs` field.
     kvs_bytes: usize,
-    /// The memory of all versions, of those that are not shared with the store, and of the largest version.
+    /// The memory of all versions, whether or not they are shared with the store.
     held_bytes: usize,
+    /// The part of `held_bytes` that is not shared with the store.
     own_bytes: usize,
+    /// The memory of the largest version, including its deferred value.
     largest_bytes: usize,
 }
 
@@ -74,10 +76,11 @@ impl RangeResult {
         let (mut kvs_bytes, mut held_bytes, mut largest_bytes) = (0, 0, 0);
         let mut missing = deferred.iter().peekable();
         for (index, version) in versions.iter().enumerate() {
-            let missing_bytes = missing.next_if(|(at, _)| *at == index).map_or(0, |(_, bytes)| *bytes);
-            kvs_bytes += bytes_len(protobuf_len(version, with_values) + bytes_len(missing_bytes));
+            let deferred_bytes = missing.next_if(|(at, _)| *at == index).map_or(0, |(_, bytes)| *bytes);
+            // `bytes_len` is the size of a length-delimited protobuf field with that much content, or 0 if it is empty.
+            kvs_bytes += bytes_len(protobuf_len(version, with_values) + bytes_len(deferred_bytes));
             held_bytes += version.memory_bytes();
-            largest_bytes = (version.memory_bytes() + missing_bytes).max(largest_bytes);
+            largest_bytes = (version.memory_bytes() + deferred_bytes).max(largest_bytes);
         }
         let summary = translate::range_response(to_etcd_header(header), v1::Selected { kvs: Vec::new(), more, count });
         let (versions, next_index, reader) = (versions.into_iter(), 0, None);
@@ -110,8 +113,10 @@ impl RangeResult {
     pub(super) fn memory_cost(&self) -> Option<ResponseMemory> {
         let lists = self.versions.len() * size_of::<KeyVersion>() + self.deferred.len() * size_of::<(usize, usize)>();
         let buffers = self.kvs_bytes.min(SEND_BUFFER_BYTES + self.largest_bytes);
-        // A result with deferred values reports at least one shared byte. With none, the memory budget would count the
-        // sending of a deferred value as freeing memory.
+        // The node limits the memory of unsent responses, and counts `own_bytes` (memory that only this response holds)
+        // apart from `shared_bytes` (memory shared with the store). It subtracts sent bytes from `shared_bytes`, or
+        // from `own_bytes` if `shared_bytes` is 0. Sending a deferred value frees none of `own_bytes`, so a result with
+        // deferred values reports at least one shared byte.
         let shared_bytes = (self.held_bytes - self.own_bytes).max(self.deferred.len().min(1));
         (!self.is_small()).then_some(ResponseMemory { own_bytes: lists + buffers + self.own_bytes, shared_bytes })
     }
@@ -151,7 +156,8 @@ impl RangeResult {
         self.kvs_bytes <= SMALL_RESPONSE_BYTES_MAX
     }
 
-    /// The chunks of the gRPC message, including its envelope. A small response is one chunk.
+    /// The chunks of the gRPC message, including its envelope (the compression flag and the length). A small response
+    /// is one chunk.
     ///
     /// # Errors
     /// If the message is larger than gRPC allows.
@@ -161,6 +167,7 @@ impl RangeResult {
         let envelope = u32::try_from(length).map_err(too_large)?;
         let capacity = (ENVELOPE_BYTES + length).min(2 * CHUNK_BYTES);
         let mut chunk = Vec::with_capacity(capacity);
+        // The gRPC message prefix: the compression flag (0: uncompressed), then the length.
         chunk.put_u8(0);
         chunk.put_u32(envelope);
         // The fields are written in the order of their numbers, as etcd does.
@@ -185,8 +192,8 @@ impl RangeResult {
         }))
     }
 
-    /// The chunks of the gateway's JSON, which omits fields that are 0, false or empty. The result must have at least
-    /// one key.
+    /// The chunks of the response as JSON, for the HTTP gateway. As in etcd, fields that are 0, false or empty are
+    /// omitted. The result must have at least one key.
     pub(in super::super) fn into_json(self, header_json: &[u8]) -> PartStream<Bytes> {
         let mut chunk = [br#"{"header":"#, header_json, br#","kvs":["#].concat();
         self.into_parts(move |result| {
@@ -311,7 +318,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn pieces_add_up_to_what_the_generated_code_encodes() {
+    async fn streamed_encodings_match_generated_encoders() {
         let header = Some(v1::ResponseHeader { cluster_id: u64::MAX, revision: 9, node_id: 2, term: 3, epoch: 0 });
         let version = |number: u64| {
             let (create_revision, mod_revision) = (Revision(number + 1), Revision(number << 20));
@@ -325,6 +332,7 @@ mod tests {
             let selected = v1::Selected { kvs: Vec::new(), more, count: keys };
             let mut collected =
                 CollectedRange { versions: versions.clone(), more, count: keys, ..CollectedRange::default() };
+            // Defer every fifth value, so that it is loaded only while the response is encoded.
             for (index, version) in collected.versions.iter_mut().enumerate().skip(1).step_by(5).filter(|_| with_values)
             {
                 collected.deferred.push_back((index, version.value().len()));

@@ -1,7 +1,8 @@
 //! Encodes the responses of a watch stream while they are sent.
 //!
-//! Unless a watch accepts fragments, all events of a revision are one message, even if they delete the whole store. So
-//! a large message is measured first, and then encoded in chunks.
+//! A watch that accepts fragments (etcd's `fragment` option) allows the events of one revision to be split across
+//! messages. For any other watch, they are one message, even if they delete the whole store. gRPC puts a message's
+//! length before its content, so a large message is measured first, and then encoded in chunks.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -102,8 +103,10 @@ impl PartlyEncoded {
         let count = delivery.as_ref().map_or(0, |delivery| delivery.event_count());
         let first_event = self.next;
         let events = delivery.iter().flat_map(move |delivery| delivery.events().skip(first_event)).map(event);
+        // Begins a new message if the previous one is complete, and otherwise continues the current message.
         if first_event == self.message_end {
-            // Measuring many events takes long, so the thread's other tasks are then moved to another thread.
+            // Measuring many events takes long, so `block_in_place_if_many` then lets Tokio move this thread's other
+            // tasks to another thread.
             let start = block_in_place_if_many(count - first_event, || {
                 MessageStart::of(base.clone(), events, *accepts_fragments)
             });
@@ -191,8 +194,9 @@ fn event(event: v1::WatchEvent) -> etcd::Event {
 mod tests {
     use super::*;
 
-    /// Splits events into messages. Returns each message's header revision, fragment flag and event revisions.
-    fn divided(mut events: &[(i64, usize)], accepts_fragments: bool) -> Vec<(i64, bool, Vec<i64>)> {
+    /// Each event is a revision and a value size in KiB. Returns each message's header revision, fragment flag and
+    /// event revisions.
+    fn split_into_messages(mut events: &[(i64, usize)], accepts_fragments: bool) -> Vec<(i64, bool, Vec<i64>)> {
         let put = |&(mod_revision, kibibytes): &(i64, usize)| {
             let kv = etcd::KeyValue { mod_revision, value: vec![0; kibibytes << 10].into(), ..Default::default() };
             etcd::Event { kv: Some(kv), ..Default::default() }
@@ -213,13 +217,13 @@ mod tests {
     }
 
     #[test]
-    fn a_large_delivery_is_divided_between_revisions_unless_the_watch_takes_parts_of_them() {
+    fn large_batch_is_split_at_revision_boundaries_unless_fragments_are_enabled() {
         let events = [(1, 1500), (1, 1500), (2, 3000), (3, 10), (4, 10)];
         let whole = [(1, false, vec![1, 1]), (2, false, vec![2]), (4, false, vec![3, 4])];
-        assert_eq!(divided(&events, false), whole);
+        assert_eq!(split_into_messages(&events, false), whole);
         let parts = [(4, true, vec![1]), (4, true, vec![1]), (4, true, vec![2]), (4, false, vec![3, 4])];
-        assert_eq!(divided(&events, true), parts);
+        assert_eq!(split_into_messages(&events, true), parts);
         let small = [(1, 10), (2, 10), (4, 3000)];
-        assert_eq!(divided(&small, false), [(4, false, vec![1, 2, 4])]);
+        assert_eq!(split_into_messages(&small, false), [(4, false, vec![1, 2, 4])]);
     }
 }

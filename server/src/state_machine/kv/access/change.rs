@@ -1,4 +1,9 @@
 //! Applies changes to users and roles, following etcd's rules.
+//!
+//! Every user, password and role has a *number*: a unique ID that is never reused. A user or a role is stored on disk
+//! as a record under its number. `dirty` lists the records that the current log entry has changed, with `None` for a
+//! deleted one. `MODE_RECORD` holds the authentication mode, the last assigned number and the access revision
+//! (`revision`), which counts changes to users and roles and is unrelated to the revision of the keys.
 
 use std::sync::{Arc, OnceLock};
 
@@ -8,7 +13,7 @@ use d_engine_proto::{ErrorCode, limits};
 
 use super::{Access, MODE_RECORD, ROOT, Role, User};
 
-/// How many passwords of a user can be valid at once.
+/// How many passwords of a user can be valid at once: during a rotation, the new one and the previous one.
 const PASSWORDS_MAX: usize = 2;
 
 /// Why a change to users or roles is rejected. Where etcd has the same error, the text is etcd's, because its clients
@@ -48,7 +53,8 @@ pub enum AccessError {
     /// The grant allows neither reading nor writing.
     #[error("permission not given")]
     NothingGranted,
-    /// While authentication is enabled, the user `root` cannot be deleted or lose its role.
+    /// The change would delete the user or the role `root`, or take that role from that user, while authentication is
+    /// enabled. Also returned for a grant whose range is empty.
     #[error("invalid auth management")]
     Invalid,
     /// A limit is reached.
@@ -118,6 +124,7 @@ impl Access {
         self.mode == AccessMode::On
     }
 
+    /// Sets the authentication mode. Any mode but `Off`, including the dry run, requires the user `root` with its role.
     fn set_mode(&mut self, mode: AccessMode) -> Result<(), AccessError> {
         if mode == self.mode {
             return Ok(());
@@ -176,6 +183,7 @@ impl Access {
         let password = password.map(|password| v1::StoredPassword { number: self.next_number(), ..password });
         let old = user.passwords.iter().filter(|_| set.keep_old).cloned();
         let passwords = password.into_iter().chain(old).take(PASSWORDS_MAX).collect();
+        // The access revision of this change: `apply_change` increments it afterwards.
         let password_revision = self.revision + 1;
         self.replace_user(&user, |changed| {
             (changed.passwords, changed.password_revision) = (passwords, password_revision);
@@ -303,6 +311,7 @@ impl Access {
 }
 
 impl User {
+    /// A copy of the user with `change` applied, and without its cached permissions (`allowed`).
     fn changed(&self, change: impl FnOnce(&mut Self)) -> Self {
         let mut changed = Self {
             number: self.number,
@@ -325,6 +334,7 @@ fn check_name(name: &str, empty: AccessError) -> Result<(), AccessError> {
     }
 }
 
+/// The hash to store; `None` for a user without a password.
 fn stored_password(password: Option<&v1::Password>) -> Result<Option<v1::StoredPassword>, AccessError> {
     match password.and_then(|password| password.form.as_ref()) {
         None => Ok(None),

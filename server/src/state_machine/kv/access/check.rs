@@ -10,8 +10,9 @@ use crate::state_machine::kv::error::KeyText;
 use crate::state_machine::kv::key_access::{AccessesKeys, KeyAccess, Keys, key_accesses_of};
 use crate::state_machine::kv::store::Store;
 
-/// The sender of a command, as recorded in the log: the number (the unique ID) of a user or of a password,
-/// [`TRUSTED`](Self::TRUSTED), or [`ANONYMOUS`](Self::ANONYMOUS).
+/// The sender of a command, as recorded in the log: [`TRUSTED`](Self::TRUSTED), [`ANONYMOUS`](Self::ANONYMOUS), or the
+/// number of a user or of the password that the user authenticated with. A number is a unique ID that is never reused,
+/// so it stops matching any user once that user or password is removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Author(pub(crate) u64);
 
@@ -54,8 +55,8 @@ pub enum Denied {
 impl Author {
     /// The author of a request without credentials.
     pub(crate) const ANONYMOUS: Self = Self(0);
-    /// A caller with every permission: the application that embeds the node, a member, or a client to which
-    /// `tls.access_file` grants everything.
+    /// The author of a request that needs no check against roles: it comes from a member or the embedding application,
+    /// or `tls.access_file` has allowed it.
     pub(crate) const TRUSTED: Self = Self(1);
     /// Users and passwords have greater numbers.
     pub(super) const LAST_RESERVED: u64 = 1;
@@ -109,8 +110,8 @@ impl Store {
         &self.access
     }
 
-    /// Identifies the caller that opened a session: see [`v1::StoredSession::owner`]. `None` if the session does not
-    /// exist.
+    /// Identifies the caller that opened a session: 1 for a trusted caller, the number of a user, a hash of a
+    /// certificate's names, or 0 if unknown. `None` if the session does not exist.
     pub(crate) fn session_owner(&self, session: SessionId) -> Option<u64> {
         self.sessions.owner(session)
     }
@@ -133,6 +134,7 @@ impl Store {
             Some(Command::LeaseRevoke(revoke)) => {
                 self.authorize_requirement(author, Requirement::Lease(KeyPermission::Write, LeaseId(revoke.lease)))
             }
+            // `key_accesses_of` is `None` for an administrative command, such as a compaction or a change to users.
             Some(command) => match key_accesses_of(command) {
                 Some(operation) => self.authorize_key_accesses(author, operation),
                 None => self.authorize_requirement(author, Requirement::Admin),
@@ -198,13 +200,15 @@ impl Store {
     }
 }
 
-/// The permissions that a key access requires. A put with a lease also requires the permission to revoke that lease.
+/// The permissions that a key access requires. A put with a lease also requires the permission to revoke that lease,
+/// which is the permission to write all of the lease's keys.
 fn requirements_of(access: KeyAccess<'_>) -> [Option<Requirement<'_>>; 2] {
     match access {
         KeyAccess::Read(keys) => [Some(Requirement::Keys(KeyPermission::Read, keys)), None],
         KeyAccess::Delete(keys) => [Some(Requirement::Keys(KeyPermission::Write, keys)), None],
         KeyAccess::Increment { key, .. } => [Some(Requirement::Keys(KeyPermission::Write, Keys::One(key))), None],
         KeyAccess::Put { key, lease, .. } => {
+            // Lease ID 0 means that the put has no lease.
             let lease = (lease != 0).then_some(Requirement::Lease(KeyPermission::Write, LeaseId(lease)));
             [Some(Requirement::Keys(KeyPermission::Write, Keys::One(key))), lease]
         }

@@ -35,6 +35,8 @@ impl KeySet {
         match keys {
             Keys::One(key) => self.interval_containing(key).is_some(),
             Keys::Range(v1::KeyRange { start, end }) => {
+                // No two intervals are adjacent, so a single interval must cover the whole range. In a `KeyRange`, an
+                // empty `start` means the smallest key, and an empty `end` means unbounded.
                 let first = self.interval_containing(FIRST_KEY.max(start));
                 first.is_some_and(|interval| interval.end.as_ref().is_none_or(|last| !end.is_empty() && *end <= *last))
             }
@@ -57,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_add_up_and_a_gap_stays_a_gap() {
+    fn union_merges_ranges_and_preserves_gaps() {
         let ranges = [range("m", "p"), range("a", "c"), range("b", "e"), range("e", "g"), range("x", "x\0")];
         let set = KeySet::union_of(ranges.iter());
         for (start, end, is_covered) in [
@@ -78,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_without_an_end_has_all_that_follows() {
+    fn open_ended_range_covers_all_later_keys() {
         let set = KeySet::union_of([range("b", ""), range("a", "z")].iter());
         assert!(set.covers(Keys::Range(&range("a", ""))) && set.covers(Keys::One(b"zz")));
         assert!(!set.covers(Keys::Range(&range("", ""))));

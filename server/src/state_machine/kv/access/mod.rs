@@ -31,6 +31,7 @@ pub(crate) const ROOT: &str = "root";
 /// Approximate memory use of a user or a role.
 const ENTRY_BYTES: usize = 500;
 
+/// The length of the salt in a password hash of release 0.3.0.
 const LEGACY_SALT_BYTES: usize = 16;
 
 /// The number of the record that stores the authentication mode, the access revision and the last assigned number.
@@ -49,7 +50,8 @@ pub(crate) struct Access {
     /// Each user under its own number, and under the number of each of its passwords.
     by_number: OrdMap<u64, Arc<User>>,
     roles: OrdMap<Arc<str>, Arc<Role>>,
-    /// The records that the current entry has changed. Empty between entries.
+    /// The on-disk records that the current log entry has changed, by number; `None` deletes the record. Each user and
+    /// each role is one record. Empty between entries.
     dirty: Vec<(u64, Option<Stored>)>,
 }
 
@@ -120,8 +122,8 @@ impl Access {
         self.by_number.get(&number)
     }
 
-    /// Whether a password was hashed with the scheme of release 0.3.0, whose salt has no version prefix: see
-    /// `engine/auth/login/hash.rs`.
+    /// Whether a password was hashed with the scheme of release 0.3.0 instead of standard bcrypt. Newer hashes store a
+    /// version prefix with the salt, which makes that field longer.
     pub(crate) fn is_legacy_hash(password: &v1::StoredPassword) -> bool {
         password.salt.len() <= LEGACY_SALT_BYTES
     }
@@ -254,13 +256,13 @@ impl Access {
     pub(super) fn validate(&self) -> Result<(), Violation> {
         let numbers = self.by_number.keys().copied().chain(self.roles.values().map(|role| role.number));
         let is_assigned = |number: u64| number > Author::LAST_RESERVED && number <= self.last_number;
-        let numbered: usize = self
+        let id_count: usize = self
             .users
             .values()
             .filter_map(|number| self.by_number.get(number))
             .map(|user| 1 + user.passwords.len())
             .sum();
-        let holds = numbers.into_iter().all(is_assigned) && numbered == self.by_number.len() && self.dirty.is_empty();
+        let holds = numbers.into_iter().all(is_assigned) && id_count == self.by_number.len() && self.dirty.is_empty();
         let message = "users, passwords and roles have numbers that were given, and each user is there once";
         if holds {
             Ok(())
@@ -269,6 +271,7 @@ impl Access {
         }
     }
 
+    /// The content of `MODE_RECORD`, which the storage format calls `Switch`.
     fn to_record(&self) -> Stored {
         let (access_revision, last_number) = (self.revision, self.last_number);
         Stored::Switch(v1::StoredSwitch { mode: self.mode.into(), access_revision, last_number })
@@ -314,6 +317,7 @@ impl Role {
     }
 }
 
+/// A record that is encoded only when the storage layer asks for its bytes.
 struct Encoded(Stored);
 
 impl RecordValue for Encoded {

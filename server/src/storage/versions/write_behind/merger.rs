@@ -4,6 +4,9 @@
 //! merges the markers with the tables (SST files) that hold the versions, which it does after 16 new tables. A store
 //! with few writes may take days to write that many tables, so this thread merges all tables when a large share of them
 //! is garbage, or when a caller requests it.
+//!
+//! The merger shares `Progress`, under one lock, with the writer thread, which writes and cleans the history, and with
+//! the flusher thread, which flushes memtables. A *submission* holds the effects of one log entry.
 
 use std::mem;
 use std::time::Duration;
@@ -31,7 +34,7 @@ pub(super) struct MergeState {
     has_old_garbage: bool,
     /// A lower bound on the live bytes in the tables, and `garbage_bytes` when it was measured. Avoids counting again.
     last_live_count: Option<(u64, u64)>,
-    /// Tables written since the last review.
+    /// Tables written since the merger last decided whether to merge, which it does every `REVIEW_PERIOD`.
     pub(super) tables_since_review: u32,
     /// Whether compacted versions are still to be removed.
     pub(super) is_cleaning: bool,
@@ -56,7 +59,8 @@ struct Request {
 }
 
 impl WriteBehind {
-    /// See [`VersionStore::reclaim`](crate::storage::versions::VersionStore::reclaim).
+    /// Asks the merger to finish cleaning, and then to merge if there are at least `garbage_bytes_min` of garbage, or
+    /// if an earlier process may have left some. Returns the receiver of the result.
     pub(in super::super) fn reclaim(&self, garbage_bytes_min: u64) -> oneshot::Receiver<Result<(), StorageError>> {
         let (done, result) = oneshot::channel();
         if cfg!(simulation) {
@@ -109,6 +113,8 @@ impl Shared {
     }
 
     fn is_worth_merging(&self, progress: &mut MutexGuard<'_, Progress>) -> bool {
+        // A merge needs two amounts of garbage: a quarter of the size of one new table (`bounds.table_bytes`), and a
+        // share of all tables (`database.table_bytes()`).
         let MergeState { garbage_bytes, is_cleaning, .. } = progress.merging;
         // At this rate of writes, RocksDB soon merges by itself.
         let is_busy = mem::take(&mut progress.merging.tables_since_review) > 2;
@@ -120,6 +126,8 @@ impl Shared {
 
     /// Finishes cleaning up to the last compaction that was submitted, and merges if there is enough garbage then.
     fn reclaim(&self, progress: &mut MutexGuard<'_, Progress>, garbage_bytes_min: u64) -> Result<(), StorageError> {
+        // `submitted` counts the submissions so far. Raising `flush_to` to that count has them all written and flushed,
+        // which is needed because the writer cleans only up to a compacted revision that it has written.
         let target = progress.submitted;
         progress.flush_to = progress.flush_to.max(target);
         progress.merging.awaits_cleaning = true;
@@ -139,6 +147,8 @@ impl Shared {
         let (disk, memtable_bytes) =
             MutexGuard::unlocked(progress, || (disk_space(self.database.path()), self.database.memtable_bytes()));
         let disk = disk?;
+        // A file system that reports a size of 0 cannot be checked. `merge_budget` is the free space that a merge may
+        // use.
         if disk.size_bytes > 0 {
             self.check_space(progress, merge_budget(&disk, memtable_bytes))?;
         }
@@ -151,8 +161,8 @@ impl Shared {
         progress.merging.last_live_count = None;
         progress.merging.is_running = true;
         let merged = MutexGuard::unlocked(progress, || {
-            // Read everything first. A merge that meets a corrupt block stops the node, whose memory may have the only
-            // intact copy; a read only raises the alarm.
+            // `live_bytes` reads all tables, and is called only to find corruption first. A merge that meets a corrupt
+            // block stops the node, whose memory may have the only intact copy. A read only raises a corruption alarm.
             self.database
                 .live_bytes(|_| !self.progress.lock().stopping)
                 .and_then(|_| self.database.compact_all_tables())
@@ -168,6 +178,7 @@ impl Shared {
             return Ok(());
         }
         // The live bytes cannot be derived from `garbage_bytes`, which may be far too high, or too low after a restart.
+        // So count them, unless the last count already exceeded the budget and nothing was removed since.
         let MergeState { garbage_bytes, last_live_count, .. } = progress.merging;
         if !last_live_count.is_some_and(|(live_bytes, garbage_when_counted)| {
             garbage_when_counted == garbage_bytes && live_bytes > budget_bytes
@@ -200,13 +211,14 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// Opens a history with 1 MiB of live records and 3 MiB of garbage that it has not counted.
+    /// Opens a history with 1 MiB of live records, and 3 MiB of garbage that `garbage_bytes` does not include.
     fn with_garbage(directory: &tempfile::TempDir) -> WriteBehind {
         let (database, state) = Database::open(directory.path()).unwrap();
         let mut batch = WriteBatch::default();
         for value_bytes in [3 << 20, 1 << 20] {
             batch.put(b"\xffkey", vec![1; value_bytes]);
-            // RocksDB would move tables of a single record down without merging them.
+            // A second key, because RocksDB would move a table with a single record to the next level without merging
+            // it.
             batch.put(b"\xffother", b"");
             database.write(mem::take(&mut batch)).unwrap();
             database.flush().unwrap();
@@ -215,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_merge_needs_room_for_the_live_records_only() {
+    fn merge_needs_disk_space_only_for_live_records() {
         let directory = tempfile::tempdir().unwrap();
         let history = with_garbage(&directory);
         assert!(history.usage().table_bytes > 4 * MIB);
@@ -228,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn reclaiming_a_corrupt_table_notes_the_corruption_and_writes_go_on() {
+    fn reclaim_reports_corrupt_table_without_blocking_writes() {
         let directory = tempfile::tempdir().unwrap();
         let history = with_garbage(&directory);
         let files = fs::read_dir(directory.path()).unwrap().map(|file| file.unwrap().path());
@@ -245,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn garbage_from_before_a_restart_is_merged_away_without_a_request() {
+    fn garbage_from_before_restart_triggers_automatic_merge() {
         let directory = tempfile::tempdir().unwrap();
         let (database, _) = Database::open(directory.path()).unwrap();
         let (mut puts, mut removals) = (WriteBatch::default(), WriteBatch::default());
@@ -277,6 +289,7 @@ mod tests {
             history.usage().table_bytes / MIB
         };
         assert_eq!(reclaim(), 4, "nothing was compacted");
+        // Simulates the restart of a compacted history whose garbage is estimated at 0 bytes.
         history.shared.progress.lock().merging = MergeState { is_cleaning: false, ..MergeState::new(true, 0) };
         assert_eq!(reclaim(), 1);
     }
