@@ -19,10 +19,11 @@ use crate::platform;
 /// The cargo profile of both builds.
 pub const PROFILE: &str = "pgo";
 
-/// How many of a profile's hottest functions are compared with the binary.
+/// How many of a profile's hottest functions are compared with the build.
 const HOTTEST: &str = "2000";
 
-/// Of our functions among those, at least one in this many must be in the binary. Most others are inlined.
+/// Of our functions among those, at least one in this many must be in the build's libraries. The others are
+/// inlined, or belong to the final crate.
 const MATCHES_ONE_IN: usize = 20;
 
 /// rustc links the profiler with `-u SYMBOL`, and zig takes that symbol for a file.
@@ -77,7 +78,8 @@ fn build(
     train: impl FnOnce(&Checkout, &Path) -> Result<()>,
 ) -> Result<PathBuf> {
     let tools = llvm_tools(x)?;
-    let directory = x.target.join(platform::selected(x)?).join(PROFILE).join("profiles").join(name);
+    let built = x.target.join(platform::selected(x)?).join(PROFILE);
+    let directory = built.join("profiles").join(name);
     let profile = directory.join("merged.profdata");
     x.remove_path(&directory)?;
     x.create_dir(&directory)?;
@@ -95,7 +97,10 @@ fn build(
     eprintln!("pgo: building {name} with the profile (step 3 of 3)");
     let optimised = compile(&with_flag(x, &format!("-Cprofile-use={}", profile.display())))?;
     let hottest = cmd!(x, "{tools}/llvm-profdata show --topn={HOTTEST} {profile}").read()?;
-    let symbols = cmd!(x, "{tools}/llvm-nm --defined-only --just-symbol-name {optimised}").read()?;
+    // zig strips a binary's symbols, so they come from our crates that were compiled with this profile.
+    let modified = |file: &Path| file.metadata().and_then(|metadata| metadata.modified()).ok();
+    let crates = x.glob(&built, "deps/libd_engine*.rlib")?.into_iter().filter(|it| modified(it) >= modified(&profile));
+    let symbols = cmd!(x, "{tools}/llvm-nm --quiet --defined-only --just-symbol-name {crates...}").read()?;
     check_match(&hottest, &symbols).with_context(|| format!("{} is not optimised", optimised.display()))?;
     Ok(optimised)
 }
@@ -149,9 +154,9 @@ fn check_written(profiles: &[PathBuf]) -> Result<()> {
     Ok(())
 }
 
-/// Compares the output of `llvm-profdata show --topn` with the symbols of a binary.
+/// Compares the output of `llvm-profdata show --topn` with the symbols of a build.
 fn check_match(hottest: &str, symbols: &str) -> Result<()> {
-    // Link-time optimisation appends a suffix to a local symbol, and the profile prefixes it with its codegen unit.
+    // LLVM may append a suffix to a local symbol, and the profile prefixes it with its codegen unit.
     let symbols: HashSet<&str> = symbols.lines().filter_map(|symbol| symbol.split(".llvm.").next()).collect();
     let executed =
         hottest.lines().filter_map(|line| line.split_once(", max count = ")).filter(|(_, count)| *count != "0");
@@ -159,9 +164,9 @@ fn check_match(hottest: &str, symbols: &str) -> Result<()> {
     let ours: Vec<&str> = names.filter(|name| name.contains("d_engine")).collect();
     ensure!(!ours.is_empty(), "the profile is empty: the training executed no function of d-engine");
     let found = ours.iter().filter(|name| symbols.contains(*name)).count();
-    let summary = format!("the binary has {found} of the profile's {} hottest functions of d-engine", ours.len());
+    let summary = format!("the build has {found} of the profile's {} hottest functions of d-engine", ours.len());
     ensure!(found * MATCHES_ONE_IN >= ours.len(), "the profile is of another build: {summary}");
-    eprintln!("pgo: {summary}; the others are inlined");
+    eprintln!("pgo: {summary}");
     Ok(())
 }
 
@@ -170,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn profile_must_have_counts_for_the_functions_of_the_binary() {
+    fn profile_must_have_counts_for_the_functions_of_the_build() {
         let hottest =
             |count| format!("Top 2:\n  unit.0;_ZN8d_engine3put17h01E, max count = {count}\n  main, max count = 1\n");
         check_match(&hottest(7), "main\n_ZN8d_engine3put17h01E.llvm.5\n").unwrap();
