@@ -10,12 +10,13 @@ use crate::limits;
 /// Raft's timeouts. Validation has checked that they are consistent with each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timings {
-    /// How long the leader may serve lease reads after a quorum has acknowledged it.
+    /// The leader lease: how long the leader may serve reads on its own after a quorum has acknowledged it.
     pub lease: Duration,
-    /// The lower bound of the random wait before a voter campaigns. The wait begins only once the voter has not heard
-    /// from a leader for `election_max`.
+    /// The lower bound of the random election timeout. That timeout begins only once the voter has not heard from a
+    /// leader for `election_max`.
     pub election_min: Duration,
-    /// The upper bound of that random wait. A voter also grants no vote for this long after it has heard from a leader.
+    /// The upper bound of the random election timeout. A voter also grants no vote for this long after it has heard
+    /// from a leader, so that no new leader is elected during the leader lease.
     pub election_max: Duration,
     /// Time between two heartbeats.
     pub heartbeat: Duration,
@@ -27,7 +28,7 @@ impl Timings {
         2 * self.election_max
     }
 
-    /// The shortest time for which a follower waits for a silent leader.
+    /// The lowest valid leader timeout, which is how long a follower waits for a silent leader before it campaigns.
     pub(crate) fn leader_timeout_min(self) -> Duration {
         self.election_max + self.election_min
     }
@@ -83,9 +84,9 @@ impl RaftConfig {
 }
 
 impl RaftNodeConfig {
-    /// How long a follower waits for a silent leader. Unless configured, this is the sum of the two election timeouts,
-    /// raised to `LEADER_TIMEOUT_MS_DEFAULT`. It is not raised if the operator has set an election timeout or a short
-    /// leader lease, because that operator wants a specific failover time.
+    /// How long a follower waits for a silent leader before it campaigns. Unless configured, this is `election_min +
+    /// election_max` or `LEADER_TIMEOUT_MS_DEFAULT`, whichever is longer. An operator who has set an election timeout
+    /// or a short leader lease wants a specific failover time, and gets the plain sum.
     pub(crate) fn effective_leader_timeout(&self) -> Duration {
         let (election, timings) = (&self.raft.election, self.raft.timings());
         let is_tuned = election.timeout_min.or(election.timeout_max).is_some()

@@ -25,22 +25,24 @@ pub struct MemberConfig {
     /// `advertise_urls`: the member's client URLs in etcd's member list; requires `name`. Empty:
     /// `cluster.advertise_address`.
     pub client_urls: Vec<String>,
-    /// `auto_node_id`: whether `node_id` and the IDs in `initial_cluster` count only for forming a new cluster. A node
-    /// with data then takes its ID from its data directory, and a node that joins an existing cluster asks the members
-    /// for its ID.
+    /// `auto_node_id`: whether the node finds its own ID, as an etcd member does. A node with data reads the ID from
+    /// its data directory, and a node that joins an existing cluster asks the members for it. The configured `node_id`
+    /// and the IDs in `initial_cluster` become member IDs only when a new cluster is bootstrapped.
     pub auto_id: bool,
-    /// `self_replacement`: whether a node that has lost its data, or finds it corrupt, asks the cluster to replace its
-    /// member, and whether this node grants such requests as the leader. Cannot be combined with `auto_id`.
+    /// `self_replacement`: whether a node whose data is lost or corrupt asks the leader to let it rejoin with an empty
+    /// data directory, and whether this node grants such requests as the leader. Cannot be combined with `auto_id`.
     pub self_replacement: bool,
 }
 
-/// Limits of etcd's API.
+/// Limits of etcd's API, the expiry of authentication tokens, and the settings of `d-engine etcd`.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct EtcdConfig {
-    /// Bytes of a write request or a transaction, at most 10 MiB.
+    /// The maximum size of a write request or a transaction, in bytes. The default is 1.5 MiB, and it can be raised to
+    /// 10 MiB.
     pub request_bytes_max: usize,
-    /// Entries in each list of a transaction: comparisons, and operations of either branch.
+    /// The maximum length of each of a transaction's three lists: comparisons, success operations and failure
+    /// operations.
     pub txn_operations_max: usize,
     /// The longest time between two progress notifications to a watch that asks for them.
     pub progress_interval: Duration,
@@ -64,13 +66,14 @@ pub struct EtcdConfig {
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct EtcdMode {
-    /// Whether the node becomes the only member of a new cluster with its data. As etcd's `--force-new-cluster`, but
-    /// ignored if it was also set at the previous start.
+    /// etcd's `--force-new-cluster`: the node keeps its data, and becomes the only member of a new cluster. Unlike
+    /// etcd, the node ignores the flag if its previous start had it too, so that a flag left in a unit file does not
+    /// split the cluster again at every restart.
     pub force_new_cluster: bool,
-    /// Where `etcdutl` has written the WAL, if not into the data directory.
+    /// etcd's `--wal-dir`: where `etcdutl` has written the WAL. `None`: in the data directory.
     pub wal_directory: Option<PathBuf>,
-    /// The name of the member at each address in `cluster.initial_cluster`, by which a member that has moved is
-    /// recognised.
+    /// Maps each peer address in `cluster.initial_cluster` to its member's name in etcd's `--initial-cluster`. A
+    /// restarted node looks up the other members' IDs by these names, which works even if their addresses have changed.
     pub peer_names: BTreeMap<String, String>,
 }
 
@@ -98,7 +101,9 @@ impl Default for EtcdConfig {
 pub(crate) struct EtcdMemberInfo<'a> {
     pub(crate) name: &'a str,
     pub(crate) client_urls: Vec<&'a str>,
-    /// The peer address in the member's own configuration, while an operator has changed its address in the membership.
+    /// The member's old peer address, after an operator has given it a new one (`etcdctl member update`). The member
+    /// keeps announcing the old address until it restarts with the new one. This field tells the leader to ignore that
+    /// announcement, which would otherwise undo the update.
     pub(crate) moved_from: Option<&'a str>,
 }
 
@@ -190,6 +195,8 @@ pub(super) fn validate(config: &RaftNodeConfig) -> Result<(), ConfigError> {
         }
         Some(_) => {}
         None => {
+            // Older releases cannot receive a request above the default size. A member's name shows the other members
+            // that it runs a newer release, so a higher limit needs a name.
             let is_raised = etcd.request_bytes_max > limits::REQUEST_BYTES_MAX;
             let needs_name = [
                 (URLS, !member.client_urls.is_empty()),

@@ -59,7 +59,7 @@ pub const CONFIG_PATH_VARIABLE: &str = "CONFIG_PATH";
 /// Prefix of the environment variables that override keys: `D_ENGINE__CLUSTER__NODE_ID` is `cluster.node_id`.
 pub const ENVIRONMENT_PREFIX: &str = "D_ENGINE__";
 
-/// The configuration of one node.
+/// The configuration of one node. A field's comment names the `[section]` or the keys that the field holds.
 #[derive(Clone, Debug)]
 pub struct RaftNodeConfig {
     /// `[cluster]`
@@ -69,8 +69,8 @@ pub struct RaftNodeConfig {
     /// `[store]`
     pub store: StoreConfig,
     /// `store.memory_limit_bytes`: the memory that the whole process may use. Close to this limit, the cluster rejects
-    /// writes that grow the store, and a node whose store does not fit fails to start. `None`: the cgroup's limit, the
-    /// resource limits and the machine's RAM apply. `Some(0)` disables both checks. Has an effect only on Linux.
+    /// writes that grow the store, and a node whose store does not fit fails to start. `None`: the limit comes from the
+    /// cgroup, the process's resource limits and the machine's RAM. `Some(0)`: no limit. Has an effect only on Linux.
     pub memory_limit_bytes: Option<u64>,
     /// `[network]`
     pub network: NetworkConfig,
@@ -90,8 +90,11 @@ pub struct RaftNodeConfig {
     pub member: MemberConfig,
     /// `cluster.leader_priority`: leadership moves to the healthy voter with the highest priority. The default is 0.
     pub leader_priority: u32,
-    /// `raft.election.leader_timeout`: how long a follower waits for a silent leader before it campaigns. `None`: the
-    /// sum of the two election timeouts, and at least a second unless one of them or a lease below 250 ms is set.
+    /// `raft.election.leader_timeout`: how long a follower waits without a message from its leader before it campaigns.
+    /// It must be at least `timeout_min + timeout_max` of `raft.election`.
+    ///
+    /// `None`: that sum or one second, whichever is longer. The one-second minimum is dropped if the operator has tuned
+    /// failover, by setting `timeout_min`, `timeout_max`, or a leader lease shorter than the default of 250 ms.
     pub leader_timeout: Option<Duration>,
     /// The additional listen addresses in `[cluster]` and `[monitoring]`
     pub extra_addresses: ExtraAddresses,
@@ -109,8 +112,8 @@ pub struct RaftNodeConfig {
     pub worker_threads: Option<usize>,
     /// Warnings for the operator. [`validate`](Self::validate) fills them in, and the node logs them at startup.
     pub warnings: Vec<String>,
-    /// Whether an embedded node opens a port. `validate` records this before it fills in the default listen address,
-    /// after which every node would seem to have one.
+    /// Whether the node opens a gRPC port if it is embedded in an application. That depends on whether the user has set
+    /// a listen address, so `validate` saves the result here before it fills in the default address.
     embedded_opens_port: Option<bool>,
     /// The `D_ENGINE__` variables with their values. They are applied again after each file, so that they win.
     environment: Vec<(String, String)>,
@@ -125,9 +128,9 @@ pub struct RaftNodeConfig {
 pub struct ClusterConfig {
     /// This node's ID; not 0.
     pub node_id: u32,
-    /// host:port to listen on for clients and peers; in a single-node cluster, port 0 picks a free port. Unset: this
-    /// node's own address in `initial_cluster`, else [`DEFAULT_LISTEN_ADDRESS`]. [`validate`](RaftNodeConfig::validate)
-    /// fills it in.
+    /// host:port to listen on for clients, and for peers unless `peer.listen_addresses` is set. In a single-node
+    /// cluster, port 0 picks a free port. Unset: this node's own address in `initial_cluster` if peers share the port,
+    /// else [`DEFAULT_LISTEN_ADDRESS`]. [`validate`](RaftNodeConfig::validate) fills it in.
     pub listen_address: Option<String>,
     /// host:port at which clients reach this node. Unset: its own address in `initial_cluster`, else the listen
     /// address. [`validate`](RaftNodeConfig::validate) fills it in.
@@ -156,7 +159,7 @@ pub enum InitialClusterState {
     #[default]
     New,
     /// The cluster exists, so a node without data has lost its data or is joining. Such a node bootstraps no cluster,
-    /// unless its data directory contains the file `NEW_CLUSTER`.
+    /// unless an operator allows it by creating the file `NEW_CLUSTER` in the data directory.
     Existing,
 }
 
@@ -176,20 +179,20 @@ pub struct InitialMember {
 /// A member's Raft role. Configuration files give its name or its number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum MemberRole {
-    /// Replicates and votes: `voter`, `follower` or 1; also `candidate` or 2 and `leader` or 3, since the cluster
-    /// elects its leader itself.
+    /// Replicates and votes. Written as `voter`, `follower` or 1. `candidate` (2) and `leader` (3) also mean a voter:
+    /// the configuration cannot choose the leader.
     #[default]
     Voter,
-    /// Replicates without a vote: `learner` or 4.
+    /// Replicates without a vote. Written as `learner` or 4.
     Learner,
 }
 
 /// Whether a member has joined the cluster. Configuration files give the status's name or its number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum MemberStatus {
-    /// To be added or promoted once it has caught up: `joining`, `promotable` or 1.
+    /// To be added or promoted once it has caught up. Written as `joining`, `promotable` or 1.
     Joining,
-    /// A full member: `active`, 2 or 3.
+    /// A full member. Written as `active`, 2 or 3.
     #[default]
     Active,
 }
@@ -226,7 +229,7 @@ pub struct SnapshotConfig {
     pub retained_log_entries: u64,
 }
 
-/// Settings for leases, history and corruption checks.
+/// Settings for client leases, history and corruption checks.
 #[derive(Clone, Debug)]
 pub struct StateMachineConfig {
     /// `[raft.state_machine.lease] enabled`: whether clients can create leases, and keys with a TTL, through this
@@ -263,7 +266,8 @@ pub struct ReadConsistencyConfig {
 pub enum ReadPolicy {
     /// Linearizable: a quorum confirms the leader first. Does not depend on clocks.
     LinearizableRead,
-    /// Served by the leader while its lease is valid. Depends on bounded clock drift.
+    /// Served by the leader without contacting a quorum, while the leader lease is valid. Depends on bounded clock
+    /// drift.
     LeaseRead,
     /// Served by any node from its local state, which may be stale.
     EventualConsistency,
@@ -320,15 +324,23 @@ pub struct FlushBatch {
     pub interval_ms: u64,
 }
 
-/// Raft's timeouts. Unset ones are derived from the leader lease; [`RaftConfig::timings`] returns the result.
+/// Raft's timeouts. Unset ones are derived from the duration of the leader lease,
+/// `ReadConsistencyConfig::lease_duration`; [`RaftConfig::timings`] returns the result.
+///
+/// A follower campaigns once it has not heard from its leader for:
+/// - `RaftNodeConfig::leader_timeout`, if the leader is still connected: it may be hung or partitioned.
+/// - only `timeout_max`, if the leader's connections have closed, as they do when its process exits.
+///
+/// The followers campaign in turn, one heartbeat interval apart. If that elects no leader, they retry after random
+/// election timeouts between `timeout_min` and `timeout_max`.
 #[derive(Clone, Debug, Default)]
 pub struct ElectionConfig {
-    /// The lower bound of the random wait before an election. The wait begins after `timeout_max` without a leader.
-    /// Unset: the duration of the leader lease.
+    /// The shortest election timeout. Unset: the duration of the leader lease.
     pub timeout_min: Option<Duration>,
-    /// The upper bound of that random wait. Unset: one and a half times the larger of lease and `timeout_min`.
+    /// The longest election timeout. A follower also grants no vote for this long after it has heard from its leader,
+    /// so it must exceed the leader lease. Unset: 1.5 times the leader lease or `timeout_min`, whichever is longer.
     pub timeout_max: Option<Duration>,
-    /// Time between two heartbeats; unset: a third of the smaller of lease and `timeout_min`.
+    /// Time between two heartbeats. Unset: a third of the leader lease or of `timeout_min`, whichever is shorter.
     pub heartbeat_interval: Option<Duration>,
 }
 
@@ -358,7 +370,9 @@ pub struct NetworkConfig {
     pub streams_per_connection_max: u32,
 }
 
-/// TLS for the client and peer port. The monitoring port always uses plain HTTP.
+/// TLS for the gRPC port, which clients and peers share by default. If `peer.listen_addresses` gives peers a separate
+/// port, these settings apply only to clients, and `[peer]` has the peers' certificates. The monitoring port always
+/// uses plain HTTP.
 #[derive(Clone, Debug)]
 pub struct TlsConfig {
     /// Whether TLS is enabled. Unset: enabled if `cert_file` is set.
@@ -377,7 +391,8 @@ pub struct TlsConfig {
     pub access_file: Option<PathBuf>,
     /// PEM file with the CAs that issue peer certificates.
     pub peer_ca_file: Option<PathBuf>,
-    /// The DNS name that every peer certificate contains, and no other certificate.
+    /// The DNS name, such as `peer.d-engine`, that identifies a certificate as a peer's. Every member's certificate
+    /// must contain this name. A client's certificate must not, or the client could act as a member.
     pub peer_name: Option<String>,
     /// How often the files are checked for changes.
     pub reload_interval: Duration,
@@ -622,6 +637,8 @@ impl RaftNodeConfig {
             }
         }
         config.environment.sort();
+        // A blank `CONFIG_PATH` counts as unset. `trim_unless_exists` strips the white space around a path, unless a
+        // file has exactly that name.
         match file.filter(|path| !path::trim_unless_exists(path).as_os_str().is_empty()) {
             Some(path) => config.with_override_config(path),
             None => config.with_environment(),
@@ -653,6 +670,7 @@ impl RaftNodeConfig {
         Ok(self)
     }
 
+    /// Applies the saved `D_ENGINE__` variables on top of the current values.
     fn with_environment(mut self) -> Result<Self, ConfigError> {
         for (name, value) in std::mem::take(&mut self.environment) {
             let key = name[ENVIRONMENT_PREFIX.len()..].replace("__", ".").to_lowercase();
@@ -670,9 +688,9 @@ impl RaftNodeConfig {
         config
     }
 
-    /// Call this if a command-line flag, named by `origin`, makes this node ignore the environment. Changes no setting,
-    /// and only adds a warning that names the ignored variables: the variables that [`new`](Self::new) would have read,
-    /// and etcd's server variables.
+    /// Adds a warning that the environment is ignored, and changes no setting. It is meant for a configuration that was
+    /// built from `default()` instead of [`new`](Self::new), because of the flag `origin`, such as `--dev`. The warning
+    /// lists those of `CONFIG_PATH`, `D_ENGINE__*` and etcd's `ETCD_*` server variables that are set.
     #[must_use]
     pub fn without_environment(mut self, origin: &str) -> Self {
         let names =
@@ -703,7 +721,8 @@ impl RaftNodeConfig {
         embedded_opens_port.unwrap_or(cluster.listen_address.is_some() || cluster.initial_cluster.len() > 1)
     }
 
-    /// Replaces port 0 in the addresses with the ports that were bound. `None`: that port is not open.
+    /// Replaces port 0 in the addresses with the ports that were bound. `port` is the gRPC port: if it is `None`, the
+    /// node has not opened one, and the listen address is cleared.
     pub(crate) fn set_bound_ports(&mut self, port: Option<u16>, monitoring_port: Option<u16>) {
         let Self { cluster, monitoring, .. } = self;
         cluster.listen_address.take_if(|_| port.is_none());

@@ -36,8 +36,8 @@ impl RaftNodeConfig {
     }
 }
 
-/// The path without the white space around it. If a file or directory exists under the name exactly as written, the
-/// path is not trimmed: earlier versions kept every character, and created directories with such names.
+/// Strips the white space around a path, unless a file or directory has exactly the untrimmed name. Earlier releases
+/// did not trim, so they may have created a data directory with such a name.
 pub(super) fn trim_unless_exists(path: &Path) -> &Path {
     match path.to_str().map(|written| (written, text::trim(written))) {
         Some((written, trimmed)) if trimmed != written && !path.exists() => Path::new(trimmed),

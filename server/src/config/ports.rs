@@ -29,13 +29,14 @@ pub struct PeerConfig {
     /// `cluster.initial_cluster`.
     pub verify_source: bool,
     /// PEM file with the certificate that this node presents when it connects to a peer. Unset: `cert_file`. If it is
-    /// set, the certificate of a connecting peer need not be valid for a server.
+    /// set, this node also accepts connecting peers whose certificates are valid only for TLS clients, not for servers.
     pub client_cert_file: Option<PathBuf>,
     /// PEM file with the private key of that certificate.
     pub client_key_file: Option<PathBuf>,
     /// File with revocation lists for peer certificates, in DER or PEM.
     pub crl_file: Option<PathBuf>,
-    /// Whether `cert_file` and `key_file` are generated if they do not exist, and no peer is authenticated.
+    /// Whether the node generates a self-signed `cert_file` and `key_file` if they do not exist. Peer traffic is then
+    /// encrypted, but peers are not authenticated.
     pub self_signed: bool,
 }
 

@@ -231,17 +231,18 @@ fn check_timings(config: &RaftNodeConfig) -> Result<(), ConfigError> {
     // An unset `election_timeout_max` is derived as 1.5 times `election_timeout_min`. In that case, limit the minimum
     // to two thirds of the range, so that the derived maximum is valid too. Otherwise the error would name a value that
     // the user did not set.
-    let min_start = start * limits::HEARTBEATS_PER_ELECTION_MIN;
-    let min_end = if config.raft.election.timeout_max.is_some() { end } else { end * 2 / 3 };
+    let min_lowest = start * limits::HEARTBEATS_PER_ELECTION_MIN;
+    let min_highest = if config.raft.election.timeout_max.is_some() { end } else { end * 2 / 3 };
     for (key, value, start, end) in
-        [(MIN, min, min_start, min_end), (MAX, max, start, end), (HEARTBEAT, heartbeat, start, end)]
+        [(MIN, min, min_lowest, min_highest), (MAX, max, start, end), (HEARTBEAT, heartbeat, start, end)]
     {
         if !(start..=end).contains(&value) {
             let remedy = format!("choose {start} to {end}, or remove it to derive it from the lease");
             return Err(invalid_setting(config, key, format!("{value} ms is out of range"), remedy));
         }
     }
-    // The lease plus the allowed clock drift. A voter must withhold its vote for longer than that.
+    // The leader lease plus the allowed clock drift. After hearing from a leader, a voter grants no vote for
+    // `election_timeout_max`. That must outlast the leader lease, or a new leader could be elected during the lease.
     let bound = limits::election_timeout_max_ms_above(lease);
     if max <= bound {
         let problem = format!(

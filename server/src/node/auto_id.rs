@@ -6,11 +6,13 @@
 //! | none | `new` | the configuration | yes |
 //! | none | `existing` | the member that the cluster has at this node's peer address | no |
 //!
-//! If the member at that address has run before, this node has lost that member's data, and the handshake stops the
-//! node. The node then marks its data directory, and later starts treat `new` as `existing`. Without the mark, a
-//! supervisor would keep restarting the node until the operator has removed that member, and the node would then form a
-//! second cluster. A marked node may start as `new` again only if it lists other members and none of them has a leader.
-//! That is safe, because the node forms no cluster unless all listed members are empty.
+//! In the last case, the member at that address may have run before, which means that this node has lost its data. The
+//! handshake with the other members then stops the node, and the node *marks* its data directory with a file. A marked
+//! node treats `new` as `existing`. Without the mark, a supervisor would keep restarting the node until the operator
+//! has removed that member, and the node would then form a second cluster.
+//!
+//! A marked node may start as `new` again only if it lists other members and none of them has a leader. That is safe,
+//! because the node forms no cluster unless all listed members are empty.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -55,8 +57,8 @@ pub(super) async fn assign_node_ids(
     let mut announces_address = true;
     let (id, others) = match stored_id {
         Some(id) if log.last.or(log.purged).is_some() => {
-            // etcd needs its peer address only for the first start. So etcd's default address must not replace the
-            // address in the membership.
+            // etcd needs its peer URL flag only at the first start, so operators may drop it later. `own.address` is
+            // then etcd's default, which must not overwrite the real address in the membership.
             announces_address = own.address != ETCD_PEER_ADDRESS_DEFAULT
                 || recorded.get(NodeId(id)).is_some_and(|member| member.peer_address == own.address);
             // Each listed node gets the ID of the recorded member with the same name. If there is no such member, the
@@ -72,7 +74,8 @@ pub(super) async fn assign_node_ids(
         _ => {
             let discovery = DiscoveryClient::new(AddressBook::load(&cluster.db_root_dir).await, tls);
             let addresses: Vec<_> = others.into_iter().map(|other| other.address).collect();
-            // `None` is the marked node that lists other members: it may start as `new` if they have no cluster.
+            // `remedy` tells the operator how to form a new cluster instead of waiting for the existing one. A marked
+            // node that lists other members needs none: it starts as `new` if those members have no cluster.
             let remedy = match is_new {
                 true if !addresses.is_empty() => None,
                 true => Some(format!("delete {} and restart this node", text::path(&marker))),

@@ -28,7 +28,7 @@ impl<T: StorageEngine> From<Arc<T>> for StorageHandle {
 }
 
 /// A state machine to run a node with: any [`StateMachine`], or an [`Arc`] of one. With the key-value store, the node
-/// has all features. With another state machine, it replicates, serves `propose` and `query`, and serves operators.
+/// has all features. With a custom state machine, it offers replication, `propose`, `query` and the administrative API.
 pub struct StateMachineHandle(pub(super) Machine);
 
 impl<T: StateMachine> From<T> for StateMachineHandle {

@@ -128,7 +128,7 @@ pub(super) fn data_directory_is_usable(root: &Path) -> Result<Option<String>, No
             remedy: "start `d-engine etcd` on it again",
         });
     }
-    // `is_marked_as_nested`: the marker was written for data in `member/d-engine`.
+    // If the marker says that the node's data is in `member/d-engine` (`is_marked_as_nested`), that data must exist.
     data_location_is_valid(root, etcd_marker::is_marked_as_nested)?;
     // The rest concerns real etcd data. A marker whose text is lost (`is_corrupt`) is not etcd's data.
     if etcd_marker::find_etcd_member_directory(root).is_none() || etcd_marker::is_corrupt(root) {

@@ -140,10 +140,13 @@ fn try_move_data_into_member(root: &Path) -> Result<(), StorageError> {
 pub(super) fn record_start(config: &RaftNodeConfig, root: &Path, log: &dyn StorageEngine) -> Result<(), StorageError> {
     record_force_flag(config, root)?;
     let node = effective_data_directory(root);
-    // The first start after a restore of several members. A restored member's term is the Unix time of its restore, and
-    // it does not vote for a candidate whose log ends in an earlier term, which may be left over from an earlier
-    // restore. So the restore time is saved, and the term is raised to the current time. The new cluster's entries then
-    // have terms after all members' restores, and a member that starts late still votes for them.
+    // This branch runs at the first start of a member that was restored from a snapshot as one of several. A restore
+    // sets the member's term to the Unix time. The member then rejects candidates whose log ends in an earlier term,
+    // because their entries may be left over from a previous restore.
+    //
+    // The members are restored at different times. So each one saves its restore time in a file, and raises its term to
+    // the current time. The new cluster's entries then have terms above every member's restore time, and a member that
+    // starts late can still vote for a candidate that has those entries.
     if let Some(vote) = vote_of_restored(&log.state()?).filter(|_| !node.join(RESTORED_AT_FILE).exists()) {
         write_restore_time(&node, vote.term)?;
         let now = restore_term_from_clock();
@@ -256,7 +259,7 @@ fn force_new_cluster(config: &RaftNodeConfig, log_engine: LogEngine, tls: Option
     // Data that is marked as diverged from the other members must not become a new cluster.
     StopRecord::check_not_diverged(root)?;
     let own = cluster.initial_cluster.iter().find(|member| member.id == cluster.node_id);
-    let (Some(node_id), Some(own)) = (member_id(root)?, own) else {
+    let (Some(node_id), Some(own)) = (id_if_member(root)?, own) else {
         tracing::warn!(
             "ignoring --force-new-cluster, because this member is new or was just restored alone: remove the flag"
         );
@@ -283,7 +286,7 @@ fn force_new_cluster(config: &RaftNodeConfig, log_engine: LogEngine, tls: Option
 }
 
 /// The node's ID, if it has taken part in a cluster, or was restored as one of several members.
-fn member_id(root: &Path) -> Result<Option<NodeId>, StorageError> {
+fn id_if_member(root: &Path) -> Result<Option<NodeId>, StorageError> {
     if !has_log(root) {
         return Ok(None);
     }

@@ -26,7 +26,7 @@ pub(super) fn reject_overlooked_data(
 ) -> Result<(), NodeError> {
     // The owner file in the snapshot directory names the node and the state machine that have run here.
     let owner = SnapshotOwner::read(&root.join(SNAPSHOT_DIRECTORY));
-    let log_is_empty = !log.map(StorageEngine::state).transpose()?.as_ref().is_some_and(has_cluster);
+    let log_is_empty = !log.map(StorageEngine::state).transpose()?.as_ref().is_some_and(has_cluster_id);
     // The owner file normally keeps a custom state machine from starting on a key-value store's directory. A store that
     // was just restored has no owner file yet, so this case is detected by the data in `state`.
     let may_be_restored = owner.is_none() && matches!(machine, Some(Machine::Custom(_)));
@@ -68,7 +68,7 @@ pub(super) fn find_unopened_data(root: &Path, skipped: impl Fn(&Path) -> bool) -
 /// other reason counts as having data.
 fn has_unopened_data(path: &Path) -> bool {
     let has_data = if is_log_directory(path) {
-        open_log(None, path).and_then(|log| log.state()).map(|state| has_cluster(&state))
+        open_log(None, path).and_then(|log| log.state()).map(|state| has_cluster_id(&state))
     } else if is_history_directory(path) {
         VersionStore::open(path).map(|store| store.recovered().position.is_some())
     } else {
@@ -77,6 +77,6 @@ fn has_unopened_data(path: &Path) -> bool {
     has_data.unwrap_or_else(|error| !matches!(error, StorageError::Locked { .. }))
 }
 
-fn has_cluster(log: &StorageState) -> bool {
+fn has_cluster_id(log: &StorageState) -> bool {
     log.identity.is_some_and(|identity| identity.cluster_id.is_some())
 }

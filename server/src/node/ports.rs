@@ -18,7 +18,7 @@ use crate::tls::{PortsTls, Tls};
 /// Serves some ports until the node is asked to stop, or one of the ports fails.
 pub(super) type Serving = BoxFuture<'static, Result<(), ServeError>>;
 
-/// The listeners of a node. In each list, the address that has its own configuration key comes first.
+/// The listeners of a node. In `client` and `monitoring`, the main `listen_address` comes before any extra addresses.
 #[derive(Default)]
 pub(super) struct Ports {
     client: Vec<TcpListener>,

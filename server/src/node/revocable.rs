@@ -26,7 +26,8 @@ pub(super) struct Revocable<T: ?Sized> {
     /// waiting for the lock: while a hung call delays `revoke`, waiting calls would block the async runtime.
     component: RwLock<Option<Arc<T>>>,
     cause: RootCause,
-    /// The failure that may have left the component half changed.
+    /// The first failure of `apply` or `restore`. The state may be half changed after it, so it must not be flushed or
+    /// saved.
     broken: OnceLock<StorageError>,
 }
 

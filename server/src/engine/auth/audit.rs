@@ -1,5 +1,5 @@
-//! The audit log: who did what, when and with which outcome, as one line of JSON for each request. It has neither
-//! values nor secrets.
+//! The audit log: who did what, when and with which outcome, as one line of JSON for each request. It contains no
+//! values, passwords or tokens.
 //!
 //! The node that received a request writes its line once the outcome is known, also if it forwarded the request. A
 //! dedicated thread does the writing. If the disk is slow or full, lines are lost and counted, and no request waits.
@@ -105,8 +105,8 @@ impl Engine {
     pub(in crate::engine) fn command_audit_event(&self, command: &Command) -> Option<Box<AuditEvent>> {
         let audit = self.inner.audit.get()?;
         let is_internal = matches!(command, Command::Tick(_) | Command::StateCheck(_) | Command::LeaseRenewals(_));
-        // `Forget` is a compaction. A new cluster proposes an unconditional (`raise`) one before revision 0, which
-        // removes nothing, only to enable etcd's commands. `caller` is then `None`: no client has sent it.
+        // `Forget` is a compaction. A new cluster proposes an unconditional (`raise`) compaction before revision 0. It
+        // removes nothing, and serves only to enable etcd's commands. `caller` is then `None`: no client has sent it.
         let enables_etcd_commands = matches!(command, Command::Forget(forget) if forget.raise && forget.before == 0);
         if is_internal || enables_etcd_commands && self.caller.is_none() {
             return None;
@@ -190,8 +190,8 @@ impl Engine {
         touched: Option<&dyn AccessesKeys>,
         scope: AuditScope,
     ) -> AuditEvent {
-        // `by` is the authentication method. Without a caller, the request is from the node or the embedding
-        // application.
+        // `by` is the authentication method, and `store.access()` is the replicated table of users and roles. `caller`
+        // is the requesting client; without one, the request is from the node or the embedding application.
         let (user, by) = match &self.caller {
             Some(caller) => self.inner.kv.with_store(|store| caller.name_and_auth_method(store.access())),
             None => (None, "program"),
@@ -242,9 +242,9 @@ impl Engine {
             return;
         }
         let mut line = event.line;
-        // Look the user up again, because this member may have caught up since the request began. There are two
-        // exceptions. A permitted request keeps the user of its token, which the request itself may have revoked. A
-        // login keeps the user that it names.
+        // Look the user up again, because this member may have applied changes to users since the request began. There
+        // are two exceptions. A permitted request keeps the user found for its token at the start, because the request
+        // itself may have revoked that token. A login keeps the user that it names.
         if let Some(caller) = self.caller.as_ref().filter(|_| line["call"] != LOGIN)
             && (is_denied || !line.contains_key("user") || line["by"] == "certificate")
         {

@@ -14,13 +14,15 @@
 //!
 //! - `AccessMode::Off`: authentication is disabled, and only the access file applies.
 //! - `AccessMode::Rehearsal`: a dry run. A request that the roles would deny is counted and logged, but allowed.
-//! - `Author`: the authenticated identity, which the `authorize_*` methods return and a command carries in the log.
-//!   `Author::TRUSTED` marks a request that needs no check against roles: it comes from a node or the embedding
-//!   application, or the access file has allowed it. `Author::ANONYMOUS` marks a request without credentials.
+//! - `store.access()`: the replicated table of users and roles, with the authentication mode (`AccessMode`).
+//! - `Author`: the ID of the authenticated user, or of the password with which that user logged in, which the
+//!   `authorize_*` methods return and a command carries in the log. `Author::TRUSTED` marks a request that needs no
+//!   check against roles: it comes from a node or the embedding application, or the access file has allowed it.
+//!   `Author::ANONYMOUS` marks a request without credentials.
 //! - `self.caller`: the client on whose behalf an `Engine` handle acts. `None` is the node itself or the embedding
 //!   application, which have all permissions.
-//! - A *provisional token* is an auth token that a member issued without a quorum, so against passwords that may be
-//!   stale. `check_provisional_token` rejects it with a retryable error until this member has caught up with a leader.
+//! - A *provisional token* is a token that a member issued without a quorum, after checking a password that may be
+//!   stale. `check_provisional_token` rejects it with a retryable error until this member has caught up.
 //! - To *catch up* is to wait until this member has applied everything that is committed now.
 
 use std::future::ready;
@@ -93,7 +95,7 @@ impl Engine {
     ) -> Result<Author, EngineError> {
         let mode = store.access().mode();
         // Nothing is checked for the node itself (no caller), or for a request that another member has forwarded with
-        // the author `TRUSTED`.
+        // the author `TRUSTED`. While authentication is disabled, the author is always `ANONYMOUS`.
         let Some(caller) = self.caller.as_ref().filter(|caller| caller.forwarded_author() != Author::TRUSTED) else {
             return Ok(if mode == AccessMode::Off { Author::ANONYMOUS } else { Author::TRUSTED });
         };
@@ -179,12 +181,12 @@ impl Engine {
             if store.access().mode() == AccessMode::Rehearsal && !self.has_access_file() {
                 return Ok(());
             }
-            let known = self.authorize(
+            let checked_credentials = self.authorize(
                 store,
                 |file| file.check(Requirement::Authenticated),
                 |author| store.authorize_requirement(author, Requirement::Authenticated),
             );
-            known.map(drop).map_err(hide_unknown_user)
+            checked_credentials.map(drop).map_err(hide_unknown_user)
         })
     }
 
@@ -332,17 +334,17 @@ impl Engine {
             return Ok(());
         }
         let needs = || lease.keys.iter().map(|key| Requirement::Keys(KeyPermission::Read, Keys::One(key)));
-        let hidden = || format!("lease {} has keys that the caller may not read", lease.lease);
+        let message_without_keys = || format!("lease {} has keys that the caller may not read", lease.lease);
         self.inner.kv.with_store(|store| {
             let by_file = |file: &AccessFilePermissions| {
                 let reads_all = needs().all(|need| file.allows(need));
-                if reads_all { Ok(()) } else { Err(Forbidden(hidden() + " (tls.access_file)")) }
+                if reads_all { Ok(()) } else { Err(Forbidden(message_without_keys() + " (tls.access_file)")) }
             };
             let by_user = |author| {
                 let reads_all = needs().try_for_each(|need| store.authorize_requirement(author, need));
                 reads_all.map_err(|denied| match denied {
                     // A missing permission. Its message is replaced, because it would reveal the key.
-                    Denied::Right(_) => Denied::Right(hidden()),
+                    Denied::Right(_) => Denied::Right(message_without_keys()),
                     denied => denied,
                 })
             };
@@ -361,6 +363,7 @@ impl Engine {
         let Some(file) = self.caller.as_ref().and_then(|caller| caller.file_permissions.as_ref()) else {
             return Ok(());
         };
+        // The lease's keys do not matter if the file allows the caller everything, or has no entry for the caller.
         if file.allows(Requirement::Admin) || !file.allows(Requirement::Authenticated) {
             return Ok(());
         }

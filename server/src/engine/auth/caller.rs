@@ -1,4 +1,8 @@
 //! The sender of a request: a user with a token, the holder of a certificate, or an anonymous client.
+//!
+//! `Access`, which `store.access()` returns, is the replicated table of users and roles. In it, each user has a *user
+//! ID* and each stored password a *password ID*. Both are called `number`, come from one counter, and are never reused;
+//! `user_by_number` finds the user by either ID. An `Author` is such an ID, as a command records its sender in the log.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -15,7 +19,8 @@ use crate::tls::{AccessFilePermissions, ConnectionInfo as Connection, Identity};
 
 /// The client on whose behalf an [`Engine`] acts.
 pub(crate) struct Caller {
-    /// The permissions from `tls.access_file`. `None`: there is no such file, or `tls.allow_plain` exempts the caller.
+    /// The permissions that `tls.access_file` grants to the caller's certificate. `None`: there is no such file, or the
+    /// caller is exempt from it, as is a connection without TLS under `tls.allow_plain`.
     pub(super) file_permissions: Option<AccessFilePermissions>,
     credentials: Credentials,
     /// The caller's certificate, even if it also has a token.
@@ -28,7 +33,7 @@ enum Credentials {
     Anonymous,
     /// A client that has a password but no token yet. It authenticates once the server requires it.
     WillLogIn,
-    /// `None`: the token is malformed.
+    /// The token from a login with a password; `None` if it is malformed.
     Token(Option<Token>),
     Jwt(Result<VerifiedJwt, Rejection>),
     Certificate(Arc<Identity>),
@@ -43,9 +48,9 @@ enum Credentials {
 impl Caller {
     /// Returns `None` for a caller with all permissions, such as another member. A token takes precedence over a
     /// certificate, even if the token is invalid. `issuer` verifies JWTs. A client that has a password but no token yet
-    /// sends a placeholder as its token: `WILL_LOG_IN` if its user is `root`, and `MUST_LOG_IN` otherwise. With a peer
-    /// certificate, `WILL_LOG_IN` needs no login: the Helm chart passes both a certificate and a password, and must be
-    /// able to reset an outdated password.
+    /// sends a placeholder as its token: `WILL_LOG_IN` if its user is `root`, and `MUST_LOG_IN` otherwise. A caller
+    /// that sends `WILL_LOG_IN` with a member's peer certificate gets all permissions without a login: the Helm chart
+    /// passes both a certificate and a password, and must be able to reset an outdated password.
     pub(crate) fn new(
         file: Option<AccessFilePermissions>,
         connection: Option<&Connection>,
@@ -150,14 +155,14 @@ impl Caller {
         !matches!(self.credentials, Credentials::Anonymous | Credentials::WillLogIn)
     }
 
-    /// Authenticates the caller, and returns its author: the unique ID of its user, or of the password with which it
-    /// logged in. `access` holds the users and roles. `Denied::Nobody` means that there are no credentials.
+    /// Authenticates the caller, and returns its user ID or password ID. `Denied::Nobody` means that there are no
+    /// credentials, and `Denied::Token` that the token is invalid.
     pub(super) fn authenticate(&self, access: &Access) -> Result<Author, Denied> {
         match &self.credentials {
             Credentials::Anonymous | Credentials::WillLogIn => Err(Denied::Nobody),
             Credentials::Token(token) => {
-                let known = token.as_ref().filter(|token| token.matches_stored_password(access));
-                known.map(|token| Author(token.number)).ok_or(Denied::Token)
+                let valid_token = token.as_ref().filter(|token| token.matches_stored_password(access));
+                valid_token.map(|token| Author(token.number)).ok_or(Denied::Token)
             }
             Credentials::Jwt(token) => jwt_author(token, access).map_err(|rejection| {
                 rejection.log(self.address());
@@ -177,7 +182,8 @@ impl Caller {
 }
 
 impl Engine {
-    /// The flow of the caller's writes: the unit among which the leader shares the log fairly.
+    /// The fair-queueing flow of the caller's writes. The leader shares the log fairly among flows, and each client
+    /// connection is one flow.
     pub(in crate::engine) fn fair_queue_flow(&self) -> Flow {
         // `caller` is `None` for the node itself, the embedding application or another member.
         self.caller.as_ref().and_then(|caller| caller.address).map_or(Flow::Local, Flow::Connection)

@@ -1,7 +1,8 @@
 //! JWT authentication (RFC 7519): tokens that an identity provider, or the operator, signs with a private key.
 //!
-//! The signature, the audience and the issuer are checked once, when a request or a stream begins. The time, the
-//! signing key and the user can change while a stream is open, so they are checked again for every operation.
+//! The signature, the audience and the issuer are checked once, when a request or a stream begins. While a stream is
+//! open, the token can expire, and its signing key or its user can be removed, so these are checked again for every
+//! operation.
 
 mod key_file;
 mod rejection;
@@ -30,15 +31,16 @@ const LEEWAY_SECONDS: u64 = 60;
 
 type Claims = Map<String, Value>;
 
-/// Decides which tokens a node accepts. Clones share the keys.
+/// Verifies JWTs against the public keys in `access.jwt_key_file` and the configured claims. Clones share the keys.
 #[derive(Clone)]
 pub(crate) struct Issuer {
     keys: Arc<KeyFile>,
     /// The claim that names the user.
     user_claim: String,
+    /// The issuer (`iss`) and the audience (`aud`) that a token must have, if they are configured.
     expected: JwtConfig,
-    /// Hands out the guard that is held while the key file is read, so that the node's shutdown waits for the read.
-    /// `load` sets a placeholder, which the node replaces with its own `FileAccess` when it begins to use this issuer.
+    /// Makes the node's shutdown wait while the key file is being read. `load` sets a placeholder, which the node
+    /// replaces with its own `FileAccess` when it begins to use this issuer.
     pub(in crate::engine) file_access: FileAccess,
 }
 
@@ -81,7 +83,7 @@ impl Issuer {
         let keys = self.keys.trusted();
         let mut verified = token.verify(&keys);
         if matches!(verified, Err(Rejection::Signature)) {
-            // The key may have been added a moment ago.
+            // The key may have been added to the file a moment ago. `try_acquire` fails if the node is shutting down.
             if let Ok(_access) = self.file_access.try_acquire() {
                 self.keys.add_new_keys();
             }
@@ -115,9 +117,10 @@ impl Issuer {
 }
 
 impl VerifiedJwt {
-    /// The user that the token authenticates at this moment, as an `Author`: the sender's ID, which a command carries
-    /// in the log. Each user and each stored password has such an ID (`number`), which is never reused. `access` holds
-    /// the users and roles.
+    /// Checks that the token is valid now, and returns the `Author`: the ID by which a command records its sender in
+    /// the log. That is a user ID (`user.number`) or a password ID (`password.number`); neither is ever reused.
+    /// `access` is the replicated table of users and roles, and `password_revision` is the auth revision at which a
+    /// user was added or last got a new password.
     pub(in crate::engine) fn author(&self, access: &Access) -> Result<Author, Rejection> {
         self.check_at(unix_time().as_secs())?;
         let user = access.user(&self.user).ok_or_else(|| Rejection::UnknownUser { user: self.user.clone() })?;
@@ -126,13 +129,14 @@ impl VerifiedJwt {
                 Err(Rejection::OldRevision { revision, needed: user.password_revision })
             }
             // A password change revokes a token that has an auth revision, but this member may not have applied the
-            // change yet. So the author is the password's ID instead of the user's: that ID matches no user once the
-            // password is removed, and the leader then rejects the request.
+            // change yet. So the author is the password ID of the user's newest password instead of the user ID: a
+            // password ID matches no user once the password is removed, and the leader then rejects the request.
             Some(_) => Ok(Author(user.passwords.first().map_or(user.number, |password| password.number))),
             None => Ok(Author(user.number)),
         }
     }
 
+    /// Checks that the signing key is still trusted, and that `now` is within the validity period of the token.
     fn check_at(&self, now: u64) -> Result<(), Rejection> {
         if !self.keys.trusts(&self.signed_by) {
             Err(Rejection::KeyRemoved)

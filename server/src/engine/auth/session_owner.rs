@@ -6,10 +6,12 @@
 //! a command, because members of version 0.4.0 and older would apply the command differently.
 //!
 //! `self.caller` holds the credentials of the request. It is `None` for the node itself and the embedding application,
-//! which have all permissions. `Author::TRUSTED` (1) is the ID that stands for a sender with all permissions.
+//! which have all permissions. `store.access()` is the replicated table of users and roles. In it, each user has a
+//! *user ID* and each stored password a *password ID*. Both are called `number`, come from one counter, and are never
+//! reused. The reserved ID 1, `Author::TRUSTED`, stands for a sender that needs no check against roles.
 //!
-//! An owner is one `u64`: the number (the unique ID) of a user, a hash of a client certificate, `Author::TRUSTED` if
-//! `self.caller` is `None`, or 0 for no owner.
+//! An owner is one `u64`: a user ID, a hash of a client certificate, `Author::TRUSTED` if `self.caller` is `None`, or 0
+//! for no owner.
 
 use d_engine_common::guard;
 use d_engine_proto::SessionId;
@@ -19,8 +21,8 @@ use super::caller::{Caller, sha256};
 use crate::engine::{Engine, EngineError};
 use crate::state_machine::kv::{Access, Author, KvError, Store};
 
-/// This bit is set in an owner that stands for a certificate, and never in the number of a user.
-const CERTIFICATE: u64 = 1 << 63;
+/// This bit is set in an owner that stands for a certificate, and never in a user ID.
+const CERTIFICATE_BIT: u64 = 1 << 63;
 
 /// An ID that no session ever has.
 const NO_SESSION: u64 = u64::MAX;
@@ -29,14 +31,14 @@ impl Engine {
     /// The owner to record for a session that the caller opens, in [`v1::StoredSession::owner`].
     pub(super) fn session_owner(&self) -> u64 {
         let Some(caller) = &self.caller else { return Author::TRUSTED.0 };
-        let user = self.inner.kv.with_store(|store| user_number(caller, store.access()));
+        let user = self.inner.kv.with_store(|store| user_id(caller, store.access()));
         // A caller with neither a user nor a certificate opens a session without an owner (0).
-        user.or_else(|| certificate_number(caller)).unwrap_or(0)
+        user.or_else(|| certificate_owner_id(caller)).unwrap_or(0)
     }
 
     /// Rejects a command in a session that is not the caller's. `command.author` must already identify the sender: it
-    /// is 0 without credentials, `Author::TRUSTED` for a sender with all permissions, and otherwise the ID of the
-    /// user, or of the stored password with which the user authenticated.
+    /// is 0 without credentials, `Author::TRUSTED` if no role needs to be checked, and otherwise a user ID, or the
+    /// password ID of the password with which the user logged in.
     pub(super) fn authorize_session_use(&self, store: &Store, command: &mut v1::Command) -> Result<(), EngineError> {
         let Some(caller) = &self.caller else { return Ok(()) };
         let is_from_user = ![0, Author::TRUSTED.0].contains(&command.author);
@@ -50,11 +52,11 @@ impl Engine {
             // There is no such session. The ID of an ended session may pass, since the state machine rejects it. An ID
             // that has not been assigned yet is rejected here: any caller may get it before the command is applied.
             None => SessionId(session) <= store.state().last_session,
-            // The session has no owner: it was opened without credentials, or under an older version. A user may not
-            // use it, because a caller with all permissions may have opened it.
+            // The session has no owner: it was opened without credentials, or under an older version that recorded no
+            // owners. A user may not use it, because a caller with all permissions may have opened it.
             Some(0) => !is_from_user,
-            Some(owner) if owner & CERTIFICATE != 0 => certificate_number(caller) == Some(owner),
-            Some(owner) => user_number(caller, store.access()) == Some(owner),
+            Some(owner) if owner & CERTIFICATE_BIT != 0 => certificate_owner_id(caller) == Some(owner),
+            Some(owner) => user_id(caller, store.access()) == Some(owner),
         };
         let session = match &mut command.command {
             Some(Command::SessionClose(close)) if !guard!("session-owner", may_use(close.session)) => {
@@ -73,20 +75,20 @@ impl Engine {
     }
 }
 
-/// The ID of the caller's user. Stored passwords have IDs too, and `authenticate` may return one. That ID is mapped to
-/// its user, so that a session survives a password change.
-fn user_number(caller: &Caller, access: &Access) -> Option<u64> {
+/// The caller's user ID. `authenticate` may return a password ID instead. `user_by_number` finds the user by either ID,
+/// so that a session survives a password change.
+fn user_id(caller: &Caller, access: &Access) -> Option<u64> {
     Some(access.user_by_number(caller.authenticate(access).ok()?.0)?.number)
 }
 
 /// The owner ID of a certificate: a hash of its names, which a renewal of the certificate does not change. The ID is
 /// stored, so every version must compute the same hash.
-fn certificate_number(caller: &Caller) -> Option<u64> {
+fn certificate_owner_id(caller: &Caller) -> Option<u64> {
     let identity = caller.certificate.as_ref()?;
     let mut names = Vec::new();
     for name in identity.common_name.iter().chain(&identity.names) {
         names.extend((name.len() as u64).to_be_bytes());
         names.extend(name.as_bytes());
     }
-    Some(u64::from_be_bytes(*sha256(&names).first_chunk()?) | CERTIFICATE)
+    Some(u64::from_be_bytes(*sha256(&names).first_chunk()?) | CERTIFICATE_BIT)
 }

@@ -1,9 +1,10 @@
 //! Authorization on a member that may lag behind the leader.
 //!
-//! If such a member permits a request, the leader checks it again, under the *author* (the caller's user or password
-//! ID) that the forwarded request names. If the member would deny a request, or the leader has denied it, the member
-//! *catches up* (passes a linearizable read barrier) and checks it again itself. So the caller gets the leader's
-//! decision, with the same message and the same audit line on every member, or is told that the member is unavailable.
+//! If such a member permits a request, the leader checks it again, under the *author* that the forwarded request names:
+//! the caller's user ID, or the ID of the password with which the caller logged in. If the member would deny a request,
+//! or the leader has denied it, the member *catches up* (passes a linearizable read barrier) and checks it again
+//! itself. So the caller gets the leader's decision, with the same message and the same audit line on every member, or
+//! is told that the member is unavailable.
 //!
 //! A leader without a valid leader lease may be behind too: it was just elected, or has been deposed. `is_leader()` is
 //! true only while that lease is valid.
@@ -37,14 +38,14 @@ impl Engine {
         depends_on_state && !self.is_leader() && !without!("stale-denial")
     }
 
-    /// Passes on the result of a request that only the leader serves. On any other member, a denial may be due to stale
+    /// Returns the result of a request that only the leader serves. On any other member, a denial may be due to stale
     /// permissions, so it is replaced with a redirect to the leader.
     #[inline]
     pub(crate) fn redirect_to_leader_if_denied<T>(&self, result: Result<T, EngineError>) -> Result<T, EngineError> {
         result.map_err(|error| if self.may_be_stale(&error) { self.not_confirmed_leader_error() } else { error })
     }
 
-    /// Makes an attempt. If it is denied while this member may be behind, catches up and makes one more attempt.
+    /// Runs `attempt`. If it is denied while this member may be behind, catches up and runs it once more.
     pub(in crate::engine) async fn retry_denial_after_catch_up<T, F: Future<Output = Result<T, EngineError>>>(
         &self,
         deadline: Deadline,
@@ -72,13 +73,14 @@ impl Engine {
         names_caller: bool,
         deadline: Deadline,
     ) -> Result<(), EngineError> {
-        // An older member is not denied, because it would pass the denial on to its client instead of deciding again.
-        let is_outdated = || names_caller && author.is_user() && !self.inner.kv.checks_permissions();
-        if is_outdated() {
+        // `checks_permissions` is false while authentication is disabled. An older member is not denied, because it
+        // would pass the denial on to its client instead of deciding again.
+        let is_user_while_auth_disabled = || names_caller && author.is_user() && !self.inner.kv.checks_permissions();
+        if is_user_while_auth_disabled() {
             // Authentication may only seem disabled here: a follower may apply `auth enable` before its leader does.
             Box::pin(self.catch_up(deadline)).await?;
         }
-        if is_outdated() { Err(Denied::Token.into()) } else { Ok(()) }
+        if is_user_while_auth_disabled() { Err(Denied::Token.into()) } else { Ok(()) }
     }
 
     /// Runs a check against the latest committed permissions: a member that may be behind catches up first. For
@@ -89,10 +91,10 @@ impl Engine {
         check: impl Fn() -> Result<(), EngineError>,
     ) -> Result<(), EngineError> {
         // The leader lease is read first, so that the check sees a state at least as recent.
-        let is_current = self.is_leader();
+        let has_leader_lease = self.is_leader();
         match check() {
             Err(error) if !self.may_be_stale(&error) => return Err(error),
-            Ok(()) if guard!("current-permissions", is_current) => return Ok(()),
+            Ok(()) if guard!("current-permissions", has_leader_lease) => return Ok(()),
             _ => {}
         }
         self.catch_up(deadline).await?;
@@ -110,7 +112,7 @@ impl Engine {
         check: impl Fn() -> Result<(), EngineError>,
     ) -> Result<(), EngineError> {
         // Always false outside the simulation. When the simulation disables one of these two safeguards, it must find
-        // the resulting bug, which the confirmation below would mask.
+        // the resulting bug, which `confirm_leadership` below would mask.
         let is_skipped = [without!("renewal-lease"), without!("change-lease")].contains(&true);
         if self.caller.is_some() && !guard!("leader-permissions", self.is_leader()) && !is_skipped {
             // A caller who is denied must not cause load on the cluster.

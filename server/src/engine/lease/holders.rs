@@ -1,20 +1,21 @@
-//! Lease renewals that also confirm that a lock's key still belongs to its *holder*, the client that has acquired the
-//! lock. The key is attached to the holder's lease.
+//! Lease renewals with a *holder check*: the leader also checks that a lock's key still belongs to its *holder*, the
+//! client that has acquired the lock. The key is attached to the holder's lease. The result is `Confirmed` (the client
+//! still holds the lock), `Superseded` (see below), or `Unspecified` (the key is gone or was not checked, so the client
+//! must read the key itself).
 //!
-//! The leader checks the key, because a lagging follower would keep confirming a deleted key. The leader's state can
-//! lag too, so it confirms no key that an unapplied command may take away. A holder whose key is not confirmed reads
-//! the key itself.
+//! The leader does the check, because a lagging follower would keep confirming a deleted key. The leader's store can
+//! lag behind its log too, so the leader confirms no key that an unapplied command may delete or detach from its lease.
 //!
-//! A key alone does not identify its holder, because a rollback reuses lease IDs and revisions. For example, in a
-//! cluster with a single voter:
+//! A key alone does not identify its holder: a cluster that is restored from an older copy of its data assigns the same
+//! lease IDs and revisions again. For example, in a cluster of one node:
 //! ```text
 //! client A    holds the lock's key name/…07, created at revision 5, with lease 7
-//! the voter   restarts from an older copy of its disk, which has neither that key nor that lease
+//! the node    restarts from an older copy of its disk, which has neither that key nor that lease
 //! client B    gets lease 7 and revision 5 again, and so the same key
 //! ```
-//! So each holder sends a random nonce, and how long ago it asked for the lock. Of two holders with the same key but
-//! different nonces, the leader confirms only the one that asked more recently (B), and tells the other that it is
-//! superseded.
+//! So each holder sends a random nonce, and its *lock age*: the time since it requested the lock. Of two holders with
+//! the same key but different nonces, the leader confirms only the one with the lower lock age (B), and responds to the
+//! other (A) with `Superseded`.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -43,14 +44,15 @@ const APPLY_TIMEOUT: Duration = Duration::from_millis(10);
 pub(in crate::engine) struct LockHolders {
     by_lease: HashMap<LeaseId, Holder>,
     /// Above this many holders, those whose leases have ended are dropped.
-    sweep_above: usize,
+    sweep_threshold: usize,
 }
 
 struct Holder {
     create_revision: u64,
     nonce: u64,
-    /// How long before `checked_at` the holder asked for the lock.
+    /// The time from the holder's request for the lock until `checked_at`.
     lock_age: Duration,
+    /// When this node last confirmed the holder.
     checked_at: Moment,
 }
 
@@ -61,23 +63,25 @@ impl LockHolders {
         let &v1::LockHolder { create_revision, nonce, age_ms, .. } = holder;
         let key = store.current_version(&holder.key);
         let key = key.filter(|key| key.lease == lease && key.create_revision.get() == create_revision);
-        // The value is compared only in the key's first version: the winner of a client election may have replaced the
-        // value since (etcd's `Proclaim`).
+        // The value is compared only in the key's first version: a client that uses the lock for leader election may
+        // have replaced the value since (etcd's `Proclaim`).
         if !key.is_some_and(|key| key.version > 1 || holder.value == key.value()) {
             return HolderState::Unspecified;
         }
         let lock_age = Duration::from_millis(age_ms);
-        if let Some(known) = self.by_lease.get(&lease)
-            && known.create_revision == create_revision
-            && known.nonce != nonce
-            && known.lock_age.saturating_add(now.since(known.checked_at)) <= lock_age
+        // `holder` is superseded if another client was confirmed for the same key, and requested the lock no earlier
+        // than `holder` did. The sum is that other client's lock age as of `now`.
+        if let Some(last_confirmed) = self.by_lease.get(&lease)
+            && last_confirmed.create_revision == create_revision
+            && last_confirmed.nonce != nonce
+            && last_confirmed.lock_age.saturating_add(now.since(last_confirmed.checked_at)) <= lock_age
         {
             return HolderState::Superseded;
         }
         self.by_lease.insert(lease, Holder { create_revision, nonce, lock_age, checked_at: now });
-        if self.by_lease.len() > self.sweep_above {
+        if self.by_lease.len() > self.sweep_threshold {
             self.by_lease.retain(|lease, _| store.lease(*lease).is_some());
-            self.sweep_above = SWEEP_THRESHOLD_MIN.max(2 * self.by_lease.len());
+            self.sweep_threshold = SWEEP_THRESHOLD_MIN.max(2 * self.by_lease.len());
         }
         HolderState::Confirmed
     }
@@ -87,7 +91,7 @@ pub(in crate::engine) fn leases_of(renewals: &[v1::Renewal]) -> Vec<u64> {
     renewals.iter().map(|renewal| renewal.lease).collect()
 }
 
-/// A renewal that checks no holder. Its ID is that of the lease.
+/// A renewal that checks no holder. Its `id`, which matches a result to its renewal, is the lease ID.
 pub(in crate::engine) fn renewal_without_holder(lease: u64) -> v1::Renewal {
     v1::Renewal { id: lease, lease, holder: None }
 }
@@ -102,12 +106,16 @@ impl Engine {
         // The TTL of each lease in milliseconds, in the order of `renewals`.
         let renewed = self.renew_as_leader(&leases_of(&renewals), deadline).await?;
         self.drop_unauthorized_holder_checks(&mut renewals);
-        // Wait briefly until this node has applied everything that any member may have shown to a reader. If that
-        // fails or the leader lease has expired (`None`), search the unapplied commands instead. This comes before the
-        // store is read, so that a deletion is found either in the log or in the store.
+        // A follower may apply a committed deletion before the leader does, and clients may already have read the
+        // result there. So wait briefly until this node has applied every entry that it has announced to followers as
+        // committed (`confirm_read_by_lease`). If the wait fails or the leader lease has expired (`None`), search the
+        // unapplied commands for deletions instead. Both come before the store is read, so that a deletion is found
+        // either in the log or in the store.
         let applied = tokio::time::timeout(APPLY_TIMEOUT, self.inner.consensus.confirm_read_by_lease()).await;
         if !matches!(applied, Ok(Ok(Some(_)))) {
-            self.inner.consensus.for_each_unapplied_command(|command| drop_endangered_holders(command, &mut renewals));
+            self.inner
+                .consensus
+                .for_each_unapplied_command(|command| drop_holder_checks_affected_by(command, &mut renewals));
         }
         let (store, mut holders, now) = (self.inner.kv.current(), self.inner.holders.lock(), Moment::now());
         let results = renewals.into_iter().zip(renewed).map(|(v1::Renewal { id, lease, holder }, ttl_ms)| {
@@ -117,8 +125,8 @@ impl Engine {
         Ok(results.collect())
     }
 
-    /// A follower forwards the renewals of all its clients at the same moments, so that they share a packet. Renewals
-    /// of leases with a short TTL are not delayed.
+    /// On a follower, sleeps until the next multiple of `BATCH_PERIOD_US`, so that the renewals of all its clients are
+    /// forwarded in one packet. Does not sleep if any of the leases has a short TTL.
     pub(super) async fn wait_for_next_batch(&self, renewals: &[v1::Renewal]) {
         let can_wait = |store: &Store, renewal: &v1::Renewal| {
             store.lease(LeaseId(renewal.lease)).is_some_and(|lease| lease.ttl >= BATCHED_TTL_MIN)
@@ -144,7 +152,7 @@ impl Engine {
 
 /// Removes the holder check from each renewal, so that the holder is not confirmed, if an encoded command may delete
 /// the holder's key or detach it from its lease.
-fn drop_endangered_holders(command: &[u8], renewals: &mut [v1::Renewal]) {
+fn drop_holder_checks_affected_by(command: &[u8], renewals: &mut [v1::Renewal]) {
     let is_held = |key: &[u8]| renewals.iter().filter_map(|it| it.holder.as_ref()).any(|holder| holder.key == key);
     // Most commands are puts of other keys, and decoding would copy their values.
     if key_of_put(command).is_some_and(|key| !is_held(key)) {

@@ -60,7 +60,8 @@ impl Engine {
     /// The leader's part of [`renew`](Self::renew). Returns the TTL of each lease in milliseconds, or 0 if there is no
     /// such lease. Renewing is idempotent.
     pub(in crate::engine) async fn renew_as_leader(&self, leases: &[u64], deadline: Deadline) -> Answer {
-        // Only a confirmed leader has current permissions, so a denial on any other member becomes a redirect.
+        // Only a leader with a valid leader lease, or whose leadership a quorum has just confirmed, is sure to have
+        // current permissions, so a denial on any other member becomes a redirect.
         self.redirect_to_leader_if_denied(
             self.authorize_as_confirmed_leader(deadline, || self.authorize_lease_renewal(leases).map(drop)).await,
         )?;

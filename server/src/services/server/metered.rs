@@ -66,7 +66,7 @@ struct MeteredBody {
 
 struct UnsentBody {
     body: Body,
-    /// The rest of a large frame.
+    /// The part of a large frame that has not been passed to the connection yet.
     frame: Bytes,
     /// The full length of the current frame, which stays in memory until its last chunk is taken.
     frame_bytes: usize,

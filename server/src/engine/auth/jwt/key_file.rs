@@ -22,11 +22,11 @@ use crate::storage::FileAccess;
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A key is removed only if it is still missing after this time: `cp` leaves a file empty for a moment, which must not
-/// end the streams of the keys that stay.
-const REWRITE_TIME: Duration = Duration::from_millis(200);
+/// end the open streams of clients whose tokens were signed with a key that stays in the file.
+const KEY_REMOVAL_DELAY: Duration = Duration::from_millis(200);
 
 /// How long a request waits for another thread that is reading the file.
-const READ_TIME: Duration = Duration::from_millis(10);
+const LOCK_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// Enough for several hundred certificates.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -52,6 +52,7 @@ pub(super) struct KeyFile {
     /// The file's modification time at the last check for new keys. The lock is held from reading the file to storing
     /// its keys, so that an older read never brings a removed key back.
     modified: Mutex<Option<SystemTime>>,
+    /// Signals each change of `trusted`.
     changed: watch::Sender<()>,
     reload_requested: Notify,
 }
@@ -88,7 +89,7 @@ impl KeyFile {
     /// matches no trusted key.
     pub(super) fn add_new_keys(&self) {
         // If the file's mount hangs, only the thread that holds the lock may hang with it.
-        let Some(mut modified) = self.modified.try_lock_for(READ_TIME) else { return };
+        let Some(mut modified) = self.modified.try_lock_for(LOCK_TIMEOUT) else { return };
         let modified_now = std::fs::metadata(&self.path).and_then(|file| file.modified()).ok();
         if self.is_reloadable && std::mem::replace(&mut *modified, modified_now) != modified_now {
             let added = read(&self.path).unwrap_or_default().into_iter().filter(|key| !self.trusts(key));
@@ -113,7 +114,7 @@ impl KeyFile {
                 continue;
             }
             // A trusted key is missing, or the file is invalid. It may be half written, so read it again after a while.
-            tokio::time::sleep(REWRITE_TIME).await;
+            tokio::time::sleep(KEY_REMOVAL_DELAY).await;
             let failure =
                 self.in_background(access, Self::reload).await.and_then(Result::err).map(|error| error.to_string());
             if let Some(problem) = failure.as_ref().filter(|_| failure != last_failure) {

@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 
 use crate::clock::Moment;
 
-/// Shortest pause between two log lines with the same kind of reason.
-const LOG_PAUSE: Duration = Duration::from_secs(1);
+/// The shortest time between two log lines with the same kind of reason.
+const LOG_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// Why a JWT is rejected. No message contains the token or its signature.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -58,7 +58,7 @@ impl Rejection {
         // The rate limit is global, because all nodes in a process share the log that it protects.
         static LOGGED: LazyLock<Mutex<HashMap<Discriminant<Rejection>, Moment>>> = LazyLock::new(Mutex::default);
         let (now, mut logged) = (Moment::now(), LOGGED.lock());
-        if logged.get(&discriminant(self)).is_some_and(|last| now.since(*last) < LOG_PAUSE) {
+        if logged.get(&discriminant(self)).is_some_and(|last| now.since(*last) < LOG_INTERVAL_MIN) {
             return;
         }
         logged.insert(discriminant(self), now);

@@ -1,8 +1,9 @@
-//! Password hashes, in two steps. First, bcrypt and SHA-256 derive a 32-byte key from the password: the `Secret`. A
-//! login returns that key inside the client's token. Second, the key is hashed again with SHA-256, and only this hash
-//! is stored, as `StoredPassword.verifier`. So neither the store nor a backup contains a valid token.
+//! Password hashes, in two steps. First, bcrypt and SHA-256 derive 32 bytes from the password: the *token secret*
+//! (`Secret`). A login returns the token secret inside the client's token, which is the client's credential for later
+//! requests. Second, the token secret is hashed again with SHA-256, and only this hash is stored, as
+//! `StoredPassword.verifier`. So neither the store nor a backup contains a valid token.
 //!
-//! | version | `StoredPassword.salt` | the secret is the SHA-256 of |
+//! | version | `StoredPassword.salt` | the token secret is the SHA-256 of |
 //! | --- | --- | --- |
 //! | 1, legacy | bcrypt's salt | `token`, and raw bcrypt of the password without its terminating NUL |
 //! | 2 | the byte 2, bcrypt's salt, a token salt | `token`, the token salt, and the standard `$2b$` hash |
@@ -11,9 +12,9 @@
 //! `salt` because a member of release 0.3.0 would drop a new field, and its state would diverge. Such a member stores a
 //! version 2 hash unchanged and accepts its tokens, but cannot verify a password against it.
 //!
-//! bcrypt repeats its key until it has 72 bytes. Without the NUL, `abc` and `abcabc` are therefore the same key, and a
-//! legacy hash cannot tell which of them was set. That is why a login never replaces a legacy hash: it could replace
-//! the real password by another one that matches.
+//! bcrypt repeats its input until it has 72 bytes. Without the NUL, the passwords `abc` and `abcabc` therefore have the
+//! same hash, and a legacy hash cannot tell which of them was set. That is why a login never upgrades a legacy hash to
+//! version 2: the upgrade could replace the real password by another one that matches.
 
 use std::ops::RangeInclusive;
 
@@ -34,6 +35,7 @@ const VERSION_2: u8 = 2;
 
 const _: () = assert!(limits::PASSWORD_BYTES_MAX <= 72, "bcrypt ignores what follows");
 
+/// The token secret: the value that a token carries, and whose SHA-256 is stored.
 pub(super) type Secret = [u8; 32];
 type Salt = [u8; 16];
 
@@ -50,11 +52,12 @@ pub(super) fn validate_new_password(password: &str) -> Result<(), EngineError> {
 
 /// Hashes a password that has passed [`validate_new_password`]. Blocks.
 pub(super) fn new(password: &str) -> Result<StoredPassword, EngineError> {
-    let hash = standard(password, COST, random_salt()?).ok_or_else(|| internal("bcrypt rejected its parameters"))?;
-    Ok(wrap(&hash, random_salt()?))
+    let hash = standard_bcrypt(password, COST, random_salt()?)
+        .ok_or_else(|| internal_error("bcrypt rejected its parameters"))?;
+    Ok(to_stored_version_2(&hash, random_salt()?))
 }
 
-/// As [`new`], with the hash that members of 0.3.0 can verify.
+/// As [`new`], with the legacy hash (version 1), which members of release 0.3.0 can verify.
 pub(super) fn new_legacy(password: &str) -> Result<StoredPassword, EngineError> {
     let salt = random_salt()?;
     Ok(stored(salt.to_vec(), COST, &legacy_secret(password, COST, salt)))
@@ -73,7 +76,7 @@ pub(super) fn from_bcrypt_with(text: &str, token_salt: Salt) -> Result<StoredPas
     // `$2x$` marks hashes of a faulty implementation.
     let hash =
         text.parse::<HashParts>().ok().filter(|hash| COSTS.contains(&hash.get_cost()) && !text.starts_with("$2x"));
-    Ok(wrap(&hash.ok_or(EngineError::Refused(AccessError::PasswordHash.into()))?, token_salt))
+    Ok(to_stored_version_2(&hash.ok_or(EngineError::Refused(AccessError::PasswordHash.into()))?, token_salt))
 }
 
 /// Whether this is a well-formed hash of version 2.
@@ -81,7 +84,7 @@ pub(super) fn is_valid_version_2(stored: &StoredPassword) -> bool {
     salts(stored).is_some() && COSTS.contains(&stored.cost) && stored.verifier.len() == size_of::<Secret>()
 }
 
-/// The secret, if the password matches. Blocks.
+/// Returns the token secret if the password matches the stored hash. Blocks.
 pub(super) fn verify(password: &str, stored: &StoredPassword) -> Option<Secret> {
     if validate_new_password(password).is_err() || !COSTS.contains(&stored.cost) {
         return None;
@@ -90,7 +93,7 @@ pub(super) fn verify(password: &str, stored: &StoredPassword) -> Option<Secret> 
         legacy_secret(password, stored.cost, stored.salt[..].try_into().ok()?)
     } else {
         let (salt, token_salt) = salts(stored)?;
-        secret_of(&standard(password, stored.cost, salt)?, token_salt)
+        version_2_secret(&standard_bcrypt(password, stored.cost, salt)?, token_salt)
     };
     (*stored.verifier == sha256(&secret)).then_some(secret)
 }
@@ -98,7 +101,7 @@ pub(super) fn verify(password: &str, stored: &StoredPassword) -> Option<Secret> 
 /// Takes as long as [`verify`], so that the duration of a failed login does not reveal which users exist.
 pub(super) fn verify_dummy(password: &str) {
     if validate_new_password(password).is_ok() {
-        std::hint::black_box(standard(password, COST, Salt::default()));
+        std::hint::black_box(standard_bcrypt(password, COST, Salt::default()));
     }
 }
 
@@ -110,9 +113,9 @@ pub(super) fn is_repeated_substring(password: &str) -> bool {
 }
 
 /// The standard bcrypt hash of a password, with the terminating NUL.
-fn standard(password: &str, cost: u32, salt: Salt) -> Option<HashParts> {
+fn standard_bcrypt(password: &str, cost: u32, salt: Salt) -> Option<HashParts> {
     // bcrypt repeats the password with a NUL after each copy, so `a\0a` would match `a`. Each NUL is therefore replaced
-    // with 0xFF. No UTF-8 text contains 0xFF, so different passwords stay different keys. A key of 72 bytes has no
+    // with 0xFF. No UTF-8 text contains 0xFF, so different passwords stay different. A password of 72 bytes has no
     // space for the terminating NUL, and needs none.
     let key: Vec<u8> = password.bytes().map(|byte| if byte == 0 { 0xFF } else { byte }).collect();
     bcrypt::hash_with_salt(key, cost, salt).ok()
@@ -120,12 +123,13 @@ fn standard(password: &str, cost: u32, salt: Salt) -> Option<HashParts> {
 
 /// Builds the stored form, version 2, of a standard bcrypt hash. Without a `token_salt`, anyone who has an imported
 /// bcrypt hash could compute the token.
-fn wrap(hash: &HashParts, token_salt: Salt) -> StoredPassword {
+fn to_stored_version_2(hash: &HashParts, token_salt: Salt) -> StoredPassword {
     let salt = [&[VERSION_2][..], &hash.get_salt_raw(), &token_salt].concat();
-    stored(salt, hash.get_cost(), &secret_of(hash, token_salt))
+    stored(salt, hash.get_cost(), &version_2_secret(hash, token_salt))
 }
 
 fn stored(salt: Vec<u8>, cost: u32, secret: &Secret) -> StoredPassword {
+    // `number` is the password ID. The state machine assigns it when it stores the password, so 0 is a placeholder.
     StoredPassword { number: 0, salt: salt.into(), cost, verifier: sha256(secret).to_vec().into() }
 }
 
@@ -135,7 +139,7 @@ fn salts(stored: &StoredPassword) -> Option<(Salt, Salt)> {
     Some((*salt, token_salt.try_into().ok()?))
 }
 
-fn secret_of(hash: &HashParts, token_salt: Salt) -> Secret {
+fn version_2_secret(hash: &HashParts, token_salt: Salt) -> Secret {
     sha256(&[b"token", &token_salt[..], hash.format_for_version(Version::TwoB).as_bytes()].concat())
 }
 
@@ -145,10 +149,10 @@ fn legacy_secret(password: &str, cost: u32, salt: Salt) -> Secret {
 
 fn random_salt() -> Result<Salt, EngineError> {
     let salt = ring::rand::generate::<Salt>(&SystemRandom::new());
-    Ok(salt.map_err(|_| internal("the operating system provides no random numbers"))?.expose())
+    Ok(salt.map_err(|_| internal_error("the operating system provides no random numbers"))?.expose())
 }
 
-fn internal(reason: &str) -> EngineError {
+fn internal_error(reason: &str) -> EngineError {
     let detail = v1::ErrorDetail::of(ErrorCode::Internal, v1::Outcome::NotApplied);
     EngineError::from_detail(detail, format!("cannot hash the password: {reason}"))
 }
@@ -158,7 +162,7 @@ mod tests {
     use super::*;
 
     fn low_cost_hash(password: &str) -> StoredPassword {
-        wrap(&standard(password, 4, [1; 16]).unwrap(), random_salt().unwrap())
+        to_stored_version_2(&standard_bcrypt(password, 4, [1; 16]).unwrap(), random_salt().unwrap())
     }
 
     #[test]

@@ -8,10 +8,10 @@
 //! ```
 //!
 //! - `throttle` limits the password guesses of each client address.
-//! - `hash` derives a *secret* from a password with bcrypt. The store keeps only the SHA-256 of that secret.
+//! - `hash` derives a *token secret* from a password with bcrypt. The store keeps only the SHA-256 of the token secret.
 //! - `verifier` checks a password against the stored hashes, and caches matches because bcrypt is slow.
-//! - `token` builds the token, which carries the secret. So any member can validate a token against the stored SHA-256,
-//!   and no member stores tokens.
+//! - `token` builds the token, which carries the token secret. So any member can validate a token against the stored
+//!   SHA-256, and no member stores tokens.
 //! - `expiry` enforces the TTL and the idle timeout of tokens.
 //! - `provisional` handles logins without a quorum. The password is then checked only against this member's state,
 //!   which may be stale, so the token is marked as *provisional*. A member serves reads and watches for such a token
@@ -45,10 +45,10 @@ use verifier::{MatchedPassword, Verifier};
 pub(in crate::engine) struct PasswordAuth {
     throttle: Throttle,
     verifier: Verifier,
-    /// Whether this member has passed the read barrier that provisional tokens need, and whether its recent barriers
-    /// were slow.
+    /// Tracks whether this member has passed the read barrier that it needs before it serves reads for provisional
+    /// tokens, and whether its recent barriers were slow.
     confirmation: Arc<Confirmation>,
-    /// The lifetime of tokens. Its `now()` is the login time to put into a token, or `None` if tokens never expire.
+    /// The lifetime of tokens. Its `now()` is the issue time to put into a token, or `None` if tokens never expire.
     expiry: TokenExpiry,
 }
 
@@ -67,7 +67,7 @@ impl Engine {
         deadline: Deadline,
     ) -> Result<v1::LoginResponse, EngineError> {
         let token = self.issue_token(&request, deadline).await;
-        self.audit_login(self.loggable(&request.user), token.as_ref().map(drop));
+        self.audit_login(self.user_name_for_log(&request.user), token.as_ref().map(drop));
         Ok(v1::LoginResponse { header: self.header(self.revision()), token: token? })
     }
 
@@ -76,16 +76,18 @@ impl Engine {
         // This member may lag behind, and not know yet that the password was set or revoked. So first try a
         // linearizable read barrier (`catch_up`), with a short timeout.
         let timeout = LOGIN_QUORUM_TIMEOUT.min(deadline.saturating_duration_since(Deadline::now()) / 2);
-        let is_current = self.catch_up(Deadline::now() + timeout).await.is_ok();
+        let has_caught_up = self.catch_up(Deadline::now() + timeout).await.is_ok();
         let confirmation = &self.inner.logins.confirmation;
-        // The barrier may have failed only because the deadline was short or the quorum is slow. Neither means that the
-        // quorum is lost, so in these cases wait for the barrier until the request's deadline.
-        let needs_longer = timeout < LOGIN_QUORUM_TIMEOUT || confirmation.quorum_is_slow();
-        if !is_current && needs_longer && self.inner.consensus.leader().is_some() {
+        // The barrier may have failed only because the deadline was short or the quorum is slow, as a recent barrier
+        // has shown. Neither means that the quorum is lost, so in these cases wait for the barrier until the request's
+        // deadline.
+        let needs_longer_wait = timeout < LOGIN_QUORUM_TIMEOUT || confirmation.quorum_is_slow();
+        if !has_caught_up && needs_longer_wait && self.inner.consensus.leader().is_some() {
             let began = Deadline::now();
             self.catch_up(deadline).await?;
+            // Records how long the barrier took, which `quorum_is_slow` uses for later logins.
             confirmation.record_passed_barrier(began);
-        } else if !is_current {
+        } else if !has_caught_up {
             // No quorum has responded, so check the password against this member's own state.
             match self.check_password(request, deadline).await {
                 Ok(Some((stored, secret))) => {
@@ -115,15 +117,16 @@ impl Engine {
         Ok(token::issue_ordinary(&stored, &secret, self.inner.logins.expiry.now()))
     }
 
-    /// Checks a password against this member's state, if the throttle admits the attempt. Returns the stored password
-    /// that matched and its secret, or `None` if the user name or the password is wrong.
+    /// Checks a password against this member's state, if the throttle allows the attempt. Returns the stored password
+    /// that matched and its token secret, or `None` if the user name or the password is wrong.
     async fn check_password(
         &self,
         request: &v1::LoginRequest,
         deadline: Deadline,
     ) -> Result<Option<MatchedPassword>, EngineError> {
         let v1::LoginRequest { user, password } = request;
-        // The user's valid password hashes. The outer `None`: authentication is disabled. The inner one: no such user.
+        // `candidates` are the user's valid password hashes, from `store.access()`, the replicated table of users and
+        // roles. The outer `None`: authentication is disabled. The inner one: no such user.
         let candidates = self.inner.kv.with_store(|store| {
             let access = store.access();
             (access.mode() != AccessMode::Off).then(|| access.user(user).map(|user| user.passwords.clone()))
@@ -144,7 +147,7 @@ impl Engine {
         // `source` is the throttle's state for this address, and `attempt` is a fast hash that identifies the
         // credentials. There is no permit if the same attempt has already failed from this address.
         let Some(permit) = source.admit(attempt, deadline).await? else { return Ok(None) };
-        let (engine, user, password) = (self.clone(), self.loggable(user).to_owned(), password.clone());
+        let (engine, user, password) = (self.clone(), self.user_name_for_log(user).to_owned(), password.clone());
         // The throttle counts an attempt as failed until it is known to have succeeded. So the check runs in its own
         // task, which finishes even if the client stops waiting. Otherwise a correct password that took too long would
         // count as a wrong one.
@@ -165,9 +168,9 @@ impl Engine {
         checked.map_err(|_| EngineError::Stopped)?
     }
 
-    /// The user name for logs. An unknown name is truncated, because it may be `name:password`, as `etcdctl` takes it,
-    /// or may have any length.
-    fn loggable<'a>(&self, user: &'a str) -> &'a str {
+    /// The user name for logs. An unknown name is truncated, because it may be `name:password`, the form that
+    /// `etcdctl --user` takes, or may have any length.
+    fn user_name_for_log<'a>(&self, user: &'a str) -> &'a str {
         if self.inner.kv.with_store(|store| store.access().user(user).is_some()) {
             return user;
         }

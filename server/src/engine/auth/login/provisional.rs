@@ -11,10 +11,10 @@
 //! by a *barrier*: a linearizable `ReadIndex` that reads no key. The member has then applied every password change that
 //! was committed before the barrier, and rejects the token if its password was revoked.
 //!
-//! A successful barrier makes the member *confirmed*. The member needs a new barrier whenever its copy of the users may
-//! be stale again: when its leader changes or is lost, and when the member itself issues a provisional token. A member
-//! that stays confirmed learns of a revocation within the usual replication lag, as it does for ordinary tokens. Writes
-//! are checked again when they are applied, and linearizable reads after their own barrier.
+//! After a successful barrier, the member counts as *caught up*. The member needs a new barrier whenever its copy of
+//! the users may be stale again: when its leader changes or is lost, and when the member itself issues a provisional
+//! token. A member that stays caught up learns of a revocation within the usual replication lag, as it does for
+//! ordinary tokens. Writes are checked again when they are applied, and linearizable reads after their own barrier.
 //!
 //! The token does not have to be replaced once the quorum is back. That keeps released clients working: they
 //! authenticate only once for each request, and would report a second rejection to the application.
@@ -33,17 +33,18 @@ use crate::engine::{Deadline, Engine, EngineError};
 use crate::limits::{CALL_TIMEOUT_MAX, FORWARD_RETRY_PAUSE};
 use crate::state_machine::kv::{Access, Author, KvStateMachine};
 
-/// After a barrier has been passed, the quorum counts as slow, not lost, for this many times as long as it took.
+/// After a successful barrier that took the time `d`, the quorum counts as slow, not lost, for this factor times `d`.
 const SLOW_QUORUM_FACTOR: u32 = 4;
 
-/// Tracks whether this member is confirmed, which means that it may accept provisional tokens for reads and watches.
+/// Tracks whether this member is caught up: whether a barrier has succeeded since its copy of the users last became
+/// possibly stale. Only then may it accept provisional tokens for reads and watches.
 #[derive(Default)]
 pub(super) struct Confirmation {
     /// Counts the events after which the member's state may be stale, apart from its start.
     invalidations: AtomicU64,
     /// The value of `invalidations` at the start of the last successful barrier, plus one; 0: no barrier has succeeded.
-    /// The member is confirmed while this exceeds `invalidations`.
-    confirmed_through: AtomicU64,
+    /// The member is caught up while this exceeds `invalidations`.
+    caught_up_through: AtomicU64,
     /// Wakes the task that passes the barrier.
     barrier_needed: Notify,
     /// Until this time, a slow barrier is no sign of a lost quorum.
@@ -51,13 +52,13 @@ pub(super) struct Confirmation {
 }
 
 impl Confirmation {
-    /// Ends the confirmation until the next barrier has been passed.
+    /// Marks the member as not caught up, until the next barrier succeeds.
     pub(super) fn invalidate(&self) {
         self.invalidations.fetch_add(1, Ordering::SeqCst);
         self.barrier_needed.notify_one();
     }
 
-    /// Records how long a successful barrier took, for `quorum_is_slow`. This does not confirm the member.
+    /// Records how long a successful barrier took, for `quorum_is_slow`. This does not mark the member as caught up.
     pub(super) fn record_passed_barrier(&self, began: Deadline) {
         let until = Deadline::now() + SLOW_QUORUM_FACTOR * began.elapsed();
         let mut slow_until = self.slow_until.lock();
@@ -65,31 +66,32 @@ impl Confirmation {
     }
 
     /// Whether a recent barrier has shown that the quorum is slow, not lost. A login then waits for its own barrier. If
-    /// each login got a provisional token instead, the next login would end the confirmation before a slow barrier
-    /// could restore it.
+    /// each login got a provisional token instead, each would call `invalidate` before the slow barrier in progress had
+    /// finished, and the member would never count as caught up.
     pub(super) fn quorum_is_slow(&self) -> bool {
         *self.slow_until.lock() > Some(Deadline::now()) && !without!("slow-login")
     }
 
-    fn is_confirmed(&self) -> bool {
-        self.confirmed_through.load(Ordering::SeqCst) > self.invalidations.load(Ordering::SeqCst)
+    fn is_caught_up(&self) -> bool {
+        self.caught_up_through.load(Ordering::SeqCst) > self.invalidations.load(Ordering::SeqCst)
     }
 
-    /// Passes a barrier whenever one is needed and a leader is known.
-    async fn maintain(self: Arc<Self>, consensus: Consensus, kv: Arc<KvStateMachine>) {
+    /// Runs a barrier whenever this member is not caught up, authentication is enabled and a leader is known.
+    async fn keep_caught_up(self: Arc<Self>, consensus: Consensus, kv: Arc<KvStateMachine>) {
         let (mut leader, mut access) = (consensus.leader_changes(), kv.subscribe_to_permission_changes());
         loop {
-            // `AccessMode::On` means that authentication is enabled.
-            let is_needed = !self.is_confirmed()
+            // `store.access()` is the replicated table of users and roles. Its mode `On` means that authentication is
+            // enabled.
+            let needs_barrier = !self.is_caught_up()
                 && consensus.leader().is_some()
                 && kv.with_store(|store| store.access().mode() == AccessMode::On);
-            let confirm = async {
+            let run_barrier = async {
                 let invalidations = self.invalidations.load(Ordering::SeqCst);
                 let began = Deadline::now();
                 match read_barrier(&consensus, Consistency::Linearizable, began + CALL_TIMEOUT_MAX).await {
                     Ok(_) => {
                         self.record_passed_barrier(began);
-                        self.confirmed_through.store(invalidations + 1, Ordering::SeqCst);
+                        self.caught_up_through.store(invalidations + 1, Ordering::SeqCst);
                     }
                     Err(_) => tokio::time::sleep(FORWARD_RETRY_PAUSE).await,
                 }
@@ -100,27 +102,28 @@ impl Confirmation {
                     Ok(()) => self.invalidate(),
                     Err(_) => return,
                 },
-                () = confirm, if is_needed => {}
-                () = self.barrier_needed.notified(), if !is_needed => {}
-                Ok(()) = access.changed(), if !is_needed => {}
+                () = run_barrier, if needs_barrier => {}
+                () = self.barrier_needed.notified(), if !needs_barrier => {}
+                Ok(()) = access.changed(), if !needs_barrier => {}
             }
         }
     }
 }
 
 impl Engine {
-    /// Starts the task that confirms this member. Must be called once.
+    /// Starts the task that runs the barriers for provisional tokens. Must be called once.
     pub(in crate::engine) fn start_provisional_token_task(&self) {
         let confirmation = Arc::clone(&self.inner.logins.confirmation);
-        let task = confirmation.maintain(self.inner.consensus.clone(), Arc::clone(&self.inner.kv));
+        let task = confirmation.keep_caught_up(self.inner.consensus.clone(), Arc::clone(&self.inner.kv));
         // `guard` turns a panic of the task into a fatal error of the node.
         self.inner.tasks.lock().spawn(self.inner.consensus.poison().guard("the check of provisional tokens", task));
     }
 
-    /// Passes on `author`, the identity under which a request was permitted. Fails with a retryable error instead if
-    /// the request relies on a provisional token and this member is not confirmed. `Author::TRUSTED` is a caller with
-    /// every permission and no need for a token: the embedding application, a member, or a client to which
-    /// `tls.access_file` grants everything.
+    /// Fails with a retryable error if the request relies on a provisional token and this member is not caught up.
+    /// Otherwise returns `author` unchanged: the identity under which the request has been authorized.
+    /// `Author::TRUSTED` means that the request relies on no token: it comes from a member or the embedding
+    /// application, or `tls.access_file` has allowed it by its client certificate. `access` is the table of users and
+    /// roles.
     pub(in crate::engine) fn check_provisional_token(
         &self,
         author: Author,
@@ -132,7 +135,7 @@ impl Engine {
         if !is_provisional
             || author == Author::TRUSTED
             || access.mode() != AccessMode::On
-            || confirmation.is_confirmed()
+            || confirmation.is_caught_up()
         {
             return Ok(author);
         }

@@ -2,9 +2,9 @@
 //!
 //! This is a leaky bucket for each address: its *allowance* is a burst of failed logins, and then one per
 //! `LOGIN_FAILURE_INTERVAL`. The logins of an address are serialized, before the password is compared with anything.
-//! Each attempt is charged to the address in advance, and refunded if the password was correct. So correct passwords
-//! are not limited, a client gains nothing by not waiting for the response, and an address occupies at most one slot in
-//! the queue for bcrypt.
+//! Each attempt is *charged* (counted as a failure of the address) in advance, and refunded if the password was
+//! correct. So correct passwords are not limited, a client gains nothing by not waiting for the response, and an
+//! address occupies at most one slot in the queue for bcrypt.
 //!
 //! An attempt that has failed before from the same address is not a new guess, and is not charged. Otherwise a fleet of
 //! clients with an outdated password would use up the allowance of every client behind the same NAT or proxy. The price
@@ -20,11 +20,12 @@ use tokio::time::Instant;
 use crate::engine::{Deadline, EngineError, WAITING_IN_QUEUE, deadline_exceeded};
 use crate::limits::{LOGIN_ADDRESSES_MAX, LOGIN_FAILURE_INTERVAL, LOGIN_FAILURES_PER_ADDRESS_MAX};
 
-/// Failed attempts that are remembered for each address.
+/// How many failed attempts are remembered for each address.
 const REMEMBERED_MAX: usize = 64;
 
-/// A keyed hash that identifies an attempt: the user name, the password that was sent, and the IDs of the user's stored
-/// passwords. The IDs make an attempt count as new once the user's password has changed.
+/// An HMAC that identifies a login attempt. It covers the user name, the password that was sent, and the user's
+/// password IDs. Every newly set password gets a new ID, so an attempt counts as new once the user's password has
+/// changed.
 pub(super) type Fingerprint = [u8; 32];
 
 /// The allowances of all addresses.
@@ -38,7 +39,7 @@ pub(super) struct Throttle {
 pub(super) struct SourceAddress {
     /// Serializes the login attempts of this address, in the order of their arrival.
     queue: Arc<tokio::sync::Mutex<()>>,
-    /// When all charges will have expired. Each one adds [`LOGIN_FAILURE_INTERVAL`].
+    /// The time at which the bucket will be empty again. Each charged attempt adds [`LOGIN_FAILURE_INTERVAL`].
     charged_until: Mutex<Instant>,
     /// The failed attempts, the newest last.
     failed: Mutex<VecDeque<Fingerprint>>,
@@ -76,7 +77,8 @@ impl SourceAddress {
     /// password is wrong and need not be checked.
     ///
     /// # Errors
-    /// `Overloaded` if the address has no allowance within [`LOGIN_FAILURE_INTERVAL`]; `DeadlineExceeded`.
+    /// `Overloaded` if the address has used up its allowance, and regains none within [`LOGIN_FAILURE_INTERVAL`];
+    /// `DeadlineExceeded`.
     pub(super) async fn admit(
         self: &Arc<Self>,
         attempt: Fingerprint,

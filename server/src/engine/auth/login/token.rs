@@ -1,19 +1,20 @@
 //! The bearer tokens that password authentication returns. No member stores tokens. Instead, there are two hashes:
 //!
 //! ```text
-//! secret   = a SHA-256 hash derived from the password's bcrypt hash    in the token, and never stored
-//! verifier = SHA-256(secret)                                           in the replicated store
+//! token secret = a SHA-256 hash derived from the password's bcrypt hash    in the token, and never stored
+//! verifier     = SHA-256(token secret)                                     in the replicated store
 //! ```
-//! So any member can check a token, by hashing its secret and comparing the result with the verifier.
+//! A token also carries a *password ID* (`number`): the unique ID of the stored password for which it was issued. So
+//! any member can check a token: it finds that password's verifier, and compares it with the hash of the token secret.
 //!
 //! A member without a quorum can check a password only against its own, possibly stale, copy. It therefore issues a
 //! *provisional* token, which a member accepts for reading keys only after it has caught up with the leader. The client
 //! must not be able to turn that token into an ordinary one, or it could read from a partitioned member with a revoked
-//! password. So the token's secret is *masked*: XORed with an HMAC whose key is the verifier. Every member knows the
+//! password. So the token secret is *masked*: XORed with an HMAC whose key is the verifier. Every member knows the
 //! verifier and can remove the mask; the client cannot.
 //!
-//! The secret of a token that [expires](super::expiry) is masked too. That HMAC covers the time of the login, so the
-//! client can neither change nor remove that time.
+//! A token that [expires](super::expiry) carries its issue time, and its token secret is masked too. That HMAC covers
+//! the issue time, so the client can neither change nor remove that time.
 
 use d_engine_proto::v1::StoredPassword;
 use ring::hmac::{self, HMAC_SHA256};
@@ -26,23 +27,25 @@ const PROVISIONAL_PREFIX: &str = "p";
 
 /// A token that a request carries.
 pub(in crate::engine) struct Token {
-    /// The ID of the stored password for which the token was issued.
+    /// The password ID.
     pub(in crate::engine) number: u64,
-    /// The Unix time of the login in milliseconds, if the token expires.
+    /// The issue time, as Unix time in milliseconds; `None` if the issuing member has no token expiry configured.
     pub(super) issued_ms: Option<u64>,
     is_provisional: bool,
     proof: Proof,
 }
 
+/// The part of a token that proves that the client knew the password.
 enum Proof {
-    /// The hash of the secret, computed once for all requests of a stream.
+    /// The SHA-256 of an unmasked token secret, to compare with the stored verifier. It is computed once for all
+    /// requests of a stream.
     Verifier([u8; 32]),
-    /// The masked secret of a provisional or expiring token. Only the stored password can unmask it.
+    /// The masked token secret of a provisional or expiring token. Unmasking it needs the stored verifier.
     Masked(Secret),
 }
 
 impl Token {
-    /// Parses `<password ID>[-<login time>].<32 bytes in hexadecimal>`, which has a prefix if it is provisional.
+    /// Parses `<password ID>[-<issue time>].<token secret in hexadecimal>`. A provisional token has the prefix `p`.
     pub(in crate::engine) fn parse(text: &str) -> Option<Self> {
         let provisional = text.strip_prefix(PROVISIONAL_PREFIX);
         let (number, digits) = provisional.unwrap_or(text).split_once('.')?;
@@ -58,8 +61,8 @@ impl Token {
         Some(Self { number: number.parse().ok()?, issued_ms, is_provisional, proof })
     }
 
-    /// Whether the token was issued for a password that is still valid. `access` is the table of users and roles, in
-    /// which a password's ID also finds its user.
+    /// Whether the token was issued for a password that is still valid. `access` is the table of users and roles, whose
+    /// `user_by_number` finds the user that has a password ID.
     pub(in crate::engine) fn matches_stored_password(&self, access: &Access) -> bool {
         access
             .user_by_number(self.number)
@@ -101,8 +104,8 @@ fn text(password: &StoredPassword, bytes: &Secret, issued_ms: Option<u64>) -> St
     format!("{}{}.{digits}", password.number, issued_ms.map(|time| format!("-{time}")).unwrap_or_default())
 }
 
-/// Masks or unmasks a secret with XOR. Each password has masks of its own, which only ever hide the one secret of that
-/// password, so a mask is never reused for different data.
+/// Masks or unmasks a token secret with XOR. Each password has masks of its own, which only ever hide that password's
+/// one token secret, so a mask is never reused for different data.
 fn toggle_mask(bytes: &Secret, password: &StoredPassword, is_provisional: bool, issued_ms: Option<u64>) -> Secret {
     let mut mask = hmac::Context::with_key(&hmac::Key::new(HMAC_SHA256, &password.verifier));
     mask.update(if is_provisional { "provisional token" } else { "expiring token" }.as_bytes());

@@ -35,7 +35,7 @@ impl Engine {
         if let Some(Change::AddUser(user) | Change::SetPassword(user)) = &mut change.change
             && let Some(password) = &mut user.password
         {
-            password.form = Some(Form::Stored(self.hashed(password.form.take(), deadline).await?));
+            password.form = Some(Form::Stored(self.hash_to_store(password.form.take(), deadline).await?));
         }
         Ok(change)
     }
@@ -46,22 +46,23 @@ impl Engine {
     }
 
     /// As [`password_from_bcrypt`](Self::password_from_bcrypt), but deterministic, so that members that are restored
-    /// separately from an etcd snapshot store the same password record. A user's auth token is derived from the bcrypt
-    /// hash and a salt, which is usually random, and here is `token_salt`. Anyone who knows both arguments can compute
-    /// the token.
+    /// separately from an etcd snapshot store the same password record. A user's token is derived from the bcrypt hash
+    /// and a salt. That salt is usually random, but here the caller supplies it as `token_salt`. Anyone who knows both
+    /// arguments can compute the token.
     pub(crate) fn password_from_bcrypt_with(text: &str, token_salt: [u8; 16]) -> Result<v1::Password, EngineError> {
         Ok(v1::Password { form: Some(Form::Stored(hash::from_bcrypt_with(text, token_salt)?)) })
     }
 
-    /// The hash to store: the current version if every member can verify it, and otherwise the legacy one.
-    async fn hashed(&self, form: Option<Form>, deadline: Deadline) -> Result<v1::StoredPassword, EngineError> {
+    /// The hash to store: the standard one if every member can verify it, and otherwise the legacy one.
+    async fn hash_to_store(&self, form: Option<Form>, deadline: Deadline) -> Result<v1::StoredPassword, EngineError> {
+        // `verifier` runs the slow hashing on a bounded number of blocking threads.
         let verifier = &self.inner.logins.verifier;
         let text = match form {
             Some(Form::Text(text)) => text,
             // The client has sent a hash instead of a password.
             Some(Form::Stored(stored)) if hash::is_valid_version_2(&stored) => {
                 let checked = self.check_all_members_support(FeatureLevel::Bcrypt, deadline).await;
-                return checked.map(|()| stored).map_err(|reason| needs_all_members("a hashed password", &reason));
+                return checked.map(|()| stored).map_err(|reason| upgrade_required_error("a hashed password", &reason));
             }
             Some(Form::Stored(_)) => return Err(EngineError::Refused(AccessError::PasswordHash.into())),
             None => String::new(),
@@ -72,7 +73,7 @@ impl Engine {
         };
         // The legacy hash of a password such as `abcabc` would also match `abc`.
         if hash::is_repeated_substring(&text) {
-            return Err(needs_all_members("a password that repeats a shorter one", &reason));
+            return Err(upgrade_required_error("a password that repeats a shorter one", &reason));
         }
         // A leaked password has to be replaceable during an upgrade, and while a member is down.
         tracing::warn!(
@@ -92,17 +93,19 @@ impl Engine {
         // Waits until this member has applied all committed changes. That wait needs none of the caller's permissions.
         self.with_all_permissions().catch_up(deadline).await?;
         let sees_all = match self.authorize_admin() {
-            // This error is not a denial, so the caller may be an administrator, who must not get a partial view.
+            // This member cannot check the caller's permissions yet. The caller may be an administrator, who must not
+            // get a partial list, so the request fails.
             Err(error @ EngineError::Unavailable { .. }) => return Err(error),
             permitted => permitted.is_ok(),
         };
         let header = self.header(self.revision());
         self.inner.kv.with_store(|store| {
+            // The replicated table of users and roles.
             let access = store.access();
             // `self.caller` is `None` for the node itself, a member or the embedding application, which see all users.
             let caller = self.caller.as_ref().filter(|_| !sees_all);
-            // `author.0` is the ID of the caller's user, or of the password with which the caller authenticated.
-            // `user_by_number` accepts both.
+            // `author.0` is the caller's user ID, or the password ID of the password with which the caller logged in.
+            // `user_by_number` finds the user by either ID.
             let author = caller.map(|caller| caller.authenticate(access)).transpose()?;
             let only_user = author.and_then(|author| access.user_by_number(author.0)).map(|user| &**user);
             Ok(v1::ShowAccessResponse { header, ..access.list_users_and_roles(only_user, request.range.as_ref()) })
@@ -110,7 +113,7 @@ impl Engine {
     }
 }
 
-fn needs_all_members(what: &str, reason: &Unsupported) -> EngineError {
+fn upgrade_required_error(what: &str, reason: &Unsupported) -> EngineError {
     let reason = format!("{what} can be set only once every member is running 0.4.0 or later: {reason}");
     // This variant is a failed precondition on the cluster's members.
     EngineError::MembersForbid { reason }

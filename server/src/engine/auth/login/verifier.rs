@@ -2,12 +2,13 @@
 //!
 //! bcrypt is slow on purpose, so it runs on blocking threads, on at most half of the cores. Thousands of clients may
 //! reconnect at once, so successful logins are cached. The cache holds no password, only a `Fingerprint`: an HMAC of
-//! the user name and the password, under a random key that stays in memory.
+//! the user name, the password and the user's password IDs, under a random key that stays in memory.
 //!
-//! A successful check yields a `Secret`: a SHA-256 derived from the password's bcrypt hash. The client's auth token
-//! carries that value. The store holds neither, but only the salts and a further SHA-256 of the `Secret`, so its
-//! contents cannot be used to authenticate. A login is checked against `candidates`: those of the user's stored
-//! passwords that are currently valid.
+//! A successful check yields the *token secret* (`Secret`): a SHA-256 derived from the password's bcrypt hash, which
+//! the client's token carries. The store holds neither the bcrypt hash nor the token secret, but only the salts and the
+//! SHA-256 of the token secret, so its contents cannot be used to authenticate. A login is checked against
+//! `candidates`: the user's currently valid stored passwords, of which there are two during a rotation. Each stored
+//! password has a *password ID* (`number`), which is never reused.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -34,10 +35,10 @@ pub(super) struct Verifier {
     key: hmac::Key,
 }
 
-/// The login attempts that matched, by the ID of the stored password (`StoredPassword::number`).
+/// Maps a password ID to the fingerprint of the login attempt that matched that password, and to the token secret.
 type Cache = HashMap<u64, (Fingerprint, Secret)>;
 
-/// The stored password that matched, and its secret.
+/// The stored password that matched, and its token secret.
 pub(super) type MatchedPassword = (StoredPassword, Secret);
 
 impl Verifier {
@@ -53,7 +54,8 @@ impl Verifier {
         }
     }
 
-    /// Identifies an attempt. It includes the stored passwords, since a wrong password may become the right one.
+    /// Identifies a login attempt. The password IDs are included because a password that is wrong now may be right
+    /// after a password change.
     pub(super) fn fingerprint(&self, user: &str, password: &str, candidates: &[StoredPassword]) -> Fingerprint {
         let mut context = hmac::Context::with_key(&self.key);
         for text in [user, password] {

@@ -1,9 +1,10 @@
 //! Applies changes to users and roles, following etcd's rules.
 //!
-//! Every user, password and role has a *number*: a unique ID that is never reused. A user or a role is stored on disk
-//! as a record under its number. `dirty` lists the records that the current log entry has changed, with `None` for a
-//! deleted one. `MODE_RECORD` holds the authentication mode, the last assigned number and the access revision
-//! (`revision`), which counts changes to users and roles and is unrelated to the revision of the keys.
+//! Every user, password and role has an ID, called `number` in the code, which comes from one counter and is never
+//! reused. A user or a role is stored on disk as a record under its ID. `dirty` lists the records that the current log
+//! entry has changed, with `None` for a deleted one. `MODE_RECORD` holds the authentication mode, the last assigned ID
+//! and the auth revision (`revision`), which counts changes to users and roles and is unrelated to the revision of the
+//! keys.
 
 use std::sync::{Arc, OnceLock};
 
@@ -183,7 +184,7 @@ impl Access {
         let password = password.map(|password| v1::StoredPassword { number: self.next_number(), ..password });
         let old = user.passwords.iter().filter(|_| set.keep_old).cloned();
         let passwords = password.into_iter().chain(old).take(PASSWORDS_MAX).collect();
-        // The access revision of this change: `apply_change` increments it afterwards.
+        // The auth revision of this change: `apply_change` increments it afterwards.
         let password_revision = self.revision + 1;
         self.replace_user(&user, |changed| {
             (changed.passwords, changed.password_revision) = (passwords, password_revision);

@@ -10,9 +10,9 @@ use crate::state_machine::kv::error::KeyText;
 use crate::state_machine::kv::key_access::{AccessesKeys, KeyAccess, Keys, key_accesses_of};
 use crate::state_machine::kv::store::Store;
 
-/// The sender of a command, as recorded in the log: [`TRUSTED`](Self::TRUSTED), [`ANONYMOUS`](Self::ANONYMOUS), or the
-/// number of a user or of the password that the user authenticated with. A number is a unique ID that is never reused,
-/// so it stops matching any user once that user or password is removed.
+/// The sender of a command, as recorded in the log: [`TRUSTED`](Self::TRUSTED), [`ANONYMOUS`](Self::ANONYMOUS), a user
+/// ID, or the password ID of the password with which the user logged in. These IDs, called `number` in the code, are
+/// never reused, so an ID stops matching any user once that user or password is removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Author(pub(crate) u64);
 
@@ -58,7 +58,7 @@ impl Author {
     /// The author of a request that needs no check against roles: it comes from a member or the embedding application,
     /// or `tls.access_file` has allowed it.
     pub(crate) const TRUSTED: Self = Self(1);
-    /// Users and passwords have greater numbers.
+    /// User IDs and password IDs are greater than this.
     pub(super) const LAST_RESERVED: u64 = 1;
 
     /// Whether the author is a user, whose roles determine its permissions.
@@ -105,13 +105,13 @@ impl Denied {
 }
 
 impl Store {
-    /// Users and roles.
+    /// The replicated table of users and roles, with the authentication mode.
     pub(crate) fn access(&self) -> &Access {
         &self.access
     }
 
-    /// Identifies the caller that opened a session: 1 for a trusted caller, the number of a user, a hash of a
-    /// certificate's names, or 0 if unknown. `None` if the session does not exist.
+    /// Identifies the caller that opened a session: 1 (`Author::TRUSTED`), a user ID, a hash of a certificate's names,
+    /// or 0 if unknown. `None` if the session does not exist.
     pub(crate) fn session_owner(&self, session: SessionId) -> Option<u64> {
         self.sessions.owner(session)
     }

@@ -1,9 +1,10 @@
 //! Replicated RBAC state: users, roles and their permissions.
 //!
-//! Every user, password and role has a *number*: a unique ID that is never reused. Each command carries the number of
-//! the user or password that authenticated it, and is authorized again when it is applied. So a revoked permission is
-//! denied to every later command in the log, whichever member accepted the request. The rules and the error texts are
-//! etcd's, because etcd's clients also manage users here, and they compare those texts.
+//! Every user, password and role has an ID, called `number` in the code, which comes from one counter and is never
+//! reused. Each command carries the user ID or password ID that authenticated it, and is authorized again when it is
+//! applied. So a revoked permission is denied to every later command in the log, whichever member accepted the request.
+//! The rules and the error texts are etcd's, because etcd's clients also manage users here, and they compare those
+//! texts.
 
 mod change;
 mod check;
@@ -34,24 +35,25 @@ const ENTRY_BYTES: usize = 500;
 /// The length of the salt in a password hash of release 0.3.0.
 const LEGACY_SALT_BYTES: usize = 16;
 
-/// The number of the record that stores the authentication mode, the access revision and the last assigned number.
+/// The ID of the record that stores the authentication mode, the auth revision and the last assigned ID.
 const MODE_RECORD: u64 = 0;
 
 /// All users and roles. Cloning is cheap.
 #[derive(Clone)]
 pub(crate) struct Access {
     mode: AccessMode,
-    /// The access revision, which increases with every change to users or roles.
+    /// The auth revision (`access_revision` in the API and on disk), which increases with every change to users or
+    /// roles.
     revision: u64,
-    /// The greatest number ever assigned to a user, a password or a role.
+    /// The greatest ID ever assigned to a user, a password or a role.
     last_number: u64,
-    /// The number of each user.
+    /// The user ID for each user name.
     users: OrdMap<Arc<str>, u64>,
-    /// Each user under its own number, and under the number of each of its passwords.
+    /// Each user under its user ID, and under each of its password IDs.
     by_number: OrdMap<u64, Arc<User>>,
     roles: OrdMap<Arc<str>, Arc<Role>>,
-    /// The on-disk records that the current log entry has changed, by number; `None` deletes the record. Each user and
-    /// each role is one record. Empty between entries.
+    /// The on-disk records that the current log entry has changed, by ID; `None` deletes the record. Each user and each
+    /// role is one record. Empty between entries.
     dirty: Vec<(u64, Option<Stored>)>,
 }
 
@@ -64,7 +66,7 @@ pub(crate) struct User {
     pub(crate) roles: Vec<Arc<str>>,
     /// The valid passwords, newest first.
     pub(crate) passwords: Vec<v1::StoredPassword>,
-    /// The access revision at which the last password was set, or the user was added.
+    /// The auth revision at which the last password was set, or the user was added.
     pub(crate) password_revision: u64,
     /// The combined permissions of the user's roles. Computed on first use, and reset when one of the roles changes.
     allowed: OnceLock<EffectivePermissions>,
@@ -117,7 +119,7 @@ impl Access {
         self.by_number.get(self.users.get(name)?)
     }
 
-    /// The user that has this number, or that has a password with this number.
+    /// The user that has this user ID or password ID.
     pub(crate) fn user_by_number(&self, number: u64) -> Option<&Arc<User>> {
         self.by_number.get(&number)
     }
@@ -192,7 +194,7 @@ impl Access {
     pub(super) fn clear(&mut self) {
         let numbers = self.users.values().copied().chain(self.roles.values().map(|role| role.number));
         let removed: Vec<_> = numbers.map(|number| (number, None)).collect();
-        // Numbers are never reused, so that no earlier token becomes valid again.
+        // IDs are never reused, so that no earlier token becomes valid again.
         *self = Self { revision: self.revision + 1, last_number: self.last_number, dirty: removed, ..Self::default() };
         self.dirty.push((MODE_RECORD, Some(self.to_record())));
     }
@@ -212,7 +214,7 @@ impl Access {
         })
     }
 
-    /// Every record, sorted by number. Empty if users and roles were never changed.
+    /// Every record, sorted by ID. Empty if users and roles were never changed.
     pub(super) fn records(&self) -> Vec<(u64, Vec<u8>)> {
         if self.revision == 1 && self.last_number == Author::LAST_RESERVED {
             return Vec::new();
@@ -295,7 +297,7 @@ impl User {
         self.roles.binary_search_by(|role| (**role).cmp(name)).is_ok()
     }
 
-    /// The user's own number and the numbers of its passwords.
+    /// The user ID and the user's password IDs.
     fn numbers(&self) -> impl Iterator<Item = u64> + use<'_> {
         std::iter::once(self.number).chain(self.passwords.iter().map(|password| password.number))
     }
