@@ -81,7 +81,7 @@ struct Inner {
     membership: watch::Receiver<Membership>,
     /// Set to true to ask the node to stop.
     stop: watch::Sender<bool>,
-    /// Closes the clients of the in-process transport, and the leader channel.
+    /// Cancelled when the node stops or fails. That closes the in-process gRPC clients, and the `leader` channel.
     stopped: CancellationToken,
     /// The result with which the node ended; `None` while it runs.
     ended: watch::Receiver<Option<NodeExitResult>>,
@@ -221,9 +221,11 @@ impl EmbeddedEngine {
         config.warnings.extend(unused);
         let (node_id, call_timeout) = (config.cluster.node_id, config.network.call_timeout);
         let runtime = NodeRuntime::new(config.worker_threads).map_err(|error| {
+            // `StartError::Raft` carries a free-form message, so it also serves for errors outside Raft.
             NodeError::from(StartError::Raft(format!("cannot start the engine's runtime: {error}")))
         })?;
         let (stop, stop_requested) = watch::channel(false);
+        // The node's task sends its exit result through `ending`.
         let (ending, ended) = watch::channel(None);
         let original_config = config.clone();
         let mut builder = NodeBuilder::new(config);
@@ -253,7 +255,7 @@ impl EmbeddedEngine {
             let node = match builder.start_serving(opens_grpc_port).await {
                 Ok(node) => node,
                 Err(error) => {
-                    // The error itself does not know where the offending setting was made.
+                    // `explain` uses the configuration to add where the offending setting was made.
                     tracing::error!("the embedded engine failed to start: {}", error.explain(&original_config));
                     return drop(answer.send(Err(error)));
                 }
@@ -404,7 +406,7 @@ impl EmbeddedEngine {
         &self,
         work: impl FnOnce(u64) -> F,
     ) -> Result<Option<F::Output>, LocalClientError> {
-        // If the caller is itself the `work` of a leadership that has ended, it stops here.
+        // Calls may nest. If an enclosing `while_leader` has lost its leadership, the caller is not resumed past here.
         exclusive::checkpoint().await;
         let mut changes = self.leader_change_notifier();
         let leadership = loop {
@@ -415,8 +417,8 @@ impl EmbeddedEngine {
             if let Some(leadership) = published.filter(|_| published == consensus.leader()) {
                 break leadership;
             }
-            // The channel names this node, but is stale: for example, the leader lease has expired. Wait briefly for a
-            // renewal, and check again.
+            // The channel names this node, but is stale: for example, the leader lease has expired. With `false`, the
+            // call below sleeps a few milliseconds, so this loop polls for a renewal.
             let lease_was_valid = false;
             consensus.lease_may_have_changed(lease_was_valid).await;
         };

@@ -11,18 +11,20 @@ use crate::consensus::StartError;
 use crate::limits::ABANDON_TIMEOUT;
 use crate::node::{Node, NodeError};
 
-/// The result with which the node ended.
+/// The node's exit result: `Ok` after a clean shutdown.
 pub(super) type NodeExitResult = Result<(), EmbeddedError>;
 
-/// Runs a node, and reports its end to the clients and to waiting callers. The end is also reported when the Tokio
-/// runtime shuts down and drops this task.
+/// Runs a node. When the node exits, this task makes further client requests fail, and publishes the exit result.
+/// `Drop` does the same if the Tokio runtime shuts down and drops the task first.
 pub(super) struct EngineTask {
     client: Arc<EmbeddedClient>,
-    /// Closes the clients of the in-process transport, and the leader channel.
+    /// Cancelled when the node stops or fails. That closes the in-process gRPC clients, and stops the `leader` thread.
     stopped: CancellationToken,
-    /// `None` once the leader channel is closed.
+    /// The thread that tells the application, through a watch channel, which node is the leader. Setting this field to
+    /// `None` joins the thread, which leaves the channel closed.
     leader: Option<LeaderPublisher>,
-    /// Publishes the result with which the node ended.
+    /// Sends the exit result to the application, which awaits it in `EmbeddedEngine::stop` or `EmbeddedEngine::ended`.
+    /// The value is `None` until the result is known.
     ending: watch::Sender<Option<NodeExitResult>>,
 }
 
@@ -38,18 +40,21 @@ impl EngineTask {
 
     /// Runs the node until it is asked to stop, or fails.
     pub(super) async fn run(mut self, node: Node, mut stop_requested: watch::Receiver<bool>) {
-        let closing = async {
+        let shutdown_signal = async {
             // A dropped sender also means "stop".
             let _ = stop_requested.wait_for(|stop| *stop).await;
             self.client.close(LocalClientError::Stopped);
         };
+        // Watches the node's first fatal error. `any_engine()` is the node's request layer, whichever state machine it
+        // runs. Despite its name, the error type `StartError` also covers the failures of a running node.
         let mut failure = node.any_engine().consensus().failure();
         // A node that has failed must not serve anything while it shuts down.
         let close_on_failure = async {
             let failure = failure.wait_for(Option::is_some).await.ok().and_then(|failure| failure.clone());
             self.stopped.cancel();
-            // The application must learn of a failure even if the shutdown hangs, so the failure is published after a
-            // timeout. A shutdown that completes earlier drops this future.
+            // A failed node shuts itself down, and `run_until` then returns the error, which drops this future. If that
+            // shutdown hangs, publish the error here after `ABANDON_TIMEOUT` (10 seconds), so that the application
+            // still learns of it. `StartError::Stopped` marks a requested stop, which is not a failure.
             if let Some(failure) = failure.filter(|failure| !matches!(failure, StartError::Stopped)) {
                 tokio::time::sleep(ABANDON_TIMEOUT).await;
                 self.ending.send_replace(Some(Err(NodeError::from(failure).into())));
@@ -59,7 +64,7 @@ impl EngineTask {
         let result = tokio::select! {
             biased;
             never = close_on_failure => never,
-            result = node.run_until(closing) => result,
+            result = node.run_until(shutdown_signal) => result,
         };
         self.client.close(match &result {
             Ok(()) => LocalClientError::Stopped,
@@ -79,10 +84,11 @@ impl Drop for EngineTask {
         self.client.close(LocalClientError::Stopped);
         self.stopped.cancel();
         self.leader = None;
+        // If no exit result was published, the task was dropped while the node ran: report `Stopped`.
         self.ending.send_if_modified(|ended| {
-            let is_interrupted = ended.is_none();
+            let had_no_result = ended.is_none();
             ended.get_or_insert(Err(EmbeddedError::Stopped));
-            is_interrupted
+            had_no_result
         });
     }
 }

@@ -28,7 +28,7 @@ impl LeaderPublisher {
         let (sender, receiver) = watch::channel(None);
         let until = stopped.clone();
         let thread = Thread::start("d-engine-leader", async move {
-            until.run_until_cancelled(follow(&consensus, &sender)).await;
+            until.run_until_cancelled(publish_leader_changes(&consensus, &sender)).await;
             publish_if_changed(&sender, None);
         })?;
         Ok((Self { stopped, thread: Some(thread) }, receiver))
@@ -45,7 +45,7 @@ impl Drop for LeaderPublisher {
 }
 
 /// Publishes every change of the leader, including the expiry and renewal of this node's leader lease.
-async fn follow(consensus: &Consensus, sender: &watch::Sender<Option<LeaderInfo>>) {
+async fn publish_leader_changes(consensus: &Consensus, sender: &watch::Sender<Option<LeaderInfo>>) {
     let mut changes = consensus.leader_changes();
     loop {
         let names_this_node =

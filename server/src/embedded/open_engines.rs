@@ -15,6 +15,7 @@ use crate::limits::ABANDON_TIMEOUT;
 pub(super) struct OpenEngine {
     pub(super) directory: PathBuf,
     pub(super) stop_requested: watch::Receiver<bool>,
+    /// The node's exit result; `None` while it runs.
     pub(super) ended: watch::Receiver<Option<NodeExitResult>>,
     /// The channel closes once the engine has closed all its files and ports.
     pub(super) released: watch::Receiver<()>,
@@ -40,6 +41,7 @@ impl OpenEngine {
             if !is_same_directory(&engine.directory, &self.directory) {
                 continue;
             }
+            // Waits without a limit, and warns after every `ABANDON_TIMEOUT` (10 seconds).
             while tokio::time::timeout(ABANDON_TIMEOUT, engine.released.changed()).await.is_err() {
                 tracing::warn!(
                     directory = %text::path(&self.directory),

@@ -114,13 +114,15 @@ impl<M: Machine> Replica<M> {
         // Serve the commands that followers forward. Consensus owns this handler, so the handler reaches consensus
         // through a weak reference.
         submitter.serve_forwarded::<M>(move || Some(client.upgrade()?.any_engine().ok()?.consensus().clone()));
+        // The background work that this node does while it leads, such as firing the machine's timers.
         let leader_tasks = LeaderTasks {
             consensus: consensus.clone(),
             adapter: adapter.clone(),
             submitter: submitter.clone(),
             timeout,
         };
-        // The guard turns a panic of the leader's background tasks into a fatal error of the node.
+        // `poison()` holds the node's fatal error, and `guard` records a panic of these tasks there, which stops the
+        // node.
         engine.runtime().spawn(consensus.poison().guard("the machine's timers", leader_tasks.run()));
         Ok(Self { engine, adapter, submitter })
     }
@@ -274,6 +276,8 @@ impl<M: Machine> Replica<M> {
         condition: impl FnMut(&M) -> Option<T>,
     ) -> Result<T, LocalClientError> {
         let found = async {
+            // Retries until the read is confirmed, for example once there is a quorum. `FORWARD_RETRY_PAUSE` is the
+            // backoff.
             while confirms_read_first && self.confirm_read(Consistency::Unspecified).await.is_err() {
                 self.run_on_node_runtime(|_, _| async { tokio::time::sleep(FORWARD_RETRY_PAUSE).map(Ok).await })
                     .await?;

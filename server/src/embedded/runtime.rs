@@ -24,7 +24,7 @@ impl NodeRuntime {
         };
         let runtime =
             Builder::new_multi_thread().worker_threads(workers).thread_name("d-engine-worker").enable_all().build()?;
-        let (handle, own) = (runtime.handle().clone(), OwnRuntime(Some(runtime)));
+        let (handle, own) = (runtime.handle().clone(), DedicatedRuntime(Some(runtime)));
         let (in_use, unused) = oneshot::channel();
         // A task on the application's runtime owns the dedicated runtime, so that the node has ended when `main`
         // returns. Otherwise RocksDB's exit handlers, which run after `main`, would crash a node that is still running.
@@ -41,9 +41,9 @@ impl NodeRuntime {
 }
 
 /// A dedicated runtime. Dropping it blocks until its threads have ended.
-struct OwnRuntime(Option<Runtime>);
+struct DedicatedRuntime(Option<Runtime>);
 
-impl Drop for OwnRuntime {
+impl Drop for DedicatedRuntime {
     fn drop(&mut self) {
         // Tokio panics if a task drops a runtime and waits for it, so another thread drops the runtime.
         thread::scope(|scope| drop(thread::Builder::new().spawn_scoped(scope, || drop(self.0.take()))));

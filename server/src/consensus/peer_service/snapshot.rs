@@ -1,8 +1,14 @@
 //! Receives the snapshot that a leader sends, and installs it.
 //!
-//! A *vote* is openraft's pair of a term and the node that was voted for. Every response passes through
-//! `snapshot_response_vote`, which removes the sender's node ID from a vote that rejects the sender. Otherwise a
-//! replaced process with the same ID as the new leader would take that vote for its own election.
+//! A *vote* is openraft's pair of a term and a node ID. The sender's vote names the sender as the leader of its term.
+//! This node, the receiver, responds with the same vote to accept the snapshot, or with its own higher vote to reject
+//! it.
+//!
+//! A rejection must not name the sender's ID. Suppose that an old leader with ID 1 was paused, and a replacement with
+//! the same ID was elected in term 3. The old leader resumes and sends a snapshot. If this node responded "term 3, node
+//! 1", the old leader would conclude that it had won term 3 itself, and two processes would lead. So
+//! `snapshot_response_vote(sender_vote, receiver_vote)` turns such a rejection into "term 3, no node", which only makes
+//! the old leader step down.
 
 use std::sync::Arc;
 
@@ -38,9 +44,11 @@ impl PeerService {
         let Some(Part::Begin(begin)) = requests.message().await?.and_then(|request| request.part) else {
             return Err(Status::invalid_argument("a snapshot transfer must begin with a manifest"));
         };
-        // Rejects a request that is not addressed to this data directory, or whose sender was replaced.
+        // `admit` checks the route (cluster, sender and recipient). It fails if the request is for another cluster or
+        // data directory, or if the sender was replaced: the membership has a newer data directory for its node ID.
         self.admit(begin.route.as_ref(), begin.vote.map(|vote| vote.term)).await?;
         let vote = vote_from_wire(begin.vote)?;
+        // Fails if the sender has this node's ID: openraft would conclude from the vote that this node is the leader.
         self.reject_vote_for_own_id(&vote)?;
         let (ours, theirs) = (self.node.local.state_machine, &begin.state_machine);
         if !are_state_machines_compatible(ours, theirs) {
@@ -62,7 +70,7 @@ impl PeerService {
         }
         if self.node.applied.borrow().position >= Some(manifest.position()) {
             reached!("snapshot/already-applied");
-            return Ok(snapshot_response_vote(vote, self.renew_promise(vote).await?));
+            return Ok(snapshot_response_vote(vote, self.record_leader_heartbeat(vote).await?));
         }
         let snapshots = self.snapshots.clone();
         // `transfer` is the ID of this transfer, and `resume` is the file and offset at which the leader continues.
@@ -76,7 +84,7 @@ impl PeerService {
         let raft_snapshot = to_raft_snapshot(snapshot.clone()).map_err(|error| Status::data_loss(error.to_string()))?;
         let response = self.node.raft.install_full_snapshot(vote, raft_snapshot).await.map_err(unavailable_status)?;
         let snapshots = self.snapshots.clone();
-        // Removes the snapshot if openraft did not install it.
+        // Removes the received snapshot if openraft did not install it, in which case it is not the current one.
         run_blocking(move || {
             if snapshots.current().is_none_or(|current| !Arc::ptr_eq(&current, &snapshot)) {
                 reached!("snapshot/unused");
@@ -157,10 +165,10 @@ impl PeerService {
         *logged = failure;
     }
 
-    /// Passes an empty append to openraft, which then votes for no other candidate for an election timeout. That is
-    /// needed because the leader counts every response towards its lease, as a promise not to vote. Returns this node's
-    /// vote.
-    async fn renew_promise(&self, vote: RaftVote) -> Result<RaftVote, Status> {
+    /// Passes a heartbeat (an empty append) to openraft, so that this node votes for no other candidate for an election
+    /// timeout. The leader assumes that of every node that responds, and extends its leader lease accordingly, even if
+    /// the snapshot was not needed and never reached openraft. Returns this node's vote.
+    async fn record_leader_heartbeat(&self, vote: RaftVote) -> Result<RaftVote, Status> {
         let empty_append = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
         match self.node.raft.append_entries(empty_append).await.map_err(unavailable_status)? {
             Err(AppendError::HigherVote(higher)) => Ok(higher),

@@ -63,7 +63,7 @@ pub(super) enum Command {
     CloseSession(SessionId),
     /// Compacts the history before the revision.
     Compact(Revision),
-    /// Compacts with etcd's semantics: as `Compact`, but rejected if the revision is already the oldest one.
+    /// Compacts with etcd's semantics: as `Compact`, but rejected if the history is already compacted to this revision.
     Forget(Revision),
     /// Raises the store's revision to this one and compacts the history before it. No effect if the store has already
     /// reached it.
@@ -237,6 +237,7 @@ impl TryFrom<v1::command::Command> for Command {
             },
             Wire::Plan(plan) => Self::Plan(plan),
             Wire::Access(change) => Self::Access(change),
+            // One wire message encodes two commands, and `raise` selects which.
             Wire::Forget(v1::Forget { before, raise: true }) => Self::RaiseRevision(Revision(before)),
             Wire::Forget(v1::Forget { before, raise: false }) => Self::Forget(Revision(before)),
             Wire::Tick(v1::Tick {}) => Self::Tick,

@@ -51,7 +51,9 @@ impl<T: AccessesKeys> AccessesKeys for Arc<T> {
     }
 }
 
-/// The key accesses of a command; `None` for an administrative or internal command.
+/// The key accesses of a command. `None` for the commands that the server proposes itself (to maintain leases, advance
+/// the store time or compare state hashes), for compactions (`Compact`, `Forget`), and for changes to users and roles
+/// (`Access`).
 pub(crate) fn key_accesses_of(command: &Command) -> Option<&dyn AccessesKeys> {
     match command {
         Command::Put(put) => Some(put),

@@ -28,6 +28,7 @@ pub(crate) fn required_feature_level(command: &Command) -> FeatureLevel {
         | Command::Tick(_)
         | Command::StateCheck(_) => FeatureLevel::Base,
         Command::Txn(txn) => level_of_txn(txn),
+        // `Plan` is etcd's transaction, and `Forget` is etcd's compaction.
         Command::Plan(plan) => level_of_plan(plan),
         Command::Forget(_) => FeatureLevel::Etcd,
         // Changes to users, roles or the authentication mode.

@@ -24,8 +24,8 @@ const SESSION_TTL_MS: RangeInclusive<u64> = limits::SESSION_TTL_MS_MIN..=limits:
 /// leaves the store enough IDs to assign.
 pub(super) const CLIENT_CHOSEN_LEASE_ID_MAX: u64 = u64::MAX / 2;
 
-/// The greatest revision to which a `Forget` command with `raise` may make the store's revision jump. Every JSON reader
-/// represents numbers below 2^53 exactly, and this limit leaves another 2^52 such revisions to be issued.
+/// The highest revision to which a command may raise the store's revision. Every JSON reader represents numbers below
+/// 2^53 exactly, and this limit leaves another 2^52 such revisions to be issued.
 pub(super) const RAISED_REVISION_MAX: u64 = 1 << 52;
 
 /// Validates a command before it is proposed. Its session (the client's session ID and sequence number, for
@@ -72,10 +72,14 @@ pub fn validate(command: &v1::Command) -> Result<(), KvError> {
             validate_session(session, revoke.session)?;
             validate_id(revoke.lease, "lease")
         }
-        // The server itself proposes these commands, so they belong to no client session.
+        // The server itself proposes these commands, so they belong to no client session. In order, they log lease
+        // renewals, extend or expire the leases that the leader renews in memory, advance the store time so that leases
+        // can expire, and make the members compare their state hashes.
         Command::LeaseRenewals(_) | Command::LeaseReview(_) | Command::Tick(_) | Command::StateCheck(_) => {
             reject_session(session)
         }
+        // `Forget` is etcd's compaction: it discards the history before the revision `before`. With `raise`, it first
+        // moves the store's revision forward to `before`.
         Command::Forget(forget) => {
             reject_session(session)?;
             if forget.raise && forget.before > RAISED_REVISION_MAX {
@@ -95,17 +99,21 @@ pub fn validate(command: &v1::Command) -> Result<(), KvError> {
             reject_session(session)?;
             validate_id(close.session, "session")
         }
+        // A `Plan` is a transaction of the etcd API, which has its own rules. `Txn` above is the native transaction.
         Command::Plan(planned) => {
             reject_session(session)?;
             etcd_txn::validate(planned)
         }
-        // Further validation depends on the existing users and roles, so it happens when the change is applied.
+        // A change to users or roles. Further validation depends on the existing ones, so it happens when the change is
+        // applied.
         Command::Access(_) => reject_session(session),
+        // The compaction of the native API.
         Command::Compact(compact) => {
             reject_session(session)?;
             match require_field(compact.target.as_ref(), "target")? {
                 compact_request::Target::Revision(_) => Ok(()),
-                // Only a client's request may have these targets. In the log, a compaction must name its revision.
+                // Only a client's request may have these targets. Before proposing, the server converts an age into a
+                // revision, and `RaiseTo` into a `Forget` command with `raise`.
                 compact_request::Target::OlderThanMs(_) | compact_request::Target::RaiseTo(_) => {
                     Err(KvError::CompactByAge)
                 }
@@ -117,6 +125,7 @@ pub fn validate(command: &v1::Command) -> Result<(), KvError> {
 /// As [`validate`], for a put that was parsed in place from its encoded bytes, without building a `v1::Command`.
 pub(super) fn validate_simple_put(put: &Put<'_>) -> Result<(), KvError> {
     let session_in_request = None;
+    // `call` is the put's session, paired with a hash of the command.
     validate_session(put.call.as_ref().map(|(session, _)| session), session_in_request)?;
     validate_key(put.key, "key")
 }
@@ -203,7 +212,8 @@ pub fn validate_txn(txn: &v1::TxnRequest) -> Result<(), KvError> {
     }
     validate_read(txn.read.as_ref())?;
     validate_branches(txn)?;
-    keys_put(txn).map(drop)
+    // The returned keys are needed only by the recursion into nested transactions.
+    reject_duplicate_puts(txn).map(drop)
 }
 
 /// Whether no branch of a transaction writes. Such a transaction is served as a read, without a log entry.
@@ -371,21 +381,22 @@ fn reject_options(read: Option<&v1::ReadOptions>) -> Result<(), KvError> {
     if has_options(read) { Err(KvError::MisplacedReadOptions) } else { Ok(()) }
 }
 
-/// The keys a transaction may put or increment. Two branches of one transaction may write the same key, since only one
-/// of them is applied; any other two writes of a key could both take effect, but a key has one version per revision.
-fn keys_put(txn: &v1::TxnRequest) -> Result<BTreeSet<&Bytes>, KvError> {
-    let mut keys = keys_put_by(&txn.then)?;
-    keys.append(&mut keys_put_by(&txn.otherwise)?);
+/// Fails if one execution of the transaction could put or increment a key twice, because a key has only one version per
+/// revision. The two branches may write the same key, since only one of them is applied. Returns the keys that either
+/// branch puts or increments, so that an enclosing transaction can check them against its own.
+fn reject_duplicate_puts(txn: &v1::TxnRequest) -> Result<BTreeSet<&Bytes>, KvError> {
+    let mut keys = reject_duplicate_puts_in_branch(&txn.then)?;
+    keys.append(&mut reject_duplicate_puts_in_branch(&txn.otherwise)?);
     Ok(keys)
 }
 
-fn keys_put_by(branch: &[v1::TxnOperation]) -> Result<BTreeSet<&Bytes>, KvError> {
+fn reject_duplicate_puts_in_branch(branch: &[v1::TxnOperation]) -> Result<BTreeSet<&Bytes>, KvError> {
     let mut keys = BTreeSet::new();
     for operation in branch {
         let more = match &operation.operation {
             Some(Operation::Put(put)) => BTreeSet::from([&put.key]),
             Some(Operation::Increment(increment)) => BTreeSet::from([&increment.key]),
-            Some(Operation::Txn(nested)) => keys_put(nested)?,
+            Some(Operation::Txn(nested)) => reject_duplicate_puts(nested)?,
             Some(Operation::Get(_) | Operation::Range(_) | Operation::Delete(_) | Operation::DeleteRange(_)) | None => {
                 continue;
             }
