@@ -1,10 +1,10 @@
 //! The completion queue, through which other languages submit and cancel operations and receive their answers.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::fmt;
 use std::future::poll_fn;
 use std::io::{Read, Write};
-use std::ops::Deref;
+use std::ops::{ControlFlow, Deref};
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -43,8 +43,9 @@ const ID: u32 = 1;
 /// it. Five bytes reach 32 GiB, as the answer to `WatchFromSnapshot` has all keys.
 const LENGTH_BYTES: usize = 5;
 
-/// The driver lets the other tasks of its thread run after this many batches of answers in a row.
-const BATCHES_PER_POLL_MAX: usize = 8;
+/// The driver yields after it has started or completed this many operations. Its thread also renews the leases of other
+/// clients.
+const OPERATIONS_PER_TURN_MAX: usize = 512;
 
 /// A completion queue that the host drains. Threads may share it.
 #[derive(Debug)]
@@ -241,7 +242,7 @@ impl Submitter {
         let shared = Arc::new(Shared { state: Mutex::default(), notify });
         let (backlog, io_thread, core) = (core.backlog(), core.io_thread().clone(), Arc::new(core));
         let weak = Arc::downgrade(&core);
-        // The task polls many calls in one go; yielding in between would only cost another round.
+        // The task limits its turns itself. Tokio's budget would end them after far fewer calls.
         io_thread.spawn(tokio::task::unconstrained(drive(core, Arc::clone(&shared))));
         Self { shared, backlog, io_thread, core: weak }
     }
@@ -396,14 +397,16 @@ async fn drive<C: Core>(core: Arc<C>, shared: Arc<Shared>) {
     let mut entries = Vec::new();
     let mut calls = FuturesUnordered::new();
     let mut tokens: HashMap<u64, CancellationToken> = HashMap::new();
-    let (mut inbox, mut started) = (Vec::new(), Vec::new());
+    let (mut inbox, mut started) = (VecDeque::new(), Vec::new());
     let (mut answers, mut answered) = (Vec::new(), 0);
-    poll_fn(|context: &mut Context<'_>| {
-        for _ in 0..BATCHES_PER_POLL_MAX {
+    // Ready with `Continue` when the turn is used up.
+    let mut turn = |context: &mut Context<'_>| {
+        let (mut starts_left, mut completions_left) = (OPERATIONS_PER_TURN_MAX, OPERATIONS_PER_TURN_MAX);
+        loop {
             let closed = {
                 let mut state = shared.state.lock();
                 if state.abandoned {
-                    return Poll::Ready(());
+                    return Poll::Ready(ControlFlow::Break(()));
                 }
                 if answered > 0 {
                     let was_empty = state.answered == 0;
@@ -418,7 +421,7 @@ async fn drive<C: Core>(core: Arc<C>, shared: Arc<Shared>) {
                         (shared.notify)(&mut state);
                     }
                 }
-                std::mem::swap(&mut state.inbox, &mut inbox);
+                inbox.extend(state.inbox.drain(..));
                 started.append(&mut state.started);
                 entries.extend(state.entry.take());
                 match &mut state.driver {
@@ -427,12 +430,17 @@ async fn drive<C: Core>(core: Arc<C>, shared: Arc<Shared>) {
                 }
                 state.closed
             };
+            if completions_left == 0 || (starts_left == 0 && !inbox.is_empty()) {
+                return Poll::Ready(ControlFlow::Continue(()));
+            }
             // Before the inbox, which may cancel them.
             for Started { id, token, call } in started.drain(..) {
                 tokens.insert(id, token);
                 calls.push(call.map(move |reply| (id, Ok(reply))).right_future());
             }
-            for Accepted { id, submission } in inbox.drain(..) {
+            let starts = inbox.len().min(starts_left);
+            starts_left -= starts;
+            for Accepted { id, submission } in inbox.drain(..starts) {
                 let Some(submission) = submission else {
                     if let Some(token) = tokens.get(&id) {
                         token.cancel();
@@ -448,27 +456,31 @@ async fn drive<C: Core>(core: Arc<C>, shared: Arc<Shared>) {
                 });
                 calls.push(call.catch_unwind().map(move |reply| (id, reply)).left_future());
             }
-            while let Poll::Ready(Some((id, reply))) = calls.poll_next_unpin(context) {
+            while completions_left > 0
+                && let Poll::Ready(Some((id, reply))) = calls.poll_next_unpin(context)
+            {
+                completions_left -= 1;
                 tokens.remove(&id);
                 let reply = reply.unwrap_or_else(|_| panicked());
                 put_answer(&mut answers, id, &reply);
                 answered += 1;
             }
-            if unpolled.load(Ordering::Relaxed) == 0 {
+            if inbox.is_empty() && unpolled.load(Ordering::Relaxed) == 0 {
                 entries.clear();
             }
-            if answered == 0 {
+            if answered == 0 && inbox.is_empty() {
                 if closed && calls.is_empty() && !shared.state.lock().has_calls_for_driver() {
                     (shared.notify)(&mut shared.state.lock());
-                    return Poll::Ready(());
+                    return Poll::Ready(ControlFlow::Break(()));
                 }
                 return Poll::Pending;
             }
         }
-        context.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
+    };
+    while poll_fn(&mut turn).await.is_continue() {
+        // Unlike a mere wake-up, this also lets the runtime poll its sockets and timers.
+        tokio::task::yield_now().await;
+    }
 }
 
 fn decode(operations: &[u8]) -> Result<Vec<Operation>, BridgeError> {

@@ -482,7 +482,7 @@ async fn run_cache(guard: EndOnDrop, client: Client, list: SnapshotWatchCall, mu
     loop {
         let generation = client.shared().generation();
         let first_attempt = match watch {
-            Some(watch) => Err(follow(inner, watch).await),
+            Some(watch) => Err(follow(inner, &client, watch).await),
             None => unless_closing(&client, list.clone()).await,
         };
         inner.set_live(false);
@@ -515,7 +515,7 @@ async fn without_blocking<T: Send + 'static>(
 }
 
 /// Applies updates until the watch ends.
-async fn follow(inner: &CacheInner, mut watch: WatchStream) -> Error {
+async fn follow(inner: &Arc<CacheInner>, client: &Client, mut watch: WatchStream) -> Error {
     let mut live = watch.live();
     loop {
         let now = *live.borrow_and_update();
@@ -525,7 +525,10 @@ async fn follow(inner: &CacheInner, mut watch: WatchStream) -> Error {
                 Some(Ok(update)) => {
                     // First, so that a caller who waits for this update after a resume finds the cache fresh.
                     inner.set_live(*live.borrow());
-                    inner.apply(&update);
+                    let inner = Arc::clone(inner);
+                    if let Err(error) = without_blocking(client, update.events.len(), move || inner.apply(&update)).await {
+                        return error;
+                    }
                 }
                 Some(Err(error)) => return error,
                 None => return closed(),

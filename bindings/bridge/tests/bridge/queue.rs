@@ -3,6 +3,7 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
@@ -396,4 +397,34 @@ fn posting_queue_delivers_every_answer_and_then_its_end() {
     queue.submit(&batch([(2, cancel())])).unwrap();
     drop(queue);
     assert_eq!((next().map(ids), next()), (Some(vec![2]), None));
+}
+
+/// Counts its calls. The first one spawns a task on the same thread, which reports the count when it gets to run.
+struct Counting(Arc<AtomicUsize>, SyncSender<usize>);
+
+impl Core for Counting {
+    fn io_thread(&self) -> &IoThread {
+        &IO_THREAD
+    }
+
+    async fn call(&self, submission: Submission, cancel: CancellationToken) -> messages::Reply {
+        if self.0.fetch_add(1, Ordering::Relaxed) == 0 {
+            let (calls, report) = (self.0.clone(), self.1.clone());
+            IO_THREAD.spawn(async move { report.send(calls.load(Ordering::Relaxed)).expect("the test waits for it") });
+        }
+        Echo.call(submission, cancel).await
+    }
+}
+
+/// The other tasks renew leases, also those of other clients. Gets complete at once, and puts stay in flight.
+#[test]
+fn burst_of_operations_lets_the_other_tasks_of_its_thread_run() {
+    const BURST: u64 = 20_000;
+    for request in [get("key"), put()] {
+        let (report, reported) = sync_channel(1);
+        let queue = Queue::open(Counting(Arc::default(), report)).expect("a queue");
+        submit(&queue, (1..=BURST).map(|id| (id, request.clone()))).unwrap();
+        let calls_before = reported.recv_timeout(TIMEOUT).unwrap() as u64;
+        assert!(calls_before < BURST / 10, "{calls_before} calls ran first");
+    }
 }
