@@ -9,7 +9,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use xshell::cmd;
 
 use crate::checkout::Checkout;
@@ -41,17 +41,27 @@ exec "$REAL_ZIG" "$@"
 
 /// Whether PGO is set, and this machine can run a server for the platform in TARGET.
 pub fn applies_to_server(x: &Checkout) -> Result<bool> {
-    let portable = |platform: String| platform.replace("-linux-musl", "-linux-gnu");
-    Ok(is_requested(x) && portable(platform::selected(x)?) == portable(platform::host(x)?))
+    applies(x, |platform| platform.replace("-linux-musl", "-linux-gnu"))
 }
 
 /// Whether PGO is set, and this machine's interpreters can load a library for the platform in TARGET.
 pub fn applies_to_library(x: &Checkout) -> Result<bool> {
-    Ok(is_requested(x) && platform::selected(x)? == platform::host(x)?)
+    applies(x, str::to_owned)
 }
 
-fn is_requested(x: &Checkout) -> bool {
-    x.setting("PGO").is_some_and(|value| value != "0")
+fn applies(x: &Checkout, comparable: impl Fn(&str) -> String) -> Result<bool> {
+    match x.setting("PGO").as_deref().map(str::trim) {
+        None | Some("0") => return Ok(false),
+        Some("1") => {}
+        Some(other) => bail!("PGO is {other:?}: set it to 1 for a profile-guided build, or to 0"),
+    }
+    ensure!(cfg!(target_os = "linux"), "PGO=1 needs Linux: build without it");
+    let target = platform::selected(x)?;
+    let runs_here = comparable(&target) == comparable(&platform::host(x)?);
+    if !runs_here {
+        eprintln!("pgo: {target} gets a plain release build, because it cannot be trained on this machine");
+    }
+    Ok(runs_here)
 }
 
 /// Optimises the server. `compile` builds it with [`PROFILE`] and an explicit target, and returns the binary.

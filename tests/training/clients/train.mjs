@@ -1,8 +1,7 @@
 // Trains the addon for Node.js: see ../src/main.rs.
 
-import { createRequire } from "node:module";
+import { Client, Operation } from "d-engine";
 
-const { Client, Operation } = createRequire(import.meta.url)("../../../node");
 const PHASE_MS = 2000;
 
 const client = new Client({ callTimeoutMs: 60_000 });

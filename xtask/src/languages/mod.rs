@@ -156,7 +156,8 @@ pub fn build_library(x: &Checkout, package: &str, profile: &str) -> Result<PathB
     if profile != "release" || !pgo::applies_to_library(x)? {
         return compile_library(x, package, profile);
     }
-    let (file, training): (_, fn(&Checkout, &Path) -> Result<Vec<OsString>>) = match package {
+    type PrepareTraining = fn(&Checkout, &Path) -> Result<Vec<OsString>>;
+    let (file, training): (_, PrepareTraining) = match package {
         "d-engine-c" => ("libd_engine.so", go::prepare_training),
         "d-engine-node" => ("libd_engine_node.so", node::prepare_training),
         "d-engine-python" => ("libd_engine_python.so", python::prepare_training),

@@ -93,11 +93,16 @@ pub fn build(x: &Checkout) -> Result<()> {
     tool(x, "tsc", &[])
 }
 
-/// Builds the package with an instrumented addon, and returns the command that trains it.
+/// Copies the package with an instrumented addon, and returns the command that trains it.
 pub fn prepare_training(x: &Checkout, library: &Path) -> Result<Vec<OsString>> {
-    x.install(library, x.root.join("node").join(addon(x)?.installed), 0o755)?;
     tool(x, "tsc", &[])?;
-    Ok(vec!["node".into(), x.root.join("tests/training/clients/train.mjs").into()])
+    let (root, project) = (&x.root, library.with_file_name("training"));
+    x.remove_path(&project)?;
+    let copy = x.create_dir(project.join("node_modules/d-engine"))?;
+    cmd!(x, "cp -r {root}/node/dist {root}/node/package.json {copy}").run()?;
+    x.install(library, copy.join(addon(x)?.installed), 0o755)?;
+    x.install_into(&[root.join("tests/training/clients/train.mjs")], &project)?;
+    Ok(vec!["node".into(), project.join("train.mjs").into()])
 }
 
 /// Runs a development dependency in `node/`, after installing them if needed.

@@ -11,9 +11,9 @@ use super::{LICENCE_FILES, Language, with_server};
 use crate::cargo::{self, Rocksdb};
 use crate::checkout::Checkout;
 use crate::package::Release;
-use crate::pgo;
 use crate::process::CmdExt as _;
 use crate::setup::{install_free_threaded_python, virtual_environment};
+use crate::{pgo, platform};
 
 #[derive(Subcommand)]
 pub enum Task {
@@ -157,14 +157,14 @@ fn package(x: &Checkout, to: &Path, targets: &[String]) -> Result<()> {
                 cmd!(x, "maturin build --profile {profile} --locked {cross...} --out {to}").run()
             };
             let for_target = x.with("TARGET", target);
-            if target.is_empty() || !pgo::applies_to_library(&for_target)? {
+            if !pgo::applies_to_library(&for_target)? {
                 maturin(x, "release", to)?;
                 continue;
             }
             let work = tempfile::tempdir()?;
             let (wheel, unpacked) = (|| x.find(&work, "*.whl"), work.path().join("unpacked"));
             let compile = |x: &Checkout| {
-                maturin(x, pgo::PROFILE, work.path())?;
+                maturin(&x.with("CARGO_BUILD_TARGET", platform::selected(x)?), pgo::PROFILE, work.path())?;
                 cmd!(x, "python3 -m zipfile --extract").arg(wheel()?).arg(&unpacked).run()?;
                 x.find(&unpacked, "d_engine/_native*.so")
             };
