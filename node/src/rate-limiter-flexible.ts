@@ -53,7 +53,8 @@ export class RateLimiterDEngine extends Store {
     }
     const { value, remainingMs } = await this.#send(key, (client) => client.increment(key, delta, { ttlMs }));
     // An older server does not report the TTL.
-    if (remainingMs === undefined) return { points: Number(value), remainingMs: (await this._get(key))?.remainingMs ?? 0 };
+    if (remainingMs === undefined)
+      return { points: Number(value), remainingMs: (await this._get(key))?.remainingMs ?? 0 };
     return { points: Number(value), remainingMs: Number(remainingMs) || NEVER };
   }
 

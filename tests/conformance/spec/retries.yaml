@@ -71,18 +71,18 @@ scenarios:
     gives: $gives
   - arrived: {Get: $arrived}
 
-- name: a put whose connection breaks by a $mishap on the way of the $way is applied once
+- name: a put whose connection breaks by a $fault on the way of the $way is applied once
   cases:
-  - {way: request, mishap: reset}
-  - {way: request, mishap: truncate}
-  - {way: request, mishap: goaway}
-  - {way: request, mishap: refuse stream}
-  - {way: answer, mishap: reset}
-  - {way: answer, mishap: truncate}
-  - {way: answer, mishap: goaway later}
+  - {way: request, fault: reset}
+  - {way: request, fault: truncate}
+  - {way: request, fault: goaway}
+  - {way: request, fault: refuse stream}
+  - {way: answer, fault: reset}
+  - {way: answer, fault: truncate}
+  - {way: answer, fault: goaway later}
   steps:
   - get: {key: a}
-  - mishap: {way: $way, about: a, is: $mishap}
+  - proxy_fault: {way: $way, about: a, is: $fault}
   - put: {key: a, value: one}
   ends: {a: {value: one, version: 1}}
 
