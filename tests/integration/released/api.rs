@@ -51,7 +51,7 @@ enum Items {
 fn list(wanted: Items) -> Result<Vec<(&'static str, BTreeSet<String>)>, String> {
     let directory = tempfile::tempdir().unwrap();
     // Cargo calls it for each crate, with what the tests were built of, so that nothing is compiled.
-    let rustdoc = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/rustdoc-json");
+    let rustdoc = Path::new(env!("CARGO_MANIFEST_DIR")).join("integration/released/rustdoc-json");
     let mut cargo = cargo();
     cargo.args(["test", "--doc", "--workspace", "--locked", "--quiet"]).current_dir(repository());
     let listed = format!("{} {COMMON}", CRATES.join(" "));
