@@ -22,7 +22,10 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Length of a value for which a protobuf length needs more than four bytes.
 const LONG: usize = 1 << 28;
 
-static IO_THREAD: std::sync::LazyLock<IoThread> = std::sync::LazyLock::new(|| IoThread::next().expect("a thread"));
+/// A forked child needs a thread of its own, so each queue asks for one.
+fn next_io_thread() -> &'static IoThread {
+    Box::leak(Box::new(IoThread::next().expect("a thread")))
+}
 
 /// Answers a get with its key, and a put once it is cancelled. A get of "panic" panics, and one of "long" has a long
 /// value.
@@ -30,7 +33,7 @@ struct Echo;
 
 impl Core for Echo {
     fn io_thread(&self) -> &IoThread {
-        &IO_THREAD
+        next_io_thread()
     }
 
     async fn call(&self, submission: Submission, cancel: CancellationToken) -> messages::Reply {
@@ -56,7 +59,7 @@ struct Held(SyncSender<CancellationToken>);
 
 impl Core for Held {
     fn io_thread(&self) -> &IoThread {
-        &IO_THREAD
+        next_io_thread()
     }
 
     async fn call(&self, submission: Submission, cancel: CancellationToken) -> messages::Reply {
@@ -404,13 +407,13 @@ struct Counting(Arc<AtomicUsize>, SyncSender<usize>);
 
 impl Core for Counting {
     fn io_thread(&self) -> &IoThread {
-        &IO_THREAD
+        next_io_thread()
     }
 
     async fn call(&self, submission: Submission, cancel: CancellationToken) -> messages::Reply {
         if self.0.fetch_add(1, Ordering::Relaxed) == 0 {
             let (calls, report) = (self.0.clone(), self.1.clone());
-            IO_THREAD.spawn(async move { report.send(calls.load(Ordering::Relaxed)).expect("the test waits for it") });
+            tokio::spawn(async move { report.send(calls.load(Ordering::Relaxed)).expect("the test waits for it") });
         }
         Echo.call(submission, cancel).await
     }
