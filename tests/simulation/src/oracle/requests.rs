@@ -47,8 +47,13 @@ impl Requests {
         sent: Duration,
         reply: &v1::CommandReply,
     ) -> Result<(), String> {
+        let mut reply = reply.clone();
+        // The leader adds the TTL after the command is applied.
+        if let Some(Reply::Increment(increment)) = &mut reply.reply {
+            increment.remaining_ms = None;
+        }
         let replies = &mut self.tallies.entry(encode(command)).or_default().replies;
-        let found = replies.iter().position(|(time, logged)| *time >= sent && logged == reply);
+        let found = replies.iter().position(|(time, logged)| *time >= sent && *logged == reply);
         let found =
             found.ok_or_else(|| format!("{command:?} of {sent:?} got {reply:?}, but the log has {replies:?}"))?;
         replies.remove(found);
