@@ -19,6 +19,8 @@ struct Period {
     configuration: Rc<Configuration>,
     /// Whether the leader may have been the only voter just before, within one step.
     was_alone: bool,
+    /// Whether it may have become the only voter in the last step, and stopped before that could be noted.
+    becomes_alone: bool,
     start: Duration,
     /// The last step that it may have lasted into.
     end: Duration,
@@ -34,7 +36,8 @@ impl Quorums {
             Some(period) => period.end = end,
             None => {
                 let was_alone = configuration.voter_sets.first().is_some_and(|old| old.iter().eq([&leader.id]));
-                self.0.push(Period { leader: leader.host.number, configuration, was_alone, start, end });
+                let becomes_alone = configuration.voter_sets.last().is_some_and(|new| new.iter().eq([&leader.id]));
+                self.0.push(Period { leader: leader.host.number, configuration, was_alone, becomes_alone, start, end });
             }
         }
     }
@@ -44,6 +47,7 @@ impl Quorums {
         let has_confirmed = |period: &Period| {
             let is_heard = |host| host == period.leader || heard.get(&(period.leader, host)) >= Some(&began);
             period.was_alone && period.start >= began
+                || period.becomes_alone && period.end == began
                 || period.configuration.has_quorum(|voter| copies.hosts(voter).any(is_heard))
         };
         if self.0.iter().filter(|period| period.end >= began).any(has_confirmed) {
