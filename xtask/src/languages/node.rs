@@ -101,6 +101,8 @@ pub fn prepare_training(x: &Checkout, library: &Path) -> Result<Vec<OsString>> {
     let copy = x.create_dir(project.join("node_modules/d-engine"))?;
     cmd!(x, "cp -r {root}/node/dist {root}/node/package.json {copy}").run()?;
     x.install(library, copy.join(addon(x)?.installed), 0o755)?;
+    // Otherwise the name d-engine would refer to the package at the root of the checkout.
+    x.write_file(project.join("package.json"), "{}\n")?;
     x.install_into(&[root.join("tests/training/clients/train.mjs")], &project)?;
     Ok(vec!["node".into(), project.join("train.mjs").into()])
 }
