@@ -122,6 +122,7 @@ pub(crate) struct LeadershipTransfer {
 /// The initiator of a transfer.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Origin {
+    UnreachableNode,
     Node,
     Operator,
 }
@@ -136,6 +137,12 @@ impl LeadershipTransfer {
     /// As [`run`](Self::run), for an operator: the successor ignores leader priorities for a while.
     pub(crate) async fn run_for_operator(&self, to: Option<u32>) -> Result<LeaderInfo, TransferError> {
         self.run_for(Origin::Operator, to).await
+    }
+
+    /// As [`run`](Self::run), for a leader to which no voter can connect. Until it is replaced, the other members
+    /// serve nothing, so it pauses writes for as long as a successor with a slow disk may need.
+    pub(crate) async fn run_while_unreachable(&self, to: u32) -> Result<LeaderInfo, TransferError> {
+        self.run_for(Origin::UnreachableNode, Some(to)).await
     }
 
     /// After a failed transfer, ends the term that this node leads with `vote`. Returns whether the term has ended.
@@ -201,7 +208,7 @@ impl LeadershipTransfer {
         }
         tracing::info!(successor, "transferring leadership");
         let _no_lease_meanwhile = (!without!("transfer")).then(|| self.leadership.suspend_lease(term));
-        self.wait_for_successor_to_catch_up(term, successor).await?;
+        self.wait_for_successor_to_catch_up(origin, term, successor).await?;
         let mut leader_changes = self.leadership.subscribe();
         self.raft.trigger().transfer_leader(successor).await.map_err(|_| TransferError::Stopped)?;
         let timeout = self.timeout();
@@ -222,8 +229,18 @@ impl LeadershipTransfer {
 
     /// On slow disks, waits for the successor to store the log, because openraft allows only the minimum election
     /// timeout for that.
-    async fn wait_for_successor_to_catch_up(&self, term: u64, successor: u32) -> Result<(), TransferError> {
-        let Some(time) = self.slow_disk_append_time().filter(|_| !without!("transfer-drain")) else { return Ok(()) };
+    async fn wait_for_successor_to_catch_up(
+        &self,
+        origin: Origin,
+        term: u64,
+        successor: u32,
+    ) -> Result<(), TransferError> {
+        let time = if origin == Origin::UnreachableNode {
+            Some(2 * SYNC_AND_ROUND_TRIP_MAX)
+        } else {
+            self.slow_disk_append_time()
+        };
+        let Some(time) = time.filter(|_| !without!("transfer-drain")) else { return Ok(()) };
         let deadline = Moment::now() + time;
         loop {
             // The transfer must not continue in a later term, because it has given up only the lease of `term`.

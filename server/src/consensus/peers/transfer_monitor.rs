@@ -399,7 +399,12 @@ impl TransferMonitor {
     /// Returns whether `successor` has taken over; `None` if the transfer has not begun, so that no write was paused.
     async fn transfer_to(&mut self, successor: u32, reason: TransferReason) -> Option<bool> {
         // This node may learn of its successor only when its slow disk or state machine resumes.
-        let has_taken_over = match self.transfer.run(Some(successor)).await {
+        let result = if matches!(reason, TransferReason::Obstacle(Obstacle::Unreachable)) {
+            self.transfer.run_while_unreachable(successor).await
+        } else {
+            self.transfer.run(Some(successor)).await
+        };
+        let has_taken_over = match result {
             Ok(leader) => leader.leader_id == successor,
             Err(TransferError::NotTaken { .. }) => false,
             Err(TransferError::NotLeader | TransferError::Stopped) => return None,

@@ -6,7 +6,7 @@ use super::steps::{SECOND, assert_reached, elect, fail_over, members};
 use crate::actions::lasting::slow_down;
 use crate::clock::{self, NEVER};
 use crate::cluster::Cluster;
-use crate::host::{Delays, Slowdown, Tasks};
+use crate::host::{CLIENTS, Delays, Slowdown, Tasks};
 use crate::network::{self, Effect};
 use crate::progress::Progress;
 use crate::settings::{LEASE_MAX, Settings};
@@ -79,6 +79,28 @@ pub(super) async fn unreachable_leader_is_replaced(cluster: &'static Cluster) ->
     elect(&followers, 30 * SECOND).await;
     assert_reached("transfer/slow-leader");
     progress.demand(&followers).await
+}
+
+/// The leader's own disk is fast, so it does not show how long a successor needs. Clients still reach the leader, and their
+/// writes keep the followers behind.
+pub(super) async fn unreachable_leader_waits_for_a_slow_successor(cluster: &'static Cluster) -> Result<(), String> {
+    let [leader, followers @ ..] = members(cluster);
+    let mut progress = Progress::start(cluster, 1).await;
+    slow_down(&followers, |delays| Delays { sync: SECOND, ..delays });
+    let host = leader.host.number;
+    network::disturb(Effect::Hold, NEVER, move |route| {
+        host == (if route.is_from_caller { route.to } else { route.from }) && !route.touches(CLIENTS)
+    });
+    let write = async {
+        loop {
+            progress.demand(&followers).await?;
+        }
+    };
+    tokio::select! {
+        biased;
+        _ = elect(&followers, 30 * SECOND) => Ok(()),
+        failed = write => failed,
+    }
 }
 
 /// The leader's disk hangs while it saves a member's new feature level. Only its hellos tell it that it is unreachable.
