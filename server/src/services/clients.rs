@@ -1,7 +1,7 @@
 //! `d_engine.v1.Clients`, the service behind `d-engine top`: reports which clients cause the load on this node.
 //!
-//! Each connection counts its own [`Traffic`]. A measurement reads the counters of all client connections twice and
-//! reports the difference, so nothing is aggregated until an operator asks.
+//! Each connection counts its own [`Traffic`]. A measurement reads the counters of all client
+//! connections twice and reports the difference, so nothing is aggregated until an operator asks.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};

@@ -127,7 +127,7 @@ impl RequestLimiter {
         }
         let credentials = (!is_peer).then(|| Credentials::from_request_parts(request.headers(), request.extensions()));
         let caller = request.extensions().get::<ConnectionInfo>().filter(|_| method.is_unary && !is_peer);
-        let reservation = caller.map(|caller| Reservation { traffic: Arc::clone(&caller.traffic), bytes: 0 });
+        let reservation = caller.map(|caller| ByteReservation { traffic: Arc::clone(&caller.traffic), bytes: 0 });
         request.map(|body| {
             let reader = BodyReader {
                 limiter: self,
@@ -146,12 +146,12 @@ impl RequestLimiter {
 }
 
 /// One request's share of its connection's byte budget ([`Traffic::arriving_bytes`]), released on drop.
-struct Reservation {
+struct ByteReservation {
     traffic: Arc<Traffic>,
     bytes: usize,
 }
 
-impl Drop for Reservation {
+impl Drop for ByteReservation {
     fn drop(&mut self) {
         self.traffic.arriving_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
     }
@@ -165,7 +165,7 @@ struct BodyReader {
     /// unauthenticated caller. `None` from then on, and for a peer.
     credentials: Option<Credentials>,
     /// `None` for streams and for peers, which the byte budget does not cover.
-    reservation: Option<Reservation>,
+    reservation: Option<ByteReservation>,
     body: BodyDataStream,
     /// Received bytes that are not decompressed yet. `None`: the request is not compressed.
     compressed: Option<BytesMut>,

@@ -1,9 +1,9 @@
 //! `d_engine.v1.Pipeline`: multiplexes many operations, such as gets and puts, on one stream. This file decodes the
-//! requests and frames the answers; the engine's `Pipeline` runs the operations.
+//! requests and frames the responses; the engine's `Pipeline` runs the operations.
 //!
 //! A message is decoded one operation at a time. Operations beyond the in-flight limit stay encoded. The keys and
-//! values of a decoded operation are not copied, but share the message's memory. Answers are sent from the buffer into
-//! which they were encoded.
+//! values of a decoded operation are not copied, but share the message's memory. Responses are sent from the buffer
+//! into which they were encoded.
 //!
 //! The limit on the list entries of a request applies to each operation, not to the whole message. An operation that
 //! exceeds it fails, but the stream continues. For an unauthenticated caller, the total size of the operations in
@@ -81,7 +81,7 @@ struct PipelineStream {
     authentication: Option<MaybeDone<BoxFuture<'static, Result<(), EngineError>>>>,
     /// Resolves when the server starts to shut down; `None` once the client has been notified.
     draining: Option<BoxFuture<'static, ()>>,
-    /// The error that ends the stream once the answers that are ready have been sent.
+    /// The error that ends the stream once the responses that are ready have been sent.
     fatal_error: Option<Status>,
     ended: bool,
 }
@@ -201,8 +201,8 @@ impl PipelineStream {
         Poll::Ready(started.map_err(|misuse| protocol_error(misuse.to_string())))
     }
 
-    /// Takes the next message of answers, if any are ready, and records their metrics.
-    fn next_answers(&mut self) -> Option<Vec<u8>> {
+    /// Takes the next message of responses, if any are ready, and records their metrics.
+    fn next_response_batch(&mut self) -> Option<Vec<u8>> {
         let Message { bytes, answered } = self.pipeline.take_answers()?;
         let now = Deadline::now();
         for AnswerCount { method, code, began, count } in answered {
@@ -228,7 +228,7 @@ impl PipelineStream {
             let message = v1::AnswerBatch { answers: Vec::new(), draining: true };
             return Poll::Ready(Ok([vec![0; ENVELOPE_BYTES], message.encode_to_vec()].concat()));
         }
-        // If a full message of answers is ready, it is sent before any further work is done.
+        // If a full message of responses is ready, it is sent before any further work is done.
         if !self.pipeline.is_full() {
             if self.fatal_error.is_none()
                 && let Err(status) = self.start_operations(context)
@@ -237,10 +237,10 @@ impl PipelineStream {
             }
             self.pipeline.poll(context);
         }
-        match (self.next_answers(), self.fatal_error.take()) {
-            (Some(answers), fatal_error) => {
+        match (self.next_response_batch(), self.fatal_error.take()) {
+            (Some(responses), fatal_error) => {
                 self.fatal_error = fatal_error;
-                Poll::Ready(Ok(answers))
+                Poll::Ready(Ok(responses))
             }
             (None, Some(fatal_error)) => Poll::Ready(Err(fatal_error)),
             (None, None) if !self.is_input_open && self.message.is_empty() && self.pipeline.is_idle() => {

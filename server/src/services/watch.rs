@@ -1,8 +1,8 @@
 //! `d_engine.v1.Watch`: multiplexes many watches on one stream.
 //!
-//! A response (`Answer`) is not encoded once per watch: it is a list of watch IDs, followed by an encoded body that
+//! A response is not encoded once per watch: it is a list of watch IDs, followed by an encoded body that
 //! those watches share. If the client allows it, watches on the same keys that have reached the same revision are
-//! merged into a group with one cursor and one answer, so that thousands of them cost a few bytes each.
+//! merged into a group with one cursor and one response, so that thousands of them cost a few bytes each.
 
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -48,14 +48,14 @@ pub(super) async fn serve(
 }
 
 /// An encoded `WatchResponse`, in two parts that are concatenated on the wire.
-struct Answer {
+struct EncodedResponse {
     /// The IDs of the watches that the response is for.
     encoded_ids: Bytes,
     /// The field `kind`, which many responses may share.
     body: Bytes,
 }
 
-impl Answer {
+impl EncodedResponse {
     fn new(watch_id: u64, kind: Kind) -> Self {
         Self { encoded_ids: encode_ids(&[watch_id]), body: encode_body(kind) }
     }
@@ -84,7 +84,7 @@ fn ended(error: &EngineError) -> Kind {
 struct WatchCodec;
 
 impl Codec for WatchCodec {
-    type Encode = Answer;
+    type Encode = EncodedResponse;
     type Decode = v1::WatchRequest;
     type Encoder = Self;
     type Decoder = Self;
@@ -99,14 +99,14 @@ impl Codec for WatchCodec {
 }
 
 impl Encoder for WatchCodec {
-    type Item = Answer;
+    type Item = EncodedResponse;
     type Error = Status;
 
-    fn encode(&mut self, answer: Answer, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+    fn encode(&mut self, response: EncodedResponse, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
         // An `EncodeBuf` grows as needed.
-        buffer.reserve(answer.encoded_ids.len() + answer.body.len());
-        buffer.put_slice(&answer.encoded_ids);
-        buffer.put_slice(&answer.body);
+        buffer.reserve(response.encoded_ids.len() + response.body.len());
+        buffer.put_slice(&response.encoded_ids);
+        buffer.put_slice(&response.body);
         Ok(())
     }
 }
@@ -123,7 +123,7 @@ impl Decoder for WatchCodec {
     }
 }
 
-/// The state of one gRPC stream, which yields its answers. Dropping it ends its watches.
+/// The state of one gRPC stream, which yields its responses. Dropping it ends its watches.
 struct WatchStream {
     engine: Engine,
     requests: Streaming<v1::WatchRequest>,
@@ -131,11 +131,11 @@ struct WatchStream {
     is_input_open: bool,
     /// The open watches, with the group that each belongs to.
     ids: HashMap<u64, Arc<Mutex<WatchGroup>>>,
-    groups: SelectAll<Abortable<GroupAnswers>>,
-    /// The latest answer of a group, held back while another ready group might merge with it.
-    merge_candidate: Option<GroupAnswer>,
-    /// A queued answer, which is sent before any other.
-    next: Option<Answer>,
+    groups: SelectAll<Abortable<GroupResponseStream>>,
+    /// The latest response of a group, held back while another ready group might merge with it.
+    merge_candidate: Option<GroupResponse>,
+    /// A queued response, which is sent before any other.
+    next: Option<EncodedResponse>,
     /// Limits how many watches of this stream read the history on disk at once.
     history_read_limit: Lane,
     /// Resolves when this node can no longer serve any watch.
@@ -178,8 +178,8 @@ impl WatchStream {
         })
     }
 
-    /// Handles a request from the client, and returns its answer, if it has one.
-    fn handle(&mut self, request: v1::WatchRequest) -> Option<Answer> {
+    /// Handles a request from the client, and returns its response, if it has one.
+    fn handle(&mut self, request: v1::WatchRequest) -> Option<EncodedResponse> {
         let id = request.watch_id;
         // Any request with the ID of an open watch ends that watch, even an invalid request.
         let existing = self.ids.remove(&id);
@@ -191,17 +191,17 @@ impl WatchStream {
                 let message = format!(
                     "watch {id} already exists on this stream and has now been cancelled: give each watch a unique id"
                 );
-                Answer::ended_with(id, ErrorCode::InvalidArgument, message)
+                EncodedResponse::ended_with(id, ErrorCode::InvalidArgument, message)
             }
             Some(Action::Create(create)) => match self.create(id, &create) {
-                Ok(created) => Answer::new(id, Kind::Created(created)),
-                Err(error) => Answer::new(id, ended(&error)),
+                Ok(created) => EncodedResponse::new(id, Kind::Created(created)),
+                Err(error) => EncodedResponse::new(id, ended(&error)),
             },
             Some(Action::Cancel(_)) => {
                 existing?;
-                Answer::ended_with(id, ErrorCode::Cancelled, "the watch was cancelled".to_owned())
+                EncodedResponse::ended_with(id, ErrorCode::Cancelled, "the watch was cancelled".to_owned())
             }
-            None => Answer::ended_with(id, ErrorCode::InvalidArgument, "action is missing".to_owned()),
+            None => EncodedResponse::ended_with(id, ErrorCode::InvalidArgument, "action is missing".to_owned()),
         })
     }
 
@@ -222,25 +222,25 @@ impl WatchStream {
         let group = WatchGroup { ids: vec![id], encoded_ids: None, range, shared, watch, delivery: None, abort };
         let group = Arc::new(Mutex::new(group));
         self.ids.insert(id, Arc::clone(&group));
-        self.groups.push(Abortable::new(GroupAnswers(group), registration));
+        self.groups.push(Abortable::new(GroupResponseStream(group), registration));
         Ok(created)
     }
 
-    /// Polls the groups for the next answer. The answers of each watch stay in order.
-    fn next_answer(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Answer, Status>>> {
+    /// Polls the groups for the next response. The responses of each watch stay in order.
+    fn poll_next_response(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<EncodedResponse, Status>>> {
         loop {
             let latest = match self.groups.poll_next_unpin(context) {
-                Poll::Ready(Some((group, Ok(body)))) => GroupAnswer { group, body },
+                Poll::Ready(Some((group, Ok(body)))) => GroupResponse { group, body },
                 Poll::Ready(Some((_, Err(WatchError::Stopping)))) => {
                     return self.end(to_status(WatchError::Stopping.into()));
                 }
                 Poll::Ready(Some((group, Err(error)))) => {
                     group.lock().ids.iter().for_each(|id| drop(self.ids.remove(id)));
-                    GroupAnswer { group, body: encode_body(ended(&error.into())) }
+                    GroupResponse { group, body: encode_body(ended(&error.into())) }
                 }
                 // No other group is ready, so the candidate cannot be merged.
                 Poll::Ready(None) | Poll::Pending if self.merge_candidate.is_some() => {
-                    return Poll::Ready(self.merge_candidate.take().map(|candidate| Ok(candidate.answer())));
+                    return Poll::Ready(self.merge_candidate.take().map(|candidate| Ok(candidate.into_encoded())));
                 }
                 // There are no watches, but the client may still create some.
                 Poll::Ready(None) if self.is_input_open => return Poll::Pending,
@@ -254,15 +254,15 @@ impl WatchStream {
                 candidate => {
                     self.merge_candidate = Some(latest);
                     if let Some(candidate) = candidate {
-                        return Poll::Ready(Some(Ok(candidate.answer())));
+                        return Poll::Ready(Some(Ok(candidate.into_encoded())));
                     }
                 }
             }
         }
     }
 
-    /// Merges two groups whose last answers were the same.
-    fn merge(&mut self, one: GroupAnswer, other: GroupAnswer) -> GroupAnswer {
+    /// Merges two groups whose last responses were the same.
+    fn merge(&mut self, one: GroupResponse, other: GroupResponse) -> GroupResponse {
         let is_one_larger = one.group.lock().ids.len() >= other.group.lock().ids.len();
         let (target, source) = if is_one_larger { (one, other) } else { (other, one) };
         {
@@ -279,8 +279,8 @@ impl WatchStream {
         target
     }
 
-    /// Ends one group for which the caller has lost the permission, if there is any, and returns its final answer.
-    fn cancel_unauthorized(&mut self) -> Option<Answer> {
+    /// Ends one group for which the caller has lost the permission, if there is any, and returns its final response.
+    fn cancel_unauthorized(&mut self) -> Option<EncodedResponse> {
         let (group, error) = self.ids.values().find_map(|group| {
             let rejected = self.engine.authorize_watch(group.lock().range.as_ref());
             rejected.err().map(|error| (Arc::clone(group), error))
@@ -289,17 +289,17 @@ impl WatchStream {
         let ids = std::mem::take(&mut group.ids);
         ids.iter().for_each(|id| drop(self.ids.remove(id)));
         group.abort.abort();
-        Some(Answer { encoded_ids: encode_ids(&ids), body: encode_body(ended(&error)) })
+        Some(EncodedResponse { encoded_ids: encode_ids(&ids), body: encode_body(ended(&error)) })
     }
 
-    fn end(&mut self, status: Status) -> Poll<Option<Result<Answer, Status>>> {
+    fn end(&mut self, status: Status) -> Poll<Option<Result<EncodedResponse, Status>>> {
         self.ended = true;
         Poll::Ready(Some(Err(status)))
     }
 }
 
 impl Stream for WatchStream {
-    type Item = Result<Answer, Status>;
+    type Item = Result<EncodedResponse, Status>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
@@ -309,17 +309,17 @@ impl Stream for WatchStream {
         if let Poll::Ready(error) = this.terminated.as_mut().poll(context) {
             return this.end(to_status(error));
         }
-        if let Some(answer) = this.next.take() {
-            return Poll::Ready(Some(Ok(answer)));
+        if let Some(response) = this.next.take() {
+            return Poll::Ready(Some(Ok(response)));
         }
         if this.permissions_changed.as_mut().poll(context).is_ready() {
             // Subscribes before the check, so that no change during the check is missed.
             let changed_again = this.engine.permissions_changed();
             match this.cancel_unauthorized() {
                 // Checks again at the next poll, because other groups may be affected too.
-                Some(answer) => {
+                Some(response) => {
                     this.permissions_changed = Box::pin(future::ready(()));
-                    return Poll::Ready(Some(Ok(answer)));
+                    return Poll::Ready(Some(Ok(response)));
                 }
                 None => {
                     this.permissions_changed = Box::pin(changed_again);
@@ -330,15 +330,15 @@ impl Stream for WatchStream {
         while this.is_input_open {
             match this.requests.poll_next_unpin(context) {
                 Poll::Ready(Some(Ok(request))) => {
-                    // The held-back answer may be for the same watch, so it is sent first.
-                    let held_back = this.merge_candidate.take().map(GroupAnswer::answer);
-                    let answer = this.handle(request);
+                    // The held-back response may be for the same watch, so it is sent first.
+                    let held_back = this.merge_candidate.take().map(GroupResponse::into_encoded);
+                    let response = this.handle(request);
                     if held_back.is_some() {
-                        this.next = answer;
+                        this.next = response;
                         return Poll::Ready(held_back.map(Ok));
                     }
-                    if answer.is_some() {
-                        return Poll::Ready(answer.map(Ok));
+                    if response.is_some() {
+                        return Poll::Ready(response.map(Ok));
                     }
                 }
                 Poll::Ready(Some(Err(rejection))) => {
@@ -349,7 +349,7 @@ impl Stream for WatchStream {
                 Poll::Pending => break,
             }
         }
-        this.next_answer(context)
+        this.poll_next_response(context)
     }
 }
 
@@ -360,7 +360,7 @@ struct WatchGroup {
     encoded_ids: Option<Bytes>,
     /// The keys that are watched.
     range: Option<v1::KeyRange>,
-    /// Whether the client allows one answer to address several watches.
+    /// Whether the client allows one response to address several watches.
     shared: bool,
     /// The single watch that serves the whole group.
     watch: Watch,
@@ -383,38 +383,38 @@ impl WatchGroup {
     }
 }
 
-/// An answer that a group has produced, before its watch IDs are added.
-struct GroupAnswer {
+/// A response that a group has produced, before its watch IDs are added.
+struct GroupResponse {
     group: Arc<Mutex<WatchGroup>>,
     body: Bytes,
 }
 
-impl GroupAnswer {
-    /// Whether both groups allow sharing, and their answers have the same body: the same memory, not just equal bytes.
-    /// Such groups watch the same keys and have reached the same revision, so their next answers will be the same, too.
+impl GroupResponse {
+    /// Whether both groups allow sharing, and their responses have one body: the same memory, not just equal bytes.
+    /// Such groups watch the same keys and have reached the same revision, so their next responses will be equal, too.
     fn can_merge(&self, other: &Self) -> bool {
         std::ptr::eq(self.body.as_ref(), other.body.as_ref()) && self.group.lock().shared && other.group.lock().shared
     }
 
-    fn answer(self) -> Answer {
+    fn into_encoded(self) -> EncodedResponse {
         let mut group = self.group.lock();
         let WatchGroup { ids, encoded_ids: cached, .. } = &mut *group;
-        Answer { encoded_ids: cached.get_or_insert_with(|| encode_ids(ids)).clone(), body: self.body }
+        EncodedResponse { encoded_ids: cached.get_or_insert_with(|| encode_ids(ids)).clone(), body: self.body }
     }
 }
 
-/// A group as a stream of its answers. Only [`WatchStream`] locks groups, so the lock is uncontended.
-struct GroupAnswers(Arc<Mutex<WatchGroup>>);
+/// A group as a stream of its responses. Only [`WatchStream`] locks groups, so the lock is uncontended.
+struct GroupResponseStream(Arc<Mutex<WatchGroup>>);
 
-impl Stream for GroupAnswers {
+impl Stream for GroupResponseStream {
     type Item = (Arc<Mutex<WatchGroup>>, Result<Bytes, WatchError>);
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let mut group = self.0.lock();
         let group = &mut *group;
-        let answer = loop {
+        let response = loop {
             if let Some((delivery, sent)) = &mut group.delivery {
-                // A frame is the encoded body of one answer. A large batch of events has several frames.
+                // A frame is the encoded body of one response. A large batch of events has several frames.
                 if let Some(body) = delivery.next_frame(sent) {
                     break Ok(body);
                 }
@@ -430,6 +430,6 @@ impl Stream for GroupAnswers {
                 None => return Poll::Ready(None),
             }
         };
-        Poll::Ready(Some((Arc::clone(&self.0), answer)))
+        Poll::Ready(Some((Arc::clone(&self.0), response)))
     }
 }

@@ -27,7 +27,7 @@ pub(crate) struct AccessFile {
     /// Tells open watches to check their permissions again.
     changes: watch::Sender<()>,
     /// The last reload error that was logged; `None`: the file is valid.
-    last_error: Mutex<Option<String>>,
+    last_failure: Mutex<Option<String>>,
 }
 
 /// The access control list: the permissions of each name that a certificate may contain.
@@ -59,17 +59,17 @@ impl AccessFile {
     pub(crate) fn load(config: &TlsConfig) -> Result<Option<Arc<Self>>, TlsError> {
         let Some(path) = config.access_file.clone() else { return Ok(None) };
         let current = ArcSwap::from_pointee(read(&path)?);
-        Ok(Some(Arc::new(Self { path, current, changes: watch::Sender::new(()), last_error: Mutex::default() })))
+        Ok(Some(Arc::new(Self { path, current, changes: watch::Sender::new(()), last_failure: Mutex::default() })))
     }
 
     /// Makes the next [`reload`](Self::reload) log its error, even if the same error was logged before.
     pub(super) fn reset_logged_failure(&self) {
-        *self.last_error.lock() = None;
+        *self.last_failure.lock() = None;
     }
 
     /// Reloads the file if it has changed. An invalid file changes nothing, and is logged once.
     pub(super) fn reload(&self, metrics: &Metrics) {
-        let mut last_failure = self.last_error.lock();
+        let mut last_failure = self.last_failure.lock();
         let read = read(&self.path);
         metrics.tls_reload_failing("access_file", read.is_err());
         match read {
@@ -83,11 +83,11 @@ impl AccessFile {
                 }
             }
             Err(error) => {
-                let last_error = Some(error.to_string());
-                if *last_failure != last_error {
+                let failure = Some(error.to_string());
+                if *last_failure != failure {
                     tracing::warn!(%error, "cannot reload tls.access_file; the previous permissions stay in use");
                     metrics.tls_reload_failed();
-                    *last_failure = last_error;
+                    *last_failure = failure;
                 }
             }
         }

@@ -2,8 +2,8 @@
 //! peers would reject, is never used.
 //!
 //! Clients and peers either share one port, which the `tls.*` settings configure, or peers have a separate port with
-//! `peer.*` settings. Both kinds of port are passed here as a `TlsConfig`, and `PortRules::peer_port` is set only for a
-//! separate peer port. Errors are built with the `tls.*` names, and then rewritten for such a port.
+//! `peer.*` settings. Both kinds of port are passed here as a `TlsConfig`, and `PortRules::peer_port` is set only
+//! for a separate peer port. Errors are built with the `tls.*` names, and then rewritten for such a port.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -126,11 +126,11 @@ impl FileContents {
 
     /// The earlier expiry of the server certificate and of the separate client certificate for peers, including their
     /// CAs. The setting is returned only if the client certificate expires first.
-    fn first_expiry(&self) -> Option<(Expiry, Option<&'static str>)> {
-        let of = |chain| Expiry::of_chain(chain, self.peer_ca.iter().chain(&self.client_ca).map(Vec::as_slice));
+    fn earliest_expiry(&self) -> Option<(Expiry, Option<&'static str>)> {
+        let expiry_of = |chain| Expiry::of_chain(chain, self.peer_ca.iter().chain(&self.client_ca).map(Vec::as_slice));
         let peer_client =
-            self.peer_client.as_ref().and_then(|(chain, _)| Some((of(chain)?, Some(PEER_CLIENT_CERT_FILE))));
-        std::iter::once((of(&self.certificate)?, None))
+            self.peer_client.as_ref().and_then(|(chain, _)| Some((expiry_of(chain)?, Some(PEER_CLIENT_CERT_FILE))));
+        std::iter::once((expiry_of(&self.certificate)?, None))
             .chain(peer_client)
             .min_by_key(|(expiry, _)| expiry.unix_seconds())
     }
@@ -234,16 +234,16 @@ impl TlsMaterial {
         }
         let provider = Arc::new(provider);
         let key = certified_key(&contents.certificate, &contents.key, config, &provider)?;
-        let verifiers = Verifiers::new(contents.crl.as_deref(), rules, &provider)?;
+        let verifiers = VerifierFactory::new(contents.crl.as_deref(), rules, &provider)?;
         let validity = validity(&key, config)?;
         let client_roots = contents.client_ca.as_deref().map(|pem| roots(pem, CLIENT_CA_FILE, &config.client_ca_file));
         let client_roots = client_roots.transpose()?;
         // The cases are: a separate peer port with a CA, a shared port, a self-signed peer port, and a port without
         // peers.
         let peer_tls = match (&contents.peer_ca, &config.peer_name, &rules.peer_port) {
-            (Some(pem), _, Some(rules)) => {
+            (Some(pem), _, Some(peer_rules)) => {
                 let roots = roots(pem, PEER_CA_FILE, &config.peer_ca_file)?;
-                Some((peer_port_tls(&roots, rules, &key, &contents, config, &verifiers)?, roots))
+                Some((peer_port_tls(&roots, peer_rules, &key, &contents, config, &verifiers)?, roots))
             }
             (Some(pem), Some(name), None) => {
                 let roots = roots(pem, PEER_CA_FILE, &config.peer_ca_file)?;
@@ -269,7 +269,7 @@ impl TlsMaterial {
             .with_protocol_versions(&versions)
             .map_err(|error| tls_error(CERT_FILE, &config.cert_file, error.to_string(), REMEDY_NEW_CERTIFICATES))?;
         let verifier = (!trusted_roots.is_empty())
-            .then(|| verifiers.incoming(&trusted_roots, config.client_auth()))
+            .then(|| verifiers.client_cert_verifier(&trusted_roots, config.client_auth()))
             .transpose()?;
         let builder = match &verifier {
             // `RecordingVerifier` remembers the client's certificate, so that a failed handshake can be explained.
@@ -283,7 +283,7 @@ impl TlsMaterial {
         server.send_tls13_tickets = 0;
         let peer_tls = peer_tls.map(|(peer_tls, _)| peer_tls);
         let warning = untrusted_crl_warning(&verifiers.lists, &contents, rules);
-        let expiry = contents.first_expiry().unwrap_or((Expiry { time: validity.not_after, ca: None }, None));
+        let expiry = contents.earliest_expiry().unwrap_or((Expiry { time: validity.not_after, ca: None }, None));
         Ok(Self { contents, server: Arc::new(server), verifier, peer_tls, validity, expiry, warning })
     }
 
@@ -324,8 +324,8 @@ impl TlsMaterial {
     /// Checks a chain against the rules of a separate peer port. The error names the violated rule.
     pub(super) fn check_peer_chain(&self, chain: &[CertificateDer<'_>]) -> Result<(), String> {
         match self.peer_tls.as_ref().map(|peer_tls| &peer_tls.peer_check) {
-            Some(PeerCheck::Rules(rules, roots)) => {
-                rules.check_server_chain_and_names(chain, roots, self.server.crypto_provider())
+            Some(PeerCheck::Rules(peer_rules, roots)) => {
+                peer_rules.check_server_chain_and_names(chain, roots, self.server.crypto_provider())
             }
             Some(PeerCheck::None) => Ok(()),
             _ => Err("this is not a port for peers".to_owned()),
@@ -447,7 +447,7 @@ fn shared_port_peer_tls(
     peer_name: &str,
     key: &Arc<CertifiedKey>,
     config: &TlsConfig,
-    verifiers: &Verifiers,
+    verifiers: &VerifierFactory,
 ) -> Result<PeerTls, TlsError> {
     let invalid = |problem: String| {
         let remedy = "every member needs a certificate for the name tls.peer_name from a CA in tls.peer_ca_file, with \
@@ -455,7 +455,8 @@ fn shared_port_peer_tls(
         tls_error(CERT_FILE, &config.cert_file, problem, remedy)
     };
     let name = ServerName::try_from(peer_name.to_owned()).map_err(|error| invalid(error.to_string()))?;
-    let (incoming, outgoing) = (verifiers.incoming(roots, ClientAuth::Required)?, verifiers.outgoing(roots)?);
+    let (incoming, outgoing) =
+        (verifiers.client_cert_verifier(roots, ClientAuth::Required)?, verifiers.server_cert_verifier(roots)?);
 
     let (leaf, intermediates) = key.cert.split_first().ok_or_else(|| invalid("it is empty".to_owned()))?;
     let now = UnixTime::now();
@@ -484,11 +485,11 @@ fn shared_port_peer_tls(
 /// As [`shared_port_peer_tls`], for a separate peer port.
 fn peer_port_tls(
     roots: &RootCertStore,
-    rules: &PeerRules,
+    peer_rules: &PeerRules,
     key: &Arc<CertifiedKey>,
     contents: &FileContents,
     config: &TlsConfig,
-    verifiers: &Verifiers,
+    verifiers: &VerifierFactory,
 ) -> Result<PeerTls, TlsError> {
     let invalid = |problem: String| {
         let remedy = "every member needs a certificate for its peer host from a CA in peer.ca_file, with the extended \
@@ -496,16 +497,16 @@ fn peer_port_tls(
         tls_error(CERT_FILE, &config.cert_file, format!("peers would reject it: {problem}"), remedy)
     };
     let provider = &verifiers.provider;
-    let incoming = verifiers.incoming(roots, ClientAuth::Required)?;
+    let incoming = verifiers.client_cert_verifier(roots, ClientAuth::Required)?;
     let check_as_client = |key: &CertifiedKey| match Rejection::predict(&*incoming, &key.cert) {
         Some(rejection) => Err(rejection.problem),
-        None => key.cert.first().map_or(Ok(()), |leaf| rules.check_allowed_names(leaf)),
+        None => key.cert.first().map_or(Ok(()), |leaf| peer_rules.check_allowed_names(leaf)),
     };
-    rules.check_server_chain_and_names(&key.cert, roots, provider).map_err(invalid)?;
+    peer_rules.check_server_chain_and_names(&key.cert, roots, provider).map_err(invalid)?;
     let client_key = match &contents.peer_client {
         None => check_as_client(key).map(|()| Arc::clone(key)).map_err(invalid)?,
         Some((certificate, key)) => {
-            let (cert_file, key_file) = (rules.client_cert_file.clone(), rules.client_key_file.clone());
+            let (cert_file, key_file) = (peer_rules.client_cert_file.clone(), peer_rules.client_key_file.clone());
             let files = TlsConfig { cert_file, key_file, ..TlsConfig::default() };
             let key = certified_key(certificate, key, &files, provider).map_err(TlsError::for_peer_client)?;
             check_as_client(&key).map_err(|problem| {
@@ -515,18 +516,18 @@ fn peer_port_tls(
             key
         }
     };
-    let outgoing =
-        client_config(verifiers.outgoing(roots)?, &client_key, provider).map_err(|error| invalid(error.to_string()))?;
-    Ok(PeerTls { outgoing, peer_check: PeerCheck::Rules(rules.clone(), Arc::new(roots.clone())) })
+    let outgoing = client_config(verifiers.server_cert_verifier(roots)?, &client_key, provider)
+        .map_err(|error| invalid(error.to_string()))?;
+    Ok(PeerTls { outgoing, peer_check: PeerCheck::Rules(peer_rules.clone(), Arc::new(roots.clone())) })
 }
 
 /// Builds the verifiers of a port, all with its revocation lists.
-struct Verifiers {
+struct VerifierFactory {
     provider: Arc<CryptoProvider>,
     lists: Arc<RevocationLists>,
 }
 
-impl Verifiers {
+impl VerifierFactory {
     fn new(crl: Option<&[u8]>, rules: &PortRules, provider: &Arc<CryptoProvider>) -> Result<Self, TlsError> {
         let lists = crl.map(RevocationLists::parse).transpose();
         let lists =
@@ -534,19 +535,23 @@ impl Verifiers {
         Ok(Self { provider: Arc::clone(provider), lists: Arc::new(lists.unwrap_or_default()) })
     }
 
-    fn incoming(&self, roots: &RootCertStore, auth: ClientAuth) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
+    fn client_cert_verifier(
+        &self,
+        roots: &RootCertStore,
+        auth: ClientAuth,
+    ) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
         let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots.clone()), Arc::clone(&self.provider));
         let builder = if auth == ClientAuth::Required { builder } else { builder.allow_unauthenticated() };
-        Ok(Arc::new(self.with_lists(builder.build())?))
+        Ok(Arc::new(self.with_crls(builder.build())?))
     }
 
-    fn outgoing(&self, roots: &RootCertStore) -> Result<Arc<dyn ServerCertVerifier>, TlsError> {
+    fn server_cert_verifier(&self, roots: &RootCertStore) -> Result<Arc<dyn ServerCertVerifier>, TlsError> {
         let builder = WebPkiServerVerifier::builder_with_provider(Arc::new(roots.clone()), Arc::clone(&self.provider));
-        Ok(Arc::new(self.with_lists(builder.build())?))
+        Ok(Arc::new(self.with_crls(builder.build())?))
     }
 
     /// Adds the revocation lists to a verifier. A builder fails only without a CA, which [`roots`] has ruled out.
-    fn with_lists<V: ?Sized>(&self, built: Result<Arc<V>, VerifierBuilderError>) -> Result<CrlVerifier<V>, TlsError> {
+    fn with_crls<V: ?Sized>(&self, built: Result<Arc<V>, VerifierBuilderError>) -> Result<CrlVerifier<V>, TlsError> {
         let inner =
             built.map_err(|error| tls_error(PEER_CA_FILE, &None, error.to_string(), REMEDY_NEW_CERTIFICATES))?;
         Ok(CrlVerifier { inner, lists: Arc::clone(&self.lists) })

@@ -1,5 +1,5 @@
 //! A table of the repeated fields (lists) in each gRPC method's request, built from the protobuf descriptors. The
-//! request limiter uses it to count list entries before a request is decoded.
+//! decode limiter uses it to count list entries before a request is decoded.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;

@@ -76,20 +76,20 @@ impl Lease for EtcdService {
         // An unreadable request ends the stream.
         let requests = request.into_inner().scan((), |(), request| ready(request.ok()));
         let leases = requests.map(|request| request.id.cast_unsigned());
-        let answers = engine
+        let responses = engine
             .clone()
             .keep_alive(KeepAliveApi::Etcd, leases)
             .map(move |renewed| keep_alive_response(&engine, renewed));
-        let answers: Self::LeaseKeepAliveStream = Box::pin(answers);
-        let answers = stream::unfold(Some((answers, leader_lost)), |state| async move {
-            let (mut answers, mut leader_lost) = state?;
-            let answer = tokio::select! {
-                answer = answers.next() => answer?,
+        let responses: Self::LeaseKeepAliveStream = Box::pin(responses);
+        let responses = stream::unfold(Some((responses, leader_lost)), |state| async move {
+            let (mut responses, mut leader_lost) = state?;
+            let response = tokio::select! {
+                response = responses.next() => response?,
                 ended = &mut leader_lost => return Some((Err(ended), None)),
             };
-            Some((answer, Some((answers, leader_lost))))
+            Some((response, Some((responses, leader_lost))))
         });
-        Ok(Response::new(Box::pin(answers)))
+        Ok(Response::new(Box::pin(responses)))
     }
 
     async fn lease_time_to_live(

@@ -66,7 +66,7 @@ const STORAGE_VERSION: &str = "3.7.0";
 /// The configuration of etcd's API.
 #[derive(Clone)]
 pub(super) struct Settings {
-    /// The etcd section of the node's configuration: its limits, and also its other options.
+    /// The etcd section of the node's configuration.
     limits: EtcdConfig,
     /// Whether the separate port for peers uses TLS; `None` if peers share the client port.
     peer_port_has_tls: Option<bool>,
