@@ -8,7 +8,7 @@
 //! | [`RECEIVED`] | by an operation when it arrives |
 //! | [`BEFORE_PROPOSE`] | by a write that has passed every check |
 //! | [`AFTER_COMMIT`] | by a write that was applied, before its caller gets the result |
-//! | [`BEFORE_REPLY`] | by an operation when its answer exists, before any of it is sent |
+//! | [`BEFORE_REPLY`] | by an operation when its response exists, before any of it is sent |
 //! | [`IN_TASK`] | by an essential task or thread, in every iteration of its loop |
 //!
 //! A test *arms* a point by assigning a fault to it. A point is armed for one key-value operation, by the name of its
@@ -32,7 +32,7 @@ pub const RECEIVED: &str = "received";
 pub const BEFORE_PROPOSE: &str = "before-propose";
 /// The point that a write reaches after it was applied, before its caller gets the result.
 pub const AFTER_COMMIT: &str = "after-commit";
-/// The point that an operation reaches before any of its answer is sent.
+/// The point that an operation reaches before any of its response is sent.
 pub const BEFORE_REPLY: &str = "before-reply";
 
 /// The point that an essential task or thread reaches in every iteration of its loop.
@@ -115,7 +115,7 @@ pub fn prepare(engine: Engine, on_reached: fn(&str)) {
     let _ = PREPARED.set(Prepared { engine, on_reached });
 }
 
-/// Whether [`prepare`] has enabled the fault points of this process.
+/// Whether [`enable`] has been called in this process.
 pub(crate) fn is_prepared() -> bool {
     PREPARED.get().is_some()
 }

@@ -57,7 +57,7 @@ impl FeatureLevel {
     /// The level that this node advertises. A simulated node may pose as an older version.
     pub(crate) fn advertised() -> Self {
         #[cfg(simulation)]
-        if let Some(number) = crate::work::HOST.get().and_then(|host| (host.feature_level)()) {
+        if let Some(number) = crate::work::HOST.get().and_then(|hooks| (hooks.feature_level)()) {
             return Self::ALL.iter().copied().rfind(|level| level.number() <= number).unwrap_or(Self::Base);
         }
         Self::LATEST

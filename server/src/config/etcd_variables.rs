@@ -3,7 +3,7 @@
 //! Only the command `d-engine etcd` translates these variables into settings. A server that is started in any other way
 //! does not apply them, but never ignores one silently. Startup fails if a variable asks for a security feature or a
 //! cluster that the configuration does not provide. The other variables are named in a warning. Their values are never
-//! shown.
+//! shown. The `place` of an error is the variable that caused it.
 
 use std::collections::BTreeSet;
 

@@ -749,7 +749,7 @@ impl RaftNodeConfig {
         })
     }
 
-    /// Where `key` was set last; `None` for a default.
+    /// The file and line, variable or flag (a `Place`) that set `key` last; `None` for a default.
     pub(crate) fn location_of(&self, key: &str) -> Option<Place> {
         self.sources.iter().rev().find_map(|source| source.location_of(key))
     }

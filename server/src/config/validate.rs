@@ -40,7 +40,8 @@ pub(super) fn validate(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
     super::etcd::validate(config)
 }
 
-/// Builds the error for an invalid value of `key`, with the location at which the key was set, and without secrets.
+/// Builds the error for an invalid value of `key`, with the location (`place`) at which the key was set, and without
+/// secrets.
 pub(super) fn invalid_setting(
     config: &RaftNodeConfig,
     key: &'static str,

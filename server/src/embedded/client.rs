@@ -79,7 +79,7 @@ impl EmbeddedClient {
         self.close(self.any_engine().err().unwrap_or(LocalClientError::Stopped));
     }
 
-    /// Returns the node's request layer, whichever state machine it runs. Fails once the node has stopped or failed.
+    /// Returns the node's request engine, whichever state machine it runs. Fails once the node has stopped or failed.
     pub(super) fn any_engine(&self) -> Result<Arc<AnyEngine>, LocalClientError> {
         match self.any_engine.load_full() {
             None => Err(self.closed.get().cloned().unwrap_or(LocalClientError::Stopped)),

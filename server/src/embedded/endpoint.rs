@@ -56,7 +56,8 @@ impl InProcessEndpoint {
     /// Returns whether `address` is this node's client address or peer address in the member list.
     #[must_use]
     pub fn has_address(&self, address: &str) -> bool {
-        // Unlike `engine`, `any_engine` also works with a custom state machine. Both fail once the node has stopped.
+        // Unlike `engine`, `running_engine` also works with a custom state machine. Both fail once the node has
+        // stopped.
         let Ok(any_engine) = self.client.any_engine() else { return false };
         let consensus = any_engine.consensus();
         let membership = consensus.membership();

@@ -1,8 +1,7 @@
 //! The lifecycle of an embedded engine: startup, readiness, leadership and shutdown.
 //!
-//! `any_engine()` is the node's request engine, for the key-value store or for a custom state machine. An
-//! `exclusive::scope` runs work that may continue only while this node leads. `cooperative_yield` and
-//! `return_cooperatively` yield if the task has run for too long, and never resume such work once its leadership has
+//! An `exclusive::scope` runs work that may continue only while this node leads. `cooperative_yield` and
+//! `return_after_yield` yield only if the task has run for too long, and never resume such work once its leadership has
 //! ended.
 
 use std::fmt;
@@ -225,8 +224,7 @@ impl EmbeddedEngine {
             NodeError::from(StartError::Raft(format!("cannot start the engine's runtime: {error}")))
         })?;
         let (stop, stop_requested) = watch::channel(false);
-        // The node's task sends its exit result through `ending`.
-        let (ending, ended) = watch::channel(None);
+        let (exit_sender, ended) = watch::channel(None);
         let original_config = config.clone();
         let mut builder = NodeBuilder::new(config);
         if let Some(storage) = storage {
@@ -248,7 +246,7 @@ impl EmbeddedEngine {
         engine.register_and_wait_for_directory().await;
         // The node starts in a task of its own. If the caller drops this future, the start still completes, and the
         // node then stops.
-        let (answer, started) = oneshot::channel();
+        let (start_sender, started) = oneshot::channel();
         let handle = runtime.handle().clone();
         handle.spawn(async move {
             let _open_guard = open_guard;
@@ -257,7 +255,7 @@ impl EmbeddedEngine {
                 Err(error) => {
                     // `explain` uses the configuration to add where the offending setting was made.
                     tracing::error!("the embedded engine failed to start: {}", error.explain(&original_config));
-                    return drop(answer.send(Err(error)));
+                    return drop(start_sender.send(Err(error)));
                 }
             };
             let client = Arc::new(EmbeddedClient::new(node.any_engine().clone(), call_timeout));
@@ -268,15 +266,15 @@ impl EmbeddedEngine {
                 Ok(started) => started,
                 Err(error) => {
                     node.stop().await;
-                    return drop(answer.send(Err(StartError::Raft(format!("cannot start a thread: {error}")).into())));
+                    return drop(start_sender.send(Err(StartError::Raft(format!("cannot start a thread: {error}")).into())));
                 }
             };
             let watchers = (leader, consensus.membership_changes());
             let endpoint =
                 Arc::new(InProcessEndpoint::new(client.clone(), call_timeout, stopped.clone(), runtime.clone()));
-            let task = EngineTask::new(client.clone(), stopped.clone(), publisher, ending);
+            let task = EngineTask::new(client.clone(), stopped.clone(), publisher, exit_sender);
             // If the receiver is gone, the sender of `stop_requested` is gone too, and the node stops.
-            let _ = answer.send(Ok((client, endpoint, stopped, watchers, addresses)));
+            let _ = start_sender.send(Ok((client, endpoint, stopped, watchers, addresses)));
             task.run(node, stop_requested).await;
         });
         let (client, endpoint, stopped, (leader, membership), (listen_address, monitoring_address)) =

@@ -25,7 +25,7 @@ pub(super) struct EngineTask {
     leader: Option<LeaderPublisher>,
     /// Sends the exit result to the application, which awaits it in `EmbeddedEngine::stop` or `EmbeddedEngine::ended`.
     /// The value is `None` until the result is known.
-    ending: watch::Sender<Option<NodeExitResult>>,
+    exit_sender: watch::Sender<Option<NodeExitResult>>,
 }
 
 impl EngineTask {
@@ -33,9 +33,9 @@ impl EngineTask {
         client: Arc<EmbeddedClient>,
         stopped: CancellationToken,
         leader: LeaderPublisher,
-        ending: watch::Sender<Option<NodeExitResult>>,
+        exit_sender: watch::Sender<Option<NodeExitResult>>,
     ) -> Self {
-        Self { client, stopped, leader: Some(leader), ending }
+        Self { client, stopped, leader: Some(leader), exit_sender }
     }
 
     /// Runs the node until it is asked to stop, or fails.
@@ -45,8 +45,8 @@ impl EngineTask {
             let _ = stop_requested.wait_for(|stop| *stop).await;
             self.client.close(LocalClientError::Stopped);
         };
-        // Watches the node's first fatal error. `any_engine()` is the node's request layer, whichever state machine it
-        // runs. Despite its name, the error type `StartError` also covers the failures of a running node.
+        // Watches the node's first fatal error. Despite its name, the error type `StartError` also covers the failures
+        // of a running node.
         let mut failure = node.any_engine().consensus().failure();
         // A node that has failed must not serve anything while it shuts down.
         let close_on_failure = async {
@@ -57,7 +57,7 @@ impl EngineTask {
             // still learns of it. `StartError::Stopped` marks a requested stop, which is not a failure.
             if let Some(failure) = failure.filter(|failure| !matches!(failure, StartError::Stopped)) {
                 tokio::time::sleep(ABANDON_TIMEOUT).await;
-                self.ending.send_replace(Some(Err(NodeError::from(failure).into())));
+                self.exit_sender.send_replace(Some(Err(NodeError::from(failure).into())));
             }
             std::future::pending().await
         };
@@ -75,7 +75,7 @@ impl EngineTask {
         });
         self.stopped.cancel();
         self.leader = None;
-        self.ending.send_replace(Some(result.map_err(EmbeddedError::from)));
+        self.exit_sender.send_replace(Some(result.map_err(EmbeddedError::from)));
     }
 }
 
@@ -85,7 +85,7 @@ impl Drop for EngineTask {
         self.stopped.cancel();
         self.leader = None;
         // If no exit result was published, the task was dropped while the node ran: report `Stopped`.
-        self.ending.send_if_modified(|ended| {
+        self.exit_sender.send_if_modified(|ended| {
             let had_no_result = ended.is_none();
             ended.get_or_insert(Err(EmbeddedError::Stopped));
             had_no_result

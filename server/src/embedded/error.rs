@@ -186,9 +186,8 @@ impl LocalClientError {
         }
     }
 
-    /// Converts an error of the engine into the error for an embedded client. `any_engine` is the node's request layer,
-    /// whichever state machine it runs. Its `poison()` holds the node's fatal error, if there is one, and its
-    /// `problem()` says why the node is not ready.
+    /// Converts an error of the engine into the error for an embedded client. A fatal error of the node takes the place
+    /// of `NotLeader` and `Unavailable`. `problem()` says why the node is not ready.
     pub(super) fn from_engine_error(error: EngineError, any_engine: &AnyEngine) -> Self {
         let has_cluster_formed = any_engine.consensus().cluster_id().is_some();
         match error {

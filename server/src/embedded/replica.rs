@@ -1,7 +1,7 @@
 //! An embedded node that replicates a [`Machine`], the application's own state machine, with typed commands and reads.
 //!
-//! Two helpers recur below. `any_engine()` returns the node's engine, and fails once the node has stopped or failed.
-//! `return_cooperatively` passes a result on, but first yields if the task has used up its scheduling budget.
+//! `running_engine()` fails once the node has stopped or failed. `return_after_yield` yields only if the task has used
+//! up its scheduling budget.
 
 use std::convert::Infallible;
 use std::fmt;

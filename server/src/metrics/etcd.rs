@@ -185,7 +185,8 @@ impl EtcdMetrics {
     }
 
     /// Sets the values that are read at a scrape. `puts` and `deletes` are running totals. These values are not in
-    /// `Figures` with the other gauges, because adding a field to that public struct would break its users.
+    /// `Figures`, which holds the other gauges of a scrape, because adding a field to that public struct would break
+    /// its users.
     pub(crate) fn set_scrape_values(&self, is_learner: bool, (puts, deletes): (u64, u64)) {
         self.is_learner.set(i64::from(is_learner));
         self.puts.inner().fetch_max(puts, Ordering::Relaxed);

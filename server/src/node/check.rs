@@ -4,6 +4,8 @@
 //! `member` is the subdirectory in which etcd keeps its data. A node that runs in place of etcd keeps its own data in
 //! `member/d-engine`; other nodes keep theirs *beside* `member`, directly in the data directory. The *marker* is a text
 //! file that d-engine writes in place of etcd's database, `member/snap/db`, so that etcd cannot start on the directory.
+//!
+//! `NodeError::Access` is the error for a configured path that cannot be used.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};

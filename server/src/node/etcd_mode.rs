@@ -13,6 +13,8 @@
 //!
 //! etcd obeys `--force-new-cluster` at every start. If the flag is left in a systemd unit file, it splits a cluster
 //! that has grown since.
+//!
+//! `NodeError::Access` is the error for a configured path that cannot be used.
 
 use std::fs;
 use std::path::Path;

@@ -3,6 +3,8 @@
 //! default startup always use the subdirectories `log` and `state`. For example, an operator restores into `db/log` and
 //! `db/state`, and the application then opens `db/storage` and `db/state_machine`. Without this check, the node would
 //! serve a new, empty cluster.
+//!
+//! `NodeError::Access` is the error for a configured path that cannot be used.
 
 use std::path::{Path, PathBuf};
 

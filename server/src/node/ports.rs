@@ -127,7 +127,7 @@ fn sockets(listeners: Vec<TcpListener>, tls: Option<&Arc<Tls>>) -> Vec<Socket> {
 }
 
 fn serve_all(serving: Vec<Serving>, open_guard: OpenGuard) -> Option<Serving> {
-    // The closure owns `open_guard`, and is dropped after the futures, also if they fail or are cancelled. So the guard
-    // outlives the listeners.
+    // The closure owns `shutdown_guard`, and is dropped after the futures, also if they fail or are cancelled. So the
+    // guard outlives the listeners.
     (!serving.is_empty()).then(|| try_join_all(serving).map_ok(move |_| drop(open_guard)).boxed())
 }

@@ -2,6 +2,8 @@
 //! The recovered node must not take the survivor's peer address while the old cluster has a quorum. An old member stops
 //! for good once it finds the recovered node at that address, but it may only notice at its next restart. Until then,
 //! the old cluster would keep acknowledging writes that the new cluster lacks.
+//!
+//! `NodeError::Access` is the error for a configured path that cannot be used.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! The resources that a node keeps open. They are closed when the node has stopped, or when its runtime ends first.
 //!
-//! `AnyEngine` is the running node's request layer, for either the key-value store (`Kv`) or an application's own state
-//! machine. It owns the node's background tasks and its consensus layer, which use these resources.
+//! The `RequestEngine` of a running node owns the node's background tasks and its consensus layer, which use these
+//! resources.
 
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -96,15 +96,15 @@ impl OpenResources {
     /// Spawns a task that closes everything when [`ReleaseTrigger::release`] is called, or else when the runtime ends.
     pub(super) fn spawn_release_task(mut self, any_engine: AnyEngine) -> ReleaseTrigger {
         self.any_engine = Some(any_engine);
-        let (release, requested) = oneshot::channel();
-        let released = tokio::spawn(async move {
+        let (close_request, requested) = oneshot::channel();
+        let task = tokio::spawn(async move {
             if requested.await.is_err() {
                 // The `Node` was dropped, and the node keeps running.
                 std::future::pending::<()>().await;
             }
             self.release().await
         });
-        ReleaseTrigger { release, released }
+        ReleaseTrigger { close_request, task }
     }
 }
 
@@ -130,17 +130,17 @@ impl Drop for OpenResources {
     }
 }
 
-/// Triggers the release of a node's open resources.
+/// Asks the task of `ResourceCloser::spawn_close_task` to close a node's resources, and awaits the result.
 pub(super) struct ReleaseTrigger {
-    release: oneshot::Sender<()>,
-    released: JoinHandle<Result<(), NodeError>>,
+    close_request: oneshot::Sender<()>,
+    task: JoinHandle<Result<(), NodeError>>,
 }
 
 impl ReleaseTrigger {
     /// Closes the resources. Returns an error if the last sync of the log or the flush of the state machine fails.
     pub(super) async fn release(self) -> Result<(), NodeError> {
-        // The release task waits for nothing but this message.
-        let _ = self.release.send(());
-        self.released.await.unwrap_or(Err(StartError::Stopped.into()))
+        // The close task waits for nothing but this message.
+        let _ = self.close_request.send(());
+        self.task.await.unwrap_or(Err(StartError::Stopped.into()))
     }
 }

@@ -2,8 +2,8 @@
 //! the application's code, passes through a proxy.
 //!
 //! An application may keep a watch, a client or an unfinished request for as long as it likes, and each of them keeps
-//! the node's memory alive. None of them keeps a file open: they reach both components through a [`Revocable`], which
-//! the node revokes when it stops.
+//! the node's memory alive. None of them keeps a file open: they reach both components through a [`RevocableProxy`],
+//! which the node revokes when it stops.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -28,7 +28,7 @@ pub(super) struct Revocable<T: ?Sized> {
     cause: RootCause,
     /// The first failure of `apply` or `restore`. The state may be half changed after it, so it must not be flushed or
     /// saved.
-    broken: OnceLock<StorageError>,
+    mutation_error: OnceLock<StorageError>,
 }
 
 /// The first serious failure in either component: corrupt data, a failed change of the state, or a panic in a method
@@ -53,7 +53,7 @@ impl RootCause {
 
 impl<T: ?Sized> Revocable<T> {
     pub(super) fn new(component: Arc<T>, cause: &RootCause) -> Arc<Self> {
-        Arc::new(Self { component: RwLock::new(Some(component)), cause: cause.clone(), broken: OnceLock::new() })
+        Arc::new(Self { component: RwLock::new(Some(component)), cause: cause.clone(), mutation_error: OnceLock::new() })
     }
 
     /// Rejects all further calls, and drops the component once the calls in progress have returned. Blocks.
@@ -80,15 +80,16 @@ impl<T: ?Sized> Revocable<T> {
     }
 
     /// As [`with`](Self::with), for a method that changes the state.
-    fn change<R>(
+    fn with_mutation<R>(
         &self,
         method: &'static str,
         call: impl FnOnce(&T) -> Result<R, StorageError>,
     ) -> Result<R, StorageError> {
-        // A failure is recorded in `broken` while the read lock is still held, so that `flush_and_revoke` sees it.
+        // A failure is recorded in `mutation_error` while the read lock is still held, so that `flush_and_revoke` sees
+        // it.
         self.with(method, |component| {
             catch(method, || call(component)).flatten().inspect_err(|error| {
-                self.broken.get_or_init(|| error.clone());
+                self.mutation_error.get_or_init(|| error.clone());
                 self.cause.0.get_or_init(|| error.clone());
             })
         })
@@ -112,7 +113,7 @@ impl Revocable<dyn StateMachine> {
     /// As [`revoke`](Self::revoke), with a flush after the last call. A half-applied entry is never flushed.
     pub(super) fn flush_and_revoke(&self) -> Result<(), StorageError> {
         let Some(machine) = self.component.write().take() else { return Ok(()) };
-        let flushed = match self.broken.get() {
+        let flushed = match self.mutation_error.get() {
             Some(error) => Err(error.clone()),
             None => catch("StateMachine::flush", || machine.flush()).flatten(),
         };
@@ -165,7 +166,7 @@ impl StateMachine for Revocable<dyn StateMachine> {
     }
 
     fn apply(&self, entry: &CommittedEntry) -> Result<Vec<Bytes>, StorageError> {
-        self.change("StateMachine::apply", |machine| machine.apply(entry))
+        self.with_mutation("StateMachine::apply", |machine| machine.apply(entry))
     }
 
     fn may_block(&self, entry: &CommittedEntry) -> bool {
@@ -184,21 +185,21 @@ impl StateMachine for Revocable<dyn StateMachine> {
 
     fn flush(&self) -> Result<(), StorageError> {
         self.with("StateMachine::flush", |machine| {
-            self.broken.get().map_or_else(|| machine.flush(), |error| Err(error.clone()))
+            self.mutation_error.get().map_or_else(|| machine.flush(), |error| Err(error.clone()))
         })
     }
 
     fn save(&self, directory: &Path) -> Result<AppliedState, StorageError> {
         self.with("StateMachine::save", |machine| {
-            // `broken` is checked after the save, because a concurrent `apply` may fail halfway while the state is
-            // saved.
+            // `mutation_error` is checked after the save, because a concurrent `apply` may fail halfway while the state
+            // is saved.
             let saved = machine.save(directory)?;
-            self.broken.get().map_or(Ok(saved), |error| Err(error.clone()))
+            self.mutation_error.get().map_or(Ok(saved), |error| Err(error.clone()))
         })
     }
 
     fn restore(&self, directory: &Path) -> Result<(), StorageError> {
-        self.change("StateMachine::restore", |machine| machine.restore(directory))
+        self.with_mutation("StateMachine::restore", |machine| machine.restore(directory))
     }
 
     fn state_digest(&self) -> Option<StateDigest> {

@@ -86,8 +86,8 @@ pub(super) fn start_or_quarantine(
     })
 }
 
-/// Runs blocking work that locks the data before the node has opened it. The work holds `open_guard`, so the next start
-/// of the node waits for it, even if the async runtime ends first.
+/// Runs blocking work that locks the data before the node has opened it. The work holds `shutdown_guard`, so the next
+/// start of the node waits for it, even if the async runtime ends first.
 async fn blocking_with_guard<T: Send + 'static>(
     open_guard: &OpenGuard,
     work: impl FnOnce() -> T + Send + 'static,

@@ -20,7 +20,7 @@ pub(crate) fn preemptible<F: Future>(task: &'static str, future: F) -> impl Futu
     let (mut future, mut delay) = (Box::pin(future), None);
     poll_fn(move |context| {
         if delay.is_none() {
-            let time = HOST.get().map(|host| (host.task_delay)(task)).filter(|time| !time.is_zero());
+            let time = HOST.get().map(|hooks| (hooks.task_delay)(task)).filter(|time| !time.is_zero());
             delay = time.map(|time| Box::pin(tokio::time::sleep(time)));
         }
         if let Some(sleep) = &mut delay {
@@ -71,19 +71,19 @@ pub struct Host {
 
 /// A write to the disk takes time, in which the node may crash.
 pub(crate) async fn simulate_disk_latency() {
-    tokio::time::sleep(HOST.get().map_or(Duration::ZERO, |host| (host.disk_time)())).await;
+    tokio::time::sleep(HOST.get().map_or(Duration::ZERO, |hooks| (hooks.disk_time)())).await;
 }
 
 /// Waits while the state machine hangs.
 pub(crate) async fn simulate_apply_stall() {
-    if let Some(time) = HOST.get().map(|host| (host.apply_time)()).filter(|time| !time.is_zero()) {
+    if let Some(time) = HOST.get().map(|hooks| (hooks.apply_time)()).filter(|time| !time.is_zero()) {
         tokio::time::sleep(time).await;
     }
 }
 
 /// Waits for as long as a large store would take to load a snapshot.
 pub(crate) async fn simulate_install_latency() {
-    if let Some(time) = HOST.get().map(|host| (host.install_time)()).filter(|time| !time.is_zero()) {
+    if let Some(time) = HOST.get().map(|hooks| (hooks.install_time)()).filter(|time| !time.is_zero()) {
         tokio::time::sleep(time).await;
     }
 }

@@ -1,12 +1,10 @@
 //! Writes a bbolt file, the format of etcd's database, from front to back, with one unfinished node for each level of a
 //! tree in memory.
 //!
-//! ```text
-//! meta  meta  freelist  the nodes of each bucket, children before their parent  the root, which lists the buckets
-//! ```
-//! The meta pages come first, but record the root page and the page count, which are known only at the end. So the
-//! caller first makes a dry run, in which only the lengths of the values matter, and passes the resulting [`Layout`] to
-//! the real run.
+//! ```text meta  meta  freelist  the nodes of each bucket, children before their parent  the root, which lists the
+//! buckets ``` The meta pages come first, but record the root page and the page count, which are known only at the end.
+//! So the caller first makes a dry run, in which only the lengths of the values matter, and passes the resulting
+//! [`PageLayout`] to the real run.
 
 use std::io::{self, Write};
 use std::mem;
