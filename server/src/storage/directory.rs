@@ -8,10 +8,10 @@
 //! ```
 //!
 //! `FORMAT` is written last. A new directory first gets the file as `FORMAT.new`, then its content. Once the content is
-//! durable, the directory is [marked as initialized](Directory::mark_initialized) by renaming the file. So a directory
-//! without `FORMAT` never held an acknowledged write, and a directory with `FORMAT` but without content has lost data.
-//! A directory that does not belong to d-engine is left unchanged. A d-engine directory whose `FORMAT` is lost or
-//! unreadable is corrupt.
+//! durable, the directory is [marked as initialized](Directory::mark_initialized) by renaming the file. So a
+//! directory without `FORMAT` never held an acknowledged write, and a directory with `FORMAT` but without content has
+//! lost data. A directory that does not belong to d-engine is left unchanged. A d-engine directory whose `FORMAT` is
+//! lost or unreadable is corrupt.
 
 use std::fmt::Display;
 use std::fs::{self, DirBuilder, File, TryLockError};
@@ -75,7 +75,7 @@ impl Directory {
     /// Locks the directory at `path`, which is created if it does not exist.
     ///
     /// # Errors
-    /// [`StorageError::Locked`], [`StorageError::Foreign`], [`StorageError::OtherEngine`],
+    /// [`StorageError::Locked`], [`StorageError::Foreign`] (not d-engine's directory), [`StorageError::OtherEngine`],
     /// [`StorageError::NewerFormat`], [`StorageError::OlderFormat`], [`StorageError::Corrupt`] or [`StorageError::Io`].
     /// After an error, an existing directory is unchanged.
     pub(super) fn open_locked(path: &Path, format: DirectoryFormat) -> Result<Self, StorageError> {

@@ -7,7 +7,7 @@ use parking_lot::RwLock;
 
 use super::StorageError;
 
-/// A node's permission to use files, until it is closed. Clones share it.
+/// A gate that admits a node's file I/O until it is closed. Clones share it.
 ///
 /// Work on a blocking thread keeps running even if the async task that awaits it is cancelled. So all blocking work
 /// that uses a file, other than through the storage engine or the state machine, must hold a guard from `try_acquire`
@@ -29,8 +29,8 @@ impl FileAccess {
         &self,
         work: F,
     ) -> impl FnOnce() -> Result<T, StorageError> + use<T, F> {
-        let access = self.clone();
-        move || access.try_acquire().map(|_entered| work())
+        let gate = self.clone();
+        move || gate.try_acquire().map(|_entered| work())
     }
 
     /// Waits for the work in progress, and rejects all later work. Blocks.

@@ -52,7 +52,7 @@ pub(crate) const QUARANTINE_DIRECTORY: &str = "quarantine";
 pub(crate) const NEW_CLUSTER_FILE: &str = "NEW_CLUSTER";
 /// The file that names the member that bootstraps the cluster, if that is another member. [`NEW_CLUSTER_FILE`] has an
 /// effect only on the bootstrapping member. This file is optional.
-const FOUNDER_FILE: &str = "FOUNDER";
+const BOOTSTRAP_MEMBER_FILE: &str = "FOUNDER";
 /// The file that keeps a node with `cluster.auto_node_id` from forming a cluster, after it has learned that it was a
 /// member of one.
 pub(crate) const FORMER_MEMBER_FILE: &str = "FORMER_MEMBER";
@@ -98,7 +98,7 @@ pub(crate) fn has_node_data(data_directory: &Path) -> bool {
 /// with another ID has started on the directory.
 pub fn allow_new_cluster(data_directory: &Path) -> io::Result<()> {
     let directory = effective_data_directory(data_directory);
-    if let Ok(founder) = fs::read_to_string(directory.join(FOUNDER_FILE)) {
+    if let Ok(founder) = fs::read_to_string(directory.join(BOOTSTRAP_MEMBER_FILE)) {
         let problem = format!("only {} can bootstrap the cluster: run this command on its machine", founder.trim_end());
         return Err(io::Error::new(io::ErrorKind::InvalidInput, problem));
     }
@@ -108,7 +108,7 @@ pub fn allow_new_cluster(data_directory: &Path) -> io::Result<()> {
 /// Records for [`allow_new_cluster`] which other member bootstraps the cluster, if any. The record only improves a
 /// message, so a failure is ignored.
 pub(crate) fn record_bootstrap_member(directory: &Path, other: Option<String>) {
-    let file = directory.join(FOUNDER_FILE);
+    let file = directory.join(BOOTSTRAP_MEMBER_FILE);
     let _ = match other {
         Some(founder) => fs::write(file, founder + "\n"),
         None => fs::remove_file(file),

@@ -43,7 +43,7 @@ impl LogState {
     /// `path` is for the error.
     ///
     /// # Errors
-    /// [`StorageError::Refused`], or the error of `position_of`.
+    /// [`StorageError::Refused`] if an append would leave a hole, or the error of `position_of`.
     pub(super) fn apply(
         &mut self,
         operation: &StorageOperation,

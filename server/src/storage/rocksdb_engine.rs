@@ -82,7 +82,7 @@ struct Writer {
     /// The state after the last successful write.
     log: LogState,
     /// The error of the first failed write. From then on, the disk may hold more than `log` says.
-    poison: Option<String>,
+    failure: Option<String>,
     /// Reused for encoding.
     buffer: Vec<u8>,
 }
@@ -124,7 +124,7 @@ impl RocksDBStorageEngine {
             .map_err(|error| open_error(directory.path(), &error))?;
 
         let log = if is_new { LogState::default() } else { load(&db, directory.path())? };
-        let writer = Writer { log: log.clone(), poison: None, buffer: Vec::new() };
+        let writer = Writer { log: log.clone(), failure: None, buffer: Vec::new() };
         let durability = if is_new { Durability::Fsync } else { Durability::OperatingSystem };
         let mut batch = WriteBatch::default();
         put_state(&mut batch, &log, &mut Vec::new());
@@ -187,29 +187,29 @@ impl StorageEngine for RocksDBStorageEngine {
     }
 
     fn sync(&self) -> Result<(), StorageError> {
-        self.writer.lock().check_poison(self.path())?;
+        self.writer.lock().check_no_failure(self.path())?;
         let fsync = true;
         let synced = self.db.flush_wal(fsync).map_err(|error| storage_error("sync log in", self.path(), &error));
         if let Err(error) = &synced {
-            self.writer.lock().poison.get_or_insert_with(|| error.to_string());
+            self.writer.lock().failure.get_or_insert_with(|| error.to_string());
         }
         synced
     }
 
     fn write(&self, operations: &[StorageOperation], durability: Durability) -> Result<(), StorageError> {
         let mut writer = self.writer.lock();
-        writer.check_poison(self.path())?;
+        writer.check_no_failure(self.path())?;
         let written = writer.write(&self.db, self.path(), operations, durability);
         if let Err(error) = &written {
-            writer.poison = Some(error.to_string());
+            writer.failure = Some(error.to_string());
         }
         written
     }
 }
 
 impl Writer {
-    fn check_poison(&self, path: &Path) -> Result<(), StorageError> {
-        let Some(first_error) = &self.poison else { return Ok(()) };
+    fn check_no_failure(&self, path: &Path) -> Result<(), StorageError> {
+        let Some(first_error) = &self.failure else { return Ok(()) };
         let message = format!("an earlier write failed: {first_error}");
         Err(StorageError::Io { action: "write log in", path: path.into(), message })
     }

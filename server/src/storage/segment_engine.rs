@@ -131,7 +131,7 @@ struct Writer {
     /// Every frame with a smaller sequence number is synced.
     synced: u64,
     /// The error of the first failed write. From then on, the disk may hold more than this state says.
-    poison: Option<String>,
+    failure: Option<String>,
     /// Reused for encoding.
     buffer: Vec<u8>,
     next: Option<NextSegment>,
@@ -209,7 +209,7 @@ impl SegmentStorageEngine {
             small_write_bytes: FIRST_FRAME_OFFSET,
             next_sequence,
             synced: next_sequence,
-            poison: None,
+            failure: None,
             buffer: Vec::new(),
             next: None,
             closing: Vec::new(),
@@ -412,10 +412,10 @@ impl StorageEngine for SegmentStorageEngine {
 
     fn write(&self, operations: &[StorageOperation], durability: Durability) -> Result<(), StorageError> {
         let mut writer = self.writer.lock();
-        writer.check_poison(self.path())?;
+        writer.check_no_failure(self.path())?;
         let written = self.append(&mut writer, operations, durability);
         if let Err(error) = &written {
-            writer.poison = Some(error.to_string());
+            writer.failure = Some(error.to_string());
         }
         written
     }
@@ -423,7 +423,7 @@ impl StorageEngine for SegmentStorageEngine {
     fn sync(&self) -> Result<(), StorageError> {
         let (segment, written) = {
             let writer = self.writer.lock();
-            writer.check_poison(self.path())?;
+            writer.check_no_failure(self.path())?;
             (writer.segment.clone(), writer.next_sequence)
         };
         // Only the active segment needs an fsync: each earlier one was synced when its successor began.
@@ -436,7 +436,7 @@ impl StorageEngine for SegmentStorageEngine {
                     self.remove_purged_segments(&mut writer);
                 }
             }
-            Err(error) => drop(writer.poison.get_or_insert_with(|| error.to_string())),
+            Err(error) => drop(writer.failure.get_or_insert_with(|| error.to_string())),
         }
         synced
     }
@@ -463,8 +463,8 @@ impl NextSegment {
 }
 
 impl Writer {
-    fn check_poison(&self, path: &Path) -> Result<(), StorageError> {
-        let Some(first_error) = &self.poison else { return Ok(()) };
+    fn check_no_failure(&self, path: &Path) -> Result<(), StorageError> {
+        let Some(first_error) = &self.failure else { return Ok(()) };
         let message = format!("an earlier write failed: {first_error}");
         Err(StorageError::Io { action: "write log in", path: path.into(), message })
     }

@@ -1,12 +1,12 @@
 //! Computes how much disk space the node may still use. This module only calculates: `engine::headroom` measures the
-//! disk and acts on the result. The *history* is the MVCC store on disk, a *table* is one of its SST files, and a
-//! *merge* is a RocksDB compaction of those files.
+//! disk and acts on the result. The *history* is the MVCC store on disk, a *table* is one of its SST files, and an
+//! *SST compaction* is RocksDB's rewrite of those files, as opposed to an MVCC compaction of revisions.
 //!
 //! The drawing divides the disk. As data is added, the used part grows to the right. The *headroom* is the space that
 //! writes may still take, and the *margin* is the last part of the headroom.
 //!
 //! ```text
-//! │ used │ unwritten history │ headroom ··· │ margin │ space for a merge │ reserve │
+//! │ used │ unwritten history │ headroom ··· │ margin │ SST compaction │ reserve │
 //!                                           ▲        ▲
 //!                                 space is low       writes that add data are rejected
 //! ```
@@ -19,9 +19,9 @@ use super::directory::DiskSpace;
 /// The bytes that stay free for deletes, renewals, the next log segment and writes in flight. On a small disk, the
 /// reserve is a quarter of its size instead.
 const RESERVE_BYTES_MAX: u64 = 256 << 20;
-/// RocksDB merges at most 25 tables of 64 MiB at a time, and writes the result before it deletes them. A merge of all
-/// tables may need more, and runs only within its [budget](merge_budget).
-const MERGE_BYTES_MAX: u64 = 2 << 30;
+/// RocksDB compacts at most 25 tables of 64 MiB at a time, and writes the result before it deletes them. A
+/// defragmentation, which compacts all tables, may need more, and runs only within its [budget](merge_budget).
+const SST_COMPACTION_BYTES_MAX: u64 = 2 << 30;
 
 /// The disk space of the history.
 #[derive(Clone, Copy, Debug, Default)]
@@ -30,7 +30,7 @@ pub(crate) struct HistoryUsage {
     pub(crate) table_bytes: u64,
     /// Bytes that are in memory and still to be written.
     pub(crate) unwritten_bytes: u64,
-    /// Bytes of its other files, such as the output of a running merge.
+    /// Bytes of its other files, such as the output of a running SST compaction.
     pub(crate) temporary_bytes: u64,
     /// The bytes by which deleting all keys grows the history before any space is freed.
     pub(crate) deletion_bytes: u64,
@@ -38,8 +38,8 @@ pub(crate) struct HistoryUsage {
 
 impl HistoryUsage {
     /// Includes the space needed to delete `count` keys of this total length. Each key is written four times: to the
-    /// history's index of changes, as a tombstone, and after a compaction in the two deletion markers that remove its
-    /// version and that tombstone.
+    /// history's index of changes, as a tombstone, and after an MVCC compaction in the two deletion markers that remove
+    /// its version and that tombstone.
     pub(crate) fn with_deletion_cost(self, count: u64, key_bytes: u64) -> Self {
         const RECORD_OVERHEAD_BYTES: u64 = 24;
         Self { deletion_bytes: 4 * (key_bytes + RECORD_OVERHEAD_BYTES * count), ..self }
@@ -64,7 +64,7 @@ pub(crate) struct SpaceBudget {
     pub(crate) is_low: bool,
     /// Whether there is space to flush the history, which is the first step of every way to reclaim space.
     pub(crate) can_flush: bool,
-    /// The minimum number of bytes to reclaim that justifies a snapshot, a merge or a compaction.
+    /// The minimum number of bytes to reclaim that justifies a snapshot, a defragmentation or an MVCC compaction.
     pub(crate) reclaim_bytes_min: u64,
 }
 
@@ -73,16 +73,18 @@ impl SpaceBudget {
     /// does not flap.
     pub(crate) fn for_disk(disk: &DiskSpace, history: HistoryUsage, was_full: bool) -> Self {
         let reserve = reserve_bytes(disk);
-        let merge_bytes = history.bytes().min(MERGE_BYTES_MAX);
-        // The space that the next flush and the next merge still need. Their temporary files are already on the disk.
-        let pending_bytes = (history.unwritten_bytes + merge_bytes).saturating_sub(history.temporary_bytes);
+        let compaction_bytes = history.bytes().min(SST_COMPACTION_BYTES_MAX);
+        // The space that the next flush and the next SST compaction still need. Their temporary files are already on
+        // the disk.
+        let pending_bytes = (history.unwritten_bytes + compaction_bytes).saturating_sub(history.temporary_bytes);
         let available = disk.free_bytes.saturating_sub(pending_bytes);
         let reclaim_bytes_min = reserve / 16;
-        // The size of a merge after clients have deleted all keys. RocksDB may merge before the deleted versions are
-        // removed. It then rewrites all of them, with their tombstones and index entries (half of `deletion_bytes`).
-        // The old tables are not freed, because the last Raft snapshot still has hard links to them.
-        let later_merge_bytes = (history.bytes() + history.deletion_bytes / 2).min(MERGE_BYTES_MAX);
-        let headroom = available.saturating_sub(reserve + history.deletion_bytes + later_merge_bytes - merge_bytes);
+        // The size of an SST compaction after clients have deleted all keys. RocksDB may compact before the deleted
+        // versions are removed. It then rewrites all of them, with their tombstones and index entries (half of
+        // `deletion_bytes`). The old tables are not freed, because the last Raft snapshot still has hard links to them.
+        let later_compaction_bytes = (history.bytes() + history.deletion_bytes / 2).min(SST_COMPACTION_BYTES_MAX);
+        let headroom =
+            available.saturating_sub(reserve + history.deletion_bytes + later_compaction_bytes - compaction_bytes);
         // Reclaiming takes longer with a large history, so it has to begin earlier.
         let margin = reserve.max(history.bytes() / 4);
         Self {
@@ -120,9 +122,9 @@ fn reserve_bytes(disk: &DiskSpace) -> u64 {
     (disk.size_bytes / 4).min(RESERVE_BYTES_MAX)
 }
 
-/// The most live bytes that a merge of all tables may write, after it has flushed `memtable_bytes`.
+/// The most live bytes that a defragmentation may write, after it has flushed `memtable_bytes`.
 ///
-/// The merge's input tables do not count as freed, because a Raft snapshot may have hard links to them. Half of the
+/// Its input tables do not count as freed, because a Raft snapshot may have hard links to them. Half of the
 /// reserve stays free for the log, and a fifth of the rest for intermediate levels and for the writes that arrive
 /// meanwhile.
 pub(super) fn merge_budget(disk: &DiskSpace, memtable_bytes: u64) -> u64 {

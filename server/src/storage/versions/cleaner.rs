@@ -22,7 +22,7 @@ use crate::storage::StorageError;
 
 /// The progress of garbage collection, which works in chunks so that its thread can do other work in between.
 pub(super) struct GarbageCollector {
-    /// The changes of revisions before this one are to be cleaned.
+    /// The changes of revisions before this one are to be collected.
     compacted: Revision,
     /// The index key from which to resume. Avoids iterating over the RocksDB tombstones of the removed records.
     resume_key: Vec<u8>,
@@ -43,7 +43,8 @@ pub(super) struct GarbageChunk {
     versions: Vec<Vec<u8>>,
     /// The total length of the deleted keys.
     key_bytes: usize,
-    /// Bytes of the values removed, which the disk gets back once the removal is flushed and merged.
+    /// Bytes of the values removed, which the disk gets back once the removal is flushed and RocksDB has compacted the
+    /// SST files.
     freed_bytes: usize,
 }
 
@@ -77,7 +78,7 @@ impl GarbageCollector {
         Self { compacted, resume_key, has_work: compacted > Revision(0), chunk_bytes }
     }
 
-    /// Allows cleaning the changes of revisions before `compacted`. The state with this `compacted` must already be
+    /// Allows collecting the changes of revisions before `compacted`. The state with this `compacted` must already be
     /// written, so that no crash leaves a removal without the state that allows it: batches become durable in the order
     /// in which they are written.
     pub(super) fn set_compacted_revision(&mut self, compacted: Revision) {
@@ -87,7 +88,7 @@ impl GarbageCollector {
         }
     }
 
-    /// Whether anything may be left to clean.
+    /// Whether anything may be left to collect.
     pub(super) fn has_work(&self) -> bool {
         self.has_work
     }
@@ -99,7 +100,7 @@ impl GarbageCollector {
         if !self.has_work {
             return Ok(removals);
         }
-        let mut cleaned = 0;
+        let mut collected = 0;
         let mut options = index_read_options(&*self.resume_key);
         // These records are removed right after they are read. In the block cache, they would evict blocks that readers
         // need again.
@@ -107,7 +108,7 @@ impl GarbageCollector {
         let mut iterator = database.rocks().raw_iterator_opt(options);
         iterator.seek_to_first();
         while removals.key_bytes < self.chunk_bytes.start
-            || (cleaned < changes && removals.key_bytes < self.chunk_bytes.end)
+            || (collected < changes && removals.key_bytes < self.chunk_bytes.end)
         {
             let (Some(entries), Some(index_key)) = (index_record_at(database, &iterator)?, iterator.key()) else {
                 self.has_work = false;
@@ -125,10 +126,10 @@ impl GarbageCollector {
                 }
                 removals.freed_bytes += entry.before_bytes as usize;
             }
-            cleaned += collectable.len();
+            collected += collectable.len();
             self.resume_key.clear();
             self.resume_key.extend_from_slice(index_key);
-            // This record reaches the compacted revision, so it is the last one to clean. Its newer entries are kept.
+            // This record reaches the compacted revision, so it is the last one to collect. Its newer entries are kept.
             if !rest.is_empty() {
                 if !collectable.is_empty() {
                     let (mut key, mut record) = (Vec::new(), Vec::new());

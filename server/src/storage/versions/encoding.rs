@@ -52,7 +52,7 @@ pub(super) const AFTER_INDEX: &[u8] = b"f";
 
 const LEASE_TAG: u8 = b'l';
 const SESSION_TAG: u8 = b's';
-const ACCESS_TAG: u8 = b't';
+const AUTH_TAG: u8 = b't';
 /// The two key intervals (end exclusive) of the records of leases, and of sessions, users and roles.
 pub(super) const RECORD_INTERVALS: [(&[u8], &[u8]); 2] = [(b"l", b"m"), (b"s", b"u")];
 
@@ -92,7 +92,7 @@ impl From<TryGetError> for Malformed {
 }
 
 /// Appends the encoded `key`, with which the keys of all its versions begin.
-pub(super) fn put_key(out: &mut Vec<u8>, key: &[u8]) {
+pub(super) fn put_escaped_key(out: &mut Vec<u8>, key: &[u8]) {
     out.push(VERSION_TAG);
     for (index, part) in key.split(|byte| *byte == 0).enumerate() {
         if index > 0 {
@@ -107,7 +107,7 @@ pub(super) fn put_key(out: &mut Vec<u8>, key: &[u8]) {
 pub(super) fn version_bounds(start: &[u8], end: Option<&[u8]>) -> (Vec<u8>, Vec<u8>) {
     let encode = |key: &[u8]| {
         let mut encoded = Vec::with_capacity(key.len() + 8);
-        put_key(&mut encoded, key);
+        put_escaped_key(&mut encoded, key);
         encoded
     };
     (encode(start), end.map_or_else(|| AFTER_VERSIONS.to_vec(), encode))
@@ -115,7 +115,7 @@ pub(super) fn version_bounds(start: &[u8], end: Option<&[u8]>) -> (Vec<u8>, Vec<
 
 /// Appends the storage key of the version of `key` at `revision`.
 pub(super) fn put_version_key(out: &mut Vec<u8>, key: &[u8], revision: Revision) {
-    put_key(out, key);
+    put_escaped_key(out, key);
     out.extend_from_slice(&revision.get().to_be_bytes());
 }
 
@@ -125,7 +125,7 @@ pub(super) fn split_version_key(bytes: &[u8]) -> Result<(&[u8], Revision), Malfo
     Ok((key, Revision(u64::from_be_bytes(*revision))))
 }
 
-/// Decodes a key that [`put_key`] encoded, and appends it to `out`.
+/// Decodes a key that [`put_escaped_key`] encoded, and appends it to `out`.
 pub(super) fn unescape_key(out: &mut Vec<u8>, escaped: &[u8]) -> Result<(), Malformed> {
     let body = escaped.strip_prefix(&[VERSION_TAG]).and_then(|rest| rest.strip_suffix(&[0x00, 0x01]));
     let mut rest = body.ok_or(Malformed::Key)?;
@@ -296,12 +296,12 @@ pub(super) fn index_bound(revision: Revision) -> [u8; 1 + REVISION_BYTES] {
     tagged(INDEX_TAG, revision.get())
 }
 
-/// The RocksDB key of the record of a lease, a session, a user, a role or the authentication mode.
+/// The RocksDB key of the record of a lease, a session, or (`Access`) a user, a role or the authentication mode.
 pub(super) fn record_key(key: RecordKey) -> [u8; 1 + ID_BYTES] {
     match key {
         RecordKey::Lease(lease) => tagged(LEASE_TAG, lease.get()),
         RecordKey::Session(session) => tagged(SESSION_TAG, session.get()),
-        RecordKey::Access(number) => tagged(ACCESS_TAG, number),
+        RecordKey::Access(number) => tagged(AUTH_TAG, number),
     }
 }
 
@@ -330,7 +330,7 @@ pub(super) fn decode_record(stored_key: &[u8], mut record: &[u8]) -> Result<(Rec
     let key = match tag {
         [LEASE_TAG] => RecordKey::Lease(LeaseId(id)),
         [SESSION_TAG] => RecordKey::Session(SessionId(id)),
-        [ACCESS_TAG] => RecordKey::Access(id),
+        [AUTH_TAG] => RecordKey::Access(id),
         _ => return Err(Malformed::Key),
     };
     Ok((key, Bytes::copy_from_slice(record)))
@@ -450,7 +450,7 @@ mod tests {
 
     fn escaped(key: &[u8]) -> Vec<u8> {
         let mut out = Vec::new();
-        put_key(&mut out, key);
+        put_escaped_key(&mut out, key);
         out
     }
 

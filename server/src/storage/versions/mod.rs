@@ -10,8 +10,8 @@
 //!   key's first eight bytes as a number, for fast comparisons. A *mass deletion* is a log entry that deletes so many
 //!   keys that its changes are shared instead of copied.
 //! - Format: `database` opens RocksDB, and `encoding` defines its keys and values.
-//! - Writing: `write_behind` queues submissions, `batch` encodes them, `table` writes SST files, and `cleaner` deletes
-//!   compacted versions.
+//! - Writing: `write_behind` queues submissions, `batch` encodes them, `table` writes SST files, and `cleaner`
+//!   garbage-collects compacted versions.
 //! - Reading: `cursor` reads keys as of one revision, `history` reads changes in revision order, `changes_by_key` reads
 //!   the changes of a narrow key range, and `loader` loads the current keys at startup.
 //! - Snapshots: `generations` installs one by replacing the history's directory. Each numbered directory is a

@@ -48,8 +48,8 @@ impl VersionStore {
     /// Opens the directory, creating it if it does not exist.
     ///
     /// # Errors
-    /// [`StorageError::Foreign`], [`StorageError::NewerFormat`], [`StorageError::OlderFormat`],
-    /// [`StorageError::Corrupt`], [`StorageError::Locked`] or [`StorageError::Io`].
+    /// [`StorageError::Foreign`] (not d-engine's directory), [`StorageError::NewerFormat`],
+    /// [`StorageError::OlderFormat`], [`StorageError::Corrupt`], [`StorageError::Locked`] or [`StorageError::Io`].
     pub fn open(path: &Path) -> Result<Self, StorageError> {
         Self::open_with_limits(&crate::storage::directory::absolute_path(path)?, BufferLimits::default())
     }

@@ -1,12 +1,12 @@
-//! Reclaims the disk space of removed versions with a *merge*: a full RocksDB compaction.
+//! The defragmenter thread: reclaims the disk space of removed versions with a full RocksDB compaction.
 //!
-//! Cleaning, the garbage collection of compacted versions, only writes deletion markers. The space is free once RocksDB
-//! merges the markers with the tables (SST files) that hold the versions, which it does after 16 new tables. A store
-//! with few writes may take days to write that many tables, so this thread merges all tables when a large share of them
-//! is garbage, or when a caller requests it.
+//! Garbage collection (GC) of the versions before the compacted revision only writes deletion markers. The space is
+//! free once RocksDB compacts the markers with the tables (SST files) that hold the versions, which it does after 16
+//! new tables. A store with few writes may take days to write that many tables, so this thread defragments when a large
+//! share of them is garbage, or when a caller requests it.
 //!
-//! The merger shares `Progress`, under one lock, with the writer thread, which writes and cleans the history, and with
-//! the flusher thread, which flushes memtables. A *submission* holds the effects of one log entry.
+//! The defragmenter shares `Progress`, under one lock, with the writer thread, which writes the history and does the
+//! GC, and with the flusher thread, which flushes memtables. A *submission* holds the effects of one log entry.
 
 use std::mem;
 use std::time::Duration;
@@ -19,26 +19,26 @@ use crate::storage::StorageError;
 use crate::storage::space::{HistoryUsage, merge_budget};
 use crate::storage::{disk_bytes, disk_space};
 
-/// How often the thread decides whether a merge is worth its cost.
-const REVIEW_PERIOD: Duration = Duration::from_secs(10);
-/// An automatic merge requires one part in this many to be garbage. It then writes at most three bytes for each byte
-/// that it frees.
+/// How often the thread decides whether a defragmentation is worth its cost.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// An automatic defragmentation requires one part in this many to be garbage. It then writes at most three bytes for
+/// each byte that it frees.
 const GARBAGE_SHARE: u64 = 4;
 
-/// The state that the merger shares with the writer and with callers.
+/// The state that the defragmenter shares with the writer and with callers.
 #[derive(Default)]
 pub(super) struct MergeState {
-    /// Bytes removed since the last merge began. RocksDB's own merges may have freed some of them.
+    /// Bytes removed since the last defragmentation began. RocksDB's own compactions may have freed some of them.
     pub(super) garbage_bytes: u64,
     /// Whether an earlier process may have left garbage, which `garbage_bytes` only estimates.
     has_old_garbage: bool,
     /// A lower bound on the live bytes in the tables, and `garbage_bytes` when it was measured. Avoids counting again.
     last_live_count: Option<(u64, u64)>,
-    /// Tables written since the merger last decided whether to merge, which it does every `REVIEW_PERIOD`.
+    /// Tables written since the defragmenter last decided whether to run, which it does every `CHECK_INTERVAL`.
     pub(super) tables_since_review: u32,
-    /// Whether compacted versions are still to be removed.
+    /// Whether GC still has compacted versions to remove.
     pub(super) is_cleaning: bool,
-    /// Whether the merger is waiting for cleaning to finish.
+    /// Whether the defragmenter is waiting for GC to finish.
     pub(super) awaits_cleaning: bool,
     pub(super) is_running: bool,
     requests: Vec<Request>,
@@ -46,7 +46,7 @@ pub(super) struct MergeState {
 
 impl MergeState {
     /// `is_compacted` says whether the history was ever compacted. `deleted_bytes` estimates the garbage that an
-    /// earlier process left. Until that garbage is merged away, every start reads it again.
+    /// earlier process left. Until that garbage is reclaimed, every start reads it again.
     pub(super) fn new(is_compacted: bool, deleted_bytes: u64) -> Self {
         let garbage_bytes = if is_compacted { deleted_bytes } else { 0 };
         Self { garbage_bytes, is_cleaning: is_compacted, has_old_garbage: is_compacted, ..Self::default() }
@@ -59,12 +59,12 @@ struct Request {
 }
 
 impl WriteBehind {
-    /// Asks the merger to finish cleaning, and then to merge if there are at least `garbage_bytes_min` of garbage, or
-    /// if an earlier process may have left some. Returns the receiver of the result.
+    /// Asks the defragmenter to wait for GC, and then to defragment if there are at least `garbage_bytes_min` of
+    /// garbage, or if an earlier process may have left some. Returns the receiver of the result.
     pub(in super::super) fn reclaim(&self, garbage_bytes_min: u64) -> oneshot::Receiver<Result<(), StorageError>> {
         let (done, result) = oneshot::channel();
         if cfg!(simulation) {
-            // A simulation has no merger, and its snapshots must not depend on merges.
+            // A simulation has no defragmenter, and its snapshots must not depend on RocksDB compactions.
             let _ = done.send(Ok(()));
             return result;
         }
@@ -88,12 +88,12 @@ impl WriteBehind {
 }
 
 impl Shared {
-    /// The main loop of the merger thread. After a failure it only reports that failure to callers.
+    /// The main loop of the defragmenter thread. After a failure it only reports that failure to callers.
     pub(super) fn run_merger(&self) {
         let mut progress = self.progress.lock();
         loop {
             let is_idle = |progress: &mut Progress| progress.merging.requests.is_empty() && !progress.stopping;
-            self.wake_merger.wait_while_for(&mut progress, is_idle, REVIEW_PERIOD);
+            self.wake_merger.wait_while_for(&mut progress, is_idle, CHECK_INTERVAL);
             if progress.stopping {
                 return;
             }
@@ -104,19 +104,19 @@ impl Shared {
                     // The caller may be gone.
                     let _ = request.done.send(result.clone());
                 }
-            } else if self.is_worth_merging(&mut progress)
-                && let Err(error) = self.merge(&mut progress)
+            } else if self.is_worth_defragmenting(&mut progress)
+                && let Err(error) = self.defragment(&mut progress)
             {
                 tracing::debug!(%error, "cannot free the disk space of compacted revisions yet");
             }
         }
     }
 
-    fn is_worth_merging(&self, progress: &mut MutexGuard<'_, Progress>) -> bool {
-        // A merge needs two amounts of garbage: a quarter of the size of one new table (`bounds.table_bytes`), and a
-        // share of all tables (`database.table_bytes()`).
+    fn is_worth_defragmenting(&self, progress: &mut MutexGuard<'_, Progress>) -> bool {
+        // A defragmentation needs two amounts of garbage: a quarter of the size of one new table
+        // (`bounds.table_bytes`), and a share of all tables (`database.table_bytes()`).
         let MergeState { garbage_bytes, is_cleaning, .. } = progress.merging;
-        // At this rate of writes, RocksDB soon merges by itself.
+        // At this rate of writes, RocksDB soon compacts by itself.
         let is_busy = mem::take(&mut progress.merging.tables_since_review) > 2;
         !is_busy
             && !is_cleaning
@@ -124,10 +124,11 @@ impl Shared {
             && garbage_bytes >= MutexGuard::unlocked(progress, || self.database.table_bytes()) / GARBAGE_SHARE
     }
 
-    /// Finishes cleaning up to the last compaction that was submitted, and merges if there is enough garbage then.
+    /// Waits for GC up to the last MVCC compaction that was submitted, and defragments if there is enough garbage then.
     fn reclaim(&self, progress: &mut MutexGuard<'_, Progress>, garbage_bytes_min: u64) -> Result<(), StorageError> {
-        // `submitted` counts the submissions so far. Raising `flush_to` to that count has them all written and flushed,
-        // which is needed because the writer cleans only up to a compacted revision that it has written.
+        // `submitted` counts the submissions so far. Raising `flush_to` to that count has them all written and
+        // flushed, which is needed because the writer collects garbage only up to a compacted revision that it has
+        // written.
         let target = progress.submitted;
         progress.flush_to = progress.flush_to.max(target);
         progress.merging.awaits_cleaning = true;
@@ -140,15 +141,14 @@ impl Shared {
         progress.merging.awaits_cleaning = false;
         self.check_failure(progress)?;
         let MergeState { garbage_bytes, has_old_garbage, .. } = progress.merging;
-        if has_old_garbage || garbage_bytes >= garbage_bytes_min { self.merge(progress) } else { Ok(()) }
+        if has_old_garbage || garbage_bytes >= garbage_bytes_min { self.defragment(progress) } else { Ok(()) }
     }
 
-    fn merge(&self, progress: &mut MutexGuard<'_, Progress>) -> Result<(), StorageError> {
+    fn defragment(&self, progress: &mut MutexGuard<'_, Progress>) -> Result<(), StorageError> {
         let (disk, memtable_bytes) =
             MutexGuard::unlocked(progress, || (disk_space(self.database.path()), self.database.memtable_bytes()));
         let disk = disk?;
-        // A file system that reports a size of 0 cannot be checked. `merge_budget` is the free space that a merge may
-        // use.
+        // A file system that reports a size of 0 cannot be checked.
         if disk.size_bytes > 0 {
             self.check_space(progress, merge_budget(&disk, memtable_bytes))?;
         }
@@ -160,18 +160,19 @@ impl Shared {
         progress.merging.has_old_garbage = false;
         progress.merging.last_live_count = None;
         progress.merging.is_running = true;
-        let merged = MutexGuard::unlocked(progress, || {
-            // `live_bytes` reads all tables, and is called only to find corruption first. A merge that meets a corrupt
-            // block stops the node, whose memory may have the only intact copy. A read only raises a corruption alarm.
+        let compacted = MutexGuard::unlocked(progress, || {
+            // `live_bytes` reads all tables, and is called only to find corruption first. A RocksDB compaction that
+            // meets a corrupt block stops the node, whose memory may have the only intact copy. A read only raises a
+            // corruption alarm.
             self.database
                 .live_bytes(|_| !self.progress.lock().stopping)
                 .and_then(|_| self.database.compact_all_tables())
         });
         progress.merging.is_running = false;
-        merged
+        compacted
     }
 
-    /// Fails if a merge would write more than `budget_bytes`, because a merge that runs out of space stops the node.
+    /// Fails if a defragmentation would write more than `budget_bytes`, because running out of space stops the node.
     fn check_space(&self, progress: &mut MutexGuard<'_, Progress>, budget_bytes: u64) -> Result<(), StorageError> {
         let database = &self.database;
         if MutexGuard::unlocked(progress, || database.table_bytes() + database.memtable_bytes()) <= budget_bytes {
@@ -234,7 +235,7 @@ mod tests {
         let mut progress = history.shared.progress.lock();
         assert!(history.shared.check_space(&mut progress, MIB / 2).is_err());
         assert!(history.shared.check_space(&mut progress, 2 * MIB).is_ok());
-        // The counter includes garbage that RocksDB's own merges freed long ago.
+        // The counter includes garbage that RocksDB's own compactions freed long ago.
         progress.merging.garbage_bytes = 4 * MIB;
         assert!(history.shared.check_space(&mut progress, MIB / 2).is_err());
     }
@@ -277,7 +278,7 @@ mod tests {
         let mut progress = history.shared.progress.lock();
         history.shared.progressed.wait_while(&mut progress, |progress| progress.merging.is_cleaning);
         let has_begun = !progress.merging.has_old_garbage;
-        assert!(has_begun || history.shared.is_worth_merging(&mut progress));
+        assert!(has_begun || history.shared.is_worth_defragmenting(&mut progress));
     }
 
     #[test]
