@@ -91,24 +91,30 @@ fn build(
     let built = x.target.join(platform::selected(x)?).join(PROFILE);
     let directory = built.join("profiles").join(name);
     let profile = directory.join("merged.profdata");
-    x.remove_path(&directory)?;
-    x.create_dir(&directory)?;
+    let modified = |file: &Path| file.metadata().and_then(|metadata| metadata.modified()).ok();
 
     eprintln!("pgo: building {name} with instrumentation (step 1 of 3)");
     let instrumented = compile(&with_zig_shim(&with_flag(x, "-Cprofile-generate"))?)?;
 
-    eprintln!("pgo: training {name} (step 2 of 3)");
-    train(&x.with("LLVM_PROFILE_FILE", directory.join("%p.profraw")), &instrumented)?;
-    let raw = x.glob(&directory, "*.profraw")?;
-    check_written(&raw)?;
-    cmd!(x, "{tools}/llvm-profdata merge --output {profile}").args(&raw).run()?;
-    raw.iter().try_for_each(|file| x.remove_path(file))?;
+    // C, Go and the JVM share one library, and each new profile would compile it again.
+    let training = x.glob(x.root.join("tests/training"), "**/*")?;
+    if training.iter().chain([&instrumented]).all(|input| modified(input) < modified(&profile)) {
+        eprintln!("pgo: the profile of {name} is up to date (step 2 of 3)");
+    } else {
+        eprintln!("pgo: training {name} (step 2 of 3)");
+        x.remove_path(&directory)?;
+        x.create_dir(&directory)?;
+        train(&x.with("LLVM_PROFILE_FILE", directory.join("%p.profraw")), &instrumented)?;
+        let raw = x.glob(&directory, "*.profraw")?;
+        check_written(&raw)?;
+        cmd!(x, "{tools}/llvm-profdata merge --output {profile}").args(&raw).run()?;
+        raw.iter().try_for_each(|file| x.remove_path(file))?;
+    }
 
     eprintln!("pgo: building {name} with the profile (step 3 of 3)");
     let optimised = compile(&with_flag(x, &format!("-Cprofile-use={}", profile.display())))?;
     let hottest = cmd!(x, "{tools}/llvm-profdata show --topn={HOTTEST} {profile}").read()?;
     // zig strips a binary's symbols, so they come from our crates that were compiled with this profile.
-    let modified = |file: &Path| file.metadata().and_then(|metadata| metadata.modified()).ok();
     let crates = x.glob(&built, "deps/libd_engine*.rlib")?.into_iter().filter(|it| modified(it) >= modified(&profile));
     let symbols = cmd!(x, "{tools}/llvm-nm --quiet --defined-only --just-symbol-name {crates...}").read()?;
     check_match(&hottest, &symbols).with_context(|| format!("{} is not optimised", optimised.display()))?;

@@ -7,7 +7,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use clap::Subcommand;
 use xshell::{Cmd, cmd};
 
@@ -152,8 +152,11 @@ fn check_example(x: &Checkout, work: &Path) -> Result<()> {
     inside(x, cmd!(x, "swift build --quiet --package-path examples/keys-swift --scratch-path {built}"))?.run()?;
     x.link(super::server(x)?, work.join("d-engine"))?;
     x.write_launcher(&work.join("keys"), &[], &[&x.path("scripts/swift"), &built.join("debug/keys")])?;
-    let blocks = code_blocks(&x.read_file("examples/keys-swift/README.md")?, "console");
-    let shown = blocks.first().context("the README of examples/keys-swift shows no session")?;
+    // The commands in a test comment are part of the session, but hidden from the reader.
+    let page = x.read_file("examples/keys-swift/README.md")?;
+    let page = page.replace("<!-- test\n", "```console\n").replace("\n-->\n", "\n```\n");
+    let shown = &code_blocks(&page, "console").concat();
+    ensure!(!shown.is_empty(), "the README of examples/keys-swift shows no session");
     let mut session = "exec 2>&1\n".to_owned();
     for command in shown.lines().filter_map(|line| line.strip_prefix("$ ")) {
         session += &format!("cat <<'SHOWN'\n$ {command}\nSHOWN\n{command}\n");
