@@ -1,7 +1,7 @@
 //! Chooses the target of a leadership transfer. Whether a voter is eligible depends on the health that it reports, and
 //! on its replication progress. This module reads no clock and sends no requests.
 //!
-//! A leader with a health problem (an [`Obstacle`]) prefers an eligible successor. A healthy leader transfers
+//! A leader with a [`Obstacle`] prefers an eligible successor. A healthy leader transfers
 //! leadership only to an eligible voter of higher priority, and only after that voter has been eligible for
 //! [`ELIGIBLE_FOR`], because a failed transfer pauses writes for a whole election.
 
@@ -18,8 +18,8 @@ use crate::limits::LEARNER_LAG_ENTRIES_MAX;
 /// How long a voter has to be eligible before it gets leadership because of its priority.
 const ELIGIBLE_FOR: Duration = Duration::from_secs(10);
 
-/// A health problem that makes a node a poor leader. A node sends the text of its obstacle to the leader, which logs
-/// it.
+/// A health problem that makes a node a poor leader. A node sends the text of its problem to the leader, which logs
+/// it. The protocol's field for that text is `v1::Candidacy::obstacle`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub(crate) enum Obstacle {
     #[error("its state machine is hung")]
@@ -84,8 +84,8 @@ pub(crate) struct SuccessorCandidate {
     pub(crate) id: u32,
     /// The voter's process ID, which changes when it restarts.
     pub(crate) process: u64,
-    /// The voter's own report: its configured leader priority, the text of its `Obstacle` (empty if it is healthy), its
-    /// applied index, and the members that it can reach.
+    /// The voter's own report: its configured leader priority, the text of its health problem (`obstacle`, empty if
+    /// it is healthy), its applied index, and the members that it can reach.
     pub(crate) report: v1::Candidacy,
     /// The voter's match index, and how many entries it lacks now; `None`: it does not respond.
     pub(crate) log: Option<(u64, u64)>,
@@ -120,7 +120,7 @@ impl SuccessorCandidate {
 
 /// The result of one check for a successor: the voter that is to take over now, if any, and why other voters may not.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Decision {
+pub(crate) struct SuccessorDecision {
     pub(crate) successor: Option<u32>,
     pub(crate) ineligible: BTreeMap<u32, Ineligible>,
 }
@@ -142,7 +142,7 @@ impl PrioritySelector {
         required: &SuccessorRequirements,
         candidates: &[SuccessorCandidate],
         backoff: &TransferBackoff,
-    ) -> Decision {
+    ) -> SuccessorDecision {
         let previous = std::mem::take(&mut self.eligible);
         let (mut ineligible, mut ranked) = (BTreeMap::new(), Vec::new());
         for candidate in candidates {
@@ -160,7 +160,7 @@ impl PrioritySelector {
             }
         }
         let best = ranked.into_iter().min().filter(|(_, since, _)| now.since(*since) >= ELIGIBLE_FOR);
-        Decision { successor: best.map(|(.., id)| id), ineligible }
+        SuccessorDecision { successor: best.map(|(.., id)| id), ineligible }
     }
 
     /// Restarts the [`ELIGIBLE_FOR`] delay for every voter.

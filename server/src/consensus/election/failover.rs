@@ -67,13 +67,13 @@ pub(crate) struct Failover {
     may_campaign: AtomicBool,
     /// Delays the next campaign while an earlier election may still finish.
     backoff: Mutex<ElectionBackoff>,
-    streams: watch::Sender<Streams>,
-    pauses: Mutex<Pauses>,
+    streams: watch::Sender<LeaderStreams>,
+    pauses: Mutex<ProcessPauses>,
 }
 
 /// The streams on which the latest leader sends entries and heartbeats to this node.
 #[derive(Clone, Copy, Default)]
-struct Streams {
+struct LeaderStreams {
     term: u64,
     open: usize,
     /// Whether that leader has announced a leadership transfer.
@@ -82,7 +82,7 @@ struct Streams {
 
 /// Measures the pauses of this process by how late [`Failover::run`] wakes up.
 #[derive(Default)]
-struct Pauses {
+struct ProcessPauses {
     /// When `Failover::run` is due to wake up.
     wakes_at: Moment,
     /// When this node last heard from the leader.
@@ -91,7 +91,7 @@ struct Pauses {
     total: Duration,
 }
 
-impl Pauses {
+impl ProcessPauses {
     /// Returns for how long this process has been paused since the leader's last message, which arrived at `heard`.
     fn since(&mut self, heard: Moment, now: Moment) -> Duration {
         if std::mem::replace(&mut self.heard, heard) != heard {
@@ -104,7 +104,7 @@ impl Pauses {
 }
 
 /// A follower's timeout for its current leader.
-struct LeaderWait {
+struct LeaderTimer {
     term: u64,
     /// When this node last heard from the leader.
     heard: Moment,
@@ -136,7 +136,7 @@ impl Failover {
 
     /// Counts a stream from the leader of `term` as open, until the returned guard is dropped.
     pub(crate) fn track_stream(self: &Arc<Self>, term: u64) -> LeaderStreamGuard {
-        self.change_streams(term, |streams| streams.open += 1);
+        self.update_streams(term, |streams| streams.open += 1);
         LeaderStreamGuard { failover: Arc::clone(self), term }
     }
 
@@ -144,14 +144,14 @@ impl Failover {
     /// for it.
     pub(crate) fn note_transfer(&self, term: u64) {
         self.leadership.vote_promise.release(term);
-        self.change_streams(term, |streams| streams.is_transferring = true);
+        self.update_streams(term, |streams| streams.is_transferring = true);
     }
 
     /// Applies `change` unless `term` is outdated, and wakes `run` if no stream is open afterwards.
-    fn change_streams(&self, term: u64, change: impl FnOnce(&mut Streams)) {
+    fn update_streams(&self, term: u64, change: impl FnOnce(&mut LeaderStreams)) {
         self.streams.send_if_modified(|streams| {
             if term > streams.term {
-                *streams = Streams { term, ..Streams::default() };
+                *streams = LeaderStreams { term, ..LeaderStreams::default() };
             }
             if term == streams.term {
                 change(streams);
@@ -166,7 +166,7 @@ impl Failover {
         let (mut raft_state, mut streams) = (server_state(&raft), self.streams.subscribe());
         loop {
             let (now, step) = (Moment::now(), heartbeat / CHECKS_PER_HEARTBEAT);
-            let sleep_for = match self.leader_wait().and_then(|wait| Some((wait.heard + election_max, wait.turn?))) {
+            let sleep_for = match self.leader_timer().and_then(|wait| Some((wait.heard + election_max, wait.turn?))) {
                 // openraft enforces the promise too, until just after `promise_ends`, so this node cannot campaign
                 // before then.
                 Some((promise_ends, _)) if now <= promise_ends => promise_ends.since(now) + Duration::from_millis(1),
@@ -195,7 +195,7 @@ impl Failover {
     }
 
     /// The timeout for the current leader. `None` unless this node follows a leader.
-    fn leader_wait(&self) -> Option<LeaderWait> {
+    fn leader_timer(&self) -> Option<LeaderTimer> {
         let (me, leader, heard, membership) = self.latency.with_metrics(|metrics| {
             let heard = metrics.last_leader_contact?.into_inner().0;
             Some((metrics.id, *metrics.vote.leader_id(), heard, Arc::clone(&metrics.membership_config)))
@@ -203,9 +203,9 @@ impl Failover {
         let Timings { election_max, heartbeat, .. } = self.latency.timings;
         let timeout = match *self.streams.borrow() {
             // The leader has given up its lease, so there is nothing to wait for.
-            Streams { term, is_transferring: true, .. } if term == leader.term => return None,
+            LeaderStreams { term, is_transferring: true, .. } if term == leader.term => return None,
             // All streams have closed, so the leader has exited: wait only for the promise.
-            Streams { term, open: 0, .. } if term == leader.term => election_max,
+            LeaderStreams { term, open: 0, .. } if term == leader.term => election_max,
             _ if without!("leader-timeout") => election_max,
             _ => self.latency.leader_timeout,
         };
@@ -214,14 +214,14 @@ impl Failover {
         // The promise may end later: a leader on a slow link can have it lengthened, and a restart renews it.
         let ends = (heard + timeout + paused).max(self.leadership.vote_promise.ends());
         let before = voters_before(leader.voted_for, me, membership.voter_ids(), |id| self.priorities.priority_of(id));
-        Some(LeaderWait { term: leader.term, heard, ends, turn: before.map(|before| ends + heartbeat * before) })
+        Some(LeaderTimer { term: leader.term, heard, ends, turn: before.map(|before| ends + heartbeat * before) })
     }
 
     /// Whether this node must neither send this pre-vote request now, nor count a granted response.
     pub(crate) fn must_delay_campaign(&self, request: &VoteRequest<Types>) -> bool {
         let (now, term) = (Moment::now(), request.vote.leader_id().term);
         if self.leadership.vote_promise.forbids_vote(now, request)
-            || self.leader_wait().is_some_and(|wait| now < wait.turn.unwrap_or(wait.ends))
+            || self.leader_timer().is_some_and(|wait| now < wait.turn.unwrap_or(wait.ends))
         {
             return true;
         }
@@ -240,7 +240,7 @@ impl Failover {
     /// Whether this node denies a pre-vote because its leader has not timed out, or because it still leads itself.
     pub(crate) fn still_trusts_leader(&self, request: &VoteRequest<Types>) -> bool {
         let (now, own_term) = (Moment::now(), self.leadership.term().get());
-        let term = match self.leader_wait() {
+        let term = match self.leader_timer() {
             Some(wait) => (now < wait.ends).then_some(wait.term),
             // A leader suspends its lease while it transfers leadership, and then grants pre-votes.
             None if self.leadership.role() != Role::Leader || self.leadership.is_lease_suspended(own_term) => None,
@@ -309,7 +309,7 @@ pub(crate) struct LeaderStreamGuard {
 
 impl Drop for LeaderStreamGuard {
     fn drop(&mut self) {
-        self.failover.change_streams(self.term, |streams| streams.open -= 1);
+        self.failover.update_streams(self.term, |streams| streams.open -= 1);
     }
 }
 
@@ -320,7 +320,7 @@ mod tests {
     #[test]
     fn only_pauses_since_last_leader_contact_count() {
         let at = |ms| Moment::default() + Duration::from_millis(ms);
-        let mut pauses = Pauses { wakes_at: at(375), ..Pauses::default() };
+        let mut pauses = ProcessPauses { wakes_at: at(375), ..ProcessPauses::default() };
         assert_eq!(pauses.since(at(0), at(300)).as_millis(), 0);
         assert_eq!(pauses.since(at(0), at(1000)).as_millis(), 625);
         pauses.wakes_at = at(1020);

@@ -39,7 +39,7 @@ const SLOW_ROUND_TRIP_MIN: Duration = Duration::from_millis(50);
 const FIRST_EXTENSION: Duration = Duration::from_secs(2);
 /// The timeout of a member's append streams doubles whenever it is exceeded. After this long without a timeout, new
 /// streams have the shortest timeout again.
-const APPENDS_QUIET: Duration = Duration::from_secs(60);
+const APPEND_TIMEOUT_RESET: Duration = Duration::from_secs(60);
 
 /// The measurements of one node.
 pub(crate) struct Latency {
@@ -48,7 +48,7 @@ pub(crate) struct Latency {
     pub(crate) leader_timeout: Duration,
     /// How long this node's writes to its log take. The log keeps this up to date.
     pub(crate) writes: Arc<Mutex<WriteTimes>>,
-    peers: Mutex<BTreeMap<u32, Estimate>>,
+    peers: Mutex<BTreeMap<u32, PeerEstimate>>,
     /// Set once openraft runs.
     metrics: OnceLock<WatchReceiverOf<Types, RaftMetrics<Types>>>,
 }
@@ -141,7 +141,7 @@ impl Latency {
 
     /// The round trip within which a quorum responds; zero if the quorum needs no slow link, or if no quorum responds.
     pub(crate) fn quorum_round_trip(&self) -> Duration {
-        let slow: Vec<Duration> = self.peers.lock().values().filter_map(Estimate::round_trip_if_slow).collect();
+        let slow: Vec<Duration> = self.peers.lock().values().filter_map(PeerEstimate::round_trip_if_slow).collect();
         // A limit suffices if the members whose round trips are within it form a quorum. A fast link has `None`, which
         // is within every limit.
         let suffices =
@@ -166,9 +166,9 @@ impl Latency {
     /// needs that member.
     pub(crate) fn lease_extension_to_request(&self, id: u32) -> Duration {
         let (now, heartbeat) = (Moment::now(), self.timings.heartbeat);
-        let is_late = |peer: &Estimate| peer.is_late(now, heartbeat, self.fast_round_trip_max());
+        let is_late = |peer: &PeerEstimate| peer.is_late(now, heartbeat, self.fast_round_trip_max());
         // A member whose disk hangs responds to hellos at once, but perhaps to no heartbeat.
-        let is_prompt = |peer: &Estimate| {
+        let is_prompt = |peer: &PeerEstimate| {
             peer.responds && peer.round_trip_if_slow().is_none() && guard!("prompt-quorum", !is_late(peer))
         };
         let (late, slow, latest) =
@@ -199,7 +199,8 @@ impl Latency {
     pub(crate) fn voters_with_faster_quorum(&self) -> Vec<u32> {
         // Two reports are required, because a single late acknowledgement may be due to a paused process and not to the
         // link.
-        let faster = self.peers_that(|peer| peer.responds && peer.fast_quorum_reports >= 2 && self.exceeds_lease(peer));
+        let faster =
+            self.peers_where(|peer| peer.responds && peer.fast_quorum_reports >= 2 && self.exceeds_lease(peer));
         if faster.is_empty() || self.has_quorum_only_with(|peer| self.exceeds_lease(peer)) {
             faster
         } else {
@@ -209,7 +210,7 @@ impl Latency {
 
     /// The members that respond, and whose links are not known to be slow.
     pub(crate) fn fast_peers(&self) -> Vec<u32> {
-        self.peers_that(Estimate::may_be_fast)
+        self.peers_where(PeerEstimate::may_be_fast)
     }
 
     /// Whether this node is known to have no fast links to a quorum without the member `excluded`.
@@ -234,11 +235,11 @@ impl Latency {
     }
 
     /// Whether the peer's last heartbeat response took longer than the leader lease lasts.
-    fn exceeds_lease(&self, peer: &Estimate) -> bool {
+    fn exceeds_lease(&self, peer: &PeerEstimate) -> bool {
         peer.last_heartbeat_round_trip() > self.timings.lease
     }
 
-    fn peers_that(&self, holds: impl Fn(&Estimate) -> bool) -> Vec<u32> {
+    fn peers_where(&self, holds: impl Fn(&PeerEstimate) -> bool) -> Vec<u32> {
         self.peers.lock().iter().filter(|(_, peer)| holds(peer)).map(|(id, _)| *id).collect()
     }
 
@@ -247,12 +248,12 @@ impl Latency {
     }
 
     /// Whether a quorum responds, but not without the peers for which `is_slow` returns true.
-    fn has_quorum_only_with(&self, is_slow: impl Fn(&Estimate) -> bool) -> bool {
+    fn has_quorum_only_with(&self, is_slow: impl Fn(&PeerEstimate) -> bool) -> bool {
         !self.is_quorum(|_, peer| peer.responds && !is_slow(peer)) && self.quorum_responds()
     }
 
     /// Whether this node and the members for which `counts` returns true are a quorum.
-    fn is_quorum(&self, counts: impl Fn(u32, &Estimate) -> bool) -> bool {
+    fn is_quorum(&self, counts: impl Fn(u32, &PeerEstimate) -> bool) -> bool {
         let Some((me, membership)) = self.with_metrics(|metrics| (metrics.id, Arc::clone(&metrics.membership_config)))
         else {
             return false;
@@ -262,14 +263,14 @@ impl Latency {
         Quorum::is_reached_in(membership.get_joint_config(), counts)
     }
 
-    fn with_estimate<T>(&self, id: u32, access: impl FnOnce(&mut Estimate) -> T) -> T {
+    fn with_estimate<T>(&self, id: u32, access: impl FnOnce(&mut PeerEstimate) -> T) -> T {
         access(self.peers.lock().entry(id).or_default())
     }
 }
 
 /// The latency estimate for one peer.
 #[derive(Default)]
-struct Estimate {
+struct PeerEstimate {
     /// Whether the last heartbeat or hello got a response.
     responds: bool,
     /// The latest non-overlapping round trips, newest first.
@@ -290,7 +291,7 @@ struct Estimate {
     exceeded: Option<(Duration, Moment)>,
 }
 
-impl Estimate {
+impl PeerEstimate {
     fn note_round_trip(&mut self, sent: Moment, now: Moment, fast_max: Duration) {
         self.responds = true;
         if sent < self.sampled {
@@ -334,7 +335,8 @@ impl Estimate {
     }
 
     fn append_timeout(&self, now: Moment, link_timeout: Duration) -> Duration {
-        let exceeded = self.exceeded.filter(|(_, at)| now.since(*at) < APPENDS_QUIET && !without!("append-timeout"));
+        let exceeded =
+            self.exceeded.filter(|(_, at)| now.since(*at) < APPEND_TIMEOUT_RESET && !without!("append-timeout"));
         exceeded
             .map_or(link_timeout, |(timeout, _)| (2 * timeout).clamp(link_timeout, TIMEOUT_GROWTH_MAX * link_timeout))
     }
@@ -364,7 +366,7 @@ mod tests {
 
     /// The estimated round trip in milliseconds after these samples; `None` unless the link counts as slow.
     fn slow_after(round_trips_ms: &[u64]) -> Option<u128> {
-        let (mut peer, mut now) = (Estimate::default(), 0);
+        let (mut peer, mut now) = (PeerEstimate::default(), 0);
         for ms in round_trips_ms {
             peer.note_round_trip(at(now), at(now + ms), FAST_MAX);
             now += ms;
@@ -382,7 +384,7 @@ mod tests {
 
     #[test]
     fn link_that_was_slow_may_be_fast_after_one_fast_round_trip() {
-        let (mut peer, mut now) = (Estimate::default(), 0);
+        let (mut peer, mut now) = (PeerEstimate::default(), 0);
         let may_be_fast = [300, 300, 300, 1, 300].map(|ms| {
             peer.note_round_trip(at(now), at(now + ms), FAST_MAX);
             now += ms;
@@ -393,14 +395,14 @@ mod tests {
 
     #[test]
     fn heartbeats_delayed_by_one_pause_count_as_one_slow_round_trip() {
-        let mut peer = Estimate::default();
+        let mut peer = PeerEstimate::default();
         (0..8).for_each(|beat| peer.note_round_trip(at(83 * beat), at(800), FAST_MAX));
         assert_eq!((peer.slow_in_a_row, peer.round_trip_if_slow()), (1, None));
     }
 
     #[test]
     fn append_timeout_doubles_while_the_member_responds_to_heartbeats() {
-        let (mut peer, mut now) = (Estimate::default(), Moment::default());
+        let (mut peer, mut now) = (PeerEstimate::default(), Moment::default());
         let seconds = [true, true, true, true, true, false, true].map(|responds| {
             let (opened, current) = (now, peer.append_timeout(now, SECOND));
             (now, peer.responds) = (now + current, responds);
@@ -408,6 +410,6 @@ mod tests {
             current.as_secs()
         });
         assert_eq!(seconds, [1, 2, 4, 8, 16, 16, 1]);
-        assert_eq!(peer.append_timeout(now + APPENDS_QUIET, SECOND), SECOND);
+        assert_eq!(peer.append_timeout(now + APPEND_TIMEOUT_RESET, SECOND), SECOND);
     }
 }

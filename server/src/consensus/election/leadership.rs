@@ -123,8 +123,7 @@ pub(crate) struct Leadership {
     pub(crate) vote_promise: Arc<VotePromise>,
     /// The last term in which a leader was published; 0: none yet.
     last_leader_term: AtomicU64,
-    /// Tracks the age of this node's data: the time since the leader reported the latest commit index that is applied
-    /// here.
+    /// The age of this node's data: the time since the leader reported the latest commit index that is applied here.
     freshness: Mutex<Freshness>,
 }
 
@@ -133,8 +132,7 @@ pub(crate) struct Leadership {
 struct LeaderTerm {
     /// The term whose lease is suspended for a transfer, until that term ends.
     suspended_term: Option<u64>,
-    /// The number of transfers in progress. openraft transfers whichever term is current, so there is no lease in any
-    /// term meanwhile.
+    /// The number of transfers in progress. No term has a lease meanwhile: openraft transfers whichever is current.
     transfers: u32,
     /// The term whose store clock runs.
     clock_term: Option<u64>,
@@ -198,8 +196,7 @@ impl Leadership {
         nanoseconds(Moment::now()) < self.lease_end.load(Ordering::Acquire)
     }
 
-    /// The remaining time of the lease; zero without a lease. At most an hour, because a timer cannot wait for an
-    /// unbounded lease.
+    /// The remaining time of the lease, or zero. At most an hour, because a timer cannot wait for an unbounded lease.
     fn lease_left(&self) -> Duration {
         let end = self.lease_end.load(Ordering::Acquire);
         Duration::from_nanos(end.saturating_sub(nanoseconds(Moment::now()))).min(Duration::from_secs(3600))
@@ -270,8 +267,7 @@ impl Leadership {
         }
     }
 
-    /// Whether the lease of `term` was suspended for a transfer that has ended. If this node still leads in that term,
-    /// the transfer has failed.
+    /// Whether a transfer suspended the lease of `term` and has ended. It has failed if this node still leads `term`.
     pub(crate) fn transfer_has_failed(&self, term: u64) -> bool {
         let leader_term = self.leader_term.lock();
         leader_term.transfers == 0 && leader_term.suspended_term == Some(term)
@@ -308,14 +304,12 @@ impl Leadership {
         self.last_contact.fetch_max(nanoseconds(Moment::now()), Ordering::Relaxed);
     }
 
-    /// Whether this node has caught up since it started: at some point, it had applied everything that had been
-    /// committed a moment before.
+    /// Whether this node, at some point since it started, had applied everything that was committed a moment before.
     pub(crate) fn has_caught_up(&self) -> bool {
         self.freshness.lock().has_caught_up()
     }
 
-    /// Whether this node's data is [recent](super::freshness) enough to report ready and to serve watches. Reads the
-    /// clock on every call.
+    /// Whether this node's data is [recent](super::freshness) enough for readiness and watches. Reads the clock.
     pub(crate) fn has_fresh_data(&self) -> bool {
         self.lease_is_valid() || self.freshness.lock().is_fresh(Moment::now())
     }
@@ -335,8 +329,7 @@ impl Leadership {
             .then(|| StoreTime(Duration::from_nanos(nanoseconds(Moment::now()).saturating_add_signed(offset).min(max))))
     }
 
-    /// As [`store_time`](Self::store_time), but waits up to `timeout` for a newly elected leader to apply its first
-    /// entry.
+    /// As [`store_time`](Self::store_time), but waits up to `timeout` for a new leader to apply its first entry.
     pub(crate) async fn store_time_within(&self, timeout: Duration) -> Option<StoreTime> {
         if let Some(now) = self.store_time() {
             return Some(now);
@@ -416,10 +409,9 @@ fn nanoseconds(moment: Moment) -> u64 {
 pub(crate) struct PromiseDurations(watch::Sender<HashMap<u32, u64>>);
 
 impl PromiseDurations {
-    /// Records a response. Call it before openraft sees the response: no acknowledgement may count for longer than its
-    /// promise.
-    pub(crate) fn note(&self, peer: u32, answer: &v1::AppendResponse) {
-        let promise_ms = answer.promise_ms;
+    /// Call it before openraft sees the response: no acknowledgement may count for longer than its promise.
+    pub(crate) fn note(&self, peer: u32, response: &v1::AppendResponse) {
+        let promise_ms = response.promise_ms;
         if promise_ms > 0 && !without!("shorter-promise") {
             self.0.send_if_modified(|durations| durations.insert(peer, promise_ms) != Some(promise_ms));
         }
@@ -453,9 +445,8 @@ pub(crate) struct LeadershipMonitor {
     pub(crate) elected: Option<(u64, Moment)>,
 }
 
-/// The fields of openraft's metrics that the monitor needs. They are copied, because holding the metrics blocks
-/// openraft's core task.
-struct Observed {
+/// A copy of the openraft metrics that the monitor needs, because borrowing the metrics blocks openraft's core task.
+struct MetricsSnapshot {
     role: Role,
     term: u64,
     leader: Option<u32>,
@@ -528,7 +519,7 @@ impl LeadershipMonitor {
             metrics.running_state.as_ref().ok()?;
             let membership = metrics.membership_config.membership();
             let mut voters = membership.voter_ids();
-            Observed {
+            MetricsSnapshot {
                 role: match metrics.state {
                     ServerState::Leader => Role::Leader,
                     ServerState::Candidate => Role::Candidate,
@@ -600,7 +591,7 @@ impl LeadershipMonitor {
     /// When this leader lost its quorum, if it has. That is `election_max` after the last append that a quorum
     /// acknowledged. Before the first such append, the election counts instead, so that followers trust a new leader
     /// before it has a lease.
-    fn quorum_lost_at(&mut self, now: Moment, observed: &Observed) -> Option<Moment> {
+    fn quorum_lost_at(&mut self, now: Moment, observed: &MetricsSnapshot) -> Option<Moment> {
         if observed.role != Role::Leader || observed.sole_voter {
             return None;
         }
@@ -745,10 +736,10 @@ mod tests {
         assert!(publish_if_changed(&published, 2));
         let receiver = published.subscribe();
         let borrowed = receiver.borrow();
-        let (answer, answered) = sync_channel(1);
+        let (sender, result) = sync_channel(1);
         let publisher = Arc::clone(&published);
-        std::thread::spawn(move || answer.send(publish_if_changed(&publisher, 2)));
-        assert_eq!(answered.recv_timeout(Duration::from_secs(60)), Ok(false));
+        std::thread::spawn(move || sender.send(publish_if_changed(&publisher, 2)));
+        assert_eq!(result.recv_timeout(Duration::from_secs(60)), Ok(false));
         assert_eq!(*borrowed, 2);
     }
 

@@ -1,7 +1,7 @@
 //! The leader's view of which members respond, and how far behind their logs are. A member *responds* if the leader has
 //! heard from it within the liveness timeout, which is twice the maximum election timeout.
 //!
-//! `Latency` holds this node's timing data: the configured timeouts, and when each member's last response arrived.
+//! `Latency` holds the configured timeouts, and when each member's last response arrived.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -3,8 +3,7 @@
 //! design.
 //!
 //! - `backoff`: gives an election enough time to finish before the node starts the next one.
-//! - `eligibility`: chooses the target of a leadership transfer. An `Obstacle` is a health problem that makes a node a
-//!   poor leader.
+//! - `eligibility`: chooses the target of a leadership transfer. A `Obstacle` makes a node a poor leader.
 //! - `failover`: decides when followers campaign, and when a leader without a quorum stops sending.
 //! - `freshness`: decides whether a member's data is recent enough for the member to be ready and to serve watches.
 //! - `latency`: estimates the latency of each peer and of the disk. Timeouts grow with these estimates.

@@ -3,8 +3,8 @@
 //!
 //! A priority is a preference, and safety never depends on it. It is neither stored nor replicated: each member reports
 //! its own priority in its responses to the periodic hello requests, so a restart can change it. A member of version
-//! 0.7.0 or older reports nothing if its priority is 0. With its priority, a member reports any *obstacle*: a health
-//! problem, such as a full disk, that makes it a poor leader.
+//! 0.7.0 or older reports nothing if its priority is 0. With its priority, a member reports any health problem, such
+//! as a full disk, that makes it a poor leader. The protocol calls this report `Candidacy`, and the problem `obstacle`.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,7 +24,7 @@ pub(crate) const MANUAL_TRANSFER_HOLD: Duration = Duration::from_secs(300);
 pub(crate) struct Priorities {
     /// The priority of each member, including this node. A member that is down keeps its last priority.
     priorities: Mutex<BTreeMap<u32, u32>>,
-    /// The other members that responded to their last hello, each with whether it reported no obstacle to leading.
+    /// The other members that responded to their last hello, each with whether it reported no health problem.
     responding: Mutex<BTreeMap<u32, bool>>,
     /// The term in which an operator last asked this node to transfer leadership, and the successor.
     manual_transfer: Mutex<Option<(u64, u32)>>,
@@ -44,8 +44,8 @@ impl Priorities {
         self.priorities.lock().get(&id).copied().unwrap_or(0)
     }
 
-    /// Records a member's response to a hello request. `candidacy` has the member's priority and obstacle; a member
-    /// that reports none counts as healthy, with priority 0.
+    /// Records a member's response to a hello request. `candidacy` has the member's priority and health problem; a
+    /// member that reports none counts as healthy, with priority 0.
     pub(crate) fn note_response(&self, id: u32, candidacy: Option<&v1::Candidacy>) {
         self.set_priority(id, candidacy.map_or(0, |candidacy| candidacy.priority));
         self.responding.lock().insert(id, candidacy.is_none_or(|candidacy| candidacy.obstacle.is_empty()));
@@ -66,7 +66,7 @@ impl Priorities {
         self.responding.lock().keys().copied().collect()
     }
 
-    /// The priority of a member, if it has reported no obstacle to leading.
+    /// The priority of a member, if it has reported no health problem.
     pub(crate) fn priority_if_healthy(&self, id: u32) -> Option<u32> {
         let is_healthy = self.responding.lock().get(&id) == Some(&true);
         is_healthy.then(|| self.priority_of(id))

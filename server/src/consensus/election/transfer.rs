@@ -121,7 +121,7 @@ pub(crate) struct LeadershipTransfer {
 
 /// The initiator of a transfer.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Origin {
+enum Initiator {
     UnreachableNode,
     Node,
     Operator,
@@ -131,31 +131,31 @@ impl LeadershipTransfer {
     /// Transfers leadership to `to`, and waits, for a bounded time, until any voter has won. Without `to`, chooses
     /// among the caught-up voters: by leader priority first, and then the most up-to-date.
     pub(crate) async fn run(&self, to: Option<u32>) -> Result<LeaderInfo, TransferError> {
-        self.run_for(Origin::Node, to).await
+        self.run_for(Initiator::Node, to).await
     }
 
     /// As [`run`](Self::run), for an operator: the successor ignores leader priorities for a while.
     pub(crate) async fn run_for_operator(&self, to: Option<u32>) -> Result<LeaderInfo, TransferError> {
-        self.run_for(Origin::Operator, to).await
+        self.run_for(Initiator::Operator, to).await
     }
 
     /// As [`run`](Self::run), for a leader to which no voter can connect. Until it is replaced, the other members
     /// serve nothing, so it pauses writes for as long as a successor with a slow disk may need.
     pub(crate) async fn run_while_unreachable(&self, to: u32) -> Result<LeaderInfo, TransferError> {
-        self.run_for(Origin::UnreachableNode, Some(to)).await
+        self.run_for(Initiator::UnreachableNode, Some(to)).await
     }
 
     /// After a failed transfer, ends the term that this node leads with `vote`. Returns whether the term has ended.
     pub(crate) async fn retry_or_step_down(&self, vote: RaftVote) -> bool {
         let any_successor = None;
         match self.run(any_successor).await {
-            Err(TransferError::Nobody) => self.resign(vote).await,
+            Err(TransferError::Nobody) => self.step_down(vote).await,
             transferred => transferred.is_ok(),
         }
     }
 
     /// Steps down without a successor, because this node may be the only one that can win an election.
-    async fn resign(&self, vote: RaftVote) -> bool {
+    async fn step_down(&self, vote: RaftVote) -> bool {
         tracing::info!("no other voter can take over the leadership: starting a new term");
         // openraft has no command for this, but a leader steps down for the candidate of its own transfer. So this node
         // sends itself such a vote request, from `NO_NODE`: no member has that ID, so the vote only raises the term.
@@ -168,8 +168,8 @@ impl LeadershipTransfer {
     }
 
     /// Runs a transfer, and counts its outcome in the metrics. If another voter than `to` wins, it counts as failed.
-    async fn run_for(&self, origin: Origin, to: Option<u32>) -> Result<LeaderInfo, TransferError> {
-        let result = self.transfer(origin, to).await;
+    async fn run_for(&self, initiator: Initiator, to: Option<u32>) -> Result<LeaderInfo, TransferError> {
+        let result = self.transfer(initiator, to).await;
         match &result {
             Ok(info) if to.is_some_and(|to| to != info.leader_id) => {
                 let has_succeeded = false;
@@ -183,7 +183,7 @@ impl LeadershipTransfer {
         result
     }
 
-    async fn transfer(&self, origin: Origin, to: Option<u32>) -> Result<LeaderInfo, TransferError> {
+    async fn transfer(&self, initiator: Initiator, to: Option<u32>) -> Result<LeaderInfo, TransferError> {
         let me = *self.raft.node_id();
         // A newly elected leader has not heard from any member yet, so the choice is retried for as long as a member
         // may be silent before it counts as down.
@@ -198,17 +198,17 @@ impl LeadershipTransfer {
             }
         };
         if successor == me {
-            if origin == Origin::Operator {
+            if initiator == Initiator::Operator {
                 self.priorities.note_chosen_by_operator(term, Moment::now());
             }
             return Ok(LeaderInfo { leader_id: me, term });
         }
-        if origin == Origin::Operator {
+        if initiator == Initiator::Operator {
             self.priorities.note_manual_transfer(term, successor);
         }
         tracing::info!(successor, "transferring leadership");
         let _no_lease_meanwhile = (!without!("transfer")).then(|| self.leadership.suspend_lease(term));
-        self.wait_for_successor_to_catch_up(origin, term, successor).await?;
+        self.wait_for_successor_to_catch_up(initiator, term, successor).await?;
         let mut leader_changes = self.leadership.subscribe();
         self.raft.trigger().transfer_leader(successor).await.map_err(|_| TransferError::Stopped)?;
         let timeout = self.timeout();
@@ -231,11 +231,11 @@ impl LeadershipTransfer {
     /// timeout for that.
     async fn wait_for_successor_to_catch_up(
         &self,
-        origin: Origin,
+        initiator: Initiator,
         term: u64,
         successor: u32,
     ) -> Result<(), TransferError> {
-        let time = if origin == Origin::UnreachableNode {
+        let time = if initiator == Initiator::UnreachableNode {
             Some(2 * SYNC_AND_ROUND_TRIP_MAX)
         } else {
             self.slow_disk_append_time()

@@ -19,7 +19,7 @@ use super::start_error::StartError;
 tokio::task_local! {
     /// The [`Poison`] of the current task's node, for the tasks that openraft spawns, which cannot take it as an
     /// argument.
-    static OF_THIS_TASK: Poison;
+    static CURRENT: Poison;
 }
 
 /// The fatal error of one node. Clones share it.
@@ -95,13 +95,13 @@ impl Poison {
     /// Runs `future` with this `Poison` in a task-local variable. The code that spawns openraft's tasks finds it there,
     /// and so guards every openraft task that `future` starts, directly or not.
     pub(crate) fn guard_openraft_tasks<F: Future>(self, future: F) -> impl Future<Output = F::Output> {
-        OF_THIS_TASK.scope(self, future)
+        CURRENT.scope(self, future)
     }
 
     /// The [`Poison`] of the current task's node, if the task was spawned under
     /// [`guard_openraft_tasks`](Self::guard_openraft_tasks).
     pub(crate) fn of_this_task() -> Option<Self> {
-        OF_THIS_TASK.try_with(Self::clone).ok()
+        CURRENT.try_with(Self::clone).ok()
     }
 }
 

@@ -34,18 +34,18 @@ impl PeerService {
     pub(super) async fn receive_snapshot(
         &self,
         mut requests: Streaming<v1::SnapshotRequest>,
-        answers: &mpsc::Sender<Result<v1::SnapshotResponse, Status>>,
+        responses: &mpsc::Sender<Result<v1::SnapshotResponse, Status>>,
     ) -> Result<RaftVote, Status> {
         use v1::snapshot_request::Part;
-        use v1::snapshot_response::Result as Answer;
+        use v1::snapshot_response::Result as ResponseKind;
 
         let gone = |_| Status::cancelled("the leader has disconnected");
-        let answer = |result| Ok(v1::SnapshotResponse { result: Some(result) });
+        let to_response = |result| Ok(v1::SnapshotResponse { result: Some(result) });
         let Some(Part::Begin(begin)) = requests.message().await?.and_then(|request| request.part) else {
             return Err(Status::invalid_argument("a snapshot transfer must begin with a manifest"));
         };
-        // `admit` checks the route (cluster, sender and recipient). It fails if the request is for another cluster or
-        // data directory, or if the sender was replaced: the membership has a newer data directory for its node ID.
+        // Fails if the request's route (cluster, sender and recipient) names another cluster or data directory, or
+        // if the sender was replaced: the membership has a newer data directory for its node ID.
         self.admit(begin.route.as_ref(), begin.vote.map(|vote| vote.term)).await?;
         let vote = vote_from_wire(begin.vote)?;
         // Fails if the sender has this node's ID: openraft would conclude from the vote that this node is the leader.
@@ -77,8 +77,8 @@ impl PeerService {
         let (transfer, resume) = run_blocking(move || snapshots.begin_transfer(manifest)).await?;
         let index = self.node.applied.borrow().position.map_or(0, |position| position.index.get());
         tracing::info!(applied = index, file = resume.file, offset = resume.offset, "receiving a snapshot");
-        answers.send(answer(Answer::Resume(resume))).await.map_err(gone)?;
-        self.store_chunks(transfer, requests, answers).await?;
+        responses.send(to_response(ResponseKind::Resume(resume))).await.map_err(gone)?;
+        self.store_chunks(transfer, requests, responses).await?;
         let snapshots = self.snapshots.clone();
         let snapshot = run_blocking(move || snapshots.complete_transfer(transfer)).await?;
         let raft_snapshot = to_raft_snapshot(snapshot.clone()).map_err(|error| Status::data_loss(error.to_string()))?;
@@ -103,10 +103,10 @@ impl PeerService {
         &self,
         transfer: u64,
         mut requests: Streaming<v1::SnapshotRequest>,
-        answers: &mpsc::Sender<Result<v1::SnapshotResponse, Status>>,
+        responses: &mpsc::Sender<Result<v1::SnapshotResponse, Status>>,
     ) -> Result<(), Status> {
         use v1::snapshot_request::Part;
-        use v1::snapshot_response::{Result as Answer, Written};
+        use v1::snapshot_response::{Result as ResponseKind, Written};
 
         let (arrived, mut waiting) = mpsc::channel(SNAPSHOT_CHUNKS_IN_FLIGHT_MAX);
         let reading = async move {
@@ -132,7 +132,9 @@ impl PeerService {
                 self.metrics.snapshot_received(bytes);
                 for _ in 0..count {
                     // The leader may be gone.
-                    let _ = answers.send(Ok(v1::SnapshotResponse { result: Some(Answer::Written(Written {})) })).await;
+                    let _ = responses
+                        .send(Ok(v1::SnapshotResponse { result: Some(ResponseKind::Written(Written {})) }))
+                        .await;
                 }
             }
             Ok(())

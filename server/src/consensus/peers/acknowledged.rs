@@ -12,7 +12,7 @@
 
 use std::collections::HashMap;
 
-use d_engine_proto::v1::{self, append_response::Result as Answer};
+use d_engine_proto::v1::{self, append_response::Result as ResponseKind};
 use parking_lot::Mutex;
 
 use super::wire::log_id_from_wire;
@@ -32,8 +32,10 @@ pub(super) struct AcknowledgedEntries(Mutex<HashMap<u32, (FollowerSession, LogId
 
 impl AcknowledgedEntries {
     /// Records a response. Call it for every response to an append.
-    pub(super) fn note(&self, follower: FollowerSession, answer: &v1::AppendResponse) {
-        let Some(Answer::Matched(v1::append_response::Matched { last: Some(last) })) = answer.result else { return };
+    pub(super) fn note(&self, follower: FollowerSession, response: &v1::AppendResponse) {
+        let Some(ResponseKind::Matched(v1::append_response::Matched { last: Some(last) })) = response.result else {
+            return;
+        };
         let last = self.last_log_id(follower).max(Some(log_id_from_wire(last)));
         self.0.lock().extend(last.map(|last| (follower.id, (follower, last))));
     }

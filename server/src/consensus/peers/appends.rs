@@ -62,7 +62,7 @@ pub(super) async fn yield_if_commit_only(request: v1::AppendRequest) -> v1::Appe
     request
 }
 
-type Answer = Result<AppendResult<Types>, RPCError<Types>>;
+type AppendRpcResult = Result<AppendResult<Types>, RPCError<Types>>;
 
 /// An open append stream to a peer, and the conditions for closing it.
 pub(super) struct PeerStream<R> {
@@ -195,13 +195,13 @@ where
         self.timer.as_mut().poll(context)
     }
 
-    fn receive(&mut self, context: &mut Context<'_>) -> Poll<Option<Answer>> {
+    fn receive(&mut self, context: &mut Context<'_>) -> Poll<Option<AppendRpcResult>> {
         let Some(response) = ready!(self.responses.poll_next_unpin(context)) else { return Poll::Ready(None) };
         self.silent_since = Instant::now();
         self.timer.as_mut().reset(self.silent_since + self.response_timeout);
-        let answer =
-            response.map_err(unreachable_error).and_then(|answer| append_result_from_wire(answer, self.leader));
-        let Ok(Ok(matched)) = answer else { return Poll::Ready(Some(answer)) };
+        let result =
+            response.map_err(unreachable_error).and_then(|response| append_result_from_wire(response, self.leader));
+        let Ok(Ok(matched)) = result else { return Poll::Ready(Some(result)) };
         self.unanswered.drain(..self.unanswered.partition_point(|(last, _)| *last <= matched));
         if self.needs_snapshot(matched.as_ref()) {
             tracing::warn!(
@@ -211,7 +211,7 @@ where
             let status = Status::aborted("the peer is too slow to catch up from the retained log");
             return Poll::Ready(Some(Err(unreachable_error(status))));
         }
-        Poll::Ready(Some(answer))
+        Poll::Ready(Some(result))
     }
 }
 
@@ -220,16 +220,16 @@ where
     S: Stream<Item = AppendEntriesRequest<Types>> + Unpin,
     R: Stream<Item = Result<v1::AppendResponse, Status>> + Unpin,
 {
-    type Item = Answer;
+    type Item = AppendRpcResult;
 
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Answer>> {
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<AppendRpcResult>> {
         let this = &mut *self;
         if this.ended {
             return Poll::Ready(None);
         }
         this.send(context);
-        let answer = match this.receive(context) {
-            Poll::Ready(answer) => answer,
+        let result = match this.receive(context) {
+            Poll::Ready(result) => result,
             Poll::Pending if this.unanswered.is_empty() => return Poll::Pending,
             Poll::Pending => {
                 ready!(this.poll_timeout(context));
@@ -237,8 +237,8 @@ where
             }
         };
         // Any response other than a match ends the stream. openraft then opens a new stream.
-        this.ended = !matches!(answer, Some(Ok(Ok(_))));
-        Poll::Ready(answer)
+        this.ended = !matches!(result, Some(Ok(Ok(_))));
+        Poll::Ready(result)
     }
 }
 
@@ -279,7 +279,7 @@ mod tests {
     struct Peer {
         requests: mpsc::Sender<AppendEntriesRequest<Types>>,
         sent: mpsc::Receiver<v1::AppendRequest>,
-        answers: mpsc::Sender<Result<v1::AppendResponse, Status>>,
+        response_sender: mpsc::Sender<Result<v1::AppendResponse, Status>>,
         force_snapshot_below: Arc<AtomicU64>,
     }
 
@@ -287,11 +287,11 @@ mod tests {
         /// Responds that the peer's log matches the leader's up to index `last`.
         async fn matches(&self, last: u64) {
             let response = append_result_to_wire(&Ok(Some(id(last))));
-            self.answers.send(Ok(response)).await.unwrap();
+            self.response_sender.send(Ok(response)).await.unwrap();
         }
     }
 
-    fn open(first: AppendEntriesRequest<Types>) -> (impl Stream<Item = Answer> + Unpin, Peer) {
+    fn open(first: AppendEntriesRequest<Types>) -> (impl Stream<Item = AppendRpcResult> + Unpin, Peer) {
         open_with_snapshot_threshold(0, first)
     }
 
@@ -299,10 +299,10 @@ mod tests {
     fn open_with_snapshot_threshold(
         force_snapshot_below: u64,
         first: AppendEntriesRequest<Types>,
-    ) -> (impl Stream<Item = Answer> + Unpin, Peer) {
+    ) -> (impl Stream<Item = AppendRpcResult> + Unpin, Peer) {
         let (requests, input) = mpsc::channel(16);
         let (outgoing, sent) = mpsc::channel(16);
-        let (answers, responses) = mpsc::channel(16);
+        let (response_sender, responses) = mpsc::channel(16);
         let (input, responses) = (ReceiverStream::new(input), ReceiverStream::new(responses));
         let force_snapshot_below = Arc::new(AtomicU64::new(force_snapshot_below));
         let response_timeout = Duration::from_secs(5);
@@ -315,7 +315,7 @@ mod tests {
             force_snapshot_below: force_snapshot_below.clone(),
         };
         let appends = AppendPipeline::new(first, input, None, Arc::default(), peer_stream);
-        (appends, Peer { requests, sent, answers, force_snapshot_below })
+        (appends, Peer { requests, sent, response_sender, force_snapshot_below })
     }
 
     #[tokio::test]
@@ -361,7 +361,7 @@ mod tests {
         peer.requests.send(request(3, 3)).await.unwrap();
         assert!(poll!(appends.next()).is_pending());
         let conflict = Err(AppendError::Conflict { log_id: id(3), hint: None });
-        peer.answers.send(Ok(append_result_to_wire(&conflict))).await.unwrap();
+        peer.response_sender.send(Ok(append_result_to_wire(&conflict))).await.unwrap();
         assert_eq!(appends.next().await.unwrap().unwrap(), conflict);
         assert!(appends.next().await.is_none());
     }

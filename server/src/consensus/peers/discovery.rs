@@ -27,10 +27,11 @@ impl DiscoveryClient {
     /// The newest committed membership among the nodes at `addresses` that know a leader. An error says, for each
     /// address, why it gave no membership.
     pub(crate) async fn members(&self, addresses: &[String]) -> Result<Vec<v1::InitialMember>, String> {
-        let answers = join_all(addresses.iter().map(|address| self.hello_with_members(address))).await;
-        let newest = answers.iter().flatten().max_by_key(|hello| hello.membership.map(log_id_from_wire));
+        let responses = join_all(addresses.iter().map(|address| self.hello_with_members(address))).await;
+        let newest = responses.iter().flatten().max_by_key(|hello| hello.membership.map(log_id_from_wire));
         newest.map(|hello| hello.members.clone()).ok_or_else(|| {
-            let failed = addresses.iter().zip(&answers).filter_map(|(at, answer)| Some((at, answer.as_ref().err()?)));
+            let failed =
+                addresses.iter().zip(&responses).filter_map(|(at, response)| Some((at, response.as_ref().err()?)));
             failed.map(|(at, reason)| format!("{at}: {reason}")).collect::<Vec<_>>().join("; ")
         })
     }

@@ -21,7 +21,7 @@ use crate::config::consensus::Timings;
 use crate::consensus::types::RaftVote;
 
 /// A voter's response to a request for a lease extension.
-pub(crate) struct Extension {
+pub(crate) struct ExtensionGrant {
     /// The extension that was granted.
     pub(crate) confirmed: Duration,
     /// Whether the extension was limited because this node has fast links to a quorum without the leader.
@@ -36,12 +36,12 @@ impl Peers {
         leader: &RaftVote,
         requested: Duration,
         since_last_heartbeat: Duration,
-    ) -> Extension {
+    ) -> ExtensionGrant {
         let (Timings { election_max, heartbeat, .. }, leader) = (self.latency.timings, leader.leader_id());
         let extend =
             |limit| self.leadership.vote_promise.extend(Moment::now(), leader.term, requested, limit, election_max);
         let within_leader_timeout = self.latency.leader_timeout.saturating_sub(election_max);
-        let limited = Extension { confirmed: extend(within_leader_timeout), has_fast_quorum: false };
+        let limited = ExtensionGrant { confirmed: extend(within_leader_timeout), has_fast_quorum: false };
         if requested <= within_leader_timeout {
             return limited;
         }
@@ -55,10 +55,10 @@ impl Peers {
             }
             if self.latency.has_fast_quorum_without(leader.voted_for) {
                 reached!("lease/extension-limited");
-                return Extension { has_fast_quorum: true, ..limited };
+                return ExtensionGrant { has_fast_quorum: true, ..limited };
             }
         }
-        Extension { confirmed: extend(Duration::MAX), ..limited }
+        ExtensionGrant { confirmed: extend(Duration::MAX), ..limited }
     }
 
     /// Measures the links that count as fast, because the periodic hellos would detect too late that all have become

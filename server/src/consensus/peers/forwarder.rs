@@ -31,20 +31,20 @@ pub enum ForwardError {
     Unanswered(String),
 }
 
-type Answer = Result<Bytes, ForwardError>;
+type ForwardResult = Result<Bytes, ForwardError>;
 
 /// The stream to one leader. Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct Forwarder {
     calls: mpsc::Sender<v1::ForwardRequest>,
-    waiting: Arc<Mutex<Waiting>>,
+    pending: Arc<Mutex<PendingRequests>>,
 }
 
 /// The requests that wait for their responses, by request number.
 #[derive(Debug, Default)]
-struct Waiting {
+struct PendingRequests {
     last_number: u64,
-    callers: HashMap<u64, oneshot::Sender<Answer>>,
+    callers: HashMap<u64, oneshot::Sender<ForwardResult>>,
     has_ended: bool,
 }
 
@@ -56,28 +56,32 @@ impl Forwarder {
         leader: watch::Receiver<Option<LeaderInfo>>,
     ) -> Self {
         let (calls, outgoing) = mpsc::channel(FORWARDED_WAITING_MAX);
-        let waiting = Arc::default();
-        tokio::spawn(run(client, coalesce_packets(until_deposed(route, outgoing, leader)), Arc::clone(&waiting)));
-        Self { calls, waiting }
+        let pending = Arc::default();
+        tokio::spawn(run(
+            client,
+            coalesce_packets(requests_until_leader_changes(route, outgoing, leader)),
+            Arc::clone(&pending),
+        ));
+        Self { calls, pending }
     }
 
     pub(crate) fn has_ended(&self) -> bool {
-        self.waiting.lock().has_ended
+        self.pending.lock().has_ended
     }
 
     /// Sends `call`, an encoded client request, and waits for the leader's response.
-    pub(crate) async fn forward(&self, call: Bytes, timeout: Duration) -> Answer {
+    pub(crate) async fn forward(&self, call: Bytes, timeout: Duration) -> ForwardResult {
         let timeout_us = u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX);
-        let answered = async {
+        let sending = async {
             let slot = self.calls.reserve().await.map_err(|_| not_sent())?;
             // No `await` from here to `send`, so that every request that waits for a response was sent.
-            let (caller, answer) = oneshot::channel();
-            let number = self.waiting.lock().add(caller).ok_or_else(not_sent)?;
+            let (caller, response) = oneshot::channel();
+            let number = self.pending.lock().add(caller).ok_or_else(not_sent)?;
             slot.send(v1::ForwardRequest { route: None, timeout_us, call, number });
-            answer.await.unwrap_or_else(|_| Err(not_sent()))
+            response.await.unwrap_or_else(|_| Err(not_sent()))
         };
         let timed_out = || ForwardError::Unanswered(format!("the request timed out after {timeout:?}"));
-        tokio::time::timeout(timeout, answered).await.unwrap_or_else(|_| Err(timed_out()))
+        tokio::time::timeout(timeout, sending).await.unwrap_or_else(|_| Err(timed_out()))
     }
 }
 
@@ -85,8 +89,8 @@ fn not_sent() -> ForwardError {
     ForwardError::NotTaken("the connection to the leader has just closed".to_owned())
 }
 
-impl Waiting {
-    fn add(&mut self, caller: oneshot::Sender<Answer>) -> Option<u64> {
+impl PendingRequests {
+    fn add(&mut self, caller: oneshot::Sender<ForwardResult>) -> Option<u64> {
         if self.has_ended {
             return None;
         }
@@ -98,7 +102,7 @@ impl Waiting {
 
 /// The messages of the stream: the route first, then the requests. A request that is already queued is sent even if the
 /// leader has changed. The former leader rejects it, so it is certainly not executed.
-fn until_deposed(
+fn requests_until_leader_changes(
     route: v1::Route,
     calls: mpsc::Receiver<v1::ForwardRequest>,
     leader: watch::Receiver<Option<LeaderInfo>>,
@@ -136,7 +140,7 @@ pub(crate) fn coalesce_packets<S: Stream>(messages: S) -> impl Stream<Item = S::
 async fn run(
     mut client: PeerClient<Channel>,
     requests: impl Stream<Item = v1::ForwardRequest> + Send + 'static,
-    waiting: Arc<Mutex<Waiting>>,
+    pending: Arc<Mutex<PendingRequests>>,
 ) {
     let end = match client.forward(requests).await {
         Ok(responses) => {
@@ -144,7 +148,7 @@ async fn run(
             loop {
                 match responses.message().await {
                     Ok(Some(v1::ForwardResponse { number, answer })) => {
-                        let caller = waiting.lock().callers.remove(&number);
+                        let caller = pending.lock().callers.remove(&number);
                         // The caller may have timed out.
                         let _ = caller.map(|caller| caller.send(Ok(answer)));
                     }
@@ -157,9 +161,9 @@ async fn run(
         Err(status) => ForwardError::Unanswered(status.message().to_owned()),
     };
     let unanswered = {
-        let mut waiting = waiting.lock();
-        waiting.has_ended = true;
-        std::mem::take(&mut waiting.callers)
+        let mut pending = pending.lock();
+        pending.has_ended = true;
+        std::mem::take(&mut pending.callers)
     };
     for caller in unanswered.into_values() {
         let _ = caller.send(Err(end.clone()));

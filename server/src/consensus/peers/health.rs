@@ -1,4 +1,4 @@
-//! The health problems ([`Obstacle`]s) that make this node a poor leader. A leader that has such a problem transfers
+//! The [`Obstacle`]s that make this node a poor leader. A leader that has such a problem transfers
 //! leadership. A follower reports its problem to the leader, which then avoids that follower as a successor.
 
 use std::sync::{Arc, Weak};
@@ -17,7 +17,7 @@ use crate::consensus::failure::Poison;
 use crate::consensus::log::{Raft, StallMonitor};
 use crate::consensus::snapshots::Snapshots;
 
-/// The components of a node that can report an obstacle. Clones share them.
+/// The components of a node that can report a health problem. Clones share them.
 #[derive(Clone)]
 pub(crate) struct Health {
     pub(crate) peers: Peers,
@@ -32,14 +32,14 @@ pub(crate) struct Health {
 }
 
 impl Health {
-    /// This node's current obstacles. A stalled disk comes last, because a hello response reports only the first
-    /// obstacle, and a leader may still choose a successor whose only obstacle is a stalled disk.
+    /// This node's health problems. A stalled disk comes last, because a hello response reports only the first
+    /// problem, and a leader may still choose a successor whose only problem is a stalled disk.
     pub(super) fn obstacles(&self) -> impl Iterator<Item = Obstacle> + use<> {
         let Peers { latency, priorities, failover, replication, .. } = &self.peers;
         let lags = self.lag.lock().is_slow();
         // A write to the Raft log has been pending for a whole election timeout.
         let is_stalled = latency.writes.lock().pending_write_duration() >= latency.timings.election_max;
-        let obstacles = [
+        let problems = [
             self.stalls.apply_problem().map(|_| Obstacle::HungStateMachine),
             lags.then_some(Obstacle::Lag),
             latency.quorum_is_slow().then_some(Obstacle::SlowLinks),
@@ -48,18 +48,18 @@ impl Health {
             self.poison.failure().borrow().is_some().then_some(Obstacle::Failed),
             replication.problem().map(|_| Obstacle::Replication),
             self.snapshots.upgrade().filter(|it| it.is_current_corrupt()).map(|_| Obstacle::CorruptSnapshot),
-            // Obstacles that other parts of the node report, such as a shutdown or a full disk.
+            // Problems that other parts of the node report, such as a shutdown or a full disk.
             priorities.obstacle(),
             is_stalled.then_some(Obstacle::StalledDisk),
         ];
-        obstacles.into_iter().flatten()
+        problems.into_iter().flatten()
     }
 
-    /// This node's fitness to lead, for the response to a hello.
+    /// This node's fitness to lead, for the response to a hello. The field `obstacle` has its first health problem.
     pub(crate) fn candidacy(&self) -> v1::Candidacy {
         v1::Candidacy {
             priority: self.peers.priorities.priority_of(self.peers.local.node_id),
-            obstacle: self.obstacles().next().map(|obstacle| obstacle.to_string()).unwrap_or_default(),
+            obstacle: self.obstacles().next().map(|problem| problem.to_string()).unwrap_or_default(),
             applied_index: self.stalls.applied_index(),
             reachable: self.peers.priorities.reachable(),
         }
@@ -81,7 +81,7 @@ impl Health {
                 lag.needs_reports(committed)
             };
             voters.retain(|id| needs_reports && !pending.contains(id));
-            reports.extend(voters.iter().map(|id| self.applied_by(*id, committed)));
+            reports.extend(voters.iter().map(|id| self.fetch_applied_index(*id, committed)));
             pending.append(&mut voters);
             let collecting = async {
                 while let Some((id, applied, round_trip)) = reports.next().await {
@@ -111,7 +111,7 @@ impl Health {
     /// Asks a voter for its report. Returns the voter's ID, its applied index (0 if it does not respond), and the round
     /// trip to it if its link is slow. The lag measurement subtracts that network delay, so that a distant voter does
     /// not seem slow to apply.
-    async fn applied_by(&self, id: u32, committed: u64) -> (u32, u64, Duration) {
+    async fn fetch_applied_index(&self, id: u32, committed: u64) -> (u32, u64, Duration) {
         // An earlier release does not report its progress, and is assumed to keep up.
         let applied = self.peers.probe_member(id).await.map_or(0, |hello| hello.applied_index.unwrap_or(committed));
         let round_trip = self.peers.latency.slow_round_trip(id).filter(|_| !without!("report-delay"));

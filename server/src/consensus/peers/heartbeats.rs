@@ -32,12 +32,12 @@ const HEDGE_DELAY: Duration = Duration::from_millis(1);
 const PREFERENCE_TIME: Duration = Duration::from_millis(100);
 
 /// Receives the ids of the voters that acknowledge one round of heartbeats.
-type Round = mpsc::Sender<u32>;
+type RoundAckSender = mpsc::Sender<u32>;
 
 /// The streams to the other voters, for one term and one membership. Dropping this value closes them.
 pub(crate) struct ReadIndexHeartbeats {
     /// Each voter's ID, and the queue of the task that sends its heartbeats.
-    voters: Vec<(u32, mpsc::Sender<Round>)>,
+    voters: Vec<(u32, mpsc::Sender<RoundAckSender>)>,
     /// The voters to ask first, and until when.
     preferred: Mutex<Option<(Vec<u32>, Instant)>>,
 }
@@ -51,7 +51,7 @@ impl ReadIndexHeartbeats {
     ) -> Self {
         let start = |(id, member)| {
             let (rounds, queued) = mpsc::channel(READ_ROUNDS_MAX);
-            let voter = Voter { peers: peers.clone(), id, member, vote };
+            let voter = VoterHeartbeatTask { peers: peers.clone(), id, member, vote };
             // `poison.guard` turns a panic in the task into a fatal error of the node.
             tokio::spawn(poison.guard("read confirmation", voter.serve(queued)));
             (id, rounds)
@@ -95,7 +95,7 @@ impl ReadIndexHeartbeats {
     }
 
     /// Sends a heartbeat to the selected voters. Skips a voter that has left many heartbeats unanswered.
-    fn send(&self, round: &Round, is_selected: impl Fn(u32) -> bool) {
+    fn send(&self, round: &RoundAckSender, is_selected: impl Fn(u32) -> bool) {
         for (_, voter) in self.voters.iter().filter(|(id, _)| is_selected(*id)) {
             let _ = voter.try_send(round.clone());
         }
@@ -103,7 +103,7 @@ impl ReadIndexHeartbeats {
 }
 
 /// The task that sends the heartbeats to one voter.
-struct Voter {
+struct VoterHeartbeatTask {
     peers: Peers,
     id: u32,
     member: Member,
@@ -111,8 +111,8 @@ struct Voter {
     vote: RaftVote,
 }
 
-impl Voter {
-    async fn serve(self, mut queued: mpsc::Receiver<Round>) {
+impl VoterHeartbeatTask {
+    async fn serve(self, mut queued: mpsc::Receiver<RoundAckSender>) {
         while let Some(first) = queued.recv().await {
             self.serve_stream(first, &mut queued).await;
         }
@@ -120,7 +120,7 @@ impl Voter {
 
     /// Returns `None` when the stream breaks or the queue is closed. The unanswered rounds end with their stream, so a
     /// response is never mistaken for the response to a later heartbeat.
-    async fn serve_stream(&self, first: Round, queued: &mut mpsc::Receiver<Round>) -> Option<()> {
+    async fn serve_stream(&self, first: RoundAckSender, queued: &mut mpsc::Receiver<RoundAckSender>) -> Option<()> {
         let (beats, outgoing) = mpsc::channel(READ_ROUNDS_MAX);
         let mut responses =
             pin!(self.peers.open_heartbeat_stream(self.id, &self.member, self.vote, outgoing).try_flatten_stream());
@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     /// The leader of three voters, and the queues of the heartbeats that it sends to voters 2 and 3.
-    struct Leader(ReadIndexHeartbeats, Vec<mpsc::Receiver<Round>>);
+    struct Leader(ReadIndexHeartbeats, Vec<mpsc::Receiver<RoundAckSender>>);
 
     impl Leader {
         fn new() -> Self {

@@ -40,7 +40,7 @@ use crate::config::consensus::Timings;
 use crate::consensus::types::{Member, Types};
 use crate::limits::{HEARTBEATS_IN_FLIGHT_MAX, lease_ms_below};
 
-type Answer = Result<AppendResult<Types>, RPCError<Types>>;
+type AppendRpcResult = Result<AppendResult<Types>, RPCError<Types>>;
 
 /// The lease extensions that members have confirmed. They outlive openraft's clients, which a membership change
 /// replaces.
@@ -89,18 +89,18 @@ impl LeaseHeartbeats {
         id: u32,
         member: &Member,
         request: AppendEntriesRequest<Types>,
-    ) -> Answer {
+    ) -> AppendRpcResult {
         let follower = FollowerSession { id, incarnation: member.incarnation, leader: request.vote };
-        let answered = async {
+        let sending = async {
             let mut stream = match self.0.get_mut().take().and_then(HeartbeatStream::if_open) {
                 Some(open) => open,
                 None => HeartbeatStream::open(peers, id, member)?,
             };
-            let answer = stream.exchange(peers, follower, &request, peers.timeout(id, member)).await?;
+            let result = stream.exchange(peers, follower, &request, peers.timeout(id, member)).await?;
             *self.0.get_mut() = Some(stream);
-            Ok(answer)
+            Ok(result)
         };
-        answered.await.unwrap_or_else(|status| {
+        sending.await.unwrap_or_else(|status| {
             peers.latency.note_heartbeat(id, Moment::now());
             peers.latency.note_failure(id);
             peers.lease_extensions.end(id);
@@ -114,7 +114,7 @@ impl LeaseHeartbeats {
 struct HeartbeatStream {
     requests: mpsc::Sender<v1::AppendRequest>,
     responses: BoxStream<'static, Result<v1::AppendResponse, Status>>,
-    unanswered: VecDeque<Heartbeat>,
+    unanswered: VecDeque<PendingHeartbeat>,
     /// The time spent waiting for the next response. Counted in intervals, so that a pause of this process does not
     /// count.
     waited: Duration,
@@ -123,7 +123,7 @@ struct HeartbeatStream {
     resumed: Moment,
 }
 
-struct Heartbeat {
+struct PendingHeartbeat {
     sent: Moment,
     extension_ms: u64,
     /// Whether this module raised `prev_log_id` above openraft's match index, to the last entry that the member has
@@ -154,7 +154,7 @@ impl HeartbeatStream {
         follower: FollowerSession,
         request: &AppendEntriesRequest<Types>,
         timeout: Duration,
-    ) -> Result<Answer, Status> {
+    ) -> Result<AppendRpcResult, Status> {
         // Whether the member's extension is in force, so that the leader may acknowledge on its behalf. A member that
         // is the only voter elects itself without a vote request, so its promise could not stop it, and does not count.
         let is_covered =
@@ -179,9 +179,9 @@ impl HeartbeatStream {
                 if was_covered { peers.promise_durations.heartbeat_interval(timings) * 3 / 4 } else { interval };
             let wait_deadline = Instant::now() + wait_time;
             self.waited += wait_time;
-            while let Some(answer) = self.receive(peers, follower, wait_deadline).await? {
-                if older_unanswered == 0 || matches!(answer, Ok(Err(AppendError::HigherVote(_)))) {
-                    return Ok(answer);
+            while let Some(result) = self.receive(peers, follower, wait_deadline).await? {
+                if older_unanswered == 0 || matches!(result, Ok(Err(AppendError::HigherVote(_)))) {
+                    return Ok(result);
                 }
                 older_unanswered -= 1;
                 if !was_covered && is_covered() {
@@ -217,7 +217,7 @@ impl HeartbeatStream {
         if self.unanswered.is_empty() {
             (self.polled, self.waited) = (sent, Duration::ZERO);
         }
-        self.unanswered.push_back(Heartbeat { sent, extension_ms, has_later_prev_log_id });
+        self.unanswered.push_back(PendingHeartbeat { sent, extension_ms, has_later_prev_log_id });
         peers.latency.note_heartbeat(follower.id, sent);
     }
 
@@ -227,7 +227,7 @@ impl HeartbeatStream {
         peers: &Peers,
         follower: FollowerSession,
         until: Instant,
-    ) -> Result<Option<Answer>, Status> {
+    ) -> Result<Option<AppendRpcResult>, Status> {
         let (id, response) = (follower.id, timeout_at(until, self.responses.next()).await);
         let now = Moment::now();
         if now.since(std::mem::replace(&mut self.polled, now)) > 2 * peers.latency.timings.heartbeat {
@@ -236,7 +236,8 @@ impl HeartbeatStream {
         let Ok(response) = response else { return Ok(None) };
         let ended = || Status::unavailable("the peer closed the heartbeat stream");
         let response = response.ok_or_else(ended)??;
-        let Heartbeat { sent, extension_ms, has_later_prev_log_id } = self.unanswered.pop_front().ok_or_else(ended)?;
+        let PendingHeartbeat { sent, extension_ms, has_later_prev_log_id } =
+            self.unanswered.pop_front().ok_or_else(ended)?;
         self.waited = Duration::ZERO;
         // `peers.latency` derives timeouts from these timings, and detects slow links.
         peers.latency.note_acknowledgement(id, sent, !self.unanswered.is_empty());
@@ -250,17 +251,17 @@ impl HeartbeatStream {
         }
         // Records how long the member's promise lasts, which limits the leader lease.
         peers.promise_durations.note(id, &response);
-        let answer = match append_result_from_wire(response, peers.local.node_id) {
+        let result = match append_result_from_wire(response, peers.local.node_id) {
             // openraft already knows of the conflict, or finds it with its next append.
             Ok(Err(AppendError::Conflict { .. })) if has_later_prev_log_id => Ok(Ok(None)),
-            answer => answer,
+            result => result,
         };
-        match answer {
+        match result {
             Ok(Ok(_)) => peers.lease_extensions.note(follower, sent, response.extension_ms.min(extension_ms)),
             // The extension ends, so that openraft gets the member's real response to a later heartbeat.
             _ => peers.lease_extensions.end(id),
         }
-        Ok(Some(answer))
+        Ok(Some(result))
     }
 }
 

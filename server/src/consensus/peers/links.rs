@@ -67,7 +67,7 @@ pub(super) struct Link {
     pub(super) dialer: Dialer,
     /// The endpoints of the latest connection, and whether it used a cached address that DNS had not confirmed.
     latest: Arc<Mutex<Option<(Endpoints, bool)>>>,
-    pinned: Pinned,
+    pinned: PinnedAddress,
     aborted: CancellationToken,
     /// How long a small request may go without a response.
     pub(super) timeout: Duration,
@@ -75,13 +75,13 @@ pub(super) struct Link {
 
 /// The IP address at which the member behind a host name responds. New connections use that address until one of them
 /// fails, because a DNS cache may still have the member's previous address.
-type Pinned = Arc<Mutex<Option<SocketAddr>>>;
+type PinnedAddress = Arc<Mutex<Option<SocketAddr>>>;
 
 /// Runs the tasks of one [`Link`] until it is aborted.
 #[derive(Clone)]
-struct Tasks(CancellationToken);
+struct AbortableExecutor(CancellationToken);
 
-impl hyper::rt::Executor<BoxFuture<'static, ()>> for Tasks {
+impl hyper::rt::Executor<BoxFuture<'static, ()>> for AbortableExecutor {
     fn execute(&self, task: BoxFuture<'static, ()>) {
         tokio::spawn(self.0.clone().run_until_cancelled_owned(task));
     }
@@ -141,7 +141,7 @@ impl Link {
 /// The connections to one address, and the state that they share.
 struct Destination {
     dialer: Dialer,
-    pinned: Pinned,
+    pinned: PinnedAddress,
     links: BTreeMap<ConnectionClass, Link>,
     /// The request timeout for this address, which grows if the link is measured to be slow.
     timeout: Arc<Mutex<LinkTimeout>>,
@@ -222,7 +222,7 @@ impl Links {
         }
         let destination = destinations.entry(address.to_owned()).or_insert_with(|| Destination {
             dialer: Dialer::new(address, self.address_book.get(address)),
-            pinned: Pinned::default(),
+            pinned: PinnedAddress::default(),
             links: BTreeMap::new(),
             timeout: Arc::new(Mutex::new(LinkTimeout::new(self.shortest_timeout))),
             measurement: None,
@@ -290,7 +290,7 @@ impl Links {
     /// As [`open_dedicated`](Self::open_dedicated), to the IP address that DNS lists now.
     pub(super) fn open_to_current_dns_address(&self, address: &str) -> Result<Link, Status> {
         let class = ConnectionClass::Control;
-        self.open(address, class, self.get(address, class)?.dialer, Pinned::default(), self.timeout(address))
+        self.open(address, class, self.get(address, class)?.dialer, PinnedAddress::default(), self.timeout(address))
     }
 
     /// Makes the next request use a new connection. Streams on the old one continue.
@@ -310,7 +310,7 @@ impl Links {
         address: &str,
         class: ConnectionClass,
         dialer: Dialer,
-        pinned: Pinned,
+        pinned: PinnedAddress,
         timeout: Duration,
     ) -> Result<Link, Status> {
         // A simulated network has no bandwidth limit, and no TCP to notice a partition.
@@ -321,7 +321,7 @@ impl Links {
         let scheme = if self.tls.is_some() { "https" } else { "http" };
         let endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))
             .map_err(|error| Status::invalid_argument(format!("peer address {address}: {error}")))?
-            .executor(Tasks(aborted.clone()))
+            .executor(AbortableExecutor(aborted.clone()))
             // The TCP connect to each IP address may take `timeout`. The remaining time is for DNS and TLS.
             .connect_timeout(2 * timeout)
             .http2_keep_alive_interval(timeout)
@@ -385,7 +385,7 @@ pub(super) async fn with_timeout<T>(
 struct Connector {
     address: Arc<str>,
     dialer: Dialer,
-    pinned: Pinned,
+    pinned: PinnedAddress,
     tls: Option<Arc<Tls>>,
     timeout: Duration,
     latest: Arc<Mutex<Option<(Endpoints, bool)>>>,

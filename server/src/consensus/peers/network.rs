@@ -317,11 +317,11 @@ impl Peers {
         let request = v1::HelloRequest { initial_cluster, addresses, ..self.hello_request(to) };
         let link =
             self.links.get_unconfined(address, ConnectionClass::Control).map_err(|status| root_cause_text(&status))?;
-        let answer = self.links.hello(address, &link, request).await;
+        let response = self.links.hello(address, &link, request).await;
         // Callers treat an unexpected node as a configuration error. But while DNS fails, the link uses the host's last
         // known IP address, which may simply have passed to another node.
         let is_stale =
-            link.uses_unconfirmed_address() && answer.as_ref().is_ok_and(|hello| self.is_unexpected_node(to, hello));
+            link.uses_unconfirmed_address() && response.as_ref().is_ok_and(|hello| self.is_unexpected_node(to, hello));
         // A node sends a hello to its own ID only to check for a clone, and needs that connection for nothing else.
         if is_stale || to == self.local.node_id {
             self.links.close(address, ConnectionClass::Control);
@@ -329,7 +329,7 @@ impl Peers {
         if is_stale {
             return Err("another node responds at its last known IP address, and DNS gives no other".to_owned());
         }
-        answer
+        response
     }
 
     /// As [`hello`](Self::hello), but announces nothing: it only asks for the identity and status of the node.
@@ -422,6 +422,7 @@ impl Peers {
         leader: watch::Receiver<Option<LeaderInfo>>,
     ) -> Result<Forwarder, ForwardError> {
         let address = self.address_of(to, member);
+        // `NotTaken`: the request was certainly not executed.
         let link = |class| {
             self.links.get(&address, class).map_err(|status| ForwardError::NotTaken(status.message().to_owned()))
         };
@@ -462,20 +463,20 @@ impl Peers {
 }
 
 impl RaftNetworkFactory<Types> for Peers {
-    type Network = Connection;
+    type Network = RaftClient;
 
-    async fn new_client(&mut self, target: u32, node: &Member) -> Connection {
-        Connection::new(self, target, node, ConnectionClass::Data)
+    async fn new_client(&mut self, target: u32, node: &Member) -> RaftClient {
+        RaftClient::new(self, target, node, ConnectionClass::Data)
     }
 
-    async fn new_heartbeat_client(&mut self, target: u32, node: &Member) -> Connection {
+    async fn new_heartbeat_client(&mut self, target: u32, node: &Member) -> RaftClient {
         self.latency.clear_heartbeats(target);
-        Connection::new(self, target, node, ConnectionClass::Control)
+        RaftClient::new(self, target, node, ConnectionClass::Control)
     }
 }
 
 /// openraft's client for one peer.
-pub(crate) struct Connection {
+pub(crate) struct RaftClient {
     peers: Peers,
     target: u32,
     member: Member,
@@ -485,7 +486,7 @@ pub(crate) struct Connection {
     snapshot_failures: Vec<String>,
 }
 
-impl Connection {
+impl RaftClient {
     fn new(peers: &Peers, target: u32, member: &Member, class: ConnectionClass) -> Self {
         Self {
             peers: peers.clone(),
@@ -559,9 +560,9 @@ impl Connection {
         let last = latest_first.clone().next().filter(|_| bytes >= PROBE_FIRST_BYTES);
         let last_of_earlier_term = latest_first.find(|id| to_position(id).term.get() < request.vote.leader_id().term);
         if let Some(entry) = last_of_earlier_term.or(last) {
-            let answer = self.probe_entry(request.vote, entry).await?;
-            if !matches!(answer, Err(AppendError::Conflict { .. })) {
-                return Ok(Some(answer));
+            let response = self.probe_entry(request.vote, entry).await?;
+            if !matches!(response, Err(AppendError::Conflict { .. })) {
+                return Ok(Some(response));
             }
         }
         // Next, probe the entry before the request's entries, unless the member has just acknowledged that entry.
@@ -569,9 +570,9 @@ impl Connection {
         let Some(previous) = request.prev_log_id.filter(|previous| Some(*previous) != acknowledged) else {
             return Ok(None);
         };
-        let answer = self.probe_entry(request.vote, previous).await?;
+        let response = self.probe_entry(request.vote, previous).await?;
         // A match that openraft already knows would make it repeat this request forever.
-        Ok((answer.is_err() || Some(previous) > acknowledged).then_some(answer))
+        Ok((response.is_err() || Some(previous) > acknowledged).then_some(response))
     }
 
     /// Checks whether the member has an entry on its disk, with an empty append after that entry.
@@ -582,24 +583,24 @@ impl Connection {
             .peers
             .prepare_append_stream(self.target, &self.member, self.class, requests)
             .map_err(unreachable_error)?;
-        let answered = with_timeout(self.append_timeout(), async move {
-            let answer = client.append(requests).await?.into_inner().message().await?;
-            answer.ok_or_else(|| Status::unavailable("the peer closed the append stream"))
+        let call = with_timeout(self.append_timeout(), async move {
+            let response = client.append(requests).await?.into_inner().message().await?;
+            response.ok_or_else(|| Status::unavailable("the peer closed the append stream"))
         });
-        let answer = answered.await.map_err(|status| self.peers.unreachable_error(self.target, status))?;
-        self.peers.promise_durations.note(self.target, &answer);
-        self.peers.acknowledged.note(self.follower(vote), &answer);
-        append_result_from_wire(answer, self.peers.local.node_id)
+        let response = call.await.map_err(|status| self.peers.unreachable_error(self.target, status))?;
+        self.peers.promise_durations.note(self.target, &response);
+        self.peers.acknowledged.note(self.follower(vote), &response);
+        append_result_from_wire(response, self.peers.local.node_id)
     }
 }
 
-impl NetBackoff<Types> for Connection {
+impl NetBackoff<Types> for RaftClient {
     fn backoff(&self) -> Option<Backoff> {
         None
     }
 }
 
-impl NetStreamAppend<Types> for Connection {
+impl NetStreamAppend<Types> for RaftClient {
     fn stream_append<'s, S>(
         &'s mut self,
         mut input: S,
@@ -610,12 +611,12 @@ impl NetStreamAppend<Types> for Connection {
     {
         // This is openraft's heartbeat client.
         if self.class == ConnectionClass::Control {
-            let answers = stream::unfold((self, input), move |(this, mut input)| async move {
+            let responses = stream::unfold((self, input), move |(this, mut input)| async move {
                 let request = input.next().await?;
-                let answer = this.heartbeats.send(&this.peers, this.target, &this.member, request).await;
-                Some((answer, (this, input)))
+                let response = this.heartbeats.send(&this.peers, this.target, &this.member, request).await;
+                Some((response, (this, input)))
             });
-            return Box::pin(async { Ok(answers.boxed()) });
+            return Box::pin(async { Ok(responses.boxed()) });
         }
         Box::pin(async move {
             let Some(first) = input.next().await else { return Ok(stream::empty().boxed()) };
@@ -628,8 +629,8 @@ impl NetStreamAppend<Types> for Connection {
                 replication.note_failure(peer);
                 latency.note_append_failure(peer, began, response_timeout);
             };
-            if let Some(answer) = self.probe_before_sending(&first).await.inspect_err(&note_failure)? {
-                return Ok(stream::iter([Ok(answer)]).boxed());
+            if let Some(response) = self.probe_before_sending(&first).await.inspect_err(&note_failure)? {
+                return Ok(stream::iter([Ok(response)]).boxed());
             }
             let (requests, outgoing) = mpsc::channel(APPENDS_IN_FLIGHT_MAX);
             let (mut client, outgoing) = self
@@ -649,9 +650,9 @@ impl NetStreamAppend<Types> for Connection {
             let follower = self.follower(first.vote);
             let responses = opened
                 .try_flatten_stream()
-                .inspect_ok(move |answer| {
-                    promise_durations.note(peer, answer);
-                    acknowledged.note(follower, answer);
+                .inspect_ok(move |response| {
+                    promise_durations.note(peer, response);
+                    acknowledged.note(follower, response);
                 })
                 .inspect_err(move |status| drop(failures.lock().insert(peer, root_cause_text(status))))
                 .boxed();
@@ -665,7 +666,7 @@ impl NetStreamAppend<Types> for Connection {
     }
 }
 
-impl NetVote<Types> for Connection {
+impl NetVote<Types> for RaftClient {
     async fn vote(
         &mut self,
         rpc: VoteRequest<Types>,
@@ -700,7 +701,7 @@ impl NetVote<Types> for Connection {
     }
 }
 
-impl NetTransferLeader<Types> for Connection {
+impl NetTransferLeader<Types> for RaftClient {
     async fn transfer_leader(
         &mut self,
         req: TransferLeaderRequest<Types>,
@@ -719,7 +720,7 @@ impl NetTransferLeader<Types> for Connection {
     }
 }
 
-impl NetSnapshot<Types> for Connection {
+impl NetSnapshot<Types> for RaftClient {
     type SnapshotData = Arc<Snapshot>;
 
     async fn full_snapshot(

@@ -111,13 +111,13 @@ impl Drop for SnapshotTransfer<'_> {
 
 /// Why a member accepts no entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Cause {
+enum StallCause {
     LargePacketsLost,
     NoConnection(String),
     NotStored,
 }
 
-impl fmt::Display for Cause {
+impl fmt::Display for StallCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::LargePacketsLost => f.write_str(
@@ -136,12 +136,12 @@ impl fmt::Display for Cause {
 }
 
 /// A member that responds to heartbeats and lacks entries.
-struct Lag {
+struct LaggingMember {
     /// The member's match index, and since when it has not changed.
     matched: u64,
     since: Moment,
     /// Set once the member counts as stalled: the cause, and when it was found.
-    cause: Option<(Cause, Moment)>,
+    cause: Option<(StallCause, Moment)>,
 }
 
 /// The cluster as its leader sees it.
@@ -171,11 +171,11 @@ impl LeaderView {
         Quorum::is_reached_in(&self.configurations, |id| self.responsive.contains_key(&id) && counts(id))
     }
 
-    fn verdict(&self, stalled: &BTreeMap<u32, &Cause>) -> Verdict {
+    fn verdict(&self, stalled: &BTreeMap<u32, &StallCause>) -> Verdict {
         if !self.is_quorum(|_| true) || self.is_quorum(|id| !stalled.contains_key(&id)) {
             return Verdict::Fine;
         }
-        let could_elect = self.is_quorum(|id| id != self.me && stalled.get(&id) != Some(&&Cause::NotStored));
+        let could_elect = self.is_quorum(|id| id != self.me && stalled.get(&id) != Some(&&StallCause::NotStored));
         if could_elect { Verdict::Transfer } else { Verdict::NotReady }
     }
 }
@@ -250,8 +250,8 @@ impl ReplicationMonitor {
     }
 
     /// Publishes this leader's replication problem, if it has one, and logs each new problem.
-    fn publish(&self, view: &LeaderView, lags: &BTreeMap<u32, Lag>) {
-        let stalled: BTreeMap<u32, &Cause> =
+    fn publish(&self, view: &LeaderView, lags: &BTreeMap<u32, LaggingMember>) {
+        let stalled: BTreeMap<u32, &StallCause> =
             lags.iter().filter_map(|(id, lag)| Some((*id, &lag.cause.as_ref()?.0))).collect();
         let verdict = view.verdict(&stalled);
         let problem = (verdict != Verdict::Fine).then(|| {
@@ -270,7 +270,7 @@ impl ReplicationMonitor {
     }
 
     /// Finds out why members are stalled, and logs each new cause.
-    async fn diagnose_stalled(&self, view: &LeaderView, lags: &mut BTreeMap<u32, Lag>) {
+    async fn diagnose_stalled(&self, view: &LeaderView, lags: &mut BTreeMap<u32, LaggingMember>) {
         let (now, base_timeout) = (Moment::now(), self.peers.links.base_timeout);
         let due = lags.iter_mut().filter(|(id, lag)| {
             now.since(lag.since) >= STALLED_AFTER_TIMEOUTS * base_timeout
@@ -284,7 +284,7 @@ impl ReplicationMonitor {
         join_all(diagnoses).await;
     }
 
-    async fn diagnose(&self, view: &LeaderView, id: u32, lag: &mut Lag) {
+    async fn diagnose(&self, view: &LeaderView, id: u32, lag: &mut LaggingMember) {
         let Some(member) = view.members.get(&id) else { return };
         let address = self.peers.address_of(id, member);
         let Some(first) = self.probe(id, &address).await else { return };
@@ -304,27 +304,27 @@ impl ReplicationMonitor {
 
     /// Finds the cause; `None` if the member is too busy for a diagnosis, and does not respond in time on the
     /// persistent connection either.
-    async fn probe(&self, id: u32, address: &str) -> Option<Cause> {
+    async fn probe(&self, id: u32, address: &str) -> Option<StallCause> {
         let cause = self.probe_new_connection(id, address).await;
         let control = self.peers.links.get(address, ConnectionClass::Control).ok()?;
         control.hello(self.peers.hello_request(id), control.timeout).await.ok().map(|_| cause)
     }
 
-    async fn probe_new_connection(&self, id: u32, address: &str) -> Cause {
+    async fn probe_new_connection(&self, id: u32, address: &str) -> StallCause {
         let link = match self.peers.links.open_dedicated(address, ConnectionClass::Data) {
             Ok(link) => link,
-            Err(status) => return Cause::NoConnection(status.message().to_owned()),
+            Err(status) => return StallCause::NoConnection(status.message().to_owned()),
         };
         let timeout = 2 * link.timeout;
         if let Err(reason) = link.hello(self.peers.hello_request(id), timeout).await {
-            return Cause::NoConnection(reason);
+            return StallCause::NoConnection(reason);
         }
         // Every release ignores `initial_cluster` in a hello without addresses.
         let padding = v1::InitialMember { address: " ".repeat(PROBE_BYTES), ..v1::InitialMember::default() };
         let large = v1::HelloRequest { initial_cluster: vec![padding], ..self.peers.hello_request(id) };
         match link.hello(large, timeout).await {
-            Ok(_) => Cause::NotStored,
-            Err(_) => Cause::LargePacketsLost,
+            Ok(_) => StallCause::NotStored,
+            Err(_) => StallCause::LargePacketsLost,
         }
     }
 }
@@ -335,20 +335,20 @@ fn matched(view: &LeaderView, id: u32) -> Option<u64> {
 }
 
 /// Restarts the tracking of every member that has accepted entries or has stopped responding.
-fn update(lags: &mut BTreeMap<u32, Lag>, view: &LeaderView) {
+fn update(lags: &mut BTreeMap<u32, LaggingMember>, view: &LeaderView) {
     lags.retain(|id, lag| matched(view, *id) == Some(lag.matched));
     for (id, matched) in view.responsive.keys().filter_map(|id| Some((*id, matched(view, *id)?))) {
-        lags.entry(id).or_insert_with(|| Lag { matched, since: Moment::now(), cause: None });
+        lags.entry(id).or_insert_with(|| LaggingMember { matched, since: Moment::now(), cause: None });
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Cause::{LargePacketsLost, NotStored};
+    use super::StallCause::{LargePacketsLost, NotStored};
     use super::*;
 
     /// The verdict of leader 1 in a cluster with voters `1..=voters`. Each `responsive` member is one entry behind.
-    fn verdict(voters: u32, responsive: &[u32], stalled: &[(u32, Cause)]) -> Verdict {
+    fn verdict(voters: u32, responsive: &[u32], stalled: &[(u32, StallCause)]) -> Verdict {
         let view = LeaderView {
             me: 1,
             last_index: 9,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use d_engine_proto::v1;
 use d_engine_proto::v1::snapshot_request::Part;
-use d_engine_proto::v1::snapshot_response::Result as Answer;
+use d_engine_proto::v1::snapshot_response::Result as ResponseKind;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -51,15 +51,16 @@ pub(super) async fn send_snapshot(
     requests.send(v1::SnapshotRequest { part: Some(Part::Begin(begin)) }).await.map_err(|_| ended())?;
     // A separate connection, which closes with the transfer: an idle connection would be pinged forever.
     let mut client = peers.links.open_dedicated(address, ConnectionClass::Snapshot)?.client();
-    let mut answers = with_timeout(OPEN_TIMEOUT_FACTOR * base_timeout, client.snapshot(ReceiverStream::new(outgoing)))
-        .await?
-        .into_inner();
+    let mut responses =
+        with_timeout(OPEN_TIMEOUT_FACTOR * base_timeout, client.snapshot(ReceiverStream::new(outgoing)))
+            .await?
+            .into_inner();
     // Tracks how far the member has caught up.
     let mut progress = peers.catch_ups.begin_transfer(route.to, snapshot.position().index.get());
     // No timeout: the receiver may have to checksum the files that it already has.
-    let resume = match answers.message().await?.and_then(|answer| answer.result) {
-        Some(Answer::Resume(resume)) => resume,
-        Some(Answer::Done(vote)) => {
+    let resume = match responses.message().await?.and_then(|response| response.result) {
+        Some(ResponseKind::Resume(resume)) => resume,
+        Some(ResponseKind::Done(vote)) => {
             progress.record_installed();
             return done(vote);
         }
@@ -91,21 +92,21 @@ pub(super) async fn send_snapshot(
                 unsent = Some(outgoing);
             }
         }
-        let answer = if !in_flight.is_empty() {
+        let response = if !in_flight.is_empty() {
             let transfer_time = max_transfer_time(SNAPSHOT_CHUNK_BYTES, peers.links.peer_count());
-            with_timeout(WRITE_TIMEOUT_FACTOR * base_timeout + transfer_time, answers.message()).await?
+            with_timeout(WRITE_TIMEOUT_FACTOR * base_timeout + transfer_time, responses.message()).await?
         } else {
             // The receiver is installing the snapshot. If the receiver is gone, the connection's pings detect that.
-            answers.message().await?
+            responses.message().await?
         };
-        match answer.and_then(|answer| answer.result) {
-            Some(Answer::Written(_)) => {
+        match response.and_then(|response| response.result) {
+            Some(ResponseKind::Written(_)) => {
                 if let Some((file, offset)) = in_flight.pop_front() {
                     progress.record_received_up_to(file, offset);
                 }
                 peers.replication.note_snapshot_progress(route.to);
             }
-            Some(Answer::Done(vote)) => {
+            Some(ResponseKind::Done(vote)) => {
                 progress.record_installed();
                 return done(vote);
             }

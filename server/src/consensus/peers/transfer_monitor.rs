@@ -7,10 +7,10 @@
 //! heartbeats, entry X ─────────────────────► on both disks: committed and applied
 //! has yet to store and apply X: responds to no write, and to no read that has to show it
 //! ```
-//! So a leader with an [obstacle](super::health), a health problem, transfers leadership to a voter without that
-//! problem. These obstacles cause a transfer:
+//! So a leader with a [health problem](super::health) transfers leadership to a voter without that problem. These
+//! problems cause a transfer:
 //!
-//! - `Lag`: the leader's disk or state machine is slow, so that other voters apply entries long before the leader does.
+//! - `Lag`: the leader's disk or state machine is slow, so other voters apply entries long before it does.
 //! - `SlowLinks`: the leader's round trips to a quorum are slow.
 //! - `Unreachable`: no voter can open a connection to the leader.
 //! - `Replication`: the leader's log entries reach no quorum.
@@ -87,8 +87,8 @@ impl LeaderView {
 struct MonitorState {
     /// The term and the membership to which this state belongs.
     scope: (u64, Option<LogId>),
-    /// For how long each obstacle has lasted. Each iteration of the task's loop adds `LAG_SAMPLE_INTERVAL`.
-    obstacles: BTreeMap<Obstacle, Duration>,
+    /// For how long each problem has lasted. Each iteration of the task's loop adds `LAG_SAMPLE_INTERVAL`.
+    problems: BTreeMap<Obstacle, Duration>,
     /// The earliest time at which to search for a successor again.
     next_search: Moment,
     /// When the voters of higher priority were last checked, and the last index and commit index at that time.
@@ -124,7 +124,7 @@ impl TransferMonitor {
                 if self.state.scope != scope {
                     self.state = MonitorState { scope, ..MonitorState::default() };
                 }
-                if !self.check_obstacles(&view).await {
+                if !self.check_health(&view).await {
                     self.check_priorities(&view).await;
                 }
             }
@@ -154,14 +154,15 @@ impl TransferMonitor {
         (!self.transfer.leadership.is_lease_suspended(view.term)).then_some(view)
     }
 
-    /// Transfers leadership if an obstacle calls for it. Returns whether a transfer was attempted.
-    async fn check_obstacles(&mut self, view: &LeaderView) -> bool {
-        let obstacles = self.health.obstacles().chain(self.is_unreachable(view).then_some(Obstacle::Unreachable));
-        let before = std::mem::take(&mut self.state.obstacles);
-        self.state.obstacles =
-            obstacles.map(|it| (it, before.get(&it).copied().unwrap_or_default() + LAG_SAMPLE_INTERVAL)).collect();
-        let due = self.state.obstacles.iter().filter(|(obstacle, lasted)| self.is_due(view, **obstacle, **lasted));
-        let mut due: Vec<Obstacle> = due.map(|(obstacle, _)| *obstacle).collect();
+    /// Transfers leadership if a health problem calls for it. Returns whether a transfer was attempted.
+    async fn check_health(&mut self, view: &LeaderView) -> bool {
+        let problems = self.health.obstacles().chain(self.is_unreachable(view).then_some(Obstacle::Unreachable));
+        let before = std::mem::take(&mut self.state.problems);
+        self.state.problems =
+            problems.map(|it| (it, before.get(&it).copied().unwrap_or_default() + LAG_SAMPLE_INTERVAL)).collect();
+        let due =
+            self.state.problems.iter().filter(|(problem, lasted)| self.is_transfer_due(view, **problem, **lasted));
+        let mut due: Vec<Obstacle> = due.map(|(problem, _)| *problem).collect();
         if due.is_empty() || Moment::now() < self.state.next_search {
             return false;
         }
@@ -170,27 +171,26 @@ impl TransferMonitor {
         let faster = self.transfer.latency.voters_with_faster_quorum();
         let faster = view.responsive_voters().filter(|id| faster.contains(id) && due.contains(&Obstacle::SlowLinks));
         if let Some(successor) = faster.max_by_key(|id| self.transfer.priorities.priority_if_healthy(*id)) {
-            self.transfer_for_obstacle(view, Obstacle::SlowLinks, successor).await;
+            self.transfer_for_problem(view, Obstacle::SlowLinks, successor).await;
             return true;
         }
         let candidates = self.fetch_reports(view, view.responsive_voters()).await;
         self.state.next_search = Moment::now() + SEARCH_PAUSE;
-        // The obstacle may have gone meanwhile.
+        // The problem may have gone meanwhile.
         let Some(view) = self.view().filter(|now| now.term == view.term) else { return false };
         // `Unreachable` was derived from the periodic hellos, which are rare if the leader lease is long. So check it
         // against the responses that have just arrived.
         let is_reachable = candidates.iter().any(|(_, hello)| reports_connection_to(hello, view.me));
-        due.retain(|obstacle| *obstacle != Obstacle::Unreachable || !is_reachable);
+        due.retain(|problem| *problem != Obstacle::Unreachable || !is_reachable);
         // The requirements only rank the candidates here, and demand no minimum index.
         let (last_index, committed_index) = (0, 0);
         let required = self.requirements(&view, last_index, committed_index);
-        for obstacle in due {
-            let better =
-                candidates.iter().filter(|(voter, hello)| self.is_better_leader(&view, obstacle, voter, hello));
+        for problem in due {
+            let better = candidates.iter().filter(|(voter, hello)| self.is_better_leader(&view, problem, voter, hello));
             if let Some((successor, _)) = better.max_by_key(|(voter, _)| voter.rank(&required)) {
-                self.transfer_for_obstacle(&view, obstacle, successor.id).await;
+                self.transfer_for_problem(&view, problem, successor.id).await;
                 return true;
-            } else if let Some(member) = view.needs_snapshot().filter(|_| obstacle == Obstacle::CorruptSnapshot) {
+            } else if let Some(member) = view.needs_snapshot().filter(|_| problem == Obstacle::CorruptSnapshot) {
                 self.warn(format!(
                     "member {member} needs a snapshot, this node's snapshot is corrupt, and no other voter can take \
                      over. Start the voters that are down. If there are none, keep this node running, export the keys \
@@ -201,11 +201,11 @@ impl TransferMonitor {
         false
     }
 
-    /// Whether an obstacle calls for a transfer now. A transfer is urgent, and ignores the backoff, if this leader
-    /// serves no requests at all.
-    fn is_due(&self, view: &LeaderView, obstacle: Obstacle, lasted: Duration) -> bool {
+    /// Whether a health problem calls for a transfer now. A transfer is urgent, and ignores the backoff, if this
+    /// leader serves no requests at all.
+    fn is_transfer_due(&self, view: &LeaderView, problem: Obstacle, lasted: Duration) -> bool {
         let peers = &self.health.peers;
-        let (is_due, is_urgent) = match obstacle {
+        let (is_due, is_urgent) = match problem {
             Obstacle::Lag => {
                 let lag = self.health.lag.lock();
                 (lag.overdue_entry().is_some() && !without!("slow-leader"), lag.is_hung())
@@ -217,7 +217,7 @@ impl TransferMonitor {
             Obstacle::Unreachable => (lasted >= NETWORK_PROBLEM_MIN && !without!("unreachable-leader"), false),
             Obstacle::Replication => (peers.replication.transfer_would_help(), false),
             Obstacle::CorruptSnapshot => (view.needs_snapshot().is_some(), false),
-            // These obstacles cause lag, or other parts of the node handle them.
+            // These problems cause lag, or other parts of the node handle them.
             Obstacle::HungStateMachine
             | Obstacle::StalledDisk
             | Obstacle::Restarted
@@ -225,18 +225,18 @@ impl TransferMonitor {
             | Obstacle::Stopping
             | Obstacle::FullDisk => (false, false),
         };
-        is_due && (is_urgent || self.backoff.current_pause(Moment::now(), TransferReason::Obstacle(obstacle)).is_none())
+        is_due && (is_urgent || self.backoff.current_pause(Moment::now(), TransferReason::Obstacle(problem)).is_none())
     }
 
-    /// Whether a voter would lead without this obstacle.
+    /// Whether a voter would lead without this problem.
     fn is_better_leader(
         &self,
         view: &LeaderView,
-        obstacle: Obstacle,
+        problem: Obstacle,
         voter: &SuccessorCandidate,
         hello: &v1::HelloResponse,
     ) -> bool {
-        match obstacle {
+        match problem {
             // The overdue entry is the entry that this leader has been too slow to apply. The voter must have applied
             // it. If this node's disk lacks that entry, it was committed without this node, which also proves that the
             // other voters are a quorum.
@@ -274,13 +274,13 @@ impl TransferMonitor {
             .any(|id| hellos.get(&id).is_some_and(|(hello, _)| reports_connection_to(hello, view.me)))
     }
 
-    async fn transfer_for_obstacle(&mut self, view: &LeaderView, obstacle: Obstacle, successor: u32) {
-        self.warn(self.explain(view, obstacle, successor));
-        self.transfer_to(successor, TransferReason::Obstacle(obstacle)).await;
+    async fn transfer_for_problem(&mut self, view: &LeaderView, problem: Obstacle, successor: u32) {
+        self.warn(self.transfer_log_message(view, problem, successor));
+        self.transfer_to(successor, TransferReason::Obstacle(problem)).await;
     }
 
-    fn explain(&self, view: &LeaderView, obstacle: Obstacle, successor: u32) -> String {
-        let part = match obstacle {
+    fn transfer_log_message(&self, view: &LeaderView, problem: Obstacle, successor: u32) -> String {
+        let part = match problem {
             Obstacle::Lag if Some(self.health.stalls.durable_index()) < self.health.lag.lock().overdue_entry() => {
                 "Raft log's disk"
             }
@@ -397,6 +397,7 @@ impl TransferMonitor {
     }
 
     /// Returns whether `successor` has taken over; `None` if the transfer has not begun, so that no write was paused.
+    /// The error `NotTaken` means that the transfer began, but no voter took over in time.
     async fn transfer_to(&mut self, successor: u32, reason: TransferReason) -> Option<bool> {
         // This node may learn of its successor only when its slow disk or state machine resumes.
         let result = if matches!(reason, TransferReason::Obstacle(Obstacle::Unreachable)) {
