@@ -56,14 +56,14 @@ impl StateMachine for ContractChecked {
             EntryContent::Commands { store_time, .. } => expected.store_time = *store_time,
             EntryContent::Membership(members) => expected.membership = Some((entry.position, members.clone())),
         }
-        let answers = self.machine.apply(entry)?;
+        let responses = self.machine.apply(entry)?;
         let found = self.applied();
         // A state machine that never records the store time is accepted, because existing applications that do not use
         // the store time work that way.
         if [time_before, found.store_time] == [StoreTime::default(); 2] {
             expected.store_time = found.store_time;
         }
-        check_applied_state("StateMachine::apply", &found, &expected).map(|()| answers)
+        check_applied_state("StateMachine::apply", &found, &expected).map(|()| responses)
     }
 
     fn machine_versions(&self) -> MachineVersions {

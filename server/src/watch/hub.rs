@@ -46,7 +46,7 @@ const MASS_DELETION_GRACE: Duration = Duration::from_secs(2);
 
 /// Keeps a mass deletion in memory for [`MASS_DELETION_GRACE`]. Then frees it, without stalling this thread's other
 /// tasks.
-async fn keep_for_watches(changes: Arc<Vec<Change>>) {
+async fn retain_mass_deletion(changes: Arc<Vec<Change>>) {
     tokio::time::sleep(MASS_DELETION_GRACE).await;
     block_in_place_if_many(changes.len(), || drop(changes));
 }
@@ -107,7 +107,7 @@ struct HubState {
     /// Every change up to this revision is in the windows of the matching groups, or was there, or is being added.
     dispatched: Revision,
     watches: usize,
-    next_number: WatchNumber,
+    last_watch_id: WatchNumber,
     windows: Windows,
 }
 
@@ -127,7 +127,7 @@ impl Hub {
         let revisions = kv.revisions();
         let dispatched = *revisions.borrow();
         let state =
-            HubState { index: Arc::default(), dispatched, watches: 0, next_number: 0, windows: Windows::default() };
+            HubState { index: Arc::default(), dispatched, watches: 0, last_watch_id: 0, windows: Windows::default() };
         let period = settings.bookmark_period;
         let shared = Arc::new(HubShared {
             kv,
@@ -146,11 +146,12 @@ impl Hub {
         Self { shared }
     }
 
-    /// Begins a watch. The watches of one consumer share `lane`, which limits their concurrent reads of the history.
+    /// Begins a watch. The watches of one consumer share one `Lane`, a semaphore that limits their concurrent reads
+    /// of the history.
     ///
     /// # Errors
     /// [`WatchError`], if the request is invalid, starts at a compacted revision, or exceeds the limit on watches.
-    pub fn watch(&self, create: &v1::WatchCreate, lane: &Lane) -> Result<Watch, WatchError> {
+    pub fn watch(&self, create: &v1::WatchCreate, history_read_limit: &Lane) -> Result<Watch, WatchError> {
         let filter = WatchFilter::of(create)?;
         if self.shared.is_stopping() {
             return Err(WatchError::Stopping);
@@ -170,9 +171,9 @@ impl Hub {
                 Err(KvError::Compacted { requested: from, minimum })
             }
         })?;
-        let (group, number) = self.shared.join(filter)?;
+        let (group, id) = self.shared.join(filter)?;
         self.shared.metrics.watch_opened();
-        Ok(Watch::new(Arc::clone(&self.shared), group, number, applied, from, cursor, lane.clone()))
+        Ok(Watch::new(Arc::clone(&self.shared), group, id, applied, from, cursor, history_read_limit.clone()))
     }
 
     /// Ends all watches with [`WatchError::Stopping`], and rejects new ones.
@@ -238,8 +239,8 @@ impl HubShared {
         };
         group.join();
         state.watches += 1;
-        state.next_number += 1;
-        Ok((group, state.next_number))
+        state.last_watch_id += 1;
+        Ok((group, state.last_watch_id))
     }
 
     /// Ends some watches of a group.
@@ -379,7 +380,7 @@ impl Windows {
                 .into_iter()
                 .flat_map(|slot| index.groups_of(slot))
                 .for_each(|group| group.skip_through(last.revision(), woken));
-            tokio::spawn(keep_for_watches(Arc::clone(changes)));
+            tokio::spawn(retain_mass_deletion(Arc::clone(changes)));
         }
         hits.sort_unstable();
         for hits in hits.chunk_by(|a, b| a.0 == b.0) {

@@ -75,7 +75,7 @@ pub enum WatchError {
     /// The node is stopping.
     #[error("the node is shutting down: watch through another node")]
     Stopping,
-    /// The node may be partitioned from a cluster that continues without it.
+    /// The node has lost contact with the leader, and may be partitioned from a cluster that continues without it.
     #[error("the node has lost contact with the leader: watch through another node")]
     CutOff,
     /// The history cannot be read.

@@ -43,11 +43,11 @@ pub struct Watch {
     hub: Arc<HubShared>,
     group: Arc<Group>,
     /// Identifies this watch, and its waker, within the group.
-    number: WatchNumber,
+    id: WatchNumber,
     /// The number of watches that this one represents: itself, and those that joined it.
-    count: usize,
+    merged_watches: usize,
     /// Limits how many watches of this consumer read the history on disk at the same time.
-    lane: Lane,
+    history_read_limit: Lane,
     /// The revision that the node had applied when the watch began.
     applied: Revision,
     /// The first revision to deliver.
@@ -63,9 +63,9 @@ pub struct Watch {
 
 enum State {
     /// Not yet within its group's window.
-    Beginning,
+    Starting,
     /// Within its group's window at the last poll.
-    Following,
+    Synced,
     /// Fell behind its group's window.
     Behind,
     /// Waits for a part of the history.
@@ -77,15 +77,27 @@ impl Watch {
     pub(super) fn new(
         hub: Arc<HubShared>,
         group: Arc<Group>,
-        number: WatchNumber,
+        id: WatchNumber,
         applied: Revision,
         from: Revision,
         cursor: Revision,
-        lane: Lane,
+        history_read_limit: Lane,
     ) -> Self {
         let bookmark_round = hub.bookmark_round();
-        let (count, last_reported, state) = (1, Revision(from.get().saturating_sub(1)), State::Beginning);
-        Self { hub, group, number, count, lane, applied, from, cursor, last_reported, bookmark_round, state }
+        let (merged_watches, last_reported, state) = (1, Revision(from.get().saturating_sub(1)), State::Starting);
+        Self {
+            hub,
+            group,
+            id,
+            merged_watches,
+            history_read_limit,
+            applied,
+            from,
+            cursor,
+            last_reported,
+            bookmark_round,
+            state,
+        }
     }
 
     /// Merges another watch of the same keys, which has delivered the same events, into this one. From now on this
@@ -94,15 +106,15 @@ impl Watch {
         debug_assert!(Arc::ptr_eq(&self.group, &other.group), "watches of different keys cannot be one");
         if !matches!(other.state, State::Ended) {
             other.state = State::Ended;
-            other.group.remove_waker(other.number);
-            self.count += other.count;
+            other.group.remove_waker(other.id);
+            self.merged_watches += other.merged_watches;
         }
     }
 
     /// Ends one of the watches that this one represents. Ending the last of them ends this watch.
     pub fn part(&mut self) {
-        if self.count > 1 {
-            self.count -= 1;
+        if self.merged_watches > 1 {
+            self.merged_watches -= 1;
             self.hub.leave(&self.group, 1);
         } else {
             self.end();
@@ -131,10 +143,10 @@ impl Watch {
     #[must_use]
     pub fn progress(&self) -> Revision {
         let mut progress = self.cursor;
-        if matches!(self.state, State::Beginning | State::Following) {
+        if matches!(self.state, State::Starting | State::Synced) {
             // The closure runs under the window's lock, and only if the window has nothing after the cursor. No
             // matching change is then pending up to `dispatched()`, the last revision that the hub has dispatched.
-            self.group.next_delivery_after(self.cursor, self.number, || {
+            self.group.next_delivery_after(self.cursor, self.id, || {
                 progress = progress.max(self.hub.dispatched());
                 None
             });
@@ -167,7 +179,7 @@ impl Watch {
                     }
                     Err(error) => Err(error),
                 },
-                State::Beginning | State::Following | State::Behind => match ready!(self.poll_window(context)) {
+                State::Starting | State::Synced | State::Behind => match ready!(self.poll_window(context)) {
                     Some(update) => Ok(update),
                     None => continue,
                 },
@@ -185,7 +197,7 @@ impl Watch {
         let (hub, round, last_reported) = (&self.hub, self.bookmark_round, self.last_reported);
         let mut cursor = self.cursor;
         let mut waits = false;
-        let next = self.group.next_delivery_after(self.cursor, self.number, || {
+        let next = self.group.next_delivery_after(self.cursor, self.id, || {
             // This closure runs only if the window has nothing after the cursor. Every matching change up to revision
             // `hub.dispatched()` is in the window, so the cursor may skip ahead to that revision. The window's lock is
             // held, so any later change wakes this watch.
@@ -197,12 +209,12 @@ impl Watch {
         });
         match next {
             WindowLookup::Delivery(delivery) => {
-                self.state = State::Following;
+                self.state = State::Synced;
                 let last = delivery.last_revision();
                 Poll::Ready(self.advance(delivery.after(self.cursor), last))
             }
             WindowLookup::Nothing => {
-                self.state = State::Following;
+                self.state = State::Synced;
                 self.cursor = cursor;
                 if waits && cursor > last_reported {
                     hub.request_bookmark();
@@ -216,7 +228,7 @@ impl Watch {
     /// Reads the next changes for a watch that is behind its window. A few changes that are still in memory are
     /// filtered here. Otherwise this starts a read on a thread that may block.
     fn catch_up(&mut self, context: &mut Context<'_>) -> Poll<Option<Update>> {
-        if matches!(self.state, State::Following) {
+        if matches!(self.state, State::Synced) {
             self.hub.metrics.watch_overrun();
             self.state = State::Behind;
         }
@@ -232,8 +244,13 @@ impl Watch {
             if entries.is_empty() {
                 self.hub.metrics.watch_history_read();
             }
-            self.state =
-                State::Reading(catch_up::read_next_chunk(&self.hub, &self.group, self.cursor, entries, &self.lane));
+            self.state = State::Reading(catch_up::read_next_chunk(
+                &self.hub,
+                &self.group,
+                self.cursor,
+                entries,
+                &self.history_read_limit,
+            ));
             return Poll::Ready(None);
         };
         match self.advance(delivery, through) {
@@ -258,7 +275,7 @@ impl Watch {
         self.cursor = self.cursor.max(through);
         let Some(delivery) = delivery else { return self.bookmark() };
         self.last_reported = self.last_reported.max(delivery.last_revision());
-        self.hub.metrics.watch_events(delivery.event_count() * self.count);
+        self.hub.metrics.watch_events(delivery.event_count() * self.merged_watches);
         Some(Update::Events(delivery))
     }
 
@@ -270,15 +287,15 @@ impl Watch {
         }
         self.bookmark_round = round;
         self.last_reported = self.cursor;
-        (0..self.count).for_each(|_| self.hub.metrics.watch_bookmark());
+        (0..self.merged_watches).for_each(|_| self.hub.metrics.watch_bookmark());
         Some(Update::Bookmark(self.cursor))
     }
 
     fn end(&mut self) {
         if !matches!(self.state, State::Ended) {
             self.state = State::Ended;
-            self.group.remove_waker(self.number);
-            self.hub.leave(&self.group, self.count);
+            self.group.remove_waker(self.id);
+            self.hub.leave(&self.group, self.merged_watches);
         }
     }
 }

@@ -34,7 +34,7 @@ use crate::state_machine::{CommittedEntry, EntryContent, StoreTime};
 use crate::storage::versions::{Change, Record, RecordKey};
 
 /// Typical length of a response. Sizes the buffer into which all responses of an entry are encoded.
-const ANSWER_BYTES_TYPICAL: usize = 16;
+const RESPONSE_BYTES_TYPICAL: usize = 16;
 
 /// The results of applying an entry.
 #[derive(Default)]
@@ -78,17 +78,17 @@ impl Store {
 
     fn apply_commands(&mut self, commands: &[Bytes]) -> Effects {
         let mut changes = Vec::with_capacity(commands.len());
-        // Resets the two budgets that all commands of an entry share: for the keys and bytes of plans (etcd
-        // transactions), and for other large responses.
+        // Resets the two budgets that all commands of an entry share: for the keys and bytes of etcd
+        // transactions, and for other large responses.
         self.plan_budget = EntryPlanBudget::default();
         self.large_answer_bytes = 0;
         self.expire(&mut changes);
         let mut answers = Vec::with_capacity(commands.len());
-        let mut buffer = BytesMut::with_capacity(commands.len() * ANSWER_BYTES_TYPICAL);
+        let mut buffer = BytesMut::with_capacity(commands.len() * RESPONSE_BYTES_TYPICAL);
         let mut traced = Vec::new();
         for command in commands {
-            let (answer, trace) = self.decode_and_apply(command, &mut buffer, &mut changes);
-            answers.push(answer);
+            let (response, trace) = self.decode_and_apply(command, &mut buffer, &mut changes);
+            answers.push(response);
             if let Some(context) = trace {
                 traced.push(Traced { context, revision: self.revision() });
             }
@@ -138,9 +138,9 @@ impl Store {
             if !self.leases.matches_review(lease, deadline) {
                 continue;
             }
-            // `renewed` is the new deadline; `None` means that the lease has expired.
+            // Without a new deadline, the lease has expired.
             match renewed {
-                Some(renewed) => self.leases.extend(lease, renewed, now),
+                Some(deadline) => self.leases.extend(lease, deadline, now),
                 None => {
                     drop(self.at_next_revision(changes, |writer| writer.end_lease_and_delete_keys(lease)));
                     self.expired_in_entry += 1;
@@ -198,7 +198,7 @@ impl Store {
                 };
                 // A retry fails with `AnswerNotKept` if the first response was too large to cache. That error says that
                 // the write was applied, which is unknown if the write depended on a comparison.
-                let mut answer =
+                let mut response =
                     self.apply_exactly_once(session_request, user, buffer, apply).unwrap_or_else(|rejection| {
                         let rejection = match rejection {
                             KvError::AnswerNotKept { sequence } if compares => KvError::ComparisonNotKept { sequence },
@@ -210,10 +210,10 @@ impl Store {
                 // bound it, and a retry would receive it from the cache anyway.
                 let exempt_bytes_max =
                     if session_request.is_some() { limits::SESSION_ANSWER_BYTES_MAX } else { SMALL_ANSWER_BYTES_MAX };
-                if returns_keys && answer.len() as u64 > exempt_bytes_max {
-                    answer = self.enforce_entry_answer_budget(answer, before, buffer);
+                if returns_keys && response.len() as u64 > exempt_bytes_max {
+                    response = self.enforce_entry_response_budget(response, before, buffer);
                 }
-                (answer, trace)
+                (response, trace)
             }
             (Err(rejection), _) => (self.encode_reply(Err(rejection), buffer), None),
         }
@@ -236,7 +236,7 @@ impl Store {
             }
             user = self.session_user(author);
         }
-        let answer = self.apply_exactly_once(session_request, user, buffer, |store, buffer| {
+        let response = self.apply_exactly_once(session_request, user, buffer, |store, buffer| {
             match store.at_next_revision(changes, |writer| writer.put(put.key, put.value, LeaseAttachment::None)) {
                 Ok(_) => {
                     puts::write_reply(buffer, store.revision().get());
@@ -245,7 +245,7 @@ impl Store {
                 Err(rejection) => store.encode_reply(Err(rejection), buffer),
             }
         });
-        answer.unwrap_or_else(|rejection| self.encode_reply(Err(rejection), buffer))
+        response.unwrap_or_else(|rejection| self.encode_reply(Err(rejection), buffer))
     }
 
     /// Returns the denial as the response, even if the session has cached another response for this request.
@@ -278,12 +278,12 @@ impl Store {
         apply: impl FnOnce(&mut Self, &mut BytesMut) -> Bytes,
     ) -> Result<Bytes, KvError> {
         let Some(session_request) = session_request else { return Ok(apply(self, buffer)) };
-        if let Some(first_answer) = self.sessions.admit_or_replay(&session_request, self.now(), user)? {
-            return Ok(first_answer);
+        if let Some(cached) = self.sessions.admit_or_replay(&session_request, self.now(), user)? {
+            return Ok(cached);
         }
-        let answer = apply(self, buffer);
-        self.sessions.cache_answer(&session_request, &answer);
-        Ok(answer)
+        let response = apply(self, buffer);
+        self.sessions.cache_answer(&session_request, &response);
+        Ok(response)
     }
 
     /// Whether the author's permissions have to be checked. `Author::TRUSTED` is a caller with every permission: the
@@ -304,11 +304,11 @@ impl Store {
     /// Returns a large response, or an error in its place if the entry has used up its budget for large responses.
     /// `before` is the revision before the command. Only clients see a difference: the state, sessions included, is the
     /// same either way.
-    fn enforce_entry_answer_budget(&mut self, answer: Bytes, before: Revision, buffer: &mut BytesMut) -> Bytes {
-        let bytes = answer.len() as u64;
+    fn enforce_entry_response_budget(&mut self, response: Bytes, before: Revision, buffer: &mut BytesMut) -> Bytes {
+        let bytes = response.len() as u64;
         if self.large_answer_bytes + bytes <= ENTRY_ANSWERS_BYTES_MAX {
             self.large_answer_bytes += bytes;
-            return answer;
+            return response;
         }
         let changed_nothing = self.revision() == before;
         let reason = if changed_nothing { KvError::AnswersTooLarge } else { KvError::AnswerLeftOut { bytes } };
@@ -317,15 +317,15 @@ impl Store {
 
     fn encode_reply(&self, reply: Result<Reply, KvError>, buffer: &mut BytesMut) -> Bytes {
         let reply = reply.unwrap_or_else(|rejection| Reply::Error(rejection.into()));
-        let answer = v1::CommandReply { revision: self.revision().get(), reply: Some(reply) };
-        let bytes = answer.encoded_len();
+        let response = v1::CommandReply { revision: self.revision().get(), reply: Some(reply) };
+        let bytes = response.encoded_len();
         if bytes as u64 > SMALL_ANSWER_BYTES_MAX {
             // Allocate separately: in the shared buffer, the small responses would keep this one in memory even after
             // it was dropped for exceeding the entry's budget.
-            return answer.encode_to_vec().into();
+            return response.encode_to_vec().into();
         }
         buffer.reserve(bytes);
-        answer.encode_raw(buffer);
+        response.encode_raw(buffer);
         buffer.split().freeze()
     }
 
@@ -361,8 +361,8 @@ impl Store {
                     deleted: writer.end_lease_and_delete_keys(lease)?,
                 }))
             }),
-            // If `kept` is set, the leader renews these leases in its memory from now on. The reply has the TTL 0 for a
-            // lease that does not exist.
+            // If `kept` is set, the leader renews these leases in its memory from now on. The reply has
+            // the TTL 0 for a lease that does not exist.
             Command::RenewLeases { leases, kept } => {
                 let now = self.now();
                 let renewed = leases.into_iter().map(|lease| self.leases.renew(lease, now, kept).unwrap_or(0));
@@ -396,13 +396,13 @@ impl Store {
                 Ok(Reply::Access(v1::ChangeAccessResponse::default()))
             }
             Command::Plan(plan) => self.apply_plan(&plan, changes).map(Reply::Plan),
-            // `Forget` is etcd's compaction. Unlike `Compact`, it fails if `oldest` is already the oldest revision.
+            // Unlike `Compact`, etcd's compaction fails if `oldest` is already the oldest revision.
             Command::Forget(oldest) if oldest == self.compacted() => {
                 Err(KvError::Compacted { requested: oldest, minimum: oldest })
             }
             Command::Compact(oldest) | Command::Forget(oldest) => {
-                // Record that the cluster uses commands that the first release lacks. One flag covers both `Forget`
-                // (etcd's compaction) and plans (etcd transactions), because a member supports either both or neither.
+                // Record that the cluster uses commands that the first release lacks. One flag covers both etcd's
+                // compactions and etcd's transactions, because a member supports either both or neither.
                 self.state.newer_commands |= matches!(command, Command::Forget(_));
                 self.compact(oldest)?;
                 Ok(self.compacted_reply())

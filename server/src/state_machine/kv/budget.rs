@@ -80,7 +80,7 @@ impl AnswerBudget {
     }
 }
 
-/// The bytes that all plans (etcd transactions) of one log entry may still return, and the keys that they may still
+/// The bytes that all etcd transactions (plans) of one log entry may still return, and the keys that they may still
 /// scan. The accounting is identical on every member.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EntryPlanBudget {
@@ -98,7 +98,7 @@ impl Default for EntryPlanBudget {
 }
 
 impl EntryPlanBudget {
-    /// For selections (etcd ranges) outside a plan.
+    /// For etcd ranges outside a transaction.
     pub(super) const UNLIMITED: Self = Self { bytes: u64::MAX, keys: u64::MAX, is_first: true };
 
     /// The budget of a read-only plan that may return at most `bytes`.

@@ -46,7 +46,8 @@ pub(super) enum Command {
         requested_id: Option<LeaseId>,
     },
     RevokeLease(LeaseId),
-    /// Renews leases. If `kept` is set, the leader renews these leases in its memory from now on, without log entries.
+    /// Renews leases. If `kept` is set, the leader renews these leases in its memory from now on,
+    /// without log entries.
     RenewLeases {
         leases: Vec<LeaseId>,
         kept: bool,
@@ -161,6 +162,7 @@ pub(super) struct RangeQuery {
     pub(super) part: RangePart,
 }
 
+/// The data that a range read returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RangePart {
     KeysAndValues,

@@ -1,10 +1,10 @@
 //! Leases, their deadlines, and the keys attached to them. [`RevisionWriter`](super::revision_writer::RevisionWriter)
 //! deletes the keys of a lease that ends.
 //!
-//! A lease expires when the store time of an entry reaches its deadline. After its first renewal, a lease is *kept* by
-//! the leader, which renews it in memory without log entries. The replicated deadline is then only the earliest
-//! possible expiry, and reaching it expires nothing by itself. Instead the leader proposes a *review*: a command that,
-//! for each such lease, either sets a later deadline or expires the lease.
+//! A lease expires when the store time of an entry reaches its deadline. After its first renewal, the leader renews a
+//! lease in memory, without log entries (`kept` in the API and on disk). The replicated deadline is then only the
+//! earliest possible expiry, and reaching it expires nothing by itself. Instead the leader proposes a *review*: a
+//! command that, for each such lease, either sets a later deadline or expires the lease.
 //!
 //! A put with a TTL creates an *implicit* lease, to which only that key is attached.
 //!
@@ -46,7 +46,7 @@ pub(super) struct Leases {
     /// The deadline of every lease that the leader does not renew in memory.
     deadlines: OrdSet<(StoreTime, LeaseId)>,
     /// The deadline of every lease that the leader renews in memory, which is when the lease needs a review.
-    reviews: OrdSet<(StoreTime, LeaseId)>,
+    in_memory_deadlines: OrdSet<(StoreTime, LeaseId)>,
     /// The leases whose record the current entry has changed, possibly with duplicates. Empty between entries.
     dirty: Vec<LeaseId>,
 }
@@ -60,7 +60,7 @@ pub(super) struct Lease {
     /// other key is ever attached to it.
     pub(super) is_implicit: bool,
     /// Whether the leader renews the lease in memory. Never set for an implicit lease.
-    pub(super) kept: bool,
+    pub(super) renewed_in_memory: bool,
     /// Derived from the keys, and not stored in the record.
     pub(super) key_count: u64,
 }
@@ -123,7 +123,7 @@ impl Leases {
     }
 
     fn view_of(&self, id: LeaseId, lease: &Lease) -> LeaseView<'_> {
-        let Lease { ttl_ms, deadline, kept, key_count, .. } = *lease;
+        let Lease { ttl_ms, deadline, renewed_in_memory: kept, key_count, .. } = *lease;
         LeaseView { id, ttl: Duration::from_millis(ttl_ms), deadline, kept, key_count, leases: self }
     }
 
@@ -154,39 +154,41 @@ impl Leases {
 
     /// The first deadline of a lease that the leader renews in memory.
     pub(super) fn next_review_deadline(&self) -> Option<StoreTime> {
-        self.reviews.get_min().map(|(deadline, _)| *deadline)
+        self.in_memory_deadlines.get_min().map(|(deadline, _)| *deadline)
     }
 
     /// The leases that the leader renews in memory, in the order of their deadlines.
     pub(super) fn leases_renewed_in_memory(&self) -> impl Iterator<Item = LeaseView<'_>> {
-        self.reviews.iter().filter_map(|(_, id)| self.view(*id))
+        self.in_memory_deadlines.iter().filter_map(|(_, id)| self.view(*id))
     }
 
     fn deadlines_of(&mut self, lease: &Lease) -> &mut OrdSet<(StoreTime, LeaseId)> {
-        if lease.kept { &mut self.reviews } else { &mut self.deadlines }
+        if lease.renewed_in_memory { &mut self.in_memory_deadlines } else { &mut self.deadlines }
     }
 
     /// Creates a lease with an unused ID.
     pub(super) fn open(&mut self, id: LeaseId, ttl_ms: u64, now: StoreTime, is_implicit: bool) {
         let deadline = now.after_ms(ttl_ms);
-        self.by_id.insert(id, Lease { ttl_ms, deadline, is_implicit, kept: false, key_count: 0 });
+        self.by_id.insert(id, Lease { ttl_ms, deadline, is_implicit, renewed_in_memory: false, key_count: 0 });
         self.deadlines.insert((deadline, id));
         self.dirty.push(id);
     }
 
-    /// Renews a lease for its full TTL, and returns the TTL; `None` if the lease does not exist. With `kept`, the
+    /// Renews a lease for its full TTL, and returns the TTL; `None` if the lease does not exist. With `in_memory`, the
     /// leader renews the lease in memory from now on, unless the lease is implicit.
-    pub(super) fn renew(&mut self, id: LeaseId, now: StoreTime, kept: bool) -> Option<u64> {
+    pub(super) fn renew(&mut self, id: LeaseId, now: StoreTime, in_memory: bool) -> Option<u64> {
         let before = *self.by_id.get(&id)?;
-        let kept = before.kept || (kept && !before.is_implicit);
-        self.change(id, before, Lease { deadline: now.after_ms(before.ttl_ms), kept, ..before });
+        let renewed_in_memory = before.renewed_in_memory || (in_memory && !before.is_implicit);
+        self.change(id, before, Lease { deadline: now.after_ms(before.ttl_ms), renewed_in_memory, ..before });
         Some(before.ttl_ms)
     }
 
     /// Whether a review applies to this lease: the leader renews the lease in memory, and its deadline is still
     /// `reviewed`, the deadline that the leader saw when it proposed the review.
     pub(super) fn matches_review(&self, id: LeaseId, reviewed: StoreTime) -> bool {
-        self.by_id.get(&id).is_some_and(|lease| lease.kept && guard!("review-deadline", lease.deadline == reviewed))
+        self.by_id
+            .get(&id)
+            .is_some_and(|lease| lease.renewed_in_memory && guard!("review-deadline", lease.deadline == reviewed))
     }
 
     /// Sets a new deadline, at most one TTL after `now`.
@@ -282,9 +284,9 @@ impl Leases {
     pub(super) fn restore(&mut self, id: LeaseId, record: &Bytes) -> Result<(), Violation> {
         let stored = v1::StoredLease::decode(record.clone())
             .map_err(|error| Violation::Record { key: RecordKey::Lease(id), message: error.to_string() })?;
-        let v1::StoredLease { ttl_ms, deadline_ns, of_one_key: is_implicit, kept } = stored;
+        let v1::StoredLease { ttl_ms, deadline_ns, of_one_key: is_implicit, kept: renewed_in_memory } = stored;
         let deadline = StoreTime::from_nanos(deadline_ns);
-        let lease = Lease { ttl_ms, deadline, is_implicit, kept, key_count: 0 };
+        let lease = Lease { ttl_ms, deadline, is_implicit, renewed_in_memory, key_count: 0 };
         self.deadlines_of(&lease).insert((deadline, id));
         self.by_id.insert(id, lease);
         Ok(())
@@ -305,16 +307,16 @@ impl Leases {
             if lease.is_implicit && lease.key_count != 1 {
                 return violation("one made by a put has one key");
             }
-            let deadlines = if lease.kept { &self.reviews } else { &self.deadlines };
+            let deadlines = if lease.renewed_in_memory { &self.in_memory_deadlines } else { &self.deadlines };
             if lease.deadline > now.after_ms(lease.ttl_ms) || !deadlines.contains(&(lease.deadline, *id)) {
                 return violation("it is due when its deadline says, within its time to live");
             }
-            if lease.kept && lease.is_implicit {
+            if lease.renewed_in_memory && lease.is_implicit {
                 return violation("one made by a put is not left to the leader");
             }
             keys += lease.key_count;
         }
-        let deadlines = self.deadlines.len() + self.reviews.len();
+        let deadlines = self.deadlines.len() + self.in_memory_deadlines.len();
         let are_counted = self.attached.iter().map(|(_, key)| key.len()).sum::<usize>() == self.attached_bytes;
         if deadlines != self.by_id.len() || self.attached.len() as u64 != keys || !are_counted || !self.dirty.is_empty()
         {
@@ -336,7 +338,7 @@ impl Leases {
 
 impl RecordValue for Lease {
     fn encode(&self) -> Vec<u8> {
-        let Self { ttl_ms, deadline, is_implicit, kept, .. } = *self;
+        let Self { ttl_ms, deadline, is_implicit, renewed_in_memory: kept, .. } = *self;
         v1::StoredLease { ttl_ms, deadline_ns: deadline.as_nanos(), of_one_key: is_implicit, kept }.encode_to_vec()
     }
 }

@@ -1,7 +1,7 @@
 //! The key-value state machine: the current keys in memory, and their history on disk.
 //!
 //! ```text
-//! apply ──▶ Store, locked ──▶ answers
+//! apply ──▶ Store, locked ──▶ responses
 //!             └─────▶ changes, leases, sessions ──▶ VersionStore (written behind)
 //! ```
 //!
@@ -72,12 +72,12 @@ pub struct KvStateMachine {
     /// Publishes the revision of `current`.
     revision: watch::Sender<Revision>,
     /// Publishes the next lease or session deadline in `current`.
-    due: watch::Sender<Option<StoreTime>>,
+    next_deadline: watch::Sender<Option<StoreTime>>,
     /// The size of `current`, copied here so that the check before every write needs no lock.
     bytes: AtomicU64,
-    /// Publishes the authentication mode and the access revision of `current`: a counter that changes with the users,
+    /// Publishes the authentication mode and the auth revision of `current`: a counter that changes with the users,
     /// roles and permissions.
-    access: watch::Sender<(AccessMode, u64)>,
+    auth_state: watch::Sender<(AccessMode, u64)>,
     /// Whether authentication is enabled or in dry-run mode. Checked before every write.
     checks_permissions: AtomicBool,
     /// The number of leases and sessions that expired since the node started.
@@ -133,8 +133,8 @@ impl KvStateMachine {
     pub(crate) fn load_with_memory_limit(versions: VersionStore, memory: MemoryLimit) -> Result<Self, StorageError> {
         let store = load_store(&versions, memory)?;
         let (revision, _) = watch::channel(store.revision());
-        let (due, _) = watch::channel(store.due());
-        let (access, _) = watch::channel(store.access().mode_and_revision());
+        let (next_deadline, _) = watch::channel(store.due());
+        let (auth_state, _) = watch::channel(store.access().mode_and_revision());
         let checks_permissions = AtomicBool::new(store.access().mode() != AccessMode::Off);
         let change_cache = Arc::new(ChangeCache::empty_at(store.revision()));
         let bytes = AtomicU64::new(store.bytes());
@@ -154,9 +154,9 @@ impl KvStateMachine {
             change_cache,
             memory,
             revision,
-            due,
+            next_deadline,
             bytes,
-            access,
+            auth_state,
             checks_permissions,
             expired,
             puts: AtomicU64::new(0),
@@ -339,13 +339,13 @@ impl KvStateMachine {
 
     /// Subscribes to a value that changes whenever a user may have gained or lost a permission.
     pub(crate) fn subscribe_to_permission_changes(&self) -> watch::Receiver<(AccessMode, u64)> {
-        self.access.subscribe()
+        self.auth_state.subscribe()
     }
 
-    fn publish_access(&self, state: (AccessMode, u64)) {
-        if *self.access.borrow() != state {
+    fn publish_auth_state(&self, state: (AccessMode, u64)) {
+        if *self.auth_state.borrow() != state {
             self.checks_permissions.store(state.0 != AccessMode::Off, Ordering::Relaxed);
-            self.access.send_replace(state);
+            self.auth_state.send_replace(state);
         }
     }
 
@@ -382,7 +382,7 @@ impl KvStateMachine {
     /// [`current`](Self::current).
     #[must_use]
     pub fn due_changes(&self) -> watch::Receiver<Option<StoreTime>> {
-        self.due.subscribe()
+        self.next_deadline.subscribe()
     }
 }
 
@@ -425,7 +425,7 @@ impl StateMachine for KvStateMachine {
                 state_to_check,
             )
         };
-        let (effects, state, due, bytes, access, state_to_check) =
+        let (effects, state, next_deadline, bytes, auth_state, state_to_check) =
             if self.with_store(|store| store.is_slow_to_apply(entry)) {
                 let mut next = self.with_store(Store::clone);
                 self.memory.warn_unless_deletion_fits(next.memory_for_deletions_in(entry));
@@ -440,8 +440,8 @@ impl StateMachine for KvStateMachine {
         let Effects { answers, changes, records, expired, traced } = effects;
         let revision = state.revision;
         self.bytes.store(bytes, Ordering::Relaxed);
-        let changes_access = *self.access.borrow() != access;
-        self.publish_access(access);
+        let changes_permissions = *self.auth_state.borrow() != auth_state;
+        self.publish_auth_state(auth_state);
         // Each traced command gets a tracing span. The spans end when this function returns, which is when the changes
         // of their commands are readable on this node.
         let _spans: Vec<_> =
@@ -457,8 +457,8 @@ impl StateMachine for KvStateMachine {
         if *self.revision.borrow() != revision {
             self.revision.send_replace(revision);
         }
-        if *self.due.borrow() != due {
-            self.due.send_replace(due);
+        if *self.next_deadline.borrow() != next_deadline {
+            self.next_deadline.send_replace(next_deadline);
         }
         self.expired.fetch_add(expired as u64, Ordering::Relaxed);
         // A revision that changes no key is recorded as a deletion of the empty key. That deletion has no `before`, and
@@ -473,7 +473,7 @@ impl StateMachine for KvStateMachine {
         // After a crash, only a leader can tell this node that its last entries were committed. Until then the node
         // serves eventual reads with the permissions on its disk, so permission changes must not stay in the write
         // buffer.
-        if changes_access && !without!("access-flush") {
+        if changes_permissions && !without!("access-flush") {
             self.versions.load().begin_flush();
         }
         Ok(answers)
@@ -519,7 +519,7 @@ impl StateMachine for KvStateMachine {
         let (versions, store) =
             VersionStore::install_validated(&self.path, &directory.join(SNAPSHOT_HISTORY_DIRECTORY), load)?;
         *self.corruption.lock() = versions.corruption();
-        let (revision, due, bytes, access) =
+        let (revision, next_deadline, bytes, auth_state) =
             (store.revision(), store.due(), store.bytes(), store.access().mode_and_revision());
         let mut current = self.current.write();
         // Replace both under the lock, so that a read at a past revision finds the history that belongs to its store.
@@ -528,13 +528,13 @@ impl StateMachine for KvStateMachine {
         drop(current);
         self.bytes.store(bytes, Ordering::Relaxed);
         self.replaced_bytes.store(0, Ordering::Relaxed);
-        self.publish_access(access);
+        self.publish_auth_state(auth_state);
         // Removing the old history and freeing the old store are slow, so both happen after the lock is released.
         old_versions.retire();
         drop((old_versions, old));
         self.change_cache.reset(revision);
         self.revision.send_replace(revision);
-        self.due.send_replace(due);
+        self.next_deadline.send_replace(next_deadline);
         Ok(())
     }
 }

@@ -11,14 +11,14 @@
 //! apply                 applies a log entry; `revision_writer` makes the writes of one command
 //! keys, node_items      the B+ tree of the current keys, and its nodes
 //! counter               keys whose value is an integer
-//! access                RBAC; an `Author` is a command's sender, and a `Requirement` the permission that it needs
+//! access                RBAC; an `Author` is a command's sender, which must hold a `Requirement`
 //! key_access            the keys that each operation reads and writes
 //! sessions              deduplicate retries, with a `reply_cache` each; `session_table` wraps them for typed machines
 //! read, page            execute reads and transactions, and paginate ranges
 //! past, past_page       read at a past revision; a `ReadPoint` says whether a read is of the current store or the past
 //! change_cache          the most recent changes, in memory
 //! etcd_range, etcd_txn  etcd's `Range` and `Txn`; `names_one_key` tells whether a range can match only one key
-//! collector             filters, sorts and limits the keys of an etcd range, within a memory limit (`ReadBudget`)
+//! collector             filters, sorts and limits the keys of an etcd range, within a `ReadBudget`
 //! budget                limits the size of responses; `key_value` and its variants convert a version for a response
 //! cost, slow_entries    estimate the work of a command, and predict which entries are slow to apply
 //! epoch                 after a restore, raises the revision past any that clients have seen: to `revision_at` the

@@ -93,7 +93,7 @@ pub(super) fn fill_page<E: From<KvError>>(
     Ok(Page { versions, with_values, count: Some(count), next: None })
 }
 
-/// The value of `Page::next`. `last` is the last version on this page, and `left_out` is the first that is not on it.
+/// The value of `Page::next`. `last` is the last version on this page, and `left_out` is the first after it.
 fn bound_of_next_page(query: &RangeQuery, last: Option<&KeyVersion>, left_out: &KeyVersion) -> Bytes {
     match (query.order, last) {
         (ScanOrder::Ascending, _) => left_out.to_bytes().0,

@@ -296,16 +296,16 @@ impl PastStore {
     }
 
     /// Discards the result of a read, even an error, if the revision was compacted meanwhile.
-    pub(super) fn fail_if_compacted_meanwhile<T>(&self, answer: Result<T, ReadError>) -> Result<T, ReadError> {
+    pub(super) fn fail_if_compacted_meanwhile<T>(&self, result: Result<T, ReadError>) -> Result<T, ReadError> {
         let minimum = self.at.current.read().compacted();
         if self.revision() < minimum {
             return Err(KvError::Compacted { requested: self.revision(), minimum }.into());
         }
-        if let Err(ReadError::Storage(error)) = &answer {
+        if let Err(ReadError::Storage(error)) = &result {
             // Set the flag through which the rest of the node learns that the history is corrupt.
             self.at.versions.corruption().set_if_corrupt(error);
         }
-        answer
+        result
     }
 }
 

@@ -24,8 +24,6 @@ const COLLECTED_KEY_BYTES: u64 = 96;
 
 impl PastStore {
     pub(super) fn page(&self, query: &RangeQuery, budget: &mut AnswerBudget) -> Result<Page, ReadError> {
-        // `query.part` is unrelated to the parts of the interval: it selects whether the client wants only a count,
-        // only keys, or keys with values.
         if query.part == RangePart::Count {
             let counting = v1::Selection { count_only: true, ..v1::Selection::default() };
             return Ok(Page::count_only(

@@ -101,9 +101,9 @@ impl ReplyCache {
             self.chunks.drain(..obsolete_chunks.min(self.chunks.len())).map(|chunk| reply_bytes(&chunk[..])).sum();
         if let Some(chunk) = self.chunks.front_mut() {
             let first = if obsolete_chunks == 0 { slot_of(before) } else { 0 };
-            let answers = &mut Arc::make_mut(chunk)[first..=slot_of(through)];
-            freed += reply_bytes(answers);
-            answers.fill(None);
+            let responses = &mut Arc::make_mut(chunk)[first..=slot_of(through)];
+            freed += reply_bytes(responses);
+            responses.fill(None);
         }
         self.bytes -= freed;
     }
@@ -121,20 +121,20 @@ impl ReplyCache {
             Some(revision) => Reply::Put(revision),
             None => Reply::Other(reply.into()),
         };
-        let answer = CachedAnswer { payload_hash, reply };
-        self.bytes += answer.bytes();
+        let response = CachedAnswer { payload_hash, reply };
+        self.bytes += response.bytes();
         let index = self.index_of(sequence);
         if index >= self.chunks.len() {
             self.chunks.resize(index + 1, Arc::default());
         }
-        Arc::make_mut(&mut self.chunks[index])[slot_of(sequence)] = Some(answer);
+        Arc::make_mut(&mut self.chunks[index])[slot_of(sequence)] = Some(response);
     }
 
     /// All responses with their sequence numbers, in ascending order.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u64, &CachedAnswer)> {
         let first = chunk_of(self.acknowledged_through) * CHUNK_LEN as u64;
         let slots = self.chunks.iter().flat_map(|chunk| chunk.iter()).enumerate();
-        slots.filter_map(move |(slot, answer)| Some((first + slot as u64, answer.as_ref()?)))
+        slots.filter_map(move |(slot, response)| Some((first + slot as u64, response.as_ref()?)))
     }
 
     /// The position in `chunks` of the chunk for a sequence number.
@@ -151,8 +151,8 @@ fn slot_of(sequence: u64) -> usize {
     usize::try_from(sequence % CHUNK_LEN as u64).unwrap_or_default()
 }
 
-fn reply_bytes(answers: &[Option<CachedAnswer>]) -> u64 {
-    answers.iter().flatten().map(CachedAnswer::bytes).sum()
+fn reply_bytes(responses: &[Option<CachedAnswer>]) -> u64 {
+    responses.iter().flatten().map(CachedAnswer::bytes).sum()
 }
 
 #[cfg(test)]
@@ -165,52 +165,52 @@ mod tests {
     /// The payload hash and the encoded reply, by sequence number.
     type Contents = BTreeMap<u64, (u64, Vec<u8>)>;
 
-    fn contents(answers: &ReplyCache) -> Contents {
-        let to_entry = |(sequence, answer): (u64, &CachedAnswer)| {
+    fn contents(responses: &ReplyCache) -> Contents {
+        let to_entry = |(sequence, response): (u64, &CachedAnswer)| {
             let mut reply = BytesMut::new();
-            answer.encode_into(&mut reply);
-            assert_eq!(answer.bytes(), reply.len() as u64);
-            (sequence, (answer.payload_hash, reply.to_vec()))
+            response.encode_into(&mut reply);
+            assert_eq!(response.bytes(), reply.len() as u64);
+            (sequence, (response.payload_hash, reply.to_vec()))
         };
-        answers.iter().map(to_entry).collect()
+        responses.iter().map(to_entry).collect()
     }
 
     #[test]
     fn replies_are_cached_until_acknowledged_and_clones_are_independent() {
         let mut rng = fastrand::Rng::with_seed(crate::seed::seed());
-        let (mut answers, mut expected) = (ReplyCache::default(), Contents::new());
+        let (mut responses, mut expected) = (ReplyCache::default(), Contents::new());
         let mut clones = Vec::new();
         for step in 0..5000 {
             let max_offset = [3, 100, limits::SESSION_WINDOW_CALLS][rng.usize(..3)];
-            let sequence = answers.acknowledged_through() + 1 + rng.u64(..max_offset);
+            let sequence = responses.acknowledged_through() + 1 + rng.u64(..max_offset);
             let mut reply = BytesMut::new();
             match rng.u8(..4) {
                 0 => reply.extend_from_slice(&vec![7; rng.usize(..50)]),
                 _ => puts::write_reply(&mut reply, rng.u64(..) >> rng.u8(..64)),
             }
             if let Entry::Vacant(slot) = expected.entry(sequence) {
-                assert!(answers.get(sequence).is_none());
-                answers.insert(sequence, step, &reply);
+                assert!(responses.get(sequence).is_none());
+                responses.insert(sequence, step, &reply);
                 slot.insert((step, reply.to_vec()));
             }
-            assert!(answers.get(sequence).is_some());
+            assert!(responses.get(sequence).is_some());
             if rng.u8(..3) == 0 {
                 let max_offset = [2, 70, 5000][rng.usize(..3)];
-                let through = answers.acknowledged_through() + rng.u64(..max_offset);
-                answers.acknowledge(through);
+                let through = responses.acknowledged_through() + rng.u64(..max_offset);
+                responses.acknowledge(through);
                 expected = expected.split_off(&(through + 1));
             }
-            assert_eq!(answers.bytes(), expected.values().map(|(_, reply)| reply.len() as u64).sum::<u64>());
+            assert_eq!(responses.bytes(), expected.values().map(|(_, reply)| reply.len() as u64).sum::<u64>());
             if step % 50 == 0 {
-                clones.push((answers.clone(), expected.clone()));
+                clones.push((responses.clone(), expected.clone()));
             }
         }
-        answers.acknowledge(u64::MAX - 1);
-        assert!(answers.iter().next().is_none() && answers.bytes() == 0);
-        answers.insert(u64::MAX, 1, b"the last one");
-        assert_eq!(contents(&answers), [(u64::MAX, (1, b"the last one".to_vec()))].into());
-        for (answers, expected) in clones {
-            assert_eq!(contents(&answers), expected);
+        responses.acknowledge(u64::MAX - 1);
+        assert!(responses.iter().next().is_none() && responses.bytes() == 0);
+        responses.insert(u64::MAX, 1, b"the last one");
+        assert_eq!(contents(&responses), [(u64::MAX, (1, b"the last one".to_vec()))].into());
+        for (responses, expected) in clones {
+            assert_eq!(contents(&responses), expected);
         }
     }
 }

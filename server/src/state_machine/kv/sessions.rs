@@ -30,7 +30,7 @@ pub(super) struct Sessions {
     /// The deadline of every session.
     deadlines: OrdSet<(StoreTime, SessionId)>,
     /// Memory use of all cached responses.
-    answer_bytes: usize,
+    response_bytes: usize,
     /// The sessions that the current entry has changed, possibly with duplicates. Empty between entries.
     dirty: Vec<SessionId>,
 }
@@ -39,7 +39,7 @@ pub(super) struct Sessions {
 struct Session {
     ttl_ms: u64,
     deadline: StoreTime,
-    answers: ReplyCache,
+    responses: ReplyCache,
     /// The only user who may use the session; 0: the session is bound to the first user who uses it.
     user: u64,
     /// Identifies the caller that opened the session, which may be a client certificate instead of a user; 0: unknown.
@@ -55,7 +55,7 @@ impl Sessions {
 
     /// Approximate memory use of all sessions. Takes constant time.
     pub(super) fn bytes(&self) -> usize {
-        self.by_id.len() * SESSION_BYTES + self.answer_bytes
+        self.by_id.len() * SESSION_BYTES + self.response_bytes
     }
 
     /// The next session to expire, with its deadline.
@@ -98,7 +98,7 @@ impl Sessions {
     pub(super) fn close(&mut self, id: SessionId) {
         if let Some(session) = self.by_id.remove(&id) {
             self.deadlines.remove(&(session.deadline, id));
-            self.answer_bytes -= session.answers.memory_bytes();
+            self.response_bytes -= session.responses.memory_bytes();
             self.dirty.push(id);
         }
     }
@@ -116,25 +116,25 @@ impl Sessions {
             return Ok(None);
         }
         let session = self.touch(request.session, now, user)?;
-        let before = session.answers.memory_bytes();
-        session.answers.acknowledge(request.acknowledged_through);
-        let (freed, cached) = (before - session.answers.memory_bytes(), session.cached_answer(request));
-        self.answer_bytes -= freed;
+        let before = session.responses.memory_bytes();
+        session.responses.acknowledge(request.acknowledged_through);
+        let (freed, cached) = (before - session.responses.memory_bytes(), session.cached_response(request));
+        self.response_bytes -= freed;
         cached
     }
 
     /// Caches the response to an admitted request. A response that is too large is cached as empty: a retry is then not
     /// applied again, but gets `KvError::AnswerNotKept`.
-    pub(super) fn cache_answer(&mut self, request: &SessionRequest, answer: &[u8]) {
-        let fits = answer.len() as u64 <= limits::SESSION_ANSWER_BYTES_MAX;
-        let cached_bytes = if fits { answer } else { &[] };
+    pub(super) fn cache_answer(&mut self, request: &SessionRequest, response: &[u8]) {
+        let fits = response.len() as u64 <= limits::SESSION_ANSWER_BYTES_MAX;
+        let cached_bytes = if fits { response } else { &[] };
         if let Some(session) = self.by_id.get_mut(&request.session)
             && !without!("repetition")
         {
-            let answers = &mut Arc::make_mut(session).answers;
-            let before = answers.memory_bytes();
-            answers.insert(request.sequence, request.payload_hash, cached_bytes);
-            self.answer_bytes += answers.memory_bytes() - before;
+            let responses = &mut Arc::make_mut(session).responses;
+            let before = responses.memory_bytes();
+            responses.insert(request.sequence, request.payload_hash, cached_bytes);
+            self.response_bytes += responses.memory_bytes() - before;
         }
     }
 
@@ -184,7 +184,7 @@ impl Sessions {
         let stored = v1::StoredSession::decode(record.clone()).map_err(|error| violation(error.to_string()))?;
         let session = Session::restore(stored).map_err(|rule| violation(String::from(rule)))?;
         self.deadlines.insert((session.deadline, id));
-        self.answer_bytes += session.answers.memory_bytes();
+        self.response_bytes += session.responses.memory_bytes();
         self.by_id.insert(id, Arc::new(session));
         Ok(())
     }
@@ -192,9 +192,9 @@ impl Sessions {
     /// Checks the invariants that hold between entries; an error states the rule that was broken. `last` is the
     /// greatest ID assigned so far.
     pub(super) fn validate(&self, now: StoreTime, last: SessionId) -> Result<(), Violation> {
-        let mut answer_bytes = 0;
+        let mut response_bytes = 0;
         for (id, session) in &self.by_id {
-            answer_bytes += session.answers.memory_bytes();
+            response_bytes += session.responses.memory_bytes();
             let violation = |rule| Err(Violation::Record { key: RecordKey::Session(*id), message: String::from(rule) });
             if *id == SessionId(0) || *id > last {
                 return violation("its id was given");
@@ -202,16 +202,16 @@ impl Sessions {
             if session.deadline > now.after_ms(session.ttl_ms) || !self.deadlines.contains(&(session.deadline, *id)) {
                 return violation("it is due when its deadline says, within its time to live");
             }
-            let bytes: Vec<_> = session.answers.iter().map(|(_, answer)| answer.bytes()).collect();
-            if session.answers.bytes() != bytes.iter().sum::<u64>()
-                || session.answers.bytes() > limits::SESSION_ANSWERS_BYTES_MAX
+            let bytes: Vec<_> = session.responses.iter().map(|(_, response)| response.bytes()).collect();
+            if session.responses.bytes() != bytes.iter().sum::<u64>()
+                || session.responses.bytes() > limits::SESSION_ANSWERS_BYTES_MAX
                 || bytes.iter().any(|bytes| *bytes > limits::SESSION_ANSWER_BYTES_MAX)
             {
                 return violation("the bytes of its answers are counted and bounded");
             }
         }
         let too_many = self.by_id.len() as u64 > limits::SESSIONS_MAX;
-        let are_counted = answer_bytes == self.answer_bytes;
+        let are_counted = response_bytes == self.response_bytes;
         if too_many || self.deadlines.len() != self.by_id.len() || !are_counted || !self.dirty.is_empty() {
             return Err(Violation::SessionMissing);
         }
@@ -226,23 +226,25 @@ impl Session {
     }
 
     /// The cached response to a request; `None` if the request was never applied.
-    fn cached_answer(&self, request: &SessionRequest) -> Result<Option<Bytes>, KvError> {
-        let (sequence, acknowledged_through) = (request.sequence, self.answers.acknowledged_through());
+    fn cached_response(&self, request: &SessionRequest) -> Result<Option<Bytes>, KvError> {
+        let (sequence, acknowledged_through) = (request.sequence, self.responses.acknowledged_through());
         if sequence <= acknowledged_through && !without!("late-copy") {
             return Err(KvError::AlreadyAcknowledged { sequence, acknowledged_through });
         }
-        match self.answers.get(sequence) {
-            Some(answer) if answer.payload_hash != request.payload_hash => Err(KvError::SequenceReused { sequence }),
-            Some(answer) => {
+        match self.responses.get(sequence) {
+            Some(response) if response.payload_hash != request.payload_hash => {
+                Err(KvError::SequenceReused { sequence })
+            }
+            Some(response) => {
                 let mut reply = BytesMut::new();
-                answer.encode_into(&mut reply);
+                response.encode_into(&mut reply);
                 if reply.is_empty() { Err(KvError::AnswerNotKept { sequence }) } else { Ok(Some(reply.freeze())) }
             }
-            None if sequence > self.answers.window_end() => {
+            None if sequence > self.responses.window_end() => {
                 Err(KvError::BeyondWindow { sequence, acknowledged_through })
             }
             // The cache must have space for the largest possible response to this request.
-            None if self.answers.bytes() + limits::SESSION_ANSWER_BYTES_MAX > limits::SESSION_ANSWERS_BYTES_MAX => {
+            None if self.responses.bytes() + limits::SESSION_ANSWER_BYTES_MAX > limits::SESSION_ANSWERS_BYTES_MAX => {
                 Err(KvError::TooManyAnswers)
             }
             None => Ok(None),
@@ -251,29 +253,29 @@ impl Session {
 
     /// Rebuilds a session from its record, or returns the invariant that the record violates.
     fn restore(stored: v1::StoredSession) -> Result<Self, &'static str> {
-        let mut answers = ReplyCache::with_acknowledged(stored.acknowledged_through);
+        let mut responses = ReplyCache::with_acknowledged(stored.acknowledged_through);
         for v1::StoredAnswer { sequence, payload_hash, reply } in stored.answers {
-            if sequence <= answers.acknowledged_through() || sequence > answers.window_end() {
+            if sequence <= responses.acknowledged_through() || sequence > responses.window_end() {
                 return Err("answers are kept within the window above the acknowledged sequence");
             }
-            answers.insert(sequence, payload_hash, &reply);
+            responses.insert(sequence, payload_hash, &reply);
         }
         let deadline = StoreTime::from_nanos(stored.deadline_ns);
-        Ok(Self { ttl_ms: stored.ttl_ms, deadline, answers, user: stored.user, owner: stored.owner })
+        Ok(Self { ttl_ms: stored.ttl_ms, deadline, responses, user: stored.user, owner: stored.owner })
     }
 
     fn stored(&self) -> v1::StoredSession {
-        let mut replies = BytesMut::with_capacity(usize::try_from(self.answers.bytes()).unwrap_or_default());
-        let answer = |(sequence, answer): (u64, &CachedAnswer)| {
-            answer.encode_into(&mut replies);
+        let mut replies = BytesMut::with_capacity(usize::try_from(self.responses.bytes()).unwrap_or_default());
+        let response = |(sequence, response): (u64, &CachedAnswer)| {
+            response.encode_into(&mut replies);
             let reply = replies.split().freeze();
-            v1::StoredAnswer { sequence, payload_hash: answer.payload_hash, reply }
+            v1::StoredAnswer { sequence, payload_hash: response.payload_hash, reply }
         };
         v1::StoredSession {
             ttl_ms: self.ttl_ms,
             deadline_ns: self.deadline.as_nanos(),
-            acknowledged_through: self.answers.acknowledged_through(),
-            answers: self.answers.iter().map(answer).collect(),
+            acknowledged_through: self.responses.acknowledged_through(),
+            answers: self.responses.iter().map(response).collect(),
             user: self.user,
             owner: self.owner,
         }

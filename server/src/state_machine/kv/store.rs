@@ -35,10 +35,10 @@ pub struct Store {
     /// The index of the last entry, since the node started, that told the members to hash their state for a consistency
     /// check. Not part of the replicated state.
     pub(super) last_check_index: Option<LogIndex>,
-    /// The bytes that the plans (etcd transactions) of the current entry may still return, and the keys that they may
-    /// still scan.
+    /// The bytes that the etcd transactions of the current entry may still return, and the keys that they may still
+    /// scan.
     pub(super) plan_budget: EntryPlanBudget,
-    /// Bytes of the large responses that the current entry has returned, except for responses to plans.
+    /// Bytes of the large responses that the current entry has returned, except for responses to etcd transactions.
     pub(super) large_answer_bytes: u64,
     /// The number of leases and sessions that the current entry has expired; 0 between entries.
     pub(super) expired_in_entry: usize,

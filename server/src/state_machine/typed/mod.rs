@@ -1,5 +1,5 @@
-//! State machines that live in memory and take typed commands. The application implements [`Machine`], and [`Adapter`]
-//! makes a [`StateMachine`](super::StateMachine) of it.
+//! State machines that live in memory and take typed commands. The application implements [`Machine`], and
+//! [`Adapter`] makes a [`StateMachine`](super::StateMachine) of it.
 //!
 //! `codec` is the default encoding (MessagePack) of the application's values, and `strict` makes decoding reject
 //! unknown fields. `format` has the protobuf envelopes around those values in the log and in snapshots.

@@ -1,6 +1,6 @@
 //! Applies changes to users and roles, following etcd's rules.
 //!
-//! Every user, password and role has an ID, called `number` in the code, which comes from one counter and is never
+//! Every user, password and role has an ID (`number` in the storage format), which comes from one counter and is never
 //! reused. A user or a role is stored on disk as a record under its ID. `dirty` lists the records that the current log
 //! entry has changed, with `None` for a deleted one. `MODE_RECORD` holds the authentication mode, the last assigned ID
 //! and the auth revision (`revision`), which counts changes to users and roles and is unrelated to the revision of the
@@ -140,7 +140,7 @@ impl Access {
         Ok(())
     }
 
-    fn next_number(&mut self) -> u64 {
+    fn next_id(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
     }
@@ -154,8 +154,8 @@ impl Access {
             return Err(AccessError::Limit("users_max"));
         }
         let password = stored_password(added.password.as_ref())?;
-        let number = self.next_number();
-        let passwords = password.map(|password| v1::StoredPassword { number: self.next_number(), ..password });
+        let number = self.next_id();
+        let passwords = password.map(|password| v1::StoredPassword { number: self.next_id(), ..password });
         let user = User {
             number,
             name: (*added.user).into(),
@@ -181,7 +181,7 @@ impl Access {
     fn set_password(&mut self, set: &v1::UserPassword) -> Result<bool, AccessError> {
         let user = self.user(&set.user).cloned().ok_or(AccessError::UserNotFound)?;
         let password = stored_password(set.password.as_ref())?;
-        let password = password.map(|password| v1::StoredPassword { number: self.next_number(), ..password });
+        let password = password.map(|password| v1::StoredPassword { number: self.next_id(), ..password });
         let old = user.passwords.iter().filter(|_| set.keep_old).cloned();
         let passwords = password.into_iter().chain(old).take(PASSWORDS_MAX).collect();
         // The auth revision of this change: `apply_change` increments it afterwards.
@@ -225,7 +225,7 @@ impl Access {
         if self.roles.len() as u64 >= limits::USERS_MAX {
             return Err(AccessError::Limit("users_max"));
         }
-        let number = self.next_number();
+        let number = self.next_id();
         self.put_role(name, Role { number, grants: Vec::new() });
         Ok(true)
     }

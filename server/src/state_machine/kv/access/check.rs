@@ -1,5 +1,5 @@
-//! Authorization: checks whether the author (the authenticated sender) of a request has the permissions that the
-//! request requires.
+//! Authorization: checks whether the principal (the authenticated sender, which the log calls `author`) of a request
+//! has the permissions that the request requires.
 
 use d_engine_proto::v1::command::Command;
 use d_engine_proto::v1::{self, AccessMode, Denial};
@@ -11,8 +11,8 @@ use crate::state_machine::kv::key_access::{AccessesKeys, KeyAccess, Keys, key_ac
 use crate::state_machine::kv::store::Store;
 
 /// The sender of a command, as recorded in the log: [`TRUSTED`](Self::TRUSTED), [`ANONYMOUS`](Self::ANONYMOUS), a user
-/// ID, or the password ID of the password with which the user logged in. These IDs, called `number` in the code, are
-/// never reused, so an ID stops matching any user once that user or password is removed.
+/// ID, or the password ID of the password with which the user logged in. These IDs are never reused, so an ID stops
+/// matching any user once that user or password is removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Author(pub(crate) u64);
 
@@ -110,8 +110,8 @@ impl Store {
         &self.access
     }
 
-    /// Identifies the caller that opened a session: 1 (`Author::TRUSTED`), a user ID, a hash of a certificate's names,
-    /// or 0 if unknown. `None` if the session does not exist.
+    /// Identifies the caller that opened a session: 1 (`Author::TRUSTED`), a user ID, a hash of a certificate's
+    /// names, or 0 if unknown. `None` if the session does not exist.
     pub(crate) fn session_owner(&self, session: SessionId) -> Option<u64> {
         self.sessions.owner(session)
     }

@@ -1,6 +1,6 @@
 //! Replicated RBAC state: users, roles and their permissions.
 //!
-//! Every user, password and role has an ID, called `number` in the code, which comes from one counter and is never
+//! Every user, password and role has an ID (`number` in the storage format), which comes from one counter and is never
 //! reused. Each command carries the user ID or password ID that authenticated it, and is authorized again when it is
 //! applied. So a revoked permission is denied to every later command in the log, whichever member accepted the request.
 //! The rules and the error texts are etcd's, because etcd's clients also manage users here, and they compare those
