@@ -310,8 +310,13 @@ func TestTheReadmeShowsWhatHappens(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, shown, _ := strings.Cut(string(readme), "```console\n")
-	shown, _, _ = strings.Cut(shown, "```")
+	// The commands in a test comment are part of the session, but hidden from the reader.
+	page := strings.NewReplacer("<!-- test\n", "```console\n", "\n-->\n", "\n```\n").Replace(string(readme))
+	shown := ""
+	for _, rest := range strings.Split(page, "```console\n")[1:] {
+		block, _, _ := strings.Cut(rest, "```")
+		shown += block
+	}
 	// Whoever types this session is not inside make, and may have tried dns-embedded before. An interrupted run may have
 	// left process ids of another namespace.
 	script := "unset MAKEFLAGS MAKELEVEL\nexport D_ENGINE_ENDPOINTS=127.0.0.1:9581,127.0.0.1:9582\nrm -rf data\nip link set lo up\nexec 2>&1\n"
