@@ -39,7 +39,7 @@
 //
 // Poison                    a node's fatal error, which all of its tasks share
 // StopRecord, StopReason    the record in a data directory that says why its member must not run again
-// FeatureLevel              a set of commands that every member must support; `Unsupported`: why one is not usable yet
+// FeatureLevel              a set of commands that every member must support
 // Flow                      a sequence of proposals that keeps its order, and gets a fair share of the log
 // Ticket, Gathering         identifies a proposal to its caller; collects the answers to one caller's proposals
 // Stamp                     a store time, with the term in which it is valid

@@ -8,10 +8,10 @@
 //! When disk space runs low, `engine::headroom` requests snapshots early, and no entries are retained for lagging
 //! members.
 //!
-//! While a member [catches up](CatchUps) from a snapshot, the next snapshot is postponed, because the member would need
-//! the next snapshot too. The log may then use half of the free disk space. If space is low, the log grows only to
-//! [`SNAPSHOT_OVERDUE_FACTOR`] times its usual size, at which the snapshot is *overdue*, and if the disk is full, it
-//! does not grow at all.
+//! While a member [catches up](SnapshotCatchUpTracker) from a snapshot, the next snapshot is postponed, because the
+//! member would need the next snapshot too. The log may then use half of the free disk space. If space is low, the log
+//! grows only to [`SNAPSHOT_OVERDUE_FACTOR`] times its usual size, at which the snapshot is *overdue*, and if the disk
+//! is full, it does not grow at all.
 //!
 //! The log is purged at most up to the snapshot, minus the entries retained for slightly lagging members. It is never
 //! purged beyond what the state machine has made durable, because a restart replays the rest. An in-memory state
@@ -367,12 +367,12 @@ impl CompactionTask {
     }
 
     /// Whether the last snapshot pins much disk space that the state machine has freed. Checked only periodically:
-    /// `reviewed` is the time of the last check.
-    async fn pins_freed_space(&self, reviewed: &mut Moment) -> bool {
-        if !self.policy.enabled || Moment::now().since(*reviewed) < SNAPSHOT_REVIEW_PERIOD {
+    /// `checked_at` is the time of the last check.
+    async fn pins_freed_space(&self, checked_at: &mut Moment) -> bool {
+        if !self.policy.enabled || Moment::now().since(*checked_at) < SNAPSHOT_REVIEW_PERIOD {
             return false;
         }
-        *reviewed = Moment::now();
+        *checked_at = Moment::now();
         self.holds_stale_bytes(SNAPSHOT_STALE_BYTES_MAX).await
     }
 

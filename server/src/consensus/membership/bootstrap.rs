@@ -85,8 +85,7 @@ pub(crate) struct Bootstrap {
     pub(crate) timings: Timings,
     /// Whether this node has checked for a running clone of its data directory since it started, and found none.
     pub(crate) has_no_clone: watch::Sender<bool>,
-    /// The route of the first message that was addressed to this node's predecessor: a member at the same address, with
-    /// another data directory. It shows that a cluster exists already.
+    /// The header of the first message for another incarnation at this address. It shows that a cluster exists already.
     pub(crate) misdirected_route: OnceLock<v1::Route>,
     /// The incarnations of the data directories from which this one was recovered, as by `--force-new-cluster`. The
     /// members of those old clusters stop when they find their peer's incarnation in this list.
@@ -103,9 +102,9 @@ pub(crate) struct Bootstrap {
 }
 
 /// The nodes that did not respond as expected, with the problem at each of their addresses.
-type Missing = BTreeMap<u32, Vec<String>>;
+type MissingNodes = BTreeMap<u32, Vec<String>>;
 
-fn describe_missing(missing: &Missing) -> String {
+fn describe_missing(missing: &MissingNodes) -> String {
     let clauses = missing.iter().map(|(id, found)| format!("; missing: node {id} at {}", found.join(", at ")));
     clauses.collect::<Vec<_>>().concat()
 }
@@ -281,8 +280,7 @@ impl Bootstrap {
                 self.announce_to_leader(&peers, &local_membership, &hellos).await;
             }
             match step {
-                // Until its membership entry is committed, this node may have to renew or withdraw its replacement
-                // request.
+                // Until its entry is committed, this node may have to renew or withdraw its replacement request.
                 NextStep::Confirm if local_membership.may_be_successor => hellos.clear(),
                 NextStep::Confirm => {
                     if stage == HandshakeStage::Starting && local_membership.members.len() == 1 {
@@ -371,7 +369,7 @@ impl Bootstrap {
     }
 
     /// Records why this node is not a member yet, and logs the reason periodically.
-    fn report_waiting(&self, missing: &Missing, all_are_empty: bool, round: u32) {
+    fn report_waiting(&self, missing: &MissingNodes, all_are_empty: bool, round: u32) {
         let founder = self.founder().unwrap_or_default();
         let is_joining = self.is_joining(self.local.node_id);
         let mut reason = match &self.new_cluster_file {
@@ -434,7 +432,7 @@ impl Bootstrap {
             if is_here(configured) {
                 self.retained_peer_address.lock().take();
             } else if let Some(recorded) = recorded.filter(|recorded| is_here(recorded)) {
-                self.keep_address(recorded, configured);
+                self.retain_recorded_address(recorded, configured);
                 // A clone at the configured address is no reason for the member to stop.
                 found.remove(configured);
             }
@@ -449,7 +447,7 @@ impl Bootstrap {
         Ok(())
     }
 
-    fn keep_address(&self, recorded: &str, configured: &str) {
+    fn retain_recorded_address(&self, recorded: &str, configured: &str) {
         if self.retained_peer_address.lock().replace(recorded.to_owned()).is_none() {
             tracing::warn!(
                 "this node keeps its peer address {recorded}, because it does not respond at the configured one, \
@@ -459,8 +457,7 @@ impl Bootstrap {
         }
     }
 
-    /// Reads the membership from openraft's core, since its metrics are still empty right after startup. `None`:
-    /// openraft has stopped.
+    /// Reads the membership from openraft's core, whose metrics are empty at startup. `None`: openraft has stopped.
     async fn local_membership(&self, raft: &Raft) -> Option<LocalMembership> {
         let memberships = raft.with_raft_state(|state| {
             (state.membership_state.effective().clone(), state.membership_state.committed().clone())
@@ -551,7 +548,7 @@ impl Bootstrap {
         local_membership: &LocalMembership,
         hellos: &mut HelloResponses,
         stage: HandshakeStage,
-    ) -> Result<Missing, MembershipRefused> {
+    ) -> Result<MissingNodes, MembershipRefused> {
         let addresses = self.addresses_to_ask(peers, local_membership, hellos);
         if !local_membership.is_member {
             hellos.clear();
@@ -581,10 +578,10 @@ impl Bootstrap {
             self.stop_record.save(StopReason::ClusterReplaced).await;
             return Err(self.stop_record.report_cluster_replaced(self.local.cluster_id()));
         }
-        let mut missing = Missing::new();
+        let mut missing = MissingNodes::new();
         for HelloResult { id, address, response } in &probes {
             let problem = match response {
-                Ok(hello) => apply_verdict(&round, peers, &self.address_warning, *id, address, hello)?,
+                Ok(hello) => process_response(&round, peers, &self.address_warning, *id, address, hello)?,
                 Err(reason) => Some(reason.as_str()),
             };
             if let Some(problem) = problem {
@@ -672,8 +669,7 @@ impl Bootstrap {
         voters.map(|member| member.id).min()
     }
 
-    /// Saves the cluster ID and writes the first membership. After a crash in between, the next start uses the same
-    /// cluster ID.
+    /// Saves the cluster ID and writes the first membership. After a crash in between, the next start reuses that ID.
     async fn form_cluster(&self, raft: &Raft, log: &Log, hellos: &HelloResponses) {
         let cluster_id = self.local.cluster_id().unwrap_or_else(|| fastrand::u64(1..));
         let identity = Identity {
@@ -722,8 +718,8 @@ impl Bootstrap {
     }
 }
 
-/// Acts on the verdict about one response. Returns why the response does not count, if it does not.
-fn apply_verdict(
+/// Evaluates one response, and acts on it. Returns why the response does not count, if it does not.
+fn process_response(
     round: &HelloRound<'_>,
     peers: &Peers,
     address_warning: &RateLimitedWarning,

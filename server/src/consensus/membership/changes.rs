@@ -58,7 +58,7 @@ impl MembershipTask {
         }
         let change = match request {
             ChangeRequest::Change(change) => change,
-            // A placement adds a member or changes its address before any node runs at that address.
+            // Adds a member, or changes its address, before any node runs at that address.
             ChangeRequest::Placement(placement) => return self.apply_placement(&view, placement).await,
         };
         match change {

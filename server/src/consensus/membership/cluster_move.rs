@@ -30,11 +30,11 @@ impl MembershipTask {
         reached!("membership/cluster-moved");
         let me = self.bootstrap.local.node_id;
         let others = view.members.iter().filter(|(id, member)| **id != me && member.has_started());
-        join_all(others.map(|(id, member)| self.locate(*id, member))).await.into_iter().collect()
+        join_all(others.map(|(id, member)| self.record_after_move(*id, member))).await.into_iter().collect()
     }
 
     /// The member's record with its new addresses. If the member does not respond, its old addresses are erased.
-    async fn locate(&self, id: u32, member: &Member) -> (u32, Member) {
+    async fn record_after_move(&self, id: u32, member: &Member) -> (u32, Member) {
         let new_address = self.peers.addresses.current().unrecorded_new_address(id).map(str::to_owned);
         let peer = new_address.as_ref().unwrap_or(&member.peer_address).clone();
         let addresses = match self.peers.probe_address(id, &peer).await {

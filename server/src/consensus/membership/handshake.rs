@@ -169,12 +169,12 @@ impl HelloRound<'_> {
         hello: &v1::HelloResponse,
     ) -> Result<Verdict, MembershipRefused> {
         if let Err(mismatch) = self.check_peer(id, address, hello) {
-            return self.tolerate(id, address, mismatch);
+            return self.handle_unexpected_node(id, address, mismatch);
         }
         self.check_state_machine(id, address, hello)?;
         self.check_own_membership(hello)?;
         self.check_own_address(hello)?;
-        self.check_lists(id, address, hello)?;
+        self.check_initial_clusters_match(id, address, hello)?;
         if !self.local_membership.is_member {
             return Ok(Verdict::Expected);
         }
@@ -220,7 +220,12 @@ impl HelloRound<'_> {
     }
 
     /// Decides whether this node keeps running although an unexpected node responds at `address`.
-    fn tolerate(&self, id: u32, address: &str, mismatch: MembershipRefused) -> Result<Verdict, MembershipRefused> {
+    fn handle_unexpected_node(
+        &self,
+        id: u32,
+        address: &str,
+        mismatch: MembershipRefused,
+    ) -> Result<Verdict, MembershipRefused> {
         // A member that runs with etcd's flags marks the other entries of its `initial_cluster` as `joining`, and that
         // list is usually outdated. So such an entry says nothing about which node should respond.
         let is_binding = |listed: &v1::InitialMember| !(listed.joining && self.local_membership.is_member);
@@ -294,7 +299,12 @@ impl HelloRound<'_> {
     /// Checks that two empty nodes would form the same cluster. Once the cluster is formed, its membership counts, and
     /// the `initial_cluster` lists may differ from it. A node that joins later lists only the members that it was
     /// given.
-    fn check_lists(&self, id: u32, address: &str, hello: &v1::HelloResponse) -> Result<(), MembershipRefused> {
+    fn check_initial_clusters_match(
+        &self,
+        id: u32,
+        address: &str,
+        hello: &v1::HelloResponse,
+    ) -> Result<(), MembershipRefused> {
         let both_are_empty = self.cluster_id.is_none() && hello.cluster_id == 0;
         let one_joins = joins(self.initial_cluster, self.node_id) || joins(&hello.initial_cluster, id);
         // Two members may both have lost their data, and have different lists because they joined at different times.

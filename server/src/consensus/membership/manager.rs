@@ -108,7 +108,7 @@ enum Action {
     UpdateAddresses(u32, Member),
     /// As `UpdateAddresses`, but also demotes the voter to a learner, because the process at the new address may be a
     /// clone.
-    Move(u32, Member),
+    MoveVoter(u32, Member),
     /// Add a node that asks to join, as a learner.
     Add(Member, u32),
     Promote(u32),
@@ -117,10 +117,10 @@ enum Action {
 }
 
 impl MembershipTask {
+    /// Spawns the tasks. `poison.guard` turns a panic of a task into a fatal error of the node.
     pub(crate) fn start(self, poison: &Poison) -> MembershipManager {
         let (changes, requests) = mpsc::channel(MEMBER_CHANGES_WAITING_MAX);
         let (announcements, incoming_announcements) = mpsc::channel(MEMBER_CHANGES_WAITING_MAX);
-        // `poison.guard` turns a panic in a task into a fatal error of the node.
         tokio::spawn(poison.guard("membership monitoring", self.clone().follow_membership()));
         tokio::spawn(poison.guard("self-replacement monitoring", self.clone().count_replacements()));
         let change_lock = Arc::new(Mutex::new(()));
@@ -317,7 +317,7 @@ impl MembershipTask {
                     return Some(if may_decide {
                         Action::UpdateAddresses(id, member)
                     } else {
-                        Action::Move(id, member)
+                        Action::MoveVoter(id, member)
                     });
                 }
                 (Some(member), _) if is_unstarted_member_at(member, &addresses) => {
@@ -373,7 +373,7 @@ impl MembershipTask {
                 moved.insert(id, member);
                 ("move", self.commit_change(ChangeMembers::SetNodes(moved)).await)
             }
-            Action::Move(id, member) => ("move", self.move_voter(&view, id, member).await),
+            Action::MoveVoter(id, member) => ("move", self.move_voter(&view, id, member).await),
             Action::Add(member, id) => ("add", self.add_learner(id, member).await),
             Action::Promote(id) if !self.runs_at_recorded_address(&view, id).await => return false,
             Action::Promote(id) => {

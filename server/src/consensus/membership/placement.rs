@@ -37,7 +37,7 @@ impl MembershipTask {
             None => {}
         }
         match (view.members.get(&id), is_new) {
-            (Some(member), false) => self.relocate(view, id, member, &peer_address).await,
+            (Some(member), false) => self.update_peer_address(view, id, member, &peer_address).await,
             (None, false) => Err(ChangeError::NoMember { id: NodeId(id) }),
             (Some(_), true) => Err(ChangeError::IdTaken { id: NodeId(id) }),
             (None, true) => {
@@ -93,7 +93,13 @@ impl MembershipTask {
 
     /// Changes a member's peer address. If the member is this leader and there are other voters, transfers leadership
     /// instead and returns `NotLeader`.
-    async fn relocate(&self, view: &LeaderView, id: u32, member: &Member, address: &str) -> Result<(), ChangeError> {
+    async fn update_peer_address(
+        &self,
+        view: &LeaderView,
+        id: u32,
+        member: &Member,
+        address: &str,
+    ) -> Result<(), ChangeError> {
         let set = |member: &Member| ChangeMembers::SetNodes(BTreeMap::from([(id, member.clone())]));
         let mut member = member.clone();
         let others: BTreeSet<u32> = view.voters.iter().copied().filter(|voter| *voter != id).collect();

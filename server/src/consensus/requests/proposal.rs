@@ -105,10 +105,10 @@ impl Proposal {
 
     /// Responds to each command with the next one of `results`.
     pub(super) fn answer(mut self, results: &mut impl Iterator<Item = Answer>) {
-        self.answer_remaining(results);
+        self.respond_to_remaining(results);
     }
 
-    fn answer_remaining(&mut self, results: &mut impl Iterator<Item = Answer>) {
+    fn respond_to_remaining(&mut self, results: &mut impl Iterator<Item = Answer>) {
         let mut answers = mem::take(&mut self.commands).into_iter().map(|command| command.ticket).zip(results);
         match &mut self.recipient {
             Recipient::One(sender) => {
@@ -185,7 +185,7 @@ impl Drop for Proposal {
     /// Commands are left only if openraft or the proposer has stopped.
     fn drop(&mut self) {
         if !self.commands.is_empty() {
-            self.answer_remaining(&mut std::iter::repeat(Err(ProposeError::Stopped)));
+            self.respond_to_remaining(&mut std::iter::repeat(Err(ProposeError::Stopped)));
         }
     }
 }

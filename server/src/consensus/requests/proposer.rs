@@ -77,17 +77,17 @@ impl Proposer {
         Self { shared, leadership, state_machine, pending_bytes_max }
     }
 
-    /// Proposes one command; the receiver gets its response, even if it is rejected. `needs` constrains the log entry
-    /// that carries it: the feature level (command set) that members must support, and optionally the term.
+    /// Proposes one command; the receiver gets its response, even if it is rejected. `requirements` constrains the log
+    /// entry that carries it: the feature level (command set) that members must support, and optionally the term.
     pub(crate) fn propose(&self, flow: Flow, command: Bytes, needs: EntryRequirements) -> oneshot::Receiver<Answer> {
-        let (proposal, answer) = self.single(command, needs);
+        let (proposal, answer) = self.single_command_proposal(command, needs);
         self.push(flow, proposal);
         answer
     }
 
     /// Proposes a renewal or expiry of client leases. These commands go ahead of all other flows.
     pub(crate) fn propose_lease_command(&self, command: Bytes) -> PendingProposal {
-        let (mut proposal, answer) = self.single(command, EntryRequirements::NONE);
+        let (mut proposal, answer) = self.single_command_proposal(command, EntryRequirements::NONE);
         let (sender, committed) = oneshot::channel();
         proposal.committed = Some(sender);
         self.push(Flow::Leases, proposal);
@@ -95,7 +95,7 @@ impl Proposer {
     }
 
     /// Proposes many commands in the order of their tickets' serial numbers; all responses, rejections included, go to
-    /// `gathering`. All commands of a gathering must be in the same flow.
+    /// the completion queue `gathering`. All commands of a gathering must be in the same flow.
     pub(crate) fn propose_all(
         &self,
         flow: Flow,
@@ -107,7 +107,11 @@ impl Proposer {
         self.push(flow, Proposal::new(commands, needs, Recipient::Many(gathering.shared().clone())));
     }
 
-    fn single(&self, command: Bytes, needs: EntryRequirements) -> (Proposal, oneshot::Receiver<Answer>) {
+    fn single_command_proposal(
+        &self,
+        command: Bytes,
+        needs: EntryRequirements,
+    ) -> (Proposal, oneshot::Receiver<Answer>) {
         let (sender, answer) = oneshot::channel();
         // A ticket matches a response to its command in a gathering. A single command needs only a placeholder.
         let command = self.command(Ticket { id: 0, serial: 0 }, command);
@@ -271,7 +275,7 @@ impl Batcher {
         let encoded = Batch::encode_for_level(level, store_time, commands.into_iter());
         self.shared.state.lock().unapplied.insert(in_flight.number, encoded.clone());
         let committed = proposals.iter_mut().filter_map(|proposal| proposal.committed.take()).collect();
-        let answer_all = move |result: WriteResult| {
+        let respond_to_all = move |result: WriteResult| {
             in_flight.end(result.is_ok());
             match result {
                 Ok(response) => {
@@ -285,7 +289,8 @@ impl Batcher {
                 }
             }
         };
-        let write = self.raft.write(encoded).responder(ProposalCallback { committed, completed: Box::new(answer_all) });
+        let write =
+            self.raft.write(encoded).responder(ProposalCallback { committed, completed: Box::new(respond_to_all) });
         let write = match stamp {
             Some(stamp) if !without!("stamp-term") => write.with_leader(stamp.term),
             _ => write,

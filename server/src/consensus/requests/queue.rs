@@ -1,6 +1,6 @@
-//! Decides which pending commands go into the next log entry: weighted fair queueing between [flows](Flow). A flow is a
-//! source of commands, usually a client connection. A command's *cost* is its size plus the estimated work to apply it,
-//! in bytes. The *window* is the adaptive limit on the cost *in flight*: proposed, and not yet applied.
+//! Decides which pending commands go into the next log entry: weighted fair queueing between [flows](ProposalFlow). A
+//! flow is a source of commands, usually a client connection. A command's *cost* is its size plus the estimated work to
+//! apply it, in bytes. The *window* is the adaptive limit on the cost *in flight*: proposed, and not yet applied.
 //!
 //! ```text
 //! leases        ──────────────────────────────────────────► at once
@@ -10,8 +10,9 @@
 //!
 //! Each flow is a FIFO. Virtual time counts the cost that a busy flow has been served, and the flow whose next command
 //! would finish first in virtual time goes next. So busy flows get equal cost, and a small command overtakes large
-//! commands, but cannot starve them. A *light* flow, one with little pending, does not wait for the [window](Window)
-//! that *heavy* flows have filled, and has memory in reserve when the heavy flows have used up their memory.
+//! commands, but cannot starve them. A *light* flow, one with little pending, does not wait for the
+//! [window](FlowControlWindow) that *heavy* flows have filled, and has memory in reserve when the heavy flows have used
+//! up their memory.
 //!
 //! The queue reads no clock and uses ordered maps only, so a simulation is reproducible.
 
@@ -42,8 +43,8 @@ const HEAVY_ENTRIES_MIN: usize = 2;
 /// How many windows all light flows together may have in flight.
 const LIGHT_WINDOWS: usize = 8;
 
-/// Entries of [`Flow::Leases`] that may be in flight, in addition to those of other flows. While nothing is applied,
-/// the renewals of client leases make at most 80 entries a second.
+/// Entries of [`ProposalFlow::Leases`] that may be in flight, in addition to those of other flows. While nothing is
+/// applied, the renewals of client leases make at most 80 entries a second.
 const LEASE_ENTRIES_MAX: usize = 1024;
 
 /// How many waiting heavy flows a light flow can overtake. Bounds the search for the next turn.

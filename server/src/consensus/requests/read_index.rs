@@ -81,7 +81,7 @@ impl From<JoinError> for ReadIndexError {
     }
 }
 
-type Confirmed = Result<ConfirmedReadIndex, ReadIndexError>;
+type ConfirmResult = Result<ConfirmedReadIndex, ReadIndexError>;
 
 /// A member that asks the leader to confirm its reads.
 pub(crate) struct ReadIndexRequester {
@@ -96,12 +96,13 @@ pub(crate) struct ReadIndexRequester {
 /// Confirms the reads of this node's clients and, while it leads, those of other members.
 pub(crate) struct ReadIndex {
     confirmer: Arc<Confirmer>,
-    /// Concurrent reads share one confirmation, a *round*. `join` waits for a round that begins after the call.
-    rounds_as_leader: Rounds<Confirmed>,
-    rounds_via_leader: Rounds<Confirmed>,
+    /// Concurrent reads share one confirmation, a *round*. A read joins a round that begins after it arrived.
+    rounds_as_leader: Rounds<ConfirmResult>,
+    rounds_via_leader: Rounds<ConfirmResult>,
 }
 
 impl ReadIndex {
+    /// Spawns the tasks that confirm reads. `poison` turns a panic of a task into a fatal error of the node.
     pub(crate) fn start(
         raft: Raft,
         peers: Peers,
@@ -127,7 +128,7 @@ impl ReadIndex {
 
     /// Confirms that this node leads, for another member's read. `requester` is `None` for version 0.3.0, which sends
     /// no vote.
-    pub(crate) async fn confirm_for_member(&self, requester: Option<ReadIndexRequester>) -> Confirmed {
+    pub(crate) async fn confirm_for_member(&self, requester: Option<ReadIndexRequester>) -> ConfirmResult {
         if let Some(requester) = requester
             && let Some(index) = self.confirmer.confirmed_by(&requester).await?
         {
@@ -137,19 +138,19 @@ impl ReadIndex {
     }
 
     /// Confirms that this node leads.
-    pub(crate) async fn confirm_as_leader(&self) -> Confirmed {
+    pub(crate) async fn confirm_as_leader(&self) -> ConfirmResult {
         self.rounds_as_leader.join().await?
     }
 
     /// Asks the current leader, which may be this node.
-    pub(crate) async fn confirm_via_leader(&self) -> Confirmed {
+    pub(crate) async fn confirm_via_leader(&self) -> ConfirmResult {
         self.rounds_via_leader.join().await?
     }
 }
 
 /// Raft's state on this node at one moment. openraft's metrics cannot be used instead, because they lag behind that
 /// state.
-struct State {
+struct LocalRaftState {
     id: u32,
     vote: RaftVote,
     leads: bool,
@@ -157,7 +158,7 @@ struct State {
     membership: Arc<StoredMembership>,
 }
 
-impl State {
+impl LocalRaftState {
     /// The commit index, if this node leads and has committed an entry of its own term.
     fn read_index(&self) -> Option<LogIndex> {
         let is_own = |id: &LogId| **id.committed_leader_id() == self.vote.leader_id().term;
@@ -194,7 +195,7 @@ struct Confirmer {
 }
 
 impl Confirmer {
-    async fn state(&self) -> Result<State, ReadIndexError> {
+    async fn state(&self) -> Result<LocalRaftState, ReadIndexError> {
         let id = *self.raft.node_id();
         let (leader, term) = {
             let metrics = self.raft.metrics();
@@ -210,7 +211,7 @@ impl Confirmer {
         let (answer, answered) = oneshot::channel();
         // Not `with_raft_state`: that logs an error if this future is dropped.
         let asking = self.raft.external_request(move |state| {
-            let _ = answer.send(State {
+            let _ = answer.send(LocalRaftState {
                 id,
                 vote: *state.vote_ref(),
                 leads: state.server_state == ServerState::Leader,
@@ -231,14 +232,14 @@ impl Confirmer {
         Ok(state)
     }
 
-    async fn confirm_via_leader(self: Arc<Self>) -> Confirmed {
+    async fn confirm_via_leader(self: Arc<Self>) -> ConfirmResult {
         let state = self.state().await?;
         if state.leads {
             return self.confirm_with_state(&state).await;
         }
         #[cfg(simulation)]
         let state = match self.previous_vote.lock().replace(state.vote) {
-            Some(vote) if without!("reader-vote") => State { vote, ..state },
+            Some(vote) if without!("reader-vote") => LocalRaftState { vote, ..state },
             _ => state,
         };
         let id = state.vote.leader_id().voted_for;
@@ -248,11 +249,11 @@ impl Confirmer {
         asked.map_err(|status| ReadIndexError::Unconfirmed { reason: format!("leader {id}: {}", status.message()) })
     }
 
-    async fn confirm(self: Arc<Self>) -> Confirmed {
+    async fn confirm(self: Arc<Self>) -> ConfirmResult {
         self.confirm_with_state(&self.state().await?).await
     }
 
-    async fn confirm_with_state(&self, state: &State) -> Confirmed {
+    async fn confirm_with_state(&self, state: &LocalRaftState) -> ConfirmResult {
         let index = match state.read_index() {
             Some(index) if guard!("quorum", self.is_acknowledged(state, self.timings.heartbeat).await) => index,
             _ => self.confirm_slow_path().await?,
@@ -278,7 +279,7 @@ impl Confirmer {
     }
 
     /// Whether a quorum acknowledges heartbeats that are sent now: within `timeout`, or later over slow links.
-    async fn is_acknowledged(&self, state: &State, timeout: Duration) -> bool {
+    async fn is_acknowledged(&self, state: &LocalRaftState, timeout: Duration) -> bool {
         if state.is_quorum_with(&[]) {
             return true;
         }
@@ -294,7 +295,7 @@ impl Confirmer {
         tokio::time::timeout(timeout, quorum).await == Ok(true)
     }
 
-    fn heartbeats(&self, state: &State) -> Arc<ReadIndexHeartbeats> {
+    fn heartbeats(&self, state: &LocalRaftState) -> Arc<ReadIndexHeartbeats> {
         let needed = (state.vote, *state.membership.log_id());
         let mut open = self.heartbeats.lock();
         open.take_if(|(opened_for, _)| *opened_for != needed);
@@ -337,7 +338,7 @@ impl Confirmer {
         }
     }
 
-    async fn with_store_time(&self, index: LogIndex) -> Confirmed {
+    async fn with_store_time(&self, index: LogIndex) -> ConfirmResult {
         // A newly elected leader knows the store time only once it has applied its first entry. `None`: the leader was
         // deposed, and its successor now counts the store time.
         let store_time = self.leadership.store_time_within(self.timings.election_max).await;
@@ -363,10 +364,10 @@ mod tests {
     const TERM: u64 = 5;
 
     /// Node 1, which leads six members with these sets of voters.
-    fn leader(voters: &[&[u32]]) -> State {
+    fn leader(voters: &[&[u32]]) -> LocalRaftState {
         let voters = voters.iter().map(|ids| ids.iter().copied().collect()).collect();
         let members: BTreeMap<_, _> = (1..=6).map(|id| (id, Member { incarnation: 7, ..Member::default() })).collect();
-        State {
+        LocalRaftState {
             id: 1,
             vote: RaftVote::new_committed(TERM, 1),
             leads: true,
@@ -410,7 +411,10 @@ mod tests {
     fn read_index_requires_leader_with_commit_in_current_term() {
         let leader = || leader(&[&[1, 2, 3]]);
         assert_eq!(leader().read_index(), Some(LogIndex(9)));
-        assert_eq!(State { leads: false, ..leader() }.read_index(), None);
-        assert_eq!(State { committed: Some(LogId::new_term_index(TERM - 1, 9)), ..leader() }.read_index(), None);
+        assert_eq!(LocalRaftState { leads: false, ..leader() }.read_index(), None);
+        assert_eq!(
+            LocalRaftState { committed: Some(LogId::new_term_index(TERM - 1, 9)), ..leader() }.read_index(),
+            None
+        );
     }
 }

@@ -18,8 +18,8 @@ use crate::limits::{BATCH_BYTES_MAX, ENTRIES_IN_FLIGHT_MAX};
 
 /// The smallest window, and the cost that an entry may always hold: the overhead of smaller entries reduces throughput.
 pub(super) const COST_MIN: usize = 64 << 10;
-const COST_INITIAL: usize = BATCH_BYTES_MAX;
-const COST_MAX: usize = ENTRIES_IN_FLIGHT_MAX * BATCH_BYTES_MAX;
+const WINDOW_COST_INITIAL: usize = BATCH_BYTES_MAX;
+const WINDOW_COST_MAX: usize = ENTRIES_IN_FLIGHT_MAX * BATCH_BYTES_MAX;
 
 /// How long a large window is kept while the initial window would suffice.
 const UNUSED_TIME_MAX: Duration = Duration::from_millis(500);
@@ -29,13 +29,13 @@ pub(super) struct Window {
     cost: usize,
     /// The estimated latency of an entry with nothing ahead of it; `None` before the first entry.
     base: Option<Duration>,
-    /// When at least `COST_INITIAL` was last in flight, so that a larger window was of use.
+    /// When at least `WINDOW_COST_INITIAL` was last in flight, so that a larger window was of use.
     last_full: Option<Instant>,
 }
 
 impl Default for Window {
     fn default() -> Self {
-        Self { cost: COST_INITIAL, base: None, last_full: None }
+        Self { cost: WINDOW_COST_INITIAL, base: None, last_full: None }
     }
 }
 
@@ -46,10 +46,10 @@ impl Window {
 
     /// Records the cost that has been in flight until `now`. Call it before that cost changes.
     pub(super) fn record_usage(&mut self, in_flight: usize, now: Instant) {
-        if in_flight >= COST_INITIAL {
+        if in_flight >= WINDOW_COST_INITIAL {
             self.last_full = Some(now);
         } else if self.last_full.is_none_or(|last_full| now >= last_full + UNUSED_TIME_MAX) {
-            self.cost = self.cost.min(COST_INITIAL);
+            self.cost = self.cost.min(WINDOW_COST_INITIAL);
         }
     }
 
@@ -73,7 +73,7 @@ impl Window {
         let fitting = usize::try_from(fitting).unwrap_or(usize::MAX);
         // A fast entry is no reason to shrink: clients may just have sent little.
         let desired = if latency > target { fitting.min(self.cost) } else { fitting.clamp(self.cost, 2 * self.cost) };
-        self.cost = ((3 * self.cost + desired) / 4).clamp(COST_MIN, COST_MAX);
+        self.cost = ((3 * self.cost + desired) / 4).clamp(COST_MIN, WINDOW_COST_MAX);
     }
 }
 
@@ -114,7 +114,7 @@ mod tests {
     fn a_light_load_does_not_shrink_the_window() {
         let mut window = Window::default();
         (0..100).for_each(|_| window.observe(300, Duration::from_millis(1), QUEUEING));
-        assert_eq!(window.cost(), COST_INITIAL);
+        assert_eq!(window.cost(), WINDOW_COST_INITIAL);
     }
 
     #[test]
@@ -122,11 +122,11 @@ mod tests {
         let (mut window, now) = (Window::default(), Instant::now());
         saturate(&mut window, 1, 500_000);
         let large = window.cost();
-        assert!(large > 4 * COST_INITIAL);
+        assert!(large > 4 * WINDOW_COST_INITIAL);
         window.record_usage(large, now);
         window.record_usage(0, now + UNUSED_TIME_MAX / 2);
         assert_eq!(window.cost(), large);
         window.record_usage(300, now + UNUSED_TIME_MAX);
-        assert_eq!(window.cost(), COST_INITIAL);
+        assert_eq!(window.cost(), WINDOW_COST_INITIAL);
     }
 }

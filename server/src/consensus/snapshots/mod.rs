@@ -162,7 +162,7 @@ impl Snapshot {
 #[derive(Debug)]
 pub(crate) struct Snapshots {
     root: PathBuf,
-    /// Work on files holds a guard of this, for which the node's shutdown waits. Afterwards, no guard is granted.
+    /// File I/O holds a guard from this, and the node's shutdown waits for all guards. Later, no guard is granted.
     pub(crate) access: FileAccess,
     current: Mutex<Option<Arc<Snapshot>>>,
     /// Replaced snapshots, which may still be being sent.
@@ -344,8 +344,8 @@ impl Snapshots {
         self.replaced.lock().iter().any(|snapshot| Arc::strong_count(snapshot) == 1)
     }
 
-    /// Removes the replaced snapshots that are no longer being sent. The caller holds a guard of `access`, which keeps
-    /// the node from closing its files meanwhile.
+    /// Removes the replaced snapshots that are no longer being sent. The caller holds a guard of `file_access`, which
+    /// keeps the node from closing its files meanwhile.
     pub(crate) fn remove_unused(&self) -> Result<(), StorageError> {
         let unused = {
             let mut replaced = self.replaced.lock();

@@ -14,8 +14,8 @@ use super::member::Member;
 use super::runtime::Runtime;
 use crate::storage::{LogPosition, Vote};
 
-/// openraft's type parameters. A log entry carries a `Batch` of encoded commands, a `Member` is a node's record in the
-/// membership, and a `JointChange` is one step of a membership change by joint consensus.
+/// openraft's type parameters. A log entry carries a `CommandBatch` of encoded commands, a `Member` is a node's record
+/// in the membership, and a `JointChange` is one step of a membership change by joint consensus.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Types;
 

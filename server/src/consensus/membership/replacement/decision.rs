@@ -94,7 +94,6 @@ pub(super) fn decide(evidence: &Evidence<'_>) -> Result<(), Rejection> {
         reached!("replacement/still-responds");
         return Err(Rejection::StillResponds);
     }
-    // `responsive_lags` has the members that respond to the leader's heartbeats.
     if view.responsive_lags.contains_key(&id) && !without!("replace-silent") {
         return Err(Rejection::RecentlyHeard);
     }

@@ -105,14 +105,13 @@ impl MembershipTask {
         let (id, address, leader_id) = (node.id, &node.addresses.peer, self.bootstrap.local.node_id);
         let known_address = |id: u32| before.members.get(&id).map(|member| self.peers.address_of(id, member));
         let hello = async |id: u32, address: Option<String>| self.peers.probe_address(id, &address?).await.ok();
-        // Only voters that respond to heartbeats (`responsive_lags`) are asked. A silent voter would delay the decision
-        // until its hello times out.
+        // Only voters that respond to heartbeats are asked. A silent voter would delay the decision until its hello
+        // times out.
         let voters = before
             .voters
             .iter()
             .filter(|voter| ![id, leader_id].contains(voter) && before.responsive_lags.contains_key(voter));
         let voters: Vec<_> = voters.map(|voter| hello(*voter, known_address(*voter))).collect();
-        // `incumbent` is whichever process responds at the member's known address.
         let (successor, incumbent, voters) =
             tokio::join!(hello(id, Some(address.clone())), hello(id, known_address(id)), join_all(voters));
         let successor = successor.ok_or_else(|| Rejection::Unreachable(address.clone()))?;

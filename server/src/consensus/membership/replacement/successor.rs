@@ -17,7 +17,7 @@ pub(super) struct ReplacementRequest {
     /// Whether this process has ever requested a replacement.
     was_ever_made: bool,
     /// The last logged reason why the request is waiting.
-    obstacle: String,
+    waiting_reason: String,
 }
 
 impl SelfReplacement {
@@ -34,7 +34,7 @@ impl SelfReplacement {
     /// Why this node is waiting for its replacement; `None` if it is not.
     pub(crate) fn problem(&self) -> Option<String> {
         let request = self.request.lock();
-        let reason = match request.obstacle.as_str() {
+        let reason = match request.waiting_reason.as_str() {
             "" => "the leader has yet to replace the member with its ID",
             obstacle => obstacle,
         };
@@ -67,13 +67,13 @@ impl SelfReplacement {
                 );
                 self.metrics.count(ReplacementStep::Requested);
             }
-            *request = ReplacementRequest { replaces, was_ever_made: true, obstacle: String::new() };
+            *request = ReplacementRequest { replaces, was_ever_made: true, waiting_reason: String::new() };
             self.metrics.set_waiting(replaces != 0);
         }
-        let obstacle = obstacle(hellos);
-        if replaces != 0 && !obstacle.is_empty() && obstacle != request.obstacle {
+        let obstacle = waiting_reason(hellos);
+        if replaces != 0 && !obstacle.is_empty() && obstacle != request.waiting_reason {
             tracing::warn!("self-replacement is waiting: {obstacle}");
-            obstacle.clone_into(&mut request.obstacle);
+            obstacle.clone_into(&mut request.waiting_reason);
         }
     }
 }
@@ -83,7 +83,7 @@ fn leads(hello: &v1::HelloResponse) -> bool {
 }
 
 /// Why the request is not granted; empty if no reason is known.
-fn obstacle(hellos: &HelloResponses) -> &str {
+fn waiting_reason(hellos: &HelloResponses) -> &str {
     match hellos.values().find(|hello| leads(hello)) {
         None => {
             "no leader responds; start the other members, and if a majority of the voters have lost their data, follow \
