@@ -5,8 +5,8 @@
 //! response is being built, its memory is limited by the read's *allowance*. A read that exceeds its allowance fails
 //! with `AnswerTooLarge`, and is run once more with a larger allowance.
 //!
-//! Each read is described by a `RangeRead`: its function `current` evaluates the read on the store in memory, `past`
-//! evaluates it on the history, and `finish` builds the response. If the read `is_small`, it needs no blocking thread.
+//! Each read is described by a `RangeRead`: `evaluate_current` runs on the store in memory, `evaluate_past`
+//! on the history, and `build_response` on the result of either. If the read `is_small`, it needs no blocking thread.
 //!
 //! `cooperative_yield` and `return_cooperatively` only let other tasks run, before or after a request that may never
 //! have to wait.
@@ -65,7 +65,8 @@ impl Engine {
         .await
     }
 
-    /// Returns once this node has applied every entry that was committed when this was called.
+    /// A linearizable read barrier: returns once this node has applied every entry that was committed when this was
+    /// called.
     ///
     /// # Errors
     /// As [`get`](Self::get).
@@ -85,7 +86,7 @@ impl Engine {
         consistency_for(linearizable || self.inner.config.read_policy.choose(v1::Consistency::Eventual).is_err())
     }
 
-    /// Reads a range of any size, linearizably or from this node's own state. `finish` builds the response on a thread
+    /// Reads a range of any size, linearizably or from this node's own state. `build_response` runs on a thread
     /// where it blocks no other task. The header has the current revision even if a past revision is read.
     ///
     /// # Errors
@@ -110,8 +111,8 @@ impl Engine {
         self.read_with_retry(self.etcd_read_consistency(linearizable), options, deadline, selection, read).await
     }
 
-    /// As [`select`](Self::select), but gives `finish` references into the store, and may *defer* values of a past
-    /// revision: they stay on disk until [`read_deferred`](Self::read_deferred) loads them for sending.
+    /// As [`select`](Self::select), but gives `build_response` references into the store, and may *defer* values of a
+    /// past revision: they stay on disk until [`read_deferred`](Self::read_deferred) loads them for sending.
     pub(crate) async fn select_by_reference<T: Send + 'static>(
         &self,
         selection: v1::Selection,

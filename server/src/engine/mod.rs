@@ -12,16 +12,15 @@
 //! Writes, linearizable reads and lease reads then wait until every overdue lease has expired: see `lease::expiry`.
 
 // admin          members, status, alarms, backups, compaction and consistency checks
-// auth           authentication (a request's `Caller`, a JWT `Issuer`), authorization and the audit log
+// auth           authentication (a request's `Caller`, a `JwtIssuer`), authorization and the audit log
 // availability   readiness, and the errors of a node that cannot serve a request
 // custom         the engine for an application's state machine whose commands are opaque bytes
 // etcd           the operations behind etcd's API
 // headroom       rejects writes that would exhaust a voter's disk or memory
 // lease          leases: their requests, keep-alive streams, renewal and expiry
 // machine        submits the commands of an application's typed state machine, and runs its tasks on the leader
-// operation      each operation of the protocol, and how it is executed; `OPERATIONS` names their unary methods
-// pipeline       one client's stream of concurrent operations. A `Message` is a batch of responses, `AnswerCount`
-//                counts them for the metrics, and `ENVELOPE_BYTES` is the size of gRPC's message prefix
+// operation      each operation of the protocol, and how it is executed; `UNARY_METHODS` lists their RPCs
+// pipeline       one client's stream of concurrent operations, whose responses are sent in batches
 // read, write    the read path, with the memory pools for unsent responses, and the write path
 
 mod admin;
@@ -172,7 +171,8 @@ struct Inner {
     range_slots: Arc<Semaphore>,
     /// Limits the concurrent reads at past revisions, which may wait for the disk.
     past_range_slots: Arc<Semaphore>,
-    /// Limits the concurrent plans that read past revisions: they hold a part of their response between two reads.
+    /// Limits the concurrent plans (etcd transactions) that read past revisions: they hold a part of their response
+    /// between two reads.
     past_plan_slots: Semaphore,
     /// Bounds the memory of responses that are not sent yet.
     responses: ResponsePools,
@@ -311,7 +311,7 @@ impl Engine {
         self.inner.tasks.lock().abort_all();
     }
 
-    /// Waits until the tasks that [`end`](Self::end) has aborted are gone. They hold the store, which the application
+    /// Waits until the tasks that [`stop`](Self::stop) has aborted are gone. They hold the store, which the application
     /// may want to drop and open again.
     pub(crate) async fn tasks_ended(&self) {
         let mut tasks = std::mem::take(&mut *self.inner.tasks.lock());

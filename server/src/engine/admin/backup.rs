@@ -178,7 +178,7 @@ fn backup_error(error: crate::backup::BackupError) -> EngineError {
 }
 
 pub(super) type BackupChunkStream = ReceiverStream<Result<v1::SnapshotPiece, EngineError>>;
-type Pieces = mpsc::Sender<Result<v1::SnapshotPiece, EngineError>>;
+type ChunkSender = mpsc::Sender<Result<v1::SnapshotPiece, EngineError>>;
 
 fn send(backup: &Backup, format: WriteBackupFn, mut sender: Sender, metrics: &Metrics, now: Duration) {
     // Reserves space in the channel for an error, which must not wait for the receiver.
@@ -197,7 +197,7 @@ fn send(backup: &Backup, format: WriteBackupFn, mut sender: Sender, metrics: &Me
 
 /// Splits the written bytes into chunks, and blocks while the receiver is behind.
 struct Sender {
-    pieces: Pieces,
+    pieces: ChunkSender,
     stopped: CancellationToken,
     waiting: Arc<Notify>,
     /// Used only to block on `pieces`, `stopped` and `waiting`, which also works after the runtime has shut down.

@@ -106,7 +106,7 @@ impl Engine {
         if matches!(by_file, Some(Ok(()))) {
             return Ok(Author::TRUSTED);
         }
-        // `will_log_in`: the client has a password, and authenticates only after a denial. It is denied even in a dry
+        // A client that has a password, and authenticates only after a denial, is denied even in a dry
         // run, so that it does authenticate and its roles are tested.
         let is_dry_run = mode == AccessMode::Rehearsal && !caller.will_log_in();
         if is_dry_run && caller.is_forwarded() {

@@ -1,7 +1,7 @@
 //! Expires leases and sessions on time.
 //!
 //! Every log entry carries store time, and first expires every lease and session that is due by then. Leases that the
-//! leader renews in memory are the exception: the leader's `LeaseKeeper` builds a *review*, a command that either logs
+//! leader renews in memory are the exception: the leader's `Lessor` builds a *review*, a command that either logs
 //! their later deadlines or expires them. When no entries flow, the leader's [`Expirer`] proposes a *tick*, a command
 //! that only advances store time. Until the tick is applied, an overdue key is still in memory, so writes, linearizable
 //! reads and reads under the leader lease wait for the tick. Here a read arrives at store time `t`, when the lease of

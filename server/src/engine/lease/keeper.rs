@@ -2,9 +2,9 @@
 //!
 //! A lease's first renewal goes through the log and marks the lease as *kept*: from then on, the current leader renews
 //! it in memory, and alone decides when it expires. The deadline in the log is then only the earliest moment at which
-//! the lease can expire. At that moment the leader proposes a *review*, a command that either records the later
-//! deadline or expires the lease. Once a deadline in the log has passed, reads on every node wait for that review, and
-//! so never show a key whose lease has expired.
+//! the lease can expire. At that moment the leader proposes a *review* (compare etcd's lease checkpoint), a command
+//! that either records the later deadline or expires the lease. Once a deadline in the log has passed, reads on every
+//! node wait for that review, and so never show a key whose lease has expired.
 //!
 //! A lease lasts for its TTL from the latest of: its last renewal in the log, its last renewal in memory, and the start
 //! of the leader's term, since the memory of an earlier leader is lost. That [grace period](super::grace) is extended
@@ -46,7 +46,7 @@ use crate::limits::{EXPIRIES_PER_ENTRY_MAX, LEASE_REVIEW_LEAD, LEASE_REVIEW_SPAN
 use crate::state_machine::StoreTime;
 use crate::state_machine::kv::{KvStateMachine, LeaseView, Store, lease_revoked_by};
 
-/// The leases that this node keeps alive while it leads.
+/// Tracks the deadlines of the leases that this node renews in memory while it leads.
 pub(in crate::engine) struct LeaseKeeper {
     consensus: Consensus,
     kv: Arc<KvStateMachine>,

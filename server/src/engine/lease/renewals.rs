@@ -1,4 +1,4 @@
-//! Renewals of client leases. The leader's `lease_keeper` tracks lease deadlines in memory, like etcd's lessor, and
+//! Renewals of client leases. The leader's `lessor` tracks lease deadlines in memory, as in etcd, and
 //! confirms most renewals without a log entry. The others go through the log. Above all, the first renewal of a lease
 //! does, and sets the lease's flag `kept`, which allows renewals in memory from then on. All renewals that wait for the
 //! log, from any stream or request, share one command.
@@ -28,7 +28,7 @@ const NAME: &str = "lease renewal";
 const APPLY_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The TTLs of the renewed leases, in milliseconds.
-type Answer = Result<Vec<u64>, EngineError>;
+type RenewalOutcome = Result<Vec<u64>, EngineError>;
 
 /// The queue of renewals.
 pub(in crate::engine) struct Renewals {
@@ -39,7 +39,7 @@ pub(in crate::engine) struct Renewals {
 /// Leases that one caller renews together, at most [`RENEWALS_PER_COMMAND_MAX`].
 struct Renewal {
     leases: Vec<u64>,
-    answer: oneshot::Sender<Answer>,
+    reply_to: oneshot::Sender<RenewalOutcome>,
 }
 
 impl Renewals {
@@ -59,7 +59,7 @@ impl Renewals {
 impl Engine {
     /// The leader's part of [`renew`](Self::renew). Returns the TTL of each lease in milliseconds, or 0 if there is no
     /// such lease. Renewing is idempotent.
-    pub(in crate::engine) async fn renew_as_leader(&self, leases: &[u64], deadline: Deadline) -> Answer {
+    pub(in crate::engine) async fn renew_as_leader(&self, leases: &[u64], deadline: Deadline) -> RenewalOutcome {
         // Only a leader with a valid leader lease, or whose leadership a quorum has just confirmed, is sure to have
         // current permissions, so a denial on any other member becomes a redirect.
         self.redirect_to_leader_if_denied(
@@ -91,12 +91,12 @@ impl Engine {
             return Ok(());
         }
         let leases = lease_ttls.iter().map(|(lease, _)| **lease).collect();
-        let (answer, answered) = oneshot::channel();
+        let (reply_to, response) = oneshot::channel();
         let renewed = async {
             // While the queue is full this waits, and with it the stream that the renewal came from.
-            let queued = self.inner.renewals.queue.send(Renewal { leases, answer }).await;
+            let queued = self.inner.renewals.queue.send(Renewal { leases, reply_to }).await;
             queued.map_err(|_| self.unavailable("it is shutting down"))?;
-            answered.await.unwrap_or(Err(EngineError::Stopped))
+            response.await.unwrap_or(Err(EngineError::Stopped))
         };
         let renewed = tokio::time::timeout_at(deadline, renewed).await.map_err(|_| renewal_timeout_error())??;
         lease_ttls.into_iter().zip(renewed).for_each(|((_, ttl_ms), renewed)| *ttl_ms = renewed);
@@ -106,11 +106,11 @@ impl Engine {
     /// Proposes the renewal of `leases`, which are those of `renewals` in their order, and sends the responses. `slot`
     /// is one of the `RENEWALS_IN_FLIGHT_MAX` permits for a command in flight.
     async fn renew_all(&self, renewals: Vec<Renewal>, leases: Vec<u64>, slot: OwnedSemaphorePermit) {
-        let keeper = &self.inner.lease_keeper;
+        let lessor = &self.inner.lease_keeper;
         // The leases among these that have never been renewed, and so are not `kept` yet.
-        let first_renewals = keeper.begin_first_renewals(&leases);
+        let first_renewals = lessor.begin_first_renewals(&leases);
         let command = Command::LeaseRenewals(v1::LeaseRenewals { leases, kept: true });
-        let mut waiting: Vec<_> = renewals.into_iter().map(|renewal| (renewal.leases, Some(renewal.answer))).collect();
+        let mut waiting: Vec<_> = renewals.into_iter().map(|renewal| (renewal.leases, Some(renewal.reply_to))).collect();
         let renewed = async {
             let source = WriteSource::Caller {
                 forwards: false,
@@ -124,7 +124,7 @@ impl Engine {
             let is_committed = committed.await.is_ok();
             if let Some(first_renewals) = first_renewals.filter(|_| is_committed) {
                 // From now on these leases are renewed in memory, even before the command is applied.
-                keeper.commit_first_renewals(first_renewals);
+                lessor.commit_first_renewals(first_renewals);
             }
             let applied = tokio::time::timeout(APPLY_TIMEOUT, &mut answer).await;
             // The slot is released only after this wait, so that few entries pile up while the state machine is busy.
@@ -134,7 +134,7 @@ impl Engine {
                 Err(_) => {
                     // The state machine is busy. Respond now to each caller whose leases can all be renewed in memory.
                     for (leases, caller) in &mut waiting {
-                        let ttls_ms = keeper.renew(leases);
+                        let ttls_ms = lessor.renew(leases);
                         // A TTL of 0 means that the lease could not be renewed in memory.
                         if let Some(caller) = caller.take_if(|_| !ttls_ms.contains(&0)) {
                             // The caller may have stopped waiting, here and below.
@@ -190,7 +190,7 @@ async fn batch_renewals(engine: Weak<Inner>, mut waiting: mpsc::Receiver<Renewal
                 held_back = Some(renewal);
                 break;
             }
-            if !renewal.answer.is_closed() {
+            if !renewal.reply_to.is_closed() {
                 leases.extend_from_slice(&renewal.leases);
                 renewals.push(renewal);
             }

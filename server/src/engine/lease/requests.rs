@@ -1,6 +1,6 @@
 //! Serves the requests that renew and read client leases.
 //!
-//! Only the leader renews leases, mostly in its memory (`lease_keeper`) and without a log entry. A follower forwards a
+//! Only the leader renews leases, mostly in its memory (`lessor`) and without a log entry. A follower forwards a
 //! renewal or redirects it, as `OnFollower` says. A renewal may name a *holder*: the key of a lock that the client
 //! believes it holds under that lease.
 

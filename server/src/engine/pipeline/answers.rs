@@ -1,5 +1,5 @@
-//! The output buffer of a pipeline (one client's stream of concurrent operations). Each answer is encoded as soon as it
-//! is known, into the message that will carry it. Frequent answers are written as protobuf by hand: `put_message`
+//! The output buffer of a pipeline (one client's stream of concurrent operations). Each response is encoded as soon as
+//! it is known, into the message that will carry it. Frequent responses are written as protobuf by hand: `put_message`
 //! appends a nested message field, and `put_number` an integer field. An operation's `Telemetry` has its method name,
 //! start time and trace span.
 
@@ -49,7 +49,7 @@ impl ReadResult {
     }
 }
 
-/// A count of consecutive answers in one message that have the same metric labels and start time. Most answers of a
+/// A count of consecutive responses in one message that have the same metric labels and start time. Most responses of a
 /// message do.
 pub(crate) struct AnswerCount {
     /// The equivalent unary method.
@@ -58,7 +58,7 @@ pub(crate) struct AnswerCount {
     pub(crate) began: Deadline,
     /// `Ok`, or the name of the error.
     pub(crate) code: &'static str,
-    /// The number of answers.
+    /// The number of responses.
     pub(crate) count: u64,
 }
 
@@ -66,18 +66,18 @@ pub(crate) struct AnswerCount {
 /// that nothing has to be copied.
 pub(crate) const ENVELOPE_BYTES: usize = 5;
 
-/// Answers that are sent together.
+/// Encoded responses that are sent together, as one gRPC message.
 pub(crate) struct Message {
     /// A `v1::AnswerBatch` behind its envelope.
     pub(crate) bytes: Vec<u8>,
-    /// The counts of its answers, for the metrics.
+    /// The counts of its responses, for the metrics.
     pub(crate) answered: Vec<AnswerCount>,
 }
 
-/// All answers that wait to be sent.
+/// All responses that wait to be sent.
 #[derive(Default)]
 pub(super) struct Answers {
-    /// No message is empty, and only a message with a single answer may exceed [`PIPELINE_BATCH_BYTES_MAX`].
+    /// No message is empty, and only a message with a single response may exceed [`PIPELINE_BATCH_BYTES_MAX`].
     messages: VecDeque<Message>,
     /// The total length of `messages`, without their envelopes.
     bytes: usize,
@@ -105,7 +105,7 @@ impl Answers {
         Some(message)
     }
 
-    /// Answers an operation with the result of its read.
+    /// Responds to an operation with the result of its read.
     pub(super) fn push_read_result(&mut self, id: u64, telemetry: Telemetry, found: &ReadResult) {
         match found {
             ReadResult::Key(header, version) => {
@@ -131,12 +131,12 @@ impl Answers {
         }
     }
 
-    /// Answers a put whose response has only a header.
+    /// Queues the response to a put, which has only a header.
     pub(super) fn push_put_response(&mut self, id: u64, telemetry: &Telemetry, header: Option<&v1::ResponseHeader>) {
         self.push(id, telemetry, "Ok", |answer, encoded| put_message(answer, PUT, |put| encoded.put(put, header)));
     }
 
-    /// Answers an operation.
+    /// Responds to an operation.
     pub(super) fn push_reply(&mut self, id: u64, telemetry: Telemetry, reply: &Reply) {
         let code = match reply {
             Reply::Error(error) => {
@@ -166,7 +166,7 @@ impl Answers {
             write(answer, &mut self.header);
         });
         self.bytes += message.bytes.len() - start;
-        // If this answer has made the message too long and is not its only one, move the answer to a new message.
+        // If this response has made the message too long and is not its only one, move the response to a new message.
         if start > ENVELOPE_BYTES && message.bytes.len() - ENVELOPE_BYTES > PIPELINE_BATCH_BYTES_MAX {
             let mut next = Message::with_capacity(message.bytes.len());
             next.bytes.extend_from_slice(&message.bytes[start..]);
@@ -201,7 +201,7 @@ impl Message {
     }
 }
 
-/// The header that was written last: most answers of a message have the same one.
+/// The header that was written last: most responses of a message have the same one.
 #[derive(Default)]
 struct EncodedHeader {
     header: v1::ResponseHeader,

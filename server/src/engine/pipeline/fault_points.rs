@@ -34,7 +34,7 @@ impl Pipeline {
             return resume(self, telemetry);
         };
         let (handle, registration) = AbortHandle::new_pair();
-        // A fault may pause the operation forever, so the operation is `withdrawable`: its client can cancel it. The 0
+        // A fault may pause the operation forever, so the operation is `cancellable`: its client can cancel it. The 0
         // is the operation's size in bytes.
         let ticket = self
             .table

@@ -1,28 +1,28 @@
 //! A *pipeline* is one client's stream of concurrent operations. This module runs the operations, tracks them until
-//! their deadlines, and answers each exactly once.
+//! their deadlines, and responds to each exactly once.
 //!
 //! An operation needs no task, timer or wake-up of its own:
 //!
 //! ```text
 //! begin ─┬─ reads that can be served now ─────────────────────────────────┐   one leader lease check per message
-//!        ├─ other reads ──► one round for all that wait ──► ready ────────┼─► answers
+//!        ├─ other reads ──► one round for all that wait ──► ready ────────┼─► responses
 //!        ├─ writes ──► one message to the proposer ──► one wake-up per entry ┤
 //!        └─ the rest ──► a call: its own future ──────────────────────────┘
 //! ```
 //!
 //! A *round* is one read barrier that several reads share. Operations in flight are in a table by ID. Rounds and log
-//! entries refer to an operation by its *ticket*: the ID and a serial number. Once an operation has been answered,
-//! cancelled or timed out, its ticket is stale, and any result that arrives for it is dropped.
+//! entries refer to an operation by its *ticket*: the ID and a serial number. Once an operation has completed,
+//! been cancelled or timed out, its ticket is stale, and any result that arrives for it is dropped.
 //!
 //! The *proposer* is the task that batches commands into log entries. Nothing here blocks or spawns: the pipeline's
 //! owner, which reads the client's messages, polls it.
 //!
 //! - `table`: the operations in flight. Each has a `Stage`, which says what it waits for, and a `Telemetry`, with its
 //!   method name, span and audit event.
-//! - `reads`: the rounds. A read is answered at once, waits, or needs the history because it is at a `Past` revision.
-//! - `writes`: proposes writes as a batch, and answers each once its log entry is applied.
+//! - `reads`: the rounds. A read is served at once, waits, or needs the history because it is at a past revision.
+//! - `writes`: proposes writes as a batch, and responds to each once its log entry is applied.
 //! - `calls`: the slow path, for reads at past revisions, forwarded operations and infrequent operations.
-//! - `answers`: encodes the answers into the outgoing `Message`s.
+//! - `answers`: encodes the responses into outgoing messages, each a `ResponseBatch`.
 //! - `timer`: one timer for all deadlines.
 //! - `fault_points`: lets a test pause or reject an operation.
 
@@ -77,7 +77,7 @@ use table::{OperationTable, PendingOperation, Stage, Telemetry};
 use timer::Timer;
 use writes::HeldWrites;
 
-/// A client error after which answers could no longer be matched to operations.
+/// A client error after which responses could no longer be matched to operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ProtocolViolation {
     /// An operation with the id 0.
@@ -117,17 +117,17 @@ pub(crate) struct Pipeline {
     /// Operations that wait for a free slot in `calls`.
     waiting: VecDeque<Ticket>,
     /// The running calls, at most `calls_max`.
-    calls: FuturesUnordered<Abortable<Answering>>,
+    calls: FuturesUnordered<Abortable<CallFuture>>,
     calls_max: usize,
     /// One timer for the deadlines of all operations.
     timer: Timer,
-    /// The output buffer of encoded answers.
+    /// The output buffer of encoded responses.
     answers: Answers,
     #[cfg(fault_points)]
     paused: fault_points::Paused,
 }
 
-type Answering = BoxFuture<'static, (Ticket, Result<Reply, EngineError>)>;
+type CallFuture = BoxFuture<'static, (Ticket, Result<Reply, EngineError>)>;
 
 impl Pipeline {
     pub(crate) fn new(engine: Engine) -> Self {
@@ -167,7 +167,7 @@ impl Pipeline {
         self.table.bytes()
     }
 
-    /// Whether a full message of answers is waiting to be sent.
+    /// Whether a full message of responses is waiting to be sent.
     pub(crate) fn is_full(&self) -> bool {
         self.answers.is_full()
     }
@@ -185,8 +185,8 @@ impl Pipeline {
         self.now
     }
 
-    /// Begins an operation of `bytes` bytes, to be answered within `timeout`. Its answer is queued at once, or by a
-    /// later [`poll`](Self::poll).
+    /// Begins an operation of `bytes` bytes, which must complete within `timeout`. Its response is queued at once, or
+    /// by a later [`poll`](Self::poll).
     ///
     /// # Errors
     /// If the operation violates the protocol. The pipeline is unusable after that.
@@ -254,14 +254,14 @@ impl Pipeline {
         Ok(())
     }
 
-    /// Answers an operation with an error. Only its id and the kind of its request are read.
+    /// Responds to an operation with an error. Only its id and the kind of its request are read.
     ///
     /// # Errors
     /// As [`begin`](Self::begin).
     pub(crate) fn reject(&mut self, operation: v1::Operation, error: EngineError) -> Result<(), ProtocolViolation> {
         let (id, method) = (operation.id, operation.request.as_ref().map_or("", method_of));
         if method.is_empty() || id == 0 || self.table.contains(id) {
-            // A cancellation or a protocol violation, neither of which has an answer of its own.
+            // A cancellation or a protocol violation, neither of which has a response of its own.
             return self.begin(operation, 0, Duration::ZERO);
         }
         let (accessed_keys, parent_trace) = (None, None);
@@ -318,7 +318,7 @@ impl Pipeline {
         }
     }
 
-    /// Drives all operations, and collects their answers while the output buffer has space.
+    /// Drives all operations, and collects their responses while the output buffer has space.
     pub(crate) fn poll(&mut self, context: &mut Context<'_>) {
         loop {
             self.propose();
@@ -347,7 +347,7 @@ impl Pipeline {
         self.reads.reset_barrier();
     }
 
-    /// Takes the next message of answers.
+    /// Takes the next message of responses.
     pub(crate) fn take_answers(&mut self) -> Option<Message> {
         self.answers.take()
     }
@@ -379,7 +379,7 @@ impl Pipeline {
         }
     }
 
-    /// Starts queued calls while there are free slots, and collects their answers.
+    /// Starts queued calls while there are free slots, and collects their responses.
     fn poll_calls(&mut self, context: &mut Context<'_>) {
         loop {
             while self.calls.len() < self.calls_max
@@ -388,12 +388,12 @@ impl Pipeline {
                 self.call(ticket);
             }
             match self.calls.poll_next_unpin(context) {
-                // The call was aborted by `cancel`, which has already answered the operation.
+                // The call was aborted by `cancel`, which has already responded to the operation.
                 Poll::Ready(Some(Err(_))) => {}
                 Poll::Ready(Some(Ok((ticket, result)))) => self.finish(ticket, result),
                 Poll::Ready(None) | Poll::Pending => return,
             }
-            // Stop collecting, because answers in the output buffer do not count against the node's limit on response
+            // Stop collecting, because responses in the output buffer do not count against the node's limit on response
             // memory. The owner polls again once it has sent them.
             if self.is_full() {
                 return;
@@ -408,12 +408,12 @@ impl Pipeline {
         if let Stage::Queued(call) = mem::take(stage) {
             *stage = Stage::Running { handle, withdrawable: call.is_read() };
             let run = call.run(self.engine.clone(), *deadline).instrument(telemetry.span());
-            let answered = run.map(move |result| (ticket, result)).boxed();
-            self.calls.push(Abortable::new(answered, registration));
+            let response = run.map(move |result| (ticket, result)).boxed();
+            self.calls.push(Abortable::new(response, registration));
         }
     }
 
-    /// Answers operations whose deadline has passed. Returns whether there is more to poll.
+    /// Fails the operations whose deadline has passed. Returns whether there is more to poll.
     fn poll_deadlines(&mut self, context: &mut Context<'_>) -> bool {
         if self.timer.poll(context).is_pending() {
             return false;
@@ -458,7 +458,7 @@ impl Pipeline {
         }
     }
 
-    /// Answers an operation, if it is still in flight.
+    /// Responds to an operation, if it is still in flight.
     fn finish(&mut self, ticket: Ticket, result: Result<Reply, EngineError>) {
         if let Some(pending) = self.table.remove_by_ticket(ticket) {
             pass_fault_point!(self, BEFORE_REPLY, ticket.id, pending.telemetry, |this, telemetry| this

@@ -31,7 +31,7 @@ use crate::state_machine::kv::{KvError, Store, check_response_size};
 /// The event that a read waits for.
 #[derive(Clone, Copy)]
 pub(super) enum Wait {
-    /// Space for its answer in the output buffer.
+    /// Space for its response in the output buffer.
     OutputSpace(ReadTime),
     /// A permit from the node's memory pool, because its response is large.
     Memory(ResponseMemory, ReadTime),
@@ -41,7 +41,7 @@ pub(super) enum Wait {
     Store(ReadBlocker, ReadTime),
 }
 
-/// The result of trying to answer a read at once.
+/// The result of trying to serve a read at once.
 pub(super) enum ReadAttempt {
     Answered(Result<ReadResult, EngineError>),
     Waits(Wait),
@@ -52,7 +52,7 @@ pub(super) enum ReadAttempt {
 /// The waiting reads, by their tickets, and the state that the reads of one client message (a batch of operations)
 /// share.
 pub(super) struct Reads {
-    /// The header of answers at the revision that was read last.
+    /// The header of responses at the revision that was read last.
     header: Option<(Revision, Option<v1::ResponseHeader>)>,
     /// The cached check of the leader lease, made when the first read of a message needs it. It is the read time if the
     /// lease allows reads now, `Ok(None)` if this leader has to pass a barrier first, and an error on a follower.

@@ -10,7 +10,7 @@ use crate::limits::PIPELINE_DEADLINES_PAUSE;
 
 pub(super) struct Timer {
     /// A lower bound on the deadlines of the operations; `None` if there is nothing to check. The pipeline updates this
-    /// and `checked` after each check.
+    /// and `last_checked` after each check.
     pub(super) earliest: Option<Deadline>,
     /// When the deadlines were last checked.
     pub(super) checked: Deadline,

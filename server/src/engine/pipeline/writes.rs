@@ -1,9 +1,9 @@
 //! The writes of a pipeline (one client's stream of concurrent operations). All *admitted* writes (validated,
-//! authorized and encoded) are proposed as one batch, and each is answered once its log entry is applied.
+//! authorized and encoded) are proposed as one batch, and each gets its response once its log entry is applied.
 //!
 //! `id` is the client's ID of an operation, and `telemetry` carries its metrics, trace and audit event. The pipeline's
-//! `table` has the operations in flight: `insert` adds one and returns its ticket, `finish` answers one by its ticket,
-//! and `push` queues the answer to an operation that is not in the table.
+//! `table` has the operations in flight: `insert` adds one and returns its ticket, `complete_operation` responds to one
+//! by its ticket, and `queue_response` queues the response to an operation that is not in the table.
 //! `pass_fault_point!` simply runs its closure, unless a test injects a fault there.
 
 use std::mem;
@@ -52,7 +52,7 @@ impl Pipeline {
         if self.buffer.capacity() == 0 {
             self.buffer.reserve(BUFFER_BYTES);
         }
-        // The pipeline limits the writes in flight whose answers contain values, because those may be large. An
+        // The pipeline limits the writes in flight whose responses contain values, because those may be large. An
         // increment reads its key, but returns only a number.
         let returns_values = !matches!(command, Command::Increment(_))
             && any_key_access(&command, |access| match access {
@@ -106,7 +106,7 @@ impl Pipeline {
         self.held_writes = Some(HeldWrites { writes, expired });
     }
 
-    /// Proposes the held writes once their wait is over, and answers the writes whose results have arrived.
+    /// Proposes the held writes once their wait is over, and responds to the writes whose results have arrived.
     pub(super) fn poll_writes(&mut self, context: &mut Context<'_>) {
         if let Some(HeldWrites { expired, .. }) = &mut self.held_writes
             && let Poll::Ready(expired) = expired.poll_unpin(context)
@@ -121,11 +121,11 @@ impl Pipeline {
             }
         }
         let mut applied = mem::take(&mut self.applied);
-        // The last error and its conversion are cached: the conversion may cost more than the answer, and all commands
-        // of an entry fail alike.
+        // The last error and its conversion are cached: the conversion may cost more than the response, and all
+        // commands of an entry fail alike.
         let mut converted_error: Option<(ProposeError, EngineError)> = None;
         while self.completion_queue.poll_take(context, &mut applied).is_ready() {
-            // The header is the same for all answers, apart from the revision.
+            // The header is the same for all responses, apart from the revision.
             let header = self.engine.header(Revision(0));
             for (ticket, answer) in applied.drain(..) {
                 match answer {
@@ -149,7 +149,7 @@ impl Pipeline {
         self.applied = applied;
     }
 
-    /// Answers a write with the encoded reply of the state machine. The reply to a plain put needs no decoding.
+    /// Responds to a write with the encoded reply of the state machine. The reply to a plain put needs no decoding.
     #[inline]
     fn push_applied(
         &mut self,

@@ -79,7 +79,7 @@ impl Engine {
     }
 
     /// Reads from memory, or returns why that is not possible yet: the read has to wait, or this node has not applied
-    /// everything that was committed when it joined (`NoData`).
+    /// everything that was committed when it joined.
     fn read_now<T>(&self, read_time: ReadTime, read: impl FnOnce(&Store) -> T) -> Result<T, ReadAction> {
         self.inner.kv.with_store(|store| match next_read_action(store, v1::ReadOptions::default(), read_time) {
             ReadAction::Answer if self.has_joined(store) => Ok(read(store)),

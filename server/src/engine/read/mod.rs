@@ -209,7 +209,6 @@ impl Engine {
                         return Ok((past, read_time));
                     }
                 }
-                // `NoData`: this node has not applied any entry yet.
                 ReadAction::Answer | ReadAction::NoData => {
                     self.check_has_joined(&store)?;
                     return Ok((ReadPoint::Current(store), read_time));

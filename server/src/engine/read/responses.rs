@@ -41,7 +41,7 @@ const STALL_MAX: Duration = Duration::from_secs(3);
 /// Bytes per second that a client has to read on average while its memory is needed: half of a 1 Mbit/s link.
 const READ_RATE_MIN: u64 = 64_000;
 /// How often an exhausted pool looks for stalled responses.
-const REVIEW_PAUSE: Duration = Duration::from_millis(100);
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The memory that a response holds until it is sent.
 #[derive(Clone, Copy, Debug)]
@@ -235,7 +235,7 @@ impl ResponsePools {
     /// Waits for a permit on behalf of a pipeline (one client's stream of concurrent operations). A pipeline whose
     /// client reads nothing is not polled, so the permit counts as stalled unless it is used soon.
     pub(in crate::engine) fn acquire_for_pipeline(&self, cost: ResponseMemory) -> oneshot::Receiver<MemoryPermit> {
-        self.enqueue(cost, Some(REVIEW_PAUSE))
+        self.enqueue(cost, Some(STALL_CHECK_INTERVAL))
     }
 
     fn enqueue(&self, cost: ResponseMemory, stall_after: Option<Duration>) -> oneshot::Receiver<MemoryPermit> {
@@ -250,8 +250,8 @@ impl ResponsePools {
 impl Pool {
     async fn run(self: &Arc<Self>) {
         loop {
-            if self.review() {
-                let _ = tokio::time::timeout(REVIEW_PAUSE, self.changed.notified()).await;
+            if self.grant_and_abort_stalled() {
+                let _ = tokio::time::timeout(STALL_CHECK_INTERVAL, self.changed.notified()).await;
             } else {
                 self.changed.notified().await;
             }
@@ -260,7 +260,7 @@ impl Pool {
 
     /// Grants permits to the readers that wait, and aborts as many stalled responses as that takes. Returns whether the
     /// pool is still exhausted.
-    fn review(self: &Arc<Self>) -> bool {
+    fn grant_and_abort_stalled(self: &Arc<Self>) -> bool {
         let (now, replaced) = (Deadline::now(), (self.replaced)());
         let (mut aborts, mut grants) = (Vec::new(), Vec::new());
         let mut state = self.state.lock();
@@ -471,7 +471,7 @@ mod tests {
         }
         let _waiter = has_waiter.then(|| responses.enqueue(WHOLE_POOL_COST, None));
         tokio::time::advance(2 * STALL_MAX).await;
-        responses.ranges.review();
+        responses.ranges.grant_and_abort_stalled();
         let state = responses.ranges.state.lock();
         permits.iter().filter(|permit| state.holders.contains_key(&permit.number)).count()
     }
@@ -502,7 +502,7 @@ mod tests {
             let mut waiter = responses.enqueue(WHOLE_POOL_COST, None);
             for _ in 0..10 {
                 tokio::time::advance(Duration::from_secs(1)).await;
-                responses.ranges.review();
+                responses.ranges.grant_and_abort_stalled();
                 permit.sent(bytes_per_second);
             }
             assert_eq!(waiter.try_recv().is_ok(), is_aborted);

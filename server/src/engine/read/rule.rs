@@ -23,7 +23,7 @@ pub(in crate::engine) enum ReadAction {
     Wait(ReadBlocker),
     /// Serve the read from the MVCC history, because it asks for a revision other than the current one.
     Past,
-    /// The store is empty because this node has applied nothing yet.
+    /// This node has not received the cluster's data yet: its store is empty because it has applied nothing.
     NoData,
 }
 

@@ -354,7 +354,8 @@ impl Engine {
     }
 
     /// Adds a member that has not started yet, or records a member's new peer address. As
-    /// [`place_member`](Self::place_member), but on any member, if the caller may change the membership.
+    /// [`add_or_update_member`](Self::add_or_update_member), but on any member, if the caller may change the
+    /// membership.
     pub(crate) async fn place_member_via_leader(
         &self,
         placement: v1::MemberPlacement,

@@ -19,7 +19,7 @@ use crate::engine::Engine;
 /// time, so eviction can only make a token expire earlier.
 const TOKENS_PER_GENERATION: usize = 32_768;
 
-/// Identifies a token by its password ID (`Token::number`: the unique ID of the stored password for which the token was
+/// Identifies a token by its password ID (the unique ID of the stored password for which the token was
 /// issued) and its issue time.
 type TokenId = (u64, u64);
 

@@ -1,6 +1,6 @@
 //! Password hashes, in two steps. First, bcrypt and SHA-256 derive 32 bytes from the password: the *token secret*
-//! (`Secret`). A login returns the token secret inside the client's token, which is the client's credential for later
-//! requests. Second, the token secret is hashed again with SHA-256, and only this hash is stored, as
+//! (`TokenSecret`). A login returns the token secret inside the client's token, which is the client's credential for
+//! later requests. Second, the token secret is hashed again with SHA-256, and only this hash is stored, as
 //! `StoredPassword.verifier`. So neither the store nor a backup contains a valid token.
 //!
 //! | version | `StoredPassword.salt` | the token secret is the SHA-256 of |

@@ -4,8 +4,9 @@
 //! token secret = a SHA-256 hash derived from the password's bcrypt hash    in the token, and never stored
 //! verifier     = SHA-256(token secret)                                     in the replicated store
 //! ```
-//! A token also carries a *password ID* (`number`): the unique ID of the stored password for which it was issued. So
-//! any member can check a token: it finds that password's verifier, and compares it with the hash of the token secret.
+//! A token also carries a *password ID* (`StoredPassword::number`): the unique ID of the stored password for which it
+//! was issued. So any member can check a token: it finds that password's verifier, and compares it with the hash of the
+//! token secret.
 //!
 //! A member without a quorum can check a password only against its own, possibly stale, copy. It therefore issues a
 //! *provisional* token, which a member accepts for reading keys only after it has caught up with the leader. The client

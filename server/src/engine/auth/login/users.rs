@@ -40,7 +40,7 @@ impl Engine {
         Ok(change)
     }
 
-    /// Converts a standard bcrypt hash into a password that [`change_access`](Self::change_access) accepts.
+    /// Converts a standard bcrypt hash into a password that [`change_auth`](Self::change_auth) accepts.
     pub(crate) fn password_from_bcrypt(text: &str) -> Result<v1::Password, EngineError> {
         Ok(v1::Password { form: Some(Form::Stored(hash::from_bcrypt(text)?)) })
     }
