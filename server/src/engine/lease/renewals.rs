@@ -39,7 +39,7 @@ pub(in crate::engine) struct Renewals {
 /// Leases that one caller renews together, at most [`RENEWALS_PER_COMMAND_MAX`].
 struct Renewal {
     leases: Vec<u64>,
-    reply_to: oneshot::Sender<RenewalOutcome>,
+    sender: oneshot::Sender<RenewalOutcome>,
 }
 
 impl Renewals {
@@ -91,10 +91,10 @@ impl Engine {
             return Ok(());
         }
         let leases = lease_ttls.iter().map(|(lease, _)| **lease).collect();
-        let (reply_to, response) = oneshot::channel();
+        let (sender, response) = oneshot::channel();
         let renewed = async {
             // While the queue is full this waits, and with it the stream that the renewal came from.
-            let queued = self.inner.renewals.queue.send(Renewal { leases, reply_to }).await;
+            let queued = self.inner.renewals.queue.send(Renewal { leases, sender }).await;
             queued.map_err(|_| self.unavailable("it is shutting down"))?;
             response.await.unwrap_or(Err(EngineError::Stopped))
         };
@@ -110,7 +110,7 @@ impl Engine {
         // The leases among these that have never been renewed, and so are not `kept` yet.
         let first_renewals = lessor.begin_first_renewals(&leases);
         let command = Command::LeaseRenewals(v1::LeaseRenewals { leases, kept: true });
-        let mut waiting: Vec<_> = renewals.into_iter().map(|renewal| (renewal.leases, Some(renewal.reply_to))).collect();
+        let mut waiting: Vec<_> = renewals.into_iter().map(|renewal| (renewal.leases, Some(renewal.sender))).collect();
         let renewed = async {
             let source = WriteSource::Caller {
                 forwards: false,
@@ -190,7 +190,7 @@ async fn batch_renewals(engine: Weak<Inner>, mut waiting: mpsc::Receiver<Renewal
                 held_back = Some(renewal);
                 break;
             }
-            if !renewal.reply_to.is_closed() {
+            if !renewal.sender.is_closed() {
                 leases.extend_from_slice(&renewal.leases);
                 renewals.push(renewal);
             }
