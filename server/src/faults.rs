@@ -1,6 +1,6 @@
 //! Fault injection: points at which a test makes a node reject a request, hang, delay, step down or crash.
 //!
-//! A point does nothing until [`prepare`] is called, which only the server binary of the test harness does. No file,
+//! A point does nothing until [`enable`] is called, which only the server binary of the test harness does. No file,
 //! flag or environment variable is read. This module exists only with the feature `fault-points`.
 //!
 //! | point | is reached |
@@ -40,7 +40,7 @@ pub const IN_TASK: &str = "in-task";
 
 /// The prefixes, before a slash, of the crash points in building, receiving and installing a snapshot. Their only
 /// action is `die`.
-pub const STEPS: [&str; 3] = ["build", "receive", "install"];
+pub const SNAPSHOT_CRASH_POINTS: [&str; 3] = ["build", "receive", "install"];
 
 const POINTS: [&str; 5] = [RECEIVED, BEFORE_PROPOSE, AFTER_COMMIT, BEFORE_REPLY, IN_TASK];
 
@@ -53,9 +53,9 @@ const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause between two attempts to step down.
 const STEP_DOWN_RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-static PREPARED: OnceLock<Prepared> = OnceLock::new();
+static INJECTOR: OnceLock<Injector> = OnceLock::new();
 
-struct Prepared {
+struct Injector {
     engine: Engine,
     on_reached: fn(&str),
 }
@@ -110,14 +110,14 @@ impl FromStr for Action {
 }
 
 /// Enables the fault points of this process, for its only node. `on_reached` is called with each point that is reached.
-pub fn prepare(engine: Engine, on_reached: fn(&str)) {
+pub fn enable(engine: Engine, on_reached: fn(&str)) {
     // Only the first call has an effect, so a second node in the process has no points.
-    let _ = PREPARED.set(Prepared { engine, on_reached });
+    let _ = INJECTOR.set(Injector { engine, on_reached });
 }
 
 /// Whether [`enable`] has been called in this process.
-pub(crate) fn is_prepared() -> bool {
-    PREPARED.get().is_some()
+pub(crate) fn is_enabled() -> bool {
+    INJECTOR.get().is_some()
 }
 
 /// Applies `action` to the next `times` requests that reach `point` (such as `before-reply/Get`); 0 disarms it.
@@ -128,7 +128,7 @@ pub fn arm(point: &str, times: u32, action: &str) -> Result<(), String> {
     if !crate::HAS_FAULT_POINTS {
         return Err("a release build has no fault points: run this test without --release".to_owned());
     }
-    if !point.split_once('/').is_some_and(|(kind, _)| POINTS.contains(&kind) || STEPS.contains(&kind)) {
+    if !point.split_once('/').is_some_and(|(kind, _)| POINTS.contains(&kind) || SNAPSHOT_CRASH_POINTS.contains(&kind)) {
         return Err(format!("no point: {point:?}"));
     }
     if times == 0 {
@@ -160,7 +160,7 @@ pub(crate) async fn inject_if_armed(point: &str, method: &str) -> Result<(), Eng
 
 /// As [`inject_if_armed`], for code that cannot wait: returns the fault, if the point is armed with one.
 pub(crate) fn take_armed_fault(point: &str, method: &str) -> Option<BoxFuture<'static, Result<(), EngineError>>> {
-    let Prepared { engine, on_reached } = PREPARED.get()?;
+    let Injector { engine, on_reached } = INJECTOR.get()?;
     let point = format!("{point}/{}", method.strip_prefix("Kv/")?);
     on_reached(&point);
     Some(Box::pin(apply_action(engine, fail::eval(&point, |action| action?.parse().ok())??)))
@@ -193,15 +193,15 @@ async fn apply_action(engine: &Engine, Action { step_down, effect }: Action) -> 
 /// Panics if the fault point of this task is armed.
 #[expect(clippy::panic, reason = "a panic is what the point is for")]
 pub(crate) fn panic_if_armed(task: &str) {
-    if is_prepared() && fail::eval(&format!("{IN_TASK}/{}", task.replace(' ', "-")), |_| ()).is_some() {
+    if is_enabled() && fail::eval(&format!("{IN_TASK}/{}", task.replace(' ', "-")), |_| ()).is_some() {
         panic!("a fault point was armed");
     }
 }
 
-/// Passes a crash point, and kills the process if the point is armed. This also works before [`prepare`], because
+/// Passes a crash point, and kills the process if the point is armed. This also works before [`enable`], because
 /// startup passes some of these points. Unlike the other points, it can be called from blocking code.
 pub(crate) fn kill_process_if_armed(step: &str) {
-    if let Some(Prepared { on_reached, .. }) = PREPARED.get() {
+    if let Some(Injector { on_reached, .. }) = INJECTOR.get() {
         on_reached(step);
     }
     if fail::eval(step, |_| ()).is_some() {

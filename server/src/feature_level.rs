@@ -6,7 +6,7 @@
 
 /// The properties of one feature level.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Feature {
+pub(crate) struct FeatureLevelInfo {
     /// The log entry kind for a command of this level. An older member rejects the entry, instead of skipping the
     /// command.
     pub(crate) entry_kind: u8,
@@ -28,18 +28,21 @@ macro_rules! levels {
         impl FeatureLevel {
             pub(crate) const ALL: &[Self] = &[$(Self::$level),+];
 
-            pub(crate) const fn feature(self) -> Feature {
+            pub(crate) const fn info(self) -> FeatureLevelInfo {
                 match self {$(
-                    Self::$level => {
-                        Feature { entry_kind: $entry_kind, store_format: $store_format, release: $release, name: $name }
-                    }
+                    Self::$level => FeatureLevelInfo {
+                        entry_kind: $entry_kind,
+                        store_format: $store_format,
+                        release: $release,
+                        name: $name,
+                    },
                 )+}
             }
         }
     };
 }
 
-// Released rows never change. The columns after the number are the fields of `Feature`.
+// Released rows never change. The columns after the number are the fields of `FeatureLevelInfo`.
 levels! {
     Base     = 1, 1, 3, "0.1.0", "keys, leases and sessions";
     Etcd     = 2, 3, 4, "0.2.0", "etcd's transactions and compactions";
@@ -57,7 +60,7 @@ impl FeatureLevel {
     /// The level that this node advertises. A simulated node may pose as an older version.
     pub(crate) fn advertised() -> Self {
         #[cfg(simulation)]
-        if let Some(number) = crate::work::HOST.get().and_then(|hooks| (hooks.feature_level)()) {
+        if let Some(number) = crate::work::SIMULATION_HOOKS.get().and_then(|hooks| (hooks.feature_level)()) {
             return Self::ALL.iter().copied().rfind(|level| level.number() <= number).unwrap_or(Self::Base);
         }
         Self::LATEST
@@ -75,7 +78,7 @@ mod tests {
     #[test]
     fn new_level_raises_entry_kind_and_store_format() {
         for pair in FeatureLevel::ALL.windows(2).filter(|pair| pair[1] != FeatureLevel::Bcrypt) {
-            let (old, new) = (pair[0].feature(), pair[1].feature());
+            let (old, new) = (pair[0].info(), pair[1].info());
             assert!(new.entry_kind > old.entry_kind && new.store_format > old.store_format, "{new:?}");
         }
     }
@@ -84,7 +87,7 @@ mod tests {
     fn upgrade_documentation_lists_every_level() {
         let page = std::fs::read_to_string("../docs/operating/upgrading.md").unwrap();
         for level in FeatureLevel::ALL {
-            let row = format!("| {} | {} | {} |", level.number(), level.feature().name, level.feature().release);
+            let row = format!("| {} | {} | {} |", level.number(), level.info().name, level.info().release);
             assert!(page.contains(&row), "upgrading.md lacks {row}");
         }
     }

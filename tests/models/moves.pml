@@ -181,7 +181,7 @@ active [PROCESSES] proctype process() {
         _pid == 1 && CONFIGURED == OTHER(recorded[_pid]) && !has_restarted ->
         has_restarted = true; step_down(_pid); printf("1 restarts with member 0 at %d in its configuration\n", CONFIGURED)
     }
-    /* A hello comes from the other address, and the known one does not respond (`verify_announcement`, `Round::decide`). */
+    /* A hello comes from the other address, and the known one does not respond (`verify_announcement`, `evaluate_response`). */
     :: d_step {
         has_clone && ID(_pid) != 0 && (known[_pid] != recorded[_pid] ||
         MAY_DECIDE(_pid, old_voters[_pid], voters[_pid], OTHER(known[_pid])) && !IS_LEFT_BEHIND(_pid, OTHER(known[_pid]))) ->

@@ -69,8 +69,8 @@ pub fn build_server(x: &Checkout, compile: impl Fn(&Checkout) -> Result<PathBuf>
     build(x, "d-engine", compile, |x, server| train(x, server, &[]))
 }
 
-/// Optimises a client's library in the same way. `program` prepares the client with the instrumented library, and returns
-/// the command that trains it. That runs against the server in D_ENGINE_PROGRAM, or else on the PATH.
+/// Optimises a client's library in the same way. `program` prepares the client with the instrumented library, and
+/// returns the command that trains it. That runs against the server in D_ENGINE_PROGRAM, or else on the PATH.
 pub fn build_library(
     x: &Checkout,
     package: &str,

@@ -40,7 +40,7 @@ impl RestoreTarget<'_> {
     /// Restores the node from a backup file, as [`restore`](fn@super::restore) does for the key-value store.
     pub(crate) fn restore(&self, file: &Path) -> Result<(), BackupError> {
         let archive = Archive::open(file)?;
-        self.check_name(file, archive.custom_state_machine().ok_or_else(|| kv_store_needs_cli(file))?)?;
+        self.check_name(file, archive.custom_state_machine().ok_or_else(|| kv_store_needs_cli_error(file))?)?;
         let manifest = archive.manifest();
         let position = Some(LogPosition { term: Term(manifest.term), index: LogIndex(manifest.index) });
         let store_time = StoreTime::from_nanos(manifest.store_time_ns);
@@ -74,7 +74,7 @@ impl RestoreTarget<'_> {
                 ));
             }
             // The log is opened in a copy, so that the survivor's files stay unchanged.
-            let copy = WorkingCopy::of_log(survivor, scratch)?;
+            let copy = WorkingCopy::copy_log(survivor, scratch)?;
             let log =
                 open_existing_log(&scratch.join(LOG_DIRECTORY)).map_err(|error| copy.with_original_paths(error))?;
             self.replay_survivor(survivor, &*log)
@@ -143,7 +143,7 @@ impl RestoreTarget<'_> {
     fn check_name(&self, source: &Path, found: &str) -> Result<(), BackupError> {
         match self.state_machine.state_machine_name() {
             name if are_state_machines_compatible(name, found) => Ok(()),
-            _ if found == KV_STORE_NAME => Err(kv_store_needs_cli(source)),
+            _ if found == KV_STORE_NAME => Err(kv_store_needs_cli_error(source)),
             name => {
                 Err(mismatch_error(source, format!("it was written by the state machine {found:?}, not by {name:?}")))
             }
@@ -153,7 +153,7 @@ impl RestoreTarget<'_> {
 
 /// The error for the key-value store's data. Restoring the key-value store also needs a new restore epoch (a number
 /// that increases with every restore), which only the CLI sets.
-pub(crate) fn kv_store_needs_cli(source: &Path) -> BackupError {
+pub(crate) fn kv_store_needs_cli_error(source: &Path) -> BackupError {
     mismatch_error(
         source,
         "`Restore` is only for custom state machines: restore the key-value store with `d-engine snapshot restore`",

@@ -31,7 +31,7 @@ use crate::storage::layout::{
 use crate::storage::log_engine::{LogEngine, open_existing_log, open_log};
 use crate::storage::owner_file::SnapshotOwner;
 use crate::storage::versions::{self, StoreState, VersionStore};
-use crate::storage::{Durability, Identity, StorageOperation, create_durably};
+use crate::storage::{Durability, Identity, StorageOperation, create_dir_durably};
 
 /// The directory in which the log and the state are staged until they are complete.
 pub(super) const STAGING_DIRECTORY: &str = "restoring";
@@ -136,7 +136,7 @@ pub fn force_recover(survivor: &Path, node: &NewNode) -> Result<Restored, Backup
         reached!("restore/survivor");
         let staging = node.data_directory.join(STAGING_DIRECTORY);
         // Copies the survivor's log and state, so that the replay leaves the originals unchanged.
-        let copy = WorkingCopy::of_log(survivor, &staging)?.with_state()?;
+        let copy = WorkingCopy::copy_log(survivor, &staging)?.and_copy_state()?;
         // Releases up to 0.4.0 write no owner file, so the data may belong to a custom state machine. The key-value
         // store would reject each command in such a log and stay empty, which is checked after the replay.
         let may_be_custom = owner.is_none() && !versions::is_history_directory(state);
@@ -224,7 +224,7 @@ pub(crate) fn create_data_directory<T, E: From<BackupError>>(
     log_engine: LogEngine,
     fill: impl FnOnce(&Path) -> Result<(Vec<StorageOperation>, T), E>,
 ) -> Result<T, E> {
-    create_durably(root).map_err(io_error("create", root))?;
+    create_dir_durably(root).map_err(io_error("create", root))?;
     for entry in fs::read_dir(root).map_err(io_error("list", root))? {
         let found = entry.map_err(io_error("list", root))?.file_name().to_string_lossy().into_owned();
         let path = root.join(&found);

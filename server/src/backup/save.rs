@@ -94,7 +94,7 @@ impl Backup {
         let history = kv.history();
         check_space(history.path(), history.usage())?;
         let (directory, source) = (into.to_owned(), history.path().to_owned());
-        let (store, corruption) = (kv.weak_store_handle(), history.corruption());
+        let (store, corruption) = (kv.weak_store_handle(), history.corruption_flag());
         let mut backup =
             Self { directory, source, store, corruption, manifest: v1::ArchiveManifest::default(), custom: None };
         let state = history.checkpoint(into)?;
@@ -172,7 +172,7 @@ impl Backup {
         // reading all files.
         let has_unchecksummed_table =
             self.manifest.files.iter().any(|file| is_table(&file.name) && stored_checksum(&file.name).is_none());
-        if has_unchecksummed_table || self.corruption.is_found() {
+        if has_unchecksummed_table || self.corruption.is_set() {
             verify_checkpoint(&self.directory, &self.source)?;
         }
         // The closure gets each archived file, with the length and checksum of the bytes that were read from it.

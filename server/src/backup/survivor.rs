@@ -31,7 +31,7 @@ impl Survivor {
     /// # Errors
     /// [`BackupError::Storage`] if the node runs, or its log cannot be read.
     pub fn read(data_directory: &Path, scratch: &Path) -> Result<Self, BackupError> {
-        let copy = WorkingCopy::of_log(&effective_data_directory(data_directory), scratch)?;
+        let copy = WorkingCopy::copy_log(&effective_data_directory(data_directory), scratch)?;
         let log = open_existing_log(&scratch.join(LOG_DIRECTORY)).and_then(|log| log.state());
         let log = log.map_err(|error| copy.with_original_paths(error))?;
         Ok(Self {

@@ -74,7 +74,7 @@ impl RaftNodeConfig {
             members => format!("starts as one of {members} initial members"),
         };
         let mut sources: Vec<String> = Vec::new();
-        for source in self.sources.iter().map(source::Source::name) {
+        for source in self.sources.iter().map(source::ConfigSource::name) {
             // The note is empty unless the variable `CONFIG_PATH` named the file.
             let source = format!("{source}{}", source.config_path_note());
             if !sources.contains(&source) {

@@ -162,7 +162,7 @@ impl fmt::Display for MemberUrl {
 impl RaftNodeConfig {
     /// The text for this node's application address field in the membership: its `EtcdMemberInfo` if it has a name, and
     /// otherwise `cluster.application_address`.
-    pub(crate) fn recorded_application_address(&self) -> String {
+    pub(crate) fn application_address_for_membership(&self) -> String {
         let Some(name) = &self.member.name else { return self.cluster.application_address.clone() };
         let client_urls = self.member.client_urls.iter().map(String::as_str).collect();
         EtcdMemberInfo { name, client_urls, moved_from: None }.to_string()

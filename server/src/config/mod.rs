@@ -51,7 +51,7 @@ pub use crate::storage::log_engine::LogEngine;
 use crate::clock::milliseconds;
 use crate::limits;
 use address::Address;
-use source::Source;
+use source::ConfigSource;
 
 /// The environment variable with the path of the file that [`RaftNodeConfig::new`] reads.
 pub const CONFIG_PATH_VARIABLE: &str = "CONFIG_PATH";
@@ -114,13 +114,13 @@ pub struct RaftNodeConfig {
     pub warnings: Vec<String>,
     /// Whether the node opens a gRPC port if it is embedded in an application. That depends on whether the user has set
     /// a listen address, so `validate` saves the result here before it fills in the default address.
-    embedded_opens_port: Option<bool>,
+    embedded_opens_grpc_port: Option<bool>,
     /// The `D_ENGINE__` variables with their values. They are applied again after each file, so that they win.
     environment: Vec<(String, String)>,
     /// Warnings about environment variables that are misspelled or ignored.
     environment_warnings: Vec<String>,
     /// The files, variables and flags that were applied, in order, to report where a key was set.
-    sources: Vec<Source>,
+    sources: Vec<ConfigSource>,
 }
 
 /// The node's identity, addresses and directories.
@@ -597,7 +597,7 @@ impl Default for RaftNodeConfig {
             etcd: EtcdConfig::default(),
             retained_revisions: 0,
             warnings: Vec::new(),
-            embedded_opens_port: None,
+            embedded_opens_grpc_port: None,
             environment: Vec::new(),
             environment_warnings: Vec::new(),
             sources: Vec::new(),
@@ -651,7 +651,7 @@ impl RaftNodeConfig {
     /// When the file cannot be read, or a key in it is unknown or malformed.
     pub fn with_override_config(mut self, path: impl AsRef<Path>) -> Result<Self, ConfigError> {
         let (path, text) = source::read_config_file(path.as_ref())?;
-        let source = Source::File { path, text };
+        let source = ConfigSource::File { path, text };
         source.parse()?.apply_to(&mut self);
         self.sources.push(source);
         self.with_environment()
@@ -664,7 +664,7 @@ impl RaftNodeConfig {
     /// # Errors
     /// When the key is unknown or the value malformed.
     pub fn with_setting(mut self, origin: &str, key: &str, value: &str) -> Result<Self, ConfigError> {
-        let source = Source::Setting { origin: origin.to_owned(), key: key.to_owned(), value: value.to_owned() };
+        let source = ConfigSource::Setting { origin: origin.to_owned(), key: key.to_owned(), value: value.to_owned() };
         source.parse()?.apply_to(&mut self);
         self.sources.push(source);
         Ok(self)
@@ -710,15 +710,15 @@ impl RaftNodeConfig {
     /// # Errors
     /// The first violated rule, with the key and where it was set.
     pub fn validate(mut self) -> Result<Self, ConfigError> {
-        self.embedded_opens_port = Some(self.embedded_opens_port());
+        self.embedded_opens_grpc_port = Some(self.embedded_opens_grpc_port());
         validate::validate(&mut self)?;
         Ok(self)
     }
 
     /// Whether an embedded node serves gRPC, which it does if it has a listen address or other members.
-    pub(crate) fn embedded_opens_port(&self) -> bool {
-        let Self { cluster, embedded_opens_port, .. } = self;
-        embedded_opens_port.unwrap_or(cluster.listen_address.is_some() || cluster.initial_cluster.len() > 1)
+    pub(crate) fn embedded_opens_grpc_port(&self) -> bool {
+        let Self { cluster, embedded_opens_grpc_port, .. } = self;
+        embedded_opens_grpc_port.unwrap_or(cluster.listen_address.is_some() || cluster.initial_cluster.len() > 1)
     }
 
     /// Replaces port 0 in the addresses with the ports that were bound. `port` is the gRPC port: if it is `None`, the

@@ -53,14 +53,14 @@ impl fmt::Display for Place {
 
 /// A source of configuration values.
 #[derive(Clone, Debug)]
-pub(super) enum Source {
+pub(super) enum ConfigSource {
     /// A file, with its content.
     File { path: PathBuf, text: String },
     /// One key, by an environment variable or a flag.
     Setting { origin: String, key: String, value: String },
 }
 
-impl Source {
+impl ConfigSource {
     /// Parses the source into its assignments.
     pub(super) fn parse(&self) -> Result<Assignments, ConfigError> {
         match self {

@@ -7,7 +7,7 @@ use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use super::handle::Consensus;
-use super::types::{Membership, StoredMembership, to_position};
+use super::types::{Membership, StoredMembership, to_log_position};
 use crate::state_machine::StoreTime;
 use crate::storage::LogPosition;
 
@@ -64,13 +64,13 @@ impl Consensus {
     pub fn membership_positions(&self) -> (Option<LogPosition>, Option<LogPosition>) {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let position = |membership: &StoredMembership| membership.log_id().as_ref().map(to_position);
+        let position = |membership: &StoredMembership| membership.log_id().as_ref().map(to_log_position);
         (position(&metrics.membership_config), position(&metrics.committed_membership_config))
     }
 
     /// The last entry that a member has acknowledged, if this node leads.
     #[must_use]
     pub fn matched(&self, id: NodeId) -> Option<LogPosition> {
-        self.inner.raft.metrics().borrow_watched().replication.as_ref()?.get(&id.get())?.as_ref().map(to_position)
+        self.inner.raft.metrics().borrow_watched().replication.as_ref()?.get(&id.get())?.as_ref().map(to_log_position)
     }
 }

@@ -7,16 +7,16 @@ use d_engine_proto::{LogIndex, NodeId, Term, v1};
 use openraft::raft::AppendEntriesRequest;
 
 use super::peers::wire::{append_from_wire, append_to_wire};
-use super::types::{Batch, Entry, Payload, entry, from_position, from_storage_vote, to_position};
+use super::types::{CommandBatch, Entry, Payload, entry, from_storage_vote, to_log_id, to_log_position};
 use crate::state_machine::{CommittedEntry, StoreTime};
 use crate::storage::{LogPosition, Vote};
 
 /// The append request that the leader of term 1 sends for an entry with these commands.
 #[must_use]
 pub fn append(index: LogIndex, commands: &[Bytes]) -> v1::AppendRequest {
-    let batch = Batch::encode(StoreTime::default(), commands.iter());
+    let batch = CommandBatch::encode(StoreTime::default(), commands.iter());
     let position = LogPosition { term: Term(1), index };
-    let entry = Entry { log_id: from_position(position), payload: Payload::Normal(batch) };
+    let entry = Entry { log_id: to_log_id(position), payload: Payload::Normal(batch) };
     let request = AppendEntriesRequest {
         vote: from_storage_vote(Vote { term: position.term, node_id: NodeId(1), committed: true }),
         prev_log_id: None,
@@ -33,7 +33,7 @@ pub fn committed(request: v1::AppendRequest) -> Option<Vec<CommittedEntry>> {
     let entries = append_from_wire(request).ok()?.entries;
     let committed = entries.into_iter().map(|entry| {
         let (_, content) = entry::decode_for_state_machine(&entry.payload, StoreTime::default()).ok()?;
-        Some(CommittedEntry { position: to_position(&entry.log_id), content })
+        Some(CommittedEntry { position: to_log_position(&entry.log_id), content })
     });
     committed.collect()
 }

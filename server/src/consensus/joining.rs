@@ -35,7 +35,7 @@ impl Default for JoinIndex {
 impl Consensus {
     /// Whether the state machine has everything that was committed when this member joined.
     pub(crate) fn has_joined(&self) -> bool {
-        self.inner.joined.0.load(Ordering::Acquire) != NOT_YET
+        self.inner.join_index.0.load(Ordering::Acquire) != NOT_YET
             || self.is_listed_in(self.inner.state_machine.applied().membership.as_ref())
     }
 
@@ -47,7 +47,7 @@ impl Consensus {
         applied: Option<LogPosition>,
         members: Option<&(LogPosition, Bytes)>,
     ) -> bool {
-        let joined = self.inner.joined.0.load(Ordering::Acquire);
+        let joined = self.inner.join_index.0.load(Ordering::Acquire);
         applied.is_some_and(|applied| applied.index.get() >= joined) || self.is_listed_in(members)
     }
 
@@ -60,7 +60,7 @@ impl Consensus {
         let is_listed =
             members.iter().any(|member| guard!("joined", (member.id, member.incarnation) == id_and_incarnation));
         if is_listed {
-            self.inner.joined.0.fetch_min(position.index.get(), Ordering::Release);
+            self.inner.join_index.0.fetch_min(position.index.get(), Ordering::Release);
         }
         is_listed
     }

@@ -40,7 +40,7 @@
 // Poison                    a node's fatal error, which all of its tasks share
 // StopRecord, StopReason    the record in a data directory that says why its member must not run again
 // FeatureLevel              a set of commands that every member must support
-// Flow                      a sequence of proposals that keeps its order, and gets a fair share of the log
+// ProposalFlow              a sequence of proposals that keeps its order, and gets a fair share of the log
 // Ticket, Gathering         identifies a proposal to its caller; collects the answers to one caller's proposals
 // Stamp                     a store time, with the term in which it is valid
 // ProposalLoad              the resources that pending commands use
@@ -50,7 +50,7 @@
 // FormerCluster             a cluster from which a data directory was recovered
 // begin_alone               the initial state of a new cluster with this node as its only voter
 // replay                    applies the rest of a stopped node's log, committed or not
-// ExtraConfig               settings that cannot join `ConsensusConfig` without breaking applications
+// ExtraConsensusConfig      settings that cannot join `ConsensusConfig` without breaking applications
 //
 // The module `instruction_guard` has the entry points of a benchmark that counts CPU instructions.
 
@@ -88,7 +88,7 @@ pub(crate) use election::{RESTORED_POSITION, restore_term_from_clock};
 pub use failure::Poison;
 pub use failure::{MembershipRefused, StartError};
 pub(crate) use failure::{StopReason, StopRecord};
-pub(crate) use handle::Unsupported;
+pub(crate) use handle::FeatureLevelError;
 pub use handle::{Consensus, RaftProgress};
 pub use log::SnapshotError;
 #[doc(hidden)]
@@ -107,12 +107,12 @@ pub(crate) use peers::{AddressBook, DiscoveryClient};
 pub use peers::{ForwardError, StateHash};
 #[doc(hidden)]
 pub use requests::{Answer, ForwardHandler, Gathering, ProposeError, ReadIndexError, Ticket};
-pub(crate) use requests::{EntryRequirements, Flow, PendingProposal, ProposalLoad};
+pub(crate) use requests::{EntryRequirements, PendingProposal, ProposalFlow, ProposalLoad};
 pub(crate) use roles::{ReportedMember, ReportedMembers};
 pub(crate) use snapshots::{has_interrupted_snapshot_installation, newest_intact_snapshot};
 #[doc(hidden)]
 pub use start::ConsensusConfig;
-pub(crate) use start::ExtraConfig;
+pub(crate) use start::ExtraConsensusConfig;
 pub use types::{Member, Membership};
 
 #[doc(hidden)]

@@ -9,12 +9,12 @@ use d_engine_common::{reached, without};
 use d_engine_proto::{LogIndex, NodeId};
 
 use super::election::{RESTORED_POSITION, restore_term_from_clock};
-use super::snapshots::{Snapshots, log_contains};
+use super::snapshots::{SnapshotStore, log_contains};
 use super::types::{Member, Membership, Payload, RaftMembership, StoredMembership, entry};
 use crate::state_machine::{AppliedState, CommittedEntry, EntryContent, StateMachine};
 use crate::storage::owner_file::SnapshotOwner;
 use crate::storage::{
-    FileAccess, Identity, LogPosition, StorageEngine, StorageError, StorageOperation, StorageState, Vote, io_error,
+    FileIoGate, Identity, LogPosition, StorageEngine, StorageError, StorageOperation, StorageState, Vote, io_error,
 };
 
 /// Payload bytes read at once.
@@ -90,7 +90,7 @@ pub(crate) fn begin_single_node_cluster_with_snapshot(
         .apply(&CommittedEntry { position, content: EntryContent::Membership(beginning.membership.clone()) })?;
     state_machine.flush()?;
     owner.write(snapshots).map_err(|error| io_error("write to", snapshots, &error))?;
-    Snapshots::open(snapshots, FileAccess::default())?.build(state_machine)?;
+    SnapshotStore::open(snapshots, FileIoGate::default())?.build(state_machine)?;
     Ok(beginning)
 }
 

@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 
 use super::handle::Consensus;
 use super::peers::StateHash;
-use super::types::{Batch, ProposalCallback, WriteResult};
+use super::types::{CommandBatch, ProposalCallback, WriteResult};
 use crate::state_machine::{StateDigest, StoreTime};
 
 impl Consensus {
@@ -24,7 +24,7 @@ impl Consensus {
             // The caller may be gone.
             let _ = done.send(result.ok().map(|response| LogIndex(response.log_id.index())));
         });
-        let write = self.inner.raft.write(Batch::encode(StoreTime::default(), std::iter::empty()));
+        let write = self.inner.raft.write(CommandBatch::encode(StoreTime::default(), std::iter::empty()));
         write.responder(ProposalCallback { committed: Vec::new(), completed }).await.ok()?;
         applied.await.ok()?
     }

@@ -14,8 +14,8 @@ use super::watch::prefix_range_end;
 use super::{EventReceiver, LocalClientError, SnapshotWatch, WatchReceiver, WatchRequest};
 use crate::consensus::{Consensus, Poison, StartError};
 use crate::engine::{CustomEngine, Deadline, Engine, EngineError};
-use crate::node::AnyEngine;
-use crate::work::{read_may_skip_yield, return_cooperatively};
+use crate::node::RequestEngine;
+use crate::work::{read_may_skip_yield, return_after_yield};
 
 /// An alias of [`EmbeddedClient`] for older applications.
 pub type LocalKvClient = EmbeddedClient;
@@ -39,7 +39,7 @@ const SNAPSHOT_WATCH_ATTEMPTS_MAX: u32 = 5;
 /// [`LocalClientError::Stopped`], or [`LocalClientError::Failed`] if the node has failed.
 pub struct EmbeddedClient {
     /// The engine of either the key-value store or a custom state machine. `None` once the engine has stopped.
-    any_engine: ArcSwapOption<AnyEngine>,
+    request_engine: ArcSwapOption<RequestEngine>,
     /// The error that requests return once the engine is gone.
     closed: OnceLock<LocalClientError>,
     /// Holds the node's fatal error, if it has one, without keeping the node alive.
@@ -50,10 +50,10 @@ pub struct EmbeddedClient {
 }
 
 impl EmbeddedClient {
-    pub(super) fn new(any_engine: AnyEngine, call_timeout: Duration) -> Self {
-        let poison = any_engine.consensus().poison().clone();
+    pub(super) fn new(request_engine: RequestEngine, call_timeout: Duration) -> Self {
+        let poison = request_engine.consensus().poison().clone();
         Self {
-            any_engine: ArcSwapOption::from_pointee(any_engine),
+            request_engine: ArcSwapOption::from_pointee(request_engine),
             closed: OnceLock::new(),
             poison,
             call_timeout,
@@ -70,21 +70,21 @@ impl EmbeddedClient {
     /// Releases the engine. From now on, requests return the `reason` of the first call to this method.
     pub(super) fn close(&self, reason: LocalClientError) {
         self.closed.get_or_init(|| reason);
-        self.any_engine.store(None);
+        self.request_engine.store(None);
     }
 
     /// As [`close`](Self::close), for an engine that is asked to stop. An engine that has failed keeps reporting its
     /// failure.
     pub(super) fn stop(&self) {
-        self.close(self.any_engine().err().unwrap_or(LocalClientError::Stopped));
+        self.close(self.running_engine().err().unwrap_or(LocalClientError::Stopped));
     }
 
     /// Returns the node's request engine, whichever state machine it runs. Fails once the node has stopped or failed.
-    pub(super) fn any_engine(&self) -> Result<Arc<AnyEngine>, LocalClientError> {
-        match self.any_engine.load_full() {
+    pub(super) fn running_engine(&self) -> Result<Arc<RequestEngine>, LocalClientError> {
+        match self.request_engine.load_full() {
             None => Err(self.closed.get().cloned().unwrap_or(LocalClientError::Stopped)),
             Some(_) if self.poison.has_failed() => Err(LocalClientError::failed(&self.poison)),
-            Some(any_engine) => Ok(any_engine),
+            Some(request_engine) => Ok(request_engine),
         }
     }
 
@@ -96,7 +96,7 @@ impl EmbeddedClient {
     /// Whether this node is the leader and its leader lease is valid right now.
     pub(super) fn is_leader(&self) -> bool {
         !self.poison.has_failed()
-            && self.any_engine.load().as_ref().is_some_and(|any_engine| any_engine.consensus().is_leader())
+            && self.request_engine.load().as_ref().is_some_and(|request_engine| request_engine.consensus().is_leader())
     }
 
     /// As [`is_leader`](Self::is_leader), in this term.
@@ -105,7 +105,7 @@ impl EmbeddedClient {
         // paired with an earlier term.
         let leads = |consensus: &Consensus| consensus.is_leader() && consensus.term().get() == term;
         !self.poison.has_failed()
-            && self.any_engine.load().as_ref().is_some_and(|any_engine| leads(any_engine.consensus()))
+            && self.request_engine.load().as_ref().is_some_and(|request_engine| leads(request_engine.consensus()))
     }
 
     /// Returns the full key-value API, which takes protocol messages: transactions, leases, reads at past revisions,
@@ -114,9 +114,9 @@ impl EmbeddedClient {
     /// # Errors
     /// [`LocalClientError::Stopped`], [`LocalClientError::Failed`] and [`LocalClientError::Unsupported`].
     pub fn engine(&self) -> Result<Engine, LocalClientError> {
-        match &*self.any_engine()? {
-            AnyEngine::Kv(engine) => Ok(engine.clone()),
-            AnyEngine::Custom(_) => {
+        match &*self.running_engine()? {
+            RequestEngine::Kv(engine) => Ok(engine.clone()),
+            RequestEngine::Custom(_) => {
                 Err(LocalClientError::Unsupported { operation: "this operation", remedy: USE_CUSTOM_API })
             }
         }
@@ -134,24 +134,24 @@ impl EmbeddedClient {
         operation: &'static str,
         request: impl AsyncFnOnce(&Engine, Deadline) -> Result<T, EngineError>,
     ) -> Result<T, LocalClientError> {
-        let result = match self.any_engine().as_deref() {
-            Ok(any_engine @ AnyEngine::Kv(engine)) => {
-                request(engine, self.deadline()).await.map_err(|error| self.convert_error(error, any_engine))
+        let result = match self.running_engine().as_deref() {
+            Ok(request_engine @ RequestEngine::Kv(engine)) => {
+                request(engine, self.deadline()).await.map_err(|error| self.convert_error(error, request_engine))
             }
             Ok(_) => Err(LocalClientError::Unsupported { operation, remedy: USE_CUSTOM_API }),
             Err(ended) => Err(ended.clone()),
         };
         // Yields first if the task has used up its scheduling budget.
-        return_cooperatively(result).await
+        return_after_yield(result).await
     }
 
     /// Converts an error. A request during which the engine stopped returns the same error as every later request.
-    pub(super) fn convert_error(&self, error: EngineError, any_engine: &AnyEngine) -> LocalClientError {
+    pub(super) fn convert_error(&self, error: EngineError, request_engine: &RequestEngine) -> LocalClientError {
         let may_be_due_to_stop =
             matches!(error, EngineError::NotLeader { .. } | EngineError::Unavailable { .. } | EngineError::Storage(_));
         match self.closed.get() {
             Some(reason) if may_be_due_to_stop => reason.clone(),
-            _ => LocalClientError::from_engine_error(error, any_engine),
+            _ => LocalClientError::from_engine_error(error, request_engine),
         }
     }
 
@@ -161,17 +161,17 @@ impl EmbeddedClient {
         operation: &'static str,
         request: impl AsyncFnOnce(&CustomEngine, Deadline) -> Result<T, EngineError>,
     ) -> Result<T, LocalClientError> {
-        let result = match self.any_engine().as_deref() {
+        let result = match self.running_engine().as_deref() {
             Ok(_) if self.is_typed.load(Ordering::Relaxed) => {
                 Err(LocalClientError::Unsupported { operation, remedy: USE_REPLICA_API })
             }
-            Ok(any_engine @ AnyEngine::Custom(engine)) => {
-                request(engine, self.deadline()).await.map_err(|error| self.convert_error(error, any_engine))
+            Ok(request_engine @ RequestEngine::Custom(engine)) => {
+                request(engine, self.deadline()).await.map_err(|error| self.convert_error(error, request_engine))
             }
             Ok(_) => Err(LocalClientError::Unsupported { operation, remedy: USE_KV_API }),
             Err(ended) => Err(ended.clone()),
         };
-        return_cooperatively(result).await
+        return_after_yield(result).await
     }
 
     /// Writes a key. On success, the write is committed and visible to reads on this node.
@@ -242,7 +242,7 @@ impl EmbeddedClient {
         // The fast path reads from memory without waiting.
         let result = 'read: {
             if !self.poison.has_failed()
-                && let Some(any_engine @ AnyEngine::Kv(engine)) = self.any_engine.load().as_deref()
+                && let Some(request_engine @ RequestEngine::Kv(engine)) = self.request_engine.load().as_deref()
             {
                 match engine.try_get_value(key, consistency) {
                     // The read needs no yield while the task has scheduling budget left.
@@ -250,14 +250,14 @@ impl EmbeddedClient {
                     Ok(Some(found)) => break 'read Ok(found),
                     // The read has to wait, so it takes the slow path below.
                     Ok(None) => {}
-                    Err(error) => break 'read Err(self.convert_error(error, any_engine)),
+                    Err(error) => break 'read Err(self.convert_error(error, request_engine)),
                 }
             }
             return self
                 .run_on_kv_store("get", async |engine, deadline| engine.get_value(key, consistency, deadline).await)
                 .await;
         };
-        return_cooperatively(result).await
+        return_after_yield(result).await
     }
 
     /// Reads several keys at one revision, with the consistency of [`get`](Self::get), and returns one result per key
@@ -457,8 +457,8 @@ impl EmbeddedClient {
 /// Shows no key and no value.
 impl fmt::Debug for EmbeddedClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let any_engine = self.any_engine();
-        let node = any_engine.as_ref().map(|any_engine| any_engine.consensus().node_id().get());
+        let request_engine = self.running_engine();
+        let node = request_engine.as_ref().map(|request_engine| request_engine.consensus().node_id().get());
         f.debug_struct("EmbeddedClient").field("node", &node).finish_non_exhaustive()
     }
 }

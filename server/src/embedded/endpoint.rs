@@ -58,8 +58,8 @@ impl InProcessEndpoint {
     pub fn has_address(&self, address: &str) -> bool {
         // Unlike `engine`, `running_engine` also works with a custom state machine. Both fail once the node has
         // stopped.
-        let Ok(any_engine) = self.client.any_engine() else { return false };
-        let consensus = any_engine.consensus();
+        let Ok(request_engine) = self.client.running_engine() else { return false };
+        let consensus = request_engine.consensus();
         let membership = consensus.membership();
         let own = membership.get(consensus.node_id());
         own.is_some_and(|own| own.client_address == address || own.peer_address == address)
@@ -74,7 +74,7 @@ impl InProcessEndpoint {
     /// Returns why the node has stopped, once it has.
     #[must_use]
     pub fn stop_reason(&self) -> String {
-        self.client.any_engine().err().unwrap_or(LocalClientError::Stopped).to_string()
+        self.client.running_engine().err().unwrap_or(LocalClientError::Stopped).to_string()
     }
 
     /// Returns the runtime of the node.

@@ -26,7 +26,7 @@ use super::{EmbeddedClient, EmbeddedError, InProcessEndpoint, LocalClientError};
 use crate::config::RaftNodeConfig;
 use crate::consensus::{Consensus, LeaderInfo, Membership, StartError};
 use crate::node::{NodeBuilder, NodeError, StateMachineHandle, StorageHandle};
-use crate::work::{cooperative_yield, return_cooperatively};
+use crate::work::{cooperative_yield, return_after_yield};
 
 /// The default of `runtime.worker_threads` in [`EmbeddedEngine::start_machine`].
 const WORKER_THREADS: usize = 2;
@@ -214,7 +214,7 @@ impl EmbeddedEngine {
         storage: Option<StorageHandle>,
         state_machine: Option<StateMachineHandle>,
     ) -> Result<Self, EmbeddedError> {
-        let opens_grpc_port = config.embedded_opens_port();
+        let opens_grpc_port = config.embedded_opens_grpc_port();
         let unused = unused_keys(&config, opens_grpc_port, storage.is_some());
         let mut config = config.validate()?;
         config.warnings.extend(unused);
@@ -234,8 +234,8 @@ impl EmbeddedEngine {
             builder = builder.state_machine(state_machine);
         }
         // The node holds this guard until it has closed its files and ports. `released` then closes.
-        let open_guard = builder.open_guard();
-        let (directory, released) = (original_config.cluster.db_root_dir.clone(), open_guard.subscribe());
+        let shutdown_guard = builder.shutdown_guard();
+        let (directory, released) = (original_config.cluster.db_root_dir.clone(), shutdown_guard.subscribe());
         let engine = OpenEngine {
             directory,
             stop_requested: stop_requested.clone(),
@@ -249,8 +249,8 @@ impl EmbeddedEngine {
         let (start_sender, started) = oneshot::channel();
         let handle = runtime.handle().clone();
         handle.spawn(async move {
-            let _open_guard = open_guard;
-            let node = match builder.start_serving(opens_grpc_port).await {
+            let _shutdown_guard = shutdown_guard;
+            let node = match builder.start_with_optional_port(opens_grpc_port).await {
                 Ok(node) => node,
                 Err(error) => {
                     // `explain` uses the configuration to add where the offending setting was made.
@@ -258,15 +258,17 @@ impl EmbeddedEngine {
                     return drop(start_sender.send(Err(error)));
                 }
             };
-            let client = Arc::new(EmbeddedClient::new(node.any_engine().clone(), call_timeout));
-            let consensus = node.any_engine().consensus();
+            let client = Arc::new(EmbeddedClient::new(node.request_engine().clone(), call_timeout));
+            let consensus = node.request_engine().consensus();
             let addresses = (node.listen_address(), node.monitoring_address());
             let stopped = CancellationToken::new();
             let (publisher, leader) = match LeaderPublisher::start(consensus.clone(), stopped.clone()) {
                 Ok(started) => started,
                 Err(error) => {
                     node.stop().await;
-                    return drop(start_sender.send(Err(StartError::Raft(format!("cannot start a thread: {error}")).into())));
+                    return drop(
+                        start_sender.send(Err(StartError::Raft(format!("cannot start a thread: {error}")).into())),
+                    );
                 }
             };
             let watchers = (leader, consensus.membership_changes());
@@ -327,7 +329,7 @@ impl EmbeddedEngine {
                 found = serving => found,
             }
         };
-        match return_cooperatively(tokio::time::timeout(timeout, ready).await).await {
+        match return_after_yield(tokio::time::timeout(timeout, ready).await).await {
             Ok(Some(leader)) if !*self.inner.stop.borrow() && self.inner.client.failure().is_none() => Ok(leader),
             Ok(_) => Err(match (&*self.inner.ended.borrow(), self.inner.client.failure()) {
                 (Some(Err(error)), _) => error.clone(),
@@ -359,8 +361,8 @@ impl EmbeddedEngine {
     /// ```
     #[must_use]
     pub fn problem(&self) -> Option<String> {
-        match self.inner.client.any_engine() {
-            Ok(any_engine) => any_engine.problem(),
+        match self.inner.client.running_engine() {
+            Ok(request_engine) => request_engine.problem(),
             Err(ended) => Some(ended.to_string()),
         }
     }
@@ -469,7 +471,7 @@ impl EmbeddedEngine {
     /// Returns the current leader, or `None` if no leader is known or the engine has stopped.
     #[must_use]
     pub fn leader_info(&self) -> Option<LeaderInfo> {
-        self.inner.client.any_engine().ok()?.consensus().leader()
+        self.inner.client.running_engine().ok()?.consensus().leader()
     }
 
     /// Returns the consensus layer, which is the same for every state machine. On the leader, use it to change the
@@ -496,7 +498,7 @@ impl EmbeddedEngine {
     /// # Errors
     /// [`LocalClientError::Stopped`] and [`LocalClientError::Failed`].
     pub fn consensus(&self) -> Result<Consensus, LocalClientError> {
-        Ok(self.inner.client.any_engine()?.consensus().clone())
+        Ok(self.inner.client.running_engine()?.consensus().clone())
     }
 
     /// Returns the client for this engine, which never forwards a write. For one that does, call `connect()` of the

@@ -47,7 +47,7 @@ impl EngineTask {
         };
         // Watches the node's first fatal error. Despite its name, the error type `StartError` also covers the failures
         // of a running node.
-        let mut failure = node.any_engine().consensus().failure();
+        let mut failure = node.request_engine().consensus().failure();
         // A node that has failed must not serve anything while it shuts down.
         let close_on_failure = async {
             let failure = failure.wait_for(Option::is_some).await.ok().and_then(|failure| failure.clone());

@@ -8,7 +8,7 @@ use d_engine_proto::{ErrorCode, NodeId, v1};
 use crate::config::ConfigError;
 use crate::consensus::{Consensus, Poison};
 use crate::engine::EngineError;
-use crate::node::{AnyEngine, NodeError};
+use crate::node::{NodeError, RequestEngine};
 
 /// An error from starting an embedded engine, waiting for it, or stopping it.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -188,16 +188,16 @@ impl LocalClientError {
 
     /// Converts an error of the engine into the error for an embedded client. A fatal error of the node takes the place
     /// of `NotLeader` and `Unavailable`. `problem()` says why the node is not ready.
-    pub(super) fn from_engine_error(error: EngineError, any_engine: &AnyEngine) -> Self {
-        let has_cluster_formed = any_engine.consensus().cluster_id().is_some();
+    pub(super) fn from_engine_error(error: EngineError, request_engine: &RequestEngine) -> Self {
+        let has_cluster_formed = request_engine.consensus().cluster_id().is_some();
         match error {
             EngineError::NotLeader { .. } | EngineError::Unavailable { .. }
-                if any_engine.consensus().poison().has_failed() =>
+                if request_engine.consensus().poison().has_failed() =>
             {
-                Self::failed(any_engine.consensus().poison())
+                Self::failed(request_engine.consensus().poison())
             }
-            EngineError::NotLeader { .. } if !has_cluster_formed => Self::not_ready(any_engine),
-            EngineError::NotLeader { hint, .. } => Self::not_leader(hint, any_engine.consensus()),
+            EngineError::NotLeader { .. } if !has_cluster_formed => Self::not_ready(request_engine),
+            EngineError::NotLeader { hint, .. } => Self::not_leader(hint, request_engine.consensus()),
             EngineError::Unavailable { reason, .. } => Self::NotReady { problem: reason },
             error => Self::Engine(error),
         }
@@ -209,8 +209,10 @@ impl LocalClientError {
         Self::Failed { reason }
     }
 
-    fn not_ready(any_engine: &AnyEngine) -> Self {
-        Self::NotReady { problem: any_engine.problem().unwrap_or_else(|| "the node has just become ready".to_owned()) }
+    fn not_ready(request_engine: &RequestEngine) -> Self {
+        Self::NotReady {
+            problem: request_engine.problem().unwrap_or_else(|| "the node has just become ready".to_owned()),
+        }
     }
 
     fn not_leader(hint: Option<v1::LeaderHint>, consensus: &Consensus) -> Self {

@@ -10,13 +10,13 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::consensus::{Consensus, LeaderInfo, publish_if_changed};
-use crate::work::Thread;
+use crate::work::DedicatedThread;
 
 /// Writes the application's leader channel. Once the publisher is dropped, the channel is closed, and its last value is
 /// `None`.
 pub(super) struct LeaderPublisher {
     stopped: CancellationToken,
-    thread: Option<Thread>,
+    thread: Option<DedicatedThread>,
 }
 
 impl LeaderPublisher {
@@ -27,7 +27,7 @@ impl LeaderPublisher {
     ) -> io::Result<(Self, watch::Receiver<Option<LeaderInfo>>)> {
         let (sender, receiver) = watch::channel(None);
         let until = stopped.clone();
-        let thread = Thread::start("d-engine-leader", async move {
+        let thread = DedicatedThread::start("d-engine-leader", async move {
             until.run_until_cancelled(publish_leader_changes(&consensus, &sender)).await;
             publish_if_changed(&sender, None);
         })?;

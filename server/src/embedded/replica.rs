@@ -19,8 +19,8 @@ use crate::engine::{Deadline, EngineError, LeaderTasks, ReadPolicy, Submission, 
 use crate::limits::FORWARD_RETRY_PAUSE;
 use crate::node::{NodeError, Restore};
 use crate::state_machine::Machine;
-use crate::state_machine::typed::{Adapter, codec};
-use crate::work::return_cooperatively;
+use crate::state_machine::typed::{MachineAdapter, codec};
+use crate::work::return_after_yield;
 
 /// A node in this process that replicates a [`Machine`]. Commands and reads work on every member. Clones share the
 /// node.
@@ -61,7 +61,7 @@ use crate::work::return_cooperatively;
 pub struct Replica<M> {
     engine: EmbeddedEngine,
     /// Holds this node's copy of the `Machine`, and applies the log to it.
-    adapter: Arc<Adapter<M>>,
+    adapter: Arc<MachineAdapter<M>>,
     /// Sends commands to the leader, retries them, and confirms reads with a quorum.
     submitter: Arc<Submitter>,
 }
@@ -97,12 +97,12 @@ impl<M: Machine> Replica<M> {
     async fn start_with_launcher<F: Future<Output = Result<EmbeddedEngine, EmbeddedError>>>(
         config: RaftNodeConfig,
         machine: M,
-        start: impl FnOnce(RaftNodeConfig, Arc<Adapter<M>>) -> F,
+        start: impl FnOnce(RaftNodeConfig, Arc<MachineAdapter<M>>) -> F,
     ) -> Result<Self, EmbeddedError> {
         let (reads, timeout) = (&config.raft.read_consistency, config.network.call_timeout);
         let policy =
             ReadPolicy { default: reads.default_policy.into(), allow_client_override: reads.allow_client_override };
-        let adapter = Arc::new(Adapter::new(machine));
+        let adapter = Arc::new(MachineAdapter::new(machine));
         let engine = start(config, adapter.clone()).await?;
         let Ok(consensus) = engine.consensus() else {
             return Err(engine.stop().await.err().unwrap_or(EmbeddedError::Stopped));
@@ -113,7 +113,8 @@ impl<M: Machine> Replica<M> {
             (Arc::new(Submitter::new(consensus.clone(), policy)), Arc::downgrade(&engine.client()));
         // Serve the commands that followers forward. Consensus owns this handler, so the handler reaches consensus
         // through a weak reference.
-        submitter.serve_forwarded::<M>(move || Some(client.upgrade()?.any_engine().ok()?.consensus().clone()));
+        submitter
+            .install_forward_handler::<M>(move || Some(client.upgrade()?.running_engine().ok()?.consensus().clone()));
         // The background work that this node does while it leads, such as firing the machine's timers.
         let leader_tasks = LeaderTasks {
             consensus: consensus.clone(),
@@ -133,7 +134,7 @@ impl<M: Machine> Replica<M> {
     /// # Errors
     /// As [`Restore::run`].
     pub async fn restore(source: Restore, config: RaftNodeConfig, machine: M) -> Result<(), EmbeddedError> {
-        let restored = crate::work::spawn_blocking(move || source.run(config, Adapter::new(machine))).await;
+        let restored = crate::work::spawn_blocking(move || source.run(config, MachineAdapter::new(machine))).await;
         Ok(restored.unwrap_or(Err(NodeError::Panicked { what: "the restore" }))?)
     }
 
@@ -167,7 +168,7 @@ impl<M: Machine> Replica<M> {
             let _ = submitter.wait_unless_stopped(adapter.until_applied(reply.index), deadline).await;
             Ok(reply.response)
         });
-        let response = return_cooperatively(submitted.await).await?;
+        let response = return_after_yield(submitted.await).await?;
         codec::read_response(&response[..]).map_err(|error| {
             let message = match response.is_empty() {
                 true => "the command was applied, but its response cannot be encoded: see the log".to_owned(),
@@ -184,11 +185,11 @@ impl<M: Machine> Replica<M> {
         request: impl FnOnce(Arc<Submitter>, Deadline) -> F + Send + 'static,
     ) -> Result<T, LocalClientError> {
         let (client, submitter) = (self.engine.client(), self.submitter.clone());
-        let (any_engine, mut task) = (client.any_engine()?, JoinSet::new());
+        let (request_engine, mut task) = (client.running_engine()?, JoinSet::new());
         let client_for_deadline = client.clone();
         task.spawn_on(async move { request(submitter, client_for_deadline.deadline()).await }, self.engine.runtime());
         let result = task.join_next().await.and_then(Result::ok).unwrap_or(Err(EngineError::Stopped));
-        result.map_err(|error| client.convert_error(error, &any_engine))
+        result.map_err(|error| client.convert_error(error, &request_engine))
     }
 
     /// Calls `read` with this node's state, on the caller's thread. Commands wait meanwhile, so keep it short.
@@ -224,12 +225,12 @@ impl<M: Machine> Replica<M> {
                 failed = timeout => failed.map(|never: Infallible| match never {}),
             }
         };
-        return_cooperatively(result.await).await
+        return_after_yield(result.await).await
     }
 
     /// Returns once this node's state may be read with this consistency.
     async fn confirm_read(&self, consistency: Consistency) -> Result<(), LocalClientError> {
-        if self.engine.client().any_engine().is_ok() && self.submitter.is_readable(consistency) {
+        if self.engine.client().running_engine().is_ok() && self.submitter.is_readable(consistency) {
             return Ok(());
         }
         self.run_on_node_runtime(move |submitter, deadline| async move {
@@ -248,7 +249,7 @@ impl<M: Machine> Replica<M> {
     /// If the node stops or fails.
     pub async fn wait_for<T>(&self, condition: impl FnMut(&M) -> Option<T>) -> Result<T, LocalClientError> {
         let confirms_read_first = true;
-        return_cooperatively(self.wait_for_condition(confirms_read_first, condition).await).await
+        return_after_yield(self.wait_for_condition(confirms_read_first, condition).await).await
     }
 
     /// Returns a stream of what `view` returns for this node's state: first the current value, and then each one that
@@ -264,7 +265,7 @@ impl<M: Machine> Replica<M> {
             |(replica, mut view, last): (Self, V, Option<T>)| async move {
                 let is_first = last.is_none();
                 let changed = |machine: &M| Some(view(machine)).filter(|value| last.as_ref() != Some(value));
-                let value = return_cooperatively(replica.wait_for_condition(is_first, changed).await).await.ok()?;
+                let value = return_after_yield(replica.wait_for_condition(is_first, changed).await).await.ok()?;
                 Some((value.clone(), (replica, view, Some(value))))
             },
         ))
@@ -286,7 +287,9 @@ impl<M: Machine> Replica<M> {
         };
         tokio::select! {
             biased;
-            _ = self.engine.ended() => Err(self.engine.client().any_engine().err().unwrap_or(LocalClientError::Stopped)),
+            _ = self.engine.ended() => {
+                Err(self.engine.client().running_engine().err().unwrap_or(LocalClientError::Stopped))
+            }
             found = found => found,
         }
     }

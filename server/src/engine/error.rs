@@ -204,7 +204,7 @@ impl EngineError {
     }
 
     /// Whether this node, or the leader that it asked, rejected a command for lack of disk space or memory.
-    pub(crate) fn is_disk_full(&self) -> bool {
+    pub(crate) fn is_out_of_space(&self) -> bool {
         matches!(self, Self::Rejected { code: ErrorCode::ResourceExhausted, message, .. }
             if message.starts_with(DISK_FULL) || message.starts_with(MEMORY_FULL))
     }

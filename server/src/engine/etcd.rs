@@ -8,7 +8,7 @@
 //! Each read is described by a `RangeRead`: `evaluate_current` runs on the store in memory, `evaluate_past`
 //! on the history, and `build_response` on the result of either. If the read `is_small`, it needs no blocking thread.
 //!
-//! `cooperative_yield` and `return_cooperatively` only let other tasks run, before or after a request that may never
+//! `cooperative_yield` and `return_after_yield` only let other tasks run, before or after a request that may never
 //! have to wait.
 
 use std::future::ready;
@@ -27,8 +27,8 @@ use super::{Deadline, Engine, EngineError, WAITING_IN_QUEUE, deadline_exceeded};
 use crate::config::EtcdMemberInfo;
 use crate::consensus::Member;
 use crate::limits::{ACCEPT_PLANS_PAUSE, CALL_TIMEOUT_MAX, REQUEST_BYTES_MAX};
-use crate::state_machine::kv::{self, CollectedRange, KvError, ReadBudget, ReadPoint, Requirement};
-use crate::work::{cooperative_yield, return_cooperatively};
+use crate::state_machine::kv::{self, CollectedRange, KvError, ReadMemoryBudget, ReadPoint, RequiredPermission};
+use crate::work::{cooperative_yield, return_after_yield};
 
 /// Bytes that a range at a past revision holds before it leaves further values on disk until they are sent.
 const DEFER_AFTER_BYTES: usize = 16 << 20;
@@ -52,7 +52,9 @@ impl Engine {
         // Boxed, because every request of etcd's API starts here, and its future would otherwise include this one.
         Box::pin(async {
             match self
-                .retry_denial_after_catch_up(deadline, || ready(self.authorize_requirement(Requirement::Authenticated)))
+                .retry_denial_after_catch_up(deadline, || {
+                    ready(self.authorize_requirement(RequiredPermission::Authenticated))
+                })
                 .await
             {
                 Ok(_) if self.revision() == Revision(0) => {
@@ -96,15 +98,15 @@ impl Engine {
         selection: v1::Selection,
         linearizable: bool,
         deadline: Deadline,
-        finish: fn(Option<v1::ResponseHeader>, v1::Selected) -> T,
+        build_response: fn(Option<v1::ResponseHeader>, v1::Selected) -> T,
     ) -> Result<T, EngineError> {
         cooperative_yield().await;
         let options = v1::ReadOptions { revision: selection.revision, ..v1::ReadOptions::default() };
         let is_small = kv::names_one_key(&selection);
         let read = RangeRead::<v1::Selection, _, _> {
-            current: |store, selection, _| store.select(selection),
-            past: |store, selection, _| store.select(selection),
-            finish,
+            evaluate_current: |store, selection, _| store.select(selection),
+            evaluate_past: |store, selection, _| store.select(selection),
+            build_response,
             is_small,
             allowance: MemoryAllowance::UNLIMITED,
         };
@@ -113,35 +115,35 @@ impl Engine {
 
     /// As [`select`](Self::select), but gives `build_response` references into the store, and may *defer* values of a
     /// past revision: they stay on disk until [`read_deferred`](Self::read_deferred) loads them for sending.
-    pub(crate) async fn select_by_reference<T: Send + 'static>(
+    pub(crate) async fn read_range_by_reference<T: Send + 'static>(
         &self,
         selection: v1::Selection,
         linearizable: bool,
         deadline: Deadline,
         mut allowance: MemoryAllowance,
-        finish: fn(Option<v1::ResponseHeader>, CollectedRange) -> T,
+        build_response: fn(Option<v1::ResponseHeader>, CollectedRange) -> T,
     ) -> Result<T, EngineError> {
         // A range at a past revision may be far larger than the current store, and not all of it can stay on disk: its
         // keys must be in memory, and so must its values if it is sorted by value. So an allowance above the size of a
         // whole response pool (`WHOLE_POOL_COST.own_bytes`) is cut to the memory that the node can spare.
         let is_limited_by_memory = selection.revision != 0 && allowance.bytes_max > WHOLE_POOL_COST.own_bytes;
         if is_limited_by_memory {
-            allowance.bytes_max = self.response_capacity().max(WHOLE_POOL_COST.own_bytes);
+            allowance.bytes_max = self.response_memory_limit().max(WHOLE_POOL_COST.own_bytes);
         }
         let bytes_max = allowance.bytes_max;
         let options = v1::ReadOptions { revision: selection.revision, ..v1::ReadOptions::default() };
         let is_small = kv::names_one_key(&selection);
         let read = RangeRead::<v1::Selection, _, _> {
-            current: |store, selection, allowance| {
-                store.collect_range(selection, ReadBudget::with_bytes_max(allowance.bytes_max))
+            evaluate_current: |store, selection, allowance| {
+                store.collect_range(selection, ReadMemoryBudget::with_bytes_max(allowance.bytes_max))
             },
-            past: |store, selection, allowance| {
+            evaluate_past: |store, selection, allowance| {
                 store.collect_range(
                     selection,
-                    ReadBudget { bytes_max: allowance.bytes_max, defer_after_bytes: DEFER_AFTER_BYTES },
+                    ReadMemoryBudget { bytes_max: allowance.bytes_max, defer_after_bytes: DEFER_AFTER_BYTES },
                 )
             },
-            finish,
+            build_response,
             is_small,
             allowance,
         };
@@ -174,10 +176,10 @@ impl Engine {
         self.authorize_admin()?;
         let options = v1::ReadOptions { revision: revision.get(), ..v1::ReadOptions::default() };
         let read = RangeRead::<(), _, _> {
-            current: |store, (), _| Ok(store.hash_keys()),
-            past: |store, (), _| store.hash_keys(),
+            evaluate_current: |store, (), _| Ok(store.hash_keys()),
+            evaluate_past: |store, (), _| store.hash_keys(),
             allowance: MemoryAllowance::UNLIMITED,
-            finish: |header, hash| (header, hash),
+            build_response: |header, hash| (header, hash),
             is_small: false,
         };
         self.read_with_retry(v1::Consistency::Eventual, options, deadline, (), read).await
@@ -195,8 +197,7 @@ impl Engine {
         let reads_past_revision = reads_past_revision(&plan);
         let plan_copy = reads_past_revision.then(|| plan.clone());
         let (header, reply) =
-            return_cooperatively(self.propose(Command::Plan(plan), OnFollower::ForwardAndRetry, deadline).await)
-                .await?;
+            return_after_yield(self.propose(Command::Plan(plan), OnFollower::ForwardAndRetry, deadline).await).await?;
         let Reply::Plan(mut reply) = reply else { return Err(EngineError::unexpected_reply()) };
         // The state machine leaves selections at past revisions empty, so this node now reads them from its history.
         if let Some(plan) = plan_copy {
@@ -219,7 +220,7 @@ impl Engine {
     }
 
     /// Checks the permissions for a plan without applying it. A denial is written to the audit log.
-    pub(crate) async fn authorize_plan(&self, plan: &v1::Plan, deadline: Deadline) -> Result<(), EngineError> {
+    pub(crate) async fn authorize_etcd_txn(&self, plan: &v1::Plan, deadline: Deadline) -> Result<(), EngineError> {
         let permit = || self.inner.kv.with_store(|store| self.authorize_key_access(store, plan)).map(drop);
         let permitted = self.authorize_linearizably(deadline, permit).await;
         permitted.inspect_err(|error| self.audit_permission_check("Kv/Txn", Some(plan), Err(error)))
@@ -235,14 +236,14 @@ impl Engine {
         linearizable: bool,
         deadline: Deadline,
     ) -> Result<(Option<v1::ResponseHeader>, v1::PlanReply), EngineError> {
-        return_cooperatively(
-            self.read_shared_plan(Arc::new(plan), linearizable, deadline, MemoryAllowance::UNLIMITED).await,
+        return_after_yield(
+            self.read_shared_etcd_txn(Arc::new(plan), linearizable, deadline, MemoryAllowance::UNLIMITED).await,
         )
         .await
     }
 
     /// As [`read_plan`](Self::read_plan), for a caller that may read again: no attempt copies the plan.
-    pub(crate) async fn read_shared_plan(
+    pub(crate) async fn read_shared_etcd_txn(
         &self,
         plan: Arc<v1::Plan>,
         linearizable: bool,
@@ -252,10 +253,10 @@ impl Engine {
         self.check_request_size(prost::Message::encoded_len(&*plan))?;
         let plan_copy = reads_past_revision(&plan).then(|| Arc::clone(&plan));
         let read = RangeRead::<Arc<v1::Plan>, _, _> {
-            current: |store, plan, allowance| store.read_plan_with_memory_limit(plan, allowance.bytes_max),
-            past: |_, _, _| Err(KvError::NotReadOnly.into()),
+            evaluate_current: |store, plan, allowance| store.read_plan_with_memory_limit(plan, allowance.bytes_max),
+            evaluate_past: |_, _, _| Err(KvError::NotReadOnly.into()),
             allowance: allowance.clone(),
-            finish: |header, reply| (header, reply),
+            build_response: |header, reply| (header, reply),
             is_small: false,
         };
         let _slot = if plan_copy.is_some() { Some(self.acquire_past_plan_slot(deadline).await?) } else { None };
@@ -280,7 +281,7 @@ impl Engine {
         deadline: Deadline,
     ) -> Result<Option<v1::ResponseHeader>, EngineError> {
         let forget = v1::Forget { before: before.get(), raise: false };
-        return_cooperatively(self.propose(Command::Forget(forget), OnFollower::ForwardAndRetry, deadline).await)
+        return_after_yield(self.propose(Command::Forget(forget), OnFollower::ForwardAndRetry, deadline).await)
             .await
             .map(|(header, _)| header)
     }
@@ -336,7 +337,7 @@ impl Engine {
         let is_current = |(member, _): &(Member, bool)| {
             !member.has_started() || EtcdMemberInfo::parse(&member.application_address).is_some()
         };
-        let mut max = self.inner.tuning.request_bytes_max;
+        let mut max = self.inner.extra_config.request_bytes_max;
         if bytes > REQUEST_BYTES_MAX && !self.consensus().membership().members.values().all(is_current) {
             max = max.min(REQUEST_BYTES_MAX);
         }
@@ -345,7 +346,7 @@ impl Engine {
 
     /// Limits how many plans read past revisions at the same time.
     async fn acquire_past_plan_slot(&self, deadline: Deadline) -> Result<SemaphorePermit<'_>, EngineError> {
-        let slot = tokio::time::timeout_at(deadline, self.inner.past_plan_slots.acquire()).await;
+        let slot = tokio::time::timeout_at(deadline, self.inner.past_txn_slots.acquire()).await;
         slot.ok().and_then(Result::ok).ok_or_else(|| deadline_exceeded(WAITING_IN_QUEUE))
     }
 
@@ -364,17 +365,17 @@ impl Engine {
             let revision = selection.revision;
             let options = v1::ReadOptions { revision, min_revision: revision, ..v1::ReadOptions::default() };
             let read = RangeRead::<v1::Selection, (v1::Selected, usize), _> {
-                current: |store, selection, &MemoryAllowance { bytes_max, .. }| {
+                evaluate_current: |store, selection, &MemoryAllowance { bytes_max, .. }| {
                     store
-                        .collect_range(selection, ReadBudget::with_bytes_max(bytes_max))?
+                        .collect_range(selection, ReadMemoryBudget::with_bytes_max(bytes_max))?
                         .into_selected(selection.keys_only, bytes_max)
                 },
-                past: |store, selection, &MemoryAllowance { bytes_max, .. }| {
+                evaluate_past: |store, selection, &MemoryAllowance { bytes_max, .. }| {
                     Ok(store
-                        .collect_range(selection, ReadBudget::with_bytes_max(bytes_max))?
+                        .collect_range(selection, ReadMemoryBudget::with_bytes_max(bytes_max))?
                         .into_selected(selection.keys_only, bytes_max)?)
                 },
-                finish: |_, selected| selected,
+                build_response: |_, selected| selected,
                 is_small: kv::names_one_key(selection),
                 allowance: allowance.clone(),
             };

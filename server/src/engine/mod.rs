@@ -54,14 +54,14 @@ pub(crate) use admin::alarms::QUOTA_ALARM;
 pub(crate) use admin::custom::CustomAdmin;
 pub use admin::status::VERSION;
 pub(crate) use auth::caller::Caller;
-pub(crate) use auth::jwt::Issuer;
+pub(crate) use auth::jwt::JwtIssuer;
 #[doc(hidden)]
 pub use custom::CustomEngine;
 pub use error::EngineError;
 pub(crate) use lease::streams::KeepAliveApi;
 pub(crate) use machine::{LeaderTasks, Submission, Submitter};
-pub(crate) use operation::{OPERATIONS, decode_unary_request, encode_unary_response};
-pub(crate) use pipeline::{AnswerCount, ENVELOPE_BYTES, Message, Pipeline};
+pub(crate) use operation::{UNARY_METHODS, decode_unary_request, encode_unary_response};
+pub(crate) use pipeline::{GRPC_ENVELOPE_BYTES, Pipeline, ResponseBatch, ResponseCount};
 pub(crate) use read::responses::{MemoryPermit, ResponseMemory, ResponsePools, SMALL_RESPONSE_BYTES_MAX};
 
 use crate::consensus::{Consensus, LeaderInfo, Poison, StartError};
@@ -72,15 +72,15 @@ use crate::tls::OwnCertificates;
 use crate::watch::{Hub, HubSettings};
 use admin::backup::Backups;
 use admin::check;
-use admin::check::Checks;
+use admin::check::ConsistencyChecker;
 use admin::revision_times::{Compactor, RevisionTimes};
-use auth::audit::Audit;
+use auth::audit::AuditLog;
 use auth::login::PasswordAuth;
 use headroom::Headroom;
 use lease::expiry::Expirer;
 use lease::holders::LockHolders;
-use lease::keeper::LeaseKeeper;
-use lease::renewals::Renewals;
+use lease::keeper::Lessor;
+use lease::renewals::RenewalQueue;
 use write::pacing::Pacing;
 
 /// The time by which a request must have its response.
@@ -127,7 +127,7 @@ pub struct EngineConfig {
 
 /// Settings beyond [`EngineConfig`], which cannot gain fields because applications may list them all.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Tuning {
+pub(crate) struct ExtraEngineConfig {
     /// `etcd.request_bytes_max`
     pub(crate) request_bytes_max: usize,
     /// `raft.state_machine.history.retained_revisions`
@@ -156,24 +156,24 @@ struct Inner {
     /// `None`: watches are disabled.
     watches: Option<Hub>,
     config: EngineConfig,
-    tuning: Tuning,
+    extra_config: ExtraEngineConfig,
     /// The storage quota; 0: there is none.
     store_bytes_max: AtomicU64,
     /// Proposes the log entries that expire leases and sessions when no other entries flow.
     expirer: Expirer,
     /// The lease renewals that the leader has confirmed from memory, without a log entry.
-    lease_keeper: Arc<LeaseKeeper>,
+    lessor: Arc<Lessor>,
     /// Batches the lease renewals that do go through the log.
-    renewals: Renewals,
+    renewal_queue: RenewalQueue,
     /// For each lease that backs a distributed lock, the client that was last confirmed as the lock's holder.
-    holders: Mutex<LockHolders>,
+    lock_holders: Mutex<LockHolders>,
     /// Limits the concurrent reads whose responses may be large.
     range_slots: Arc<Semaphore>,
     /// Limits the concurrent reads at past revisions, which may wait for the disk.
     past_range_slots: Arc<Semaphore>,
     /// Limits the concurrent plans (etcd transactions) that read past revisions: they hold a part of their response
     /// between two reads.
-    past_plan_slots: Semaphore,
+    past_txn_slots: Semaphore,
     /// Bounds the memory of responses that are not sent yet.
     responses: ResponsePools,
     /// Slows down clients whose forwarded writes make this follower fall behind.
@@ -183,23 +183,23 @@ struct Inner {
     /// Samples of which revision was current at which store time, for compaction by age.
     revision_times: Arc<RevisionTimes>,
     /// The consistency checks, which compare hashes of the members' states.
-    checks: Checks,
+    consistency_checker: ConsistencyChecker,
     backups: Backups,
-    logins: PasswordAuth,
+    password_auth: PasswordAuth,
     /// In its dry-run mode, RBAC logs the requests that it would deny, but allows them. This is the Unix second of the
     /// last such log line.
     dry_run_logged_at: AtomicU64,
     /// Unset: there is no audit log.
-    audit: OnceLock<Audit>,
+    audit_log: OnceLock<AuditLog>,
     /// The issuer whose JWTs are accepted; unset: JWT authentication is disabled.
-    issuer: OnceLock<Issuer>,
+    issuer: OnceLock<JwtIssuer>,
     certificates: OnceLock<OwnCertificates>,
     /// Whether an operator has disarmed the quota alarm, and no write has been rejected since.
     alarm_disarmed: AtomicBool,
     metrics: Arc<Metrics>,
     started: Instant,
     /// Set when the node stops: clones of the engine may outlive the node, but serve no more reads.
-    ended: AtomicBool,
+    stopped: AtomicBool,
     /// Aborted when the node ends or this is dropped.
     tasks: Mutex<JoinSet<()>>,
 }
@@ -209,16 +209,17 @@ impl Engine {
     #[must_use]
     #[doc(hidden)]
     pub fn new(consensus: Consensus, kv: Arc<KvStateMachine>, config: EngineConfig, metrics: Arc<Metrics>) -> Self {
-        let tuning = Tuning { request_bytes_max: crate::limits::REQUEST_BYTES_MAX, ..Tuning::default() };
-        Self::with_tuning(consensus, kv, config, tuning, metrics)
+        let extra_config =
+            ExtraEngineConfig { request_bytes_max: crate::limits::REQUEST_BYTES_MAX, ..ExtraEngineConfig::default() };
+        Self::with_extra_config(consensus, kv, config, extra_config, metrics)
     }
 
     /// As [`new`](Self::new), with further settings.
-    pub(crate) fn with_tuning(
+    pub(crate) fn with_extra_config(
         consensus: Consensus,
         kv: Arc<KvStateMachine>,
         config: EngineConfig,
-        tuning: Tuning,
+        extra_config: ExtraEngineConfig,
         metrics: Arc<Metrics>,
     ) -> Self {
         let inner = |engine: &Weak<Inner>| {
@@ -227,13 +228,13 @@ impl Engine {
             let mut tasks = JoinSet::new();
             let watches =
                 config.watches_enabled.then(|| Hub::start(kv.clone(), HubSettings::default(), metrics.clone(), poison));
-            let lease_keeper = Arc::new(LeaseKeeper::new(consensus.clone(), kv.clone()));
-            let expirer = Expirer::start(consensus.clone(), kv.clone(), lease_keeper.clone(), &mut tasks);
-            let renewals = Renewals::start(engine.clone(), metrics.clone(), poison, &mut tasks);
+            let lessor = Arc::new(Lessor::new(consensus.clone(), kv.clone()));
+            let expirer = Expirer::start(consensus.clone(), kv.clone(), lessor.clone(), &mut tasks);
+            let renewal_queue = RenewalQueue::start(engine.clone(), metrics.clone(), poison, &mut tasks);
             let revision_times = RevisionTimes::start(kv.clone(), poison, &mut tasks);
             if let Some(retention) = config.history_retention {
                 let (consensus, kv, revision_times) = (consensus.clone(), kv.clone(), revision_times.clone());
-                let retained_revisions = tuning.retained_revisions;
+                let retained_revisions = extra_config.retained_revisions;
                 let compactor = Compactor { consensus, kv, revision_times, retention, retained_revisions };
                 tasks.spawn(poison.guard("history compaction", compactor.run()));
             }
@@ -255,7 +256,7 @@ impl Engine {
             tasks.spawn(poison.guard("alarm monitoring", admin::alarms::publish_periodically(engine.clone())));
             // Registers the counters of the consistency checks.
             metrics.compares_states();
-            let checks = Checks::new(consensus.clone(), metrics.clone());
+            let consistency_checker = ConsistencyChecker::new(consensus.clone(), metrics.clone());
             let backups = Backups::new(metrics.clone(), config.data_directories.first());
             tasks.spawn(poison.guard("freeing recent changes", free_idle_changes(Arc::downgrade(&kv))));
             tasks.spawn(fail_on_write_error(Arc::downgrade(&kv), poison.clone()));
@@ -264,36 +265,36 @@ impl Engine {
                 kv,
                 watches,
                 config,
-                tuning,
+                extra_config,
                 store_bytes_max: AtomicU64::new(0),
                 expirer,
-                lease_keeper,
-                renewals,
-                holders: Mutex::default(),
+                lessor,
+                renewal_queue,
+                lock_holders: Mutex::default(),
                 range_slots: Arc::new(Semaphore::new(RANGES_AT_ONCE_MAX)),
-                past_plan_slots: Semaphore::new(RANGES_AT_ONCE_MAX),
+                past_txn_slots: Semaphore::new(RANGES_AT_ONCE_MAX),
                 past_range_slots: Arc::new(Semaphore::new(RANGES_AT_ONCE_MAX)),
                 pacing: Pacing::default(),
                 responses,
                 headroom,
                 revision_times,
-                checks,
+                consistency_checker,
                 backups,
-                logins: PasswordAuth::new(&tuning),
+                password_auth: PasswordAuth::new(&extra_config),
                 dry_run_logged_at: AtomicU64::new(0),
-                audit: OnceLock::new(),
+                audit_log: OnceLock::new(),
                 issuer: OnceLock::new(),
                 certificates: OnceLock::new(),
                 alarm_disarmed: AtomicBool::new(false),
                 metrics,
                 started: Instant::now(),
-                ended: AtomicBool::new(false),
+                stopped: AtomicBool::new(false),
                 tasks: Mutex::new(tasks),
             }
         };
         let engine = Self { inner: Arc::new_cyclic(inner), caller: None };
         // Install the handler for requests that followers forward.
-        engine.serve_forwarded();
+        engine.install_forward_handler();
         // A member without a quorum checks a password against its possibly stale copy, and issues a *provisional*
         // token. This task tracks when this member is up to date again, and may accept such tokens for reads.
         engine.start_provisional_token_task();
@@ -302,8 +303,8 @@ impl Engine {
     }
 
     /// Aborts the background tasks and a running backup, ends all watches, and rejects every read from now on.
-    pub(crate) fn end(&self) {
-        self.inner.ended.store(true, Ordering::Release);
+    pub(crate) fn stop(&self) {
+        self.inner.stopped.store(true, Ordering::Release);
         if let Some(watches) = &self.inner.watches {
             watches.stop();
         }
@@ -313,20 +314,20 @@ impl Engine {
 
     /// Waits until the tasks that [`stop`](Self::stop) has aborted are gone. They hold the store, which the application
     /// may want to drop and open again.
-    pub(crate) async fn tasks_ended(&self) {
+    pub(crate) async fn wait_for_aborted_tasks(&self) {
         let mut tasks = std::mem::take(&mut *self.inner.tasks.lock());
         tasks.shutdown().await;
     }
 
     /// Flushes the queued lines of the audit log, and closes it. Blocks.
     pub(crate) fn close_audit_log(&self) {
-        if let Some(audit) = self.inner.audit.get() {
+        if let Some(audit) = self.inner.audit_log.get() {
             audit.close();
         }
     }
 
     /// Accepts the JWTs of this issuer. Only the first call has an effect.
-    pub(crate) fn trust_issuer(&self, mut issuer: Issuer) {
+    pub(crate) fn trust_jwt_issuer(&self, mut issuer: JwtIssuer) {
         issuer.file_access = self.inner.consensus.file_access().clone();
         let _ = self.inner.issuer.set(issuer);
     }
@@ -335,7 +336,7 @@ impl Engine {
         &self.inner.metrics
     }
 
-    pub(crate) fn issuer(&self) -> Option<&Issuer> {
+    pub(crate) fn issuer(&self) -> Option<&JwtIssuer> {
         self.inner.issuer.get()
     }
 

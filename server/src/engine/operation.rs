@@ -26,7 +26,7 @@ use prost::{DecodeError, Message};
 use super::write::{OnFollower, revision_of};
 use super::{Deadline, Engine, EngineError, check_size};
 use crate::state_machine::kv::{self, AccessesKeys, KvError, PastStore, ReadError, ReadPoint, Store};
-use crate::work::return_cooperatively;
+use crate::work::return_after_yield;
 
 /// An operation, classified by how the engine executes it.
 pub(super) enum OperationKind {
@@ -48,7 +48,7 @@ pub(super) enum Query {
 }
 
 /// Generates the engine's methods and the dispatch functions from the table below. Each method returns through
-/// `return_cooperatively`, which yields if the caller's task has run for too long.
+/// `return_after_yield`, which yields if the caller's task has run for too long.
 macro_rules! operations {
     (
         commands { $(
@@ -74,7 +74,7 @@ macro_rules! operations {
                     request: v1::$command_request,
                     deadline: Deadline,
                 ) -> Result<v1::$command_response, EngineError> {
-                    match return_cooperatively(self.run(Request::$command(request), deadline).await).await? {
+                    match return_after_yield(self.run(Request::$command(request), deadline).await).await? {
                         Reply::$command(response) => Ok(response),
                         _ => Err(EngineError::unexpected_reply()),
                     }
@@ -91,7 +91,7 @@ macro_rules! operations {
                     request: v1::$query_request,
                     deadline: Deadline,
                 ) -> Result<v1::$query_response, EngineError> {
-                    match return_cooperatively(self.run(Request::$query(request), deadline).await).await? {
+                    match return_after_yield(self.run(Request::$query(request), deadline).await).await? {
                         Reply::$query(response) => Ok(response),
                         _ => Err(EngineError::unexpected_reply()),
                     }
@@ -222,7 +222,7 @@ macro_rules! operations {
     };
     (@all $($operation:ident($request:ident), $method:literal;)+) => {
         /// The unary methods that are operations.
-        pub(crate) const OPERATIONS: &[&str] = &[$($method),+];
+        pub(crate) const UNARY_METHODS: &[&str] = &[$($method),+];
 
         /// The unary method that is equivalent to a request.
         pub(super) fn method_of(request: &Request) -> &'static str {
@@ -311,11 +311,11 @@ operations! {
         Compact = compact(CompactRequest), "Maintenance/Compact";
         ChangeMember = change_member(ChangeMemberRequest), "Cluster/ChangeMember";
         TransferLeadership = transfer_leadership(TransferLeadershipRequest), "Cluster/TransferLeadership";
-        Members = report_members(MembersRequest), "Cluster/Members";
-        Status = report_status(StatusRequest), "Cluster/Status";
+        Members = serve_members_request(MembersRequest), "Cluster/Members";
+        Status = serve_status_request(StatusRequest), "Cluster/Status";
         Login = login(LoginRequest), "Access/Login";
-        ChangeAccess = change_access(ChangeAccessRequest), "Access/Change";
-        ShowAccess = show_access(ShowAccessRequest), "Access/Show";
+        ChangeAccess = change_auth(ChangeAccessRequest), "Access/Change";
+        ShowAccess = show_users_and_roles(ShowAccessRequest), "Access/Show";
     }
 }
 
@@ -399,7 +399,7 @@ impl Engine {
 
 /// The unary methods that read keys, and those that write them. A transaction counts as a write.
 pub(super) fn read_and_write_methods() -> (Vec<&'static str>, Vec<&'static str>) {
-    let methods = OPERATIONS.iter().filter(|method| method.starts_with("Kv/"));
+    let methods = UNARY_METHODS.iter().filter(|method| method.starts_with("Kv/"));
     methods.partition(|method| QUERIES.contains(method) && **method != "Kv/Txn")
 }
 

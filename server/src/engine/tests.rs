@@ -28,7 +28,7 @@ use crate::cluster::{
 use crate::services::serve;
 use crate::state_machine::{StateMachine, StoreTime};
 use crate::storage::MemoryStorageEngine;
-use crate::storage::layout::BACKUP_DIRECTORY;
+use crate::storage::layout::BACKUP_STAGING_DIRECTORY;
 
 /// The TTL of leases that must not expire during a test.
 const LONG_MS: u64 = 3_600_000;
@@ -410,7 +410,7 @@ async fn only_holders_that_return_late_extend_the_grace_period_of_a_new_leader()
     old.engine.consensus().transfer_leadership(None).await.unwrap();
 
     let (new, _) = cluster.roles().await;
-    let deadline = |lease| new.engine.inner.lease_keeper.deadline(&new.kv.current().lease(lease).unwrap());
+    let deadline = |lease| new.engine.inner.lessor.deadline(&new.kv.current().lease(lease).unwrap());
     let before = [absent, unrenewed].map(deadline);
     while !renew(new, punctual).await.unwrap() {}
     assert_eq!([absent, unrenewed].map(deadline), before);
@@ -518,7 +518,7 @@ async fn a_node_makes_one_backup_at_a_time() {
 
     drop(unread);
     // The files that the backup was read from are removed with it.
-    let copy = data.path().join(BACKUP_DIRECTORY);
+    let copy = data.path().join(BACKUP_STAGING_DIRECTORY);
     let next = within(async {
         loop {
             poll_pause().await;

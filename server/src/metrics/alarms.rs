@@ -41,7 +41,7 @@ impl Metrics {
         self.alarms.connection_refused.lock().is_some_and(|at| Moment::now().since(at) < time)
     }
 
-    pub(crate) fn open_watches(&self) -> usize {
+    pub(crate) fn active_watch_count(&self) -> usize {
         usize::try_from(self.watches.get()).unwrap_or(0)
     }
 }

@@ -193,12 +193,12 @@ impl EtcdMetrics {
         self.deletes.inner().fetch_max(deletes, Ordering::Relaxed);
     }
 
-    pub(crate) fn call_started(&self, method: GrpcMethod) {
+    pub(crate) fn record_rpc_start(&self, method: GrpcMethod) {
         self.started.get_or_create(&method).inc();
     }
 
     /// A request or a stream has ended with the gRPC status of this number.
-    pub(crate) fn call_ended(&self, method: GrpcMethod, code: usize, elapsed: Duration) {
+    pub(crate) fn record_rpc_end(&self, method: GrpcMethod, code: usize, elapsed: Duration) {
         let grpc_code = CODES.get(code).copied().unwrap_or("Unknown");
         self.handled.get_or_create(&HandledLabels { grpc_code, method }).inc();
         // `Lock` and `Campaign` wait for other clients by design. Recording their latency would fire etcd's alert for
@@ -238,7 +238,7 @@ mod tests {
     fn exported_etcd_metrics_match_documentation() {
         let all = metrics(true, 1 << 30);
         let method = GrpcMethod::from_path("etcdserverpb.KV/Put").unwrap();
-        all.etcd().unwrap().call_ended(method, 0, Duration::ZERO);
+        all.etcd().unwrap().record_rpc_end(method, 0, Duration::ZERO);
         let document = std::fs::read_to_string("../docs/reference/etcd-metrics.md").unwrap();
         let exported = document.split("\n## ").find(|section| section.starts_with("Exported")).unwrap();
         let documented = exported.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());

@@ -21,12 +21,12 @@ impl Metrics {
     }
 
     /// A large read has to wait, because the node's memory budget for responses is used up.
-    pub(crate) fn response_delayed(&self) {
+    pub(crate) fn count_delayed_response(&self) {
         self.responses_delayed.inc();
     }
 
     /// Large responses were aborted, because their clients read them too slowly.
-    pub(crate) fn responses_aborted(&self, responses: usize) {
+    pub(crate) fn count_aborted_responses(&self, responses: usize) {
         self.responses_aborted.inc_by(responses as u64);
     }
 }

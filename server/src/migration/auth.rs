@@ -11,7 +11,7 @@ use prost::Message;
 use ring::{digest, hmac};
 
 use super::MigrationError;
-use super::bolt::Bolt;
+use super::bolt::BoltDb;
 use crate::engine::Engine;
 use crate::state_machine::kv::{AccessError, ROOT};
 
@@ -39,21 +39,21 @@ struct Role {
 }
 
 /// All users and roles.
-pub(super) struct Auth {
+pub(super) struct EtcdAuth {
     pub(super) is_enabled: bool,
     users: Vec<User>,
     roles: BTreeMap<String, Role>,
 }
 
 /// Omits the password hashes.
-impl fmt::Debug for Auth {
+impl fmt::Debug for EtcdAuth {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Auth").field("is_enabled", &self.is_enabled).finish_non_exhaustive()
     }
 }
 
-impl Auth {
-    pub(super) fn read(bolt: &Bolt) -> Result<Self, MigrationError> {
+impl EtcdAuth {
+    pub(super) fn read(bolt: &BoltDb) -> Result<Self, MigrationError> {
         let is_enabled = match bolt.get("auth", "authEnabled")?.as_deref() {
             None | Some([0]) => false,
             Some([1]) => true,
@@ -214,7 +214,7 @@ impl User {
         let Some(hash) = self.hash() else { return Ok(None) };
         let derived = hmac::sign(seed, format!("token salt of {}", self.name).as_bytes());
         let inputs = str::from_utf8(hash).ok().zip(derived.as_ref().first_chunk());
-        let stored = inputs.and_then(|(hash, salt)| Engine::password_from_bcrypt_with(hash, *salt).ok());
+        let stored = inputs.and_then(|(hash, salt)| Engine::password_from_bcrypt_and_salt(hash, *salt).ok());
         stored.map(Some).ok_or(AccessError::PasswordHash)
     }
 }

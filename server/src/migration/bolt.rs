@@ -53,7 +53,7 @@ pub fn is_etcd_snapshot(start: &[u8]) -> bool {
 
 /// An open file, as of its last transaction.
 #[derive(Debug)]
-pub(super) struct Bolt {
+pub(super) struct BoltDb {
     file: File,
     path: PathBuf,
     meta: Meta,
@@ -73,7 +73,7 @@ pub(super) struct Bucket(Bytes);
 /// Called with each key and value of a bucket, and with the bytes of the file that the walk has read so far.
 type Visit<'a> = dyn FnMut(Bytes, Bytes, u64) -> Result<(), MigrationError> + 'a;
 
-impl Bolt {
+impl BoltDb {
     /// Reads the meta pages of a file of `length` bytes. `path` is used only in errors.
     pub(super) fn open(file: File, path: &Path, length: u64) -> Result<Self, MigrationError> {
         let truncated = || MigrationError::from(BackupError::Truncated { path: path.to_owned(), bytes: length });
@@ -180,7 +180,7 @@ fn fnv1a(bytes: &[u8]) -> u64 {
 
 /// One traversal of one tree.
 struct Walk<'a> {
-    bolt: &'a Bolt,
+    bolt: &'a BoltDb,
     /// The flags that every leaf element must have: etcd nests no buckets.
     flags: u32,
     visit: &'a mut Visit<'a>,
@@ -191,7 +191,7 @@ struct Walk<'a> {
 }
 
 impl<'a> Walk<'a> {
-    fn new(bolt: &'a Bolt, flags: u32, visit: &'a mut Visit<'a>) -> Self {
+    fn new(bolt: &'a BoltDb, flags: u32, visit: &'a mut Visit<'a>) -> Self {
         Self { bolt, flags, visit, seen: Vec::new(), read_bytes: 0, last_key: Bytes::new() }
     }
 
@@ -224,7 +224,7 @@ impl<'a> Walk<'a> {
     /// Reads a page with its overflow pages.
     #[expect(clippy::cast_possible_truncation, reason = "sizes are at most NODE_BYTES_MAX, and a word has 64 pages")]
     fn read(&mut self, id: u64) -> Result<Bytes, MigrationError> {
-        let Bolt { file, path, meta: Meta { page_bytes, pages, .. } } = self.bolt;
+        let BoltDb { file, path, meta: Meta { page_bytes, pages, .. } } = self.bolt;
         // Pages 0 and 1 are the meta pages.
         if !(2..*pages).contains(&id) {
             return Err(self.bolt.corruption_error(format!("it refers to page {id}, but has {pages} pages")));

@@ -14,10 +14,10 @@ use d_engine_proto::{Revision, etcd, v1};
 use prost::Message;
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 
-use super::auth::Auth;
-use super::bolt::writer::{Layout, Writer};
+use super::auth::EtcdAuth;
+use super::bolt::writer::{BoltWriter, PageLayout};
 use super::extension::{self, BackupExtension, Fingerprint};
-use super::source::Lease;
+use super::source::EtcdLease;
 use crate::backup::{Archive, Backup, BackupError, BackupOutput, io_error};
 use crate::storage::versions::{CheckpointReader, KeyVersion, RecordKey, SortedRuns, VersionStore};
 
@@ -82,11 +82,11 @@ fn write(
     checkpoint: &CheckpointReader,
     sorted: &SortedRuns,
     manifest: &v1::ArchiveManifest,
-    layout: Option<Layout>,
+    layout: Option<PageLayout>,
     out: impl Write,
-) -> Result<(Layout, Vec<String>), BackupError> {
+) -> Result<(PageLayout, Vec<String>), BackupError> {
     let state = checkpoint.state();
-    let mut writer = Writer::begin(out, layout.unwrap_or_default()).map_err(write_error)?;
+    let mut writer = BoltWriter::begin(out, layout.unwrap_or_default()).map_err(write_error)?;
 
     let (mut changes, mut last_revision, mut sub_revision) = (0, Revision(0), 0);
     checkpoint.for_each(sorted, |change| {
@@ -114,7 +114,7 @@ fn write(
         RecordKey::Lease(id) => {
             let v1::StoredLease { ttl_ms, of_one_key, .. } = v1::StoredLease::decode(record).map_err(invalid)?;
             let (id, ttl) = (id.get().cast_signed(), ttl_ms.div_ceil(1000).cast_signed());
-            let (key, value) = (id.to_be_bytes().to_vec(), Lease { id, ttl, ttl_ms, of_one_key }.encode_to_vec());
+            let (key, value) = (id.to_be_bytes().to_vec(), EtcdLease { id, ttl, ttl_ms, of_one_key }.encode_to_vec());
             fingerprint.add(&key, &value);
             writer.put(key, value).map_err(write_error)
         }
@@ -127,7 +127,7 @@ fn write(
     })?;
     writer.end_bucket("lease").map_err(write_error)?;
 
-    let (auth, auth_revision) = Auth::from_store_records(access.values()).map_err(invalid)?;
+    let (auth, auth_revision) = EtcdAuth::from_store_records(access.values()).map_err(invalid)?;
     let mut buckets = auth.to_buckets(auth_revision);
     buckets.iter().flat_map(|(_, entries)| entries).for_each(|(key, value)| fingerprint.add(key.as_bytes(), value));
     let extension = BackupExtension {

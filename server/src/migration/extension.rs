@@ -16,7 +16,7 @@ use prost::Message;
 use ring::digest::{Context, SHA256};
 
 use super::MigrationError;
-use super::bolt::Bolt;
+use super::bolt::BoltDb;
 use crate::feature_level::FeatureLevel;
 
 pub(super) const BUCKET: &str = "d-engine";
@@ -62,7 +62,7 @@ impl std::fmt::Debug for BackupExtension {
 impl BackupExtension {
     /// Reads the record. Returns `None` if the file has no record, or if an etcd has run on the file, which shows in
     /// the cluster version that etcd writes.
-    pub(super) fn read(bolt: &Bolt) -> Result<Option<Self>, MigrationError> {
+    pub(super) fn read(bolt: &BoltDb) -> Result<Option<Self>, MigrationError> {
         let (Some(record), None) = (bolt.get(BUCKET, KEY)?, bolt.get("cluster", "clusterVersion")?) else {
             return Ok(None);
         };
@@ -84,7 +84,7 @@ impl BackupExtension {
     /// and `last` is the history's last revision.
     pub(super) fn matches_fingerprint(
         &self,
-        bolt: &Bolt,
+        bolt: &BoltDb,
         changes: u64,
         last: Revision,
     ) -> Result<bool, MigrationError> {

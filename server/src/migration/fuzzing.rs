@@ -6,7 +6,7 @@ use std::path::Path;
 
 use d_engine_proto::Revision;
 
-use super::bolt::writer::{Layout, Writer};
+use super::bolt::writer::{BoltWriter, PageLayout};
 use super::extension::Fingerprint;
 use super::{EtcdutlRestore, MigrationError, wal};
 
@@ -16,7 +16,7 @@ pub type Bucket = (&'static str, Vec<(Vec<u8>, Vec<u8>)>);
 /// A bbolt file with these buckets.
 pub fn database(buckets: &[Bucket]) -> io::Result<Vec<u8>> {
     let write = |layout, out: &mut dyn io::Write| {
-        let mut writer = Writer::begin(out, layout)?;
+        let mut writer = BoltWriter::begin(out, layout)?;
         for (name, entries) in buckets {
             entries.iter().cloned().try_for_each(|(key, value)| writer.put(key, value))?;
             writer.end_bucket(name)?;
@@ -25,7 +25,7 @@ pub fn database(buckets: &[Bucket]) -> io::Result<Vec<u8>> {
     };
     let mut file = Vec::new();
     // The inner call is a dry run that computes the page layout, with which the real file begins.
-    write(write(Layout::default(), &mut io::sink())?, &mut file)?;
+    write(write(PageLayout::default(), &mut io::sink())?, &mut file)?;
     Ok(file)
 }
 

@@ -21,13 +21,13 @@ use ring::rand::SystemRandom;
 use ring::{digest, hmac};
 
 use super::large::LargeValues;
-use super::source::{EtcdData, Event, Lease, check_key_length, for_each_history_event};
+use super::source::{EtcdData, EtcdLease, HistoryEvent, check_key_length, for_each_history_event};
 use super::{MigrationError, Pass, Progress};
 use crate::backup::{create_data_directory, io_error};
 use crate::clock::unix_time;
 use crate::config::EtcdMemberInfo;
 use crate::consensus::{Member, initial_state_of_new_cluster};
-use crate::state_machine::kv::{Importer, KvStateMachine, REVISION_GAP, epoch_after_revision_bump};
+use crate::state_machine::kv::{KvStateMachine, REVISION_GAP, StoreImporter, epoch_after_revision_bump};
 use crate::storage::StorageOperation;
 use crate::storage::log_engine::LogEngine;
 use crate::storage::versions::{KeyVersion, VersionNumbers};
@@ -114,8 +114,9 @@ impl EtcdData {
             return Err(self.unsupported(what, "add it to the list"));
         }
         let revision = Revision(self.summary.revision.get().saturating_add(options.revision_bump));
-        if revision > Importer::REVISION_MAX {
-            let what = format!("the revision would be {revision}, but at most {} is allowed", Importer::REVISION_MAX);
+        if revision > StoreImporter::REVISION_MAX {
+            let what =
+                format!("the revision would be {revision}, but at most {} is allowed", StoreImporter::REVISION_MAX);
             return Err(self.unsupported(what, "choose a smaller --bump-revision, or use another snapshot"));
         }
         create_data_directory(&options.data_directory, options.log_engine, |state| {
@@ -131,13 +132,13 @@ impl EtcdData {
         options: &RestoreOptions,
         progress: Progress<'_>,
     ) -> Result<(Vec<StorageOperation>, Migrated), MigrationError> {
-        let mut importer = Importer::create(state)?;
+        let mut importer = StoreImporter::create(state)?;
         // etcd allows negative lease IDs, which d-engine does not, so those leases get new IDs.
         let (renumbered, last_lease) = self.lease_ids();
         let lease_id = |id: i64| renumbered.get(&id).copied().unwrap_or(LeaseId(id.cast_unsigned()));
         let mut large = LargeValues::default();
         for_each_history_event(&self.bolt, Pass::Restore, progress, |revision, event| match event {
-            Event::Put(kv) => {
+            HistoryEvent::Put(kv) => {
                 check_key_length(&self.bolt, &kv.key)?;
                 large.record(&kv.key, kv.value.len());
                 // A current key whose lease does not exist never expires in etcd, so it is restored without a lease.
@@ -150,7 +151,7 @@ impl EtcdData {
                 };
                 Ok(importer.put(KeyVersion::new(&kv.key, &kv.value, numbers))?)
             }
-            Event::Delete(key) => {
+            HistoryEvent::Delete(key) => {
                 check_key_length(&self.bolt, &key)?;
                 large.record(&key, 0); // A deleted key has a value length of 0.
                 Ok(importer.delete(&key, revision)?)
@@ -158,10 +159,11 @@ impl EtcdData {
         })?;
         let backup = self.extension.as_ref();
         // The revision is bumped either now, or was bumped by an earlier `etcdutl snapshot restore`.
-        let is_bumped = options.revision_bump > 0 || self.is_bumped;
-        let begins_epoch = backup.is_some() && options.members.len() == 1 && !is_bumped && !options.is_from_etcdutl;
+        let is_revision_bumped = options.revision_bump > 0 || self.is_revision_bumped;
+        let begins_epoch =
+            backup.is_some() && options.members.len() == 1 && !is_revision_bumped && !options.is_from_etcdutl;
         let epoch = Epoch(backup.map_or(0, |backup| backup.manifest.epoch));
-        let (compacted, epoch) = match is_bumped {
+        let (compacted, epoch) = match is_revision_bumped {
             true => (revision, epoch_after_revision_bump(revision).max(Epoch(epoch.get().saturating_add(1)))),
             false => (self.summary.compacted, epoch),
         };
@@ -191,7 +193,7 @@ impl EtcdData {
         let seed = self.seed(importer.hash(), options)?;
         if backup.is_none() && !options.without_users {
             let remedy = "change that in etcd and take a new snapshot, or pass --without-users";
-            let replayed = self.auth.replay_as_changes(&seed, |change| importer.change_access(change));
+            let replayed = self.auth.replay_as_changes(&seed, |change| importer.apply_auth_change(change));
             replayed.map_err(|what| self.unsupported(what, remedy))?;
         }
         let derive = |purpose: &str| hmac::sign(&seed, purpose.as_bytes()).as_ref().get_u64().max(1);
@@ -227,7 +229,7 @@ impl EtcdData {
             let jumped =
                 KvStateMachine::open(state)?.begin_epoch_at(unix_time(), bootstrap.position, bootstrap.membership)?;
             (migrated.revision, migrated.compacted, migrated.epoch) = (jumped.revision, jumped.compacted, jumped.epoch);
-        } else if backup.is_some() && !is_bumped {
+        } else if backup.is_some() && !is_revision_bumped {
             migrated.warnings.push(
                 "if the cluster took writes after this backup, their revisions and fencing tokens will be issued again: \
                  in that case, restore with --bump-revision and --mark-compacted"
@@ -280,7 +282,7 @@ impl EtcdData {
             ));
         }
         let is_too_long =
-            |lease: &&Lease| u64::try_from(lease.ttl).is_ok_and(|ttl| ttl > limits::LEASE_TTL_MS_MAX / 1000);
+            |lease: &&EtcdLease| u64::try_from(lease.ttl).is_ok_and(|ttl| ttl > limits::LEASE_TTL_MS_MAX / 1000);
         if let shortened @ 1.. = self.leases.values().filter(is_too_long).count() {
             warnings.push(format!("leases with a TTL above one year now have a TTL of one year ({shortened} in all)"));
         }

@@ -22,8 +22,8 @@ use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
-use super::auth::Auth;
-use super::bolt::Bolt;
+use super::auth::EtcdAuth;
+use super::bolt::BoltDb;
 use super::extension::BackupExtension;
 use super::{MigrationError, Pass, Progress, wal};
 use crate::backup::io_error;
@@ -47,21 +47,21 @@ pub fn etcd_member_directory(path: &Path) -> Option<PathBuf> {
 /// cannot be read. Verifies nothing. Blocks.
 #[must_use]
 pub fn backup_manifest(path: &Path) -> Option<v1::ArchiveManifest> {
-    let bolt = Bolt::open(File::open(path).ok()?, path, path.metadata().ok()?.len()).ok()?;
+    let bolt = BoltDb::open(File::open(path).ok()?, path, path.metadata().ok()?.len()).ok()?;
     Some(BackupExtension::read(&bolt).ok()??.manifest)
 }
 
 /// An etcd database whose keys, leases, users and roles have all been read and found well-formed.
 #[derive(Debug)]
 pub struct EtcdData {
-    pub(super) bolt: Bolt,
+    pub(super) bolt: BoltDb,
     pub(super) summary: Summary,
-    pub(super) leases: BTreeMap<i64, Lease>,
+    pub(super) leases: BTreeMap<i64, EtcdLease>,
     /// d-engine's own backup metadata. Set if d-engine has written the file, and no etcd has changed it.
     pub(super) extension: Option<BackupExtension>,
     /// Whether `etcdutl` has bumped the revision, and no etcd has run since.
-    pub(super) is_bumped: bool,
-    pub(super) auth: Auth,
+    pub(super) is_revision_bumped: bool,
+    pub(super) auth: EtcdAuth,
     /// The current keys whose lease does not exist, with their revisions. In etcd, they never expire.
     pub(super) keys_with_missing_lease: HashMap<Box<[u8]>, i64>,
 }
@@ -112,7 +112,7 @@ pub enum Checksum {
 
 /// `leasepb.Lease`
 #[derive(Message)]
-pub(super) struct Lease {
+pub(super) struct EtcdLease {
     #[prost(int64, tag = "1")]
     pub(super) id: i64,
     /// In seconds.
@@ -127,7 +127,7 @@ pub(super) struct Lease {
 }
 
 /// One entry of the history.
-pub(super) enum Event {
+pub(super) enum HistoryEvent {
     Put(etcd::KeyValue),
     Delete(Bytes),
 }
@@ -144,7 +144,7 @@ impl EtcdData {
             return Err(MigrationError::InUse { path: path.to_owned() });
         }
         let bytes = file.metadata().map_err(io_error("read", path))?.len();
-        let bolt = Bolt::open(file, path, bytes)?;
+        let bolt = BoltDb::open(file, path, bytes)?;
         let checksum = match bytes % SECTOR_BYTES {
             0 => Checksum::Missing,
             _ if !verify => Checksum::Skipped,
@@ -157,7 +157,7 @@ impl EtcdData {
             return Err(MigrationError::Unsupported { path: path.to_owned(), what, remedy });
         }
         let version = version(&bolt)?;
-        let (leases, auth) = (leases(&bolt)?, Auth::read(&bolt)?);
+        let (leases, auth) = (leases(&bolt)?, EtcdAuth::read(&bolt)?);
         // etcd finishes an interrupted compaction when it starts.
         let finished_compaction = Revision(meta_number(&bolt, "finishedCompactRev")?);
         let compacted = Revision(meta_number(&bolt, "scheduledCompactRev")?).max(finished_compaction);
@@ -183,11 +183,11 @@ impl EtcdData {
             last_revision = revision;
             summary.changes += 1;
             match event {
-                Event::Put(kv) => {
+                HistoryEvent::Put(kv) => {
                     let is_orphan = kv.lease != 0 && !leases.contains_key(&kv.lease);
                     current.insert(kv.key[..].into(), is_orphan.then_some(kv.mod_revision));
                 }
-                Event::Delete(key) => drop(current.remove(&key[..])),
+                HistoryEvent::Delete(key) => drop(current.remove(&key[..])),
             }
             Ok(())
         })?;
@@ -208,7 +208,7 @@ impl EtcdData {
             leases,
             extension,
             // A bump by `etcdutl` schedules a compaction beyond the last change, which the next etcd would finish.
-            is_bumped: compacted > finished_compaction.max(last_revision),
+            is_revision_bumped: compacted > finished_compaction.max(last_revision),
             auth,
             keys_with_missing_lease,
         })
@@ -238,10 +238,10 @@ impl EtcdData {
 
 /// Visits the history in the order of revisions.
 pub(super) fn for_each_history_event(
-    bolt: &Bolt,
+    bolt: &BoltDb,
     pass: Pass,
     progress: Progress<'_>,
-    mut visit: impl FnMut(Revision, Event) -> Result<(), MigrationError>,
+    mut visit: impl FnMut(Revision, HistoryEvent) -> Result<(), MigrationError>,
 ) -> Result<(), MigrationError> {
     let mut reported = 0;
     bolt.for_each("key", |position, value, read_bytes| {
@@ -267,12 +267,15 @@ pub(super) fn for_each_history_event(
         if !is_deletion && !is_consistent {
             return Err(invalid());
         }
-        visit(Revision(revision.unsigned_abs()), if is_deletion { Event::Delete(kv.key) } else { Event::Put(kv) })
+        visit(
+            Revision(revision.unsigned_abs()),
+            if is_deletion { HistoryEvent::Delete(kv.key) } else { HistoryEvent::Put(kv) },
+        )
     })
 }
 
 /// Rejects a key that etcd allows and d-engine does not.
-pub(super) fn check_key_length(bolt: &Bolt, key: &[u8]) -> Result<(), MigrationError> {
+pub(super) fn check_key_length(bolt: &BoltDb, key: &[u8]) -> Result<(), MigrationError> {
     if key.len() as u64 <= limits::KEY_BYTES_MAX {
         return Ok(());
     }
@@ -284,7 +287,7 @@ pub(super) fn check_key_length(bolt: &Bolt, key: &[u8]) -> Result<(), MigrationE
     })
 }
 
-fn verify_checksum(bolt: &Bolt, bytes: u64, progress: Progress<'_>) -> Result<Checksum, MigrationError> {
+fn verify_checksum(bolt: &BoltDb, bytes: u64, progress: Progress<'_>) -> Result<Checksum, MigrationError> {
     let read = |buffer: &mut [u8], at| bolt.file().read_exact_at(buffer, at).map_err(io_error("read", bolt.path()));
     let (mut digest, mut buffer, mut done) = (Context::new(&SHA256), vec![0; 1 << 20], 0);
     while done < bytes {
@@ -303,12 +306,12 @@ fn verify_checksum(bolt: &Bolt, bytes: u64, progress: Progress<'_>) -> Result<Ch
 }
 
 /// The number at the start of a value in the bucket `meta`; 0 if there is no such key.
-fn meta_number(bolt: &Bolt, name: &str) -> Result<u64, MigrationError> {
+fn meta_number(bolt: &BoltDb, name: &str) -> Result<u64, MigrationError> {
     let Some(mut value) = bolt.get("meta", name)? else { return Ok(0) };
     value.try_get_u64().map_err(|_| bolt.corruption_error(format!("its {name} is invalid")))
 }
 
-fn version(bolt: &Bolt) -> Result<Option<String>, MigrationError> {
+fn version(bolt: &BoltDb) -> Result<Option<String>, MigrationError> {
     // Only etcd 3.6 and later record the version of the format.
     let Some(stored) = bolt.get("meta", "storageVersion")?.or(bolt.get("cluster", "clusterVersion")?) else {
         return Ok(None);
@@ -330,10 +333,10 @@ fn version(bolt: &Bolt) -> Result<Option<String>, MigrationError> {
     Ok(Some(format!("{major}.{minor}")))
 }
 
-fn leases(bolt: &Bolt) -> Result<BTreeMap<i64, Lease>, MigrationError> {
+fn leases(bolt: &BoltDb) -> Result<BTreeMap<i64, EtcdLease>, MigrationError> {
     let mut leases = BTreeMap::new();
     bolt.for_each("lease", |key, value, _| {
-        let lease = Lease::decode(value).ok().filter(|lease| lease.id != 0 && key[..] == lease.id.to_be_bytes());
+        let lease = EtcdLease::decode(value).ok().filter(|lease| lease.id != 0 && key[..] == lease.id.to_be_bytes());
         let lease = lease.ok_or_else(|| bolt.corruption_error("a lease is invalid"))?;
         leases.insert(lease.id, lease);
         Ok(())
@@ -341,7 +344,7 @@ fn leases(bolt: &Bolt) -> Result<BTreeMap<i64, Lease>, MigrationError> {
     Ok(leases)
 }
 
-fn has_corruption_alarm(bolt: &Bolt) -> Result<bool, MigrationError> {
+fn has_corruption_alarm(bolt: &BoltDb) -> Result<bool, MigrationError> {
     let mut is_raised = false;
     bolt.for_each("alarm", |key, _, _| {
         is_raised |= etcd::AlarmMember::decode(key).is_ok_and(|member| member.alarm() == etcd::AlarmType::Corrupt);

@@ -1,4 +1,5 @@
-//! Backups in etcd's format, compared with those in d-engine's own. `tests/integration/etcd/` has the tests with a real etcd.
+//! Backups in etcd's format, compared with those in d-engine's own. `tests/integration/etcd/` has the tests with a real
+//! etcd.
 
 use std::fs::{self, File};
 use std::time::Duration;
@@ -7,7 +8,7 @@ use d_engine_proto::v1::{self, access_change::Change, command::Command};
 use d_engine_proto::{LeaseId, LogIndex, NodeId, Revision, Term};
 use prost::Message;
 
-use super::bolt::writer::{Layout, Writer};
+use super::bolt::writer::{BoltWriter, PageLayout};
 use super::extension::BackupExtension;
 use super::*;
 use crate::backup::{Archive, Backup, Origin};
@@ -62,8 +63,8 @@ fn backup_in_etcds_format_loses_nothing() {
         (
             keys,
             leases,
-            store.access().list_users_and_roles(None, None),
-            store.access().user("app").unwrap().passwords.clone(),
+            store.auth_store().list_users_and_roles(None, None),
+            store.auth_store().user("app").unwrap().passwords.clone(),
         )
     };
     for voters in [1, 3] {
@@ -114,14 +115,14 @@ fn backup_whose_counters_would_overflow_is_rejected() {
     ] {
         let write = |layout| {
             let file = tempfile::tempfile().unwrap();
-            let mut writer = Writer::begin(&file, layout).unwrap();
+            let mut writer = BoltWriter::begin(&file, layout).unwrap();
             writer.put(extension::KEY.into(), record.encode_to_vec()).unwrap();
             for bucket in [extension::BUCKET, "key", "meta"] {
                 writer.end_bucket(bucket).unwrap();
             }
             (writer.finish().unwrap(), file)
         };
-        let (_, file) = write(write(Layout::default()).0);
+        let (_, file) = write(write(PageLayout::default()).0);
         let error = EtcdData::open(file, "file".as_ref(), true, &mut |_, _, _| {}).unwrap_err();
         assert!(error.to_string().contains("invalid epoch or ID"), "{error}");
     }

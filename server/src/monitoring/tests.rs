@@ -26,7 +26,7 @@ impl Server {
         let shutdown = async {
             let _ = stopped.await;
         };
-        let node = MonitoredNode::observed_by(move || observed.lock().clone());
+        let node = MonitoredNode::from_state_fn(move || observed.lock().clone());
         let serving = tokio::spawn(serve_node(listener, node, Arc::new(Metrics::new()), shutdown));
         Self { address, state, stop, serving }
     }

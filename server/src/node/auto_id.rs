@@ -28,7 +28,7 @@ use crate::config::{
 };
 use crate::consensus::{AddressBook, DiscoveryClient, Membership, MembershipRefused, StartError};
 use crate::storage::layout::FORMER_MEMBER_FILE;
-use crate::storage::{FileAccess, StorageState, durable_file};
+use crate::storage::{FileIoGate, StorageState, durable_file};
 use crate::tls::Tls;
 
 /// Pause between two rounds of asking the members.
@@ -107,7 +107,7 @@ fn id_by_name(recorded: &Membership, name: &str) -> Option<u32> {
 }
 
 /// Marks the data directory if the node has stopped because its cluster knows it with another data directory.
-pub(super) async fn mark_if_former_member(failure: &NodeError, data_directory: PathBuf, access: &FileAccess) {
+pub(super) async fn mark_if_former_member(failure: &NodeError, data_directory: PathBuf, access: &FileIoGate) {
     let NodeError::Consensus(StartError::Refused(MembershipRefused::LostDirectory { cluster_id, .. })) = failure else {
         return;
     };

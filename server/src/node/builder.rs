@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use super::{Components, Machine, Node, NodeError, OpenGuard, self_replacement};
+use super::{Components, Node, NodeError, ShutdownGuard, StateMachineKind, self_replacement};
 use crate::config::RaftNodeConfig;
 use crate::state_machine::StateMachine;
 use crate::state_machine::kv::KvStateMachine;
@@ -29,7 +29,7 @@ impl<T: StorageEngine> From<Arc<T>> for StorageHandle {
 
 /// A state machine to run a node with: any [`StateMachine`], or an [`Arc`] of one. With the key-value store, the node
 /// has all features. With a custom state machine, it offers replication, `propose`, `query` and the administrative API.
-pub struct StateMachineHandle(pub(super) Machine);
+pub struct StateMachineHandle(pub(super) StateMachineKind);
 
 impl<T: StateMachine> From<T> for StateMachineHandle {
     fn from(state_machine: T) -> Self {
@@ -41,8 +41,8 @@ impl<T: StateMachine> From<Arc<T>> for StateMachineHandle {
     fn from(state_machine: Arc<T>) -> Self {
         let any: Arc<dyn Any + Send + Sync> = state_machine.clone();
         Self(match any.downcast::<KvStateMachine>() {
-            Ok(kv) => Machine::Kv(kv),
-            Err(_) => Machine::Custom(state_machine),
+            Ok(kv) => StateMachineKind::Kv(kv),
+            Err(_) => StateMachineKind::Custom(state_machine),
         })
     }
 }
@@ -116,8 +116,8 @@ impl NodeBuilder {
     }
 
     /// The guard that the node holds while it has a file or port open. A later start can wait for its release.
-    pub(crate) fn open_guard(&self) -> OpenGuard {
-        self.components.open_guard.clone()
+    pub(crate) fn shutdown_guard(&self) -> ShutdownGuard {
+        self.components.shutdown_guard.clone()
     }
 
     /// Starts the node: it serves its port and takes part in its cluster when this returns.
@@ -126,16 +126,17 @@ impl NodeBuilder {
     /// As [`Node::start`].
     pub async fn start(self) -> Result<Node, NodeError> {
         let opens_grpc_port = true;
-        self.start_serving(opens_grpc_port).await
+        self.start_with_optional_port(opens_grpc_port).await
     }
 
     /// As [`start`](Self::start). The node binds a gRPC port only if `opens_grpc_port` is set.
-    pub(crate) async fn start_serving(self, opens_grpc_port: bool) -> Result<Node, NodeError> {
+    pub(crate) async fn start_with_optional_port(self, opens_grpc_port: bool) -> Result<Node, NodeError> {
         // With the built-in storage engine and state machine, all data is in the data directory. Only then can
         // `cluster.self_replacement` move corrupt data aside (quarantine it), and start the node empty.
         let mut node = match self.components.are_built_in() {
             true => {
-                self_replacement::start_or_quarantine(self.config, self.components.open_guard, opens_grpc_port).await?
+                self_replacement::start_or_quarantine(self.config, self.components.shutdown_guard, opens_grpc_port)
+                    .await?
             }
             false => Node::assemble(self.config, self.components, opens_grpc_port).await?,
         };

@@ -18,7 +18,7 @@ use super::{NodeError, etcd_mode};
 use crate::backup::reject_unfinished_restore;
 use crate::config::RaftNodeConfig;
 use crate::consensus::StopRecord;
-use crate::engine::Issuer;
+use crate::engine::JwtIssuer;
 use crate::refusal;
 use crate::storage::layout::{
     QUARANTINE_DIRECTORY, effective_data_directory, etcd_marker, has_node_data, nesting, replacement,
@@ -79,9 +79,9 @@ pub fn check(config: &RaftNodeConfig) -> Result<Vec<String>, NodeError> {
 }
 
 /// Reads the JWT keys, if JWT authentication is configured.
-pub(super) fn load_jwt_issuer(config: &RaftNodeConfig) -> Result<Option<Issuer>, NodeError> {
+pub(super) fn load_jwt_issuer(config: &RaftNodeConfig) -> Result<Option<JwtIssuer>, NodeError> {
     let Some(path) = &config.access.jwt_key_file else { return Ok(None) };
-    let issuer = Issuer::load(path, &config.access.jwt_user_claim, &config.jwt);
+    let issuer = JwtIssuer::load(path, &config.access.jwt_user_claim, &config.jwt);
     issuer.map(Some).map_err(|problem| NodeError::Access {
         key: "access.jwt_key_file",
         path: path.clone(),

@@ -30,19 +30,19 @@ use crate::consensus::{RESTORED_POSITION, StopRecord, restore_term_from_clock};
 use crate::migration::{EtcdutlRestore, MigrationError};
 use crate::storage::layout::replacement::{self, REPLACED_DATA_DIRECTORY};
 use crate::storage::layout::{
-    ETCD_MODE_FILE, FORCED_FILE, LOG_DIRECTORY, RESTORED_AT_FILE, effective_data_directory, etcd_marker, has_node_data,
-    nesting,
+    ETCD_MODE_FILE, FORCED_NEW_CLUSTER_FILE, LOG_DIRECTORY, RESTORED_AT_FILE, effective_data_directory, etcd_marker,
+    has_node_data, nesting,
 };
 use crate::storage::log_engine::open_log;
 use crate::storage::{
-    Durability, StorageEngine, StorageError, StorageOperation, StorageState, Vote, create_durably, durable_file,
+    Durability, StorageEngine, StorageError, StorageOperation, StorageState, Vote, create_dir_durably, durable_file,
     has_log, io_error,
 };
 use crate::tls::Tls;
 
-/// The text of the file [`FORCED_FILE`] before the node's peer address. That file, the *force record*, says that the
-/// previous start had `--force-new-cluster`. With the address in it, the flag takes effect again on a copy of the data
-/// at another address.
+/// The text of the file [`FORCED_NEW_CLUSTER_FILE`] before the node's peer address. That file, the *force record*, says
+/// that the previous start had `--force-new-cluster`. With the address in it, the flag takes effect again on a copy of
+/// the data at another address.
 const FORCED_AT: &str = "--force-new-cluster is ignored for this data at ";
 
 /// Whether [`prepare_data_directory`] would begin or finish a conversion. If so, the etcd data that the directory holds
@@ -74,7 +74,7 @@ pub(super) fn prepare_data_directory(config: &RaftNodeConfig, tls: Option<Arc<Tl
         tracing::warn!(
             "ignoring --force-new-cluster, because the previous start had it too: remove the flag; if the cluster has lost \
              its quorum for good, stop all members, run `rm '{}'` and start this member with the flag again",
-            text::path(&effective_data_directory(root).join(FORCED_FILE))
+            text::path(&effective_data_directory(root).join(FORCED_NEW_CLUSTER_FILE))
         );
     }
     Ok(())
@@ -86,7 +86,7 @@ fn was_forced(config: &RaftNodeConfig) -> bool {
     let root = &config.cluster.db_root_dir;
     // The force records inside and beside `member`, if they exist.
     let [inside, beside] = [effective_data_directory(root), root.clone()].map(|directory| {
-        let file = directory.join(FORCED_FILE);
+        let file = directory.join(FORCED_NEW_CLUSTER_FILE);
         file.exists().then(|| fs::read_to_string(file).unwrap_or_default())
     });
     // Two equal records mean the same data directory, even if the member's address has changed since. A copy of
@@ -107,13 +107,13 @@ fn force_record(config: &RaftNodeConfig) -> String {
 fn record_force_flag(config: &RaftNodeConfig, root: &Path) -> Result<(), StorageError> {
     let record = force_record(config);
     for directory in [effective_data_directory(root).as_path(), root] {
-        let file = directory.join(FORCED_FILE);
+        let file = directory.join(FORCED_NEW_CLUSTER_FILE);
         if !has_force_flag(config) {
             if file.exists() {
                 fs::remove_file(&file).map_err(|error| io_error("remove", &file, &error))?;
             }
         } else if !fs::read_to_string(&file).is_ok_and(|found| found == record)
-            && let Err(error) = write(directory, FORCED_FILE, &record)
+            && let Err(error) = write(directory, FORCED_NEW_CLUSTER_FILE, &record)
         {
             // A node must start on a full disk, and the record that `prepare_data_directory` has found or written still
             // counts.
@@ -257,7 +257,7 @@ fn convert(root: &Path, restored: EtcdutlRestore, log_engine: LogEngine) -> Resu
 /// if the old cluster still has a quorum, and a member at this node's address.
 fn force_new_cluster(config: &RaftNodeConfig, log_engine: LogEngine, tls: Option<Arc<Tls>>) -> Result<(), NodeError> {
     let (cluster, root) = (&config.cluster, &config.cluster.db_root_dir);
-    let record = |root: &Path| write(root, FORCED_FILE, &force_record(config));
+    let record = |root: &Path| write(root, FORCED_NEW_CLUSTER_FILE, &force_record(config));
     // Data that is marked as diverged from the other members must not become a new cluster.
     StopRecord::check_not_diverged(root)?;
     let own = cluster.initial_cluster.iter().find(|member| member.id == cluster.node_id);
@@ -272,7 +272,8 @@ fn force_new_cluster(config: &RaftNodeConfig, log_engine: LogEngine, tls: Option
         let (peer_address, client_address) = (own.address.clone(), own.address.clone());
         let node = NewNode { data_directory: new.to_owned(), node_id, peer_address, client_address, log_engine };
         let restored = recover(root, &node)?;
-        let checking = recovered::reject_if_former_cluster_runs(config, new, tls, recovered::RecoveryAction::Force);
+        let checking =
+            recovered::reject_if_former_cluster_runs(config, new, tls, recovered::RecoveryAction::ForceNewCluster);
         tokio::runtime::Handle::current().block_on(checking)?;
         record(new)?;
         Ok::<_, NodeError>(restored)
@@ -312,7 +313,7 @@ fn write_restore_time(directory: &Path, time: Term) -> Result<(), StorageError> 
 /// Durable on return.
 fn write(directory: &Path, name: &str, content: &str) -> Result<(), StorageError> {
     let path = directory.join(name);
-    create_durably(directory)
+    create_dir_durably(directory)
         .and_then(|()| durable_file::overwrite(&path, content))
         .map_err(|error| io_error("write", &path, &error))
 }

@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 
 use d_engine_common::text;
 
-use super::{Machine, NodeError};
+use super::{NodeError, StateMachineKind};
 use crate::state_machine::is_custom_state_machine;
-use crate::storage::layout::{BACKUP_DIRECTORY, SNAPSHOT_DIRECTORY, STATE_DIRECTORY};
+use crate::storage::layout::{BACKUP_STAGING_DIRECTORY, SNAPSHOT_DIRECTORY, STATE_DIRECTORY};
 use crate::storage::log_engine::open_log;
 use crate::storage::owner_file::SnapshotOwner;
 use crate::storage::versions::{VersionStore, is_history_directory};
@@ -24,14 +24,14 @@ use crate::storage::{StorageEngine, StorageError, StorageState, is_log_directory
 pub(super) fn reject_overlooked_data(
     root: &Path,
     log: Option<&dyn StorageEngine>,
-    machine: Option<&Machine>,
+    machine: Option<&StateMachineKind>,
 ) -> Result<(), NodeError> {
     // The owner file in the snapshot directory names the node and the state machine that have run here.
     let owner = SnapshotOwner::read(&root.join(SNAPSHOT_DIRECTORY));
     let log_is_empty = !log.map(StorageEngine::state).transpose()?.as_ref().is_some_and(has_cluster_id);
     // The owner file normally keeps a custom state machine from starting on a key-value store's directory. A store that
     // was just restored has no owner file yet, so this case is detected by the data in `state`.
-    let may_be_restored = owner.is_none() && matches!(machine, Some(Machine::Custom(_)));
+    let may_be_restored = owner.is_none() && matches!(machine, Some(StateMachineKind::Custom(_)));
     let found = if log_is_empty {
         // The built-in store will open `state`, or a numbered directory such as `state.2` after a snapshot was
         // installed. Neither is overlooked, so both are skipped.
@@ -60,7 +60,8 @@ pub(super) fn reject_overlooked_data(
 /// A log or a store with data, at or directly below `root`, that is neither open nor `skipped`. Blocks.
 pub(super) fn find_unopened_data(root: &Path, skipped: impl Fn(&Path) -> bool) -> Option<PathBuf> {
     let below = root.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
-    let mut paths: Vec<_> = below.filter(|path| !path.ends_with(BACKUP_DIRECTORY)).chain([root.to_owned()]).collect();
+    let mut paths: Vec<_> =
+        below.filter(|path| !path.ends_with(BACKUP_STAGING_DIRECTORY)).chain([root.to_owned()]).collect();
     paths.sort();
     paths.into_iter().find(|path| !skipped(path) && has_unopened_data(path))
 }

@@ -7,16 +7,16 @@ use d_engine_common::net::TcpListener;
 use futures_util::future::{BoxFuture, FutureExt, TryFutureExt, try_join_all};
 use tokio::sync::watch;
 
-use super::{AnyEngine, OpenGuard, stop_signal};
+use super::{RequestEngine, ShutdownGuard, stop_signal};
 use crate::config::RaftNodeConfig;
 use crate::consensus::PeerServer;
 use crate::metrics::Metrics;
 use crate::monitoring::{self, MonitoredNode};
-use crate::services::{self, ServeError, Socket};
-use crate::tls::{PortsTls, Tls};
+use crate::services::{self, BoundPort, ServeError};
+use crate::tls::{NodeTls, Tls};
 
 /// Serves some ports until the node is asked to stop, or one of the ports fails.
-pub(super) type Serving = BoxFuture<'static, Result<(), ServeError>>;
+pub(super) type ServeFuture = BoxFuture<'static, Result<(), ServeError>>;
 
 /// The listeners of a node. In `client` and `monitoring`, the main `listen_address` comes before any extra addresses.
 #[derive(Default)]
@@ -33,7 +33,7 @@ pub(super) struct Ports {
     pub(super) monitoring_address: Option<SocketAddr>,
     /// Held for as long as a listener is open. The next start of the node waits for its release, so that the ports are
     /// free.
-    open_guard: OpenGuard,
+    shutdown_guard: ShutdownGuard,
 }
 
 impl Ports {
@@ -41,9 +41,9 @@ impl Ports {
     pub(super) async fn bind(
         config: &RaftNodeConfig,
         listen_address: Option<&str>,
-        open_guard: OpenGuard,
+        shutdown_guard: ShutdownGuard,
     ) -> Result<Self, ServeError> {
-        let mut ports = Self { open_guard, ..Self::default() };
+        let mut ports = Self { shutdown_guard, ..Self::default() };
         if let Some(address) = listen_address {
             ports.address = Some(bind(&mut ports.client, address).await?);
             bind_all(&mut ports.client, &config.extra_addresses.client).await?;
@@ -63,23 +63,23 @@ impl Ports {
         monitored: &MonitoredNode,
         metrics: &Arc<Metrics>,
         stopped: &watch::Receiver<bool>,
-    ) -> Option<Serving> {
+    ) -> Option<ServeFuture> {
         let serve = |listener| {
             monitoring::serve_node(listener, monitored.clone(), metrics.clone(), stop_signal(stopped.clone())).boxed()
         };
-        serve_all(self.monitoring.drain(..).map(serve).collect(), self.open_guard.clone())
+        serve_all(self.monitoring.drain(..).map(serve).collect(), self.shutdown_guard.clone())
     }
 
     /// Serves peers, operators, and clients if the node has the key-value store; `None` if it has no port.
     pub(super) fn serve(
         self,
-        any_engine: &AnyEngine,
+        request_engine: &RequestEngine,
         peers: PeerServer,
         config: &RaftNodeConfig,
-        tls: &PortsTls,
+        tls: &NodeTls,
         metrics: &Arc<Metrics>,
         stopped: &watch::Receiver<bool>,
-    ) -> Option<Serving> {
+    ) -> Option<ServeFuture> {
         // Returns `None` if no gRPC port was bound.
         self.address?;
         let mut for_clients = sockets(self.client, tls.clients.as_ref());
@@ -95,15 +95,15 @@ impl Ports {
             false => Some(peers),
         };
         let (metrics, stop_requested) = (metrics.clone(), stop_signal(stopped.clone()));
-        serving.push(match any_engine.clone() {
-            AnyEngine::Kv(engine) => {
+        serving.push(match request_engine.clone() {
+            RequestEngine::Kv(engine) => {
                 services::serve_clients(for_clients, engine, peers, config, metrics, stop_requested).boxed()
             }
-            AnyEngine::Custom(engine) => {
+            RequestEngine::Custom(engine) => {
                 services::serve_admin_api(for_clients, engine.admin?, peers, config, metrics, stop_requested).boxed()
             }
         });
-        serve_all(serving, self.open_guard)
+        serve_all(serving, self.shutdown_guard)
     }
 }
 
@@ -122,12 +122,12 @@ async fn bind_all(listeners: &mut Vec<TcpListener>, addresses: &[String]) -> Res
     Ok(())
 }
 
-fn sockets(listeners: Vec<TcpListener>, tls: Option<&Arc<Tls>>) -> Vec<Socket> {
-    listeners.into_iter().map(|listener| Socket { listener, tls: tls.cloned() }).collect()
+fn sockets(listeners: Vec<TcpListener>, tls: Option<&Arc<Tls>>) -> Vec<BoundPort> {
+    listeners.into_iter().map(|listener| BoundPort { listener, tls: tls.cloned() }).collect()
 }
 
-fn serve_all(serving: Vec<Serving>, open_guard: OpenGuard) -> Option<Serving> {
+fn serve_all(serving: Vec<ServeFuture>, shutdown_guard: ShutdownGuard) -> Option<ServeFuture> {
     // The closure owns `shutdown_guard`, and is dropped after the futures, also if they fail or are cancelled. So the
     // guard outlives the listeners.
-    (!serving.is_empty()).then(|| try_join_all(serving).map_ok(move |_| drop(open_guard)).boxed())
+    (!serving.is_empty()).then(|| try_join_all(serving).map_ok(move |_| drop(shutdown_guard)).boxed())
 }

@@ -20,7 +20,7 @@ use crate::tls::Tls;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum RecoveryAction {
     /// Replace its data, for `--force-new-cluster`.
-    Force,
+    ForceNewCluster,
     /// Start on data that is already recovered.
     Start,
 }
@@ -28,7 +28,7 @@ pub(super) enum RecoveryAction {
 impl RecoveryAction {
     fn remedy(self) -> &'static str {
         match self {
-            Self::Force => {
+            Self::ForceNewCluster => {
                 "the data is unchanged: to run as that member, remove --force-new-cluster; for a drill, force a copy \
                  that neither advertises nor listens at a member's peer URL; to replace that cluster, stop all of its \
                  members first"
@@ -56,7 +56,7 @@ pub(super) async fn reject_if_former_cluster_runs(
         // The survivor's recorded address may be outdated: its log may lack the new address that `etcdctl member
         // update` has given it, while `--force-new-cluster` was left in its flags. So with that flag, the configured
         // address is always checked.
-        if action == RecoveryAction::Force || own.address == former.survivor_address {
+        if action == RecoveryAction::ForceNewCluster || own.address == former.survivor_address {
             check_address(config, &former, &own.address, tls.clone(), action).await?;
         }
         // The configured address may be wrong too, because etcd's flags may have no peer URL or an outdated one. The
@@ -87,7 +87,7 @@ async fn check_address(
 ) -> Result<(), NodeError> {
     let cluster = &config.cluster;
     let discovery = DiscoveryClient::new(AddressBook::load(&effective_data_directory(&cluster.db_root_dir)).await, tls);
-    let Some(running) = discovery.running_quorum(former.id, address, &former.peer_addresses).await else {
+    let Some(running) = discovery.running_quorum_addresses(former.id, address, &former.peer_addresses).await else {
         return Ok(());
     };
     reached!("restore/beside-quorum");

@@ -9,33 +9,33 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
-use super::revocable::Revocable;
-use super::{AnyEngine, NodeError, run_blocking};
+use super::revocable::RevocableProxy;
+use super::{NodeError, RequestEngine, run_blocking};
 use crate::consensus::StartError;
 use crate::state_machine::StateMachine;
 use crate::state_machine::kv::KvStateMachine;
-use crate::storage::{DirectoryLock, FileAccess, StorageEngine};
+use crate::storage::{DirectoryLock, FileIoGate, StorageEngine};
 
 /// How long a drop blocks for disk operations in progress. The resources are then closed in the background.
 const DROP_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// A clone of this guard exists while a node has any file or port open. Nothing is sent: receivers wait for the channel
 /// to close.
-pub(crate) type OpenGuard = watch::Sender<()>;
+pub(crate) type ShutdownGuard = watch::Sender<()>;
 
 /// The open storage engine, state machine and directory lock of a node.
 pub(super) struct Resources {
     /// This and `state_machine` are proxies. Revoking one rejects further calls and drops the component behind it.
-    pub(super) storage: Arc<Revocable<dyn StorageEngine>>,
-    pub(super) state_machine: Arc<Revocable<dyn StateMachine>>,
+    pub(super) storage: Arc<RevocableProxy<dyn StorageEngine>>,
+    pub(super) state_machine: Arc<RevocableProxy<dyn StateMachine>>,
     /// The key-value store, which must be closed explicitly, because readers hold references that bypass the proxy.
     /// `None` if the application continues to use the store, or has a custom state machine.
-    pub(super) to_close: Option<Arc<KvStateMachine>>,
+    pub(super) owned_kv_store: Option<Arc<KvStateMachine>>,
     /// The permission that background work needs in order to use files. Closing it waits for that work.
-    pub(super) file_access: FileAccess,
+    pub(super) file_access: FileIoGate,
     pub(super) _lock: DirectoryLock,
     /// Dropped last.
-    pub(super) _open_guard: OpenGuard,
+    pub(super) _shutdown_guard: ShutdownGuard,
 }
 
 /// The reason why the resources are closed.
@@ -48,81 +48,83 @@ enum CloseReason {
 impl Resources {
     /// Waits for all file operations and for every call into the components, and closes the components that the
     /// application does not use itself. Blocks.
-    fn close(self, any_engine: Option<AnyEngine>, reason: CloseReason) -> Result<(), NodeError> {
+    fn close(self, request_engine: Option<RequestEngine>, reason: CloseReason) -> Result<(), NodeError> {
         // Lets the log writer thread finish its writes, and ends all other file access.
-        let written = any_engine.as_ref().map_or(Ok(()), |any_engine| any_engine.consensus().stop_writing());
+        let written =
+            request_engine.as_ref().map_or(Ok(()), |request_engine| request_engine.consensus().stop_writing());
         // After a cancelled or failed start, there is no consensus layer that would close the file access.
         self.file_access.close();
-        let flushed = match (&any_engine, reason) {
+        let flushed = match (&request_engine, reason) {
             (Some(_), CloseReason::Stopped) => self.state_machine.flush_and_revoke(),
             _ => self.state_machine.revoke(),
         };
-        if let Some(AnyEngine::Kv(engine)) = &any_engine {
+        if let Some(RequestEngine::Kv(engine)) = &request_engine {
             engine.close_audit_log();
         }
-        if let Some(kv) = &self.to_close {
+        if let Some(kv) = &self.owned_kv_store {
             kv.close();
         }
         let closed = self.storage.revoke();
-        drop(any_engine);
+        drop(request_engine);
         written?;
         Ok(flushed.and(closed)?)
     }
 }
 
 /// Closes the resources, at the latest when it is dropped: with a cancelled start, or with the runtime.
-pub(super) struct OpenResources {
+pub(super) struct ResourceCloser {
     open: Option<Resources>,
     /// `None` until the node has started.
-    any_engine: Option<AnyEngine>,
+    request_engine: Option<RequestEngine>,
 }
 
-impl OpenResources {
+impl ResourceCloser {
     pub(super) fn new(open: Resources) -> Self {
-        Self { open: Some(open), any_engine: None }
+        Self { open: Some(open), request_engine: None }
     }
 
     /// Closes everything, however long that takes.
-    pub(super) async fn release(mut self) -> Result<(), NodeError> {
-        self.any_engine.iter().for_each(AnyEngine::abort_tasks);
-        if let Some(AnyEngine::Kv(engine)) = &self.any_engine {
-            engine.tasks_ended().await;
+    pub(super) async fn close(mut self) -> Result<(), NodeError> {
+        self.request_engine.iter().for_each(RequestEngine::abort_tasks);
+        if let Some(RequestEngine::Kv(engine)) = &self.request_engine {
+            engine.wait_for_aborted_tasks().await;
         }
-        let closing =
-            move || self.open.take().map_or(Ok(()), |open| open.close(self.any_engine.take(), CloseReason::Stopped));
+        let closing = move || {
+            self.open.take().map_or(Ok(()), |open| open.close(self.request_engine.take(), CloseReason::Stopped))
+        };
         run_blocking("closing the data directories", closing).await?
     }
 
-    /// Spawns a task that closes everything when [`ReleaseTrigger::release`] is called, or else when the runtime ends.
-    pub(super) fn spawn_release_task(mut self, any_engine: AnyEngine) -> ReleaseTrigger {
-        self.any_engine = Some(any_engine);
+    /// Spawns a task that closes everything when [`CloseHandle::close`] is called, or else when the runtime ends.
+    pub(super) fn spawn_close_task(mut self, request_engine: RequestEngine) -> CloseHandle {
+        self.request_engine = Some(request_engine);
         let (close_request, requested) = oneshot::channel();
         let task = tokio::spawn(async move {
             if requested.await.is_err() {
                 // The `Node` was dropped, and the node keeps running.
                 std::future::pending::<()>().await;
             }
-            self.release().await
+            self.close().await
         });
-        ReleaseTrigger { close_request, task }
+        CloseHandle { close_request, task }
     }
 }
 
-impl Drop for OpenResources {
+impl Drop for ResourceCloser {
     fn drop(&mut self) {
-        let (Some(open), any_engine) = (self.open.take(), self.any_engine.take()) else { return };
-        if let Some(any_engine) = &any_engine {
+        let (Some(open), request_engine) = (self.open.take(), self.request_engine.take()) else { return };
+        if let Some(request_engine) = &request_engine {
             tracing::warn!("the runtime is shutting down while its node is still running; call stop() first");
-            any_engine.abort_tasks();
+            request_engine.abort_tasks();
         }
         if cfg!(simulation) {
             // This simulates a crash: the storage accepts no more writes from the node.
-            return drop(open.close(any_engine, CloseReason::Dropped));
+            return drop(open.close(request_engine, CloseReason::Dropped));
         }
         let (closed, closing) = mpsc::sync_channel(1);
         // A dedicated thread may block for longer than the runtime's shutdown waits for it.
         let thread = std::thread::Builder::new().name("d-engine-close".into()).spawn(move || {
-            let _ = closed.send(open.close(any_engine, CloseReason::Dropped));
+            let _ = closed.send(open.close(request_engine, CloseReason::Dropped));
         });
         if thread.is_ok() {
             let _ = closing.recv_timeout(DROP_WAIT_MAX);
@@ -131,14 +133,14 @@ impl Drop for OpenResources {
 }
 
 /// Asks the task of `ResourceCloser::spawn_close_task` to close a node's resources, and awaits the result.
-pub(super) struct ReleaseTrigger {
+pub(super) struct CloseHandle {
     close_request: oneshot::Sender<()>,
     task: JoinHandle<Result<(), NodeError>>,
 }
 
-impl ReleaseTrigger {
+impl CloseHandle {
     /// Closes the resources. Returns an error if the last sync of the log or the flush of the state machine fails.
-    pub(super) async fn release(self) -> Result<(), NodeError> {
+    pub(super) async fn close(self) -> Result<(), NodeError> {
         // The close task waits for nothing but this message.
         let _ = self.close_request.send(());
         self.task.await.unwrap_or(Err(StartError::Stopped.into()))

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use d_engine_proto::NodeId;
 
-use super::{Machine, NodeError, StateMachineHandle, StorageHandle, check, lock_data_directory, other_layout};
-use crate::backup::custom::{RestoreTarget, kv_store_needs_cli, mismatch_error};
+use super::{NodeError, StateMachineHandle, StateMachineKind, StorageHandle, check, lock_data_directory, other_layout};
+use crate::backup::custom::{RestoreTarget, kv_store_needs_cli_error, mismatch_error};
 use crate::backup::{BackupError, NewNode};
 use crate::config::{LogEngine, RaftNodeConfig};
 use crate::state_machine::{ContractChecked, StateMachine};
@@ -62,8 +62,8 @@ impl Restore {
     pub fn run(self, config: RaftNodeConfig, state_machine: impl Into<StateMachineHandle>) -> Result<(), NodeError> {
         match state_machine.into().0 {
             // `ContractChecked` turns a violation of the `StateMachine` contract into an error.
-            Machine::Custom(machine) => self.run_checked(new_node(config)?, &ContractChecked::new(machine)),
-            Machine::Kv(_) => Err(kv_store_needs_cli(&self.source).into()),
+            StateMachineKind::Custom(machine) => self.run_checked(new_node(config)?, &ContractChecked::new(machine)),
+            StateMachineKind::Kv(_) => Err(kv_store_needs_cli_error(&self.source).into()),
         }
     }
 

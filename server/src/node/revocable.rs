@@ -21,7 +21,7 @@ use crate::storage::{Durability, LogPosition, LogRecord, StorageEngine, StorageE
 
 /// A proxy for a component of the node, until it is revoked. The proxy holds the only reference to the component,
 /// unless the application has kept a reference.
-pub(super) struct Revocable<T: ?Sized> {
+pub(super) struct RevocableProxy<T: ?Sized> {
     /// `None` once revoked. Each call holds the read lock, and `revoke` takes the write lock. A call fails instead of
     /// waiting for the lock: while a hung call delays `revoke`, waiting calls would block the async runtime.
     component: RwLock<Option<Arc<T>>>,
@@ -39,7 +39,7 @@ pub(super) struct RootCause(Arc<OnceLock<StorageError>>);
 impl RootCause {
     /// Returns the root cause in place of `failure`, if `failure` is only its consequence: an error of openraft, which
     /// passes on only the text, or the panic of a task that the root cause has ended.
-    pub(super) fn substitute_for(&self, failure: NodeError) -> NodeError {
+    pub(super) fn replace_secondary_error(&self, failure: NodeError) -> NodeError {
         match (failure, self.0.get()) {
             (NodeError::Consensus(StartError::Raft(_)), Some(cause))
             | (
@@ -51,9 +51,13 @@ impl RootCause {
     }
 }
 
-impl<T: ?Sized> Revocable<T> {
+impl<T: ?Sized> RevocableProxy<T> {
     pub(super) fn new(component: Arc<T>, cause: &RootCause) -> Arc<Self> {
-        Arc::new(Self { component: RwLock::new(Some(component)), cause: cause.clone(), mutation_error: OnceLock::new() })
+        Arc::new(Self {
+            component: RwLock::new(Some(component)),
+            cause: cause.clone(),
+            mutation_error: OnceLock::new(),
+        })
     }
 
     /// Rejects all further calls, and drops the component once the calls in progress have returned. Blocks.
@@ -109,7 +113,7 @@ impl<T: ?Sized> Revocable<T> {
     }
 }
 
-impl Revocable<dyn StateMachine> {
+impl RevocableProxy<dyn StateMachine> {
     /// As [`revoke`](Self::revoke), with a flush after the last call. A half-applied entry is never flushed.
     pub(super) fn flush_and_revoke(&self) -> Result<(), StorageError> {
         let Some(machine) = self.component.write().take() else { return Ok(()) };
@@ -130,7 +134,7 @@ fn panicked(method: &'static str, panic: &(dyn Any + Send)) -> StorageError {
     StorageError::Panicked { method, message: message.unwrap_or("no message").to_owned() }
 }
 
-impl StorageEngine for Revocable<dyn StorageEngine> {
+impl StorageEngine for RevocableProxy<dyn StorageEngine> {
     fn state(&self) -> Result<StorageState, StorageError> {
         self.with("StorageEngine::state", |engine| engine.state())
     }
@@ -148,7 +152,7 @@ impl StorageEngine for Revocable<dyn StorageEngine> {
     }
 }
 
-impl StateMachine for Revocable<dyn StateMachine> {
+impl StateMachine for RevocableProxy<dyn StateMachine> {
     fn state_machine_name(&self) -> &'static str {
         self.with_infallible("StateMachine::state_machine_name", |machine| machine.state_machine_name())
     }

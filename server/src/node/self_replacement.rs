@@ -14,15 +14,15 @@ use d_engine_common::quorum::Quorum;
 use d_engine_proto::v1;
 use futures_util::future::BoxFuture;
 
-use super::{Components, Node, NodeError, OpenGuard, run_blocking};
+use super::{Components, Node, NodeError, ShutdownGuard, run_blocking};
 use crate::clock::Moment;
 use crate::config::{MemberStatus, RaftNodeConfig};
 use crate::consensus::{AddressBook, DiscoveryClient, StartError};
 use crate::limits::QUARANTINE_WAIT;
 use crate::metrics::Metrics;
 use crate::storage::layout::{LOG_CONFLICT_FILE, effective_data_directory};
-use crate::storage::{FileAccess, Identity, StorageError, quarantine, read_log_state};
-use crate::tls::PortsTls;
+use crate::storage::{FileIoGate, Identity, StorageError, quarantine, read_log_state};
+use crate::tls::NodeTls;
 
 /// Pause between two rounds of asking the members.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -49,22 +49,25 @@ pub(super) fn may_quarantine(config: &RaftNodeConfig) -> bool {
 /// compiled again for every application.
 pub(super) fn start_or_quarantine(
     config: RaftNodeConfig,
-    open_guard: OpenGuard,
+    shutdown_guard: ShutdownGuard,
     opens_grpc_port: bool,
 ) -> BoxFuture<'static, Result<Node, NodeError>> {
     Box::pin(async move {
         let root = effective_data_directory(&config.cluster.db_root_dir);
-        let components =
-            |was_quarantined| Components { was_quarantined, open_guard: open_guard.clone(), ..Components::default() };
+        let components = |was_quarantined| Components {
+            was_quarantined,
+            shutdown_guard: shutdown_guard.clone(),
+            ..Components::default()
+        };
         let assemble = |was_quarantined| Node::assemble(config.clone(), components(was_quarantined), opens_grpc_port);
         let (start_after_quarantine, start_with_data) = (|| assemble(true), || assemble(false));
         // An interrupted quarantine is finished even if `cluster.self_replacement` has been disabled since.
         if quarantine::is_unfinished(&root) {
-            blocking_with_guard(&open_guard, move || quarantine::resume(&root)).await??;
+            blocking_with_guard(&shutdown_guard, move || quarantine::resume(&root)).await??;
             return start_after_quarantine().await;
         }
         if let Some(reason) = quarantine::read_corruption_marker(&root) {
-            if quarantine_if_expendable(&config, &open_guard, reason).await? {
+            if quarantine_if_expendable(&config, &shutdown_guard, reason).await? {
                 return start_after_quarantine().await;
             }
             quarantine::remove_corruption_marker(&root)?;
@@ -77,7 +80,7 @@ pub(super) fn start_or_quarantine(
         match start_with_data().await {
             Err(error)
                 if is_corruption(&error, &root)
-                    && quarantine_if_expendable(&config, &open_guard, error.to_string()).await? =>
+                    && quarantine_if_expendable(&config, &shutdown_guard, error.to_string()).await? =>
             {
                 start_after_quarantine().await
             }
@@ -89,19 +92,19 @@ pub(super) fn start_or_quarantine(
 /// Runs blocking work that locks the data before the node has opened it. The work holds `shutdown_guard`, so the next
 /// start of the node waits for it, even if the async runtime ends first.
 async fn blocking_with_guard<T: Send + 'static>(
-    open_guard: &OpenGuard,
+    shutdown_guard: &ShutdownGuard,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, NodeError> {
-    let open_guard = open_guard.clone();
+    let shutdown_guard = shutdown_guard.clone();
     run_blocking(TASK, move || {
-        let _open_guard = open_guard;
+        let _shutdown_guard = shutdown_guard;
         work()
     })
     .await
 }
 
 /// Marks the data directory if the node has stopped because of its data.
-pub(super) async fn mark_if_corrupt(failure: &NodeError, root: PathBuf, access: &FileAccess) {
+pub(super) async fn mark_if_corrupt(failure: &NodeError, root: PathBuf, access: &FileIoGate) {
     if !is_corruption(failure, &root) {
         return;
     }
@@ -136,7 +139,7 @@ fn is_corruption(error: &NodeError, root: &Path) -> bool {
 /// Moves the data aside if the configuration allows it, and the cluster can do without it. Returns whether it did.
 async fn quarantine_if_expendable(
     config: &RaftNodeConfig,
-    open_guard: &OpenGuard,
+    shutdown_guard: &ShutdownGuard,
     reason: String,
 ) -> Result<bool, NodeError> {
     if !may_quarantine(config) {
@@ -146,12 +149,12 @@ async fn quarantine_if_expendable(
         reason,
         "self-replacement: this node's data is corrupt; checking that the cluster can do without it"
     );
-    if let Err(why_not) = wait_until_expendable(config, open_guard).await? {
+    if let Err(why_not) = wait_until_expendable(config, shutdown_guard).await? {
         tracing::error!("self-replacement: the corrupt data stays in place, because {why_not}");
         return Ok(false);
     }
     let root = effective_data_directory(&config.cluster.db_root_dir);
-    blocking_with_guard(open_guard, move || quarantine::move_aside(&root, &reason)).await??;
+    blocking_with_guard(shutdown_guard, move || quarantine::move_aside(&root, &reason)).await??;
     Ok(true)
 }
 
@@ -159,7 +162,7 @@ async fn quarantine_if_expendable(
 /// wait is needed because the other members may have to elect a leader first.
 async fn wait_until_expendable(
     config: &RaftNodeConfig,
-    open_guard: &OpenGuard,
+    shutdown_guard: &ShutdownGuard,
 ) -> Result<Result<(), String>, NodeError> {
     let cluster = &config.cluster;
     let (own, others): (Vec<_>, Vec<_>) =
@@ -167,9 +170,9 @@ async fn wait_until_expendable(
     let own_address = own.first().map_or("", |own| &own.address);
     let addresses: Vec<_> = others.into_iter().map(|other| other.address.clone()).collect();
     let owned_config = config.clone();
-    let (tls, identity) = blocking_with_guard(open_guard, move || {
+    let (tls, identity) = blocking_with_guard(shutdown_guard, move || {
         let has_tls = owned_config.tls.is_on() || owned_config.peer.cert_file.is_some();
-        let tls = has_tls.then(|| PortsTls::load(&owned_config, &Arc::<Metrics>::default()));
+        let tls = has_tls.then(|| NodeTls::load(&owned_config, &Arc::<Metrics>::default()));
         (tls.transpose(), read_log_state(&owned_config.cluster.db_root_dir).and_then(|log| log.identity))
     })
     .await?;

@@ -21,21 +21,21 @@ use tonic::{Request, Response, Status};
 use tower::service_fn;
 
 use super::PATH_PREFIX;
-use super::deadline::Deadlines;
+use super::deadline::DeadlinePolicy;
 use super::error::{detailed_status, to_status};
 use super::methods::METHODS;
-use super::server::Socket;
+use super::server::BoundPort;
 use crate::engine::{CustomAdmin, EngineError};
 use crate::limits::UNAUTHENTICATED_BYTES_MAX;
-use crate::state_machine::kv::Requirement;
-use crate::tls::{AccessFile, AccessFilePermissions, ConnectionInfo, Forbidden};
+use crate::state_machine::kv::RequiredPermission;
+use crate::tls::{AccessFile, AccessFilePermissions, ConnectionInfo, PermissionDenied};
 
 /// Serves the administrative methods.
 #[derive(Clone)]
 pub(super) struct AdminService {
     pub(super) admin: Arc<CustomAdmin>,
     pub(super) access: AdminAccess,
-    pub(super) deadlines: Deadlines,
+    pub(super) deadlines: DeadlinePolicy,
 }
 
 #[derive(Clone, Copy)]
@@ -73,9 +73,9 @@ impl AdminService {
 
     async fn unary(self, method: Method, request: axum::extract::Request) -> http::Response<Body> {
         let requirement = if matches!(method, Method::Status | Method::Members) {
-            Requirement::Authenticated
+            RequiredPermission::Authenticated
         } else {
-            Requirement::Admin
+            RequiredPermission::Admin
         };
         match self.access.check(request.extensions().get(), requirement) {
             Ok(()) => grpc().unary(service_fn(|request| self.run(method, request)), request).await,
@@ -84,7 +84,7 @@ impl AdminService {
     }
 
     async fn snapshot(self, request: axum::extract::Request) -> http::Response<Body> {
-        match self.access.check(request.extensions().get(), Requirement::Admin) {
+        match self.access.check(request.extensions().get(), RequiredPermission::Admin) {
             Ok(()) => grpc().server_streaming(service_fn(|_| self.chunks()), request).await,
             Err(forbidden) => denied(forbidden),
         }
@@ -123,7 +123,7 @@ pub(super) enum AdminAccess {
 
 impl AdminAccess {
     /// Chooses the rule for a port from its TLS settings, and from whether it also serves the other members.
-    pub(super) fn for_port(sockets: &[Socket], serves_peers: bool) -> Self {
+    pub(super) fn for_port(sockets: &[BoundPort], serves_peers: bool) -> Self {
         match sockets.iter().find_map(|socket| socket.tls.as_ref()).map(|tls| tls.access_file.clone()) {
             Some(Some(file)) => Self::File(file),
             _ if !serves_peers => Self::Closed,
@@ -133,8 +133,12 @@ impl AdminAccess {
     }
 
     /// `caller` is `None` if the request carries no connection details. It then has no certificate identity.
-    fn check(&self, caller: Option<&ConnectionInfo>, requirement: Requirement<'_>) -> Result<(), Forbidden> {
-        let is_peer = caller.and_then(|caller| caller.identity.as_ref()).is_some_and(|identity| identity.is_member);
+    fn check(
+        &self,
+        caller: Option<&ConnectionInfo>,
+        requirement: RequiredPermission<'_>,
+    ) -> Result<(), PermissionDenied> {
+        let is_peer = caller.and_then(|caller| caller.identity.as_ref()).is_some_and(|identity| identity.is_peer);
         let required = match self {
             Self::Open => return Ok(()),
             Self::Peers if is_peer => return Ok(()),
@@ -142,7 +146,7 @@ impl AdminAccess {
             Self::Peers => "requires the peer certificate, or a certificate that tls.access_file names",
             Self::Closed => "and a separate peer port requires a certificate that tls.access_file names",
         };
-        Err(Forbidden(format!("a node with a custom state machine {required}")))
+        Err(PermissionDenied(format!("a node with a custom state machine {required}")))
     }
 }
 
@@ -159,7 +163,7 @@ fn encode(response: Result<impl Message, EngineError>) -> Result<Vec<u8>, Status
     response.map(|response| response.encode_to_vec()).map_err(to_status)
 }
 
-fn denied(Forbidden(reason): Forbidden) -> http::Response<Body> {
+fn denied(PermissionDenied(reason): PermissionDenied) -> http::Response<Body> {
     to_status(EngineError::Forbidden { reason }).into_http()
 }
 

@@ -20,7 +20,7 @@ pub(super) struct Authenticator {
     /// The permissions of the names in client certificates. `None`: there is no `tls.access_file`.
     access_file: Option<Arc<AccessFile>>,
     clients: Arc<ClientRegistry>,
-    leader_announcement_limiter: ReconnectLimiter,
+    cluster_change_limiter: ReconnectLimiter,
     /// Whether all requests come from the application that embeds the node. Never true for a network port.
     is_in_process: bool,
 }
@@ -43,7 +43,7 @@ impl Authenticator {
             engine,
             access_file,
             clients: Arc::default(),
-            leader_announcement_limiter: ReconnectLimiter::default(),
+            cluster_change_limiter: ReconnectLimiter::default(),
             is_in_process: false,
         }
     }
@@ -58,8 +58,8 @@ impl Authenticator {
     }
 
     /// Paces the streams that notify clients of a leader or membership change, so that not all clients react at once.
-    pub(super) fn leader_announcement_limiter(&self) -> &ReconnectLimiter {
-        &self.leader_announcement_limiter
+    pub(super) fn cluster_change_limiter(&self) -> &ReconnectLimiter {
+        &self.cluster_change_limiter
     }
 
     /// The client connections that have sent requests to this port.

@@ -43,12 +43,12 @@ const PRIORITY_BYTES: usize = 5;
 const READ_BYTES: usize = 4 << 10;
 
 /// A connection whose incoming bytes go through an [`AuthorityRewriter`].
-pub(super) struct WithValidAuthority<C> {
+pub(super) struct AuthorityRewritingStream<C> {
     connection: C,
     rewriter: AuthorityRewriter,
 }
 
-impl<C> WithValidAuthority<C> {
+impl<C> AuthorityRewritingStream<C> {
     pub(super) fn new(connection: C) -> Self {
         Self { connection, rewriter: AuthorityRewriter::default() }
     }
@@ -179,7 +179,7 @@ fn put_block(frames: &mut BytesMut, headers: &[u8], block: &[u8]) {
     }
 }
 
-impl<C: AsyncRead + Unpin> AsyncRead for WithValidAuthority<C> {
+impl<C: AsyncRead + Unpin> AsyncRead for AuthorityRewritingStream<C> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let Self { connection, rewriter } = &mut *self;
         while rewriter.output.is_empty() {
@@ -198,7 +198,7 @@ impl<C: AsyncRead + Unpin> AsyncRead for WithValidAuthority<C> {
     }
 }
 
-impl<C: AsyncWrite + Unpin> AsyncWrite for WithValidAuthority<C> {
+impl<C: AsyncWrite + Unpin> AsyncWrite for AuthorityRewritingStream<C> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.connection).poll_write(cx, bytes)
     }
@@ -224,7 +224,7 @@ impl<C: AsyncWrite + Unpin> AsyncWrite for WithValidAuthority<C> {
     }
 }
 
-impl<C: Connected> Connected for WithValidAuthority<C> {
+impl<C: Connected> Connected for AuthorityRewritingStream<C> {
     type ConnectInfo = C::ConnectInfo;
 
     fn connect_info(&self) -> C::ConnectInfo {
@@ -252,7 +252,7 @@ mod tests {
     async fn read(sent: &[u8]) -> Vec<u8> {
         let (mut client, connection) = tokio::io::duplex(1);
         let mut read = Vec::new();
-        let mut connection = WithValidAuthority::new(connection);
+        let mut connection = AuthorityRewritingStream::new(connection);
         let writing = async {
             client.write_all(sent).await.unwrap();
             drop(client);

@@ -1,6 +1,6 @@
 //! `d_engine.v1.Clients`, the service behind `d-engine top`: reports which clients cause the load on this node.
 //!
-//! Each connection counts its own [`Traffic`]. A measurement reads the counters of all client
+//! Each connection counts its own [`ConnectionTraffic`]. A measurement reads the counters of all client
 //! connections twice and reports the difference, so nothing is aggregated until an operator asks.
 
 use std::cmp::Reverse;
@@ -23,7 +23,7 @@ use super::authenticator::Authenticator;
 use super::error::{detailed_status, to_status};
 use crate::engine::{Caller, Engine};
 use crate::limits::CALL_TIMEOUT_MAX;
-use crate::tls::{ConnectionInfo, Traffic};
+use crate::tls::{ConnectionInfo, ConnectionTraffic};
 
 const DURATION_DEFAULT: Duration = Duration::from_secs(1);
 /// The most concurrent measurements. They are limited because each holds a copy of all counters.
@@ -52,11 +52,11 @@ struct Connections {
 #[derive(Clone)]
 struct Client {
     address: IpAddr,
-    traffic: Arc<Traffic>,
+    traffic: Arc<ConnectionTraffic>,
 }
 
 /// A connection's ID: the address of its counters, which is unique while they are referenced.
-fn key(traffic: &Arc<Traffic>) -> usize {
+fn key(traffic: &Arc<ConnectionTraffic>) -> usize {
     Arc::as_ptr(traffic).addr()
 }
 
@@ -166,7 +166,7 @@ pub(super) async fn serve_top(
     let (began, excluded) = (Instant::now(), request.extensions().get::<ConnectionInfo>());
     let clients = authenticator
         .clients()
-        .measure(tokio::time::sleep(duration), excluded, |caller| engine.user_of(caller))
+        .measure(tokio::time::sleep(duration), excluded, |caller| engine.user_name_of(caller))
         .await?;
     let duration_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
     let response = v1::TopResponse { header: engine.header(engine.revision()), duration_us, clients };

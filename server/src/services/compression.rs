@@ -14,7 +14,7 @@ use tonic::{Code, Status, Streaming};
 
 use super::error::detailed_status;
 use super::pipeline::fill_grpc_envelope;
-use crate::engine::ENVELOPE_BYTES;
+use crate::engine::GRPC_ENVELOPE_BYTES;
 
 const ENCODING: &str = "grpc-encoding";
 const ACCEPTED: (&str, HeaderValue) = ("grpc-accept-encoding", HeaderValue::from_static("gzip,identity"));
@@ -44,7 +44,7 @@ pub(super) fn take_gzip_header(headers: &mut HeaderMap) -> bool {
 pub(super) async fn decompress(message: Bytes, bytes_max: usize) -> Result<Bytes, Status> {
     let gzip = Some(CompressionEncoding::Gzip);
     match Streaming::new_request(EncodedCodec, Body::from(message), gzip, Some(bytes_max)).message().await {
-        Ok(Some(message)) => fill_grpc_envelope([&[0; ENVELOPE_BYTES][..], &message[..]].concat()),
+        Ok(Some(message)) => fill_grpc_envelope([&[0; GRPC_ENVELOPE_BYTES][..], &message[..]].concat()),
         Ok(None) => Err(Status::internal("the message is truncated")),
         // tonic reports oversized decompressed output as `ResourceExhausted`, but an oversized uncompressed message as
         // `OutOfRange`. Both cases get the latter code.

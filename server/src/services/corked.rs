@@ -16,14 +16,14 @@ use tokio::io::AsyncWrite;
 const BUFFER_BYTES_MAX: usize = 8 << 10;
 
 /// A stream that can buffer small writes until they are flushed.
-pub(super) struct Corked<S> {
+pub(super) struct CorkedStream<S> {
     pub(super) inner: S,
     buffer: Vec<u8>,
     /// Whether the next flush yields first.
     expects_more: bool,
 }
 
-impl<S: AsyncWrite + Unpin> Corked<S> {
+impl<S: AsyncWrite + Unpin> CorkedStream<S> {
     pub(super) fn new(inner: S) -> Self {
         Self { inner, buffer: Vec::new(), expects_more: false }
     }
@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn response_frames_are_coalesced_into_one_write() {
-        let (mut corked, cx) = (Corked::new(Vec::new()), &mut Context::from_waker(Waker::noop()));
+        let (mut corked, cx) = (CorkedStream::new(Vec::new()), &mut Context::from_waker(Waker::noop()));
         for frames in [&["pong "][..], &["headers ", "data "], &["trailers"]] {
             assert_eq!(corked.inner, b"");
             let slices: Vec<_> = frames.iter().map(|frame| IoSlice::new(frame.as_bytes())).collect();
@@ -102,7 +102,7 @@ mod tests {
     async fn a_slow_reader_gets_small_and_large_writes_in_order() {
         let (writer, mut reader) = tokio::io::duplex(7);
         let writes = [vec![1; 100], vec![2; 2 * BUFFER_BYTES_MAX], vec![3; 100]];
-        let (mut corked, mut received) = (Corked::new(writer), Vec::new());
+        let (mut corked, mut received) = (CorkedStream::new(writer), Vec::new());
         let writing = async {
             for mut rest in writes.iter().map(Vec::as_slice) {
                 while !rest.is_empty() {

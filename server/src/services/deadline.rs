@@ -16,11 +16,11 @@ const MARGIN_MAX: Duration = Duration::from_millis(5);
 
 /// Computes the deadlines of requests.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Deadlines {
+pub(super) struct DeadlinePolicy {
     default: Duration,
 }
 
-impl Deadlines {
+impl DeadlinePolicy {
     pub(super) fn new(default: Duration) -> Self {
         Self { default }
     }
@@ -98,7 +98,7 @@ mod tests {
             let mut request = Request::new(());
             if let Ok(value) = header.parse() {
                 request.metadata_mut().insert("grpc-timeout", value);
-                let rejected = Deadlines::new(Duration::from_secs(1)).for_request(&request).unwrap_err();
+                let rejected = DeadlinePolicy::new(Duration::from_secs(1)).for_request(&request).unwrap_err();
                 assert_eq!(rejected.code(), tonic::Code::InvalidArgument);
             }
         }

@@ -36,9 +36,9 @@ use super::authenticator::{Authenticator, Credentials};
 use super::compression::{decompress, take_gzip_header};
 use super::error::to_status;
 use super::{PEER_PATH_PREFIX, etcd};
-use crate::engine::{ENVELOPE_BYTES, EngineError};
+use crate::engine::{EngineError, GRPC_ENVELOPE_BYTES};
 use crate::limits::{LIST_ENTRIES_MAX, LIST_ENTRY_BYTES, UNAUTHENTICATED_BYTES_MAX};
-use crate::tls::{ConnectionInfo, Traffic};
+use crate::tls::{ConnectionInfo, ConnectionTraffic};
 use entries::EntryCounter;
 use schema::{MessageType, Method, SCHEMA};
 
@@ -89,16 +89,16 @@ pub(super) fn method_name(path: &str) -> &'static str {
 }
 
 /// Enforces these rules on the requests of one port.
-pub(super) struct RequestLimiter {
+pub(super) struct DecodeLimiter {
     /// `None`: the port serves only peers and operators, whose certificates are checked before a body is read.
     authenticator: Option<Authenticator>,
     etcd: etcd::Settings,
     /// The most bytes of large unary requests that one connection may have in transit. It is twice the engine's limit
     /// on pending proposals (or twice the largest message), so the engine would not accept more at once anyway.
-    arriving_bytes_max: usize,
+    inbound_bytes_max: usize,
 }
 
-impl RequestLimiter {
+impl DecodeLimiter {
     pub(super) fn new(
         authenticator: Option<Authenticator>,
         etcd: etcd::Settings,
@@ -106,8 +106,8 @@ impl RequestLimiter {
     ) -> Arc<Self> {
         // Builds the schema now, so that no request has to wait for it.
         std::sync::LazyLock::force(&SCHEMA);
-        let arriving_bytes_max = pending_bytes_max.max(etcd.message_bytes_max()).saturating_mul(2);
-        Arc::new(Self { authenticator, etcd, arriving_bytes_max })
+        let inbound_bytes_max = pending_bytes_max.max(etcd.message_bytes_max()).saturating_mul(2);
+        Arc::new(Self { authenticator, etcd, inbound_bytes_max })
     }
 
     /// Wraps the request's body, so that it yields decompressed messages and fails at the first message that breaks a
@@ -145,21 +145,21 @@ impl RequestLimiter {
     }
 }
 
-/// One request's share of its connection's byte budget ([`Traffic::arriving_bytes`]), released on drop.
+/// One request's share of its connection's byte budget ([`ConnectionTraffic::inbound_bytes`]), released on drop.
 struct ByteReservation {
-    traffic: Arc<Traffic>,
+    traffic: Arc<ConnectionTraffic>,
     bytes: usize,
 }
 
 impl Drop for ByteReservation {
     fn drop(&mut self) {
-        self.traffic.arriving_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.traffic.inbound_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
 /// Reads the body of one request.
 struct BodyReader {
-    limiter: Arc<RequestLimiter>,
+    limiter: Arc<DecodeLimiter>,
     method: &'static Method,
     /// The caller's credentials. Taken and checked when the first message arrives that is too large for an
     /// unauthenticated caller. `None` from then on, and for a peer.
@@ -215,8 +215,8 @@ impl BodyReader {
                     self.authenticate().await?;
                     self.reserve(bytes).await?;
                 }
-                if bytes > bytes_max || compressed.len() - ENVELOPE_BYTES >= bytes {
-                    break compressed.len().min(bytes.saturating_add(ENVELOPE_BYTES));
+                if bytes > bytes_max || compressed.len() - GRPC_ENVELOPE_BYTES >= bytes {
+                    break compressed.len().min(bytes.saturating_add(GRPC_ENVELOPE_BYTES));
                 }
             }
             match self.receive().await? {
@@ -249,7 +249,7 @@ impl BodyReader {
             return Ok(());
         };
         reservation.bytes = bytes;
-        if reservation.traffic.arriving_bytes.fetch_add(bytes, Ordering::Relaxed) < self.limiter.arriving_bytes_max {
+        if reservation.traffic.inbound_bytes.fetch_add(bytes, Ordering::Relaxed) < self.limiter.inbound_bytes_max {
             return Ok(());
         }
         self.reservation = None;
@@ -271,7 +271,7 @@ impl BodyReader {
 }
 
 /// The length of the message that follows an envelope, which is gRPC's prefix of a compression flag and a length.
-fn message_length(&[_, length @ ..]: &[u8; ENVELOPE_BYTES]) -> usize {
+fn message_length(&[_, length @ ..]: &[u8; GRPC_ENVELOPE_BYTES]) -> usize {
     u32::from_be_bytes(length) as usize
 }
 
@@ -279,7 +279,7 @@ fn message_length(&[_, length @ ..]: &[u8; ENVELOPE_BYTES]) -> usize {
 struct MessageMeter {
     /// `None`: the messages have no lists.
     message_type: Option<MessageType>,
-    envelope: [u8; ENVELOPE_BYTES],
+    envelope: [u8; GRPC_ENVELOPE_BYTES],
     /// Bytes of the next envelope that have arrived.
     envelope_bytes: usize,
     /// Bytes of the current message that have yet to arrive.
@@ -291,7 +291,7 @@ impl MessageMeter {
     fn new(message_type: Option<MessageType>) -> Self {
         Self {
             message_type,
-            envelope: [0; ENVELOPE_BYTES],
+            envelope: [0; GRPC_ENVELOPE_BYTES],
             envelope_bytes: 0,
             remaining_bytes: 0,
             counter: EntryCounter::new(message_type, 0),
@@ -304,7 +304,7 @@ impl MessageMeter {
         while let Some((&byte, rest)) = chunk.split_first() {
             if self.remaining_bytes == 0 {
                 self.envelope[self.envelope_bytes] = byte;
-                (chunk, self.envelope_bytes) = (rest, (self.envelope_bytes + 1) % ENVELOPE_BYTES);
+                (chunk, self.envelope_bytes) = (rest, (self.envelope_bytes + 1) % GRPC_ENVELOPE_BYTES);
                 if self.envelope_bytes > 0 {
                     continue;
                 }
@@ -332,13 +332,10 @@ mod tests {
     #[tokio::test]
     async fn partly_received_large_requests_share_per_connection_limit() {
         // No authenticator. A connection's budget is twice the 4 MB given here, so eight requests fit.
-        let limiter = RequestLimiter::new(
-            None,
-            etcd::Settings::from_config(&crate::config::RaftNodeConfig::default()),
-            4_000_000,
-        );
+        let limiter =
+            DecodeLimiter::new(None, etcd::Settings::from_config(&crate::config::RaftNodeConfig::default()), 4_000_000);
         let put = v1::PutRequest { value: vec![0; 1_000_000].into(), ..Default::default() };
-        let message = fill_grpc_envelope([vec![0; ENVELOPE_BYTES], put.encode_to_vec()].concat()).unwrap();
+        let message = fill_grpc_envelope([vec![0; GRPC_ENVELOPE_BYTES], put.encode_to_vec()].concat()).unwrap();
         // Sends only the first 100 bytes of the 1 MB request. Its reservation lasts while the body is kept.
         let begin = async |caller: &ConnectionInfo| {
             let request = http::Request::post("/d_engine.v1.Kv/Put").extension(caller.clone());
@@ -367,7 +364,7 @@ mod tests {
     #[test]
     fn stream_messages_are_measured_separately_for_any_chunk_size() {
         let message = |keys| v1::GetManyRequest { keys: vec!["key".into(); keys], read: None }.encode_to_vec();
-        let framed = |keys| fill_grpc_envelope([vec![0; ENVELOPE_BYTES], message(keys)].concat()).unwrap();
+        let framed = |keys| fill_grpc_envelope([vec![0; GRPC_ENVELOPE_BYTES], message(keys)].concat()).unwrap();
         let body = [framed(3), framed(0), framed(40), framed(2)].concat();
         for chunk_bytes in 1..=body.len() {
             let mut meter = MessageMeter::new(SCHEMA.method("/d_engine.v1.Kv/GetMany").input);

@@ -19,7 +19,7 @@ use tower::service_fn;
 
 use super::PATH_PREFIX;
 use super::authenticator::Authenticator;
-use super::deadline::Deadlines;
+use super::deadline::DeadlinePolicy;
 use super::error::to_status;
 use super::methods::METHODS;
 use super::server::MemoryCharge;
@@ -34,7 +34,7 @@ use crate::state_machine::kv::is_read_only;
 #[derive(Clone)]
 pub(super) struct Dispatcher {
     pub(super) authenticator: Authenticator,
-    pub(super) deadlines: Deadlines,
+    pub(super) deadlines: DeadlinePolicy,
     pub(super) metrics: Arc<Metrics>,
     /// Becomes true when the server starts to shut down.
     pub(super) draining: Receiver<bool>,
@@ -89,7 +89,7 @@ impl Dispatcher {
         // Large responses count against the node's memory budget for responses. A read may wait for that memory. The
         // response to any other operation is charged without waiting.
         // `cost_of` is `None` for a response that is too small to count.
-        let cost_of = |message: &Vec<u8>| ResponseMemory::of(message.len());
+        let cost_of = |message: &Vec<u8>| ResponseMemory::if_large(message.len());
         let (message, permit) = if reads_keys(&operation) {
             // A clone shares the keys with the request.
             let read = || engine.run(operation.clone(), deadline).map_ok(|reply| encode_unary_response(&reply));

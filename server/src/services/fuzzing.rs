@@ -24,7 +24,7 @@ pub fn header_block_repair() -> impl FnMut(&[u8]) -> Option<Vec<u8>> {
 
 /// Decodes an operation of a `Pipeline` stream with the hand-written decoders for plain gets and puts; `None` if
 /// neither applies.
-pub fn usual_operation(operation: &Bytes) -> Option<v1::Operation> {
+pub fn fast_decode_operation(operation: &Bytes) -> Option<v1::Operation> {
     // The decoders take the whole received message, and the operation within it. Here the two are the same.
     let Some((id, timeout_us, get)) = fast_decode_get(operation, operation) else {
         return fast_decode_put(operation, operation);

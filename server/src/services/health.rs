@@ -33,13 +33,13 @@ const ALWAYS_SERVING: [&str; 3] =
     [clients_server::SERVICE_NAME, cluster_server::SERVICE_NAME, peer_server::SERVICE_NAME];
 
 /// Publishes the node's readiness to the health service.
-pub(super) struct Health {
+pub(super) struct HealthPublisher {
     engine: Engine,
     reporter: HealthReporter,
     is_ready: bool,
 }
 
-impl Health {
+impl HealthPublisher {
     /// Reports the current status of every service. This must precede the first connection: for a service without a
     /// status, the response is `NOT_FOUND`, which also ends a client's `Health/Watch` stream.
     pub(super) async fn new(engine: Engine, reporter: HealthReporter) -> Self {

@@ -18,7 +18,7 @@ use tower::ServiceExt;
 
 use super::PATH_PREFIX;
 use super::authenticator::Authenticator;
-use super::deadline::Deadlines;
+use super::deadline::DeadlinePolicy;
 use super::dispatcher::Dispatcher;
 use super::error::detailed_status;
 use super::methods::METHODS;
@@ -33,7 +33,7 @@ pub(crate) type InProcessResponse = BoxFuture<'static, http::Response<Body>>;
 /// Serves the requests of in-process clients. It keeps no engine, so a client does not keep a stopped store in memory.
 #[derive(Debug)]
 pub(crate) struct InProcessServices {
-    deadlines: Deadlines,
+    deadlines: DeadlinePolicy,
     /// The signal that tells streams that the server is shutting down. It is never set: in-process clients have no
     /// other node to fail over to, and those clients are closed anyway when this node stops.
     draining: watch::Sender<bool>,
@@ -41,7 +41,7 @@ pub(crate) struct InProcessServices {
 
 impl InProcessServices {
     pub(crate) fn new(call_timeout: Duration) -> Self {
-        Self { deadlines: Deadlines::new(call_timeout), draining: watch::Sender::new(false) }
+        Self { deadlines: DeadlinePolicy::new(call_timeout), draining: watch::Sender::new(false) }
     }
 
     pub(crate) fn serve(&self, engine: Engine, request: InProcessRequest) -> InProcessResponse {

@@ -12,7 +12,7 @@ use http::Request;
 use tokio::sync::watch;
 
 use super::authenticator::Authenticator;
-use super::deadline::Deadlines;
+use super::deadline::DeadlinePolicy;
 use super::dispatcher::Dispatcher;
 use super::pipeline::serve;
 use crate::engine::Engine;
@@ -26,7 +26,8 @@ pub fn pipeline(
     // `draining` is the server's shutdown signal, which is never set here.
     let (serving, draining) = watch::channel(false);
     let no_access_file = None;
-    let (authenticator, deadlines) = (Authenticator::new(engine, no_access_file), Deadlines::new(CALL_TIMEOUT_MAX));
+    let (authenticator, deadlines) =
+        (Authenticator::new(engine, no_access_file), DeadlinePolicy::new(CALL_TIMEOUT_MAX));
     let dispatcher = Dispatcher { authenticator, deadlines, metrics: Arc::default(), draining };
     let response = serve(&dispatcher, Request::new(Body::from_stream(requests.map(Ok::<_, Infallible>))));
     Body::new(response.into_body()).into_data_stream().filter_map(move |bytes| {

@@ -6,10 +6,10 @@ use std::sync::LazyLock;
 use d_engine_proto::ETCD_DESCRIPTOR_SET;
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 
-use crate::engine::OPERATIONS;
+use crate::engine::UNARY_METHODS;
 
 /// The client methods of `d_engine.v1` that may run for as long as the client stays connected. All others are the
-/// engine's unary `OPERATIONS`.
+/// engine's unary `UNARY_METHODS`.
 pub(super) const LONG_RUNNING_METHODS: [&str; 7] = [
     "Clients/Top",
     "Control/Exchange",
@@ -21,7 +21,8 @@ pub(super) const LONG_RUNNING_METHODS: [&str; 7] = [
 ];
 
 /// All client methods of `d_engine.v1`, such as `Kv/Put`.
-pub(super) static METHODS: LazyLock<Vec<&'static str>> = LazyLock::new(|| [OPERATIONS, &LONG_RUNNING_METHODS].concat());
+pub(super) static METHODS: LazyLock<Vec<&'static str>> =
+    LazyLock::new(|| [UNARY_METHODS, &LONG_RUNNING_METHODS].concat());
 
 /// The protobuf descriptors of etcd's messages and services.
 pub(super) static ETCD_DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {

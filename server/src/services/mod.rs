@@ -62,7 +62,7 @@ pub use server::{serve, serve_peers};
 pub(crate) use etcd::probes as etcd_probes;
 pub(crate) use in_process::{InProcessRequest, InProcessResponse, InProcessServices};
 pub(crate) use listener::Listener;
-pub(crate) use server::{Socket, serve_admin_api, serve_clients, serve_only_peers};
+pub(crate) use server::{BoundPort, serve_admin_api, serve_clients, serve_only_peers};
 
 /// The path prefix of d-engine's own methods.
 const PATH_PREFIX: &str = "/d_engine.v1.";

@@ -28,12 +28,12 @@ use http_body::{Body, Frame};
 use prost::Message as _;
 use tonic::{Code, Status, Streaming};
 
-use super::deadline::Deadlines;
+use super::deadline::DeadlinePolicy;
 use super::decoding::{MessageSize, too_many_entries_error};
 use super::dispatcher::Dispatcher;
 use super::error::detailed_status;
 use super::slow::SlowRequests;
-use crate::engine::{AnswerCount, Deadline, ENVELOPE_BYTES, Engine, EngineError, Message, Pipeline};
+use crate::engine::{Deadline, Engine, EngineError, GRPC_ENVELOPE_BYTES, Pipeline, ResponseBatch, ResponseCount};
 use crate::limits::{
     CLIENT_MESSAGE_BYTES_MAX, IN_PROCESS_CALLS_MAX, LIST_ENTRIES_MAX, PIPELINE_BATCH_BYTES_MAX,
     PIPELINE_MESSAGES_PER_TURN, REQUEST_BYTES_MAX, SLOW_CALL,
@@ -68,7 +68,7 @@ pub(super) fn grpc_response(body: impl Body<Data = Bytes, Error = Status> + Send
 struct PipelineStream {
     engine: Engine,
     pipeline: Pipeline,
-    deadlines: Deadlines,
+    deadlines: DeadlinePolicy,
     metrics: Arc<Metrics>,
     caller: Option<ConnectionInfo>,
     requests: Streaming<Bytes>,
@@ -203,9 +203,9 @@ impl PipelineStream {
 
     /// Takes the next message of responses, if any are ready, and records their metrics.
     fn next_response_batch(&mut self) -> Option<Vec<u8>> {
-        let Message { bytes, answered } = self.pipeline.take_answers()?;
+        let ResponseBatch { bytes, counts } = self.pipeline.take_response_batch()?;
         let now = Deadline::now();
-        for AnswerCount { method, code, began, count } in answered {
+        for ResponseCount { method, code, began, count } in counts {
             let elapsed = now.duration_since(began);
             self.metrics.requests(method, code, elapsed, count);
             if let Some(caller) = &self.caller {
@@ -226,7 +226,7 @@ impl PipelineStream {
         {
             self.draining = None;
             let message = v1::AnswerBatch { answers: Vec::new(), draining: true };
-            return Poll::Ready(Ok([vec![0; ENVELOPE_BYTES], message.encode_to_vec()].concat()));
+            return Poll::Ready(Ok([vec![0; GRPC_ENVELOPE_BYTES], message.encode_to_vec()].concat()));
         }
         // If a full message of responses is ready, it is sent before any further work is done.
         if !self.pipeline.is_full() {
@@ -278,8 +278,9 @@ impl Body for PipelineStream {
 
 /// Fills in gRPC's envelope at the start of `message`: the compression flag stays 0, and the length is set.
 pub(super) fn fill_grpc_envelope(mut message: Vec<u8>) -> Result<Bytes, Status> {
-    let length = u32::try_from(message.len() - ENVELOPE_BYTES).map_err(|error| Status::internal(error.to_string()))?;
-    message[1..ENVELOPE_BYTES].copy_from_slice(&length.to_be_bytes());
+    let length =
+        u32::try_from(message.len() - GRPC_ENVELOPE_BYTES).map_err(|error| Status::internal(error.to_string()))?;
+    message[1..GRPC_ENVELOPE_BYTES].copy_from_slice(&length.to_be_bytes());
     Ok(message.into())
 }
 

@@ -62,7 +62,7 @@ impl SlowRequests {
         let identity = caller.and_then(|caller| caller.identity.as_deref());
         // Names the client by its certificate's subject, or by the first alternative name if the subject is empty.
         let certificate = identity
-            .and_then(|identity| once(&identity.subject).chain(&identity.names).find(|name| !name.is_empty()))
+            .and_then(|identity| once(&identity.subject).chain(&identity.alt_names).find(|name| !name.is_empty()))
             .map(|name| display(text::visible(name)));
         tracing::warn!(method, code, ?elapsed, from, certificate, left_out, "slow request");
     }

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 
 use tokio::sync::Semaphore;
 
-use crate::tls::Traffic;
+use crate::tls::ConnectionTraffic;
 
 /// A connection with this many requests in progress is busy.
 const BUSY_THRESHOLD: usize = 128;
@@ -39,16 +39,16 @@ impl ReconnectLimiter {
 }
 
 /// Counts a request as in progress on its connection until this is dropped.
-pub(super) struct RequestPermit(Arc<Traffic>);
+pub(super) struct RequestPermit(Arc<ConnectionTraffic>);
 
 impl RequestPermit {
     /// Waits until a request may start on the connection whose shared counters are `traffic`. Waiters start in FIFO
     /// order.
-    pub(super) async fn acquire(traffic: Arc<Traffic>) -> Self {
+    pub(super) async fn acquire(traffic: Arc<ConnectionTraffic>) -> Self {
         let already_in_progress = traffic.requests_in_progress.fetch_add(1, Ordering::Relaxed);
         let permit = Self(traffic);
         if already_in_progress >= BUSY_THRESHOLD {
-            let _starting = permit.0.request_starts.acquire().await;
+            let _starting = permit.0.request_start_permits.acquire().await;
             tokio::task::yield_now().await;
         }
         permit
@@ -91,7 +91,7 @@ mod tests {
 
     #[tokio::test]
     async fn busy_connection_is_throttled_without_delaying_others() {
-        let (busy, other) = (Arc::<Traffic>::default(), Arc::<Traffic>::default());
+        let (busy, other) = (Arc::<ConnectionTraffic>::default(), Arc::<ConnectionTraffic>::default());
         let mut waiting: Vec<_> = (0..1000).map(|_| Box::pin(RequestPermit::acquire(Arc::clone(&busy)))).collect();
         let mut started = Vec::new();
         // Simulates one pass of the scheduler, and returns how many requests have started so far.

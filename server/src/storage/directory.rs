@@ -8,7 +8,7 @@
 //! ```
 //!
 //! `FORMAT` is written last. A new directory first gets the file as `FORMAT.new`, then its content. Once the content is
-//! durable, the directory is [marked as initialized](Directory::mark_initialized) by renaming the file. So a
+//! durable, the directory is [marked as initialized](LockedDirectory::mark_initialized) by renaming the file. So a
 //! directory without `FORMAT` never held an acknowledged write, and a directory with `FORMAT` but without content has
 //! lost data. A directory that does not belong to d-engine is left unchanged. A d-engine directory whose `FORMAT` is
 //! lost or unreadable is corrupt.
@@ -50,7 +50,7 @@ pub(super) struct DirectoryFormat {
 
 /// A storage directory, locked until this is dropped.
 #[derive(Debug)]
-pub(super) struct Directory {
+pub(super) struct LockedDirectory {
     path: PathBuf,
     /// Also used to sync the directory.
     lock: DirectoryLock,
@@ -59,7 +59,7 @@ pub(super) struct Directory {
     removes_on_drop: AtomicBool,
 }
 
-impl Drop for Directory {
+impl Drop for LockedDirectory {
     fn drop(&mut self) {
         // Remove it while the lock is held: as soon as the lock is released, another directory may have this name.
         if *self.removes_on_drop.get_mut()
@@ -71,7 +71,7 @@ impl Drop for Directory {
     }
 }
 
-impl Directory {
+impl LockedDirectory {
     /// Locks the directory at `path`, which is created if it does not exist.
     ///
     /// # Errors
@@ -84,7 +84,7 @@ impl Directory {
         }
         // An initialized directory was already created durably.
         if !path.join(FORMAT_FILE).exists() {
-            create_durably(path).map_err(|error| io_error("create directory", path, &error))?;
+            create_dir_durably(path).map_err(|error| io_error("create directory", path, &error))?;
         }
         let lock = lock_directory(path)?;
         let mut directory =
@@ -300,12 +300,12 @@ pub(crate) fn disk_space(path: &Path) -> Result<DiskSpace, StorageError> {
 }
 
 pub(crate) fn io_error(action: &'static str, path: &Path, error: &io::Error) -> StorageError {
-    external_error(action, path, error)
+    os_or_rocksdb_error(action, path, error)
 }
 
 /// Converts an error of the operating system or of RocksDB, and adds advice: specific to the cause if
 /// `refusal::explain` recognizes it, and otherwise `CHECK_THE_DISK`.
-pub(super) fn external_error(action: &'static str, path: &Path, error: &dyn Display) -> StorageError {
+pub(super) fn os_or_rocksdb_error(action: &'static str, path: &Path, error: &dyn Display) -> StorageError {
     StorageError::Io { action, path: path.into(), message: refusal::explain(path, error, CHECK_THE_DISK) }
 }
 
@@ -314,7 +314,7 @@ pub(super) fn external_error(action: &'static str, path: &Path, error: &dyn Disp
 ///
 /// # Errors
 /// Any error of the operating system.
-pub(crate) fn create_durably(path: &Path) -> io::Result<()> {
+pub(crate) fn create_dir_durably(path: &Path) -> io::Result<()> {
     create_and_sync(path, &mut |parent| File::open(parent)?.sync_all())
 }
 
@@ -416,15 +416,15 @@ mod tests {
     fn directory_is_uninitialized_until_marked() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("a/b/c");
-        assert!(!Directory::open_locked(&path, LOG_FORMAT).unwrap().is_initialized());
+        assert!(!LockedDirectory::open_locked(&path, LOG_FORMAT).unwrap().is_initialized());
         fs::write(path.join("half"), "made").unwrap();
 
-        let mut again = Directory::open_locked(&path, LOG_FORMAT).unwrap();
+        let mut again = LockedDirectory::open_locked(&path, LOG_FORMAT).unwrap();
         assert!(!again.is_initialized());
         again.mark_initialized().unwrap();
         drop(again);
 
-        assert!(Directory::open_locked(&path, LOG_FORMAT).unwrap().is_initialized());
+        assert!(LockedDirectory::open_locked(&path, LOG_FORMAT).unwrap().is_initialized());
         assert_eq!(names(&path), [FORMAT_FILE, "half"]);
     }
 
@@ -459,19 +459,19 @@ mod tests {
     #[test]
     fn open_directory_is_locked_until_dropped() {
         let root = tempfile::tempdir().unwrap();
-        let first = Directory::open_locked(root.path(), LOG_FORMAT).unwrap();
-        assert!(matches!(Directory::open_locked(root.path(), LOG_FORMAT), Err(StorageError::Locked { .. })));
+        let first = LockedDirectory::open_locked(root.path(), LOG_FORMAT).unwrap();
+        assert!(matches!(LockedDirectory::open_locked(root.path(), LOG_FORMAT), Err(StorageError::Locked { .. })));
         // A process that is being spawned holds such a copy of the descriptor.
         let _copy = first.lock.0.try_clone().unwrap();
         drop(first);
-        Directory::open_locked(root.path(), LOG_FORMAT).unwrap();
+        LockedDirectory::open_locked(root.path(), LOG_FORMAT).unwrap();
     }
 
     #[test]
     fn foreign_directory_is_rejected_and_unmodified() {
         let root = tempfile::tempdir().unwrap();
         fs::write(root.path().join("thesis.tex"), "years of work").unwrap();
-        let rejected = Directory::open_locked(root.path(), LOG_FORMAT).unwrap_err();
+        let rejected = LockedDirectory::open_locked(root.path(), LOG_FORMAT).unwrap_err();
         assert!(
             matches!(&rejected, StorageError::Foreign { message, .. } if message.contains("thesis.tex")),
             "{rejected}"
@@ -479,9 +479,9 @@ mod tests {
         assert_eq!(names(root.path()), ["thesis.tex"]);
 
         let file = root.path().join("thesis.tex");
-        assert!(matches!(Directory::open_locked(&file, LOG_FORMAT), Err(StorageError::Foreign { .. })));
+        assert!(matches!(LockedDirectory::open_locked(&file, LOG_FORMAT), Err(StorageError::Foreign { .. })));
         assert!(matches!(
-            Directory::open_locked(&file.join("below"), LOG_FORMAT),
+            LockedDirectory::open_locked(&file.join("below"), LOG_FORMAT),
             Err(StorageError::Io { action: "create directory", .. })
         ));
     }
@@ -512,7 +512,7 @@ mod tests {
                     .write(&snapshots)
                     .unwrap();
             }
-            let error = Directory::open_locked(&log, LOG_FORMAT).unwrap_err();
+            let error = LockedDirectory::open_locked(&log, LOG_FORMAT).unwrap_err();
             assert_eq!(matches!(error, StorageError::Corrupt { .. }), is_corrupt, "{text:?}, {file}: {error}");
         }
     }
@@ -522,8 +522,8 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         fs::write(root.path().join(FORMAT_NEW_FILE), "d-eng").unwrap();
         fs::create_dir(root.path().join("lost+found")).unwrap();
-        Directory::open_locked(root.path(), LOG_FORMAT).unwrap().mark_initialized().unwrap();
-        assert!(Directory::open_locked(root.path(), LOG_FORMAT).unwrap().is_initialized());
+        LockedDirectory::open_locked(root.path(), LOG_FORMAT).unwrap().mark_initialized().unwrap();
+        assert!(LockedDirectory::open_locked(root.path(), LOG_FORMAT).unwrap().is_initialized());
     }
 
     #[test]
@@ -531,7 +531,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let open = |content: &str| {
             write_marker(root.path(), content);
-            Directory::open_locked(root.path(), LOG_FORMAT).map(|_| ())
+            LockedDirectory::open_locked(root.path(), LOG_FORMAT).map(|_| ())
         };
         assert!(open("d-engine raft-log 1").is_ok());
         assert!(open("d-engine raft-log 2").is_ok());
@@ -552,7 +552,7 @@ mod tests {
             let mut bytes = good.clone().into_bytes();
             bytes[position] ^= 1;
             fs::write(root.path().join(FORMAT_FILE), bytes).unwrap();
-            assert!(Directory::open_locked(root.path(), LOG_FORMAT).is_err(), "flip at {position} of {good:?}");
+            assert!(LockedDirectory::open_locked(root.path(), LOG_FORMAT).is_err(), "flip at {position} of {good:?}");
         }
     }
 

@@ -13,12 +13,12 @@ use super::StorageError;
 /// that uses a file, other than through the storage engine or the state machine, must hold a guard from `try_acquire`
 /// while it runs, and must close its files before it drops the guard.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct FileAccess {
+pub(crate) struct FileIoGate {
     /// Work in progress holds the read lock, and `close` takes the write lock.
     is_closed: Arc<RwLock<bool>>,
 }
 
-impl FileAccess {
+impl FileIoGate {
     /// Returns a guard for which [`close`](Self::close) waits, or an error once `close` was called. Never blocks.
     pub(crate) fn try_acquire(&self) -> Result<impl Sized + '_, StorageError> {
         self.is_closed.try_read().filter(|is_closed| !**is_closed).ok_or_else(StorageError::node_stopped)

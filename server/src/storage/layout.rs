@@ -26,14 +26,14 @@ pub(crate) const LOG_DIRECTORY: &str = "log";
 pub(crate) const STATE_DIRECTORY: &str = "state";
 /// The temporary copy from which a backup is read while it is being saved. Anything with this name is deleted, so
 /// nothing else may use the name.
-pub(crate) const BACKUP_DIRECTORY: &str = "snapshot-being-saved";
+pub(crate) const BACKUP_STAGING_DIRECTORY: &str = "snapshot-being-saved";
 /// Snapshots for members that are behind.
 pub(crate) const SNAPSHOT_DIRECTORY: &str = "snapshots";
 /// The IP addresses at which the members were last reached. Optional: it is used only while DNS fails.
 pub(crate) const PEER_ADDRESSES_FILE: &str = "PEER_ADDRESSES";
 /// The feature levels (the sets of supported commands) that the members last reported. Optional: it is used only for
 /// members that are down.
-pub(crate) const PEER_LEVELS_FILE: &str = "PEER_LEVELS";
+pub(crate) const PEER_FEATURE_LEVELS_FILE: &str = "PEER_LEVELS";
 /// The additional milliseconds during which a restarted member must not vote, because it has promised its leader a
 /// longer leader lease. The file exists only while the link to that leader is slow.
 pub(crate) const LEASE_EXTENSION_FILE: &str = "LEASE_EXTENSION";
@@ -58,7 +58,7 @@ const BOOTSTRAP_MEMBER_FILE: &str = "FOUNDER";
 pub(crate) const FORMER_MEMBER_FILE: &str = "FORMER_MEMBER";
 /// The file that records that the last start had etcd's `--force-new-cluster`. It contains the peer address, so that
 /// the flag takes effect again on a copy of the directory at another address.
-pub(crate) const FORCED_FILE: &str = "FORCED_NEW_CLUSTER";
+pub(crate) const FORCED_NEW_CLUSTER_FILE: &str = "FORCED_NEW_CLUSTER";
 /// The file that says that a node has run in etcd mode with its data still beside `member`, instead of
 /// [inside](nesting) it. `member` then held only the [`etcd_marker`], a fake database that keeps etcd from starting. So
 /// the node can tell if an operator has since deleted or replaced `member`.

@@ -39,8 +39,8 @@ impl MemoryLimit {
             return Vec::new();
         }
         #[cfg(simulation)]
-        // `HOST` is set only in a simulation, which decides how much memory is free.
-        if let Some(host) = crate::work::HOST.get() {
+        // `SIMULATION_HOOKS` is set only in a simulation, which decides how much memory is free.
+        if let Some(host) = crate::work::SIMULATION_HOOKS.get() {
             let limit_bytes: u64 = 8 << 30;
             let used = (host.free_memory_bytes)().map(|free_bytes| limit_bytes.saturating_sub(free_bytes));
             let usage = |used_bytes| MemoryUsage {

@@ -12,7 +12,7 @@
 //! - RocksDB: `record` encodes log entries, `rocksdb_options` has the shared options, and `rocksdb_records` checks
 //!   RocksDB's own files for corruption.
 //! - The data directory: `layout` names its files, `directory` locks it, and `quarantine` moves corrupt data aside.
-//!   `FileAccess` keeps a stopped node's background work away from it. `allow_new_cluster` marks it so that its node
+//!   `FileIoGate` keeps a stopped node's background work away from it. `allow_new_cluster` marks it so that its node
 //!   may bootstrap a cluster once.
 //! - Small files: `durable_file` writes them, `position_file` holds log positions, and `owner_file` names the node that
 //!   owns the snapshots. `file_checksum` saves a file's checksum in an extended attribute.
@@ -52,9 +52,9 @@ use d_engine_proto::{LogIndex, NodeId, Term};
 #[doc(hidden)]
 pub use directory::disk_bytes;
 pub(crate) use directory::{
-    DirectoryLock, DiskSpace, create_durably, disk_space, io_error, is_log_directory, lock_directory,
+    DirectoryLock, DiskSpace, create_dir_durably, disk_space, io_error, is_log_directory, lock_directory,
 };
-pub(crate) use file_access::FileAccess;
+pub(crate) use file_access::FileIoGate;
 #[doc(hidden)]
 pub use layout::{allow_new_cluster, has_log, has_member_data};
 #[doc(hidden)]

@@ -15,11 +15,11 @@ use std::path::Path;
 
 use d_engine_common::text;
 
-use super::directory::{DirectoryLock, create_durably, io_error, lock_directory};
+use super::directory::{DirectoryLock, create_dir_durably, io_error, lock_directory};
 use super::layout::{
-    CLUSTER_REPLACED_FILE, CORRUPT_FILE, DIVERGED_FILE, FORCED_FILE, FORMER_INCARNATIONS_FILE, LEASE_EXTENSION_FILE,
-    LOG_CONFLICT_FILE, LOG_DIRECTORY, NEW_CLUSTER_FILE, PEER_LEVELS_FILE, QUARANTINE_DIRECTORY, RESTORED_AT_FILE,
-    ROLLED_BACK_FILE, SNAPSHOT_DIRECTORY, STATE_DIRECTORY, etcd_marker,
+    CLUSTER_REPLACED_FILE, CORRUPT_FILE, DIVERGED_FILE, FORCED_NEW_CLUSTER_FILE, FORMER_INCARNATIONS_FILE,
+    LEASE_EXTENSION_FILE, LOG_CONFLICT_FILE, LOG_DIRECTORY, NEW_CLUSTER_FILE, PEER_FEATURE_LEVELS_FILE,
+    QUARANTINE_DIRECTORY, RESTORED_AT_FILE, ROLLED_BACK_FILE, SNAPSHOT_DIRECTORY, STATE_DIRECTORY, etcd_marker,
 };
 use super::versions::is_installed_generation;
 use super::{StorageError, crash_points};
@@ -94,7 +94,7 @@ fn lock(root: &Path) -> Result<Vec<DirectoryLock>, StorageError> {
 /// Moves whatever is left of the node's data into `quarantine.partial`, and renames that to `quarantine`.
 fn finish(root: &Path) -> Result<(), StorageError> {
     let partial = root.join(PARTIAL);
-    for name in list_names(root)?.into_iter().filter(|name| name.to_str().is_some_and(is_node_data)) {
+    for name in list_names(root)?.into_iter().filter(|name| name.to_str().is_some_and(is_node_data_name)) {
         crash_points::reach("quarantine/moving")?;
         let path = root.join(&name);
         // A `state.NUMBER` directory that the node did not create by installing a snapshot is an operator's copy, which
@@ -136,7 +136,7 @@ fn is_mount_point(error: &io::Error) -> bool {
 
 /// Whether an entry of the data directory is moved with the node's data. Other files, such as an audit log or the
 /// peers' addresses, stay in use.
-pub(super) fn is_node_data(name: &str) -> bool {
+pub(super) fn is_node_data_name(name: &str) -> bool {
     state_generation_number(name).is_some()
         || RELOCATABLE.contains(&name)
         || [
@@ -147,10 +147,10 @@ pub(super) fn is_node_data(name: &str) -> bool {
             ROLLED_BACK_FILE,
             LOG_CONFLICT_FILE,
             RESTORED_AT_FILE,
-            FORCED_FILE,
+            FORCED_NEW_CLUSTER_FILE,
             FORMER_INCARNATIONS_FILE,
             CLUSTER_REPLACED_FILE,
-            PEER_LEVELS_FILE,
+            PEER_FEATURE_LEVELS_FILE,
             LEASE_EXTENSION_FILE,
         ]
         .contains(&name)
@@ -180,7 +180,7 @@ fn list_names(directory: &Path) -> Result<Vec<OsString>, StorageError> {
 }
 
 fn create(directory: &Path) -> Result<(), StorageError> {
-    create_durably(directory).map_err(|error| io_error("create directory", directory, &error))
+    create_dir_durably(directory).map_err(|error| io_error("create directory", directory, &error))
 }
 
 fn write_line_and_sync(path: &Path, line: &str) -> Result<(), StorageError> {

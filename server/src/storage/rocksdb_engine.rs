@@ -33,7 +33,7 @@ use rocksdb::{
     ReadOptions, WriteBatch, WriteOptions,
 };
 
-use super::directory::{Directory, DirectoryFormat, external_error};
+use super::directory::{DirectoryFormat, LockedDirectory, os_or_rocksdb_error};
 use super::log_state::LogState;
 use super::record::{self, RecordError, STATE_KEY};
 use super::{
@@ -73,7 +73,7 @@ pub struct RocksDBStorageEngine {
     db: DB,
     writer: Mutex<Writer>,
     /// Dropped last: it keeps other processes out until RocksDB has closed.
-    directory: Directory,
+    directory: LockedDirectory,
 }
 
 /// The mutable data that only writes and syncs use.
@@ -105,7 +105,7 @@ impl RocksDBStorageEngine {
     }
 
     fn open_sized(path: &Path, sizes: Sizes) -> Result<Self, StorageError> {
-        let mut directory = Directory::open_locked(path, LOG_FORMAT)?;
+        let mut directory = LockedDirectory::open_locked(path, LOG_FORMAT)?;
         // A directory counts as initialized only once its first state record is durable.
         let is_new = !directory.is_initialized();
         if !is_new {
@@ -370,7 +370,7 @@ fn read_error(path: &Path, error: &rocksdb::Error) -> StorageError {
 fn storage_error(action: &'static str, path: &Path, error: &rocksdb::Error) -> StorageError {
     match error.kind() {
         ErrorKind::Corruption => corrupt(path, error),
-        _ => external_error(action, path, error),
+        _ => os_or_rocksdb_error(action, path, error),
     }
 }
 

@@ -58,7 +58,7 @@ use bytes::Bytes;
 use d_engine_proto::LogIndex;
 use parking_lot::{Mutex, RwLock};
 
-use super::directory::{Directory, DirectoryFormat, io_error};
+use super::directory::{DirectoryFormat, LockedDirectory, io_error};
 use super::log_state::LogState;
 use super::{
     Durability, LogPosition, LogRecord, StorageEngine, StorageError, StorageOperation, StorageState, descriptors,
@@ -92,15 +92,15 @@ const SIZES: Sizes = Sizes { segment_bytes: 32 << 20, step_bytes: 128 << 10, lar
 pub struct SegmentStorageEngine {
     writer: Mutex<Writer>,
     /// Locked after `writer`, if both are locked.
-    contents: RwLock<Contents>,
+    contents: RwLock<LogContents>,
     sizes: Sizes,
     /// Dropped last: it keeps other processes out.
-    directory: Directory,
+    directory: LockedDirectory,
 }
 
 /// The state that readers see. It changes only after a write has succeeded.
 #[derive(Debug, Default)]
-struct Contents {
+struct LogContents {
     log: LogState,
     index: SparseIndex,
     /// The segments by number. The last one is the active segment, which receives the writes.
@@ -167,7 +167,7 @@ impl SegmentStorageEngine {
     }
 
     fn open_sized(path: &Path, sizes: Sizes) -> Result<Self, StorageError> {
-        let mut directory = Directory::open_locked(path, LOG_FORMAT)?;
+        let mut directory = LockedDirectory::open_locked(path, LOG_FORMAT)?;
         // If the directory's creation was interrupted, it holds no acknowledged write, so complete segments are removed
         // too.
         let also_complete = !directory.is_initialized();
@@ -550,7 +550,7 @@ impl Segment {
 /// Turns a file, empty or filled with zeros, into a segment without frames. After a crash, the segment is complete or
 /// does not exist.
 fn create_segment(
-    directory: &Directory,
+    directory: &LockedDirectory,
     mut file: SegmentFile,
     header: &SegmentHeader,
 ) -> Result<Segment, StorageError> {

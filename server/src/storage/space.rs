@@ -20,7 +20,7 @@ use super::directory::DiskSpace;
 /// reserve is a quarter of its size instead.
 const RESERVE_BYTES_MAX: u64 = 256 << 20;
 /// RocksDB compacts at most 25 tables of 64 MiB at a time, and writes the result before it deletes them. A
-/// defragmentation, which compacts all tables, may need more, and runs only within its [budget](merge_budget).
+/// defragmentation, which compacts all tables, may need more, and runs only within its [budget](defrag_budget_bytes).
 const SST_COMPACTION_BYTES_MAX: u64 = 2 << 30;
 
 /// The disk space of the history.
@@ -127,7 +127,7 @@ fn reserve_bytes(disk: &DiskSpace) -> u64 {
 /// Its input tables do not count as freed, because a Raft snapshot may have hard links to them. Half of the
 /// reserve stays free for the log, and a fifth of the rest for intermediate levels and for the writes that arrive
 /// meanwhile.
-pub(super) fn merge_budget(disk: &DiskSpace, memtable_bytes: u64) -> u64 {
+pub(super) fn defrag_budget_bytes(disk: &DiskSpace, memtable_bytes: u64) -> u64 {
     disk.free_bytes.saturating_sub(reserve_bytes(disk) / 2 + memtable_bytes) / 5 * 4
 }
 
@@ -175,7 +175,7 @@ mod tests {
     #[test]
     fn merge_budget_excludes_half_the_reserve_and_a_margin() {
         let budget =
-            |free: u64| merge_budget(&DiskSpace { size_bytes: 100_000 * MIB, free_bytes: free * MIB }, 0) / MIB;
+            |free: u64| defrag_budget_bytes(&DiskSpace { size_bytes: 100_000 * MIB, free_bytes: free * MIB }, 0) / MIB;
         assert_eq!([budget(100), budget(128), budget(5128)], [0, 0, 4000]);
     }
 

@@ -14,11 +14,11 @@ use serde::Deserialize;
 use tokio::sync::watch;
 
 use super::connection::ConnectionInfo;
-use super::identity::Identity;
+use super::identity::CertificateIdentity;
 use super::material::TlsError;
 use crate::config::{TlsConfig, parse_toml};
 use crate::metrics::Metrics;
-use crate::state_machine::kv::{KeyPermission, Keys, Requirement};
+use crate::state_machine::kv::{KeyOrRange, KeyPermission, RequiredPermission};
 
 /// The file that `tls.access_file` names.
 pub(crate) struct AccessFile {
@@ -45,13 +45,13 @@ struct AclEntry {
 
 /// The reason for a denial, which is returned to the caller.
 #[derive(Debug)]
-pub(crate) struct Forbidden(pub(crate) String);
+pub(crate) struct PermissionDenied(pub(crate) String);
 
 /// One caller's permissions. Each check uses the current version of the file.
 #[derive(Clone)]
 pub(crate) struct AccessFilePermissions {
     file: Arc<AccessFile>,
-    identity: Option<Arc<Identity>>,
+    identity: Option<Arc<CertificateIdentity>>,
 }
 
 impl AccessFile {
@@ -115,25 +115,28 @@ fn read(path: &Path) -> Result<Acl, TlsError> {
 }
 
 impl AclEntry {
-    fn allows(&self, requirement: Requirement<'_>) -> bool {
-        let covers = |prefixes: &[String], keys: Keys<'_>| prefixes.iter().any(|prefix| is_within_prefix(keys, prefix));
+    fn allows(&self, requirement: RequiredPermission<'_>) -> bool {
+        let covers =
+            |prefixes: &[String], keys: KeyOrRange<'_>| prefixes.iter().any(|prefix| is_within_prefix(keys, prefix));
         self.admin
             || match requirement {
-                Requirement::Authenticated => true,
-                Requirement::Keys(KeyPermission::Read, keys) => covers(&self.read, keys) || covers(&self.write, keys),
-                Requirement::Keys(KeyPermission::Write, keys) => covers(&self.write, keys),
+                RequiredPermission::Authenticated => true,
+                RequiredPermission::Keys(KeyPermission::Read, keys) => {
+                    covers(&self.read, keys) || covers(&self.write, keys)
+                }
+                RequiredPermission::Keys(KeyPermission::Write, keys) => covers(&self.write, keys),
                 // The engine checks a lease operation separately, by the keys that are attached to the lease.
-                Requirement::Lease(..) | Requirement::Admin => false,
+                RequiredPermission::Lease(..) | RequiredPermission::Admin => false,
             }
     }
 }
 
 /// Whether all of these keys begin with the prefix.
-fn is_within_prefix(keys: Keys<'_>, prefix: &str) -> bool {
+fn is_within_prefix(keys: KeyOrRange<'_>, prefix: &str) -> bool {
     let prefix = prefix.as_bytes();
     match keys {
-        Keys::One(key) => key.starts_with(prefix),
-        Keys::Range(v1::KeyRange { start, end }) => {
+        KeyOrRange::One(key) => key.starts_with(prefix),
+        KeyOrRange::Range(v1::KeyRange { start, end }) => {
             // The end is exclusive, so it may also be the first key after the prefix.
             let ends_within = end.starts_with(prefix) || is_prefix_end(end, prefix);
             prefix.is_empty() || (start.starts_with(prefix) && ends_within)
@@ -161,32 +164,32 @@ impl AccessFilePermissions {
         self.file.changes.subscribe()
     }
 
-    /// Whether any name in the caller's certificate has the permission. Peers have every permission. A `Requirement` is
-    /// the permission that a request needs.
-    pub(crate) fn allows(&self, requirement: Requirement<'_>) -> bool {
+    /// Whether any name in the caller's certificate has the permission. Peers have every permission. A
+    /// `RequiredPermission` is the permission that a request needs.
+    pub(crate) fn allows(&self, requirement: RequiredPermission<'_>) -> bool {
         let Some(identity) = self.identity.as_deref() else { return false };
         let acl = self.file.current.load();
-        let mut names = identity.common_name.iter().chain(&identity.names);
-        identity.is_member || names.any(|name| acl.get(name).is_some_and(|entry| entry.allows(requirement)))
+        let mut names = identity.common_name.iter().chain(&identity.alt_names);
+        identity.is_peer || names.any(|name| acl.get(name).is_some_and(|entry| entry.allows(requirement)))
     }
 
-    pub(crate) fn check(&self, requirement: Requirement<'_>) -> Result<(), Forbidden> {
+    pub(crate) fn check(&self, requirement: RequiredPermission<'_>) -> Result<(), PermissionDenied> {
         if self.allows(requirement) {
             return Ok(());
         }
         let caller = self.identity.as_ref().map(|identity| identity.to_string());
         let caller = caller.unwrap_or_else(|| "a client without a certificate".to_owned());
-        Err(Forbidden(match requirement {
-            Requirement::Authenticated => {
+        Err(PermissionDenied(match requirement {
+            RequiredPermission::Authenticated => {
                 format!("{caller} may not make this request: tls.access_file has no table for it")
             }
-            Requirement::Keys(KeyPermission::Read, keys) => {
+            RequiredPermission::Keys(KeyPermission::Read, keys) => {
                 format!("{caller} may not read {keys}: tls.access_file grants it no matching read or write prefix")
             }
-            Requirement::Keys(KeyPermission::Write, keys) => {
+            RequiredPermission::Keys(KeyPermission::Write, keys) => {
                 format!("{caller} may not write {keys}: tls.access_file grants it no matching write prefix")
             }
-            Requirement::Lease(..) | Requirement::Admin => {
+            RequiredPermission::Lease(..) | RequiredPermission::Admin => {
                 format!("{caller} may not make this request: it requires admin = true in tls.access_file")
             }
         }))
@@ -203,11 +206,11 @@ mod tests {
         let path = directory.path().join("access.toml");
         std::fs::write(&path, text).unwrap();
         let file = AccessFile::load(&TlsConfig { access_file: Some(path), ..TlsConfig::default() })?.unwrap();
-        let identity = Identity {
+        let identity = CertificateIdentity {
             subject: format!("CN={common_name}"),
             common_name: Some(common_name.to_owned()),
-            names: names.iter().map(|name| (*name).to_owned()).collect(),
-            is_member: false,
+            alt_names: names.iter().map(|name| (*name).to_owned()).collect(),
+            is_peer: false,
         };
         Ok(AccessFilePermissions { file, identity: Some(Arc::new(identity)) })
     }
@@ -227,13 +230,13 @@ mod tests {
         ] {
             let range = v1::KeyRange { start: start.into(), end: end.into() };
             assert_eq!(
-                team.allows(Requirement::Keys(KeyPermission::Write, Keys::Range(&range))),
+                team.allows(RequiredPermission::Keys(KeyPermission::Write, KeyOrRange::Range(&range))),
                 is_allowed,
                 "{start:?} to {end:?}"
             );
         }
         let reader = permissions("[reader]\nread = [\"\"]", "reader", &[]).unwrap();
-        let all = |permission| Requirement::Keys(permission, Keys::range(None));
+        let all = |permission| RequiredPermission::Keys(permission, KeyOrRange::range(None));
         assert!(reader.allows(all(KeyPermission::Read)) && !reader.allows(all(KeyPermission::Write)));
     }
 
@@ -249,21 +252,26 @@ mod tests {
             (KeyPermission::Read, "app/a", true),
             (KeyPermission::Read, "a", false),
         ] {
-            assert_eq!(team.allows(Requirement::Keys(permission, Keys::One(key.as_bytes()))), is_allowed, "{key}");
+            assert_eq!(
+                team.allows(RequiredPermission::Keys(permission, KeyOrRange::One(key.as_bytes()))),
+                is_allowed,
+                "{key}"
+            );
         }
-        let rejection = team.check(Requirement::Keys(KeyPermission::Write, Keys::One(b"shared/a"))).unwrap_err().0;
+        let rejection =
+            team.check(RequiredPermission::Keys(KeyPermission::Write, KeyOrRange::One(b"shared/a"))).unwrap_err().0;
         for word in ["CN=team", "app.example.org", "\"shared/a\"", "write", "tls.access_file"] {
             assert!(rejection.contains(word), "{word} is missing in: {rejection}");
         }
-        assert!(team.allows(Requirement::Authenticated) && !team.allows(Requirement::Admin));
-        assert!(permissions(text, "operator", &[]).unwrap().allows(Requirement::Admin));
-        assert!(!permissions(text, "TEAM", &["example.org"]).unwrap().allows(Requirement::Authenticated));
+        assert!(team.allows(RequiredPermission::Authenticated) && !team.allows(RequiredPermission::Admin));
+        assert!(permissions(text, "operator", &[]).unwrap().allows(RequiredPermission::Admin));
+        assert!(!permissions(text, "TEAM", &["example.org"]).unwrap().allows(RequiredPermission::Authenticated));
     }
 
     #[test]
     fn parser_accepts_bom_and_crlf_and_reports_error_lines() {
         let with_bom = permissions("\u{feff}[team]\r\nwrite = [\"team/\"]\r\n", "team", &[]).unwrap();
-        assert!(with_bom.allows(Requirement::Keys(KeyPermission::Write, Keys::One(b"team/a"))));
+        assert!(with_bom.allows(RequiredPermission::Keys(KeyPermission::Write, KeyOrRange::One(b"team/a"))));
         for (text, words) in [
             ("[team]\n\nreads = [\"a\"]", ["line 3", "`reads`", "`read`"]),
             ("[team]\nread = \"a\"", ["line 2", "a sequence", "read = [\"shared/\"]"]),

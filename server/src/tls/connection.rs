@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use tokio::sync::Semaphore;
 
-use super::identity::Identity;
+use super::identity::CertificateIdentity;
 
 /// Describes a connection and its remote end. Every request on the connection has it as an extension.
 #[derive(Clone, Debug)]
@@ -17,13 +17,13 @@ pub(crate) struct ConnectionInfo {
     /// Whether the connection uses TLS.
     pub(crate) uses_tls: bool,
     /// The identity in the client's certificate. `None` without TLS, or without a certificate.
-    pub(crate) identity: Option<Arc<Identity>>,
+    pub(crate) identity: Option<Arc<CertificateIdentity>>,
     /// A few slots above the connection limit are reserved for peers. For a connection in such a slot, this says
     /// whether a peer request has arrived on it; if none arrives in time, the connection is closed. `None` for other
     /// connections.
     pub(crate) has_peer_request: Option<Arc<AtomicBool>>,
     /// The connection's load and counters.
-    pub(crate) traffic: Arc<Traffic>,
+    pub(crate) traffic: Arc<ConnectionTraffic>,
 }
 
 /// The number of requests that a connection with many requests in progress may start before Tokio's other ready tasks
@@ -32,17 +32,17 @@ const STARTS_PER_PASS: usize = 16;
 
 /// One connection's current load, and its counters for `d-engine top`.
 #[derive(Debug)]
-pub(crate) struct Traffic {
+pub(crate) struct ConnectionTraffic {
     /// Requests whose response has not begun.
     pub(crate) requests_in_progress: AtomicUsize,
     /// The total length, according to their gRPC headers, of the large unary requests that are still arriving.
-    pub(crate) arriving_bytes: AtomicUsize,
+    pub(crate) inbound_bytes: AtomicUsize,
     /// Throttles the start of requests while the connection is busy. Has [`STARTS_PER_PASS`] permits.
-    pub(crate) request_starts: Semaphore,
+    pub(crate) request_start_permits: Semaphore,
     /// Whether the connection is in the registry for `d-engine top`.
     pub(crate) is_in_client_registry: AtomicBool,
     /// Whether small writes are buffered, to be sent together.
-    pub(crate) is_corked: AtomicBool,
+    pub(crate) coalesces_writes: AtomicBool,
     /// The caller of the latest request that had credentials. Its type is the engine's `Caller`, which is erased here
     /// because `tls` may not depend on `engine`.
     pub(crate) last_caller: parking_lot::Mutex<Option<Arc<dyn Any + Send + Sync>>>,
@@ -51,14 +51,14 @@ pub(crate) struct Traffic {
     sent_bytes: AtomicU64,
 }
 
-impl Default for Traffic {
+impl Default for ConnectionTraffic {
     fn default() -> Self {
         let (requests, received_bytes, sent_bytes) = Default::default();
         Self {
             requests_in_progress: AtomicUsize::new(0),
-            arriving_bytes: AtomicUsize::new(0),
-            request_starts: Semaphore::new(STARTS_PER_PASS),
-            is_corked: AtomicBool::new(false),
+            inbound_bytes: AtomicUsize::new(0),
+            request_start_permits: Semaphore::new(STARTS_PER_PASS),
+            coalesces_writes: AtomicBool::new(false),
             is_in_client_registry: AtomicBool::new(false),
             last_caller: parking_lot::Mutex::default(),
             requests,
@@ -68,7 +68,7 @@ impl Default for Traffic {
     }
 }
 
-impl Traffic {
+impl ConnectionTraffic {
     pub(crate) fn count_requests(&self, count: u64) {
         self.requests.fetch_add(count, Ordering::Relaxed);
     }

@@ -11,13 +11,13 @@ use super::provider::CRYPTO_PROVIDER;
 
 /// The time at which a certificate stops being accepted.
 #[derive(Clone, Debug)]
-pub(super) struct Expiry {
+pub(super) struct ChainExpiry {
     pub(super) time: Time,
     /// The subject of the CA that expires then; `None` if the certificate itself does.
     pub(super) ca: Option<String>,
 }
 
-impl Expiry {
+impl ChainExpiry {
     /// The expiry of the first certificate in `chain`. Its issuers may be in `chain` or in `ca_files`, all in PEM.
     /// Other certificates there do not count, such as the old CA during a rotation.
     pub(super) fn of_chain<'a>(chain: &'a [u8], ca_files: impl IntoIterator<Item = &'a [u8]>) -> Option<Self> {
@@ -94,7 +94,7 @@ mod tests {
 
     /// The year in which the chain expires, and the CA that causes the expiry (`None`: the leaf does).
     fn expiry(chain: &[&str], ca_file: &[&str]) -> (u16, Option<String>) {
-        let found = Expiry::of_chain(chain.concat().as_bytes(), [ca_file.concat().as_bytes()]).unwrap();
+        let found = ChainExpiry::of_chain(chain.concat().as_bytes(), [ca_file.concat().as_bytes()]).unwrap();
         (found.time.to_date_time().year(), found.ca)
     }
 

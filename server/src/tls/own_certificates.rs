@@ -13,16 +13,16 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 
 use super::peer_port::host_of;
-use super::{PortsTls, Tls};
+use super::{NodeTls, Tls};
 use crate::config::RaftNodeConfig;
 
 /// The certificates that a running node has in use.
 pub(crate) struct OwnCertificates(Vec<(CertificateRequirements, Arc<Tls>)>);
 
 impl OwnCertificates {
-    pub(crate) fn new(config: &RaftNodeConfig, tls: &PortsTls) -> Self {
+    pub(crate) fn new(config: &RaftNodeConfig, tls: &NodeTls) -> Self {
         let requirements = |tls: &Tls| {
-            if tls.rules.peer_port.is_some() {
+            if tls.options.peer_port.is_some() {
                 CertificateRequirements::peers(config)
             } else {
                 CertificateRequirements::clients(config)
@@ -36,7 +36,7 @@ impl OwnCertificates {
         self.0.iter().find_map(|(CertificateRequirements { key, callers, .. }, tls)| {
             // The port's earliest expiry. The setting is `None` unless that is the expiry of the separate client
             // certificate with which this node connects to peers.
-            let (expiry, expiring_setting) = &tls.current.load().expiry;
+            let (expiry, expiring_setting) = &tls.current.load().earliest_expiry;
             let (key, time) = (expiring_setting.unwrap_or(key), expiry.time);
             (expiry.unix_seconds() < UnixTime::now().as_secs()).then(|| match &expiry.ca {
                 None => format!("the certificate from {key} expired at {time}, so {callers} cannot connect: renew it"),

@@ -22,7 +22,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 
-use super::identity::Identity;
+use super::identity::CertificateIdentity;
 use crate::config::RaftNodeConfig;
 
 /// The most DNS names of one certificate that are resolved to match the connection's source address.
@@ -33,7 +33,7 @@ pub(crate) type MembersByIp = Box<dyn Fn(IpAddr) -> Vec<String> + Send + Sync>;
 
 /// The requirements for a peer certificate, besides being issued by `peer.ca_file`.
 #[derive(Clone, Debug)]
-pub(super) struct PeerRules {
+pub(super) struct PeerCertRules {
     allowed_common_names: Vec<String>,
     allowed_hosts: Vec<String>,
     /// The hosts of the initial members; `None` if the source of a connection is not verified.
@@ -43,7 +43,7 @@ pub(super) struct PeerRules {
     pub(super) client_key_file: Option<PathBuf>,
 }
 
-impl PeerRules {
+impl PeerCertRules {
     pub(super) fn from_config(config: &RaftNodeConfig) -> Self {
         let hosts = config.cluster.initial_cluster.iter().map(|member| host_of(&member.address).to_owned());
         Self {
@@ -72,7 +72,7 @@ impl PeerRules {
 
     /// Checks only that a certificate has one of the allowed names.
     pub(super) fn check_allowed_names(&self, leaf: &CertificateDer<'_>) -> Result<(), String> {
-        let common_name = Identity::from_certificate(leaf).and_then(|identity| identity.common_name);
+        let common_name = CertificateIdentity::from_certificate(leaf).and_then(|identity| identity.common_name);
         if !self.allowed_common_names.is_empty()
             && !common_name.is_some_and(|name| self.allowed_common_names.contains(&name))
         {
@@ -101,7 +101,7 @@ impl PeerRules {
         if last_seen_there.iter().any(|address| is_valid_for(leaf, host_of(address))) {
             return Ok(());
         }
-        let names = Identity::from_certificate(leaf).map(|identity| identity.names).unwrap_or_default();
+        let names = CertificateIdentity::from_certificate(leaf).map(|identity| identity.alt_names).unwrap_or_default();
         let hosts =
             names.iter().filter(|name| matches!(ServerName::try_from(name.as_str()), Ok(ServerName::DnsName(_))));
         if join_all(hosts.take(LOOKUPS_MAX).map(|host| resolves_to(host, source))).await.contains(&true) {

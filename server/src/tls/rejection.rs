@@ -42,12 +42,12 @@ pub(super) async fn capture_client_certificate<T>(
 }
 
 /// Why a certificate is rejected.
-pub(super) struct Rejection {
+pub(super) struct CertificateRejection {
     pub(super) problem: String,
     pub(super) remedy: &'static str,
 }
 
-impl Rejection {
+impl CertificateRejection {
     /// Explains an error of rustls.
     pub(super) fn explain(leaf: &CertificateDer<'_>, error: &Error) -> Self {
         let Ok(Certificate { tbs_certificate: leaf, .. }) = Certificate::from_der(leaf) else {

@@ -17,19 +17,19 @@ use x509_cert::der::Decode;
 use super::peer_port::host_of;
 use super::provider::CRYPTO_PROVIDER;
 use crate::config::{MemberUrl, RaftNodeConfig};
-use crate::storage::create_durably;
+use crate::storage::create_dir_durably;
 use crate::storage::durable_file;
 
 /// The length of a public key on the curve P-521.
 const P521_PUBLIC_KEY_BYTES: usize = 133;
 
 /// A certificate that does not expire, and its private key, in PEM.
-pub(super) struct SelfSigned {
+pub(super) struct SelfSignedCert {
     pub(super) certificate: String,
     pub(super) key: String,
 }
 
-impl SelfSigned {
+impl SelfSignedCert {
     /// Generates a certificate. Reuses the key in `key_file` if it exists, for example after an interrupted start.
     pub(super) fn new(hosts: &[String], key_file: Option<&Path>) -> io::Result<Self> {
         let key = match key_file.filter(|file| file.exists()) {
@@ -81,7 +81,7 @@ pub(super) fn rename_etcd_files(cert_file: &Path, key_file: &Path) -> io::Result
 fn create(path: &Path, content: &str, mode: u32) -> io::Result<()> {
     let path = std::path::absolute(path)?;
     let Some(directory) = path.parent().filter(|_| !path.exists()) else { return Ok(()) };
-    create_durably(directory)?;
+    create_dir_durably(directory)?;
     durable_file::replace_with_mode(&path, &path.with_added_extension("tmp"), content, mode)
 }
 

@@ -12,7 +12,7 @@ use d_engine_proto::{Revision, v1};
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len, message};
 
 use super::blocking::block_in_place_if_many;
-use super::filter::Options;
+use super::filter::WatchOptions;
 use super::selection::SelectedChanges;
 use crate::limits::WATCH_FRAME_BYTES_MAX;
 use crate::state_machine::kv::{key_only, key_value};
@@ -35,7 +35,7 @@ const FRAME_HEADER_BYTES_MAX: usize = 11;
 #[derive(Debug)]
 pub struct Delivery {
     changes: SelectedChanges,
-    options: Options,
+    options: WatchOptions,
     first: Revision,
     last: Revision,
     bytes: usize,
@@ -46,12 +46,12 @@ pub struct Delivery {
 
 impl Delivery {
     /// Creates a delivery for all watches of a group. Returns `None` if there are no changes.
-    pub(super) fn new(changes: Vec<Change>, options: Options) -> Option<Self> {
+    pub(super) fn for_group(changes: Vec<Change>, options: WatchOptions) -> Option<Self> {
         Some(Self { is_for_group: true, ..Self::for_one_watch(SelectedChanges::Copied(changes), options)? })
     }
 
     /// Creates a delivery for one watch that catches up. Returns `None` if there are no changes.
-    pub(super) fn for_one_watch(changes: SelectedChanges, options: Options) -> Option<Self> {
+    pub(super) fn for_one_watch(changes: SelectedChanges, options: WatchOptions) -> Option<Self> {
         let (first, last) = (changes.get(0)?.revision(), changes.get(changes.len() - 1)?.revision());
         let bytes = changes.iter().map(|change| cost(change, options)).sum();
         Some(Self { changes, options, first, last, bytes, is_for_group: false, frames: OnceLock::new() })
@@ -122,7 +122,7 @@ impl Delivery {
             return Some(Arc::clone(self));
         }
         let rest = self.changes.iter().filter(|change| change.revision() > revision).cloned().collect();
-        Self::new(rest, self.options).map(Arc::new)
+        Self::for_group(rest, self.options).map(Arc::new)
     }
 }
 
@@ -149,13 +149,13 @@ impl Iterator for Events<'_> {
 }
 
 /// Encodes changes in frames of limited size, far below the 4 MiB that generated stubs accept.
-fn encode(changes: &SelectedChanges, options: Options, frame_bytes_max: usize) -> Vec<Bytes> {
+fn encode(changes: &SelectedChanges, options: WatchOptions, frame_bytes_max: usize) -> Vec<Bytes> {
     let mut next = 0;
     iter::from_fn(|| encode_frame(changes, &mut next, options, frame_bytes_max)).collect()
 }
 
 /// Encodes the frame that begins with change `next`, and advances `next`. Only a revision that fits no frame is split.
-fn encode_frame(changes: &SelectedChanges, next: &mut usize, options: Options, bytes_max: usize) -> Option<Bytes> {
+fn encode_frame(changes: &SelectedChanges, next: &mut usize, options: WatchOptions, bytes_max: usize) -> Option<Bytes> {
     let (first, mut revision) = (*next, changes.get(*next)?.revision());
     let mut buffer = vec![0; FRAME_HEADER_BYTES_MAX];
     // Where the last complete revision ends, in the changes and in the buffer.
@@ -191,7 +191,7 @@ fn encode_frame(changes: &SelectedChanges, next: &mut usize, options: Options, b
     Some(frame)
 }
 
-fn event(change: &Change, options: Options) -> v1::WatchEvent {
+fn event(change: &Change, options: WatchOptions) -> v1::WatchEvent {
     let message = if options.keys_only { key_only } else { key_value };
     let (kind, kv) = match change.after() {
         Some(after) => (v1::watch_event::Kind::Put, message(after)),
@@ -205,7 +205,7 @@ fn event(change: &Change, options: Options) -> v1::WatchEvent {
 }
 
 /// The memory that the event of a change takes. Keys and values count twice: as they are, and encoded.
-fn cost(change: &Change, options: Options) -> usize {
+fn cost(change: &Change, options: WatchOptions) -> usize {
     let key = change.key().len();
     let before = change.before.as_ref().filter(|_| options.previous).map_or(0, |before| key + before.value().len());
     // `left()` is the version or tombstone that the change wrote.
@@ -256,8 +256,8 @@ mod tests {
                 changes.extend((0..random.usize(1..8)).map(|_| change(&mut random, revision)));
             }
             let (previous, keys_only) = (random.bool(), random.u32(..3) == 0);
-            let options = Options { previous, puts: true, deletes: true, keys_only };
-            let delivery = Delivery::new(changes.clone(), options).unwrap();
+            let options = WatchOptions { previous, puts: true, deletes: true, keys_only };
+            let delivery = Delivery::for_group(changes.clone(), options).unwrap();
             let (events, skipped) = (delivery.events().collect::<Vec<_>>(), random.usize(..changes.len() + 2));
             assert_eq!(delivery.events().nth(skipped).as_ref(), events.get(skipped));
             let max = random.usize(1..2000);

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use d_engine_proto::{Revision, v1};
 
 use super::WatchError;
-use crate::state_machine::kv::{self, Interval, KvError, Store};
+use crate::state_machine::kv::{self, KeyInterval, KvError, Store};
 use crate::storage::versions::Change;
 
 /// The keys and options of a watch, without its start revision. Watches with equal filters share their batches of
@@ -12,13 +12,13 @@ use crate::storage::versions::Change;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct WatchFilter {
     /// Never empty.
-    pub(super) interval: Interval,
-    pub(super) options: Options,
+    pub(super) interval: KeyInterval,
+    pub(super) options: WatchOptions,
 }
 
 /// The kinds of changes to deliver, and the fields of each event. At least one of `puts` and `deletes` is set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Options {
+pub(super) struct WatchOptions {
     /// Whether each event includes the key's previous version.
     pub(super) previous: bool,
     pub(super) puts: bool,
@@ -28,7 +28,7 @@ pub(super) struct Options {
 
 impl WatchFilter {
     /// Validates a request.
-    pub(super) fn of(create: &v1::WatchCreate) -> Result<Self, WatchError> {
+    pub(super) fn from_request(create: &v1::WatchCreate) -> Result<Self, WatchError> {
         // A watch's key range is validated like that of a range read.
         let read = v1::RangeRequest { range: create.range.clone(), ..v1::RangeRequest::default() };
         kv::validate_range(&read)?;
@@ -39,19 +39,19 @@ impl WatchFilter {
         // Copies: a slice would keep the buffer it was received in for as long as the watch lives.
         let start = Bytes::copy_from_slice(start);
         let end = (!end.is_empty()).then(|| Bytes::copy_from_slice(end));
-        let options = Options {
+        let options = WatchOptions {
             previous: create.previous,
             puts: !create.no_puts,
             deletes: !create.no_deletes,
             keys_only: create.keys_only,
         };
-        Ok(Self { interval: Interval { start, end }, options })
+        Ok(Self { interval: KeyInterval { start, end }, options })
     }
 
     /// Whether this is a watch of one key that exists and was last changed before `first`, the next revision that the
     /// watch needs. Then the watch has missed nothing since, whatever happened to other keys or was compacted. A key
     /// that does not exist proves nothing: it may have been deleted, or put and deleted.
-    pub(super) fn is_unchanged_from(&self, first: Revision, store: &Store) -> bool {
+    pub(super) fn is_single_key_unchanged_from(&self, first: Revision, store: &Store) -> bool {
         let version = self.interval.one_key().and_then(|key| store.current_version(key));
         // A restore from a backup loses the newest revisions. If the client last saw one of those, the key may have
         // gone back to an older value, although its `mod_revision` is before `first`.
@@ -59,20 +59,20 @@ impl WatchFilter {
     }
 
     /// The changes that match and were made after a revision.
-    pub(super) fn select(&self, changes: &[Change], after: Revision) -> Vec<Change> {
+    pub(super) fn copy_matching(&self, changes: &[Change], after: Revision) -> Vec<Change> {
         let matches = |change: &&Change| change.revision() > after && self.interval.contains(change.key());
-        self.options.select(changes.iter().filter(matches))
+        self.options.copy_matching(changes.iter().filter(matches))
     }
 }
 
-impl Options {
+impl WatchOptions {
     /// Copies the changes that are wanted, with the previous versions only if these are wanted too.
-    pub(super) fn select<'a>(self, changes: impl Iterator<Item = &'a Change>) -> Vec<Change> {
-        let wanted = changes.filter(|change| self.wants(change));
+    pub(super) fn copy_matching<'a>(self, changes: impl Iterator<Item = &'a Change>) -> Vec<Change> {
+        let wanted = changes.filter(|change| self.matches_event_type(change));
         wanted.map(|change| if self.previous { change.clone() } else { change.without_before() }).collect()
     }
 
-    pub(super) fn wants(self, change: &Change) -> bool {
+    pub(super) fn matches_event_type(self, change: &Change) -> bool {
         // The store records a revision that changed no key as a deletion of the empty key, which is never delivered.
         if change.after().is_some() { self.puts } else { self.deletes && !change.key().is_empty() }
     }

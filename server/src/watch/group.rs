@@ -16,7 +16,7 @@ use super::delivery::Delivery;
 use super::filter::WatchFilter;
 
 /// Identifies a watch within its hub.
-pub(super) type WatchNumber = u64;
+pub(super) type WatchId = u64;
 
 /// All watches with one filter.
 pub(super) struct Group {
@@ -30,7 +30,7 @@ struct Window {
     /// In the order of revisions.
     deliveries: VecDeque<Arc<Delivery>>,
     /// The watches that have read everything.
-    waiting: HashMap<WatchNumber, Waker>,
+    waiting: HashMap<WatchId, Waker>,
     /// The number of watches in the group.
     members: usize,
 }
@@ -42,7 +42,7 @@ pub(super) enum WindowLookup {
     /// The window begins after the cursor.
     Behind,
     /// The window has no delivery after the cursor yet.
-    Nothing,
+    UpToDate,
 }
 
 impl Group {
@@ -64,7 +64,7 @@ impl Group {
     }
 
     /// Removes the waker of this watch.
-    pub(super) fn remove_waker(&self, watch: WatchNumber) {
+    pub(super) fn remove_waker(&self, watch: WatchId) {
         self.window.lock().waiting.remove(&watch);
     }
 
@@ -109,7 +109,7 @@ impl Group {
     pub(super) fn next_delivery_after(
         &self,
         cursor: Revision,
-        watch: WatchNumber,
+        watch: WatchId,
         idle: impl FnOnce() -> Option<Waker>,
     ) -> WindowLookup {
         let mut window = self.window.lock();
@@ -123,6 +123,6 @@ impl Group {
         if let Some(waker) = idle() {
             window.waiting.insert(watch, waker);
         }
-        WindowLookup::Nothing
+        WindowLookup::UpToDate
     }
 }

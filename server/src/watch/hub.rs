@@ -29,8 +29,8 @@ use super::blocking::{CHANGES_AT_ONCE_MAX, block_in_place_if_many};
 use super::catch_up::Lane;
 use super::delivery::Delivery;
 use super::filter::WatchFilter;
-use super::group::{Group, WatchNumber};
-use super::index::Index;
+use super::group::{Group, WatchId};
+use super::index::GroupIndex;
 use super::stream::Watch;
 use crate::consensus::Poison;
 use crate::limits;
@@ -87,7 +87,7 @@ pub(super) struct HubShared {
     pub(super) settings: HubSettings,
     pub(super) metrics: Arc<Metrics>,
     /// Limits how many watches read the history on disk at the same time.
-    pub(super) readers: Arc<Semaphore>,
+    pub(super) history_readers: Arc<Semaphore>,
     state: Mutex<HubState>,
     /// A copy of `state.dispatched` that is read without the lock, and updated only after the deliveries are added:
     /// once a revision is visible here, the windows hold everything up to it.
@@ -103,11 +103,11 @@ pub(super) struct HubShared {
 struct HubState {
     /// Finds the groups that watch a key. Copy-on-write: a very large entry is dispatched without the lock, and a watch
     /// that begins or ends meanwhile changes a copy.
-    index: Arc<Index>,
+    index: Arc<GroupIndex>,
     /// Every change up to this revision is in the windows of the matching groups, or was there, or is being added.
     dispatched: Revision,
     watches: usize,
-    last_watch_id: WatchNumber,
+    last_watch_id: WatchId,
     windows: Windows,
 }
 
@@ -133,7 +133,7 @@ impl Hub {
             kv,
             settings,
             metrics,
-            readers: Arc::new(Semaphore::new(limits::WATCH_READERS_MAX)),
+            history_readers: Arc::new(Semaphore::new(limits::WATCH_READERS_MAX)),
             state: Mutex::new(state),
             dispatched: AtomicU64::new(dispatched.get()),
             bookmark_round: AtomicU64::new(0),
@@ -152,7 +152,7 @@ impl Hub {
     /// # Errors
     /// [`WatchError`], if the request is invalid, starts at a compacted revision, or exceeds the limit on watches.
     pub fn watch(&self, create: &v1::WatchCreate, history_read_limit: &Lane) -> Result<Watch, WatchError> {
-        let filter = WatchFilter::of(create)?;
+        let filter = WatchFilter::from_request(create)?;
         if self.shared.is_stopping() {
             return Err(WatchError::Stopping);
         }
@@ -163,7 +163,7 @@ impl Hub {
             let from = if create.from_revision == 0 { applied.next() } else { Revision(create.from_revision) };
             if from >= minimum {
                 Ok((applied, from, Revision(from.get() - 1)))
-            } else if filter.is_unchanged_from(from, store) {
+            } else if filter.is_single_key_unchanged_from(from, store) {
                 // The start revision is compacted, but the one watched key has not changed since, so nothing was
                 // missed. A client that waits for a lock needs this: it resumes where the wait began, perhaps days ago.
                 Ok((applied, from, applied))
@@ -224,7 +224,7 @@ impl fmt::Debug for Hub {
 }
 
 impl HubShared {
-    fn join(&self, filter: WatchFilter) -> Result<(Arc<Group>, WatchNumber), WatchError> {
+    fn join(&self, filter: WatchFilter) -> Result<(Arc<Group>, WatchId), WatchError> {
         let mut state = self.state.lock();
         if state.watches >= self.settings.watches_max {
             return Err(WatchError::TooMany { max: self.settings.watches_max, limit: "watches_max" });
@@ -281,7 +281,7 @@ impl HubShared {
             return false;
         }
         let (mut woken, mut dropped) = (Vec::new(), Vec::new());
-        let any = match self.kv.shared_changes_after(state.dispatched, STEP_BYTES) {
+        let any = match self.kv.cached_changes_after(state.dispatched, STEP_BYTES) {
             Some(entries) => {
                 let any = !entries.is_empty();
                 for changes in entries {
@@ -356,7 +356,7 @@ impl HubState {
 
 impl Windows {
     /// Adds deliveries of the changes after a revision to the groups that watch them.
-    fn add(&mut self, index: &Index, after: Revision, changes: &Arc<Vec<Change>>, woken: &mut Vec<Waker>) {
+    fn add(&mut self, index: &GroupIndex, after: Revision, changes: &Arc<Vec<Change>>, woken: &mut Vec<Waker>) {
         // A *slot* of the index holds the groups that watch one key or one key range. For a mass deletion, only the
         // slots of single keys get copies of their changes. The slots of ranges are collected in `skipped`, and their
         // watches catch up.
@@ -386,8 +386,8 @@ impl Windows {
         for hits in hits.chunk_by(|a, b| a.0 == b.0) {
             for group in index.groups_of(hits[0].0) {
                 let options = group.filter.options;
-                let wanted = options.select(hits.iter().map(|(_, position)| &changes[*position]));
-                if let Some(delivery) = Delivery::new(wanted, options) {
+                let wanted = options.copy_matching(hits.iter().map(|(_, position)| &changes[*position]));
+                if let Some(delivery) = Delivery::for_group(wanted, options) {
                     self.bytes += delivery.bytes();
                     self.deliveries.push_back((Arc::downgrade(group), delivery.bytes()));
                     group.push(Arc::new(delivery), woken);

@@ -9,11 +9,11 @@ use bytes::Bytes;
 
 use super::filter::WatchFilter;
 use super::group::Group;
-use crate::state_machine::kv::Interval;
+use crate::state_machine::kv::KeyInterval;
 
 /// All groups, by the keys they watch.
 #[derive(Clone, Default)]
-pub(super) struct Index {
+pub(super) struct GroupIndex {
     /// The slot of each single key that is watched.
     keys: HashMap<Bytes, usize>,
     /// The slot of each key range that is watched.
@@ -24,7 +24,7 @@ pub(super) struct Index {
     free: Vec<usize>,
 }
 
-impl Index {
+impl GroupIndex {
     pub(super) fn find(&self, filter: &WatchFilter) -> Option<&Arc<Group>> {
         let slot = self.slot_of(&filter.interval)?;
         self.slots[slot].iter().find(|group| group.filter.options == filter.options)
@@ -76,7 +76,7 @@ impl Index {
         self.slots.iter().flatten()
     }
 
-    fn slot_of(&self, interval: &Interval) -> Option<usize> {
+    fn slot_of(&self, interval: &KeyInterval) -> Option<usize> {
         match interval.one_key() {
             Some(key) => self.keys.get(key).copied(),
             None => self.intervals.get(interval),
@@ -95,7 +95,7 @@ type Link = Option<Box<Node>>;
 
 #[derive(Clone)]
 struct Node {
-    interval: Interval,
+    interval: KeyInterval,
     slot: usize,
     /// Never smaller than its children's.
     priority: u64,
@@ -106,7 +106,7 @@ struct Node {
 }
 
 impl Tree {
-    fn get(&self, interval: &Interval) -> Option<usize> {
+    fn get(&self, interval: &KeyInterval) -> Option<usize> {
         let mut link = &self.root;
         while let Some(node) = link {
             link = match order(interval, &node.interval) {
@@ -118,14 +118,14 @@ impl Tree {
         None
     }
 
-    fn insert(&mut self, interval: Interval, slot: usize) {
+    fn insert(&mut self, interval: KeyInterval, slot: usize) {
         let (left, right) = split(self.root.take(), &interval);
         let max_end = interval.end.clone();
         let node = Box::new(Node { interval, slot, priority: fastrand::u64(..), max_end, left: None, right: None });
         self.root = join(join(left, Some(node)), right);
     }
 
-    fn remove(&mut self, interval: &Interval) {
+    fn remove(&mut self, interval: &KeyInterval) {
         self.root = without(self.root.take(), interval);
     }
 
@@ -157,7 +157,7 @@ impl Node {
 }
 
 /// Orders by start, then by end. An unbounded end is the greatest.
-fn order(a: &Interval, b: &Interval) -> Ordering {
+fn order(a: &KeyInterval, b: &KeyInterval) -> Ordering {
     let ends = || match (&a.end, &b.end) {
         (Some(a), Some(b)) => a.cmp(b),
         (a, b) => a.is_none().cmp(&b.is_none()),
@@ -166,7 +166,7 @@ fn order(a: &Interval, b: &Interval) -> Ordering {
 }
 
 /// Splits a tree into the intervals before `interval`, and the rest.
-fn split(link: Link, interval: &Interval) -> (Link, Link) {
+fn split(link: Link, interval: &KeyInterval) -> (Link, Link) {
     let Some(mut node) = link else { return (None, None) };
     let (left, right) = (node.left.take(), node.right.take());
     if order(&node.interval, interval).is_lt() {
@@ -194,7 +194,7 @@ fn join(a: Link, b: Link) -> Link {
     }
 }
 
-fn without(link: Link, interval: &Interval) -> Link {
+fn without(link: Link, interval: &KeyInterval) -> Link {
     let mut node = link?;
     let (left, right) = (node.left.take(), node.right.take());
     match order(interval, &node.interval) {
@@ -224,21 +224,21 @@ mod tests {
     use d_engine_proto::Revision;
 
     use super::*;
-    use crate::watch::filter::Options;
+    use crate::watch::filter::WatchOptions;
     use crate::watch::tests::seeded;
 
     fn depth(link: &Link) -> usize {
         link.as_ref().map_or(0, |node| 1 + depth(&node.left).max(depth(&node.right)))
     }
 
-    fn random_interval(random: &mut fastrand::Rng) -> Interval {
+    fn random_interval(random: &mut fastrand::Rng) -> KeyInterval {
         let mut key = || Bytes::from((0..random.usize(..4)).map(|_| random.u8(..3)).collect::<Vec<_>>());
         let (a, b) = (key(), key());
         match a.cmp(&b) {
-            Ordering::Less => Interval { start: a, end: Some(b) },
-            Ordering::Equal if a.len() % 2 == 0 => Interval { end: Some([&a[..], b"\0"].concat().into()), start: a },
-            Ordering::Equal => Interval { start: a, end: None },
-            Ordering::Greater => Interval { start: b, end: Some(a) },
+            Ordering::Less => KeyInterval { start: a, end: Some(b) },
+            Ordering::Equal if a.len() % 2 == 0 => KeyInterval { end: Some([&a[..], b"\0"].concat().into()), start: a },
+            Ordering::Equal => KeyInterval { start: a, end: None },
+            Ordering::Greater => KeyInterval { start: b, end: Some(a) },
         }
     }
 
@@ -246,11 +246,11 @@ mod tests {
     #[test]
     fn key_lookup_matches_a_linear_scan() {
         let mut random = seeded();
-        let mut index = Index::default();
+        let mut index = GroupIndex::default();
         let mut present: Vec<Arc<Group>> = Vec::new();
         for _ in 0..4000 {
             if random.u32(..5) < 3 {
-                let options = Options { previous: random.bool(), puts: true, deletes: true, keys_only: false };
+                let options = WatchOptions { previous: random.bool(), puts: true, deletes: true, keys_only: false };
                 let filter = WatchFilter { interval: random_interval(&mut random), options };
                 if index.find(&filter).is_none() {
                     let group = Arc::new(Group::new(filter, Revision(0)));
@@ -280,7 +280,7 @@ mod tests {
         let mut tree = Tree::default();
         for number in 0..10_000_u32 {
             let start = Bytes::copy_from_slice(&number.to_be_bytes());
-            tree.insert(Interval { start, end: None }, number as usize);
+            tree.insert(KeyInterval { start, end: None }, number as usize);
         }
         assert!(depth(&tree.root) < 100, "{}", depth(&tree.root));
     }

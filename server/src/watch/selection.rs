@@ -32,7 +32,7 @@ pub(super) struct Run {
 
 impl SelectedChanges {
     /// The changes of a mass deletion that match and were made after a revision.
-    pub(super) fn of(entry: &Arc<Vec<Change>>, filter: &WatchFilter, after: Revision) -> Self {
+    pub(super) fn from_mass_deletion(entry: &Arc<Vec<Change>>, filter: &WatchFilter, after: Revision) -> Self {
         let WatchFilter { interval, options } = filter;
         let (mut runs, mut selected) = (Vec::<Run>::new(), 0);
         let mut offset = entry.partition_point(|change| change.revision() <= after);
@@ -40,7 +40,7 @@ impl SelectedChanges {
             let position_of = |key: &[u8]| offset + changes.partition_point(|change| change.key() < key);
             let within =
                 position_of(&interval.start)..interval.end.as_deref().map_or(offset + changes.len(), position_of);
-            for position in within.filter(|position| options.wants(&entry[*position])) {
+            for position in within.filter(|position| options.matches_event_type(&entry[*position])) {
                 let skipped = position - selected;
                 selected += 1;
                 // If nothing was skipped since the last run, replace that run with one that is longer by this change.
@@ -50,7 +50,7 @@ impl SelectedChanges {
             offset += changes.len();
         }
         let shared = Self::Shared { entry: Arc::clone(entry), runs };
-        if selected > COPIES_MAX { shared } else { Self::Copied(options.select(shared.iter())) }
+        if selected > COPIES_MAX { shared } else { Self::Copied(options.copy_matching(shared.iter())) }
     }
 
     pub(super) fn len(&self) -> usize {

@@ -26,7 +26,7 @@ use super::WatchError;
 use super::blocking::CHANGES_AT_ONCE_MAX;
 use super::catch_up::{self, CatchUpChunk, Lane, PendingChunk};
 use super::delivery::Delivery;
-use super::group::{Group, WatchNumber, WindowLookup};
+use super::group::{Group, WatchId, WindowLookup};
 use super::hub::HubShared;
 
 /// An item of a watch's stream.
@@ -43,7 +43,7 @@ pub struct Watch {
     hub: Arc<HubShared>,
     group: Arc<Group>,
     /// Identifies this watch, and its waker, within the group.
-    id: WatchNumber,
+    id: WatchId,
     /// The number of watches that this one represents: itself, and those that joined it.
     merged_watches: usize,
     /// Limits how many watches of this consumer read the history on disk at the same time.
@@ -77,7 +77,7 @@ impl Watch {
     pub(super) fn new(
         hub: Arc<HubShared>,
         group: Arc<Group>,
-        id: WatchNumber,
+        id: WatchId,
         applied: Revision,
         from: Revision,
         cursor: Revision,
@@ -213,7 +213,7 @@ impl Watch {
                 let last = delivery.last_revision();
                 Poll::Ready(self.advance(delivery.after(self.cursor), last))
             }
-            WindowLookup::Nothing => {
+            WindowLookup::UpToDate => {
                 self.state = State::Synced;
                 self.cursor = cursor;
                 if waits && cursor > last_reported {
@@ -235,7 +235,7 @@ impl Watch {
         if let Some(revision) = self.unchanged_until() {
             return Poll::Ready(self.advance(None, revision));
         }
-        let entries = self.hub.kv.shared_changes_after(self.cursor, self.hub.settings.chunk_bytes);
+        let entries = self.hub.kv.cached_changes_after(self.cursor, self.hub.settings.chunk_bytes);
         // `None`: the changes are no longer in memory, so they are read from disk.
         let entries = entries.unwrap_or_default();
         let are_few = entries.iter().map(|changes| changes.len()).sum::<usize>() <= CHANGES_AT_ONCE_MAX;
@@ -267,7 +267,9 @@ impl Watch {
     /// watches may resume at once, and each would have to look through the changes of all other keys.
     fn unchanged_until(&self) -> Option<Revision> {
         let first = self.cursor.next();
-        self.hub.kv.with_store(|store| self.group.filter.is_unchanged_from(first, store).then(|| store.revision()))
+        self.hub
+            .kv
+            .with_store(|store| self.group.filter.is_single_key_unchanged_from(first, store).then(|| store.revision()))
     }
 
     /// Advances the cursor, and returns the events up to it.

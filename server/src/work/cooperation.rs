@@ -60,7 +60,7 @@ pub(crate) async fn cooperative_yield() {
 
 /// Returns the result of a request after [`cooperative_yield`]. The yield comes after the request, because yielding
 /// before a write would reorder concurrent writes.
-pub(crate) async fn return_cooperatively<T>(result: T) -> T {
+pub(crate) async fn return_after_yield<T>(result: T) -> T {
     cooperative_yield().await;
     result
 }

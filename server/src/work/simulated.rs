@@ -12,15 +12,15 @@ use tokio::task::JoinHandle;
 
 /// Runs `work` in one step, when the simulation schedules it.
 pub(crate) fn spawn_blocking<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> JoinHandle<R> {
-    tokio::spawn(preemptible("blocking work", async { work() }))
+    tokio::spawn(with_simulated_delays("blocking work", async { work() }))
 }
 
 /// Lets the simulation delay a task whenever it is woken, as a busy or descheduled worker thread would.
-pub(crate) fn preemptible<F: Future>(task: &'static str, future: F) -> impl Future<Output = F::Output> {
+pub(crate) fn with_simulated_delays<F: Future>(task: &'static str, future: F) -> impl Future<Output = F::Output> {
     let (mut future, mut delay) = (Box::pin(future), None);
     poll_fn(move |context| {
         if delay.is_none() {
-            let time = HOST.get().map(|hooks| (hooks.task_delay)(task)).filter(|time| !time.is_zero());
+            let time = SIMULATION_HOOKS.get().map(|hooks| (hooks.task_delay)(task)).filter(|time| !time.is_zero());
             delay = time.map(|time| Box::pin(tokio::time::sleep(time)));
         }
         if let Some(sleep) = &mut delay {
@@ -45,17 +45,17 @@ pub(crate) fn spawn_producer_thread<T: Send + 'static>(
 }
 
 /// The simulation's hooks, which it sets before it starts a node.
-pub static HOST: OnceLock<Host> = OnceLock::new();
+pub static SIMULATION_HOOKS: OnceLock<SimulationHooks> = OnceLock::new();
 
 /// The hooks through which a node queries the simulation about its simulated host.
 #[derive(Debug)]
-pub struct Host {
+pub struct SimulationHooks {
     /// How long the next write to the log's disk takes.
-    pub disk_time: fn() -> Duration,
+    pub disk_latency: fn() -> Duration,
     /// How long the state machine hangs before the next entry.
-    pub apply_time: fn() -> Duration,
+    pub apply_stall: fn() -> Duration,
     /// How long the installation of the next snapshot takes.
-    pub install_time: fn() -> Duration,
+    pub install_latency: fn() -> Duration,
     /// How long the task with this name has to wait, now that it is woken.
     pub task_delay: fn(&'static str) -> Duration,
     /// The free space on a disk of 64 GiB. `None`: it cannot be measured.
@@ -71,27 +71,27 @@ pub struct Host {
 
 /// A write to the disk takes time, in which the node may crash.
 pub(crate) async fn simulate_disk_latency() {
-    tokio::time::sleep(HOST.get().map_or(Duration::ZERO, |hooks| (hooks.disk_time)())).await;
+    tokio::time::sleep(SIMULATION_HOOKS.get().map_or(Duration::ZERO, |hooks| (hooks.disk_latency)())).await;
 }
 
 /// Waits while the state machine hangs.
 pub(crate) async fn simulate_apply_stall() {
-    if let Some(time) = HOST.get().map(|hooks| (hooks.apply_time)()).filter(|time| !time.is_zero()) {
+    if let Some(time) = SIMULATION_HOOKS.get().map(|hooks| (hooks.apply_stall)()).filter(|time| !time.is_zero()) {
         tokio::time::sleep(time).await;
     }
 }
 
 /// Waits for as long as a large store would take to load a snapshot.
 pub(crate) async fn simulate_install_latency() {
-    if let Some(time) = HOST.get().map(|hooks| (hooks.install_time)()).filter(|time| !time.is_zero()) {
+    if let Some(time) = SIMULATION_HOOKS.get().map(|hooks| (hooks.install_latency)()).filter(|time| !time.is_zero()) {
         tokio::time::sleep(time).await;
     }
 }
 
 /// Stands in for a thread. It ends with the node.
-pub(crate) struct Thread(JoinHandle<()>);
+pub(crate) struct DedicatedThread(JoinHandle<()>);
 
-impl Thread {
+impl DedicatedThread {
     #[expect(clippy::unnecessary_wraps, reason = "as a thread")]
     pub(crate) fn start(_name: &str, work: impl Future<Output = ()> + Send + 'static) -> io::Result<Self> {
         Ok(Self(tokio::spawn(work)))
@@ -101,7 +101,7 @@ impl Thread {
     pub(crate) fn join(self) {}
 
     /// Waits until the task has ended.
-    pub(crate) async fn ended(self) {
+    pub(crate) async fn join_async(self) {
         let _ = self.0.await;
     }
 }

@@ -19,9 +19,9 @@ pub(crate) fn spawn_producer_thread<T: Send + 'static>(
 }
 
 /// A thread that may outlive the runtime of the node.
-pub(crate) struct Thread(JoinHandle<()>);
+pub(crate) struct DedicatedThread(JoinHandle<()>);
 
-impl Thread {
+impl DedicatedThread {
     /// Starts a thread that runs `work`, which may block between its awaits, and may await time and messages.
     pub(crate) fn start(name: &str, work: impl Future<Output = ()> + Send + 'static) -> io::Result<Self> {
         let timer = TimerRuntime(Some(Builder::new_current_thread().enable_time().build()?));
@@ -38,8 +38,8 @@ impl Thread {
         let _ = self.0.join();
     }
 
-    /// As [`join`](Self::join), to be awaited by the work of another [`Thread`], which may block.
-    pub(crate) async fn ended(self) {
+    /// As [`join`](Self::join), to be awaited by the work of another [`DedicatedThread`], which may block.
+    pub(crate) async fn join_async(self) {
         self.join();
     }
 }

@@ -4,13 +4,13 @@
 use bytes::Bytes;
 use d_engine_proto::fields::Fields;
 use d_engine_proto::{answers, puts, v1};
-use d_engine_server::services::fuzzing::usual_operation;
+use d_engine_server::services::fuzzing::fast_decode_operation;
 use prost::Message;
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     let message = Bytes::copy_from_slice(bytes);
     Fields::of(&message).for_each(drop);
-    if let Some(operation) = usual_operation(&message) {
+    if let Some(operation) = fast_decode_operation(&message) {
         assert_eq!(v1::Operation::decode(bytes), Ok(operation));
     }
     if let Some(put) = puts::command(&message) {

@@ -134,10 +134,10 @@ pub(crate) fn current() -> Rc<Host> {
 
 /// Makes the server ask the current host.
 pub(crate) fn install() {
-    d_engine_server::HOST.get_or_init(|| d_engine_server::Host {
-        disk_time: || current().disk_time(),
-        apply_time: || current().apply_time(),
-        install_time: || current().apply_time() + current().delays.get().install,
+    d_engine_server::SIMULATION_HOOKS.get_or_init(|| d_engine_server::SimulationHooks {
+        disk_latency: || current().disk_time(),
+        apply_stall: || current().apply_time(),
+        install_latency: || current().apply_time() + current().delays.get().install,
         task_delay: |task| current().task_delay(task),
         free_disk_bytes: || Some(free_bytes(&current().low_disk)),
         free_memory_bytes: || Some(free_bytes(&current().low_memory)),

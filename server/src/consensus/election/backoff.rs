@@ -18,7 +18,7 @@ use d_engine_common::reached;
 
 use crate::clock::Moment;
 use crate::config::consensus::Timings;
-use crate::consensus::log::StoredVote;
+use crate::consensus::log::VoteWriteTiming;
 
 /// The longest pause, before a random jitter of up to 100% is added.
 const PAUSE_MAX: Duration = Duration::from_secs(16);
@@ -33,7 +33,7 @@ const WARNING_ELECTIONS: u32 = 3;
 #[derive(Debug, Default)]
 pub(super) struct ElectionBackoff {
     /// The vote for which the pause was chosen, and the end of that pause.
-    pause: Option<(StoredVote, Moment)>,
+    pause: Option<(VoteWriteTiming, Moment)>,
     /// The number of consecutive elections that have produced no leader that this node knows.
     elections: u32,
     /// The last term in which this node has let another candidate go first, and the time until which this node waits
@@ -48,7 +48,7 @@ impl ElectionBackoff {
     pub(super) fn earliest_campaign(
         &mut self,
         term: u64,
-        vote: Option<StoredVote>,
+        vote: Option<VoteWriteTiming>,
         last_leader_term: u64,
         round_trip: Duration,
         timings: Timings,
@@ -128,7 +128,7 @@ mod tests {
 
     /// The backoff in milliseconds before the next campaign, after a vote in `term` that took `sync_ms` to sync.
     fn pause_after(backoff: &mut ElectionBackoff, term: u64, last_leader_term: u64, sync_ms: u64) -> u128 {
-        let vote = StoredVote { term, at: Moment::default(), took: ms(sync_ms) };
+        let vote = VoteWriteTiming { term, at: Moment::default(), took: ms(sync_ms) };
         backoff
             .earliest_campaign(term + 1, Some(vote), last_leader_term, Duration::ZERO, TIMINGS)
             .since(vote.at)

@@ -1,7 +1,7 @@
 //! Chooses the target of a leadership transfer. Whether a voter is eligible depends on the health that it reports, and
 //! on its replication progress. This module reads no clock and sends no requests.
 //!
-//! A leader with a [`Obstacle`] prefers an eligible successor. A healthy leader transfers
+//! A leader with a [`HealthProblem`] prefers an eligible successor. A healthy leader transfers
 //! leadership only to an eligible voter of higher priority, and only after that voter has been eligible for
 //! [`ELIGIBLE_FOR`], because a failed transfer pauses writes for a whole election.
 
@@ -21,11 +21,11 @@ const ELIGIBLE_FOR: Duration = Duration::from_secs(10);
 /// A health problem that makes a node a poor leader. A node sends the text of its problem to the leader, which logs
 /// it. The protocol's field for that text is `v1::Candidacy::obstacle`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
-pub(crate) enum Obstacle {
+pub(crate) enum HealthProblem {
     #[error("its state machine is hung")]
     HungStateMachine,
     #[error("it was too slow to lead, and its last write was slow too")]
-    Lag,
+    ApplyLag,
     #[error("its links to the other voters are slow")]
     SlowLinks,
     #[error("no other voter can connect to it")]
@@ -35,7 +35,7 @@ pub(crate) enum Obstacle {
     #[error("it is stopping after a fatal error")]
     Failed,
     #[error("it receives no log entries")]
-    Replication,
+    ReplicationStalled,
     #[error("its snapshot is corrupt")]
     CorruptSnapshot,
     #[error("it is shutting down")]
@@ -88,23 +88,23 @@ pub(crate) struct SuccessorCandidate {
     /// it is healthy), its applied index, and the members that it can reach.
     pub(crate) report: v1::Candidacy,
     /// The voter's match index, and how many entries it lacks now; `None`: it does not respond.
-    pub(crate) log: Option<(u64, u64)>,
+    pub(crate) match_index_and_lag: Option<(u64, u64)>,
 }
 
 impl SuccessorCandidate {
     /// A sort key. The candidate with the greatest key is the best successor. Having caught up counts most: lacking at
     /// most `LEARNER_LAG_ENTRIES_MAX` entries, the same limit as for promoting a learner.
     pub(crate) fn rank(&self, required: &SuccessorRequirements) -> impl Ord + use<> {
-        let has_caught_up = self.log.is_some_and(|(_, behind)| behind <= LEARNER_LAG_ENTRIES_MAX);
+        let has_caught_up = self.match_index_and_lag.is_some_and(|(_, behind)| behind <= LEARNER_LAG_ENTRIES_MAX);
         (has_caught_up, self.check(required).is_ok(), self.report.priority, self.report.applied_index)
     }
 
     pub(crate) fn has_stalled_disk(&self) -> bool {
-        self.report.obstacle == Obstacle::StalledDisk.to_string()
+        self.report.obstacle == HealthProblem::StalledDisk.to_string()
     }
 
     fn check(&self, required: &SuccessorRequirements) -> Result<(), Ineligible> {
-        let (matched, behind) = self.log.ok_or(Ineligible::Unresponsive)?;
+        let (matched, behind) = self.match_index_and_lag.ok_or(Ineligible::Unresponsive)?;
         let is_tolerated = required.allows_slow_disk && self.has_stalled_disk();
         if !self.report.obstacle.is_empty() && !is_tolerated {
             return Err(Ineligible::Reported(self.report.obstacle.clone()));
@@ -187,11 +187,11 @@ mod tests {
     fn healthy(id: u32, priority: u32) -> SuccessorCandidate {
         let reachable = [1, 2, 3].into_iter().filter(|other| *other != id).collect();
         let report = v1::Candidacy { priority, obstacle: String::new(), applied_index: 490, reachable };
-        SuccessorCandidate { id, process: 7, report, log: Some((500, 3)) }
+        SuccessorCandidate { id, process: 7, report, match_index_and_lag: Some((500, 3)) }
     }
 
     fn unresponsive(id: u32, priority: u32) -> SuccessorCandidate {
-        SuccessorCandidate { log: None, ..healthy(id, priority) }
+        SuccessorCandidate { match_index_and_lag: None, ..healthy(id, priority) }
     }
 
     /// Checks once a second, and returns the second and the successor of each transfer. The leader stays the same, as
@@ -213,10 +213,10 @@ mod tests {
         type Change = fn(&mut SuccessorCandidate);
         let cases: [(Change, Result<(), Ineligible>); 8] = [
             (|_| {}, Ok(())),
-            (|voter| voter.log = None, Err(Ineligible::Unresponsive)),
+            (|voter| voter.match_index_and_lag = None, Err(Ineligible::Unresponsive)),
             (|voter| voter.report.obstacle = "full".into(), Err(Ineligible::Reported("full".into()))),
-            (|voter| voter.log = Some((499, 1)), Err(Ineligible::Behind)),
-            (|voter| voter.log = Some((500, LEARNER_LAG_ENTRIES_MAX + 1)), Err(Ineligible::Behind)),
+            (|voter| voter.match_index_and_lag = Some((499, 1)), Err(Ineligible::Behind)),
+            (|voter| voter.match_index_and_lag = Some((500, LEARNER_LAG_ENTRIES_MAX + 1)), Err(Ineligible::Behind)),
             (|voter| voter.report.applied_index = 489, Err(Ineligible::Behind)),
             (|voter| voter.report.reachable = vec![1], Err(Ineligible::Partitioned(3))),
             (|voter| voter.report.reachable = vec![3], Err(Ineligible::Partitioned(1))),
@@ -260,7 +260,7 @@ mod tests {
     #[test]
     fn eligible_voter_ranks_before_a_higher_priority() {
         let mut full = healthy(3, 9);
-        full.report.obstacle = Obstacle::FullDisk.to_string();
+        full.report.obstacle = HealthProblem::FullDisk.to_string();
         let voters = [unresponsive(4, 9), full, healthy(2, 0), healthy(2, 1)];
         assert!(voters.is_sorted_by(|worse, better| worse.rank(&required()) < better.rank(&required())));
     }

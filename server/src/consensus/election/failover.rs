@@ -36,13 +36,13 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::backoff::ElectionBackoff;
-use super::latency::Latency;
+use super::latency::LatencyTracker;
 use super::leadership::{Leadership, Role};
-use super::priorities::Priorities;
+use super::priorities::LeaderPriorities;
 use crate::clock::Moment;
 use crate::config::consensus::Timings;
 use crate::consensus::log::Raft;
-use crate::consensus::types::{Types, server_state};
+use crate::consensus::types::{TypeConfig, watch_server_state};
 
 /// How often per heartbeat interval a follower that hears nothing from its leader checks whether its own process was
 /// paused. When it is the follower's turn to campaign, the follower requests pre-votes at the same rate, because the
@@ -59,11 +59,11 @@ const LEASELESS_MAX: Duration = Duration::from_secs(10);
 /// Decides when this node may campaign, grant a pre-vote, and send as a leader.
 pub(crate) struct Failover {
     /// The configured timeouts, the measured round trips and disk write times, and access to openraft's metrics.
-    latency: Arc<Latency>,
+    latency: Arc<LatencyTracker>,
     /// This node's role, term and leader lease, and its promise not to vote.
     leadership: Arc<Leadership>,
     /// The members' configured leader priorities, which decide the order of the turns.
-    priorities: Arc<Priorities>,
+    priorities: Arc<LeaderPriorities>,
     may_campaign: AtomicBool,
     /// Delays the next campaign while an earlier election may still finish.
     backoff: Mutex<ElectionBackoff>,
@@ -115,7 +115,11 @@ struct LeaderTimer {
 }
 
 impl Failover {
-    pub(crate) fn new(latency: Arc<Latency>, leadership: Arc<Leadership>, priorities: Arc<Priorities>) -> Self {
+    pub(crate) fn new(
+        latency: Arc<LatencyTracker>,
+        leadership: Arc<Leadership>,
+        priorities: Arc<LeaderPriorities>,
+    ) -> Self {
         let (may_campaign, backoff, streams, pauses) = Default::default();
         Self { latency, leadership, priorities, may_campaign, backoff, streams, pauses }
     }
@@ -126,7 +130,7 @@ impl Failover {
         // openraft lets a leader campaign once its transfer has taken an election timeout. If that leader won, it would
         // serve no requests in the new term either, because it has no lease in any term while its transfer is in
         // progress. So a leader never campaigns.
-        let leads = server_state(raft).borrow_watched().state == ServerState::Leader;
+        let leads = watch_server_state(raft).borrow_watched().state == ServerState::Leader;
         raft.runtime_config().elect(may_campaign && !leads);
     }
 
@@ -135,7 +139,7 @@ impl Failover {
     }
 
     /// Counts a stream from the leader of `term` as open, until the returned guard is dropped.
-    pub(crate) fn track_stream(self: &Arc<Self>, term: u64) -> LeaderStreamGuard {
+    pub(crate) fn track_leader_stream(self: &Arc<Self>, term: u64) -> LeaderStreamGuard {
         self.update_streams(term, |streams| streams.open += 1);
         LeaderStreamGuard { failover: Arc::clone(self), term }
     }
@@ -163,7 +167,7 @@ impl Failover {
     /// Campaigns whenever it is this node's turn. Runs until openraft stops.
     pub(crate) async fn run(self: Arc<Self>, raft: Raft) {
         let Timings { election_min, election_max, heartbeat, .. } = self.latency.timings;
-        let (mut raft_state, mut streams) = (server_state(&raft), self.streams.subscribe());
+        let (mut raft_state, mut streams) = (watch_server_state(&raft), self.streams.subscribe());
         loop {
             let (now, step) = (Moment::now(), heartbeat / CHECKS_PER_HEARTBEAT);
             let sleep_for = match self.leader_timer().and_then(|wait| Some((wait.heard + election_max, wait.turn?))) {
@@ -196,7 +200,7 @@ impl Failover {
 
     /// The timeout for the current leader. `None` unless this node follows a leader.
     fn leader_timer(&self) -> Option<LeaderTimer> {
-        let (me, leader, heard, membership) = self.latency.with_metrics(|metrics| {
+        let (me, leader, heard, membership) = self.latency.with_raft_metrics(|metrics| {
             let heard = metrics.last_leader_contact?.into_inner().0;
             Some((metrics.id, *metrics.vote.leader_id(), heard, Arc::clone(&metrics.membership_config)))
         })??;
@@ -212,13 +216,13 @@ impl Failover {
         // The time added for this process's pauses is bounded, so that a node that stalls all the time still campaigns.
         let paused = self.pauses.lock().since(heard, Moment::now()).min(self.latency.leader_timeout);
         // The promise may end later: a leader on a slow link can have it lengthened, and a restart renews it.
-        let ends = (heard + timeout + paused).max(self.leadership.vote_promise.ends());
+        let ends = (heard + timeout + paused).max(self.leadership.vote_promise.ends_at());
         let before = voters_before(leader.voted_for, me, membership.voter_ids(), |id| self.priorities.priority_of(id));
         Some(LeaderTimer { term: leader.term, heard, ends, turn: before.map(|before| ends + heartbeat * before) })
     }
 
     /// Whether this node must neither send this pre-vote request now, nor count a granted response.
-    pub(crate) fn must_delay_campaign(&self, request: &VoteRequest<Types>) -> bool {
+    pub(crate) fn must_delay_campaign(&self, request: &VoteRequest<TypeConfig>) -> bool {
         let (now, term) = (Moment::now(), request.vote.leader_id().term);
         if self.leadership.vote_promise.forbids_vote(now, request)
             || self.leader_timer().is_some_and(|wait| now < wait.turn.unwrap_or(wait.ends))
@@ -226,7 +230,8 @@ impl Failover {
             return true;
         }
         // The last vote that this node has stored, with the duration of its fsync.
-        let (vote, round_trip) = (self.latency.writes.lock().vote, self.latency.quorum_round_trip());
+        let (vote, round_trip) =
+            (self.latency.log_write_times.lock().last_vote_write, self.latency.quorum_round_trip());
         let ends = self.backoff.lock().earliest_campaign(
             term,
             vote,
@@ -238,7 +243,7 @@ impl Failover {
     }
 
     /// Whether this node denies a pre-vote because its leader has not timed out, or because it still leads itself.
-    pub(crate) fn still_trusts_leader(&self, request: &VoteRequest<Types>) -> bool {
+    pub(crate) fn still_trusts_leader(&self, request: &VoteRequest<TypeConfig>) -> bool {
         let (now, own_term) = (Moment::now(), self.leadership.term().get());
         let term = match self.leader_timer() {
             Some(wait) => (now < wait.ends).then_some(wait.term),
@@ -252,9 +257,10 @@ impl Failover {
 
     /// Records that this node, `me`, has granted a pre-vote. Over a slow link, the lower ID campaigns first: this node
     /// delays its own campaign until such a candidate has had time to win.
-    pub(crate) fn note_pre_vote(&self, me: u32, candidate: u32, term: u64) {
-        if let Some(round_trip) = self.latency.slow_round_trip(candidate).filter(|_| candidate < me) {
-            let last_write_time = self.latency.writes.lock().last.min(self.latency.leader_timeout);
+    pub(crate) fn note_pre_vote_granted(&self, me: u32, candidate: u32, term: u64) {
+        if let Some(round_trip) = self.latency.round_trip_if_slow(candidate).filter(|_| candidate < me) {
+            let last_write_time =
+                self.latency.log_write_times.lock().last_write_duration.min(self.latency.leader_timeout);
             self.backoff.lock().defer(term, Moment::now() + 2 * (round_trip + last_write_time));
         }
     }

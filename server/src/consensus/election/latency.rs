@@ -23,8 +23,8 @@ use parking_lot::Mutex;
 
 use crate::clock::Moment;
 use crate::config::consensus::Timings;
-use crate::consensus::log::{Raft, WriteTimes};
-use crate::consensus::types::Types;
+use crate::consensus::log::{LogWriteTimes, Raft};
+use crate::consensus::types::TypeConfig;
 
 /// The maximum factor by which a timeout grows.
 pub(crate) const TIMEOUT_GROWTH_MAX: u32 = 16;
@@ -42,20 +42,20 @@ const FIRST_EXTENSION: Duration = Duration::from_secs(2);
 const APPEND_TIMEOUT_RESET: Duration = Duration::from_secs(60);
 
 /// The measurements of one node.
-pub(crate) struct Latency {
+pub(crate) struct LatencyTracker {
     pub(crate) timings: Timings,
     /// How long a follower waits for a silent leader.
     pub(crate) leader_timeout: Duration,
     /// How long this node's writes to its log take. The log keeps this up to date.
-    pub(crate) writes: Arc<Mutex<WriteTimes>>,
+    pub(crate) log_write_times: Arc<Mutex<LogWriteTimes>>,
     peers: Mutex<BTreeMap<u32, PeerEstimate>>,
     /// Set once openraft runs.
-    metrics: OnceLock<WatchReceiverOf<Types, RaftMetrics<Types>>>,
+    metrics: OnceLock<WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>>,
 }
 
-impl Latency {
-    pub(crate) fn new(timings: Timings, leader_timeout: Duration, writes: Arc<Mutex<WriteTimes>>) -> Self {
-        Self { timings, leader_timeout, writes, peers: Mutex::default(), metrics: OnceLock::new() }
+impl LatencyTracker {
+    pub(crate) fn new(timings: Timings, leader_timeout: Duration, log_write_times: Arc<Mutex<LogWriteTimes>>) -> Self {
+        Self { timings, leader_timeout, log_write_times, peers: Mutex::default(), metrics: OnceLock::new() }
     }
 
     pub(crate) fn attach_raft_metrics(&self, raft: &Raft) {
@@ -63,7 +63,7 @@ impl Latency {
     }
 
     /// Reads openraft's metrics, which blocks openraft's core task meanwhile. `None` until openraft runs.
-    pub(super) fn with_metrics<T>(&self, read: impl FnOnce(&RaftMetrics<Types>) -> T) -> Option<T> {
+    pub(super) fn with_raft_metrics<T>(&self, read: impl FnOnce(&RaftMetrics<TypeConfig>) -> T) -> Option<T> {
         Some(read(&self.metrics.get()?.borrow_watched()))
     }
 
@@ -83,17 +83,17 @@ impl Latency {
     }
 
     /// Records that a heartbeat was sent to a member and awaits its response.
-    pub(crate) fn note_heartbeat(&self, id: u32, sent: Moment) {
+    pub(crate) fn note_heartbeat_sent(&self, id: u32, sent: Moment) {
         self.with_estimate(id, |peer| peer.waiting_since = peer.waiting_since.or(Some(sent)));
     }
 
     /// Clears the pending heartbeats of an earlier term or membership, which will get no response.
-    pub(crate) fn clear_heartbeats(&self, id: u32) {
+    pub(crate) fn clear_pending_heartbeats(&self, id: u32) {
         self.with_estimate(id, |peer| (peer.waiting_since, peer.fast_quorum_reports) = (None, 0));
     }
 
     /// Records the response to a heartbeat. `awaits_more`: later heartbeats are still without a response.
-    pub(crate) fn note_acknowledgement(&self, id: u32, sent: Moment, awaits_more: bool) {
+    pub(crate) fn note_heartbeat_response(&self, id: u32, sent: Moment, awaits_more: bool) {
         let now = Moment::now();
         self.with_estimate(id, |peer| {
             (peer.responds, peer.acknowledged) = (true, Some((now, now.since(sent))));
@@ -105,7 +105,7 @@ impl Latency {
     }
 
     /// Records that the member's last acknowledgement reports fast links to a quorum that excludes this leader.
-    pub(crate) fn note_fast_quorum(&self, id: u32) {
+    pub(crate) fn note_fast_quorum_report(&self, id: u32) {
         self.with_estimate(id, |peer| peer.fast_quorum_reports = peer.fast_quorum_reports.saturating_add(1));
     }
 
@@ -119,7 +119,7 @@ impl Latency {
     }
 
     /// Whether the last heartbeat or hello to a member got a response.
-    pub(crate) fn responds(&self, id: u32) -> bool {
+    pub(crate) fn is_responding(&self, id: u32) -> bool {
         self.peers.lock().get(&id).is_some_and(|peer| peer.responds)
     }
 
@@ -135,7 +135,7 @@ impl Latency {
     }
 
     /// The round trip to a member, if it is too slow for the leader lease.
-    pub(crate) fn slow_round_trip(&self, id: u32) -> Option<Duration> {
+    pub(crate) fn round_trip_if_slow(&self, id: u32) -> Option<Duration> {
         self.peers.lock().get(&id)?.round_trip_if_slow()
     }
 
@@ -230,8 +230,10 @@ impl Latency {
 
     /// Whether a member is the only voter, in either set of a joint configuration.
     pub(crate) fn is_sole_voter(&self, id: u32) -> bool {
-        self.with_metrics(|metrics| metrics.membership_config.get_joint_config().iter().any(|set| set.iter().eq([&id])))
-            .unwrap_or(false)
+        self.with_raft_metrics(|metrics| {
+            metrics.membership_config.get_joint_config().iter().any(|set| set.iter().eq([&id]))
+        })
+        .unwrap_or(false)
     }
 
     /// Whether the peer's last heartbeat response took longer than the leader lease lasts.
@@ -254,7 +256,8 @@ impl Latency {
 
     /// Whether this node and the members for which `counts` returns true are a quorum.
     fn is_quorum(&self, counts: impl Fn(u32, &PeerEstimate) -> bool) -> bool {
-        let Some((me, membership)) = self.with_metrics(|metrics| (metrics.id, Arc::clone(&metrics.membership_config)))
+        let Some((me, membership)) =
+            self.with_raft_metrics(|metrics| (metrics.id, Arc::clone(&metrics.membership_config)))
         else {
             return false;
         };

@@ -104,7 +104,7 @@ impl LeaderLag {
 
     /// Whether it is worth asking the other voters for their applied indexes: this node applies entries late, and does
     /// not know yet how long a committed entry took on another voter.
-    pub(crate) fn needs_reports(&self, committed: u64) -> bool {
+    pub(crate) fn needs_applied_indexes(&self, committed: u64) -> bool {
         let is_late = self.last_entry_was_slow
             || self.samples.front().is_some_and(|oldest| oldest.age(self.now) > LAG_SAMPLE_INTERVAL);
         is_late && self.samples.iter().any(|sample| sample.index <= committed && sample.apply_time_elsewhere.is_none())
@@ -113,7 +113,7 @@ impl LeaderLag {
     /// Records that another voter has applied the log up to `applied`. Two round trips to that voter are subtracted:
     /// the commit index has to reach the voter and its report has to return, and as the leader it would wait for
     /// neither.
-    pub(crate) fn note_report(&mut self, applied: u64, round_trip: Duration) {
+    pub(crate) fn note_voter_applied(&mut self, applied: u64, round_trip: Duration) {
         for sample in self.samples.iter_mut().take_while(|sample| sample.index <= applied) {
             sample.apply_time_elsewhere =
                 sample.apply_time_elsewhere.or(Some(sample.age(self.now).saturating_sub(2 * round_trip)));
@@ -157,8 +157,8 @@ mod tests {
         let mut lag = LeaderLag::new(STALL_MIN);
         let round = (1..6000).find(|round| {
             lag.observe(*round, leader(*round));
-            if lag.needs_reports(*round) {
-                lag.note_report(other_voter(*round), Duration::ZERO);
+            if lag.needs_applied_indexes(*round) {
+                lag.note_voter_applied(other_voter(*round), Duration::ZERO);
             }
             lag.overdue_entry().is_some()
         });
@@ -184,8 +184,8 @@ mod tests {
         let overdue = (0..60).any(|round| {
             let applied = round / 5;
             lag.observe(applied + 1, applied);
-            if lag.needs_reports(applied + 1) {
-                lag.note_report(applied + 1, Duration::ZERO);
+            if lag.needs_applied_indexes(applied + 1) {
+                lag.note_voter_applied(applied + 1, Duration::ZERO);
             }
             lag.overdue_entry().is_some()
         });
@@ -218,7 +218,7 @@ mod tests {
         lag.observe(1, 1);
         assert!(!lag.is_slow(), "all members may be that slow");
         lag.observe(2, 1);
-        lag.note_report(2, Duration::ZERO);
+        lag.note_voter_applied(2, Duration::ZERO);
         (0..20).for_each(|_| lag.observe(2, 1));
         (0..100_000).for_each(|_| lag.observe(2, 2));
         assert!(lag.is_slow(), "an idle cluster shows nothing");

@@ -58,8 +58,8 @@ use super::freshness::{CommitReport, Freshness};
 use super::promise::VotePromise;
 use crate::clock::Moment;
 use crate::config::consensus::Timings;
-use crate::consensus::log::{Applied, Raft};
-use crate::consensus::types::server_state;
+use crate::consensus::log::{ApplyProgress, Raft};
+use crate::consensus::types::watch_server_state;
 use crate::limits::{LEASE_MS_MIN, lease_ms_below};
 use crate::metrics::Metrics;
 use crate::state_machine::StoreTime;
@@ -406,11 +406,11 @@ fn nanoseconds(moment: Moment) -> u64 {
 /// For how many milliseconds each peer promises to vote for no other node after it has acknowledged this leader, by the
 /// peer's latest response. These are not the promises of Paxos.
 #[derive(Debug, Default)]
-pub(crate) struct PromiseDurations(watch::Sender<HashMap<u32, u64>>);
+pub(crate) struct VotePromiseDurations(watch::Sender<HashMap<u32, u64>>);
 
-impl PromiseDurations {
+impl VotePromiseDurations {
     /// Call it before openraft sees the response: no acknowledgement may count for longer than its promise.
-    pub(crate) fn note(&self, peer: u32, response: &v1::AppendResponse) {
+    pub(crate) fn note_response(&self, peer: u32, response: &v1::AppendResponse) {
         let promise_ms = response.promise_ms;
         if promise_ms > 0 && !without!("shorter-promise") {
             self.0.send_if_modified(|durations| durations.insert(peer, promise_ms) != Some(promise_ms));
@@ -437,8 +437,8 @@ impl PromiseDurations {
 pub(crate) struct LeadershipMonitor {
     pub(crate) raft: Raft,
     pub(crate) leadership: Arc<Leadership>,
-    pub(crate) promise_durations: Arc<PromiseDurations>,
-    pub(crate) applied: watch::Receiver<Applied>,
+    pub(crate) promise_durations: Arc<VotePromiseDurations>,
+    pub(crate) applied: watch::Receiver<ApplyProgress>,
     pub(crate) timings: Timings,
     pub(crate) metrics: Arc<Metrics>,
     /// The term in which this node was last seen to lead, and since when.
@@ -463,7 +463,7 @@ struct MetricsSnapshot {
 impl LeadershipMonitor {
     /// Runs until openraft stops.
     pub(crate) async fn run(mut self) {
-        let mut changes = server_state(&self.raft);
+        let mut changes = watch_server_state(&self.raft);
         let mut all_metrics = self.raft.metrics();
         let mut promise_changes = self.promise_durations.0.subscribe();
         let mut last_tick = Instant::now();
@@ -718,11 +718,11 @@ mod tests {
 
     #[test]
     fn lease_is_bounded_by_shortest_vote_promise() {
-        let promise_durations = PromiseDurations::default();
+        let promise_durations = VotePromiseDurations::default();
         let own = Duration::from_secs(5);
         // Peer 4 reports 0, which means "no duration" and does not bound the lease.
         for (peer, promise_ms) in [(2, 7500), (3, 375), (4, 0)] {
-            promise_durations.note(peer, &v1::AppendResponse { promise_ms, ..Default::default() });
+            promise_durations.note_response(peer, &v1::AppendResponse { promise_ms, ..Default::default() });
         }
         assert_eq!(promise_durations.bound(own, [1, 2, 4].into_iter()), own);
         let bounded = promise_durations.bound(own, [1, 2, 3].into_iter());

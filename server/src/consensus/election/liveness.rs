@@ -1,19 +1,22 @@
 //! The leader's view of which members respond, and how far behind their logs are. A member *responds* if the leader has
 //! heard from it within the liveness timeout, which is twice the maximum election timeout.
 //!
-//! `Latency` holds the configured timeouts, and when each member's last response arrived.
+//! `LatencyTracker` holds the configured timeouts, and when each member's last response arrived.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use openraft::RaftMetrics;
 
-use super::latency::Latency;
+use super::latency::LatencyTracker;
 use crate::clock::Moment;
-use crate::consensus::types::Types;
+use crate::consensus::types::TypeConfig;
 
 /// The members that respond, this node included, with how many log entries each lacks. `None` unless this node leads.
-pub(crate) fn responsive_members(metrics: &RaftMetrics<Types>, latency: &Latency) -> Option<BTreeMap<u32, u64>> {
+pub(crate) fn responsive_members(
+    metrics: &RaftMetrics<TypeConfig>,
+    latency: &LatencyTracker,
+) -> Option<BTreeMap<u32, u64>> {
     let replication = metrics.replication.as_ref()?;
     let (now, last) = (Moment::now(), metrics.last_log_index.unwrap_or(0));
     let members = last_heard(metrics, latency)?.filter_map(|(id, heard_at)| {
@@ -27,7 +30,10 @@ pub(crate) fn responsive_members(metrics: &RaftMetrics<Types>, latency: &Latency
 /// When this leader last heard from each other member in this term. openraft records only when an acknowledged request
 /// was sent. On a slow link, that is long ago even if the member has just responded. So a recent response counts from
 /// its arrival, which `latency` has recorded. `None` unless this node leads.
-fn last_heard(metrics: &RaftMetrics<Types>, latency: &Latency) -> Option<impl Iterator<Item = (u32, Option<Moment>)>> {
+fn last_heard(
+    metrics: &RaftMetrics<TypeConfig>,
+    latency: &LatencyTracker,
+) -> Option<impl Iterator<Item = (u32, Option<Moment>)>> {
     let others = metrics.heartbeat.as_ref()?.iter().filter(|(id, _)| **id != metrics.id);
     let is_recent = |arrived: &Moment| Moment::now().since(*arrived) < latency.timings.liveness_timeout();
     Some(others.map(move |(id, sent)| {
@@ -43,7 +49,7 @@ pub(crate) struct UnresponsiveMembers(BTreeMap<u32, (Moment, bool)>);
 impl UnresponsiveMembers {
     /// The members that have stopped or resumed responding, each with whether it responds now. Each change is returned
     /// once. Empty unless this node leads.
-    pub(crate) fn changes(&mut self, metrics: &RaftMetrics<Types>, latency: &Latency) -> Vec<(u32, bool)> {
+    pub(crate) fn changes(&mut self, metrics: &RaftMetrics<TypeConfig>, latency: &LatencyTracker) -> Vec<(u32, bool)> {
         let Some(others) = last_heard(metrics, latency) else {
             self.0.clear();
             return Vec::new();

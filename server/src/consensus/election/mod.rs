@@ -3,7 +3,7 @@
 //! design.
 //!
 //! - `backoff`: gives an election enough time to finish before the node starts the next one.
-//! - `eligibility`: chooses the target of a leadership transfer. A `Obstacle` makes a node a poor leader.
+//! - `eligibility`: chooses the target of a leadership transfer. A `HealthProblem` makes a node a poor leader.
 //! - `failover`: decides when followers campaign, and when a leader without a quorum stops sending.
 //! - `freshness`: decides whether a member's data is recent enough for the member to be ready and to serve watches.
 //! - `latency`: estimates the latency of each peer and of the disk. Timeouts grow with these estimates.
@@ -13,7 +13,7 @@
 //! - `priorities`: leadership moves to the healthy voter with the highest configured priority, except for
 //!   `MANUAL_TRANSFER_HOLD` after an operator has chosen a leader.
 //! - `promise`: a voter that acknowledges the leader promises not to vote while the leader lease may be valid.
-//!   `VotePromise` upholds that across a restart and over a slow link. `PromiseDurations` says how long each peer's
+//!   `VotePromise` upholds that across a restart and over a slow link. `VotePromiseDurations` says how long each peer's
 //!   promise lasts.
 //! - `restored`: in a cluster restored from etcd's data, denies votes to members left over from an earlier restore.
 //! - `rolled_back`: keeps a voter whose disk was rolled back from electing a leader that lacks the lost entries.
@@ -36,17 +36,19 @@ mod transfer;
 mod transfer_backoff;
 
 pub(crate) use backoff::VOTE_TIMEOUT;
-pub(crate) use eligibility::{Ineligible, Obstacle, PrioritySelector, SuccessorCandidate, SuccessorRequirements};
+pub(crate) use eligibility::{HealthProblem, Ineligible, PrioritySelector, SuccessorCandidate, SuccessorRequirements};
 pub(crate) use failover::Failover;
-pub(crate) use latency::{Latency, TIMEOUT_GROWTH_MAX};
+pub(crate) use latency::{LatencyTracker, TIMEOUT_GROWTH_MAX};
 pub(crate) use leader_lag::{LAG_SAMPLE_INTERVAL, LeaderLag};
 pub use leadership::{LeaderInfo, Role, Stamp};
-pub(crate) use leadership::{Leadership, LeadershipMonitor, PromiseDurations, publish_if_changed};
+pub(crate) use leadership::{Leadership, LeadershipMonitor, VotePromiseDurations, publish_if_changed};
 pub(crate) use liveness::{UnresponsiveMembers, describe_lag, responsive_members};
-pub(crate) use priorities::{MANUAL_TRANSFER_HOLD, Priorities};
+pub(crate) use priorities::{LeaderPriorities, MANUAL_TRANSFER_HOLD};
 pub(crate) use promise::VotePromise;
-pub(crate) use restored::{RESTORED_POSITION, may_predate_restore, read_restore_time, restore_term_from_clock};
-pub(crate) use rolled_back::RollbackTracker;
+pub(crate) use restored::{
+    RESTORED_POSITION, candidate_may_predate_restore, read_restore_time, restore_term_from_clock,
+};
+pub(crate) use rolled_back::DiskRollbackTracker;
 pub(crate) use transfer::LeadershipTransfer;
 pub use transfer::TransferError;
 pub(crate) use transfer_backoff::{TransferBackoff, TransferReason};

@@ -13,7 +13,7 @@ use std::time::Duration;
 use d_engine_proto::v1;
 use parking_lot::Mutex;
 
-use super::eligibility::Obstacle;
+use super::eligibility::HealthProblem;
 use crate::clock::Moment;
 
 /// How long a leader that an operator has chosen ignores priorities.
@@ -21,7 +21,7 @@ pub(crate) const MANUAL_TRANSFER_HOLD: Duration = Duration::from_secs(300);
 
 /// The members' leader priorities, and which members are healthy enough to lead.
 #[derive(Debug, Default)]
-pub(crate) struct Priorities {
+pub(crate) struct LeaderPriorities {
     /// The priority of each member, including this node. A member that is down keeps its last priority.
     priorities: Mutex<BTreeMap<u32, u32>>,
     /// The other members that responded to their last hello, each with whether it reported no health problem.
@@ -34,7 +34,7 @@ pub(crate) struct Priorities {
     pub(crate) is_stopping: AtomicBool,
 }
 
-impl Priorities {
+impl LeaderPriorities {
     pub(crate) fn set_priority(&self, id: u32, priority: u32) {
         self.priorities.lock().insert(id, priority);
     }
@@ -46,7 +46,7 @@ impl Priorities {
 
     /// Records a member's response to a hello request. `candidacy` has the member's priority and health problem; a
     /// member that reports none counts as healthy, with priority 0.
-    pub(crate) fn note_response(&self, id: u32, candidacy: Option<&v1::Candidacy>) {
+    pub(crate) fn note_hello_response(&self, id: u32, candidacy: Option<&v1::Candidacy>) {
         self.set_priority(id, candidacy.map_or(0, |candidacy| candidacy.priority));
         self.responding.lock().insert(id, candidacy.is_none_or(|candidacy| candidacy.obstacle.is_empty()));
     }
@@ -62,7 +62,7 @@ impl Priorities {
     }
 
     /// The other members that responded to their last hello.
-    pub(crate) fn reachable(&self) -> Vec<u32> {
+    pub(crate) fn reachable_peers(&self) -> Vec<u32> {
         self.responding.lock().keys().copied().collect()
     }
 
@@ -74,11 +74,11 @@ impl Priorities {
 
     /// Why this node should not become the leader, according to `is_stopping` and `is_disk_full`, which other parts of
     /// the node set.
-    pub(crate) fn obstacle(&self) -> Option<Obstacle> {
+    pub(crate) fn flagged_health_problem(&self) -> Option<HealthProblem> {
         if self.is_stopping.load(Ordering::Relaxed) {
-            return Some(Obstacle::Stopping);
+            return Some(HealthProblem::Stopping);
         }
-        self.is_disk_full.load(Ordering::Relaxed).then_some(Obstacle::FullDisk)
+        self.is_disk_full.load(Ordering::Relaxed).then_some(HealthProblem::FullDisk)
     }
 
     pub(super) fn note_manual_transfer(&self, term: u64, successor: u32) {
@@ -107,23 +107,23 @@ mod tests {
 
     #[test]
     fn priority_of_unhealthy_member_is_ignored() {
-        let priorities = Priorities::default();
+        let priorities = LeaderPriorities::default();
         let after_report = |obstacle: &str| {
             let candidacy = v1::Candidacy { priority: 5, obstacle: obstacle.to_owned(), ..v1::Candidacy::default() };
-            priorities.note_response(2, Some(&candidacy));
+            priorities.note_hello_response(2, Some(&candidacy));
             priorities.priority_if_healthy(2)
         };
         assert_eq!([after_report("its disk is full"), after_report("")], [None, Some(5)]);
         priorities.note_no_response(2);
         assert_eq!((priorities.priority_if_healthy(2), priorities.priority_of(2)), (None, 5));
         // A response without a report counts as healthy, with priority 0.
-        priorities.note_response(2, None);
+        priorities.note_hello_response(2, None);
         assert_eq!(priorities.priority_if_healthy(2), Some(0), "it has restarted");
     }
 
     #[test]
     fn manual_transfer_hold_ends_with_term_or_timeout() {
-        let (priorities, start) = (Priorities::default(), Moment::default());
+        let (priorities, start) = (LeaderPriorities::default(), Moment::default());
         assert!(!priorities.is_chosen_by_operator(7, start));
         priorities.note_chosen_by_operator(7, start);
         assert!(priorities.is_chosen_by_operator(7, start + MANUAL_TRANSFER_HOLD / 2));

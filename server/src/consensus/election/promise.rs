@@ -36,8 +36,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::clock::{Moment, milliseconds};
-use crate::consensus::types::{StoredMembership, Types};
-use crate::storage::{FileAccess, Identity, StorageState, durable_file};
+use crate::consensus::types::{StoredMembership, TypeConfig};
+use crate::storage::{FileIoGate, Identity, StorageState, durable_file};
 use crate::work::spawn_blocking;
 
 /// The longest extension, and so the most that an extension adds to a failover.
@@ -148,14 +148,14 @@ impl VotePromise {
     }
 
     /// When the promise ends, so that this node may vote again.
-    pub(super) fn ends(&self) -> Moment {
-        self.state.lock().ends()
+    pub(super) fn ends_at(&self) -> Moment {
+        self.state.lock().ends_at()
     }
 
     /// Whether this node must neither send nor grant `request`. A leadership transfer is exempt, because the leader has
     /// given up its lease.
-    pub(crate) fn forbids_vote(&self, now: Moment, request: &VoteRequest<Types>) -> bool {
-        let forbids = now < self.ends() && request.leadership_transfer_from.is_none();
+    pub(crate) fn forbids_vote(&self, now: Moment, request: &VoteRequest<TypeConfig>) -> bool {
+        let forbids = now < self.ends_at() && request.leadership_transfer_from.is_none();
         if forbids {
             reached!("vote/withheld");
         }
@@ -164,7 +164,7 @@ impl VotePromise {
 
     /// Keeps the file that records the extension up to date, until nothing else uses the promise or the node stops.
     /// `access` rejects file operations once the node has stopped.
-    pub(crate) async fn keep_extension_persisted(self: Arc<Self>, path: PathBuf, access: FileAccess) {
+    pub(crate) async fn keep_extension_persisted(self: Arc<Self>, path: PathBuf, access: FileIoGate) {
         let mut is_logged = false;
         while Arc::strong_count(&self) > 1 {
             let due = self.state.lock().due_record(Moment::now());
@@ -189,7 +189,7 @@ impl VotePromise {
 }
 
 impl State {
-    fn ends(&self) -> Moment {
+    fn ends_at(&self) -> Moment {
         if without!("extended-promise") { self.inherited_until } else { self.until.max(self.inherited_until) }
     }
 
@@ -238,7 +238,7 @@ mod tests {
         Moment::default() + seconds * SECOND
     }
 
-    fn vote_request() -> VoteRequest<Types> {
+    fn vote_request() -> VoteRequest<TypeConfig> {
         VoteRequest::new(RaftVote::new(9, 2), None)
     }
 
@@ -265,10 +265,10 @@ mod tests {
         let promise = VotePromise::default();
         promise.state.lock().recorded = EXTENSION_MAX;
         assert_eq!(promise.extend(at(0), 5, 4 * SECOND, SECOND, SECOND), SECOND);
-        assert_eq!(promise.ends(), at(2));
+        assert_eq!(promise.ends_at(), at(2));
         promise.extend(at(0), 5, 4 * SECOND, Duration::MAX, SECOND);
         promise.extend(at(1), 5, 4 * SECOND, SECOND, SECOND);
-        assert_eq!(promise.ends(), at(5));
+        assert_eq!(promise.ends_at(), at(5));
     }
 
     #[test]

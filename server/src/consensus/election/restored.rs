@@ -33,7 +33,7 @@ use openraft::LogState;
 use openraft::raft::VoteRequest;
 
 use crate::clock::unix_time;
-use crate::consensus::types::{RaftVote, Types, from_position, to_position};
+use crate::consensus::types::{RaftVote, TypeConfig, to_log_id, to_log_position};
 use crate::storage::LogPosition;
 use crate::storage::layout::RESTORED_AT_FILE;
 
@@ -52,17 +52,17 @@ pub(crate) fn read_restore_time(data_directory: &Path) -> Option<Term> {
 
 /// Whether a node with this `log` and `own_vote` must deny `request`, because the candidate may be from an earlier
 /// restore.
-pub(crate) fn may_predate_restore(
-    request: &VoteRequest<Types>,
-    log: &LogState<Types>,
+pub(crate) fn candidate_may_predate_restore(
+    request: &VoteRequest<TypeConfig>,
+    log: &LogState<TypeConfig>,
     own_vote: &RaftVote,
     restored_at: Option<Term>,
 ) -> bool {
-    let restored = Some(from_position(RESTORED_POSITION));
+    let restored = Some(to_log_id(RESTORED_POSITION));
     // This node has received no entry since its restore.
     let is_as_restored = log.last_purged_log_id == restored && log.last_log_id == restored;
     let restore_term = own_vote.leader_id().term.min(restored_at.map_or(u64::MAX, Term::get));
-    let ends_before_restore = request.last_log_id.is_some_and(|last| to_position(&last).term.get() < restore_term);
+    let ends_before_restore = request.last_log_id.is_some_and(|last| to_log_position(&last).term.get() < restore_term);
     is_as_restored && request.last_log_id > restored && ends_before_restore
 }
 
@@ -78,8 +78,9 @@ mod tests {
         let denies = |candidate_log, purged, last| {
             let request = VoteRequest::new(RaftVote::new(200, 3), candidate_log);
             let log = LogState { last_purged_log_id: purged, last_log_id: last };
-            let denies = may_predate_restore(&request, &log, &RaftVote::new(100, 1), None);
-            let after_late_start = may_predate_restore(&request, &log, &RaftVote::new(150, 1), Some(Term(100)));
+            let denies = candidate_may_predate_restore(&request, &log, &RaftVote::new(100, 1), None);
+            let after_late_start =
+                candidate_may_predate_restore(&request, &log, &RaftVote::new(150, 1), Some(Term(100)));
             assert_eq!(denies, after_late_start);
             denies
         };

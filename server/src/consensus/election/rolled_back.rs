@@ -27,32 +27,32 @@ use tokio::sync::watch;
 
 use crate::config::consensus::Persistence;
 use crate::consensus::failure::StartError;
-use crate::consensus::types::{LogId, from_position, to_position};
+use crate::consensus::types::{LogId, to_log_id, to_log_position};
 use crate::storage::layout::ROLLED_BACK_FILE;
 use crate::storage::position_file::PositionFile;
-use crate::storage::{FileAccess, LogPosition, StorageError};
+use crate::storage::{FileIoGate, LogPosition, StorageError};
 use crate::work::spawn_blocking;
 
 /// Tracks whether this node's log lacks entries that the node has acknowledged.
 #[derive(Debug)]
-pub(crate) struct RollbackTracker {
+pub(crate) struct DiskRollbackTracker {
     persistence: Persistence,
     /// The last lost entry, as far as the leader has reported.
     lost: watch::Sender<Option<LogId>>,
     /// The file that keeps `lost`, one log position, across restarts. It exists only while entries are missing.
     file: Mutex<PositionFile<1>>,
     /// Rejects file operations once the node has stopped.
-    access: FileAccess,
+    access: FileIoGate,
 }
 
-impl RollbackTracker {
+impl DiskRollbackTracker {
     /// Loads the loss that an earlier run has recorded, unless the log, which ends at `log_end`, has caught up since.
     pub(crate) async fn load(
         persistence: Persistence,
         data_directory: &Path,
         incarnation: u64,
         log_end: Option<LogPosition>,
-        access: &FileAccess,
+        access: &FileIoGate,
     ) -> Result<Arc<Self>, StartError> {
         let path = data_directory.join(ROLLED_BACK_FILE);
         let opened = spawn_blocking(access.unless_closed(move || {
@@ -61,7 +61,7 @@ impl RollbackTracker {
             file.save(lost).map(|()| file)
         }));
         let file = opened.await.map_err(|error| StartError::Raft(error.to_string()))?.flatten().map_err(Arc::new)?;
-        let lost = file.positions().map(|[lost]| from_position(lost)).inspect(warn_of_loss);
+        let lost = file.positions().map(|[lost]| to_log_id(lost)).inspect(warn_of_loss);
         Ok(Arc::new(Self {
             persistence,
             lost: watch::Sender::new(lost),
@@ -72,7 +72,7 @@ impl RollbackTracker {
 
     /// Records that the log lacks an entry that a leader's heartbeat has named, and returns once the record is on disk.
     /// After an error, the record stays in memory until the node stops, and the next call tries again.
-    pub(crate) async fn record_loss(self: &Arc<Self>, acknowledged: LogId) -> Result<(), String> {
+    pub(crate) async fn record_lost_entry(self: &Arc<Self>, acknowledged: LogId) -> Result<(), String> {
         if self.persistence != Persistence::DiskFirst {
             return Ok(());
         }
@@ -127,7 +127,7 @@ impl RollbackTracker {
     fn save(&self) -> Result<(), StorageError> {
         let _access = self.access.try_acquire()?;
         let mut file = self.file.lock();
-        let lost = self.lost.borrow().map(|lost| [to_position(&lost)]);
+        let lost = self.lost.borrow().map(|lost| [to_log_position(&lost)]);
         file.save(lost)
     }
 }
@@ -151,10 +151,16 @@ mod tests {
     }
 
     /// Loads the tracker as a starting node does, with incarnation 1 and a log whose last index is `log_end`.
-    async fn start(directory: &Path, persistence: Persistence, log_end: u64) -> Arc<RollbackTracker> {
-        RollbackTracker::load(persistence, directory, 1, Some(to_position(&entry(log_end))), &FileAccess::default())
-            .await
-            .unwrap()
+    async fn start(directory: &Path, persistence: Persistence, log_end: u64) -> Arc<DiskRollbackTracker> {
+        DiskRollbackTracker::load(
+            persistence,
+            directory,
+            1,
+            Some(to_log_position(&entry(log_end))),
+            &FileIoGate::default(),
+        )
+        .await
+        .unwrap()
     }
 
     #[tokio::test]
@@ -163,8 +169,8 @@ mod tests {
         let rollback = start(directory.path(), Persistence::DiskFirst, 1).await;
         rollback.record_durable(None);
         assert!(rollback.has_caught_up());
-        rollback.record_loss(entry(5)).await.unwrap();
-        rollback.record_loss(entry(7)).await.unwrap();
+        rollback.record_lost_entry(entry(5)).await.unwrap();
+        rollback.record_lost_entry(entry(7)).await.unwrap();
         for caught_up_to in [None, Some(entry(5)), Some(entry(6))] {
             rollback.record_durable(caught_up_to);
             assert!(!rollback.has_caught_up(), "{caught_up_to:?}");
@@ -176,7 +182,7 @@ mod tests {
     #[tokio::test]
     async fn recorded_log_loss_survives_restart_until_log_catches_up() {
         let directory = tempfile::tempdir().unwrap();
-        start(directory.path(), Persistence::DiskFirst, 1).await.record_loss(entry(7)).await.unwrap();
+        start(directory.path(), Persistence::DiskFirst, 1).await.record_lost_entry(entry(7)).await.unwrap();
         assert!(!start(directory.path(), Persistence::DiskFirst, 6).await.has_caught_up());
         assert!(start(directory.path(), Persistence::DiskFirst, 7).await.has_caught_up());
         assert_eq!(directory.path().read_dir().unwrap().count(), 0);
@@ -186,7 +192,7 @@ mod tests {
     async fn log_loss_does_not_block_voting_with_mem_first() {
         let directory = tempfile::tempdir().unwrap();
         let rollback = start(directory.path(), Persistence::MemFirst { entries: 1, interval: Duration::ZERO }, 1).await;
-        rollback.record_loss(entry(5)).await.unwrap();
+        rollback.record_lost_entry(entry(5)).await.unwrap();
         assert!(rollback.has_caught_up());
     }
 }

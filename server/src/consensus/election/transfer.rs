@@ -16,14 +16,14 @@ use d_engine_proto::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::VoteRequest;
 
-use super::latency::Latency;
+use super::latency::LatencyTracker;
 use super::leadership::{LeaderInfo, Leadership};
 use super::liveness::{describe_lag, responsive_members};
-use super::priorities::Priorities;
+use super::priorities::LeaderPriorities;
 use crate::clock::Moment;
 use crate::config::consensus::Timings;
 use crate::consensus::log::Raft;
-use crate::consensus::types::{NO_NODE, RaftVote};
+use crate::consensus::types::{NO_NODE_ID, RaftVote};
 use crate::limits::LEARNER_LAG_ENTRIES_MAX;
 use crate::metrics::Metrics;
 
@@ -112,9 +112,9 @@ pub(crate) struct LeadershipTransfer {
     pub(crate) raft: Raft,
     pub(crate) leadership: Arc<Leadership>,
     /// The members' configured leader priorities and reported health, and the operator's last choice of a leader.
-    pub(crate) priorities: Arc<Priorities>,
+    pub(crate) priorities: Arc<LeaderPriorities>,
     /// The measured round trips to the members, and the times of this node's disk writes.
-    pub(crate) latency: Arc<Latency>,
+    pub(crate) latency: Arc<LatencyTracker>,
     pub(crate) timings: Timings,
     pub(crate) metrics: Arc<Metrics>,
 }
@@ -158,11 +158,11 @@ impl LeadershipTransfer {
     async fn step_down(&self, vote: RaftVote) -> bool {
         tracing::info!("no other voter can take over the leadership: starting a new term");
         // openraft has no command for this, but a leader steps down for the candidate of its own transfer. So this node
-        // sends itself such a vote request, from `NO_NODE`: no member has that ID, so the vote only raises the term.
+        // sends itself such a vote request, from `NO_NODE_ID`: no member has that ID, so the vote only raises the term.
         let Ok(last_log_id) = self.raft.with_raft_state(|state| state.log_ids.last().copied()).await else {
             return false;
         };
-        let next_term = RaftVote::new(vote.leader_id().term + 1, NO_NODE);
+        let next_term = RaftVote::new(vote.leader_id().term + 1, NO_NODE_ID);
         let request = VoteRequest { vote: next_term, last_log_id, leadership_transfer_from: Some(vote) };
         self.raft.vote(request).await.is_ok_and(|response| response.vote_granted)
     }
@@ -223,7 +223,7 @@ impl LeadershipTransfer {
     /// How long a voter with a disk like this node's needs to store an entry that has just missed an fsync: twice the
     /// duration of this node's last write. `None` if the minimum election timeout suffices.
     pub(crate) fn slow_disk_append_time(&self) -> Option<Duration> {
-        let time = 2 * self.latency.writes.lock().last.min(SYNC_AND_ROUND_TRIP_MAX);
+        let time = 2 * self.latency.log_write_times.lock().last_write_duration.min(SYNC_AND_ROUND_TRIP_MAX);
         (time > self.timings.election_min && !without!("slow-successor")).then_some(time)
     }
 
@@ -255,7 +255,7 @@ impl LeadershipTransfer {
 
     /// How long a successor may take to win the election and apply the first entry of its term.
     fn timeout(&self) -> Duration {
-        let last_write = self.latency.writes.lock().last;
+        let last_write = self.latency.log_write_times.lock().last_write_duration;
         // The successor and a voter each store two votes and that entry, which makes six fsyncs, and a seventh may
         // already be in progress.
         4 * self.timings.election_max + 7 * (last_write + self.latency.quorum_round_trip()).min(SYNC_AND_ROUND_TRIP_MAX)
@@ -270,7 +270,7 @@ impl LeadershipTransfer {
         // A member that has just stopped is still in `live`, and a transfer to it would pause writes. So its last
         // heartbeat or hello must have had a response too.
         let others =
-            live.iter().filter(|(id, _)| **id != metrics.id && ids.contains(id) && self.latency.responds(**id));
+            live.iter().filter(|(id, _)| **id != metrics.id && ids.contains(id) && self.latency.is_responding(**id));
         let ready: Vec<(u64, u32)> = others.map(|(id, behind)| (*behind, *id)).collect();
         let term = metrics.current_term;
         drop(metrics);

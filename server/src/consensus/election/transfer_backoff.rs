@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::eligibility::Obstacle;
+use super::eligibility::HealthProblem;
 use crate::clock::Moment;
 
 /// The maximum factor by which a pause grows.
@@ -21,7 +21,7 @@ const REMEMBERED_PAUSES: u32 = 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TransferReason {
     /// The leader has this health problem, such as a stalled disk.
-    Obstacle(Obstacle),
+    HealthProblem(HealthProblem),
     /// The voter with this ID has a higher leader priority than the leader.
     Priority(u32),
 }
@@ -29,7 +29,7 @@ pub(crate) enum TransferReason {
 impl TransferReason {
     fn first_pause(self) -> Duration {
         match self {
-            Self::Obstacle(_) => Duration::from_secs(10),
+            Self::HealthProblem(_) => Duration::from_secs(10),
             // Longer, because the current leader is healthy, so clients lose nothing by the wait.
             Self::Priority(_) => Duration::from_secs(30),
         }
@@ -59,7 +59,7 @@ impl TransferBackoff {
 mod tests {
     use super::*;
 
-    const LAG: TransferReason = TransferReason::Obstacle(Obstacle::Lag);
+    const LAG: TransferReason = TransferReason::HealthProblem(HealthProblem::ApplyLag);
 
     fn at(second: u64) -> Moment {
         Moment::default() + Duration::from_secs(second)

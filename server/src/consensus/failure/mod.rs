@@ -3,7 +3,7 @@
 //! - `start_error`: every error that stops a node, at startup or later.
 //! - `membership_refused`: the errors by which peers show that this node must not run as a member.
 //! - `poison`: `Poison` holds the node's first fatal error; like a poisoned mutex, a failed node stays failed.
-//!   `ThreadGuard` turns the panic of a thread into such an error.
+//!   `ThreadPanicGuard` turns the panic of a thread into such an error.
 //! - `stop_record`: a file that keeps a member stopped even if its supervisor restarts it, and the reason why.
 
 mod membership_refused;
@@ -13,6 +13,6 @@ mod stop_record;
 
 pub use membership_refused::MembershipRefused;
 pub use poison::Poison;
-pub(crate) use poison::ThreadGuard;
+pub(crate) use poison::ThreadPanicGuard;
 pub use start_error::StartError;
 pub(crate) use stop_record::{StopReason, StopRecord};

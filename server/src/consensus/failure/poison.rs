@@ -69,7 +69,7 @@ impl Poison {
         let poison = self.clone();
         // Lets the simulation delay the task whenever it is woken.
         #[cfg(simulation)]
-        let future = crate::work::preemptible(task, future);
+        let future = crate::work::with_simulated_delays(task, future);
         async move {
             let mut future = pin!(future);
             let polls = poll_fn(|context| {
@@ -88,8 +88,8 @@ impl Poison {
     }
 
     /// As [`guard`](Self::guard), for a thread: keep the returned guard on that thread for as long as it runs.
-    pub(crate) fn guard_thread(&self, task: &'static str) -> ThreadGuard {
-        ThreadGuard { poison: self.clone(), task }
+    pub(crate) fn guard_thread(&self, task: &'static str) -> ThreadPanicGuard {
+        ThreadPanicGuard { poison: self.clone(), task }
     }
 
     /// Runs `future` with this `Poison` in a task-local variable. The code that spawns openraft's tasks finds it there,
@@ -100,25 +100,25 @@ impl Poison {
 
     /// The [`Poison`] of the current task's node, if the task was spawned under
     /// [`guard_openraft_tasks`](Self::guard_openraft_tasks).
-    pub(crate) fn of_this_task() -> Option<Self> {
+    pub(crate) fn try_current() -> Option<Self> {
         CURRENT.try_with(Self::clone).ok()
     }
 }
 
 /// Turns the panic of a thread into the node's failure.
-pub(crate) struct ThreadGuard {
+pub(crate) struct ThreadPanicGuard {
     poison: Poison,
     task: &'static str,
 }
 
-impl ThreadGuard {
+impl ThreadPanicGuard {
     /// A point at which a test can inject a panic. Call it in every iteration of the thread's loop.
     pub(crate) fn fault_point(&self) {
         fault_point(self.task);
     }
 }
 
-impl Drop for ThreadGuard {
+impl Drop for ThreadPanicGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.poison.fail(StartError::Panicked { task: self.task });

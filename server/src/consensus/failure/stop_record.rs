@@ -12,7 +12,7 @@ use d_engine_common::{text, without};
 use super::{MembershipRefused, StartError};
 use crate::storage::layout::{CLUSTER_REPLACED_FILE, DIVERGED_FILE, LOG_CONFLICT_FILE, read_divergence_marker};
 use crate::storage::position_file::PositionFile;
-use crate::storage::{FileAccess, LogPosition, StorageError, durable_file, io_error};
+use crate::storage::{FileIoGate, LogPosition, StorageError, durable_file, io_error};
 use crate::work::spawn_blocking;
 
 /// Why a member must not run again.
@@ -34,7 +34,7 @@ pub(crate) struct StopRecord {
     pub(crate) node_id: u32,
     pub(crate) incarnation: u64,
     /// Rejects file operations once the node has stopped.
-    pub(crate) access: FileAccess,
+    pub(crate) access: FileIoGate,
 }
 
 impl StopRecord {
@@ -120,7 +120,7 @@ mod tests {
                 directory: root.path().into(),
                 node_id: 1,
                 incarnation: 0xab,
-                access: FileAccess::default(),
+                access: FileIoGate::default(),
             };
             record.check(None).unwrap();
             record.write(reason).unwrap();

@@ -18,9 +18,10 @@ use tokio::sync::watch;
 
 use super::store::Log;
 use crate::consensus::failure::{Poison, StartError};
-use crate::consensus::snapshots::{Snapshot, Snapshots};
+use crate::consensus::snapshots::{Snapshot, SnapshotStore};
 use crate::consensus::types::{
-    Answers, LogId, Payload, RaftMembership, SnapshotMeta, StoredMembership, Types, entry, from_position, to_position,
+    BatchResponses, LogId, Payload, RaftMembership, SnapshotMeta, StoredMembership, TypeConfig, entry, to_log_id,
+    to_log_position,
 };
 use crate::limits::SLOW_CALL;
 use crate::metrics::Metrics;
@@ -28,12 +29,12 @@ use crate::state_machine::{CommittedEntry, EntryContent, StateDigest, StateMachi
 use crate::storage::{LogPosition, StorageError, crash_points};
 
 /// The openraft instance that runs on this node's log and state machine.
-pub(crate) type Raft = openraft::Raft<Types, Applier>;
-pub(crate) type RaftSnapshot = openraft::alias::SnapshotOf<Types, Arc<Snapshot>>;
+pub(crate) type Raft = openraft::Raft<TypeConfig, Applier>;
+pub(crate) type RaftSnapshot = openraft::alias::SnapshotOf<TypeConfig, Arc<Snapshot>>;
 
 /// The progress of the state machine, as the applier publishes it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Applied {
+pub(crate) struct ApplyProgress {
     pub(crate) position: Option<LogPosition>,
     pub(crate) store_time: StoreTime,
 }
@@ -44,8 +45,8 @@ pub(crate) struct Applier {
     log: Log,
     /// The last entry that is durable in the local log.
     durable: watch::Receiver<Option<LogPosition>>,
-    applied: watch::Sender<Applied>,
-    snapshots: Arc<Snapshots>,
+    applied: watch::Sender<ApplyProgress>,
+    snapshots: Arc<SnapshotStore>,
     metrics: Arc<Metrics>,
     /// Holds the fatal error that stops the node.
     poison: Poison,
@@ -62,8 +63,8 @@ impl Applier {
     pub(crate) fn new(
         state_machine: Arc<dyn StateMachine>,
         log: Log,
-        applied: watch::Sender<Applied>,
-        snapshots: Arc<Snapshots>,
+        applied: watch::Sender<ApplyProgress>,
+        snapshots: Arc<SnapshotStore>,
         metrics: Arc<Metrics>,
         poison: Poison,
     ) -> Self {
@@ -82,7 +83,7 @@ impl Applier {
     /// Runs a step of the installation of a snapshot on a blocking thread. The step fails if the node has stopped and
     /// closed its file access.
     async fn install_step(&self, step: impl FnOnce() -> Result<(), StorageError> + Send + 'static) -> io::Result<()> {
-        let access = self.snapshots.access.clone();
+        let access = self.snapshots.file_access.clone();
         let done = crate::work::spawn_blocking(move || access.try_acquire().and_then(|_access| step())).await;
         done.map_err(io::Error::other)?.map_err(|error| self.fail(error))
     }
@@ -91,7 +92,7 @@ impl Applier {
         CurrentSnapshotProvider(self.snapshots.clone())
     }
 
-    async fn apply_entry(&self, position: LogPosition, payload: &Payload) -> io::Result<(StoreTime, Answers)> {
+    async fn apply_entry(&self, position: LogPosition, payload: &Payload) -> io::Result<(StoreTime, BatchResponses)> {
         if let Payload::Normal(batch) = payload {
             self.snapshots.count_applied_bytes(batch.bytes());
         }
@@ -129,11 +130,11 @@ impl Applier {
             let digest = crate::work::spawn_blocking(move || state_machine.state_digest()).await;
             self.digests.send_replace(digest.map_err(io::Error::other)?.map(|digest| (position.index, digest)));
         }
-        Ok((store_time, Answers(answers)))
+        Ok((store_time, BatchResponses(answers)))
     }
 }
 
-impl RaftStateMachine<Types> for Applier {
+impl RaftStateMachine<TypeConfig> for Applier {
     type SnapshotData = Arc<Snapshot>;
     type SnapshotBuilder = CurrentSnapshotProvider;
 
@@ -141,17 +142,17 @@ impl RaftStateMachine<Types> for Applier {
         let applied = self.state_machine.applied();
         let membership = applied.membership.as_ref().map(|(position, bytes)| (*position, &bytes[..]));
         let membership = stored_membership(membership)?;
-        Ok((applied.position.map(from_position), membership))
+        Ok((applied.position.map(to_log_id), membership))
     }
 
     async fn apply<Strm>(&mut self, mut entries: Strm) -> Result<(), io::Error>
     where
-        Strm: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
+        Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
         while let Some((entry, responder)) = entries.try_next().await? {
             // To save memory, the log hands out large entries without their payload. This reads the payload again.
             let entry = self.log.restore_payload(entry).await?;
-            let position = to_position(&entry.log_id);
+            let position = to_log_position(&entry.log_id);
             let is_durable = |durable: &Option<_>| guard!("own-disk", *durable >= Some(position));
             self.durable.wait_for(is_durable).await.map_err(io::Error::other)?;
             #[cfg(simulation)]
@@ -159,7 +160,7 @@ impl RaftStateMachine<Types> for Applier {
             let (store_time, answers) = self.apply_entry(position, &entry.payload).await?;
             // Readers that wait for this entry are woken before the writer gets its response, so that a client that has
             // the response to a write finds the write applied.
-            self.applied.send_replace(Applied { position: Some(position), store_time });
+            self.applied.send_replace(ApplyProgress { position: Some(position), store_time });
             if let Some(responder) = responder {
                 responder.send(answers);
             }
@@ -196,7 +197,7 @@ impl RaftStateMachine<Types> for Applier {
         tracing::info!(index = position.index.get(), ?elapsed, "installed a snapshot");
         self.snapshots.set_current(snapshot);
         let store_time = self.state_machine.applied().store_time;
-        self.applied.send_replace(Applied { position: Some(position), store_time });
+        self.applied.send_replace(ApplyProgress { position: Some(position), store_time });
         Ok(())
     }
 
@@ -207,9 +208,9 @@ impl RaftStateMachine<Types> for Applier {
 
 /// Gives openraft the current snapshot, and builds none. `compaction` builds snapshots, and so does startup if the log
 /// is purged and no snapshot exists.
-pub(crate) struct CurrentSnapshotProvider(Arc<Snapshots>);
+pub(crate) struct CurrentSnapshotProvider(Arc<SnapshotStore>);
 
-impl RaftSnapshotBuilder<Types> for CurrentSnapshotProvider {
+impl RaftSnapshotBuilder<TypeConfig> for CurrentSnapshotProvider {
     type SnapshotData = Arc<Snapshot>;
 
     async fn build_snapshot(&mut self) -> Result<RaftSnapshot, io::Error> {
@@ -221,16 +222,15 @@ impl RaftSnapshotBuilder<Types> for CurrentSnapshotProvider {
 pub(crate) fn to_raft_snapshot(snapshot: Arc<Snapshot>) -> io::Result<RaftSnapshot> {
     let manifest = snapshot.manifest();
     let last_membership = stored_membership(manifest.membership())?;
-    let meta = SnapshotMeta { last_log_id: Some(from_position(manifest.position())), last_membership };
+    let meta = SnapshotMeta { last_log_id: Some(to_log_id(manifest.position())), last_membership };
     Ok(RaftSnapshot { meta, snapshot })
 }
 
 fn stored_membership(membership: Option<(LogPosition, &[u8])>) -> io::Result<StoredMembership> {
     Ok(match membership {
-        Some((position, bytes)) => StoredMembership::new(
-            Some(from_position(position)),
-            entry::decode_membership(bytes).map_err(io::Error::other)?,
-        ),
+        Some((position, bytes)) => {
+            StoredMembership::new(Some(to_log_id(position)), entry::decode_membership(bytes).map_err(io::Error::other)?)
+        }
         None => StoredMembership::new(None, RaftMembership::default()),
     })
 }

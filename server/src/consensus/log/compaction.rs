@@ -39,11 +39,11 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 
-use super::applier::{Applied, Raft};
+use super::applier::{ApplyProgress, Raft};
 use crate::clock::Moment;
 use crate::consensus::failure::{Poison, StartError};
-use crate::consensus::snapshots::{CatchUps, Snapshot, Snapshots};
-use crate::consensus::types::{LogId, to_position};
+use crate::consensus::snapshots::{Snapshot, SnapshotCatchUpTracker, SnapshotStore};
+use crate::consensus::types::{LogId, to_log_position};
 use crate::limits::{
     DRAIN_TIMEOUT, HELD_LOG_FACTOR, HELD_LOG_TIME_MIN, RETAINED_LOG_BYTES_MAX, SNAPSHOT_CHECK_PERIOD,
     SNAPSHOT_OVERDUE_FACTOR, SNAPSHOT_RETRY_PAUSE, SNAPSHOT_REVIEW_PERIOD, SNAPSHOT_STALE_BYTES_MAX,
@@ -122,7 +122,7 @@ struct Reclaim {
 /// The handle of the [`CompactionTask`].
 pub(crate) struct Compactor {
     requests: mpsc::Sender<SnapshotRequest>,
-    snapshots: Arc<Snapshots>,
+    snapshots: Arc<SnapshotStore>,
     phase: watch::Receiver<SnapshotPhase>,
     /// `None` once the task has been joined.
     task: Mutex<Option<JoinHandle<()>>>,
@@ -173,14 +173,14 @@ impl Compactor {
 /// The background task that builds snapshots and purges the log. It ends with the node.
 pub(crate) struct CompactionTask {
     pub(crate) raft: Raft,
-    pub(crate) snapshots: Arc<Snapshots>,
+    pub(crate) snapshots: Arc<SnapshotStore>,
     pub(crate) state_machine: Arc<dyn StateMachine>,
-    pub(crate) applied: watch::Receiver<Applied>,
+    pub(crate) applied: watch::Receiver<ApplyProgress>,
     pub(crate) policy: SnapshotPolicy,
     /// The members that are receiving a snapshot from this node, or the log that follows it.
-    pub(crate) catch_ups: Arc<CatchUps>,
+    pub(crate) catch_up_tracker: Arc<SnapshotCatchUpTracker>,
     /// A peer whose match index is below this index gets a snapshot instead of the log.
-    pub(crate) snapshot_below: Arc<AtomicU64>,
+    pub(crate) force_snapshot_below: Arc<AtomicU64>,
     pub(crate) metrics: Arc<Metrics>,
     /// Whether it is this member's turn to build a snapshot. `None`: the members do not take turns at building
     /// snapshots.
@@ -284,7 +284,7 @@ impl CompactionTask {
                     let purged = self.raft.metrics().borrow_watched().purged.as_ref().map_or(0, LogId::index);
                     if let Some(upto) = purging.overdue(purged, now, &self.policy) {
                         // Slow members have blocked purging for too long, so they get a snapshot instead.
-                        self.snapshot_below.store(upto, Ordering::Relaxed);
+                        self.force_snapshot_below.store(upto, Ordering::Relaxed);
                     }
                     let kept = if reclaim.is_some() { 0 } else { self.policy.retained(last, now) };
                     purging.upto = purging.upto.max(self.purge(now, kept).await.unwrap_or(0));
@@ -317,7 +317,7 @@ impl CompactionTask {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let matched = |id| Some(metrics.replication.as_ref()?.get(&id)?.as_ref().map_or(0, LogId::index));
-        self.catch_ups.prune_and_check_any_left(Moment::now(), metrics.last_log_index.unwrap_or(0), matched)
+        self.catch_up_tracker.prune_and_check_any_left(Moment::now(), metrics.last_log_index.unwrap_or(0), matched)
     }
 
     fn applied_point(&self) -> SnapshotPoint {
@@ -348,7 +348,7 @@ impl CompactionTask {
     /// space monitor (`engine::headroom`), which otherwise bounds the log.
     async fn has_disk_space(&self, log_bytes: u64) -> bool {
         let snapshots = self.snapshots.clone();
-        let free = crate::work::spawn_blocking(move || snapshots.free_log_bytes()).await;
+        let free = crate::work::spawn_blocking(move || snapshots.log_disk_free_bytes()).await;
         matches!(free, Ok(Ok(free)) if log_bytes < free) && !without!("catch-up-log")
     }
 
@@ -388,7 +388,7 @@ impl CompactionTask {
             return;
         }
         let snapshots = self.snapshots.clone();
-        let remove_unused = self.snapshots.access.unless_closed(move || snapshots.remove_unused());
+        let remove_unused = self.snapshots.file_access.unless_closed(move || snapshots.remove_unused());
         if let Ok(Ok(Err(error))) = crate::work::spawn_blocking(remove_unused).await {
             tracing::warn!(%error, "cannot remove an obsolete snapshot; the next start tries again");
         }
@@ -424,7 +424,7 @@ impl CompactionTask {
         self.raft.trigger().snapshot().await.ok()?;
         let mut metrics = self.raft.metrics();
         loop {
-            let known = metrics.borrow_watched().snapshot.as_ref().map(to_position);
+            let known = metrics.borrow_watched().snapshot.as_ref().map(to_log_position);
             if known >= Some(snapshot.position()) {
                 return Some(());
             }

@@ -14,9 +14,9 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
-use crate::consensus::failure::ThreadGuard;
+use crate::consensus::failure::ThreadPanicGuard;
 use crate::storage::{StorageEngine, StorageError};
-use crate::work::Thread;
+use crate::work::DedicatedThread;
 
 /// Publishes the first disk error.
 pub(super) type DiskErrorSender = Arc<watch::Sender<Option<Arc<StorageError>>>>;
@@ -24,7 +24,7 @@ pub(super) type DiskErrorSender = Arc<watch::Sender<Option<Arc<StorageError>>>>;
 /// The handle of the thread. Dropping it does not end the thread; [`stop`](Self::stop) does.
 pub(super) struct Flusher {
     shared: Arc<Shared>,
-    thread: Thread,
+    thread: DedicatedThread,
 }
 
 struct Shared {
@@ -53,7 +53,7 @@ impl Flusher {
         disk_error: DiskErrorSender,
         entries: u64,
         interval: Duration,
-        guard: ThreadGuard,
+        guard: ThreadPanicGuard,
     ) -> io::Result<Self> {
         let shared = Arc::new(Shared { unsynced: Mutex::default(), changed: Notify::new(), entries, interval });
         let thread_shared = shared.clone();
@@ -71,7 +71,7 @@ impl Flusher {
                 }
             }
         };
-        let thread = Thread::start("d-engine-sync", run)?;
+        let thread = DedicatedThread::start("d-engine-sync", run)?;
         Ok(Self { shared, thread })
     }
 
@@ -90,7 +90,7 @@ impl Flusher {
     pub(super) async fn stop(self) {
         self.shared.unsynced.lock().stopping = true;
         self.shared.changed.notify_one();
-        self.thread.ended().await;
+        self.thread.join_async().await;
     }
 }
 

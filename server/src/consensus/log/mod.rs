@@ -21,9 +21,9 @@ mod store;
 mod window;
 mod write_times;
 
-pub(crate) use applier::{Applied, Applier, Raft, RaftSnapshot, to_raft_snapshot};
+pub(crate) use applier::{Applier, ApplyProgress, Raft, RaftSnapshot, to_raft_snapshot};
 pub(crate) use compaction::{CompactionTask, Compactor};
 pub use compaction::{SnapshotError, SnapshotPolicy};
 pub(crate) use stalls::StallMonitor;
 pub(crate) use store::Log;
-pub(crate) use write_times::{StoredVote, WriteTimes};
+pub(crate) use write_times::{LogWriteTimes, VoteWriteTiming};

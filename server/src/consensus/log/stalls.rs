@@ -10,9 +10,9 @@ use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::applier::{Applied, Raft};
+use super::applier::{ApplyProgress, Raft};
 use super::store::Log;
-use super::write_times::WriteTimes;
+use super::write_times::LogWriteTimes;
 use crate::limits::LOG_STALL_MAX;
 use crate::storage::LogPosition;
 
@@ -23,16 +23,16 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Clone)]
 pub(crate) struct StallMonitor {
     /// How far the state machine has applied the log.
-    applied: watch::Receiver<Applied>,
+    applied: watch::Receiver<ApplyProgress>,
     /// The last log entry on this node's disk.
     durable: watch::Receiver<Option<LogPosition>>,
-    writes: Arc<Mutex<WriteTimes>>,
+    writes: Arc<Mutex<LogWriteTimes>>,
     /// The index of the last entry that the state machine did not apply within `LOG_STALL_MAX`.
     hung: Arc<Mutex<Option<u64>>>,
 }
 
 impl StallMonitor {
-    pub(crate) fn new(log: &Log, applied: watch::Receiver<Applied>) -> Self {
+    pub(crate) fn new(log: &Log, applied: watch::Receiver<ApplyProgress>) -> Self {
         let (durable, writes) = (log.watch_durable_position(), Arc::clone(&log.write_times));
         Self { applied, durable, writes, hung: Arc::default() }
     }

@@ -30,18 +30,18 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::flusher::{DiskErrorSender, Flusher};
 use super::window::{READ_BYTES_MAX, RecentEntries};
-use super::write_times::{StoredVote, WriteTimes};
+use super::write_times::{LogWriteTimes, VoteWriteTiming};
 use crate::clock::Moment;
 use crate::config::consensus::Persistence;
-use crate::consensus::failure::{Poison, ThreadGuard};
+use crate::consensus::failure::{Poison, ThreadPanicGuard};
 use crate::consensus::types::{
-    Entry, LogId, Payload, RaftVote, Types, entry, from_position, from_storage_vote, to_position, to_storage_vote,
+    Entry, LogId, Payload, RaftVote, TypeConfig, entry, from_storage_vote, to_log_id, to_log_position, to_storage_vote,
 };
 use crate::metrics::Metrics;
 use crate::storage::{
     Durability, Identity, LogPosition, LogRecord, StorageEngine, StorageError, StorageOperation, StorageState,
 };
-use crate::work::Thread;
+use crate::work::DedicatedThread;
 
 /// The memory that an entry uses in addition to its payload.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
@@ -57,7 +57,7 @@ const JOBS_MAX: usize = 1024;
 pub(crate) struct Log {
     shared: Arc<Shared>,
     /// How long the writes take, for timeouts and for the detection of a hung disk.
-    pub(crate) write_times: Arc<Mutex<WriteTimes>>,
+    pub(crate) write_times: Arc<Mutex<LogWriteTimes>>,
 }
 
 struct Shared {
@@ -71,11 +71,11 @@ struct Shared {
     durable: watch::Receiver<Option<LogPosition>>,
     disk_error: DiskErrorSender,
     /// `None` once the thread has been joined.
-    writer: Mutex<Option<Thread>>,
+    writer: Mutex<Option<DedicatedThread>>,
 }
 
 enum WriteJob {
-    Append { records: Vec<LogRecord>, has_membership: bool, callback: IOFlushed<Types> },
+    Append { records: Vec<LogRecord>, has_membership: bool, callback: IOFlushed<TypeConfig> },
     Truncate { last: Option<LogPosition>, done: oneshot::Sender<Result<(), Arc<StorageError>>> },
     Purge(LogPosition),
     Save { operation: StorageOperation, done: oneshot::Sender<Result<(), Arc<StorageError>>> },
@@ -123,7 +123,7 @@ impl Log {
         let weak = Arc::downgrade(&shared);
         let guard = poison.guard_thread("the log writer");
         let take_committed = move || weak.upgrade().and_then(|shared| shared.committed.lock().take());
-        let thread = Thread::start("d-engine-log", writer.run(queue, take_committed, guard))?;
+        let thread = DedicatedThread::start("d-engine-log", writer.run(queue, take_committed, guard))?;
         *shared.writer.lock() = Some(thread);
         Ok(Self { shared, write_times })
     }
@@ -153,10 +153,10 @@ impl Log {
     }
 
     /// The last purged entry, and the last entry of the log.
-    pub(crate) fn bounds(&self) -> LogState<Types> {
+    pub(crate) fn bounds(&self) -> LogState<TypeConfig> {
         let recent = self.shared.recent.read();
-        let purged = recent.purged.map(from_position);
-        LogState { last_purged_log_id: purged, last_log_id: recent.last.map(from_position).or(purged) }
+        let purged = recent.purged.map(to_log_id);
+        LogState { last_purged_log_id: purged, last_log_id: recent.last.map(to_log_id).or(purged) }
     }
 
     /// Watches the first disk error, after which nothing is acknowledged.
@@ -250,7 +250,7 @@ impl Log {
     }
 }
 
-impl RaftLogReader<Types> for Log {
+impl RaftLogReader<TypeConfig> for Log {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + std::fmt::Debug + OptionalSend>(
         &mut self,
         range: RB,
@@ -288,10 +288,10 @@ impl RaftLogReader<Types> for Log {
     }
 }
 
-impl RaftLogStorage<Types> for Log {
+impl RaftLogStorage<TypeConfig> for Log {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Result<LogState<Types>, io::Error> {
+    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
         Ok(self.bounds())
     }
 
@@ -304,20 +304,21 @@ impl RaftLogStorage<Types> for Log {
         let began = Moment::now();
         self.save(StorageOperation::SaveVote(to_storage_vote(vote))).await?;
         let at = Moment::now();
-        self.write_times.lock().vote = Some(StoredVote { term: vote.leader_id().term, at, took: at.since(began) });
+        self.write_times.lock().last_vote_write =
+            Some(VoteWriteTiming { term: vote.leader_id().term, at, took: at.since(began) });
         Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        *self.shared.committed.lock() = committed.as_ref().map(to_position);
+        *self.shared.committed.lock() = committed.as_ref().map(to_log_position);
         Ok(())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        Ok(self.shared.engine.state().map_err(io::Error::other)?.committed.map(from_position))
+        Ok(self.shared.engine.state().map_err(io::Error::other)?.committed.map(to_log_id))
     }
 
-    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> Result<(), io::Error>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> Result<(), io::Error>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -338,14 +339,14 @@ impl RaftLogStorage<Types> for Log {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
-        let last = last.as_ref().map(to_position);
+        let last = last.as_ref().map(to_log_position);
         reached!("log/truncated");
         self.shared.recent.write().truncate_after(last);
         self.submit_and_wait(|done| WriteJob::Truncate { last, done }).await
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
-        let upto = to_position(&upto);
+        let upto = to_log_position(&upto);
         self.shared.recent.write().purge(upto);
         self.submit(WriteJob::Purge(upto)).await
     }
@@ -384,7 +385,7 @@ struct Writer {
     durable: watch::Sender<Option<LogPosition>>,
     disk_error: DiskErrorSender,
     metrics: Arc<Metrics>,
-    times: Arc<Mutex<WriteTimes>>,
+    times: Arc<Mutex<LogWriteTimes>>,
 }
 
 impl Writer {
@@ -392,7 +393,7 @@ impl Writer {
         self,
         mut queue: mpsc::Receiver<WriteJob>,
         take_committed: impl Fn() -> Option<LogPosition>,
-        guard: ThreadGuard,
+        guard: ThreadPanicGuard,
     ) {
         let mut stopping = false;
         let mut committed = None;
@@ -482,7 +483,7 @@ struct Group {
     /// Number of appended entries.
     entries: u64,
     operations: Vec<StorageOperation>,
-    callbacks: Vec<IOFlushed<Types>>,
+    callbacks: Vec<IOFlushed<TypeConfig>>,
     saves: Vec<oneshot::Sender<Result<(), Arc<StorageError>>>>,
     bytes: usize,
     /// The log's last entry after the group, if the group changes it.
@@ -527,11 +528,11 @@ mod tests {
     use openraft::async_runtime::oneshot::Oneshot;
 
     use super::*;
-    use crate::consensus::types::{Batch, Payload};
+    use crate::consensus::types::{CommandBatch, Payload};
     use crate::state_machine::StoreTime;
     use crate::storage::MemoryStorageEngine;
 
-    type Signals = openraft::alias::OneshotOf<Types>;
+    type Signals = openraft::alias::OneshotOf<TypeConfig>;
 
     fn start(engine: &Arc<MemoryStorageEngine>) -> Log {
         start_as(engine.clone(), Persistence::DiskFirst)
@@ -586,7 +587,7 @@ mod tests {
     #[tokio::test]
     async fn large_payloads_are_loaded_on_apply_not_prefetched() {
         let mut log = start(&Arc::default());
-        let batch = |bytes| Batch::encode(StoreTime::default(), [Bytes::from(vec![7; bytes])].iter());
+        let batch = |bytes| CommandBatch::encode(StoreTime::default(), [Bytes::from(vec![7; bytes])].iter());
         let entry = |index, bytes| Entry { payload: Payload::Normal(batch(bytes)), ..blank(1, index) };
         let entries = vec![blank(1, 0), entry(1, 100), entry(2, 1 << 20)];
         append(&mut log, entries.clone()).await.unwrap();

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::consensus::types::{Entry, to_position};
+use crate::consensus::types::{Entry, to_log_position};
 use crate::limits::ENTRIES_IN_FLIGHT_MAX;
 use crate::storage::LogPosition;
 
@@ -58,7 +58,7 @@ impl RecentEntries {
 
     /// Appends an entry that uses `bytes` of memory.
     pub(super) fn push(&mut self, entry: Entry, bytes: usize) {
-        self.last = Some(to_position(&entry.log_id));
+        self.last = Some(to_log_position(&entry.log_id));
         self.bytes += bytes;
         self.entries.push_back((entry, bytes));
     }
@@ -68,7 +68,7 @@ impl RecentEntries {
         while self.bytes > WINDOW_BYTES_MAX || (self.bytes > WINDOW_BYTES && self.entries.len() > ENTRIES_IN_FLIGHT_MAX)
         {
             match self.entries.front() {
-                Some((entry, _)) if Some(to_position(&entry.log_id)) <= durable => self.pop_front(),
+                Some((entry, _)) if Some(to_log_position(&entry.log_id)) <= durable => self.pop_front(),
                 _ => break,
             }
         }

@@ -6,16 +6,16 @@ use crate::clock::Moment;
 
 /// The timing of one log's writes.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct WriteTimes {
+pub(crate) struct LogWriteTimes {
     /// When the write in progress began.
     pub(super) began: Option<Moment>,
     /// How long the last write took.
-    pub(crate) last: Duration,
+    pub(crate) last_write_duration: Duration,
     /// The timing of the last write of this node's Raft vote; `None` if this process has stored no vote.
-    pub(crate) vote: Option<StoredVote>,
+    pub(crate) last_vote_write: Option<VoteWriteTiming>,
 }
 
-impl WriteTimes {
+impl LogWriteTimes {
     /// For how long a write has been in progress; zero if there is none.
     pub(crate) fn pending_write_duration(&self) -> Duration {
         self.began.map_or(Duration::ZERO, |began| Moment::now().since(began))
@@ -23,14 +23,14 @@ impl WriteTimes {
 
     /// Ends the write in progress, and returns how long it took.
     pub(super) fn end_write(&mut self) -> Duration {
-        (self.last, self.began) = (self.pending_write_duration(), None);
-        self.last
+        (self.last_write_duration, self.began) = (self.pending_write_duration(), None);
+        self.last_write_duration
     }
 }
 
 /// A vote, when it reached the disk, and how long that took.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct StoredVote {
+pub(crate) struct VoteWriteTiming {
     pub(crate) term: u64,
     pub(crate) at: Moment,
     pub(crate) took: Duration,

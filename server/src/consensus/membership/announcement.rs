@@ -75,7 +75,7 @@ impl MembershipTask {
             if is_sender { Ok(hello) } else { Err("another node responds there".to_owned()) }
         });
         if let Err(reason) = &hello
-            && unreachable_warning.is_due()
+            && unreachable_warning.should_log()
         {
             tracing::warn!(
                 node = announced.id,
@@ -147,7 +147,7 @@ pub(super) fn is_unstarted_member_at(member: &Member, addresses: &v1::Addresses)
 }
 
 /// The member's record, updated with the addresses that the member announces.
-pub(super) fn with_addresses(member: &Member, addresses: v1::Addresses) -> Member {
+pub(super) fn member_with_addresses(member: &Member, addresses: v1::Addresses) -> Member {
     // In etcd mode, `application_address` holds an `EtcdMemberInfo`. Its `moved_from` is the peer address that an
     // operator has replaced. A member that still announces that address keeps the operator's new address.
     if let (Some(recorded), Some(own)) =

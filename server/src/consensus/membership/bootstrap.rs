@@ -34,7 +34,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::handshake::{
-    HandshakeStage, HelloResponses, HelloResult, HelloRound, LocalMembership, MemberStatus, NextStep, Verdict,
+    HandshakeStage, HelloOutcome, HelloResponses, HelloResult, HelloRound, LocalMembership, MemberStatus, NextStep,
     are_all_empty, check_incarnation_is_known, next_step,
 };
 use super::replacement::SelfReplacement;
@@ -48,7 +48,7 @@ use crate::consensus::peers::{LocalIdentity, Peers, RateLimitedWarning};
 use crate::consensus::types::{Member, StoredMembership};
 use crate::feature_level::FeatureLevel;
 use crate::state_machine::are_state_machines_compatible;
-use crate::storage::{FileAccess, Identity};
+use crate::storage::{FileIoGate, Identity};
 
 /// Pause between two rounds of hellos of a node that waits to be a member.
 const HELLO_PERIOD: Duration = Duration::from_millis(100);
@@ -79,14 +79,14 @@ pub(crate) struct Bootstrap {
     pub(crate) initial_cluster: Vec<v1::InitialMember>,
     /// If set, the cluster is expected to exist, and a new cluster is formed only once this file exists.
     pub(crate) new_cluster_file: Option<PathBuf>,
-    pub(crate) file_access: FileAccess,
+    pub(crate) file_access: FileIoGate,
     pub(crate) client_address: String,
     pub(crate) application_address: String,
     pub(crate) timings: Timings,
     /// Whether this node has checked for a running clone of its data directory since it started, and found none.
-    pub(crate) has_no_clone: watch::Sender<bool>,
+    pub(crate) clone_check_passed: watch::Sender<bool>,
     /// The header of the first message for another incarnation at this address. It shows that a cluster exists already.
-    pub(crate) misdirected_route: OnceLock<v1::Route>,
+    pub(crate) route_to_old_incarnation: OnceLock<v1::Route>,
     /// The incarnations of the data directories from which this one was recovered, as by `--force-new-cluster`. The
     /// members of those old clusters stop when they find their peer's incarnation in this list.
     pub(crate) former_incarnations: Vec<u64>,
@@ -98,7 +98,7 @@ pub(crate) struct Bootstrap {
     /// The state of self-replacement, in which an empty node (the *successor*) replaces the member that has its ID.
     pub(crate) self_replacement: Arc<SelfReplacement>,
     /// Why this node was not a member after the last round of hellos in which it had to wait.
-    pub(crate) waiting: Mutex<Option<String>>,
+    pub(crate) waiting_reason: Mutex<Option<String>>,
 }
 
 /// The nodes that did not respond as expected, with the problem at each of their addresses.
@@ -115,7 +115,7 @@ pub(super) const CLONE_FOUND: &str = "two processes use this member's data direc
 
 impl Bootstrap {
     /// Builds the response to a hello from the sender in `route`.
-    pub(crate) fn answer_hello(&self, raft: &Raft, leadership: &Leadership, route: &v1::Route) -> v1::HelloResponse {
+    pub(crate) fn hello_response(&self, raft: &Raft, leadership: &Leadership, route: &v1::Route) -> v1::HelloResponse {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         let (effective, committed) = (&metrics.membership_config, &metrics.committed_membership_config);
@@ -160,7 +160,7 @@ impl Bootstrap {
                     joining: !member.has_started(),
                 })
                 .collect(),
-            process: self.local.process,
+            process: self.local.process_id,
             known_address: effective
                 .membership()
                 .get_node(&route.from)
@@ -170,7 +170,7 @@ impl Bootstrap {
             allows_self_replacement: self.self_replacement.is_enabled,
             replaced_too_often: self.self_replacement.replaced_too_often(),
             replacement_rejection: self.self_replacement.last_rejection_reason(route.from),
-            state_machine: self.local.state_machine.to_owned(),
+            state_machine: self.local.state_machine_name.to_owned(),
             applied_index: Some(metrics.last_applied.as_ref().map_or(0, |id| id.index())),
             unix_time_ms: crate::clock::milliseconds(crate::clock::unix_time()),
             // The position of this node's latest membership, if this node runs at the address recorded there.
@@ -236,7 +236,7 @@ impl Bootstrap {
         let missing_warning = RateLimitedWarning::default();
         loop {
             let Some(local_membership) = self.local_membership(&raft).await else { return Ok(()) };
-            if local_membership.is_member && local_membership.may_be_successor {
+            if local_membership.is_member && local_membership.may_self_replace {
                 // This node is replacing a member, and the entry that records it is not committed. A new leader may
                 // have discarded that entry, so all members are asked again.
                 hellos.clear();
@@ -256,7 +256,7 @@ impl Bootstrap {
                 continue;
             }
             let missing = result?;
-            self.self_replacement.update_request(self.local.incarnation, local_membership.may_be_successor, &hellos);
+            self.self_replacement.update_request(self.local.incarnation, local_membership.may_self_replace, &hellos);
             if local_membership.is_member {
                 self.check_for_clone(&peers, &local_membership, &hellos).await?;
                 if rounds % ROUNDS_PER_REPORT == CONFINED_ROUNDS
@@ -267,7 +267,7 @@ impl Bootstrap {
                 }
             }
             has_met_cluster |=
-                local_membership.is_member || !are_all_empty(&hellos) || self.misdirected_route.get().is_some();
+                local_membership.is_member || !are_all_empty(&hellos) || self.route_to_old_incarnation.get().is_some();
             let awaits_joining = (has_met_cluster || rounds < JOINING_ROUNDS) && !without!("ask-joining");
             let awaited = missing.keys().filter(|id| awaits_joining || !self.is_joining(**id));
             let step = next_step(self.status(&local_membership), &hellos, awaited.count());
@@ -281,7 +281,7 @@ impl Bootstrap {
             }
             match step {
                 // Until its entry is committed, this node may have to renew or withdraw its replacement request.
-                NextStep::Confirm if local_membership.may_be_successor => hellos.clear(),
+                NextStep::Confirm if local_membership.may_self_replace => hellos.clear(),
                 NextStep::Confirm => {
                     if stage == HandshakeStage::Starting && local_membership.members.len() == 1 {
                         self.warn_of_other_clusters(&peers).await;
@@ -301,7 +301,7 @@ impl Bootstrap {
                     // A member that is down must not keep this node from asking the others again.
                     if period == HELLO_PERIOD_MAX && is_isolated {
                         hellos.clear();
-                        if has_asked_all && missing_warning.is_due() {
+                        if has_asked_all && missing_warning.should_log() {
                             tracing::warn!("{ISOLATED}{}", describe_missing(&missing));
                         }
                     }
@@ -351,19 +351,20 @@ impl Bootstrap {
         }
         // Counted in rounds, so that a stall of this process does not use up the time.
         for _ in 0..self.timings.liveness_timeout().as_millis().div_ceil(HELLO_PERIOD.as_millis()) {
-            if self.misdirected_route.get().is_some() {
+            if self.route_to_old_incarnation.get().is_some() {
                 break;
             }
             tokio::time::sleep(HELLO_PERIOD).await;
         }
-        self.misdirected_route.get().map_or(Ok(()), |route| {
+        self.route_to_old_incarnation.get().map_or(Ok(()), |route| {
             check_incarnation_is_known(route.to, self.local.incarnation, route.cluster_id, route.to_incarnation)
         })
     }
 
     /// Why this node does not belong to a cluster yet, in the words of its log messages; `None` if it does.
     pub(crate) fn problem(&self) -> Option<String> {
-        let waiting = || self.waiting.lock().clone().unwrap_or_else(|| "it is contacting the other members".to_owned());
+        let waiting =
+            || self.waiting_reason.lock().clone().unwrap_or_else(|| "it is contacting the other members".to_owned());
         let unjoined = || self.local.cluster_id().is_none().then(|| format!("not in a cluster yet: {}", waiting()));
         self.self_replacement.problem().or_else(unjoined)
     }
@@ -404,7 +405,7 @@ impl Bootstrap {
                 tracing::info!("{reason}");
             }
         }
-        *self.waiting.lock() = Some(reason);
+        *self.waiting_reason.lock() = Some(reason);
     }
 
     /// Checks for a clone, by sending a hello to every address that is known for this node. Each process has a random
@@ -428,7 +429,7 @@ impl Bootstrap {
                 .map(async |address| Some((address, self.hello(peers, self.local.node_id, address).await.ok()?)));
             let mut found: BTreeMap<_, _> = join_all(calls).await.into_iter().flatten().collect();
             let is_here =
-                |address: &String| found.get(address).is_some_and(|hello| hello.process == self.local.process);
+                |address: &String| found.get(address).is_some_and(|hello| hello.process == self.local.process_id);
             if is_here(configured) {
                 self.retained_peer_address.lock().take();
             } else if let Some(recorded) = recorded.filter(|recorded| is_here(recorded)) {
@@ -443,7 +444,7 @@ impl Bootstrap {
                 return Err(MembershipRefused::InUse { node_id: self.local.node_id, here, there });
             }
         }
-        self.has_no_clone.send_replace(true);
+        self.clone_check_passed.send_replace(true);
         Ok(())
     }
 
@@ -470,13 +471,13 @@ impl Bootstrap {
         let is_at_recorded_address = self.is_at_recorded_address(&membership, &committed);
         let committed = committed.membership().get_node(&self.local.node_id);
         let is_committed = committed.is_some_and(|member| member.incarnation == self.local.incarnation);
-        let may_be_successor = self.self_replacement.is_enabled && !is_voter && !is_committed;
+        let may_self_replace = self.self_replacement.is_enabled && !is_voter && !is_committed;
         Some(LocalMembership {
             members,
             position: *membership.log_id(),
             is_member,
             is_at_recorded_address,
-            may_be_successor,
+            may_self_replace,
         })
     }
 
@@ -566,7 +567,7 @@ impl Bootstrap {
             incarnation: self.local.incarnation,
             cluster_id: self.local.cluster_id(),
             own_address: self.addresses().map(|own| own.peer),
-            state_machine: self.local.state_machine,
+            state_machine: self.local.state_machine_name,
             initial_cluster: &self.initial_cluster,
             local_membership,
             known_addresses: members.map(|(id, member)| (*id, peers.address_of(*id, member))).collect(),
@@ -730,22 +731,22 @@ fn process_response(
     if hello.node_id == id && peers.addresses.current().is_stale_copy_at_old_address(address, hello) {
         return Ok(Some("the member has moved, and left a copy behind"));
     }
-    match round.decide(id, address, hello)? {
-        Verdict::Expected => {}
-        Verdict::Moved => {
+    match round.evaluate_response(id, address, hello)? {
+        HelloOutcome::Expected => {}
+        HelloOutcome::Moved => {
             if let Some(member) = round.local_membership.members.get(&id) {
                 peers.accept_new_address(id, member, address);
             }
         }
-        Verdict::OtherIncarnation => return Ok(Some("it has a different data directory")),
-        Verdict::Duplicate { original } => {
+        HelloOutcome::OtherIncarnation => return Ok(Some("it has a different data directory")),
+        HelloOutcome::ClonedMember { original } => {
             reached!("clone/found-by-member");
             tracing::warn!(member = id, at = original, copy = address, "{CLONE_FOUND}");
             return Ok(Some("a copy of the member responds at this address"));
         }
-        Verdict::UnexpectedNode(mismatch) => {
+        HelloOutcome::UnexpectedNode(mismatch) => {
             reached!("handshake/stranger");
-            if round.cluster_id.is_some() && address_warning.is_due() {
+            if round.cluster_id.is_some() && address_warning.should_log() {
                 tracing::warn!(
                     "another node responds at the address of member {id}: {mismatch}; if that member is permanently \
                      gone, remove it with `d-engine member remove`"

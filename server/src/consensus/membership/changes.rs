@@ -12,13 +12,13 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::{ChangeMembers, Precondition};
 
-use super::announcement::with_addresses;
+use super::announcement::member_with_addresses;
 use super::manager::MembershipTask;
 use super::request::{ChangeError, ChangeRequest, MemberChange};
 use super::view::LeaderView;
 use crate::clock::Moment;
 use crate::consensus::peers::reported_feature_level;
-use crate::consensus::types::{LogId, Member, Types, change_membership};
+use crate::consensus::types::{LogId, Member, TypeConfig, change_membership};
 use crate::state_machine::are_state_machines_compatible;
 
 impl MembershipTask {
@@ -59,7 +59,7 @@ impl MembershipTask {
         let change = match request {
             ChangeRequest::Change(change) => change,
             // Adds a member, or changes its address, before any node runs at that address.
-            ChangeRequest::Placement(placement) => return self.apply_placement(&view, placement).await,
+            ChangeRequest::AddOrMove(placement) => return self.add_or_move_member(&view, placement).await,
         };
         match change {
             MemberChange::Add { peer_address, promotable } => {
@@ -81,7 +81,7 @@ impl MembershipTask {
                     None => self.check_compatibility(&addresses.peer, &hello)?,
                 }
                 let member = Member { incarnation: hello.incarnation, promotable, ..Member::default() };
-                self.add_learner(id, with_addresses(&member, addresses)).await
+                self.add_learner(id, member_with_addresses(&member, addresses)).await
             }
             MemberChange::Promote(NodeId(id)) => self.promote(&view, id, force).await,
             MemberChange::Demote(NodeId(id)) => self.demote(&view, id, force).await,
@@ -106,10 +106,12 @@ impl MembershipTask {
                     d_engine_proto::PEER_PROTOCOL_VERSION
                 )
             }
-            _ if !are_state_machines_compatible(self.bootstrap.local.state_machine, &hello.state_machine) => format!(
-                "it runs the state machine {:?}, but this cluster runs {:?}: run the same application on every member",
-                hello.state_machine, self.bootstrap.local.state_machine
-            ),
+            _ if !are_state_machines_compatible(self.bootstrap.local.state_machine_name, &hello.state_machine) => {
+                format!(
+                    "it runs the state machine {:?}, but this cluster runs {:?}: run the same application on every member",
+                    hello.state_machine, self.bootstrap.local.state_machine_name
+                )
+            }
             // A feature level numbers the set of commands that a release can apply.
             _ if reported_feature_level(hello) < self.forwarding.cluster_feature_level().number() => {
                 "it runs an older version that cannot apply this cluster's log: upgrade it first".to_owned()
@@ -216,7 +218,7 @@ impl MembershipTask {
     pub(super) async fn commit_change_if(
         &self,
         change: ChangeMembers<u32, Member>,
-        precondition: Option<Precondition<Types>>,
+        precondition: Option<Precondition<TypeConfig>>,
     ) -> Result<LogId, ChangeError> {
         let interrupted = |reason: String| ChangeError::Interrupted { reason };
         let timeout = self.transfer.timings.liveness_timeout();

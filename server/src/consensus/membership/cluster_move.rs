@@ -14,7 +14,7 @@ use d_engine_common::reached;
 use d_engine_proto::v1;
 use futures_util::future::join_all;
 
-use super::announcement::with_addresses;
+use super::announcement::member_with_addresses;
 use super::manager::MembershipTask;
 use super::view::LeaderView;
 use crate::config::EtcdMemberInfo;
@@ -57,6 +57,6 @@ impl MembershipTask {
                 v1::Addresses { peer, client: String::new(), application }
             }
         };
-        (id, with_addresses(member, addresses))
+        (id, member_with_addresses(member, addresses))
     }
 }

@@ -34,7 +34,7 @@ pub(super) struct LocalMembership {
     /// Whether this node may request a self-replacement, in which an empty node (the *successor*) replaces the member
     /// that has its ID. The feature must be enabled, and the node's log must have it neither as a voter nor as a
     /// committed member. It may be an uncommitted learner, if the leader that began its replacement was deposed.
-    pub(super) may_be_successor: bool,
+    pub(super) may_self_replace: bool,
 }
 
 impl LocalMembership {
@@ -83,7 +83,7 @@ pub(super) struct HelloRound<'a> {
 
 /// The meaning of a response that does not stop this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum HelloOutcome {
     /// The expected node responds.
     Expected,
     /// The expected member responds at this address and not at its known address. `Peers::accept_new_address` decides
@@ -92,7 +92,7 @@ pub(super) enum Verdict {
     /// The node has the member's ID, but another data directory.
     OtherIncarnation,
     /// The node runs on a clone of the data directory of a member that responds at its known address.
-    Duplicate { original: String },
+    ClonedMember { original: String },
     /// Another node responds at this address.
     UnexpectedNode(MembershipRefused),
 }
@@ -162,12 +162,12 @@ pub(super) fn check_incarnation_is_known(
 impl HelloRound<'_> {
     /// Evaluates the response of the node at `address`, which is expected to be `id`. An error means that this node
     /// must not run.
-    pub(super) fn decide(
+    pub(super) fn evaluate_response(
         &self,
         id: u32,
         address: &str,
         hello: &v1::HelloResponse,
-    ) -> Result<Verdict, MembershipRefused> {
+    ) -> Result<HelloOutcome, MembershipRefused> {
         if let Err(mismatch) = self.check_peer(id, address, hello) {
             return self.handle_unexpected_node(id, address, mismatch);
         }
@@ -176,20 +176,20 @@ impl HelloRound<'_> {
         self.check_own_address(hello)?;
         self.check_initial_clusters_match(id, address, hello)?;
         if !self.local_membership.is_member {
-            return Ok(Verdict::Expected);
+            return Ok(HelloOutcome::Expected);
         }
         if self.local_membership.members.get(&id).is_none_or(|member| member.incarnation != hello.incarnation) {
             reached!("handshake/other-incarnation");
-            return Ok(Verdict::OtherIncarnation);
+            return Ok(HelloOutcome::OtherIncarnation);
         }
         match self.process_at_known_address(id) {
-            None => Ok(Verdict::Moved),
-            Some((process, _)) if process == hello.process => Ok(Verdict::Expected),
+            None => Ok(HelloOutcome::Moved),
+            Some((process, _)) if process == hello.process => Ok(HelloOutcome::Expected),
             // This node is not at its recorded address either, so this node and the responder are both clones.
             Some((_, original)) if self.has_moved() => {
                 Err(MembershipRefused::InUse { node_id: id, here: address.to_owned(), there: original.to_owned() })
             }
-            Some((_, original)) => Ok(Verdict::Duplicate { original: original.to_owned() }),
+            Some((_, original)) => Ok(HelloOutcome::ClonedMember { original: original.to_owned() }),
         }
     }
 
@@ -225,7 +225,7 @@ impl HelloRound<'_> {
         id: u32,
         address: &str,
         mismatch: MembershipRefused,
-    ) -> Result<Verdict, MembershipRefused> {
+    ) -> Result<HelloOutcome, MembershipRefused> {
         // A member that runs with etcd's flags marks the other entries of its `initial_cluster` as `joining`, and that
         // list is usually outdated. So such an entry says nothing about which node should respond.
         let is_binding = |listed: &v1::InitialMember| !(listed.joining && self.local_membership.is_member);
@@ -237,7 +237,7 @@ impl HelloRound<'_> {
         let is_outdated = self.local_membership.is_at_recorded_address
             && self.known_addresses.get(&id).is_none_or(|known| known != address);
         if has_data || is_outdated || self.stage == HandshakeStage::Confirmed || !is_configured {
-            return Ok(Verdict::UnexpectedNode(mismatch));
+            return Ok(HelloOutcome::UnexpectedNode(mismatch));
         }
         Err(mismatch)
     }
@@ -261,7 +261,7 @@ impl HelloRound<'_> {
         let (node_id, cluster_id) = (self.node_id, hello.cluster_id);
         let position = hello.membership.map(log_id_from_wire);
         let knows_other_incarnation = ![0, self.incarnation].contains(&hello.known_incarnation);
-        if knows_other_incarnation && self.local_membership.may_be_successor {
+        if knows_other_incarnation && self.local_membership.may_self_replace {
             return Ok(());
         }
         // This node was removed if a membership without it was committed after the membership that has it.
@@ -308,7 +308,7 @@ impl HelloRound<'_> {
         let both_are_empty = self.cluster_id.is_none() && hello.cluster_id == 0;
         let one_joins = joins(self.initial_cluster, self.node_id) || joins(&hello.initial_cluster, id);
         // Two members may both have lost their data, and have different lists because they joined at different times.
-        let replaces = self.local_membership.may_be_successor && self.responses().any(|other| other.cluster_id != 0);
+        let replaces = self.local_membership.may_self_replace && self.responses().any(|other| other.cluster_id != 0);
         if both_are_empty && !one_joins && !replaces && hello.initial_cluster != self.initial_cluster {
             return Err(MembershipRefused::DifferingLists {
                 peer: id,

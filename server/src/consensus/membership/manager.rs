@@ -31,17 +31,17 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::announcement::{Announcement, is_unstarted_member_at, with_addresses};
+use super::announcement::{Announcement, is_unstarted_member_at, member_with_addresses};
 use super::bootstrap::{Bootstrap, membership_records_addresses};
 use super::replacement::ReplacementQueue;
 use super::request::{ChangeError, ChangeRequest};
 use super::view::LeaderView;
-use crate::consensus::election::{Leadership, LeadershipTransfer, RollbackTracker, UnresponsiveMembers};
+use crate::consensus::election::{DiskRollbackTracker, Leadership, LeadershipTransfer, UnresponsiveMembers};
 use crate::consensus::failure::Poison;
 use crate::consensus::log::Raft;
 use crate::consensus::peers::{Peers, RateLimitedWarning};
 use crate::consensus::requests::Forwarding;
-use crate::consensus::types::{Member, server_state};
+use crate::consensus::types::{Member, watch_server_state};
 use crate::limits::MEMBER_CHANGES_WAITING_MAX;
 use crate::metrics::{ChangeOutcome, Metrics};
 use crate::state_machine::StateMachine;
@@ -89,7 +89,7 @@ pub(crate) struct MembershipTask {
     pub(crate) bootstrap: Arc<Bootstrap>,
     pub(crate) leadership: Arc<Leadership>,
     /// Tracks whether this node's disk was rolled back, and so lacks entries that the node has acknowledged.
-    pub(crate) rollback: Arc<RollbackTracker>,
+    pub(crate) rollback: Arc<DiskRollbackTracker>,
     pub(crate) transfer: LeadershipTransfer,
     pub(crate) forwarding: Arc<Forwarding>,
     pub(crate) state_machine: Arc<dyn StateMachine>,
@@ -133,10 +133,10 @@ impl MembershipTask {
 
     /// Watches the membership, to drop the state of former peers and to decide whether this node may campaign.
     async fn follow_membership(self) {
-        let mut metrics = server_state(&self.raft);
+        let mut metrics = watch_server_state(&self.raft);
         let mut known = BTreeMap::new();
         let local = &self.bootstrap.local;
-        let mut has_no_clone = self.bootstrap.has_no_clone.subscribe();
+        let mut clone_check_passed = self.bootstrap.clone_check_passed.subscribe();
         let mut rollback = self.rollback.subscribe();
         loop {
             let membership = metrics.borrow_watched().membership_config.clone();
@@ -144,8 +144,9 @@ impl MembershipTask {
             let own = members.get(&local.node_id).filter(|member| member.incarnation == local.incarnation);
             // If this node runs at another address than its log records, another process may be running on a copy of
             // its data. So this node counts as the member only once it has checked for such a process, and found none.
-            let is_member =
-                own.is_some_and(|own| self.bootstrap.is_own_peer_address(&own.peer_address) || *has_no_clone.borrow());
+            let is_member = own.is_some_and(|own| {
+                self.bootstrap.is_own_peer_address(&own.peer_address) || *clone_check_passed.borrow()
+            });
             if members != known {
                 self.peers.retain_members(&members);
                 known = members;
@@ -163,7 +164,7 @@ impl MembershipTask {
                     return;
                 },
                 // Their senders live as long as this task.
-                _ = has_no_clone.changed() => {}
+                _ = clone_check_passed.changed() => {}
                 _ = rollback.changed() => {}
                 () = tokio::time::sleep(promise_time_left), if !promise_time_left.is_zero() => {}
             }
@@ -177,7 +178,7 @@ impl MembershipTask {
         change_lock: Arc<Mutex<()>>,
         poison: Poison,
     ) {
-        let mut raft_state = server_state(&self.raft);
+        let mut raft_state = watch_server_state(&self.raft);
         let mut round = tokio::time::interval(CHECK_INTERVAL);
         round.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut verified: VecDeque<Announcement> = VecDeque::new();
@@ -209,7 +210,7 @@ impl MembershipTask {
                     in_progress = Some(tokio::spawn(poison.guard(CHANGE, async move {
                         let _change_lock = change_lock.lock().await;
                         let changed = membership_task.change_with_retry(&change, force).await;
-                        membership_task.record_change_metric(change.name(), &changed);
+                        membership_task.record_change_metric(change.metric_label(), &changed);
                         // The caller may have stopped waiting.
                         let _ = answer.send(changed);
                         true
@@ -283,14 +284,14 @@ impl MembershipTask {
             reached!("transfer/retried");
             return Some(Action::RetryTransfer);
         }
-        if !view.committed {
+        if !view.is_committed {
             return None;
         }
         if !view.voters.contains(&me) {
             reached!("membership/leader-without-vote");
             return Some(Action::StepDown);
         }
-        if view.joint && view.may_change_voters() {
+        if view.is_joint && view.may_change_voters() {
             reached!("membership/inherited-joint");
             return Some(Action::LeaveJoint);
         }
@@ -313,7 +314,7 @@ impl MembershipTask {
                             id,
                             &addresses.peer,
                         );
-                    let member = with_addresses(member, addresses);
+                    let member = member_with_addresses(member, addresses);
                     return Some(if may_decide {
                         Action::UpdateAddresses(id, member)
                     } else {
@@ -321,13 +322,13 @@ impl MembershipTask {
                     });
                 }
                 (Some(member), _) if is_unstarted_member_at(member, &addresses) => {
-                    let member = Member { incarnation, ..with_addresses(member, addresses) };
+                    let member = Member { incarnation, ..member_with_addresses(member, addresses) };
                     return Some(Action::UpdateAddresses(id, member));
                 }
                 (None, Some(promotable)) => {
                     reached!("membership/node-asks-to-join");
                     let member = Member { incarnation, promotable, ..Member::default() };
-                    return Some(Action::Add(with_addresses(&member, addresses), id));
+                    return Some(Action::Add(member_with_addresses(&member, addresses), id));
                 }
                 _ => {}
             }
@@ -348,8 +349,8 @@ impl MembershipTask {
                 let any_successor = None;
                 let transferred = self.transfer.run(any_successor).await.is_ok();
                 // In a joint configuration this node still has a vote, and the others may need it.
-                if !transferred && !view.joint {
-                    let _ = self.raft.trigger().refresh_server_state(Some(view.vote), view.position).await;
+                if !transferred && !view.is_joint {
+                    let _ = self.raft.trigger().refresh_server_state(Some(view.vote), view.membership_log_id).await;
                 }
                 return transferred;
             }

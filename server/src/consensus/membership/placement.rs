@@ -24,7 +24,7 @@ use crate::limits::UNSTARTED_MEMBERS_MAX;
 
 impl MembershipTask {
     /// Adds or moves a member. Idempotent.
-    pub(super) async fn apply_placement(
+    pub(super) async fn add_or_move_member(
         &self,
         view: &LeaderView,
         placement: v1::MemberPlacement,
@@ -81,8 +81,8 @@ impl MembershipTask {
         {
             return true;
         }
-        let is_here = self.peers.probe_address(id, address).await.is_ok_and(|it| it.process == local.process);
-        if !is_here && self.bootstrap.address_warning.is_due() {
+        let is_here = self.peers.probe_address(id, address).await.is_ok_and(|it| it.process == local.process_id);
+        if !is_here && self.bootstrap.address_warning.should_log() {
             tracing::warn!(
                 "the leader does not record its new peer address, {address}, because it cannot reach itself there: \
                  correct that address, or let another member check it with `d-engine member transfer`"

@@ -5,11 +5,11 @@ use tokio::sync::watch;
 
 use crate::consensus::election::publish_if_changed;
 use crate::consensus::log::Raft;
-use crate::consensus::types::{Membership, server_state};
+use crate::consensus::types::{Membership, watch_server_state};
 
 /// Publishes every membership once it is committed, and so can no longer be discarded. Runs until openraft stops.
 pub(crate) async fn publish_committed_membership(raft: Raft, published: watch::Sender<Membership>) {
-    let mut metrics = server_state(&raft);
+    let mut metrics = watch_server_state(&raft);
     loop {
         let stored = metrics.borrow_watched().committed_membership_config.clone();
         let membership = Membership::from_stored(&stored);

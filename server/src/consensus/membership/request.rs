@@ -30,18 +30,18 @@ pub(crate) enum ChangeRequest {
     Change(MemberChange),
     /// Adds a member, or changes its peer address, before any node runs at that address: etcd's `MemberAdd` and
     /// `MemberUpdate`.
-    Placement(v1::MemberPlacement),
+    AddOrMove(v1::MemberPlacement),
 }
 
 impl ChangeRequest {
     /// The label of the change in metrics.
-    pub(super) fn name(&self) -> &'static str {
+    pub(super) fn metric_label(&self) -> &'static str {
         match self {
-            Self::Change(MemberChange::Add { .. }) | Self::Placement(v1::MemberPlacement { is_new: true, .. }) => "add",
+            Self::Change(MemberChange::Add { .. }) | Self::AddOrMove(v1::MemberPlacement { is_new: true, .. }) => "add",
             Self::Change(MemberChange::Promote(_)) => "promote",
             Self::Change(MemberChange::Demote(_)) => "demote",
             Self::Change(MemberChange::Remove(_)) => "remove",
-            Self::Placement(_) => "move",
+            Self::AddOrMove(_) => "move",
         }
     }
 }

@@ -46,11 +46,11 @@ impl PeerService {
         };
         // Fails if the request's route (cluster, sender and recipient) names another cluster or data directory, or
         // if the sender was replaced: the membership has a newer data directory for its node ID.
-        self.admit(begin.route.as_ref(), begin.vote.map(|vote| vote.term)).await?;
+        self.check_route(begin.route.as_ref(), begin.vote.map(|vote| vote.term)).await?;
         let vote = vote_from_wire(begin.vote)?;
         // Fails if the sender has this node's ID: openraft would conclude from the vote that this node is the leader.
         self.reject_vote_for_own_id(&vote)?;
-        let (ours, theirs) = (self.node.local.state_machine, &begin.state_machine);
+        let (ours, theirs) = (self.node.local.state_machine_name, &begin.state_machine);
         if !are_state_machines_compatible(ours, theirs) {
             return Err(Status::unimplemented(format!(
                 "the snapshot is of the state machine {theirs:?}, but its receiver runs {ours:?}: remove the wrong \
@@ -91,7 +91,7 @@ impl PeerService {
                 snapshots.mark_for_removal(snapshot);
             }
             // Fails once the node has stopped and must no longer touch its data directory.
-            let _access = snapshots.access.try_acquire()?;
+            let _access = snapshots.file_access.try_acquire()?;
             Ok(snapshots.remove_unused()?)
         })
         .await?;

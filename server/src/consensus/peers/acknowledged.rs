@@ -24,7 +24,7 @@ use crate::consensus::types::{LogId, RaftVote};
 pub(super) struct FollowerSession {
     pub(super) id: u32,
     pub(super) incarnation: u64,
-    pub(super) leader: RaftVote,
+    pub(super) leader_vote: RaftVote,
 }
 
 #[derive(Debug, Default)]
@@ -32,7 +32,7 @@ pub(super) struct AcknowledgedEntries(Mutex<HashMap<u32, (FollowerSession, LogId
 
 impl AcknowledgedEntries {
     /// Records a response. Call it for every response to an append.
-    pub(super) fn note(&self, follower: FollowerSession, response: &v1::AppendResponse) {
+    pub(super) fn note_response(&self, follower: FollowerSession, response: &v1::AppendResponse) {
         let Some(ResponseKind::Matched(v1::append_response::Matched { last: Some(last) })) = response.result else {
             return;
         };
@@ -54,17 +54,17 @@ mod tests {
     #[test]
     fn highest_acknowledged_entry_is_tracked_per_follower_incarnation_and_term() {
         let acknowledged = AcknowledgedEntries::default();
-        let follower = FollowerSession { id: 2, incarnation: 7, leader: RaftVote::new_committed(3, 1) };
+        let follower = FollowerSession { id: 2, incarnation: 7, leader_vote: RaftVote::new_committed(3, 1) };
         let entry = |index| Some(LogId::new_term_index(3, index));
         for index in [5, 9, 6] {
-            acknowledged.note(follower, &append_result_to_wire(&Ok(entry(index))));
+            acknowledged.note_response(follower, &append_result_to_wire(&Ok(entry(index))));
         }
-        acknowledged.note(follower, &append_result_to_wire(&Ok(None)));
+        acknowledged.note_response(follower, &append_result_to_wire(&Ok(None)));
         assert_eq!(acknowledged.last_log_id(follower), entry(9));
         for other in [
             FollowerSession { id: 3, ..follower },
             FollowerSession { incarnation: 8, ..follower },
-            FollowerSession { leader: RaftVote::new_committed(4, 1), ..follower },
+            FollowerSession { leader_vote: RaftVote::new_committed(4, 1), ..follower },
         ] {
             assert_eq!(acknowledged.last_log_id(other), None, "{other:?}");
         }

@@ -19,7 +19,7 @@ use d_engine_common::net::Dialer;
 use d_engine_common::text;
 use parking_lot::Mutex;
 
-use crate::storage::FileAccess;
+use crate::storage::FileIoGate;
 use crate::storage::durable_file;
 use crate::storage::layout::PEER_ADDRESSES_FILE;
 
@@ -112,7 +112,7 @@ impl AddressBook {
     }
 
     /// Drops the entries of former members, and writes the file if anything has changed.
-    pub(super) async fn save(&self, access: &FileAccess, is_member: impl Fn(&str) -> bool) {
+    pub(super) async fn save(&self, access: &FileIoGate, is_member: impl Fn(&str) -> bool) {
         let entries = {
             let mut entries = self.entries.lock();
             entries.retain(|address, _| is_member(address));
@@ -181,13 +181,13 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let book = AddressBook::load(directory.path()).await;
         book.record("10.0.0.9:1", endpoints("10.0.0.9:1", "127.0.0.1"));
-        book.save(&FileAccess::default(), |_| true).await;
+        book.save(&FileIoGate::default(), |_| true).await;
         assert_eq!(directory.path().read_dir().unwrap().count(), 0, "IP addresses need no file");
 
         book.record("kept:1", endpoints("127.0.0.1:1", "127.0.0.1"));
         book.record("removed:1", endpoints("127.0.0.1:2", "127.0.0.1"));
         book.record("seen-from-elsewhere:1", endpoints("127.0.0.1:3", "203.0.113.77"));
-        book.save(&FileAccess::default(), |address| address != "removed:1").await;
+        book.save(&FileIoGate::default(), |address| address != "removed:1").await;
         let book = AddressBook::load(directory.path()).await;
         let known = ["kept:1", "removed:1", "seen-from-elsewhere:1"].map(|address| book.get(address));
         assert_eq!(known, ["127.0.0.1:1".parse().ok(), None, None]);

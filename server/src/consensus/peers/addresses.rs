@@ -20,13 +20,13 @@ use parking_lot::{Mutex, MutexGuard};
 use super::confinement::Confinement;
 use super::wire::log_id_from_wire;
 use crate::consensus::log::Raft;
-use crate::consensus::types::{LogId, Member, StoredMembership, Types, server_state};
+use crate::consensus::types::{LogId, Member, StoredMembership, TypeConfig, watch_server_state};
 
 /// The peer addresses of the members, for one node.
 pub(crate) struct Addresses {
     /// openraft's channel with the latest membership. No caller borrows this channel, so a lookup cannot deadlock with
     /// the metrics that its caller holds.
-    source: OnceLock<WatchReceiverOf<Types, RaftServerMetrics<Types>>>,
+    source: OnceLock<WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>>,
     known: Mutex<KnownAddresses>,
 }
 
@@ -53,8 +53,9 @@ impl Addresses {
         // When the simulation disables the guard `stream-address`, it also reads the membership from a channel that
         // lags. Otherwise streams would rarely lead to a former address, and the simulation would not notice the
         // missing guard.
-        #[expect(clippy::disallowed_methods, reason = "`server_state` lags behind by a task")]
-        self.source.get_or_init(|| if without!("stream-address") { server_state(raft) } else { raft.server_metrics() });
+        #[expect(clippy::disallowed_methods, reason = "`watch_server_state` lags behind by a task")]
+        self.source
+            .get_or_init(|| if without!("stream-address") { watch_server_state(raft) } else { raft.server_metrics() });
     }
 
     /// The addresses under the latest membership. Blocks all other lookups until it is dropped.

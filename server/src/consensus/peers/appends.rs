@@ -22,7 +22,7 @@ use tonic::Status;
 
 use super::links::max_transfer_time;
 use super::wire::{append_result_from_wire, append_to_wire, unreachable_error};
-use crate::consensus::types::{LogId, Payload, Types};
+use crate::consensus::types::{LogId, Payload, TypeConfig};
 
 /// Up to this many bytes in flight extend a stream's timeout, even if its oldest request is smaller. On a congested
 /// link, a lost packet delays even a small request, and a timeout would resend everything behind that request.
@@ -62,7 +62,7 @@ pub(super) async fn yield_if_commit_only(request: v1::AppendRequest) -> v1::Appe
     request
 }
 
-type AppendRpcResult = Result<AppendResult<Types>, RPCError<Types>>;
+type AppendRpcResult = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// An open append stream to a peer, and the conditions for closing it.
 pub(super) struct PeerStream<R> {
@@ -83,7 +83,7 @@ pub(super) struct PeerStream<R> {
 /// The stream of responses that openraft expects. Polling this stream also sends the requests.
 pub(super) struct AppendPipeline<S, R> {
     /// The first request, which was taken from `input` before the stream was opened.
-    first: Option<AppendEntriesRequest<Types>>,
+    first: Option<AppendEntriesRequest<TypeConfig>>,
     /// openraft's requests, and where to send them. `None` once either has ended.
     input: Option<(S, PollSender<v1::AppendRequest>)>,
     leader: u32,
@@ -109,11 +109,11 @@ pub(super) struct AppendPipeline<S, R> {
 
 impl<S, R> AppendPipeline<S, R>
 where
-    S: Stream<Item = AppendEntriesRequest<Types>> + Unpin,
+    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
     R: Stream<Item = Result<v1::AppendResponse, Status>> + Unpin,
 {
     pub(super) fn new(
-        first: AppendEntriesRequest<Types>,
+        first: AppendEntriesRequest<TypeConfig>,
         input: S,
         route: Option<v1::Route>,
         announced_commit: Arc<AnnouncedCommit>,
@@ -217,7 +217,7 @@ where
 
 impl<S, R> Stream for AppendPipeline<S, R>
 where
-    S: Stream<Item = AppendEntriesRequest<Types>> + Unpin,
+    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
     R: Stream<Item = Result<v1::AppendResponse, Status>> + Unpin,
 {
     type Item = AppendRpcResult;
@@ -243,7 +243,7 @@ where
 }
 
 /// Roughly the bytes of a request's entries on the wire.
-pub(super) fn entry_bytes(request: &AppendEntriesRequest<Types>) -> usize {
+pub(super) fn entry_bytes(request: &AppendEntriesRequest<TypeConfig>) -> usize {
     const OVERHEAD_BYTES: usize = 32;
     let payload_bytes = |payload: &Payload| if let Payload::Normal(batch) = payload { batch.bytes() } else { 0 };
     request.entries.iter().map(|entry| OVERHEAD_BYTES + payload_bytes(&entry.payload)).sum()
@@ -265,7 +265,7 @@ mod tests {
     }
 
     /// A request with the entries after `previous` up to `last`. If they are equal, it is a commit-only request.
-    fn request(previous: u64, last: u64) -> AppendEntriesRequest<Types> {
+    fn request(previous: u64, last: u64) -> AppendEntriesRequest<TypeConfig> {
         AppendEntriesRequest {
             vote: RaftVote::new_committed(1, 1),
             prev_log_id: Some(id(previous)),
@@ -277,7 +277,7 @@ mod tests {
     const PEER: u32 = 2;
 
     struct Peer {
-        requests: mpsc::Sender<AppendEntriesRequest<Types>>,
+        requests: mpsc::Sender<AppendEntriesRequest<TypeConfig>>,
         sent: mpsc::Receiver<v1::AppendRequest>,
         response_sender: mpsc::Sender<Result<v1::AppendResponse, Status>>,
         force_snapshot_below: Arc<AtomicU64>,
@@ -291,14 +291,14 @@ mod tests {
         }
     }
 
-    fn open(first: AppendEntriesRequest<Types>) -> (impl Stream<Item = AppendRpcResult> + Unpin, Peer) {
+    fn open(first: AppendEntriesRequest<TypeConfig>) -> (impl Stream<Item = AppendRpcResult> + Unpin, Peer) {
         open_with_snapshot_threshold(0, first)
     }
 
     /// As [`open`], with an initial value for `force_snapshot_below`.
     fn open_with_snapshot_threshold(
         force_snapshot_below: u64,
-        first: AppendEntriesRequest<Types>,
+        first: AppendEntriesRequest<TypeConfig>,
     ) -> (impl Stream<Item = AppendRpcResult> + Unpin, Peer) {
         let (requests, input) = mpsc::channel(16);
         let (outgoing, sent) = mpsc::channel(16);

@@ -58,7 +58,7 @@ impl Connectivity {
 
     /// Records the result of probing member `id`. `hello` is `None` unless the member has responded on all connections
     /// that this node keeps open to it.
-    pub(super) fn note(&self, id: u32, hello: Option<v1::HelloResponse>) {
+    pub(super) fn note_probe_result(&self, id: u32, hello: Option<v1::HelloResponse>) {
         match hello {
             Some(hello) => self.reached.lock().insert(id, hello),
             None => self.reached.lock().remove(&id),
@@ -149,7 +149,7 @@ mod tests {
         for (id, processes) in responses {
             let connected =
                 processes.iter().map(|it| v1::MemberProcess { id: it / 10, process: (*it).into() }).collect();
-            connectivity.note(*id, Some(v1::HelloResponse { connected, ..Default::default() }));
+            connectivity.note_probe_result(*id, Some(v1::HelloResponse { connected, ..Default::default() }));
         }
         connectivity.missing_link(&[1, 2, 3])
     }

@@ -50,7 +50,7 @@ impl DiscoveryClient {
     /// The addresses of the other running voters of this cluster, if they are a quorum and their membership has a
     /// member at `own_address`. They need not have a leader yet: the member at `own_address` may have led until a
     /// moment ago.
-    pub(crate) async fn running_quorum(
+    pub(crate) async fn running_quorum_addresses(
         &self,
         cluster_id: u64,
         own_address: &str,

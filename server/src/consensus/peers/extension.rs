@@ -31,7 +31,7 @@ pub(crate) struct ExtensionGrant {
 impl Peers {
     /// Extends this node's promise. Call it for every heartbeat, before openraft sees the heartbeat.
     /// `since_last_heartbeat` is the time since the previous heartbeat arrived.
-    pub(crate) async fn extend_promise(
+    pub(crate) async fn extend_vote_promise(
         &self,
         leader: &RaftVote,
         requested: Duration,

@@ -1,4 +1,4 @@
-//! The [`Obstacle`]s that make this node a poor leader. A leader that has such a problem transfers
+//! The [`HealthProblem`]s that make this node a poor leader. A leader that has such a problem transfers
 //! leadership. A follower reports its problem to the leader, which then avoids that follower as a successor.
 
 use std::sync::{Arc, Weak};
@@ -12,56 +12,56 @@ use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 
 use super::network::Peers;
-use crate::consensus::election::{LAG_SAMPLE_INTERVAL, LeaderLag, Obstacle, responsive_members};
+use crate::consensus::election::{HealthProblem, LAG_SAMPLE_INTERVAL, LeaderLag, responsive_members};
 use crate::consensus::failure::Poison;
 use crate::consensus::log::{Raft, StallMonitor};
-use crate::consensus::snapshots::Snapshots;
+use crate::consensus::snapshots::SnapshotStore;
 
 /// The components of a node that can report a health problem. Clones share them.
 #[derive(Clone)]
-pub(crate) struct Health {
+pub(crate) struct NodeHealth {
     pub(crate) peers: Peers,
     /// Knows this node's applied index, and whether its state machine is hung.
     pub(crate) stalls: StallMonitor,
     /// Measures how far this node's state machine lags behind those of the other voters.
     pub(crate) lag: Arc<Mutex<LeaderLag>>,
     /// Weak, so that no task keeps a directory locked after the node has stopped.
-    pub(crate) snapshots: Weak<Snapshots>,
+    pub(crate) snapshots: Weak<SnapshotStore>,
     /// Holds the node's fatal error, if it has one.
     pub(crate) poison: Poison,
 }
 
-impl Health {
+impl NodeHealth {
     /// This node's health problems. A stalled disk comes last, because a hello response reports only the first
     /// problem, and a leader may still choose a successor whose only problem is a stalled disk.
-    pub(super) fn obstacles(&self) -> impl Iterator<Item = Obstacle> + use<> {
+    pub(super) fn problems(&self) -> impl Iterator<Item = HealthProblem> + use<> {
         let Peers { latency, priorities, failover, replication, .. } = &self.peers;
         let lags = self.lag.lock().is_slow();
         // A write to the Raft log has been pending for a whole election timeout.
-        let is_stalled = latency.writes.lock().pending_write_duration() >= latency.timings.election_max;
+        let is_stalled = latency.log_write_times.lock().pending_write_duration() >= latency.timings.election_max;
         let problems = [
-            self.stalls.apply_problem().map(|_| Obstacle::HungStateMachine),
-            lags.then_some(Obstacle::Lag),
-            latency.quorum_is_slow().then_some(Obstacle::SlowLinks),
+            self.stalls.apply_problem().map(|_| HealthProblem::HungStateMachine),
+            lags.then_some(HealthProblem::ApplyLag),
+            latency.quorum_is_slow().then_some(HealthProblem::SlowLinks),
             // A node may not campaign just after a restart, or after its disk was rolled back.
-            (!failover.may_campaign()).then_some(Obstacle::Restarted),
-            self.poison.failure().borrow().is_some().then_some(Obstacle::Failed),
-            replication.problem().map(|_| Obstacle::Replication),
-            self.snapshots.upgrade().filter(|it| it.is_current_corrupt()).map(|_| Obstacle::CorruptSnapshot),
+            (!failover.may_campaign()).then_some(HealthProblem::Restarted),
+            self.poison.failure().borrow().is_some().then_some(HealthProblem::Failed),
+            replication.problem().map(|_| HealthProblem::ReplicationStalled),
+            self.snapshots.upgrade().filter(|it| it.is_current_corrupt()).map(|_| HealthProblem::CorruptSnapshot),
             // Problems that other parts of the node report, such as a shutdown or a full disk.
-            priorities.obstacle(),
-            is_stalled.then_some(Obstacle::StalledDisk),
+            priorities.flagged_health_problem(),
+            is_stalled.then_some(HealthProblem::StalledDisk),
         ];
         problems.into_iter().flatten()
     }
 
     /// This node's fitness to lead, for the response to a hello. The field `obstacle` has its first health problem.
-    pub(crate) fn candidacy(&self) -> v1::Candidacy {
+    pub(crate) fn health_report(&self) -> v1::Candidacy {
         v1::Candidacy {
             priority: self.peers.priorities.priority_of(self.peers.local.node_id),
-            obstacle: self.obstacles().next().map(|problem| problem.to_string()).unwrap_or_default(),
+            obstacle: self.problems().next().map(|problem| problem.to_string()).unwrap_or_default(),
             applied_index: self.stalls.applied_index(),
-            reachable: self.peers.priorities.reachable(),
+            reachable: self.peers.priorities.reachable_peers(),
         }
     }
 
@@ -72,21 +72,21 @@ impl Health {
         // make all voters look slow. `pending` has the voters whose report has not arrived yet.
         let (mut pending, mut reports) = (Vec::new(), FuturesUnordered::new());
         while let Some((last_index, committed, mut voters)) = self.progress(&raft) {
-            let needs_reports = {
+            let needs_applied_indexes = {
                 let mut lag = self.lag.lock();
                 lag.observe(last_index, self.stalls.applied_index());
                 if voters.is_empty() {
                     lag.reset();
                 }
-                lag.needs_reports(committed)
+                lag.needs_applied_indexes(committed)
             };
-            voters.retain(|id| needs_reports && !pending.contains(id));
+            voters.retain(|id| needs_applied_indexes && !pending.contains(id));
             reports.extend(voters.iter().map(|id| self.fetch_applied_index(*id, committed)));
             pending.append(&mut voters);
             let collecting = async {
                 while let Some((id, applied, round_trip)) = reports.next().await {
                     pending.retain(|other| *other != id);
-                    self.lag.lock().note_report(applied, round_trip);
+                    self.lag.lock().note_voter_applied(applied, round_trip);
                 }
             };
             let _ = tokio::join!(
@@ -114,7 +114,7 @@ impl Health {
     async fn fetch_applied_index(&self, id: u32, committed: u64) -> (u32, u64, Duration) {
         // An earlier release does not report its progress, and is assumed to keep up.
         let applied = self.peers.probe_member(id).await.map_or(0, |hello| hello.applied_index.unwrap_or(committed));
-        let round_trip = self.peers.latency.slow_round_trip(id).filter(|_| !without!("report-delay"));
+        let round_trip = self.peers.latency.round_trip_if_slow(id).filter(|_| !without!("report-delay"));
         (id, applied, round_trip.unwrap_or_default())
     }
 }

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use openraft::raft::VoteRequest;
 use parking_lot::Mutex;
 
-use crate::consensus::types::Types;
+use crate::consensus::types::TypeConfig;
 use crate::storage::Vote;
 
 /// This node's identity, as its peers see it.
@@ -23,21 +23,26 @@ pub(crate) struct LocalIdentity {
     pub(crate) incarnation: u64,
     /// The process ID, drawn at every start. It distinguishes this process from a process on a clone of its data
     /// directory.
-    pub(crate) process: u64,
+    pub(crate) process_id: u64,
     /// The name of its state machine.
-    pub(crate) state_machine: &'static str,
+    pub(crate) state_machine_name: &'static str,
     /// 0 until the node belongs to a cluster.
     cluster_id: AtomicU64,
     has_formed_cluster: AtomicBool,
 }
 
 impl LocalIdentity {
-    pub(crate) fn new(node_id: u32, incarnation: u64, cluster_id: Option<u64>, state_machine: &'static str) -> Self {
+    pub(crate) fn new(
+        node_id: u32,
+        incarnation: u64,
+        cluster_id: Option<u64>,
+        state_machine_name: &'static str,
+    ) -> Self {
         Self {
             node_id,
             incarnation,
-            process: fastrand::u64(1..),
-            state_machine,
+            process_id: fastrand::u64(1..),
+            state_machine_name,
             cluster_id: AtomicU64::new(cluster_id.unwrap_or(0)),
             has_formed_cluster: AtomicBool::new(false),
         }
@@ -45,7 +50,7 @@ impl LocalIdentity {
 
     /// Whether these IDs belong to another process that runs on a clone of this node's data directory.
     pub(crate) fn is_clone(&self, node_id: u32, incarnation: u64, process: u64) -> bool {
-        (node_id, incarnation) == (self.node_id, self.incarnation) && process != self.process
+        (node_id, incarnation) == (self.node_id, self.incarnation) && process != self.process_id
     }
 
     /// `None` until the node belongs to a cluster.
@@ -74,7 +79,7 @@ impl LocalIdentity {
 /// candidates by node ID alone, and grants its vote to the same ID repeatedly within a term. It would even grant the
 /// vote again to a process whose disk was rolled back to a state from before that election.
 #[derive(Debug)]
-pub(crate) struct CandidateProcesses(Mutex<TermCandidates>);
+pub(crate) struct CandidateProcessIds(Mutex<TermCandidates>);
 
 #[derive(Debug)]
 struct TermCandidates {
@@ -83,7 +88,7 @@ struct TermCandidates {
     processes: BTreeMap<u32, Option<u64>>,
 }
 
-impl CandidateProcesses {
+impl CandidateProcessIds {
     /// Starts from the node's stored vote.
     pub(crate) fn from_stored_vote(vote: Option<Vote>) -> Self {
         let term = vote.map_or(0, |vote| vote.term.get());
@@ -92,7 +97,7 @@ impl CandidateProcesses {
     }
 
     /// Whether this node may have voted for another process with the candidate's node ID, in the term of `request`.
-    pub(crate) fn has_conflicting_process(&self, request: &VoteRequest<Types>, process: u64) -> bool {
+    pub(crate) fn has_conflicting_process(&self, request: &VoteRequest<TypeConfig>, process: u64) -> bool {
         let candidate = request.vote.leader_id();
         let candidates = &mut *self.0.lock();
         if candidate.term < candidates.term {
@@ -117,7 +122,7 @@ mod tests {
     fn second_process_with_same_node_id_and_term_conflicts() {
         // The candidates have node IDs 1 and 2. The numbers 10, 11 and 20 are process IDs.
         let request = |term, id| VoteRequest::new(RaftVote::new(term, id), None);
-        let candidates = CandidateProcesses::from_stored_vote(None);
+        let candidates = CandidateProcessIds::from_stored_vote(None);
         assert!(!candidates.has_conflicting_process(&request(5, 1), 10));
         assert!(!candidates.has_conflicting_process(&request(5, 1), 10), "it asks again");
         assert!(!candidates.has_conflicting_process(&request(5, 2), 20), "openraft compares ids");
@@ -125,7 +130,7 @@ mod tests {
         assert!(!candidates.has_conflicting_process(&request(6, 1), 11), "another term is another vote");
         assert!(candidates.has_conflicting_process(&request(5, 1), 11));
         let vote = Vote { term: Term(5), node_id: NodeId(1), committed: false };
-        let restarted = CandidateProcesses::from_stored_vote(Some(vote));
+        let restarted = CandidateProcessIds::from_stored_vote(Some(vote));
         assert!(restarted.has_conflicting_process(&request(5, 1), 10));
         assert!(!restarted.has_conflicting_process(&request(5, 2), 20));
         assert!(!restarted.has_conflicting_process(&request(6, 1), 10));

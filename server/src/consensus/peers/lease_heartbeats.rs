@@ -37,10 +37,10 @@ use super::network::Peers;
 use super::wire::{append_result_from_wire, append_to_wire, unreachable_error};
 use crate::clock::{Moment, milliseconds};
 use crate::config::consensus::Timings;
-use crate::consensus::types::{Member, Types};
+use crate::consensus::types::{Member, TypeConfig};
 use crate::limits::{HEARTBEATS_IN_FLIGHT_MAX, lease_ms_below};
 
-type AppendRpcResult = Result<AppendResult<Types>, RPCError<Types>>;
+type AppendRpcResult = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// The lease extensions that members have confirmed. They outlive openraft's clients, which a membership change
 /// replaces.
@@ -88,9 +88,9 @@ impl LeaseHeartbeats {
         peers: &Peers,
         id: u32,
         member: &Member,
-        request: AppendEntriesRequest<Types>,
+        request: AppendEntriesRequest<TypeConfig>,
     ) -> AppendRpcResult {
-        let follower = FollowerSession { id, incarnation: member.incarnation, leader: request.vote };
+        let follower = FollowerSession { id, incarnation: member.incarnation, leader_vote: request.vote };
         let sending = async {
             let mut stream = match self.0.get_mut().take().and_then(HeartbeatStream::if_open) {
                 Some(open) => open,
@@ -101,7 +101,7 @@ impl LeaseHeartbeats {
             Ok(result)
         };
         sending.await.unwrap_or_else(|status| {
-            peers.latency.note_heartbeat(id, Moment::now());
+            peers.latency.note_heartbeat_sent(id, Moment::now());
             peers.latency.note_failure(id);
             peers.lease_extensions.end(id);
             Err(peers.unreachable_error(id, status))
@@ -152,7 +152,7 @@ impl HeartbeatStream {
         &mut self,
         peers: &Peers,
         follower: FollowerSession,
-        request: &AppendEntriesRequest<Types>,
+        request: &AppendEntriesRequest<TypeConfig>,
         timeout: Duration,
     ) -> Result<AppendRpcResult, Status> {
         // Whether the member's extension is in force, so that the leader may acknowledge on its behalf. A member that
@@ -167,7 +167,8 @@ impl HeartbeatStream {
             // can elect a leader. The repeats must stop too. A leader that has lost its quorum also goes silent at
             // times (`must_stop_sending`), for the same reason.
             let is_repeat = self.unanswered.len() > older_unanswered;
-            let is_transferring = is_repeat && peers.leadership.is_lease_suspended(follower.leader.leader_id().term);
+            let is_transferring =
+                is_repeat && peers.leadership.is_lease_suspended(follower.leader_vote.leader_id().term);
             if !peers.failover.must_stop_sending() && !is_transferring {
                 self.send(peers, follower, request.clone());
             } else if self.unanswered.is_empty() {
@@ -201,7 +202,7 @@ impl HeartbeatStream {
         }
     }
 
-    fn send(&mut self, peers: &Peers, follower: FollowerSession, mut request: AppendEntriesRequest<Types>) {
+    fn send(&mut self, peers: &Peers, follower: FollowerSession, mut request: AppendEntriesRequest<TypeConfig>) {
         if self.unanswered.len() >= HEARTBEATS_IN_FLIGHT_MAX {
             return;
         }
@@ -218,7 +219,7 @@ impl HeartbeatStream {
             (self.polled, self.waited) = (sent, Duration::ZERO);
         }
         self.unanswered.push_back(PendingHeartbeat { sent, extension_ms, has_later_prev_log_id });
-        peers.latency.note_heartbeat(follower.id, sent);
+        peers.latency.note_heartbeat_sent(follower.id, sent);
     }
 
     /// The next response, if it arrives in time.
@@ -240,17 +241,17 @@ impl HeartbeatStream {
             self.unanswered.pop_front().ok_or_else(ended)?;
         self.waited = Duration::ZERO;
         // `peers.latency` derives timeouts from these timings, and detects slow links.
-        peers.latency.note_acknowledgement(id, sent, !self.unanswered.is_empty());
+        peers.latency.note_heartbeat_response(id, sent, !self.unanswered.is_empty());
         // A round trip that spans a pause of this process says nothing about the link.
         if sent >= self.resumed {
             peers.latency.note_round_trip(id, sent);
             // The member has fast links to a quorum without this leader, and so might be a better leader.
             if response.has_fast_quorum {
-                peers.latency.note_fast_quorum(id);
+                peers.latency.note_fast_quorum_report(id);
             }
         }
         // Records how long the member's promise lasts, which limits the leader lease.
-        peers.promise_durations.note(id, &response);
+        peers.promise_durations.note_response(id, &response);
         let result = match append_result_from_wire(response, peers.local.node_id) {
             // openraft already knows of the conflict, or finds it with its next append.
             Ok(Err(AppendError::Conflict { .. })) if has_later_prev_log_id => Ok(Ok(None)),
@@ -273,13 +274,13 @@ mod tests {
     #[test]
     fn extension_is_scoped_to_term_and_incarnation_and_allows_for_clock_drift() {
         let (extensions, at) = (LeaseExtensions::default(), |ms| Moment::default() + Duration::from_millis(ms));
-        let follower = FollowerSession { id: 2, incarnation: 7, leader: RaftVote::new_committed(3, 1) };
+        let follower = FollowerSession { id: 2, incarnation: 7, leader_vote: RaftVote::new_committed(3, 1) };
         extensions.note(follower, at(0), 0);
         assert!(!extensions.covers(follower, at(0)), "as from a release that knows no extensions");
         extensions.note(follower, at(0), 1050);
         extensions.note(follower, at(1), 100);
         assert!(extensions.covers(follower, at(990)) && !extensions.covers(follower, at(1000)));
         assert!(!extensions.covers(FollowerSession { incarnation: 8, ..follower }, at(1)));
-        assert!(!extensions.covers(FollowerSession { leader: RaftVote::new_committed(4, 1), ..follower }, at(1)));
+        assert!(!extensions.covers(FollowerSession { leader_vote: RaftVote::new_committed(4, 1), ..follower }, at(1)));
     }
 }

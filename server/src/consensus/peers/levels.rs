@@ -18,9 +18,9 @@ use d_engine_proto::v1;
 use parking_lot::Mutex;
 
 use crate::feature_level::FeatureLevel;
-use crate::storage::FileAccess;
+use crate::storage::FileIoGate;
 use crate::storage::durable_file;
-use crate::storage::layout::PEER_LEVELS_FILE;
+use crate::storage::layout::PEER_FEATURE_LEVELS_FILE;
 
 /// The maximum bytes to read from the file: enough for thousands of members.
 const FILE_BYTES_MAX: u64 = 256 << 10;
@@ -40,7 +40,7 @@ pub(crate) struct PeerFeatureLevels {
 impl PeerFeatureLevels {
     /// Reads the file in a data directory, if there is one.
     pub(crate) async fn load(&self, data_directory: &Path) {
-        let path = data_directory.join(PEER_LEVELS_FILE);
+        let path = data_directory.join(PEER_FEATURE_LEVELS_FILE);
         *self.path.lock() = Some(path.clone());
         if let Ok(Ok(entries)) = crate::work::spawn_blocking(move || read(&path)).await
             && !without!("saved-levels")
@@ -51,7 +51,7 @@ impl PeerFeatureLevels {
     }
 
     /// Records a member's response. Its level is lower than before if the member was downgraded.
-    pub(crate) fn note(&self, hello: &v1::HelloResponse) {
+    pub(crate) fn note_hello_response(&self, hello: &v1::HelloResponse) {
         let entry = (hello.incarnation, reported_feature_level(hello));
         if self.entries.lock().insert(hello.node_id, entry) != Some(entry) {
             self.has_changed.store(true, Ordering::Release);
@@ -65,7 +65,7 @@ impl PeerFeatureLevels {
     }
 
     /// Writes the file, without former members, if a level has changed.
-    pub(super) async fn save(self: &Arc<Self>, access: &FileAccess, is_member: impl Fn(u32) -> bool) {
+    pub(super) async fn save(self: &Arc<Self>, access: &FileIoGate, is_member: impl Fn(u32) -> bool) {
         if !self.has_changed.swap(false, Ordering::AcqRel) {
             return;
         }
@@ -135,8 +135,13 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         for (feature_level, has_counters) in [(5, true), (3, false)] {
             let levels = load(directory.path()).await;
-            levels.note(&v1::HelloResponse { node_id: 2, incarnation: 0xab, feature_level, ..Default::default() });
-            levels.save(&FileAccess::default(), |_| true).await;
+            levels.note_hello_response(&v1::HelloResponse {
+                node_id: 2,
+                incarnation: 0xab,
+                feature_level,
+                ..Default::default()
+            });
+            levels.save(&FileIoGate::default(), |_| true).await;
             let levels = load(directory.path()).await;
             assert_eq!(levels.supports(2, 0xab, FeatureLevel::Counters), Some(has_counters));
             assert_eq!(levels.supports(2, 0xcd, FeatureLevel::Counters), None, "a replacement may be older");
@@ -146,7 +151,7 @@ mod tests {
     #[tokio::test]
     async fn corrupt_lines_are_ignored() {
         let directory = tempfile::tempdir().unwrap();
-        fs::write(directory.path().join(PEER_LEVELS_FILE), b"1 \xff 5\n2 00000000000000ab 5\n3 ab").unwrap();
+        fs::write(directory.path().join(PEER_FEATURE_LEVELS_FILE), b"1 \xff 5\n2 00000000000000ab 5\n3 ab").unwrap();
         let levels = load(directory.path()).await;
         assert_eq!([1, 2, 3].map(|id| levels.supports(id, 0xab, FeatureLevel::Users)), [None, Some(true), None]);
     }

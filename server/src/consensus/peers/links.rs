@@ -201,13 +201,13 @@ impl Links {
                 "this node may be a copy, and its configuration does not list that address",
             ));
         }
-        self.get_unconfined(address, class)
+        self.get_for_any_address(address, class)
     }
 
     /// As [`get`](Self::get), but to any address. A node that may run on a copy of a member's data directory is
     /// *confined* to the addresses in its configuration. To other addresses, it may send only a hello that announces
     /// nothing.
-    pub(super) fn get_unconfined(&self, address: &str, class: ConnectionClass) -> Result<Link, Status> {
+    pub(super) fn get_for_any_address(&self, address: &str, class: ConnectionClass) -> Result<Link, Status> {
         if address.is_empty() {
             return Err(Status::unavailable("its address is unknown: start it with the other members' addresses"));
         }

@@ -27,7 +27,7 @@
 //! - `addresses`: the current address of each member, which may have restarted at a new one.
 //! - `address_book`: a saved cache of the members' IP addresses, for a restart while DNS is down.
 //! - `discovery`: finds the members of a running cluster before this node has an ID or can open its data.
-//! - `identity`: tells a member's process from its clone. `CandidateProcesses` does so for the candidates of a term.
+//! - `identity`: tells a member's process from its clone. `CandidateProcessIds` does so for the candidates of a term.
 //! - `confinement`: keeps a possible clone away from the original's cluster.
 //! - `predecessor`: fences a process that returns after another process has taken over its node ID.
 //! - `levels`: the feature level (the set of supported commands) that each member last reported.
@@ -75,9 +75,9 @@ pub(crate) use discovery::DiscoveryClient;
 pub(crate) use exited::until_quorum_has_exited;
 pub use forwarder::ForwardError;
 pub(crate) use forwarder::{Forwarder, coalesce_packets};
-pub(crate) use health::Health;
+pub(crate) use health::NodeHealth;
 pub(crate) use heartbeats::ReadIndexHeartbeats;
-pub(crate) use identity::{CandidateProcesses, LocalIdentity};
+pub(crate) use identity::{CandidateProcessIds, LocalIdentity};
 pub(crate) use levels::reported_feature_level;
 pub(crate) use links::Links;
 pub(crate) use network::{ConfirmedReadIndex, Peers};

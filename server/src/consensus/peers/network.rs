@@ -53,15 +53,15 @@ use super::wire::{
 };
 use crate::clock::Moment;
 use crate::consensus::election::{
-    Failover, Latency, LeaderInfo, Leadership, Priorities, PromiseDurations, VOTE_TIMEOUT,
+    Failover, LatencyTracker, LeaderInfo, LeaderPriorities, Leadership, VOTE_TIMEOUT, VotePromiseDurations,
 };
 use crate::consensus::log::RaftSnapshot;
-use crate::consensus::snapshots::{CatchUps, Snapshot};
-use crate::consensus::types::{LogId, Member, RaftVote, Types, to_position};
+use crate::consensus::snapshots::{Snapshot, SnapshotCatchUpTracker};
+use crate::consensus::types::{LogId, Member, RaftVote, TypeConfig, to_log_position};
 use crate::limits::{APPENDS_IN_FLIGHT_MAX, FORWARDED_ANSWER_BYTES_MAX};
 use crate::metrics::Metrics;
 use crate::state_machine::StoreTime;
-use crate::storage::FileAccess;
+use crate::storage::FileIoGate;
 
 /// If the first request of a stream has at least this many bytes of entries, an empty append first checks whether the
 /// member already has the entries.
@@ -99,17 +99,17 @@ pub(crate) struct Peers {
     pub(crate) last_hellos: Arc<Mutex<HashMap<u32, (v1::HelloResponse, Moment)>>>,
     pub(crate) feature_levels: Arc<PeerFeatureLevels>,
     /// The progress of the members that are catching up.
-    pub(crate) catch_ups: Arc<CatchUps>,
+    pub(crate) catch_ups: Arc<SnapshotCatchUpTracker>,
     /// Which members are connected to each other, for the readiness check.
     pub(crate) connectivity: Arc<Connectivity>,
     /// The highest commit index that was sent to any peer. Lease reads wait for it.
     pub(crate) announced_commit: Arc<AnnouncedCommit>,
     /// For how long each peer promises to vote for no other node after it has acknowledged this leader.
-    pub(crate) promise_durations: Arc<PromiseDurations>,
+    pub(crate) promise_durations: Arc<VotePromiseDurations>,
     /// The members' leader priorities, and which members are healthy enough to lead.
-    pub(crate) priorities: Arc<Priorities>,
+    pub(crate) priorities: Arc<LeaderPriorities>,
     /// The measured round trips and disk latency, and the timeouts that follow from them.
-    pub(crate) latency: Arc<Latency>,
+    pub(crate) latency: Arc<LatencyTracker>,
     /// The longer promises that peers on slow links have made.
     pub(crate) lease_extensions: Arc<LeaseExtensions>,
     /// Decides when this node may campaign, grant a pre-vote, and send as a leader.
@@ -123,7 +123,7 @@ pub(crate) struct Peers {
     pub(crate) replication: Arc<ReplicationHealth>,
     pub(super) metrics: Arc<Metrics>,
     /// The permission to use the data directory, which ends when the node stops.
-    pub(super) file_access: FileAccess,
+    pub(super) file_access: FileIoGate,
 }
 
 impl Peers {
@@ -131,14 +131,14 @@ impl Peers {
         local: Arc<LocalIdentity>,
         addresses: Addresses,
         links: Links,
-        latency: Arc<Latency>,
+        latency: Arc<LatencyTracker>,
         leadership: Arc<Leadership>,
         metrics: Arc<Metrics>,
-        file_access: FileAccess,
+        file_access: FileIoGate,
     ) -> Self {
-        let (addresses, priorities) = (Arc::new(addresses), Arc::<Priorities>::default());
+        let (addresses, priorities) = (Arc::new(addresses), Arc::<LeaderPriorities>::default());
         Self {
-            connectivity: Arc::new(Connectivity::new(local.node_id, local.process)),
+            connectivity: Arc::new(Connectivity::new(local.node_id, local.process_id)),
             failover: Arc::new(Failover::new(Arc::clone(&latency), Arc::clone(&leadership), Arc::clone(&priorities))),
             local,
             latency,
@@ -244,7 +244,7 @@ impl Peers {
     }
 
     /// As the function [`unreachable_error`], but also keeps the reason for logging.
-    pub(super) fn unreachable_error(&self, id: u32, status: Status) -> RPCError<Types> {
+    pub(super) fn unreachable_error(&self, id: u32, status: Status) -> RPCError<TypeConfig> {
         self.failures.lock().insert(id, root_cause_text(&status));
         unreachable_error(status)
     }
@@ -273,7 +273,7 @@ impl Peers {
             from_incarnation: self.local.incarnation,
             to,
             to_incarnation,
-            from_process: self.local.process,
+            from_process: self.local.process_id,
         }
     }
 
@@ -312,11 +312,13 @@ impl Peers {
         addresses: Option<v1::Addresses>,
     ) -> Result<v1::HelloResponse, String> {
         // A node that may be a clone announces its addresses only to the nodes in its own configuration. It may still
-        // ask any other address for its identity, so `get_unconfined` skips that restriction.
+        // ask any other address for its identity, so `get_for_any_address` skips that restriction.
         let addresses = addresses.filter(|_| self.addresses.current().may_contact(address));
         let request = v1::HelloRequest { initial_cluster, addresses, ..self.hello_request(to) };
-        let link =
-            self.links.get_unconfined(address, ConnectionClass::Control).map_err(|status| root_cause_text(&status))?;
+        let link = self
+            .links
+            .get_for_any_address(address, ConnectionClass::Control)
+            .map_err(|status| root_cause_text(&status))?;
         let response = self.links.hello(address, &link, request).await;
         // Callers treat an unexpected node as a configuration error. But while DNS fails, the link uses the host's last
         // known IP address, which may simply have passed to another node.
@@ -403,7 +405,7 @@ impl Peers {
         beats: mpsc::Receiver<()>,
     ) -> Result<Streaming<v1::AppendResponse>, Status> {
         let (route, acknowledged) = (self.route(to, member.incarnation), Arc::clone(&self.acknowledged));
-        let follower = FollowerSession { id: to, incarnation: member.incarnation, leader: vote };
+        let follower = FollowerSession { id: to, incarnation: member.incarnation, leader_vote: vote };
         let heartbeat = move |()| {
             let prev_log_id = acknowledged.last_log_id(follower);
             let empty = AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
@@ -462,7 +464,7 @@ impl Peers {
     }
 }
 
-impl RaftNetworkFactory<Types> for Peers {
+impl RaftNetworkFactory<TypeConfig> for Peers {
     type Network = RaftClient;
 
     async fn new_client(&mut self, target: u32, node: &Member) -> RaftClient {
@@ -470,7 +472,7 @@ impl RaftNetworkFactory<Types> for Peers {
     }
 
     async fn new_heartbeat_client(&mut self, target: u32, node: &Member) -> RaftClient {
-        self.latency.clear_heartbeats(target);
+        self.latency.clear_pending_heartbeats(target);
         RaftClient::new(self, target, node, ConnectionClass::Control)
     }
 }
@@ -498,7 +500,7 @@ impl RaftClient {
         }
     }
 
-    fn control_client(&self) -> Result<PeerClient<Channel>, RPCError<Types>> {
+    fn control_client(&self) -> Result<PeerClient<Channel>, RPCError<TypeConfig>> {
         let address = self.peers.address_of(self.target, &self.member);
         self.peers.client(&address, ConnectionClass::Control).map_err(unreachable_error)
     }
@@ -507,8 +509,8 @@ impl RaftClient {
         self.peers.route(self.target, self.member.incarnation)
     }
 
-    fn follower(&self, leader: RaftVote) -> FollowerSession {
-        FollowerSession { id: self.target, incarnation: self.member.incarnation, leader }
+    fn follower(&self, leader_vote: RaftVote) -> FollowerSession {
+        FollowerSession { id: self.target, incarnation: self.member.incarnation, leader_vote }
     }
 
     fn timeout(&self) -> Duration {
@@ -521,7 +523,7 @@ impl RaftClient {
 
     /// Fails while this leader has lost its quorum and stays silent, so that the others can elect a new leader.
     /// openraft tries again soon.
-    fn check_may_send(&self) -> Result<(), Unreachable<Types>> {
+    fn check_may_send(&self) -> Result<(), Unreachable<TypeConfig>> {
         if self.peers.failover.must_stop_sending() {
             Err(Unreachable::from_string("this leader has no quorum"))
         } else {
@@ -530,7 +532,7 @@ impl RaftClient {
     }
 
     /// Fails while this node must not campaign. openraft tries again after its election timeout.
-    fn check_may_campaign(&self, request: &VoteRequest<Types>) -> Result<(), Unreachable<Types>> {
+    fn check_may_campaign(&self, request: &VoteRequest<TypeConfig>) -> Result<(), Unreachable<TypeConfig>> {
         if self.peers.failover.must_delay_campaign(request) {
             Err(Unreachable::from_string("it is too early to campaign"))
         } else {
@@ -549,8 +551,8 @@ impl RaftClient {
     /// openraft accepts a match anywhere from `prev_log_id` to the last entry, and continues from there.
     async fn probe_before_sending(
         &mut self,
-        request: &AppendEntriesRequest<Types>,
-    ) -> Result<Option<AppendResult<Types>>, RPCError<Types>> {
+        request: &AppendEntriesRequest<TypeConfig>,
+    ) -> Result<Option<AppendResult<TypeConfig>>, RPCError<TypeConfig>> {
         let bytes = entry_bytes(request);
         if bytes < LARGE_PACKET_BYTES {
             return Ok(None);
@@ -558,7 +560,8 @@ impl RaftClient {
         // The last entry of an earlier term is the last entry that the member can have received from another leader.
         let mut latest_first = request.entries.iter().rev().map(|entry| entry.log_id);
         let last = latest_first.clone().next().filter(|_| bytes >= PROBE_FIRST_BYTES);
-        let last_of_earlier_term = latest_first.find(|id| to_position(id).term.get() < request.vote.leader_id().term);
+        let last_of_earlier_term =
+            latest_first.find(|id| to_log_position(id).term.get() < request.vote.leader_id().term);
         if let Some(entry) = last_of_earlier_term.or(last) {
             let response = self.probe_entry(request.vote, entry).await?;
             if !matches!(response, Err(AppendError::Conflict { .. })) {
@@ -576,7 +579,11 @@ impl RaftClient {
     }
 
     /// Checks whether the member has an entry on its disk, with an empty append after that entry.
-    async fn probe_entry(&mut self, vote: RaftVote, entry: LogId) -> Result<AppendResult<Types>, RPCError<Types>> {
+    async fn probe_entry(
+        &mut self,
+        vote: RaftVote,
+        entry: LogId,
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let empty = AppendEntriesRequest { vote, prev_log_id: Some(entry), entries: Vec::new(), leader_commit: None };
         let requests = stream::iter([append_to_wire(Some(self.route()), empty)]);
         let (mut client, requests) = self
@@ -588,26 +595,29 @@ impl RaftClient {
             response.ok_or_else(|| Status::unavailable("the peer closed the append stream"))
         });
         let response = call.await.map_err(|status| self.peers.unreachable_error(self.target, status))?;
-        self.peers.promise_durations.note(self.target, &response);
-        self.peers.acknowledged.note(self.follower(vote), &response);
+        self.peers.promise_durations.note_response(self.target, &response);
+        self.peers.acknowledged.note_response(self.follower(vote), &response);
         append_result_from_wire(response, self.peers.local.node_id)
     }
 }
 
-impl NetBackoff<Types> for RaftClient {
+impl NetBackoff<TypeConfig> for RaftClient {
     fn backoff(&self) -> Option<Backoff> {
         None
     }
 }
 
-impl NetStreamAppend<Types> for RaftClient {
+impl NetStreamAppend<TypeConfig> for RaftClient {
     fn stream_append<'s, S>(
         &'s mut self,
         mut input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>, RPCError<Types>>>
+    ) -> BoxFuture<
+        's,
+        Result<BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>,
+    >
     where
-        S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         // This is openraft's heartbeat client.
         if self.class == ConnectionClass::Control {
@@ -625,7 +635,7 @@ impl NetStreamAppend<Types> for RaftClient {
             let (peer, replication) = (self.target, Arc::clone(&self.peers.replication));
             let (response_timeout, began) = (self.append_timeout(), Moment::now());
             let latency = Arc::clone(&self.peers.latency);
-            let note_failure = move |_: &RPCError<Types>| {
+            let note_failure = move |_: &RPCError<TypeConfig>| {
                 replication.note_failure(peer);
                 latency.note_append_failure(peer, began, response_timeout);
             };
@@ -651,8 +661,8 @@ impl NetStreamAppend<Types> for RaftClient {
             let responses = opened
                 .try_flatten_stream()
                 .inspect_ok(move |response| {
-                    promise_durations.note(peer, response);
-                    acknowledged.note(follower, response);
+                    promise_durations.note_response(peer, response);
+                    acknowledged.note_response(follower, response);
                 })
                 .inspect_err(move |status| drop(failures.lock().insert(peer, root_cause_text(status))))
                 .boxed();
@@ -666,12 +676,12 @@ impl NetStreamAppend<Types> for RaftClient {
     }
 }
 
-impl NetVote<Types> for RaftClient {
+impl NetVote<TypeConfig> for RaftClient {
     async fn vote(
         &mut self,
-        rpc: VoteRequest<Types>,
+        rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         // This node has promised a leader not to vote for another candidate yet, and that includes itself.
         if self.peers.leadership.vote_promise.forbids_vote(Moment::now(), &rpc) {
             return Err(unreachable_error(Status::failed_precondition("the leader may still hold its lease")));
@@ -685,9 +695,9 @@ impl NetVote<Types> for RaftClient {
 
     async fn pre_vote(
         &mut self,
-        rpc: VoteRequest<Types>,
+        rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         self.check_may_campaign(&rpc)?;
         let mut client = self.control_client()?;
         let call = client.pre_vote(vote_request_to_wire(self.route(), &rpc, &self.peers.own_address()));
@@ -701,12 +711,12 @@ impl NetVote<Types> for RaftClient {
     }
 }
 
-impl NetTransferLeader<Types> for RaftClient {
+impl NetTransferLeader<TypeConfig> for RaftClient {
     async fn transfer_leader(
         &mut self,
-        req: TransferLeaderRequest<Types>,
+        req: TransferLeaderRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         let request = v1::TransferLeaderRequest {
             route: Some(self.route()),
             from_leader: Some(vote_to_wire(req.from_leader())),
@@ -720,7 +730,7 @@ impl NetTransferLeader<Types> for RaftClient {
     }
 }
 
-impl NetSnapshot<Types> for RaftClient {
+impl NetSnapshot<TypeConfig> for RaftClient {
     type SnapshotData = Arc<Snapshot>;
 
     async fn full_snapshot(
@@ -729,7 +739,7 @@ impl NetSnapshot<Types> for RaftClient {
         snapshot: RaftSnapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
-    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         self.check_may_send()?;
         let index = snapshot.snapshot.position().index.get();
         // Looked up for every attempt, because openraft retries with the member's record from the first attempt.

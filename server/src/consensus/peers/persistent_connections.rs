@@ -111,7 +111,7 @@ async fn check_all_connections(peers: &Peers, id: u32, address: &str, incarnatio
     let hellos =
         join_all(PERSISTENT_CLASSES.map(|class| check_connection(peers, id, address, incarnation, class))).await;
     // The member counts as connected only if it has responded on all connections.
-    peers.connectivity.note(id, hellos.into_iter().reduce(Option::and).flatten());
+    peers.connectivity.note_probe_result(id, hellos.into_iter().reduce(Option::and).flatten());
 }
 
 /// Opens a connection if it is closed, and replaces it if it is unusable. Returns the member's response on the
@@ -131,7 +131,7 @@ async fn check_connection(
         if let Some(hello) = hello {
             peers.latency.note_round_trip(id, began);
             // `candidacy` has the member's leader priority and health.
-            peers.priorities.note_response(id, hello.candidacy.as_ref());
+            peers.priorities.note_hello_response(id, hello.candidacy.as_ref());
         } else {
             peers.latency.note_failure(id);
             peers.priorities.note_no_response(id);
@@ -154,7 +154,7 @@ async fn check_connection(
         Ok(hello) if (hello.node_id, hello.incarnation) == (id, incarnation) => {
             peers.clear_failure(id);
             peers.drop_cached_process_unless(id, Some(hello.process));
-            peers.feature_levels.note(&hello);
+            peers.feature_levels.note_hello_response(&hello);
             peers.last_hellos.lock().insert(id, (hello.clone(), Moment::now()));
             // Only one connection's IP address is saved, or a name with several addresses would change the address
             // book's file in every round.

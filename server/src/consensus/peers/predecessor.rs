@@ -24,7 +24,7 @@
 use d_engine_common::{reached, without};
 use d_engine_proto::v1;
 
-use crate::consensus::types::{NO_NODE, RaftVote, StoredMembership, to_position};
+use crate::consensus::types::{NO_NODE_ID, RaftVote, StoredMembership, to_log_position};
 
 /// Whether `vote` is for the node with this ID, whichever process that was.
 pub(crate) fn is_vote_for(vote: &RaftVote, id: u32) -> bool {
@@ -36,7 +36,7 @@ pub(crate) fn is_vote_for(vote: &RaftVote, id: u32) -> bool {
 pub(crate) fn clear_vote_if_for(vote: RaftVote, id: u32) -> RaftVote {
     if is_vote_for(&vote, id) && !without!("own-vote") {
         reached!("vote/name-removed");
-        RaftVote::new(vote.leader_id().term, NO_NODE)
+        RaftVote::new(vote.leader_id().term, NO_NODE_ID)
     } else {
         vote
     }
@@ -63,7 +63,7 @@ pub(crate) fn is_sender_replaced(
     let recorded = |membership: &StoredMembership| membership.get_node(&route.from).map(|member| member.incarnation);
     recorded(committed).is_some_and(|incarnation| incarnation != route.from_incarnation)
         && recorded(effective) != Some(route.from_incarnation)
-        && term < committed.log_id().as_ref().map(|id| to_position(id).term.get())
+        && term < committed.log_id().as_ref().map(|id| to_log_position(id).term.get())
         && !without!("superseded")
 }
 

@@ -12,7 +12,7 @@ pub(crate) struct RateLimitedWarning(Mutex<Moment>);
 impl RateLimitedWarning {
     /// Whether to log the warning now. If so, it is due again after [`OTHER_CLUSTER_LOG_PAUSE`], which despite its name
     /// applies to all such warnings.
-    pub(crate) fn is_due(&self) -> bool {
+    pub(crate) fn should_log(&self) -> bool {
         let (now, mut next) = (Moment::now(), self.0.lock());
         let is_due = now >= *next;
         if is_due {

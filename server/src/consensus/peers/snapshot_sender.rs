@@ -40,7 +40,7 @@ pub(super) async fn send_snapshot(
         vote: Some(vote_to_wire(&vote)),
         manifest_crc32c: crc32c::crc32c(&manifest),
         manifest: manifest.into(),
-        state_machine: peers.local.state_machine.to_owned(),
+        state_machine: peers.local.state_machine_name.to_owned(),
     };
     let (requests, outgoing) = mpsc::channel(1 + SNAPSHOT_CHUNKS_IN_FLIGHT_MAX);
     // The receiver returns this leader's vote on success, and otherwise its own higher vote. If that higher vote is for

@@ -30,7 +30,7 @@ impl StateHash {
 /// The last hash of this node's state, and any mismatch that was reported for it.
 #[derive(Debug, Default)]
 pub(crate) struct StateHashes {
-    pub(crate) own: watch::Sender<Option<StateHash>>,
+    pub(crate) local_hash: watch::Sender<Option<StateHash>>,
     /// The correct hash, once the consistency check has reported that this node's hash is wrong.
     pub(crate) mismatch: watch::Sender<Option<StateHash>>,
     /// The latest digest (a versioned hash) that an application's own state machine has computed, with the index of the
@@ -41,7 +41,7 @@ pub(crate) struct StateHashes {
 impl StateHashes {
     /// Waits for the hash after this entry; `None` if there will be no such hash, or none within `timeout`.
     pub(crate) async fn wait_for_hash_at(&self, index: LogIndex, timeout: Duration) -> Option<StateHash> {
-        let mut own = self.own.subscribe();
+        let mut own = self.local_hash.subscribe();
         let reached = own.wait_for(|own| own.is_some_and(|own| own.index >= index));
         let own = *tokio::time::timeout(timeout, reached).await.ok()?.ok()?;
         own.filter(|own| own.index == index)
@@ -49,7 +49,7 @@ impl StateHashes {
 
     /// Returns whether `expected` shows that this node's hash is wrong. If so, publishes `expected` to `mismatch`.
     pub(crate) fn report_mismatch(&self, expected: StateHash) -> bool {
-        let own = *self.own.borrow();
+        let own = *self.local_hash.borrow();
         let is_wrong = own.is_some_and(|own| own.contradicts(expected));
         if is_wrong {
             self.mismatch.send_replace(Some(expected));
@@ -68,7 +68,7 @@ mod tests {
         let own = StateHash { index: LogIndex(5), kind: 1, hash: 7 };
         let timeout = Duration::from_secs(60);
         assert!(!state_hashes.report_mismatch(StateHash { hash: 8, ..own }), "nothing is known yet");
-        state_hashes.own.send_replace(Some(own));
+        state_hashes.local_hash.send_replace(Some(own));
         assert_eq!(state_hashes.wait_for_hash_at(LogIndex(5), timeout).await, Some(own));
         assert_eq!(state_hashes.wait_for_hash_at(LogIndex(4), timeout).await, None, "gone by");
         for other in [own, StateHash { index: LogIndex(4), hash: 8, ..own }, StateHash { kind: 2, hash: 8, ..own }] {

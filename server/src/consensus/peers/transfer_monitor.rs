@@ -10,10 +10,10 @@
 //! So a leader with a [health problem](super::health) transfers leadership to a voter without that problem. These
 //! problems cause a transfer:
 //!
-//! - `Lag`: the leader's disk or state machine is slow, so other voters apply entries long before it does.
+//! - `ApplyLag`: the leader's disk or state machine is slow, so other voters apply entries long before it does.
 //! - `SlowLinks`: the leader's round trips to a quorum are slow.
 //! - `Unreachable`: no voter can open a connection to the leader.
-//! - `Replication`: the leader's log entries reach no quorum.
+//! - `ReplicationStalled`: the leader's log entries reach no quorum.
 //! - `CorruptSnapshot`: the leader's snapshot is corrupt, and a member needs it.
 //!
 //! A healthy leader transfers leadership to a voter of higher priority. While the leader is healthy and no voter has a
@@ -32,10 +32,10 @@ use d_engine_proto::v1;
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
 
-use super::health::Health;
+use super::health::NodeHealth;
 use crate::clock::Moment;
 use crate::consensus::election::{
-    Ineligible, LAG_SAMPLE_INTERVAL, LeadershipTransfer, MANUAL_TRANSFER_HOLD, Obstacle, PrioritySelector,
+    HealthProblem, Ineligible, LAG_SAMPLE_INTERVAL, LeadershipTransfer, MANUAL_TRANSFER_HOLD, PrioritySelector,
     SuccessorCandidate, SuccessorRequirements, TransferBackoff, TransferError, TransferReason, responsive_members,
 };
 use crate::consensus::types::{LogId, StoredMembership};
@@ -88,7 +88,7 @@ struct MonitorState {
     /// The term and the membership to which this state belongs.
     scope: (u64, Option<LogId>),
     /// For how long each problem has lasted. Each iteration of the task's loop adds `LAG_SAMPLE_INTERVAL`.
-    problems: BTreeMap<Obstacle, Duration>,
+    problems: BTreeMap<HealthProblem, Duration>,
     /// The earliest time at which to search for a successor again.
     next_search: Moment,
     /// When the voters of higher priority were last checked, and the last index and commit index at that time.
@@ -104,7 +104,7 @@ struct MonitorState {
 
 /// The task that transfers leadership.
 pub(crate) struct TransferMonitor {
-    health: Health,
+    health: NodeHealth,
     transfer: LeadershipTransfer,
     /// The pause after each transfer, before another one for the same reason.
     backoff: TransferBackoff,
@@ -112,7 +112,7 @@ pub(crate) struct TransferMonitor {
 }
 
 impl TransferMonitor {
-    pub(crate) fn new(health: Health, transfer: LeadershipTransfer) -> Self {
+    pub(crate) fn new(health: NodeHealth, transfer: LeadershipTransfer) -> Self {
         Self { health, transfer, backoff: TransferBackoff::default(), state: MonitorState::default() }
     }
 
@@ -156,22 +156,23 @@ impl TransferMonitor {
 
     /// Transfers leadership if a health problem calls for it. Returns whether a transfer was attempted.
     async fn check_health(&mut self, view: &LeaderView) -> bool {
-        let problems = self.health.obstacles().chain(self.is_unreachable(view).then_some(Obstacle::Unreachable));
+        let problems = self.health.problems().chain(self.is_unreachable(view).then_some(HealthProblem::Unreachable));
         let before = std::mem::take(&mut self.state.problems);
         self.state.problems =
             problems.map(|it| (it, before.get(&it).copied().unwrap_or_default() + LAG_SAMPLE_INTERVAL)).collect();
         let due =
             self.state.problems.iter().filter(|(problem, lasted)| self.is_transfer_due(view, **problem, **lasted));
-        let mut due: Vec<Obstacle> = due.map(|(problem, _)| *problem).collect();
+        let mut due: Vec<HealthProblem> = due.map(|(problem, _)| *problem).collect();
         if due.is_empty() || Moment::now() < self.state.next_search {
             return false;
         }
         // These voters have already reported fast links to a quorum without this leader, and asking again would take
         // another slow round trip.
         let faster = self.transfer.latency.voters_with_faster_quorum();
-        let faster = view.responsive_voters().filter(|id| faster.contains(id) && due.contains(&Obstacle::SlowLinks));
+        let faster =
+            view.responsive_voters().filter(|id| faster.contains(id) && due.contains(&HealthProblem::SlowLinks));
         if let Some(successor) = faster.max_by_key(|id| self.transfer.priorities.priority_if_healthy(*id)) {
-            self.transfer_for_problem(view, Obstacle::SlowLinks, successor).await;
+            self.transfer_for_problem(view, HealthProblem::SlowLinks, successor).await;
             return true;
         }
         let candidates = self.fetch_reports(view, view.responsive_voters()).await;
@@ -181,7 +182,7 @@ impl TransferMonitor {
         // `Unreachable` was derived from the periodic hellos, which are rare if the leader lease is long. So check it
         // against the responses that have just arrived.
         let is_reachable = candidates.iter().any(|(_, hello)| reports_connection_to(hello, view.me));
-        due.retain(|problem| *problem != Obstacle::Unreachable || !is_reachable);
+        due.retain(|problem| *problem != HealthProblem::Unreachable || !is_reachable);
         // The requirements only rank the candidates here, and demand no minimum index.
         let (last_index, committed_index) = (0, 0);
         let required = self.requirements(&view, last_index, committed_index);
@@ -190,7 +191,7 @@ impl TransferMonitor {
             if let Some((successor, _)) = better.max_by_key(|(voter, _)| voter.rank(&required)) {
                 self.transfer_for_problem(&view, problem, successor.id).await;
                 return true;
-            } else if let Some(member) = view.needs_snapshot().filter(|_| problem == Obstacle::CorruptSnapshot) {
+            } else if let Some(member) = view.needs_snapshot().filter(|_| problem == HealthProblem::CorruptSnapshot) {
                 self.warn(format!(
                     "member {member} needs a snapshot, this node's snapshot is corrupt, and no other voter can take \
                      over. Start the voters that are down. If there are none, keep this node running, export the keys \
@@ -203,36 +204,38 @@ impl TransferMonitor {
 
     /// Whether a health problem calls for a transfer now. A transfer is urgent, and ignores the backoff, if this
     /// leader serves no requests at all.
-    fn is_transfer_due(&self, view: &LeaderView, problem: Obstacle, lasted: Duration) -> bool {
+    fn is_transfer_due(&self, view: &LeaderView, problem: HealthProblem, lasted: Duration) -> bool {
         let peers = &self.health.peers;
         let (is_due, is_urgent) = match problem {
-            Obstacle::Lag => {
+            HealthProblem::ApplyLag => {
                 let lag = self.health.lag.lock();
                 (lag.overdue_entry().is_some() && !without!("slow-leader"), lag.is_hung())
             }
-            Obstacle::SlowLinks => (
+            HealthProblem::SlowLinks => (
                 lasted >= NETWORK_PROBLEM_MIN || !peers.latency.voters_with_faster_quorum().is_empty(),
                 self.transfer.leadership.has_lost_quorum(),
             ),
-            Obstacle::Unreachable => (lasted >= NETWORK_PROBLEM_MIN && !without!("unreachable-leader"), false),
-            Obstacle::Replication => (peers.replication.transfer_would_help(), false),
-            Obstacle::CorruptSnapshot => (view.needs_snapshot().is_some(), false),
+            HealthProblem::Unreachable => (lasted >= NETWORK_PROBLEM_MIN && !without!("unreachable-leader"), false),
+            HealthProblem::ReplicationStalled => (peers.replication.transfer_would_help(), false),
+            HealthProblem::CorruptSnapshot => (view.needs_snapshot().is_some(), false),
             // These problems cause lag, or other parts of the node handle them.
-            Obstacle::HungStateMachine
-            | Obstacle::StalledDisk
-            | Obstacle::Restarted
-            | Obstacle::Failed
-            | Obstacle::Stopping
-            | Obstacle::FullDisk => (false, false),
+            HealthProblem::HungStateMachine
+            | HealthProblem::StalledDisk
+            | HealthProblem::Restarted
+            | HealthProblem::Failed
+            | HealthProblem::Stopping
+            | HealthProblem::FullDisk => (false, false),
         };
-        is_due && (is_urgent || self.backoff.current_pause(Moment::now(), TransferReason::Obstacle(problem)).is_none())
+        is_due
+            && (is_urgent
+                || self.backoff.current_pause(Moment::now(), TransferReason::HealthProblem(problem)).is_none())
     }
 
     /// Whether a voter would lead without this problem.
     fn is_better_leader(
         &self,
         view: &LeaderView,
-        problem: Obstacle,
+        problem: HealthProblem,
         voter: &SuccessorCandidate,
         hello: &v1::HelloResponse,
     ) -> bool {
@@ -240,23 +243,25 @@ impl TransferMonitor {
             // The overdue entry is the entry that this leader has been too slow to apply. The voter must have applied
             // it. If this node's disk lacks that entry, it was committed without this node, which also proves that the
             // other voters are a quorum.
-            Obstacle::Lag => {
+            HealthProblem::ApplyLag => {
                 let lag = self.health.lag.lock();
                 let applied = hello.applied_index.unwrap_or(view.committed_index);
                 lag.overdue_entry().is_some_and(|index| applied >= index)
                     && (lag.is_hung() || !voter.has_stalled_disk())
             }
-            Obstacle::SlowLinks => hello.has_fast_quorum && self.transfer.latency.quorum_is_slow(),
+            HealthProblem::SlowLinks => hello.has_fast_quorum && self.transfer.latency.quorum_is_slow(),
             // The voter must have connections to a quorum. This node reaches the voter, so the voter will not count as
             // unreachable and transfer leadership again.
-            Obstacle::Unreachable => {
+            HealthProblem::Unreachable => {
                 Quorum::is_reached_in(view.membership.get_joint_config(), |id| reports_connection_to(hello, id))
             }
             // The voter lacks entries, so it cannot take over at once. But openraft sends no more heartbeats after a
             // transfer has begun, and so the other voters elect a leader among themselves.
-            Obstacle::Replication => self.health.peers.replication.transfer_would_help(),
-            // `log` is the voter's match index, and the number of entries that the voter lacks.
-            Obstacle::CorruptSnapshot => voter.log.is_some_and(|(_, behind)| view.can_catch_up(behind)),
+            HealthProblem::ReplicationStalled => self.health.peers.replication.transfer_would_help(),
+            // `match_index_and_lag` is the voter's match index, and the number of entries that the voter lacks.
+            HealthProblem::CorruptSnapshot => {
+                voter.match_index_and_lag.is_some_and(|(_, behind)| view.can_catch_up(behind))
+            }
             _ => false,
         }
     }
@@ -274,23 +279,25 @@ impl TransferMonitor {
             .any(|id| hellos.get(&id).is_some_and(|(hello, _)| reports_connection_to(hello, view.me)))
     }
 
-    async fn transfer_for_problem(&mut self, view: &LeaderView, problem: Obstacle, successor: u32) {
+    async fn transfer_for_problem(&mut self, view: &LeaderView, problem: HealthProblem, successor: u32) {
         self.warn(self.transfer_log_message(view, problem, successor));
-        self.transfer_to(successor, TransferReason::Obstacle(problem)).await;
+        self.transfer_to(successor, TransferReason::HealthProblem(problem)).await;
     }
 
-    fn transfer_log_message(&self, view: &LeaderView, problem: Obstacle, successor: u32) -> String {
+    fn transfer_log_message(&self, view: &LeaderView, problem: HealthProblem, successor: u32) -> String {
         let part = match problem {
-            Obstacle::Lag if Some(self.health.stalls.durable_index()) < self.health.lag.lock().overdue_entry() => {
+            HealthProblem::ApplyLag
+                if Some(self.health.stalls.durable_index()) < self.health.lag.lock().overdue_entry() =>
+            {
                 "Raft log's disk"
             }
-            Obstacle::Lag => "state machine",
-            Obstacle::SlowLinks => "network",
-            Obstacle::Unreachable => "network for incoming connections",
-            Obstacle::Replication => {
+            HealthProblem::ApplyLag => "state machine",
+            HealthProblem::SlowLinks => "network",
+            HealthProblem::Unreachable => "network for incoming connections",
+            HealthProblem::ReplicationStalled => {
                 return "this leader's log entries reach no quorum; transferring leadership".into();
             }
-            Obstacle::CorruptSnapshot => {
+            HealthProblem::CorruptSnapshot => {
                 return format!(
                     "member {} needs a snapshot, and this node's snapshot is corrupt; transferring leadership. Check \
                      this node's disk; if the node raises the alarm `corruption`, replace it once that member has \
@@ -352,7 +359,7 @@ impl TransferMonitor {
         tracing::info!(priority, own_priority, "member {successor} has a higher leader priority and is ready to lead");
         self.state.selector.reset();
         if let Some(has_taken_over) = self.transfer_to(successor, TransferReason::Priority(successor)).await {
-            self.transfer.metrics.priority_transfer(has_taken_over);
+            self.transfer.metrics.count_priority_transfer(has_taken_over);
             if !has_taken_over {
                 reached!("transfer/priority-failed");
                 tracing::warn!("member {successor} did not take over leadership despite its higher leader priority");
@@ -382,10 +389,13 @@ impl TransferMonitor {
             let behind = *view.responsive.get(&id)?;
             let hello = self.health.peers.probe_member(id).await?;
             // `candidacy` is the voter's leader priority and health.
-            self.transfer.priorities.note_response(id, hello.candidacy.as_ref());
+            self.transfer.priorities.note_hello_response(id, hello.candidacy.as_ref());
             let (report, matched) =
                 (hello.candidacy.clone().unwrap_or_default(), view.last_index.saturating_sub(behind));
-            Some((SuccessorCandidate { id, process: hello.process, report, log: Some((matched, behind)) }, hello))
+            Some((
+                SuccessorCandidate { id, process: hello.process, report, match_index_and_lag: Some((matched, behind)) },
+                hello,
+            ))
         };
         let ids: Vec<u32> = ids.collect();
         let reports = ids.iter().zip(join_all(ids.iter().copied().map(fetch_report)).await);
@@ -400,7 +410,7 @@ impl TransferMonitor {
     /// The error `NotTaken` means that the transfer began, but no voter took over in time.
     async fn transfer_to(&mut self, successor: u32, reason: TransferReason) -> Option<bool> {
         // This node may learn of its successor only when its slow disk or state machine resumes.
-        let result = if matches!(reason, TransferReason::Obstacle(Obstacle::Unreachable)) {
+        let result = if matches!(reason, TransferReason::HealthProblem(HealthProblem::Unreachable)) {
             self.transfer.run_while_unreachable(successor).await
         } else {
             self.transfer.run(Some(successor)).await

@@ -7,16 +7,18 @@ use tonic::metadata::MetadataValue;
 use tonic::{Request, Status};
 
 use super::predecessor::clear_vote_if_for;
-use crate::consensus::types::{LogId, RaftVote, Types, entry, from_storage_vote, to_position, to_storage_vote};
+use crate::consensus::types::{
+    LogId, RaftVote, TypeConfig, entry, from_storage_vote, to_log_position, to_storage_vote,
+};
 use crate::storage::{LogPosition, LogRecord, Vote};
 
-pub(super) fn unreachable_error(status: Status) -> RPCError<Types> {
+pub(super) fn unreachable_error(status: Status) -> RPCError<TypeConfig> {
     // openraft backs off from an unreachable peer, which is right for every failure here.
     RPCError::Unreachable(Unreachable::from_string(format!("{:?}: {}", status.code(), status.message())))
 }
 
 pub(crate) fn log_id_to_wire(id: &LogId) -> v1::LogId {
-    v1::LogId { term: to_position(id).term.get(), index: id.index() }
+    v1::LogId { term: to_log_position(id).term.get(), index: id.index() }
 }
 
 pub(crate) fn log_id_from_wire(id: v1::LogId) -> LogId {
@@ -33,7 +35,7 @@ pub(crate) fn vote_from_wire(vote: Option<v1::Vote>) -> Result<RaftVote, Status>
     Ok(from_storage_vote(Vote { term: vote.term.into(), node_id: vote.node_id.into(), committed: vote.committed }))
 }
 
-pub(crate) fn append_to_wire(route: Option<v1::Route>, request: AppendEntriesRequest<Types>) -> v1::AppendRequest {
+pub(crate) fn append_to_wire(route: Option<v1::Route>, request: AppendEntriesRequest<TypeConfig>) -> v1::AppendRequest {
     let entries = request
         .entries
         .iter()
@@ -55,7 +57,7 @@ pub(crate) fn append_to_wire(route: Option<v1::Route>, request: AppendEntriesReq
     }
 }
 
-pub(crate) fn append_from_wire(request: v1::AppendRequest) -> Result<AppendEntriesRequest<Types>, Status> {
+pub(crate) fn append_from_wire(request: v1::AppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
     let entries = request
         .entries
         .into_iter()
@@ -74,7 +76,7 @@ pub(crate) fn append_from_wire(request: v1::AppendRequest) -> Result<AppendEntri
     })
 }
 
-pub(crate) fn append_result_to_wire(result: &AppendResult<Types>) -> v1::AppendResponse {
+pub(crate) fn append_result_to_wire(result: &AppendResult<TypeConfig>) -> v1::AppendResponse {
     use v1::append_response::{Matched, Result as Wire};
     let result = match result {
         Ok(last) => Wire::Matched(Matched { last: last.as_ref().map(log_id_to_wire) }),
@@ -90,7 +92,7 @@ pub(crate) fn append_result_to_wire(result: &AppendResult<Types>) -> v1::AppendR
 pub(super) fn append_result_from_wire(
     response: v1::AppendResponse,
     leader: u32,
-) -> Result<AppendResult<Types>, RPCError<Types>> {
+) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
     use v1::append_response::Result as Wire;
     Ok(match response.result {
         Some(Wire::Matched(matched)) => Ok(matched.last.map(log_id_from_wire)),
@@ -109,7 +111,7 @@ pub(crate) const CANDIDATE_ADDRESS: &str = "d-engine-candidate-address-bin";
 
 pub(super) fn vote_request_to_wire(
     route: v1::Route,
-    request: &VoteRequest<Types>,
+    request: &VoteRequest<TypeConfig>,
     candidate_address: &str,
 ) -> Request<v1::VoteRequest> {
     let mut request = Request::new(v1::VoteRequest {
@@ -135,8 +137,9 @@ pub(crate) fn candidate_address_from_wire(request: &Request<v1::VoteRequest>) ->
 pub(crate) fn vote_request_from_wire(
     request: &v1::VoteRequest,
     own_vote: RaftVote,
-) -> Result<VoteRequest<Types>, Status> {
-    let mut vote = VoteRequest::<Types>::new(vote_from_wire(request.vote)?, request.last_log.map(log_id_from_wire));
+) -> Result<VoteRequest<TypeConfig>, Status> {
+    let mut vote =
+        VoteRequest::<TypeConfig>::new(vote_from_wire(request.vote)?, request.last_log.map(log_id_from_wire));
     let is_next_term = own_vote.leader_id().term.checked_add(1) == Some(vote.vote.leader_id().term);
     vote.leadership_transfer_from =
         (request.leadership_transfer && own_vote.is_committed() && is_next_term).then_some(own_vote);
@@ -145,7 +148,7 @@ pub(crate) fn vote_request_from_wire(
 
 /// Encodes a vote response. If a denial carries a vote for the candidate's ID, only its term is sent: that vote may be
 /// for another process with the ID, and the candidate would treat it as its own.
-pub(crate) fn vote_response_to_wire(response: &VoteResponse<Types>, candidate: u32) -> v1::VoteResponse {
+pub(crate) fn vote_response_to_wire(response: &VoteResponse<TypeConfig>, candidate: u32) -> v1::VoteResponse {
     let vote = if response.vote_granted { response.vote } else { clear_vote_if_for(response.vote, candidate) };
     v1::VoteResponse {
         vote: Some(vote_to_wire(&vote)),
@@ -157,7 +160,7 @@ pub(crate) fn vote_response_to_wire(response: &VoteResponse<Types>, candidate: u
 pub(super) fn vote_response_from_wire(
     response: v1::VoteResponse,
     candidate: u32,
-) -> Result<VoteResponse<Types>, RPCError<Types>> {
+) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
     let vote = vote_from_wire(response.vote).map_err(unreachable_error)?;
     let vote = if response.granted { vote } else { clear_vote_if_for(vote, candidate) };
     Ok(VoteResponse::new(vote, response.last_log.map(log_id_from_wire), response.granted))

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 /// A sequence of proposals that keeps its order, and gets the same share of the log as every other flow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Flow {
+pub(crate) enum ProposalFlow {
     /// Renewals and expiry of client leases, which go ahead of all other flows. The tasks that propose them limit how
     /// many are queued, and the proposal queue limits how many are in flight.
     Leases,
@@ -16,7 +16,7 @@ pub(crate) enum Flow {
     Connection(SocketAddr),
 }
 
-impl fmt::Display for Flow {
+impl fmt::Display for ProposalFlow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Leases => f.write_str("leases"),

@@ -14,8 +14,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
-use super::flow::Flow;
-use super::queue::LIGHT_COST_MAX;
+use super::flow::ProposalFlow;
+use super::queue::LIGHT_FLOW_COST_MAX;
 use crate::consensus::election::LeaderInfo;
 use crate::consensus::peers::{ForwardError, Forwarder};
 use crate::feature_level::FeatureLevel;
@@ -42,13 +42,13 @@ pub(crate) struct Forwarding {
     /// The streams to the last leader that requests were forwarded to, by [`StreamClass`].
     forwarders: [Mutex<Option<(LeaderInfo, Forwarder)>>; 3],
     /// The cost of each flow's requests that wait for their responses: their bytes, plus a fixed overhead for each.
-    outstanding: Mutex<BTreeMap<Flow, usize>>,
+    outstanding: Mutex<BTreeMap<ProposalFlow, usize>>,
 }
 
 /// A forwarded request, whose cost counts for its flow until this value is dropped.
 pub(crate) struct OutstandingRequest<'a> {
     forwarding: &'a Forwarding,
-    flow: Flow,
+    flow: ProposalFlow,
     cost: usize,
     stream_class: StreamClass,
 }
@@ -76,12 +76,12 @@ impl Forwarding {
     }
 
     /// Counts a request for its flow, and chooses its stream by the flow's outstanding cost.
-    pub(crate) fn track_request(&self, flow: Flow, request: &Bytes) -> OutstandingRequest<'_> {
+    pub(crate) fn track_request(&self, flow: ProposalFlow, request: &Bytes) -> OutstandingRequest<'_> {
         let cost = request.len() + PROPOSAL_OVERHEAD_BYTES;
         let total = *self.outstanding.lock().entry(flow).and_modify(|total| *total += cost).or_insert(cost);
         let stream_class = match flow {
-            Flow::Leases => StreamClass::Leases,
-            _ if total <= LIGHT_COST_MAX => StreamClass::Light,
+            ProposalFlow::Leases => StreamClass::Leases,
+            _ if total <= LIGHT_FLOW_COST_MAX => StreamClass::Light,
             _ => StreamClass::Heavy,
         };
         OutstandingRequest { forwarding: self, flow, cost, stream_class }
@@ -130,7 +130,7 @@ mod tests {
     #[test]
     fn only_high_volume_clients_use_heavy_stream() {
         let forwarding = Forwarding::default();
-        let client = |port| Flow::Connection(([127, 0, 0, 1], port).into());
+        let client = |port| ProposalFlow::Connection(([127, 0, 0, 1], port).into());
         let (small, large) = (Bytes::from_static(b"small"), Bytes::from(vec![0; 1 << 20]));
         let flood: Vec<_> = (0..1000).map(|_| forwarding.track_request(client(1), &small)).collect();
         assert_eq!(
@@ -138,7 +138,7 @@ mod tests {
             [StreamClass::Heavy; 2]
         );
         assert_eq!(forwarding.track_request(client(2), &small).stream_class, StreamClass::Light);
-        assert_eq!(forwarding.track_request(Flow::Leases, &large).stream_class, StreamClass::Leases);
+        assert_eq!(forwarding.track_request(ProposalFlow::Leases, &large).stream_class, StreamClass::Leases);
         drop(flood);
         assert!(forwarding.outstanding.lock().is_empty());
     }

@@ -24,7 +24,7 @@ pub struct Ticket {
 /// Collects the answers to a caller's proposals. Once it is dropped, the commands that are still queued are not
 /// proposed.
 #[derive(Debug, Default)]
-pub struct Gathering(Arc<SharedGathering>);
+pub struct Gathering(Arc<SharedCompletionQueue>);
 
 impl Gathering {
     /// Appends the available answers to `answers`. If there are none, the next answer wakes the task.
@@ -65,7 +65,7 @@ impl Gathering {
         is_still_queued
     }
 
-    pub(super) fn shared(&self) -> &Arc<SharedGathering> {
+    pub(super) fn shared(&self) -> &Arc<SharedCompletionQueue> {
         &self.0
     }
 }
@@ -82,7 +82,7 @@ impl Drop for Gathering {
 
 /// The part of a `Gathering` that the caller shares with its pending proposals.
 #[derive(Debug, Default)]
-pub(super) struct SharedGathering {
+pub(super) struct SharedCompletionQueue {
     state: Mutex<State>,
 }
 
@@ -98,10 +98,10 @@ struct State {
     closed: bool,
 }
 
-impl SharedGathering {
+impl SharedCompletionQueue {
     /// Appends answers, and wakes the caller. Always consumes all of `answers`, even if the caller is gone: `answers`
     /// draws from the answers of a whole log entry, so an answer that is left over would go to the next caller.
-    pub(super) fn answer(&self, answers: impl Iterator<Item = (Ticket, Answer)>) {
+    pub(super) fn respond(&self, answers: impl Iterator<Item = (Ticket, Answer)>) {
         let mut state = self.state.lock();
         if state.closed {
             drop(state);

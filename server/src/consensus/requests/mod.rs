@@ -25,7 +25,7 @@ mod rounds;
 mod window;
 
 pub use answer::{Answer, ProposeError};
-pub(crate) use flow::Flow;
+pub(crate) use flow::ProposalFlow;
 pub use forwarding::ForwardHandler;
 pub(crate) use forwarding::Forwarding;
 pub use gathering::{Gathering, Ticket};

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::answer::{Answer, ProposeError};
-use super::gathering::{SharedGathering, Ticket};
+use super::gathering::{SharedCompletionQueue, Ticket};
 use crate::consensus::types::COMMAND_OVERHEAD_BYTES;
 use crate::feature_level::FeatureLevel;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, PROPOSAL_OVERHEAD_BYTES};
@@ -75,21 +75,21 @@ pub(super) enum Recipient {
     /// The caller of a single command; `None` once the command has been moved into an entry.
     One(Option<oneshot::Sender<Answer>>),
     /// The completion queue of a caller with many commands. It also knows which commands the caller has withdrawn.
-    Many(Arc<SharedGathering>),
+    Many(Arc<SharedCompletionQueue>),
 }
 
 /// Commands of one caller, in order. Any commands that remain when the proposal is dropped fail with `Stopped`.
 pub(super) struct Proposal {
     pub(super) commands: VecDeque<Command>,
-    pub(super) needs: EntryRequirements,
+    pub(super) requirements: EntryRequirements,
     /// Notified when the entry is committed, which is before it is applied.
     pub(super) committed: Option<oneshot::Sender<()>>,
     recipient: Recipient,
 }
 
 impl Proposal {
-    pub(super) fn new(commands: VecDeque<Command>, needs: EntryRequirements, recipient: Recipient) -> Self {
-        Self { commands, needs, committed: None, recipient }
+    pub(super) fn new(commands: VecDeque<Command>, requirements: EntryRequirements, recipient: Recipient) -> Self {
+        Self { commands, requirements, committed: None, recipient }
     }
 
     pub(super) fn load(&self) -> ProposalLoad {
@@ -104,7 +104,7 @@ impl Proposal {
     }
 
     /// Responds to each command with the next one of `results`.
-    pub(super) fn answer(mut self, results: &mut impl Iterator<Item = Answer>) {
+    pub(super) fn respond(mut self, results: &mut impl Iterator<Item = Answer>) {
         self.respond_to_remaining(results);
     }
 
@@ -117,16 +117,16 @@ impl Proposal {
                     let _ = sender.send(answer);
                 }
             }
-            Recipient::Many(gathering) => gathering.answer(answers),
+            Recipient::Many(gathering) => gathering.respond(answers),
         }
     }
 
     pub(super) fn fail(self, error: &ProposeError) {
-        self.answer(&mut std::iter::repeat_with(|| Err(error.clone())));
+        self.respond(&mut std::iter::repeat_with(|| Err(error.clone())));
     }
 
     /// Fails the commands of a queued proposal, except those that were withdrawn.
-    pub(super) fn reject(mut self, error: &ProposeError) {
+    pub(super) fn fail_unless_withdrawn(mut self, error: &ProposeError) {
         if let Recipient::Many(gathering) = &self.recipient {
             // `mark_dequeued` returns false for a withdrawn command.
             let mut guard = gathering.lock_for_dequeue();
@@ -146,14 +146,14 @@ impl Proposal {
             Recipient::One(sender) => (Recipient::One(sender.take()), self.committed.take()),
             Recipient::Many(gathering) => (Recipient::Many(gathering.clone()), None),
         };
-        Self { commands, needs: self.needs, committed, recipient }
+        Self { commands, requirements: self.requirements, committed, recipient }
     }
 
     /// Splits off the first commands, while they fit into the log entry that `budget` describes, and until their cost
     /// reaches `cost_max`. Returns the commands that the caller still waits for, and the load of all commands that were
     /// split off; `None` if the first command does not fit.
     pub(super) fn take_prefix(&mut self, budget: &mut EntryBudget, cost_max: usize) -> Option<(Self, ProposalLoad)> {
-        if self.needs.must_be_first && !budget.is_empty() {
+        if self.requirements.must_be_first && !budget.is_empty() {
             return None;
         }
         let (mut count, mut load) = (0, ProposalLoad::default());

@@ -16,14 +16,14 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
 use super::answer::{Answer, ProposeError};
-use super::flow::Flow;
+use super::flow::ProposalFlow;
 use super::gathering::{Gathering, Ticket};
 use super::proposal::{Command, EntryRequirements, Proposal, Recipient};
 use super::queue::{Queue, Reservation};
 use crate::consensus::election::{LeaderInfo, Leadership, Role};
 use crate::consensus::failure::Poison;
 use crate::consensus::log::Raft;
-use crate::consensus::types::{Batch, ProposalCallback, WriteResult};
+use crate::consensus::types::{CommandBatch, ProposalCallback, WriteResult};
 use crate::feature_level::FeatureLevel;
 use crate::limits::COMMAND_BYTES_MAX;
 use crate::metrics::Metrics;
@@ -53,7 +53,7 @@ struct Shared {
 struct State {
     queue: Queue,
     /// The entries that were proposed and are not applied yet, by [`InFlight::number`].
-    unapplied: BTreeMap<u64, Batch>,
+    unapplied: BTreeMap<u64, CommandBatch>,
     /// Whether the proposer or its batcher is gone.
     is_closed: bool,
 }
@@ -79,8 +79,13 @@ impl Proposer {
 
     /// Proposes one command; the receiver gets its response, even if it is rejected. `requirements` constrains the log
     /// entry that carries it: the feature level (command set) that members must support, and optionally the term.
-    pub(crate) fn propose(&self, flow: Flow, command: Bytes, needs: EntryRequirements) -> oneshot::Receiver<Answer> {
-        let (proposal, answer) = self.single_command_proposal(command, needs);
+    pub(crate) fn propose(
+        &self,
+        flow: ProposalFlow,
+        command: Bytes,
+        requirements: EntryRequirements,
+    ) -> oneshot::Receiver<Answer> {
+        let (proposal, answer) = self.single_command_proposal(command, requirements);
         self.push(flow, proposal);
         answer
     }
@@ -90,7 +95,7 @@ impl Proposer {
         let (mut proposal, answer) = self.single_command_proposal(command, EntryRequirements::NONE);
         let (sender, committed) = oneshot::channel();
         proposal.committed = Some(sender);
-        self.push(Flow::Leases, proposal);
+        self.push(ProposalFlow::Leases, proposal);
         PendingProposal { committed, answer }
     }
 
@@ -98,24 +103,24 @@ impl Proposer {
     /// the completion queue `gathering`. All commands of a gathering must be in the same flow.
     pub(crate) fn propose_all(
         &self,
-        flow: Flow,
+        flow: ProposalFlow,
         commands: VecDeque<(Ticket, Bytes)>,
-        needs: EntryRequirements,
+        requirements: EntryRequirements,
         gathering: &Gathering,
     ) {
         let commands = commands.into_iter().map(|(ticket, command)| self.command(ticket, command)).collect();
-        self.push(flow, Proposal::new(commands, needs, Recipient::Many(gathering.shared().clone())));
+        self.push(flow, Proposal::new(commands, requirements, Recipient::Many(gathering.shared().clone())));
     }
 
     fn single_command_proposal(
         &self,
         command: Bytes,
-        needs: EntryRequirements,
+        requirements: EntryRequirements,
     ) -> (Proposal, oneshot::Receiver<Answer>) {
         let (sender, answer) = oneshot::channel();
         // A ticket matches a response to its command in a gathering. A single command needs only a placeholder.
         let command = self.command(Ticket { id: 0, serial: 0 }, command);
-        (Proposal::new([command].into(), needs, Recipient::One(Some(sender))), answer)
+        (Proposal::new([command].into(), requirements, Recipient::One(Some(sender))), answer)
     }
 
     fn command(&self, ticket: Ticket, encoded: Bytes) -> Command {
@@ -123,7 +128,7 @@ impl Proposer {
         Command { ticket, extra_cost: self.state_machine.extra_cost(&encoded), encoded }
     }
 
-    fn push(&self, flow: Flow, mut proposal: Proposal) {
+    fn push(&self, flow: ProposalFlow, mut proposal: Proposal) {
         if self.leadership.role() != Role::Leader {
             return proposal.fail(&ProposeError::NotLeader);
         }
@@ -154,8 +159,8 @@ impl Proposer {
 
     /// Calls `visit` with every command that this node has put into the log and has not applied yet.
     pub(crate) fn for_each_unapplied_command(&self, visit: impl FnMut(&[u8])) {
-        let batches: Vec<Batch> = self.shared.state.lock().unapplied.values().cloned().collect();
-        batches.iter().flat_map(Batch::commands).for_each(visit);
+        let batches: Vec<CommandBatch> = self.shared.state.lock().unapplied.values().cloned().collect();
+        batches.iter().flat_map(CommandBatch::commands).for_each(visit);
     }
 }
 
@@ -238,7 +243,7 @@ impl Batcher {
                 // applied.
                 (if is_leaderless { state.queue.drain() } else { Vec::new() }, state.queue.has_queued())
             };
-            blocked.into_iter().for_each(|proposal| proposal.reject(&ProposeError::NotLeader));
+            blocked.into_iter().for_each(|proposal| proposal.fail_unless_withdrawn(&ProposeError::NotLeader));
             tokio::select! {
                 biased;
                 () = self.shared.changed.notified() => {}
@@ -260,7 +265,8 @@ impl Batcher {
         tokio::task::yield_now().await;
         // The stamp is the store time with its term. Below, openraft appends the entry only in that term.
         let term = stamp.map(|stamp| stamp.term);
-        let is_outdated = |proposal: &mut Proposal| proposal.needs.term.is_some() && proposal.needs.term != term;
+        let is_outdated =
+            |proposal: &mut Proposal| proposal.requirements.term.is_some() && proposal.requirements.term != term;
         proposals.extract_if(.., is_outdated).for_each(|proposal| proposal.fail(&ProposeError::NotLeader));
         if proposals.is_empty() {
             return;
@@ -271,8 +277,8 @@ impl Batcher {
             commands.extend(proposal.commands.iter().map(|command| &command.encoded));
         }
         self.metrics.batch(commands.len());
-        let level = proposals.iter().map(|proposal| proposal.needs.level).max().unwrap_or(FeatureLevel::Base);
-        let encoded = Batch::encode_for_level(level, store_time, commands.into_iter());
+        let level = proposals.iter().map(|proposal| proposal.requirements.level).max().unwrap_or(FeatureLevel::Base);
+        let encoded = CommandBatch::encode_for_level(level, store_time, commands.into_iter());
         self.shared.state.lock().unapplied.insert(in_flight.number, encoded.clone());
         let committed = proposals.iter_mut().filter_map(|proposal| proposal.committed.take()).collect();
         let respond_to_all = move |result: WriteResult| {
@@ -281,7 +287,7 @@ impl Batcher {
                 Ok(response) => {
                     // One answer per command: the state machine's contract.
                     let mut answers = response.data.0.into_iter().map(Ok);
-                    proposals.into_iter().for_each(|proposal| proposal.answer(&mut answers));
+                    proposals.into_iter().for_each(|proposal| proposal.respond(&mut answers));
                 }
                 Err(error) => {
                     let error = to_propose_error(error);
@@ -314,7 +320,7 @@ impl Drop for Batcher {
     }
 }
 
-fn to_propose_error(error: ClientWriteError<crate::consensus::types::Types>) -> ProposeError {
+fn to_propose_error(error: ClientWriteError<crate::consensus::types::TypeConfig>) -> ProposeError {
     match error {
         // Rejected before the entry was appended.
         ClientWriteError::ForwardToLeader(_) => ProposeError::NotLeader,

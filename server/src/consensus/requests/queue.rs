@@ -22,14 +22,14 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::flow::Flow;
+use super::flow::ProposalFlow;
 use super::proposal::{EntryBudget, Proposal, ProposalLoad};
-use super::window::{COST_MIN, Window};
+use super::window::{FlowControlWindow, WINDOW_COST_MIN};
 use crate::limits::{ENTRIES_IN_FLIGHT_MAX, SLOW_CALL_LOG_PAUSE};
 
 /// A flow with at most this cost pending is light: about 30 small puts. Also the most that a heavy flow may take in one
 /// turn.
-pub(super) const LIGHT_COST_MAX: usize = 16 << 10;
+pub(super) const LIGHT_FLOW_COST_MAX: usize = 16 << 10;
 
 /// Heavy flows leave `1 / RESERVE_PARTS` of the memory to light flows.
 const RESERVE_PARTS: usize = 64;
@@ -69,14 +69,14 @@ pub(super) struct Queue {
     bytes_max: usize,
     /// Renewals and expiries of client leases, which go ahead of all other flows.
     leases: VecDeque<Proposal>,
-    /// The flows with anything queued or in flight, except [`Flow::Leases`].
-    flows: BTreeMap<Flow, Backlog>,
+    /// The flows with anything queued or in flight, except [`ProposalFlow::Leases`].
+    flows: BTreeMap<ProposalFlow, Backlog>,
     /// The flows with anything queued, each once, by virtual finish time and then by arrival.
-    turns: BTreeMap<(u64, u64), Flow>,
+    turns: BTreeMap<(u64, u64), ProposalFlow>,
     /// Counts the insertions into `turns`, to break ties between equal finish times.
     arrivals: u64,
     virtual_time: u64,
-    window: Window,
+    window: FlowControlWindow,
     in_flight: InFlight,
     /// Until when the log counts as shared between light and heavy flows, which lowers the target queueing delay.
     shared_until: Option<Instant>,
@@ -106,7 +106,7 @@ struct InFlight {
 
 /// The queue's resources that an entry holds until it is [finished](Queue::finish).
 pub(super) struct Reservation {
-    loads: Vec<(Flow, ProposalLoad)>,
+    loads: Vec<(ProposalFlow, ProposalLoad)>,
     light_cost: usize,
     heavy_cost: usize,
     /// The cost in flight when the entry was made, including its own.
@@ -116,7 +116,7 @@ pub(super) struct Reservation {
 
 impl Reservation {
     fn is_for_leases(&self) -> bool {
-        matches!(self.loads.first(), Some((Flow::Leases, _)))
+        matches!(self.loads.first(), Some((ProposalFlow::Leases, _)))
     }
 }
 
@@ -148,9 +148,9 @@ impl Queue {
 
     /// Queues a proposal. Returns the rejected commands: the first command that exceeds the memory limit, and all that
     /// follow it, so that no command overtakes another.
-    pub(super) fn push(&mut self, flow: Flow, mut proposal: Proposal, now: Instant) -> Option<Proposal> {
+    pub(super) fn push(&mut self, flow: ProposalFlow, mut proposal: Proposal, now: Instant) -> Option<Proposal> {
         let load = proposal.load();
-        if flow == Flow::Leases {
+        if flow == ProposalFlow::Leases {
             // The memory limit does not apply to lease commands: their senders limit how many they wait for. That does
             // not count proposals that a sender has abandoned, so those are removed here.
             while let Some(withdrawn) = self.leases.iter().position(Proposal::is_withdrawn) {
@@ -169,7 +169,7 @@ impl Queue {
             ProposalLoad { bytes: self.bytes, cost: self.flows.get(&flow).map_or(0, |backlog| backlog.cost) };
         let fitting = proposal.commands.iter().take_while(|command| {
             total += command.load();
-            total.bytes <= if total.cost <= LIGHT_COST_MAX { self.bytes_max } else { self.heavy_bytes_max() }
+            total.bytes <= if total.cost <= LIGHT_FLOW_COST_MAX { self.bytes_max } else { self.heavy_bytes_max() }
         });
         let count = fitting.count();
         let admitted = proposal.split_to(count);
@@ -182,7 +182,7 @@ impl Queue {
         self.bytes_max - self.bytes_max / RESERVE_PARTS
     }
 
-    fn admit(&mut self, flow: Flow, proposal: Proposal, load: ProposalLoad, now: Instant) {
+    fn admit(&mut self, flow: ProposalFlow, proposal: Proposal, load: ProposalLoad, now: Instant) {
         if proposal.commands.is_empty() {
             return;
         }
@@ -210,7 +210,7 @@ impl Queue {
         let mut budget = EntryBudget::default();
         if !self.leases.is_empty() && self.in_flight.lease_entries < LEASE_ENTRIES_MAX {
             while let Some((taken, load)) = take_from_first(&mut self.leases, &mut budget, usize::MAX) {
-                reservation.loads.push((Flow::Leases, load));
+                reservation.loads.push((ProposalFlow::Leases, load));
                 proposals.push(taken);
             }
         } else if self.in_flight.entries < ENTRIES_IN_FLIGHT_MAX {
@@ -235,19 +235,20 @@ impl Queue {
 
     /// Takes commands from the flow whose turn it is, if the window and the entry have room for them.
     fn next_turn(&mut self, budget: &mut EntryBudget, reservation: &mut Reservation) -> Option<Proposal> {
-        let (window, flows) = (self.window.cost(), self.flows.len());
+        let (window, flows) = (self.window.cost_limit(), self.flows.len());
         let has_heavy_room = self.in_flight.heavy_cost < window || self.in_flight.heavy_entries < HEAVY_ENTRIES_MIN;
-        let is_light = |flow: &Flow| self.flows.get(flow).is_some_and(|backlog| backlog.cost <= LIGHT_COST_MAX);
+        let is_light =
+            |flow: &ProposalFlow| self.flows.get(flow).is_some_and(|backlog| backlog.cost <= LIGHT_FLOW_COST_MAX);
         // Heavy flows that wait for the window keep their position.
         let (&turn, &flow) =
             self.turns.iter().take(TURNS_SEARCHED_MAX).find(|(_, flow)| has_heavy_room || is_light(flow))?;
         let backlog = self.flows.get_mut(&flow)?;
-        let (taken_cost, cost_max) = if backlog.cost <= LIGHT_COST_MAX {
+        let (taken_cost, cost_max) = if backlog.cost <= LIGHT_FLOW_COST_MAX {
             let left = (LIGHT_WINDOWS * window).saturating_sub(self.in_flight.light_cost + reservation.light_cost);
             (&mut reservation.light_cost, left)
         } else {
-            let left = (window / ENTRIES_PER_WINDOW).max(COST_MIN).saturating_sub(reservation.heavy_cost);
-            (&mut reservation.heavy_cost, if self.turns.len() == 1 { left } else { left.min(LIGHT_COST_MAX) })
+            let left = (window / ENTRIES_PER_WINDOW).max(WINDOW_COST_MIN).saturating_sub(reservation.heavy_cost);
+            (&mut reservation.heavy_cost, if self.turns.len() == 1 { left } else { left.min(LIGHT_FLOW_COST_MAX) })
         };
         let (taken, load) = take_from_first(&mut backlog.proposals, budget, cost_max)?;
         *taken_cost += load.cost;
@@ -291,11 +292,11 @@ impl Queue {
             let is_shared = self.shared_until.is_some_and(|until| now < until);
             let queueing = if is_shared { QUEUEING_SHARED } else { QUEUEING_ALONE };
             // The window adapts its size to the latency of this entry.
-            self.window.observe(reservation.in_flight, now - reservation.created_at, queueing);
+            self.window.adapt_to_latency(reservation.in_flight, now - reservation.created_at, queueing);
         }
     }
 
-    fn release(&mut self, flow: Flow, load: ProposalLoad) {
+    fn release(&mut self, flow: ProposalFlow, load: ProposalLoad) {
         self.bytes -= load.bytes;
         if let Some(backlog) = self.flows.get_mut(&flow) {
             backlog.cost -= load.cost;
@@ -307,7 +308,7 @@ impl Queue {
 
     /// Takes everything that is queued, each flow in its order.
     pub(super) fn drain(&mut self) -> Vec<Proposal> {
-        let mut drained: Vec<_> = self.leases.drain(..).map(|proposal| (Flow::Leases, proposal)).collect();
+        let mut drained: Vec<_> = self.leases.drain(..).map(|proposal| (ProposalFlow::Leases, proposal)).collect();
         for flow in mem::take(&mut self.turns).into_values() {
             if let Some(backlog) = self.flows.get_mut(&flow) {
                 drained.extend(backlog.proposals.drain(..).map(|proposal| (flow, proposal)));
@@ -323,8 +324,8 @@ impl Backlog {
     fn virtual_finish_time(&self) -> u64 {
         let next = self.proposals.front().and_then(|proposal| proposal.commands.front());
         let cost = next.map_or(0, |command| command.load().cost);
-        // A turn is the next command, or the flow's pending cost up to `LIGHT_COST_MAX` if that is more.
-        self.start + cost.max(self.cost.min(LIGHT_COST_MAX)) as u64
+        // A turn is the next command, or the flow's pending cost up to `LIGHT_FLOW_COST_MAX` if that is more.
+        self.start + cost.max(self.cost.min(LIGHT_FLOW_COST_MAX)) as u64
     }
 }
 

@@ -42,7 +42,7 @@ use openraft::{ReadPolicy, ServerState};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::rounds::{JoinError, Rounds};
+use super::rounds::{ReadBatchError, ReadBatcher};
 use crate::clock::Moment;
 use crate::config::consensus::Timings;
 use crate::consensus::election::Leadership;
@@ -72,11 +72,11 @@ pub enum ReadIndexError {
     },
 }
 
-impl From<JoinError> for ReadIndexError {
-    fn from(error: JoinError) -> Self {
+impl From<ReadBatchError> for ReadIndexError {
+    fn from(error: ReadBatchError) -> Self {
         match error {
-            JoinError::Full => Self::Overloaded { waiting_max: READS_WAITING_MAX },
-            JoinError::Stopped => stopped(),
+            ReadBatchError::Full => Self::Overloaded { waiting_max: READS_WAITING_MAX },
+            ReadBatchError::Stopped => stopped(),
         }
     }
 }
@@ -97,8 +97,8 @@ pub(crate) struct ReadIndexRequester {
 pub(crate) struct ReadIndex {
     confirmer: Arc<Confirmer>,
     /// Concurrent reads share one confirmation, a *round*. A read joins a round that begins after it arrived.
-    rounds_as_leader: Rounds<ConfirmResult>,
-    rounds_via_leader: Rounds<ConfirmResult>,
+    rounds_as_leader: ReadBatcher<ConfirmResult>,
+    rounds_via_leader: ReadBatcher<ConfirmResult>,
 }
 
 impl ReadIndex {
@@ -121,8 +121,8 @@ impl ReadIndex {
             previous_vote: Mutex::default(),
         });
         let (leader, member) = (Arc::clone(&confirmer), Arc::clone(&confirmer));
-        let rounds_as_leader = Rounds::start(poison, move || Arc::clone(&leader).confirm());
-        let rounds_via_leader = Rounds::start(poison, move || Arc::clone(&member).confirm_via_leader());
+        let rounds_as_leader = ReadBatcher::start(poison, move || Arc::clone(&leader).confirm());
+        let rounds_via_leader = ReadBatcher::start(poison, move || Arc::clone(&member).confirm_via_leader());
         Self { confirmer, rounds_as_leader, rounds_via_leader }
     }
 
@@ -139,12 +139,12 @@ impl ReadIndex {
 
     /// Confirms that this node leads.
     pub(crate) async fn confirm_as_leader(&self) -> ConfirmResult {
-        self.rounds_as_leader.join().await?
+        self.rounds_as_leader.join_next_round().await?
     }
 
     /// Asks the current leader, which may be this node.
     pub(crate) async fn confirm_via_leader(&self) -> ConfirmResult {
-        self.rounds_via_leader.join().await?
+        self.rounds_via_leader.join_next_round().await?
     }
 }
 

@@ -21,18 +21,18 @@ const UNSPACED_ROUNDS_MAX: usize = 8;
 
 /// Why a read got no result.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum JoinError {
+pub(super) enum ReadBatchError {
     /// [`READS_WAITING_MAX`] reads are waiting already.
     Full,
     Stopped,
 }
 
 /// Shares the result of each run of a function among all callers that joined before the run began.
-pub(super) struct Rounds<T> {
+pub(super) struct ReadBatcher<T> {
     waiting: mpsc::Sender<oneshot::Sender<T>>,
 }
 
-impl<T: Clone + Send + 'static> Rounds<T> {
+impl<T: Clone + Send + 'static> ReadBatcher<T> {
     /// Spawns the task that calls `run` for each round. `poison` turns its panic into a fatal error of the node.
     pub(super) fn start<F>(poison: &Poison, run: impl Fn() -> F + Send + 'static) -> Self
     where
@@ -43,13 +43,13 @@ impl<T: Clone + Send + 'static> Rounds<T> {
         Self { waiting }
     }
 
-    pub(super) async fn join(&self) -> Result<T, JoinError> {
+    pub(super) async fn join_next_round(&self) -> Result<T, ReadBatchError> {
         let (reader, result) = oneshot::channel();
         self.waiting.try_send(reader).map_err(|error| match error {
-            mpsc::error::TrySendError::Full(_) => JoinError::Full,
-            mpsc::error::TrySendError::Closed(_) => JoinError::Stopped,
+            mpsc::error::TrySendError::Full(_) => ReadBatchError::Full,
+            mpsc::error::TrySendError::Closed(_) => ReadBatchError::Stopped,
         })?;
-        result.await.map_err(|_| JoinError::Stopped)
+        result.await.map_err(|_| ReadBatchError::Stopped)
     }
 }
 
@@ -96,9 +96,9 @@ mod tests {
     use super::*;
 
     /// Mock rounds. When a round starts, the receiver yields a sender with which the test completes that round.
-    fn rounds() -> (Rounds<usize>, mpsc::Receiver<oneshot::Sender<usize>>) {
+    fn rounds() -> (ReadBatcher<usize>, mpsc::Receiver<oneshot::Sender<usize>>) {
         let (begin, begun) = mpsc::channel(READ_ROUNDS_MAX);
-        let rounds = Rounds::start(&Poison::default(), move || {
+        let rounds = ReadBatcher::start(&Poison::default(), move || {
             let (finish, finished) = oneshot::channel();
             begin.try_send(finish).unwrap();
             finished.map(|result| result.unwrap_or_default())
@@ -107,8 +107,8 @@ mod tests {
     }
 
     /// Starts a read, and polls it once so that it is already waiting for a round.
-    fn join(rounds: &Rounds<usize>) -> impl Future<Output = Result<usize, JoinError>> {
-        let mut read = Box::pin(rounds.join());
+    fn join(rounds: &ReadBatcher<usize>) -> impl Future<Output = Result<usize, ReadBatchError>> {
+        let mut read = Box::pin(rounds.join_next_round());
         assert_eq!((&mut read).now_or_never(), None);
         read
     }

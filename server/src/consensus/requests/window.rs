@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use crate::limits::{BATCH_BYTES_MAX, ENTRIES_IN_FLIGHT_MAX};
 
 /// The smallest window, and the cost that an entry may always hold: the overhead of smaller entries reduces throughput.
-pub(super) const COST_MIN: usize = 64 << 10;
+pub(super) const WINDOW_COST_MIN: usize = 64 << 10;
 const WINDOW_COST_INITIAL: usize = BATCH_BYTES_MAX;
 const WINDOW_COST_MAX: usize = ENTRIES_IN_FLIGHT_MAX * BATCH_BYTES_MAX;
 
@@ -25,7 +25,7 @@ const WINDOW_COST_MAX: usize = ENTRIES_IN_FLIGHT_MAX * BATCH_BYTES_MAX;
 const UNUSED_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// The cost that may be in flight, in the unit of [`ProposalLoad::cost`](super::proposal::ProposalLoad::cost).
-pub(super) struct Window {
+pub(super) struct FlowControlWindow {
     cost: usize,
     /// The estimated latency of an entry with nothing ahead of it; `None` before the first entry.
     base: Option<Duration>,
@@ -33,14 +33,14 @@ pub(super) struct Window {
     last_full: Option<Instant>,
 }
 
-impl Default for Window {
+impl Default for FlowControlWindow {
     fn default() -> Self {
         Self { cost: WINDOW_COST_INITIAL, base: None, last_full: None }
     }
 }
 
-impl Window {
-    pub(super) fn cost(&self) -> usize {
+impl FlowControlWindow {
+    pub(super) fn cost_limit(&self) -> usize {
         self.cost
     }
 
@@ -56,14 +56,14 @@ impl Window {
     /// Adapts the window to an entry that took `latency` from proposal to apply. `in_flight` is the cost that was in
     /// flight when the entry was proposed, including its own. `queueing` is the time that entries may spend behind
     /// others.
-    pub(super) fn observe(&mut self, in_flight: usize, latency: Duration, queueing: Duration) {
+    pub(super) fn adapt_to_latency(&mut self, in_flight: usize, latency: Duration, queueing: Duration) {
         let base = match self.base {
             None => latency,
             Some(base) if latency < base => base - (base - latency) / 4,
             // The latency has risen. With a window this small, the cause is a slower disk or network, so the base
             // follows. With a larger window, the cause may be queueing, and raising the base would let the window grow
             // without bound.
-            Some(base) if self.cost < 2 * COST_MIN => base + (latency - base) / 8,
+            Some(base) if self.cost < 2 * WINDOW_COST_MIN => base + (latency - base) / 8,
             Some(base) => base,
         };
         self.base = Some(base);
@@ -73,7 +73,7 @@ impl Window {
         let fitting = usize::try_from(fitting).unwrap_or(usize::MAX);
         // A fast entry is no reason to shrink: clients may just have sent little.
         let desired = if latency > target { fitting.min(self.cost) } else { fitting.clamp(self.cost, 2 * self.cost) };
-        self.cost = ((3 * self.cost + desired) / 4).clamp(COST_MIN, WINDOW_COST_MAX);
+        self.cost = ((3 * self.cost + desired) / 4).clamp(WINDOW_COST_MIN, WINDOW_COST_MAX);
     }
 }
 
@@ -85,48 +85,49 @@ mod tests {
 
     /// Keeps the window full on a cluster with this round trip and throughput. Returns the final latency, and the
     /// share of the throughput that is used, in percent.
-    fn saturate(window: &mut Window, round_trip_ms: u64, bytes_per_ms: u64) -> (Duration, u64) {
-        let latency_us = |window: &Window| (1000 * round_trip_ms).max(1000 * window.cost() as u64 / bytes_per_ms);
-        window.observe(300, Duration::from_millis(round_trip_ms), QUEUEING);
+    fn saturate(window: &mut FlowControlWindow, round_trip_ms: u64, bytes_per_ms: u64) -> (Duration, u64) {
+        let latency_us =
+            |window: &FlowControlWindow| (1000 * round_trip_ms).max(1000 * window.cost_limit() as u64 / bytes_per_ms);
+        window.adapt_to_latency(300, Duration::from_millis(round_trip_ms), QUEUEING);
         for _ in 0..1000 {
-            window.observe(window.cost(), Duration::from_micros(latency_us(window)), QUEUEING);
+            window.adapt_to_latency(window.cost_limit(), Duration::from_micros(latency_us(window)), QUEUEING);
         }
         let latency_us = latency_us(window);
-        (Duration::from_micros(latency_us), 100_000 * window.cost() as u64 / latency_us / bytes_per_ms)
+        (Duration::from_micros(latency_us), 100_000 * window.cost_limit() as u64 / latency_us / bytes_per_ms)
     }
 
     #[test]
     fn full_window_meets_target_latency_at_full_throughput() {
         for (round_trip_ms, bytes_per_ms, latency_ms_max) in [(1, 500_000, 12), (1, 20_000, 12), (100, 50_000, 151)] {
-            let (latency, used) = saturate(&mut Window::default(), round_trip_ms, bytes_per_ms);
+            let (latency, used) = saturate(&mut FlowControlWindow::default(), round_trip_ms, bytes_per_ms);
             assert!(latency <= Duration::from_millis(latency_ms_max) && used >= 99, "{latency:?}, {used} %");
         }
     }
 
     #[test]
     fn throughput_recovers_after_the_round_trip_has_grown() {
-        let mut window = Window::default();
+        let mut window = FlowControlWindow::default();
         saturate(&mut window, 1, 100_000);
         assert!(saturate(&mut window, 50, 100_000).1 >= 99);
     }
 
     #[test]
     fn a_light_load_does_not_shrink_the_window() {
-        let mut window = Window::default();
-        (0..100).for_each(|_| window.observe(300, Duration::from_millis(1), QUEUEING));
-        assert_eq!(window.cost(), WINDOW_COST_INITIAL);
+        let mut window = FlowControlWindow::default();
+        (0..100).for_each(|_| window.adapt_to_latency(300, Duration::from_millis(1), QUEUEING));
+        assert_eq!(window.cost_limit(), WINDOW_COST_INITIAL);
     }
 
     #[test]
     fn window_resets_only_after_a_long_idle_period() {
-        let (mut window, now) = (Window::default(), Instant::now());
+        let (mut window, now) = (FlowControlWindow::default(), Instant::now());
         saturate(&mut window, 1, 500_000);
-        let large = window.cost();
+        let large = window.cost_limit();
         assert!(large > 4 * WINDOW_COST_INITIAL);
         window.record_usage(large, now);
         window.record_usage(0, now + UNUSED_TIME_MAX / 2);
-        assert_eq!(window.cost(), large);
+        assert_eq!(window.cost_limit(), large);
         window.record_usage(300, now + UNUSED_TIME_MAX);
-        assert_eq!(window.cost(), WINDOW_COST_INITIAL);
+        assert_eq!(window.cost_limit(), WINDOW_COST_INITIAL);
     }
 }

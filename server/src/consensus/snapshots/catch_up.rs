@@ -19,7 +19,7 @@ use crate::limits::{HELD_LOG_TIME_MIN, SNAPSHOT_TRANSFER_PAUSE_MAX};
 
 /// The members that are catching up, by their IDs.
 #[derive(Default)]
-pub(crate) struct CatchUps(Mutex<BTreeMap<u32, CatchUp>>);
+pub(crate) struct SnapshotCatchUpTracker(Mutex<BTreeMap<u32, CatchUp>>);
 
 #[derive(Default)]
 struct CatchUp {
@@ -44,7 +44,7 @@ struct Round {
     entries: u64,
 }
 
-impl CatchUps {
+impl SnapshotCatchUpTracker {
     /// Records that a member has accepted the transfer of the snapshot at `index`.
     pub(crate) fn begin_transfer(&self, member: u32, index: u64) -> OpenTransfer<'_> {
         let mut members = self.0.lock();
@@ -94,7 +94,7 @@ impl CatchUp {
 
 /// One attempt to send a snapshot, until it is dropped.
 pub(crate) struct OpenTransfer<'a> {
-    catch_ups: &'a CatchUps,
+    catch_ups: &'a SnapshotCatchUpTracker,
     member: u32,
     index: u64,
     /// Whether this attempt got further than all earlier attempts. If so, the member gets time to resume it.
@@ -143,7 +143,7 @@ mod tests {
     /// Whether the log is kept at each step, after a member has installed the snapshot at index 100. Steps are 20 s
     /// apart, and each is (the member's match index, the leader's last index).
     fn is_kept<const N: usize>(steps: [(u64, u64); N]) -> [bool; N] {
-        let (catch_ups, mut now) = (CatchUps::default(), Moment::now());
+        let (catch_ups, mut now) = (SnapshotCatchUpTracker::default(), Moment::now());
         catch_ups.begin_transfer(2, 100).record_installed();
         steps.map(|(matched, last_index)| {
             now = now + Duration::from_secs(20);
@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn log_is_kept_during_and_briefly_after_partial_snapshot_transfer() {
-        let (catch_ups, start) = (CatchUps::default(), Moment::now());
+        let (catch_ups, start) = (SnapshotCatchUpTracker::default(), Moment::now());
         let is_kept = |now| catch_ups.prune_and_check_any_left(now, 500, |_| Some(0));
         drop(catch_ups.begin_transfer(2, 100));
         assert!(!is_kept(start), "the member rejected the snapshot");

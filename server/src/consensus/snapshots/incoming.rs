@@ -13,8 +13,8 @@ use std::sync::atomic::Ordering;
 
 use d_engine_proto::v1;
 
-use super::manifest::{Manifest, corrupt, length_and_checksum};
-use super::{RECEIVING, STATE, Snapshot, Snapshots, remove};
+use super::manifest::{Manifest, corrupt_snapshot_error, length_and_checksum};
+use super::{RECEIVING_DIRECTORY, SNAPSHOT_STATE_DIRECTORY, Snapshot, SnapshotStore, remove_directory};
 use crate::limits::{SNAPSHOT_DISK_RESERVED_BYTES, SNAPSHOT_UNSYNCED_BYTES_MAX};
 use crate::state_machine::kv::verify_snapshot;
 use crate::storage::crash_points;
@@ -65,7 +65,7 @@ pub(crate) enum ReceiveError {
     Storage(#[from] StorageError),
 }
 
-impl Snapshots {
+impl SnapshotStore {
     /// Begins or resumes the transfer of the snapshot with this manifest. Returns the number of the transfer, and the
     /// file and offset at which it resumes.
     pub(crate) fn begin_transfer(
@@ -73,16 +73,16 @@ impl Snapshots {
         manifest: Manifest,
     ) -> Result<(u64, v1::snapshot_response::Resume), ReceiveError> {
         // Keeps the node from completing its shutdown while files are in use. Fails once the node has closed its files.
-        let _access = self.access.try_acquire()?;
+        let _access = self.file_access.try_acquire()?;
         let mut slot = self.incoming.lock();
         // An earlier transfer of this snapshot has shown that it is corrupt at the leader.
-        if *self.rejected.lock() == Some(manifest.id()) {
+        if *self.id_corrupt_at_leader.lock() == Some(manifest.id()) {
             return Err(ReceiveError::CorruptAtLeader);
         }
-        let transfer = self.transfers.fetch_add(1, Ordering::Relaxed);
+        let transfer = self.next_transfer_number.fetch_add(1, Ordering::Relaxed);
         let incoming = match slot.take() {
             Some(incoming) if incoming.manifest == manifest => incoming,
-            _ => IncomingSnapshot::open(self.root.join(RECEIVING), manifest)?,
+            _ => IncomingSnapshot::open(self.root.join(RECEIVING_DIRECTORY), manifest)?,
         };
         let incoming = slot.insert(IncomingSnapshot { transfer, ..incoming });
         let resume = incoming.resume_point();
@@ -91,7 +91,7 @@ impl Snapshots {
             // The partial snapshot is removed, because the Raft log needs the disk space more urgently.
             let directory = incoming.directory.clone();
             *slot = None;
-            remove(&directory)?;
+            remove_directory(&directory)?;
             return Err(ReceiveError::NoSpace { needed });
         }
         Ok((transfer, resume))
@@ -107,7 +107,7 @@ impl Snapshots {
         {
             // The disk is most likely full, so the partial snapshot is removed to leave the space to the Raft log.
             drop(failed.open);
-            remove(&failed.directory)?;
+            remove_directory(&failed.directory)?;
         }
         written
     }
@@ -115,12 +115,12 @@ impl Snapshots {
     /// Removes a partially received snapshot, unless it is newer than this position.
     pub(super) fn remove_incoming(&self, position: LogPosition) -> Result<(), StorageError> {
         let mut slot = self.incoming.lock();
-        let directory = self.root.join(RECEIVING);
+        let directory = self.root.join(RECEIVING_DIRECTORY);
         if Manifest::read(&directory).is_ok_and(|manifest| manifest.position() > position) {
             return Ok(());
         }
         *slot = None;
-        remove(&directory)
+        remove_directory(&directory)
     }
 
     /// Whether every file has been received.
@@ -132,11 +132,11 @@ impl Snapshots {
     /// Turns the received files into a complete snapshot, which is not yet the current snapshot. It survives a crash:
     /// the next start [installs](super::recover_at_startup) it if it is newer than the state.
     pub(crate) fn complete_transfer(&self, transfer: u64) -> Result<Arc<Snapshot>, ReceiveError> {
-        let _access = self.access.try_acquire()?;
+        let _access = self.file_access.try_acquire()?;
         let mut slot = self.incoming.lock();
         let complete = |incoming: &mut IncomingSnapshot| incoming.transfer == transfer && incoming.is_complete();
         let incoming = slot.take_if(complete).ok_or(ReceiveError::Superseded)?;
-        match verify_snapshot(&incoming.directory.join(STATE)) {
+        match verify_snapshot(&incoming.directory.join(SNAPSHOT_STATE_DIRECTORY)) {
             Err(StorageError::Corrupt { message, .. }) => {
                 // A file that no longer matches the manifest was corrupted by this node's disk, and the next transfer
                 // fetches it again. If all files match, the leader has sent corrupt records.
@@ -144,8 +144,8 @@ impl Snapshots {
                     return Err(ReceiveError::Rejected(format!("a file was corrupted after it arrived: {message}")));
                 }
                 tracing::error!(cause = message, "{}", ReceiveError::CorruptAtLeader);
-                *self.rejected.lock() = Some(incoming.manifest.id());
-                remove(&incoming.directory)?;
+                *self.id_corrupt_at_leader.lock() = Some(incoming.manifest.id());
+                remove_directory(&incoming.directory)?;
                 return Err(ReceiveError::CorruptAtLeader);
             }
             verified => verified?,
@@ -162,7 +162,7 @@ impl IncomingSnapshot {
     /// Resumes from the files that an earlier process left, if they belong to this snapshot.
     fn open(directory: PathBuf, manifest: Manifest) -> Result<Self, StorageError> {
         if Manifest::read(&directory).ok().as_ref() != Some(&manifest) {
-            remove(&directory)?;
+            remove_directory(&directory)?;
             fs::create_dir(&directory).map_err(|error| io_error("create", &directory, &error))?;
             manifest.write(&directory)?;
         }
@@ -238,7 +238,7 @@ impl IncomingSnapshot {
         if is_intact {
             Ok(())
         } else {
-            Err(ReceiveError::Rejected(corrupt(&path, "checksum mismatch".into()).to_string()))
+            Err(ReceiveError::Rejected(corrupt_snapshot_error(&path, "checksum mismatch".into()).to_string()))
         }
     }
 

@@ -69,7 +69,7 @@ impl Manifest {
         for file in files.iter().filter(|_| is_corrupt) {
             if known(Path::new(&file.path)).is_some_and(|was| was != (file.bytes, file.crc32c)) {
                 let message = "the file is corrupt, and the state machine uses the same file".into();
-                return Err(corrupt(&directory.join(&file.path), message));
+                return Err(corrupt_snapshot_error(&directory.join(&file.path), message));
             }
         }
         files.sort_unstable_by(|a, b| a.path.cmp(&b.path));
@@ -82,7 +82,7 @@ impl Manifest {
             membership: membership.map(|(_, bytes)| bytes.clone()).unwrap_or_default(),
             files,
         };
-        Self::new(wire).map_err(|message| corrupt(directory, message))
+        Self::new(wire).map_err(|message| corrupt_snapshot_error(directory, message))
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
@@ -97,14 +97,15 @@ impl Manifest {
     pub(super) fn read(directory: &Path) -> Result<Self, StorageError> {
         let path = directory.join(FILE);
         let bytes = fs::read(&path).map_err(|error| io_error("read", &path, &error))?;
-        let truncated = || corrupt(&path, "truncated".into());
-        let mut rest =
-            bytes.strip_prefix(MAGIC).ok_or_else(|| corrupt(&path, "it does not describe a snapshot".into()))?;
+        let truncated = || corrupt_snapshot_error(&path, "truncated".into());
+        let mut rest = bytes
+            .strip_prefix(MAGIC)
+            .ok_or_else(|| corrupt_snapshot_error(&path, "it does not describe a snapshot".into()))?;
         let checksum = rest.try_get_u32_le().map_err(|_| truncated())?;
         if checksum != crc32c::crc32c(rest) {
-            return Err(corrupt(&path, "checksum mismatch".into()));
+            return Err(corrupt_snapshot_error(&path, "checksum mismatch".into()));
         }
-        Self::decode(rest).map_err(|message| corrupt(&path, message))
+        Self::decode(rest).map_err(|message| corrupt_snapshot_error(&path, message))
     }
 
     /// Writes the manifest into `directory`. On return, the manifest and everything else in the directory are durable.
@@ -126,7 +127,7 @@ impl Manifest {
                     true => "checksum mismatch".to_owned(),
                     false => format!("it has {} bytes instead of {}", found.0, file.bytes),
                 };
-                return Err(corrupt(&path, message));
+                return Err(corrupt_snapshot_error(&path, message));
             }
         }
         Ok(())
@@ -206,6 +207,6 @@ pub(super) fn sync_directories(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-pub(super) fn corrupt(path: &Path, message: String) -> StorageError {
+pub(super) fn corrupt_snapshot_error(path: &Path, message: String) -> StorageError {
     StorageError::Corrupt { what: "snapshot".into(), path: PathBuf::from(path), message }
 }

@@ -42,7 +42,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-pub(crate) use catch_up::CatchUps;
+pub(crate) use catch_up::SnapshotCatchUpTracker;
 pub(crate) use incoming::{IncomingSnapshot, ReceiveError};
 pub(crate) use manifest::Manifest;
 pub(crate) use outgoing::OutgoingSnapshot;
@@ -55,17 +55,17 @@ use crate::state_machine::{AppliedState, StateMachine, check_applied_state};
 use crate::storage::crash_points;
 use crate::storage::layout::LOG_DIRECTORY;
 use crate::storage::{
-    FileAccess, LogPosition, StorageError, create_durably, descriptors, disk_space, durable_file, io_error,
+    FileIoGate, LogPosition, StorageError, create_dir_durably, descriptors, disk_space, durable_file, io_error,
 };
 
 const COMPLETE_PREFIX: &str = "snapshot-";
-const BUILDING: &str = "building";
-const RECEIVING: &str = "receiving";
+const BUILDING_DIRECTORY: &str = "building";
+const RECEIVING_DIRECTORY: &str = "receiving";
 /// A marker file that exists in a snapshot while it is being installed. If the state is ahead of the log at startup,
 /// the marker tells an interrupted installation apart from a log that has lost its end.
-const INSTALLING: &str = "INSTALLING";
+const INSTALLING_MARKER: &str = "INSTALLING";
 /// Directory of the state machine's files.
-const STATE: &str = "state";
+const SNAPSHOT_STATE_DIRECTORY: &str = "state";
 
 /// A complete snapshot on disk.
 #[derive(Debug)]
@@ -102,13 +102,13 @@ impl Snapshot {
 
     /// The directory of the state machine's files.
     pub(crate) fn state(&self) -> PathBuf {
-        self.directory.join(STATE)
+        self.directory.join(SNAPSHOT_STATE_DIRECTORY)
     }
 
     /// Restores the state machine from this snapshot. The caller then purges the log, and
     /// [ends](Self::end_installation) the installation. Blocks.
     pub(crate) fn restore_into(&self, state_machine: &dyn StateMachine) -> Result<(), StorageError> {
-        let write_marker = || durable_file::overwrite(&self.directory.join(INSTALLING), "");
+        let write_marker = || durable_file::overwrite(&self.directory.join(INSTALLING_MARKER), "");
         descriptors::retry_on_fd_exhaustion(write_marker)
             .map_err(|error| io_error("write to", &self.directory, &error))?;
         state_machine.restore(&self.state())?;
@@ -121,7 +121,7 @@ impl Snapshot {
 
     /// Records that the log is purged up to this snapshot. Blocks.
     pub(crate) fn end_installation(&self) -> Result<(), StorageError> {
-        let marker = self.directory.join(INSTALLING);
+        let marker = self.directory.join(INSTALLING_MARKER);
         fs::remove_file(&marker).map_err(|error| io_error("remove", &marker, &error))
     }
 
@@ -160,10 +160,10 @@ impl Snapshot {
 
 /// The directory of snapshots. Its methods block on the disk, unless they say otherwise.
 #[derive(Debug)]
-pub(crate) struct Snapshots {
+pub(crate) struct SnapshotStore {
     root: PathBuf,
     /// File I/O holds a guard from this, and the node's shutdown waits for all guards. Later, no guard is granted.
-    pub(crate) access: FileAccess,
+    pub(crate) file_access: FileIoGate,
     current: Mutex<Option<Arc<Snapshot>>>,
     /// Replaced snapshots, which may still be being sent.
     replaced: Mutex<Vec<Arc<Snapshot>>>,
@@ -175,34 +175,34 @@ pub(crate) struct Snapshots {
     incoming: Mutex<Option<IncomingSnapshot>>,
     /// The ID of the last snapshot that was already corrupt at the sender. A leader of an older release keeps offering
     /// it.
-    rejected: Mutex<Option<u64>>,
+    id_corrupt_at_leader: Mutex<Option<u64>>,
     /// Whether a build has found corruption since the last snapshot.
     is_state_corrupt: AtomicBool,
     /// How many transfers to this node have begun.
-    transfers: AtomicU64,
+    next_transfer_number: AtomicU64,
     /// Payload bytes applied since the start.
     applied_bytes: AtomicU64,
 }
 
-impl Snapshots {
+impl SnapshotStore {
     /// Opens the directory, creating it if necessary. The newest complete snapshot with a readable manifest becomes the
     /// current snapshot. Older snapshots are removed, and so is an unfinished build. A partial transfer stays, and so
     /// do files that d-engine did not create.
     ///
     /// # Errors
     /// [`StorageError::Io`].
-    pub(crate) fn open(root: &Path, access: FileAccess) -> Result<Self, StorageError> {
-        create_durably(root).map_err(|error| io_error("create", root, &error))?;
+    pub(crate) fn open(root: &Path, file_access: FileIoGate) -> Result<Self, StorageError> {
+        create_dir_durably(root).map_err(|error| io_error("create", root, &error))?;
         let mut newest: Option<Arc<Snapshot>> = None;
         let mut unreadable = Vec::new();
         // Of two snapshots of the same entry, the one that is being installed is kept. The other may have been built
         // during the installation.
-        let rank = |manifest: &Manifest, path: &Path| (manifest.position(), path.join(INSTALLING).exists());
+        let rank = |manifest: &Manifest, path: &Path| (manifest.position(), path.join(INSTALLING_MARKER).exists());
         let entries = fs::read_dir(root).map_err(|error| io_error("list", root, &error))?;
         for path in entries.filter_map(|entry| Some(entry.ok()?.path())) {
             let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            if name == BUILDING {
-                remove(&path)?;
+            if name == BUILDING_DIRECTORY {
+                remove_directory(&path)?;
             }
             if !is_snapshot_name(&name) || !path.is_dir() {
                 continue;
@@ -214,24 +214,24 @@ impl Snapshots {
                         .is_none_or(|newest| rank(&newest.manifest, &newest.directory) < rank(&manifest, &path)) =>
                 {
                     if let Some(older) = newest.replace(Snapshot::new(path, manifest)) {
-                        remove(&older.directory)?;
+                        remove_directory(&older.directory)?;
                     }
                 }
-                Ok(_) => remove(&path)?,
+                Ok(_) => remove_directory(&path)?,
                 Err(error) => unreadable.push((path, error)),
             }
         }
         Ok(Self {
             root: root.into(),
-            access,
+            file_access,
             current: Mutex::new(newest),
             replaced: Mutex::default(),
             unreadable,
             building: Mutex::new(()),
             incoming: Mutex::new(None),
-            rejected: Mutex::default(),
+            id_corrupt_at_leader: Mutex::default(),
             is_state_corrupt: AtomicBool::new(false),
-            transfers: AtomicU64::new(0),
+            next_transfer_number: AtomicU64::new(0),
             applied_bytes: AtomicU64::new(0),
         })
     }
@@ -244,13 +244,14 @@ impl Snapshots {
     /// Whether an installation was interrupted after it had restored the state, so that the log may end before
     /// `applied`.
     pub(crate) fn has_interrupted_installation(&self, applied: Option<LogPosition>) -> bool {
-        self.current()
-            .is_some_and(|current| applied == Some(current.position()) && current.directory.join(INSTALLING).exists())
+        self.current().is_some_and(|current| {
+            applied == Some(current.position()) && current.directory.join(INSTALLING_MARKER).exists()
+        })
     }
 
     /// Removes the current snapshot. Only for startup, which builds another snapshot if the log needs one.
     fn discard_current(&self) -> Result<(), StorageError> {
-        self.current.lock().take().map_or(Ok(()), |snapshot| remove(&snapshot.directory))
+        self.current.lock().take().map_or(Ok(()), |snapshot| remove_directory(&snapshot.directory))
     }
 
     /// The current snapshot. Does not block.
@@ -280,16 +281,16 @@ impl Snapshots {
     }
 
     fn try_build(&self, state_machine: &dyn StateMachine) -> Result<Option<Arc<Snapshot>>, StorageError> {
-        let _access = self.access.try_acquire()?;
+        let _access = self.file_access.try_acquire()?;
         let _building = self.building.lock();
         let Some(applied) = state_machine.applied().position else { return Ok(None) };
         let current = self.current().filter(|current| current.position() >= applied && current.is_reusable());
         if current.is_some() {
             return Ok(current);
         }
-        let directory = self.root.join(BUILDING);
-        remove(&directory)?;
-        let state = directory.join(STATE);
+        let directory = self.root.join(BUILDING_DIRECTORY);
+        remove_directory(&directory)?;
+        let state = directory.join(SNAPSHOT_STATE_DIRECTORY);
         let created = fs::create_dir(&directory).and_then(|()| fs::create_dir(&state));
         created.map_err(|error| io_error("create", &state, &error))?;
         crash_points::reach("build/begun")?;
@@ -354,11 +355,11 @@ impl Snapshots {
             unused
         };
         let unused: Vec<Arc<Snapshot>> = unused;
-        unused.iter().try_for_each(|snapshot| remove(&snapshot.directory))
+        unused.iter().try_for_each(|snapshot| remove_directory(&snapshot.directory))
     }
 
     /// Free bytes on the log's disk, or on the snapshots' disk if the application keeps the log elsewhere.
-    pub(crate) fn free_log_bytes(&self) -> Result<u64, StorageError> {
+    pub(crate) fn log_disk_free_bytes(&self) -> Result<u64, StorageError> {
         Ok(disk_space(&self.root.with_file_name(LOG_DIRECTORY)).or_else(|_| disk_space(&self.root))?.free_bytes)
     }
 
@@ -387,7 +388,7 @@ fn is_snapshot_name(name: &str) -> bool {
     numbers().is_some_and(|(index, id)| snapshot_name(index, id) == name)
 }
 
-fn remove(directory: &Path) -> Result<(), StorageError> {
+fn remove_directory(directory: &Path) -> Result<(), StorageError> {
     match fs::remove_dir_all(directory) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(io_error("remove", directory, &error)),
         _ => Ok(()),

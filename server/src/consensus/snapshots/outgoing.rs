@@ -10,7 +10,7 @@ use bytes::Bytes;
 use d_engine_proto::v1;
 
 use super::Snapshot;
-use super::manifest::corrupt;
+use super::manifest::corrupt_snapshot_error;
 use crate::limits::SNAPSHOT_CHUNK_BYTES;
 use crate::storage::{StorageError, descriptors, io_error};
 
@@ -55,7 +55,7 @@ impl OutgoingSnapshot {
                 break (file, path);
             }
             if self.crc32c.is_some_and(|crc32c| crc32c != file.crc32c) {
-                return Err(corrupt(&path, "checksum mismatch".into()));
+                return Err(corrupt_snapshot_error(&path, "checksum mismatch".into()));
             }
             (self.file, self.offset, self.crc32c) = (self.file + 1, 0, Some(0));
         };
@@ -66,7 +66,7 @@ impl OutgoingSnapshot {
         let left = usize::try_from(file.bytes - self.offset).unwrap_or(usize::MAX);
         let mut data = vec![0; left.min(SNAPSHOT_CHUNK_BYTES)];
         open.read_exact_at(&mut data, self.offset).map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => corrupt(&path, error.to_string()),
+            io::ErrorKind::UnexpectedEof => corrupt_snapshot_error(&path, error.to_string()),
             _ => io_error("read", &path, &error),
         })?;
         let number = u32::try_from(self.file).unwrap_or(u32::MAX);

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use d_engine_proto::LogIndex;
 
-use super::{Snapshot, Snapshots};
+use super::{Snapshot, SnapshotStore};
 use crate::consensus::failure::StartError;
 use crate::consensus::types::{Payload, RaftMembership, entry};
 use crate::state_machine::{AppliedState, StateMachine, are_state_machines_compatible};
@@ -21,7 +21,7 @@ use crate::storage::{Identity, StorageEngine};
 /// Checks the snapshots and the state, and records this node as the owner. A directory without a snapshot may change
 /// its owner. Blocks.
 pub(crate) fn check_and_claim_ownership(
-    snapshots: &Snapshots,
+    snapshots: &SnapshotStore,
     identity: Identity,
     engine: &dyn StorageEngine,
     state_machine: &dyn StateMachine,
@@ -93,7 +93,11 @@ fn initial_incarnations(engine: &dyn StorageEngine) -> Result<Option<BTreeSet<u6
 
 /// Checks that the state belongs to this log: its last applied membership must equal the log entry at the same
 /// position, or, if that entry was purged, the snapshot's membership.
-fn check_state(snapshots: &Snapshots, engine: &dyn StorageEngine, applied: &AppliedState) -> Result<(), StartError> {
+fn check_state(
+    snapshots: &SnapshotStore,
+    engine: &dyn StorageEngine,
+    applied: &AppliedState,
+) -> Result<(), StartError> {
     let Some((position, bytes)) = &applied.membership else { return Ok(()) };
     let next = LogIndex(position.index.get().saturating_add(1));
     // A read with a byte limit of 0 still returns one entry.

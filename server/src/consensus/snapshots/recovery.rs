@@ -23,8 +23,8 @@ use std::path::{Path, PathBuf};
 use d_engine_common::{reached, text};
 use d_engine_proto::LogIndex;
 
-use super::manifest::{Manifest, corrupt};
-use super::{INSTALLING, STATE, Snapshot, Snapshots, remove};
+use super::manifest::{Manifest, corrupt_snapshot_error};
+use super::{INSTALLING_MARKER, SNAPSHOT_STATE_DIRECTORY, Snapshot, SnapshotStore, remove_directory};
 use crate::state_machine::StateMachine;
 use crate::state_machine::kv::verify_snapshot;
 use crate::storage::{Durability, LogPosition, StorageEngine, StorageError, StorageOperation, StorageState, io_error};
@@ -36,7 +36,7 @@ use crate::storage::{Durability, LogPosition, StorageEngine, StorageError, Stora
 /// [`StorageError::Corrupt`] if the node cannot recover from its data. Otherwise, the error of the log or the state
 /// machine.
 pub(crate) fn recover_at_startup(
-    snapshots: &Snapshots,
+    snapshots: &SnapshotStore,
     engine: &dyn StorageEngine,
     state_machine: &dyn StateMachine,
 ) -> Result<(), StorageError> {
@@ -54,11 +54,11 @@ pub(crate) fn recover_at_startup(
         }
         let message =
             format!("the log begins after entry {}, and no snapshot covers the earlier entries", purged.index);
-        return Err(corrupt(&snapshots.root, message));
+        return Err(corrupt_snapshot_error(&snapshots.root, message));
     }
     for (directory, error) in &snapshots.unreadable {
         tracing::warn!(%error, "removing a snapshot that cannot be read");
-        remove(directory)?;
+        remove_directory(directory)?;
     }
     let Some(purged) = purged else { return Ok(()) };
     if snapshots.current().is_none_or(|current| current.position().index < purged.index) {
@@ -89,14 +89,14 @@ pub(crate) fn newest_intact_snapshot(root: &Path, after: Option<LogPosition>) ->
         })
         .filter(|(manifest, directory)| after < Some(manifest.position()) && verify(manifest, directory).is_ok())
         .max_by_key(|(manifest, _)| manifest.position());
-    Ok(newest.map(|(_, directory)| directory.join(STATE)))
+    Ok(newest.map(|(_, directory)| directory.join(SNAPSHOT_STATE_DIRECTORY)))
 }
 
 /// Whether a lost node crashed between steps 2 and 3 of an installation, so that its log may end before `applied`.
 /// Changes nothing in `root`. Blocks.
 pub(crate) fn has_interrupted_snapshot_installation(root: &Path, applied: Option<LogPosition>) -> bool {
     fs::read_dir(root).into_iter().flatten().flatten().map(|entry| entry.path()).any(|directory| {
-        directory.join(INSTALLING).exists()
+        directory.join(INSTALLING_MARKER).exists()
             && Manifest::read(&directory).is_ok_and(|manifest| applied == Some(manifest.position()))
     })
 }
@@ -104,7 +104,7 @@ pub(crate) fn has_interrupted_snapshot_installation(root: &Path, applied: Option
 /// Installs the current snapshot if the state is older. A corrupt snapshot is discarded if the log still has the
 /// entries that the state needs.
 fn finish_installation(
-    snapshots: &Snapshots,
+    snapshots: &SnapshotStore,
     engine: &dyn StorageEngine,
     state_machine: &dyn StateMachine,
 ) -> Result<(), StorageError> {
@@ -144,7 +144,7 @@ fn finish_installation(
 
 /// Verifies the files of a snapshot, and the records in them.
 fn verify(manifest: &Manifest, directory: &Path) -> Result<(), StorageError> {
-    manifest.verify(directory).and_then(|()| verify_snapshot(&directory.join(STATE)))
+    manifest.verify(directory).and_then(|()| verify_snapshot(&directory.join(SNAPSHOT_STATE_DIRECTORY)))
 }
 
 /// Purges the log up to the snapshot, which is the last step of an installation.

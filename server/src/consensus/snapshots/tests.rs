@@ -61,7 +61,7 @@ struct Disk {
 
 struct Opened {
     kv: KvStateMachine,
-    snapshots: Snapshots,
+    snapshots: SnapshotStore,
 }
 
 impl Disk {
@@ -76,7 +76,7 @@ impl Disk {
     /// Opens the disk as a starting node does.
     fn open(&self) -> Opened {
         let kv = KvStateMachine::open(&self.directory.path().join("state")).unwrap();
-        let snapshots = Snapshots::open(&self.root(), FileAccess::default()).unwrap();
+        let snapshots = SnapshotStore::open(&self.root(), FileIoGate::default()).unwrap();
         recover_at_startup(&snapshots, &self.log, &kv).unwrap();
         Opened { kv, snapshots }
     }
@@ -141,7 +141,7 @@ fn a_crash_at_any_step_of_building_leaves_the_last_snapshot_or_the_new_one() {
 }
 
 /// Sends the whole snapshot.
-fn send(from: &Arc<Snapshot>, to: &Snapshots) -> Result<Arc<Snapshot>, ReceiveError> {
+fn send(from: &Arc<Snapshot>, to: &SnapshotStore) -> Result<Arc<Snapshot>, ReceiveError> {
     let (transfer, resume) = to.begin_transfer(from.manifest.clone())?;
     let mut outgoing = OutgoingSnapshot::new(from.clone(), resume);
     while let Some(chunk) = outgoing.next_chunk()? {
@@ -369,7 +369,7 @@ fn a_transfer_goes_on_after_a_break_and_fetches_again_what_was_damaged() {
     drop(opened);
 
     // Corruption of the partial file is detected at the end of that file, and only that file is fetched again.
-    let path = disk.root().join(RECEIVING).join(&snapshot.manifest.files()[file].path);
+    let path = disk.root().join(RECEIVING_DIRECTORY).join(&snapshot.manifest.files()[file].path);
     let mut bytes = fs::read(&path).unwrap();
     bytes[1000] ^= 1;
     fs::write(&path, bytes).unwrap();
@@ -478,7 +478,7 @@ fn corruption_under_a_valid_manifest_is_not_sent_received_or_restored() {
     assert!(matches!(send(&snapshot, &receiver.snapshots), Err(ReceiveError::CorruptAtLeader)));
     assert!(matches!(receiver.snapshots.begin_transfer(snapshot.manifest.clone()), Err(ReceiveError::CorruptAtLeader)));
     assert!(matches!(receiver.kv.restore(&snapshot.state()), Err(StorageError::Corrupt { .. })));
-    assert!(!receiver.kv.corruption().is_found());
+    assert!(!receiver.kv.corruption().is_set());
     drop(receiver);
     assert_eq!(contents(&disk.open().kv), before);
 
@@ -487,7 +487,7 @@ fn corruption_under_a_valid_manifest_is_not_sent_received_or_restored() {
     sender.snapshots.build(&sender.kv).unwrap_err();
     assert!(sender.snapshots.is_state_corrupt());
     sender.kv.history().changes(b"", None, Revision(1), Revision(6), true, usize::MAX).unwrap_err();
-    assert!(sender.kv.corruption().is_found(), "a watch notes it too");
+    assert!(sender.kv.corruption().is_set(), "a watch notes it too");
 }
 
 #[test]
@@ -522,7 +522,7 @@ fn a_damaged_snapshot_is_given_up_unless_the_state_needs_it() {
         }
         drop(opened);
         let kv = KvStateMachine::open(&disk.directory.path().join("state")).unwrap();
-        let snapshots = Snapshots::open(&disk.root(), FileAccess::default()).unwrap();
+        let snapshots = SnapshotStore::open(&disk.root(), FileIoGate::default()).unwrap();
         let recovered = recover_at_startup(&snapshots, &disk.log, &kv);
         if needed {
             assert!(matches!(recovered, Err(StorageError::Corrupt { .. })), "{recovered:?}");
@@ -540,7 +540,7 @@ fn snapshot_with_an_unreadable_manifest_is_kept_if_it_is_the_only_copy() {
     disk.log.write(&[StorageOperation::PurgeTo(at(1, 2))], Durability::Fsync).unwrap();
     fs::write(snapshot.directory.join(manifest::FILE), "corrupt").unwrap();
     let start = |kv: &KvStateMachine| {
-        let snapshots = Snapshots::open(&disk.root(), FileAccess::default()).unwrap();
+        let snapshots = SnapshotStore::open(&disk.root(), FileIoGate::default()).unwrap();
         recover_at_startup(&snapshots, &disk.log, kv)
     };
 
@@ -593,7 +593,7 @@ fn foreign_files_beside_the_snapshots_are_left_alone() {
     fs::copy(snapshot.directory.join(manifest::FILE), copy.join(manifest::FILE)).unwrap();
     fs::create_dir(disk.root().join("snapshot-before-the-upgrade")).unwrap();
     fs::write(disk.root().join("nightly.snapshot"), "a backup").unwrap();
-    fs::create_dir(disk.root().join(BUILDING)).unwrap();
+    fs::create_dir(disk.root().join(BUILDING_DIRECTORY)).unwrap();
     drop(opened);
     let opened = disk.open();
     assert_eq!(opened.snapshots.current().unwrap().directory, snapshot.directory);

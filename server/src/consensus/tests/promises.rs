@@ -13,7 +13,7 @@ use tonic::transport::Channel;
 use super::unfinished_changes::{configuration, log_of};
 use super::*;
 use crate::consensus::peers::wire::CANDIDATE_ADDRESS;
-use crate::consensus::types::{Batch, Entry, LogId, Payload, RaftVote, Types};
+use crate::consensus::types::{CommandBatch, Entry, LogId, Payload, RaftVote, TypeConfig};
 
 /// A node that is not a member.
 const STRANGER: u32 = 9;
@@ -128,7 +128,7 @@ async fn a_deposed_leader_grants_no_vote_while_it_still_serves_lease_reads() {
 }
 
 /// An entry of the log, sent when others have committed it already.
-fn append(index: u64, payload: Payload) -> AppendEntriesRequest<Types> {
+fn append(index: u64, payload: Payload) -> AppendEntriesRequest<TypeConfig> {
     let log_id = LogId::new_term_index(1, index);
     let prev_log_id = index.checked_sub(1).map(|index| LogId::new_term_index(1, index));
     let (vote, entries) = (RaftVote::new_committed(1, STRANGER), vec![Entry { log_id, payload }]);
@@ -145,7 +145,7 @@ async fn a_node_whose_state_is_far_behind_its_log_still_answers_the_leader() {
     let node = Node::start(1, &[], Arc::<MemoryStorageEngine>::default(), listener).await;
     let (blocking, held) = std::sync::mpsc::sync_channel(0);
     *node.list.blocked_by.lock() = Some(held);
-    let first = Batch::encode(StoreTime::default(), [Bytes::from_static(MAY_BLOCK)].iter());
+    let first = CommandBatch::encode(StoreTime::default(), [Bytes::from_static(MAY_BLOCK)].iter());
     let payloads = iter::once(Payload::Normal(first)).chain(iter::repeat_with(|| Payload::Blank));
     let appends = (0..).zip(payloads).take(COMMITS).map(|(index, payload)| append(index, payload));
     let answers = node.consensus.inner.raft.stream_append(stream::iter(appends));
@@ -230,7 +230,7 @@ async fn a_leader_shortens_its_lease_as_soon_as_a_voter_reports_shorter_timeouts
     cluster.nodes.remove(1).stop().await;
     let answer = v1::AppendResponse { promise_ms: 750, ..Default::default() };
     until("the lease is over", || {
-        leader.inner.peers.promise_durations.note(2, &answer);
+        leader.inner.peers.promise_durations.note_response(2, &answer);
         !leader.is_leader()
     })
     .await;
@@ -307,7 +307,7 @@ async fn a_voter_elects_no_process_at_an_uncommitted_address_that_a_newer_log_ha
     let node = Node::start_with(LONG, 3, &after, Arc::new(log_of(3, &log)), third).await;
     let mut voter = PeerClient::connect(format!("http://{}", node.address)).await.unwrap();
 
-    let from_process = candidate.consensus.inner.local.process;
+    let from_process = candidate.consensus.inner.local.process_id;
     let request = v1::VoteRequest {
         route: Some(v1::Route { cluster_id: 7, from: 1, from_incarnation: 1, to: 3, to_incarnation: 3, from_process }),
         vote: Some(v1::Vote { term: 2, node_id: 1, committed: false }),
@@ -334,7 +334,8 @@ async fn a_voter_elects_a_former_learner_only_at_the_address_in_the_newer_log() 
     let voter = &cluster.nodes[2 - leader.leader_id as usize];
     let (mut peer, route) = reach(&cluster, voter).await;
     let local = &copy.consensus.inner.local;
-    let route = Some(v1::Route { from: 3, from_incarnation: local.incarnation, from_process: local.process, ..route });
+    let route =
+        Some(v1::Route { from: 3, from_incarnation: local.incarnation, from_process: local.process_id, ..route });
     let request = v1::VoteRequest {
         route,
         vote: Some(v1::Vote { term: leader.term + 1, node_id: 3, committed: false }),

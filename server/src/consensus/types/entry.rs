@@ -20,7 +20,7 @@ use d_engine_proto::v1;
 use prost::Message;
 
 use super::member::Member;
-use super::raft::{Entry, Payload, RaftMembership, from_position, to_position};
+use super::raft::{Entry, Payload, RaftMembership, to_log_id, to_log_position};
 use crate::feature_level::FeatureLevel;
 use crate::state_machine::{EntryContent, StoreTime};
 use crate::storage::LogRecord;
@@ -44,9 +44,9 @@ pub(crate) enum DecodeError {
 
 /// A batch of commands, encoded once.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Batch(Bytes);
+pub(crate) struct CommandBatch(Bytes);
 
-impl Batch {
+impl CommandBatch {
     /// Encodes the commands of one entry.
     pub(crate) fn encode<'a>(
         store_time: StoreTime,
@@ -63,7 +63,7 @@ impl Batch {
     ) -> Self {
         let bytes: usize = commands.clone().map(|command| COMMAND_OVERHEAD_BYTES + command.len()).sum();
         let mut buffer = BytesMut::with_capacity(COMMANDS_HEADER_BYTES + bytes);
-        buffer.put_u8(level.feature().entry_kind);
+        buffer.put_u8(level.info().entry_kind);
         buffer.put_u64_le(u64::try_from(store_time.0.as_nanos()).unwrap_or(u64::MAX));
         // Lengths fit: a batch is capped far below 4 GiB.
         buffer.put_u32_le(u32::try_from(commands.len()).unwrap_or(u32::MAX));
@@ -112,13 +112,13 @@ impl Batch {
     }
 }
 
-impl fmt::Debug for Batch {
+impl fmt::Debug for CommandBatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "batch of {} bytes", self.0.len())
     }
 }
 
-impl fmt::Display for Batch {
+impl fmt::Display for CommandBatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(self, f)
     }
@@ -136,7 +136,7 @@ pub(crate) fn encode(entry: &Entry) -> LogRecord {
             buffer.freeze()
         }
     };
-    LogRecord { position: to_position(&entry.log_id), payload }
+    LogRecord { position: to_log_position(&entry.log_id), payload }
 }
 
 /// The inverse of [`encode`]; a batch stays encoded until it is applied.
@@ -144,13 +144,13 @@ pub(crate) fn decode(record: LogRecord) -> Result<Entry, DecodeError> {
     let payload = match record.payload.first() {
         None => return Err(DecodeError::Truncated),
         Some(&KIND_BLANK) => Payload::Blank,
-        Some(&kind) if FeatureLevel::ALL.iter().any(|level| level.feature().entry_kind == kind) => {
-            Payload::Normal(Batch(record.payload))
+        Some(&kind) if FeatureLevel::ALL.iter().any(|level| level.info().entry_kind == kind) => {
+            Payload::Normal(CommandBatch(record.payload))
         }
         Some(&KIND_MEMBERSHIP) => Payload::Membership(decode_membership(&record.payload.slice(1..))?),
         Some(&kind) => return Err(DecodeError::UnknownKind(kind)),
     };
-    Ok(Entry { log_id: from_position(record.position), payload })
+    Ok(Entry { log_id: to_log_id(record.position), payload })
 }
 
 /// Returns the store time after an entry, and the entry's content for the state machine. `before` is the store time
@@ -224,8 +224,10 @@ mod tests {
     fn batch_entry_round_trips() {
         let commands = [Bytes::from_static(b"one"), Bytes::new(), Bytes::from_static(b"three")];
         let time = StoreTime(Duration::from_millis(1234));
-        let entry =
-            Entry { log_id: from_position(position()), payload: Payload::Normal(Batch::encode(time, commands.iter())) };
+        let entry = Entry {
+            log_id: to_log_id(position()),
+            payload: Payload::Normal(CommandBatch::encode(time, commands.iter())),
+        };
         let Payload::Normal(batch) = decode(encode(&entry)).unwrap().payload else { panic!("not a batch") };
         assert_eq!(batch.decode().unwrap(), (time, commands.to_vec()));
     }
@@ -235,8 +237,8 @@ mod tests {
         let commands = [Bytes::from_static(b"one")];
         // The first release knows entry kinds up to 2, and the second release up to 3.
         for (level, kind) in [(FeatureLevel::Etcd, 3), (FeatureLevel::Users, 4), (FeatureLevel::Counters, 5)] {
-            let payload = Payload::Normal(Batch::encode_for_level(level, StoreTime::default(), commands.iter()));
-            let entry = Entry { log_id: from_position(position()), payload };
+            let payload = Payload::Normal(CommandBatch::encode_for_level(level, StoreTime::default(), commands.iter()));
+            let entry = Entry { log_id: to_log_id(position()), payload };
             let record = encode(&entry);
             assert_eq!(record.payload[0], kind);
             assert_eq!(decode(record).unwrap(), entry);
@@ -248,16 +250,16 @@ mod tests {
         let member = Member { peer_address: "a:1".into(), incarnation: 7, promotable: true, ..Member::default() };
         let members = std::collections::BTreeMap::from([(1, member.clone()), (2, member)]);
         let membership = RaftMembership::new(vec![[1].into(), [1, 2].into()], members).unwrap();
-        let entry = Entry { log_id: from_position(position()), payload: Payload::Membership(membership.clone()) };
+        let entry = Entry { log_id: to_log_id(position()), payload: Payload::Membership(membership.clone()) };
         assert_eq!(decode(encode(&entry)).unwrap().payload, Payload::Membership(membership));
     }
 
     #[test]
     fn truncated_batch_is_rejected_at_every_length() {
         let commands = [Bytes::from_static(b"one"), Bytes::from_static(b"two")];
-        let whole = Batch::encode(StoreTime::default(), commands.iter()).0;
+        let whole = CommandBatch::encode(StoreTime::default(), commands.iter()).0;
         for length in 0..whole.len() {
-            assert_eq!(Batch(whole.slice(..length)).decode(), Err(DecodeError::Truncated), "cut at {length}");
+            assert_eq!(CommandBatch(whole.slice(..length)).decode(), Err(DecodeError::Truncated), "cut at {length}");
         }
     }
 
@@ -291,12 +293,12 @@ mod tests {
         let membership = RaftMembership::new(vec![[1].into(), [1, 2].into()], members).unwrap();
         for (hex, payload) in [
             (BLANK, Payload::Blank),
-            (BATCH, Payload::Normal(Batch::encode(time, commands.iter()))),
+            (BATCH, Payload::Normal(CommandBatch::encode(time, commands.iter()))),
             (MEMBERSHIP, Payload::Membership(membership)),
         ] {
             let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
             let bytes: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
-            let entry = Entry { log_id: from_position(position()), payload };
+            let entry = Entry { log_id: to_log_id(position()), payload };
             let record = LogRecord { position: position(), payload: bytes.into() };
             assert_eq!(encode(&entry), record);
             assert_eq!(decode(record).unwrap(), entry);

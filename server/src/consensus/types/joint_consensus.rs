@@ -16,7 +16,7 @@ use openraft::storage::RaftStateMachine;
 use openraft::{ChangeMembers, Precondition, RaftMetrics, ServerState};
 
 use super::member::Member;
-use super::raft::{RaftMembership, Types, to_position};
+use super::raft::{RaftMembership, TypeConfig, to_log_position};
 
 /// One step of a membership change. If the change names new voters, the step ends in the joint configuration.
 #[derive(Debug)]
@@ -47,13 +47,13 @@ impl RaftMembershipEdit<RaftMembership> for JointChange {
 /// openraft rejects a change until the leader has committed an entry of its own term. `timeout` bounds the wait for
 /// that entry.
 pub(crate) async fn change_membership(
-    raft: &openraft::Raft<Types, impl RaftStateMachine<Types>>,
+    raft: &openraft::Raft<TypeConfig, impl RaftStateMachine<TypeConfig>>,
     change: ChangeMembers<u32, Member>,
-    precondition: Option<Precondition<Types>>,
+    precondition: Option<Precondition<TypeConfig>>,
     timeout: Duration,
-) -> Result<ClientWriteResponse<Types>, RaftError<Types, ClientWriteError<Types>>> {
-    let is_ready_or_deposed = |metrics: &RaftMetrics<Types>| {
-        let committed_in = metrics.local_committed.map(|id| to_position(&id).term.get());
+) -> Result<ClientWriteResponse<TypeConfig>, RaftError<TypeConfig, ClientWriteError<TypeConfig>>> {
+    let is_ready_or_deposed = |metrics: &RaftMetrics<TypeConfig>| {
+        let committed_in = metrics.local_committed.map(|id| to_log_position(&id).term.get());
         metrics.state != ServerState::Leader || committed_in == Some(metrics.current_term)
     };
     // After a timeout, the change itself fails with the reason.

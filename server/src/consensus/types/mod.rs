@@ -19,12 +19,12 @@ mod raft;
 mod runtime;
 mod server_state;
 
-pub(crate) use entry::{Batch, COMMAND_OVERHEAD_BYTES};
+pub(crate) use entry::{COMMAND_OVERHEAD_BYTES, CommandBatch};
 pub(crate) use joint_consensus::change_membership;
 pub use member::{Member, Membership};
 pub(crate) use raft::{
-    Answers, Entry, LogId, NO_NODE, Payload, ProposalCallback, RaftMembership, RaftVote, SnapshotMeta,
-    StoredMembership, Types, WriteResult, from_position, from_storage_vote, to_position, to_storage_vote,
+    BatchResponses, Entry, LogId, NO_NODE_ID, Payload, ProposalCallback, RaftMembership, RaftVote, SnapshotMeta,
+    StoredMembership, TypeConfig, WriteResult, from_storage_vote, to_log_id, to_log_position, to_storage_vote,
 };
 pub(crate) use runtime::RaftInstant;
-pub(crate) use server_state::server_state;
+pub(crate) use server_state::watch_server_state;

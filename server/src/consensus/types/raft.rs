@@ -8,7 +8,7 @@ use openraft::impls::{InlineBatch, leader_id_std};
 use openraft::raft::responder::Responder;
 use openraft::{OptionalSend, RaftTypeConfig};
 
-use super::entry::Batch;
+use super::entry::CommandBatch;
 use super::joint_consensus::JointChange;
 use super::member::Member;
 use super::runtime::Runtime;
@@ -17,25 +17,25 @@ use crate::storage::{LogPosition, Vote};
 /// openraft's type parameters. A log entry carries a `CommandBatch` of encoded commands, a `Member` is a node's record
 /// in the membership, and a `JointChange` is one step of a membership change by joint consensus.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Types;
+pub(crate) struct TypeConfig;
 
 /// No node has this ID, so a vote for this ID only raises the term.
-pub(crate) const NO_NODE: u32 = 0;
+pub(crate) const NO_NODE_ID: u32 = 0;
 
 /// One leader per term, as in the Raft paper, so that a term identifies its leader.
 pub(super) type LeaderId = leader_id_std::LeaderId<u64, u32>;
-pub(crate) type LogId = openraft::alias::LogIdOf<Types>;
-pub(crate) type RaftVote = openraft::alias::VoteOf<Types>;
-pub(crate) type Payload = openraft::EntryPayload<Batch, RaftMembership>;
-pub(crate) type Entry = openraft::alias::EntryOf<Types>;
+pub(crate) type LogId = openraft::alias::LogIdOf<TypeConfig>;
+pub(crate) type RaftVote = openraft::alias::VoteOf<TypeConfig>;
+pub(crate) type Payload = openraft::EntryPayload<CommandBatch, RaftMembership>;
+pub(crate) type Entry = openraft::alias::EntryOf<TypeConfig>;
 pub(crate) type RaftMembership = openraft::Membership<u32, Member>;
-pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<Types>;
-pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<Types>;
-pub(crate) type WriteResult = openraft::raft::ClientWriteResult<Types>;
+pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
+pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
+pub(crate) type WriteResult = openraft::raft::ClientWriteResult<TypeConfig>;
 
-impl RaftTypeConfig for Types {
-    type D = Batch;
-    type R = Answers;
+impl RaftTypeConfig for TypeConfig {
+    type D = CommandBatch;
+    type R = BatchResponses;
     type NodeId = u32;
     type Node = Member;
     type Term = u64;
@@ -59,9 +59,9 @@ impl RaftTypeConfig for Types {
 
 /// The answers of one applied entry, one for each of its commands.
 #[derive(Default)]
-pub(crate) struct Answers(pub(crate) Vec<Bytes>);
+pub(crate) struct BatchResponses(pub(crate) Vec<Bytes>);
 
-impl fmt::Debug for Answers {
+impl fmt::Debug for BatchResponses {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} answers", self.0.len())
     }
@@ -75,7 +75,7 @@ pub(crate) struct ProposalCallback<T> {
     pub(crate) completed: Box<dyn FnOnce(T) + Send>,
 }
 
-impl<T: OptionalSend + 'static> Responder<Types, T> for ProposalCallback<T> {
+impl<T: OptionalSend + 'static> Responder<TypeConfig, T> for ProposalCallback<T> {
     fn on_commit(&mut self, _: LogId) {
         for sender in self.committed.drain(..) {
             // The caller may have stopped waiting.
@@ -88,11 +88,11 @@ impl<T: OptionalSend + 'static> Responder<Types, T> for ProposalCallback<T> {
     }
 }
 
-pub(crate) fn to_position(id: &LogId) -> LogPosition {
+pub(crate) fn to_log_position(id: &LogId) -> LogPosition {
     LogPosition { term: Term(**id.committed_leader_id()), index: LogIndex(id.index()) }
 }
 
-pub(crate) fn from_position(position: LogPosition) -> LogId {
+pub(crate) fn to_log_id(position: LogPosition) -> LogId {
     LogId::new_term_index(position.term.get(), position.index.get())
 }
 

@@ -97,7 +97,7 @@ impl AsyncRuntime for Runtime {
     {
         // `Poison` holds the fatal error of the node to which the current task belongs. `guard` turns a panic of the
         // new task into that error, and `guard_openraft_tasks` does the same for the tasks that the new task spawns.
-        match Poison::of_this_task() {
+        match Poison::try_current() {
             Some(poison) => {
                 let guarded = poison.guard("a task of openraft", future);
                 TokioRuntime::spawn(poison.guard_openraft_tasks(guarded))

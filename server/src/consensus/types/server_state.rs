@@ -13,16 +13,16 @@ use openraft::metrics::RaftServerMetrics;
 use openraft::storage::RaftStateMachine;
 use openraft::type_config::TypeConfigExt;
 
-use super::raft::Types;
+use super::raft::TypeConfig;
 
-type Receiver = WatchReceiverOf<Types, RaftServerMetrics<Types>>;
+type Receiver = WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>;
 
-/// Shared by all callers of [`server_state`] on one node.
+/// Shared by all callers of [`watch_server_state`] on one node.
 #[derive(Clone, Default)]
 struct Shared(Arc<OnceLock<Receiver>>);
 
 /// openraft's server metrics without `last_leader_contact`. The channel closes when openraft stops.
-pub(crate) fn server_state(raft: &openraft::Raft<Types, impl RaftStateMachine<Types>>) -> Receiver {
+pub(crate) fn watch_server_state(raft: &openraft::Raft<TypeConfig, impl RaftStateMachine<TypeConfig>>) -> Receiver {
     #[expect(clippy::disallowed_methods, reason = "this is the replacement")]
     let start = || without_contact(raft.server_metrics());
     raft.extension::<Shared>().0.get_or_init(start).clone()
@@ -34,8 +34,8 @@ fn without_contact(mut source: Receiver) -> Receiver {
         state.last_leader_contact = None;
         state
     };
-    let (sender, receiver) = Types::watch_channel(read(&source));
-    drop(Types::spawn(async move {
+    let (sender, receiver) = TypeConfig::watch_channel(read(&source));
+    drop(TypeConfig::spawn(async move {
         // The shutdown state is not published: a watcher that woke up for it would call the stopped openraft, which
         // logs such a call as an error.
         while source.changed().await.is_ok() && source.borrow_watched().state != ServerState::Shutdown {
@@ -54,7 +54,7 @@ mod tests {
 
     #[tokio::test]
     async fn leader_contact_does_not_wake_watchers() {
-        let (sender, source) = Types::watch_channel(RaftServerMetrics::<Types> {
+        let (sender, source) = TypeConfig::watch_channel(RaftServerMetrics::<TypeConfig> {
             id: 1,
             vote: RaftVote::new(0, 1),
             state: ServerState::Follower,

@@ -44,7 +44,9 @@ const CONDITIONS: &[Condition<Engine>] = &[
     alarm("watch_limit", watch_limit),
     alarm("connection_limit", |engine| connection_limit(&engine.inner.metrics)),
     // The last consistency check found that the members' states differ.
-    alarm("divergence", |engine| Some(engine.inner.checks.alarm()).filter(|found| !found.is_empty())),
+    alarm("divergence", |engine| {
+        Some(engine.inner.consistency_checker.divergence_alarm()).filter(|found| !found.is_empty())
+    }),
     alarm("corruption", corruption),
     alarm("certificate_expired", |engine| engine.inner.certificates.get()?.describe_expired()),
     // A certificate that lacks this node's host name is only a warning: all clients may be configured to expect another
@@ -59,7 +61,9 @@ const CONDITIONS: &[Condition<Engine>] = &[
 /// The conditions of a node with a custom state machine: those that do not depend on the key-value store.
 pub(super) const CUSTOM_CONDITIONS: &[Condition<CustomAdmin>] = &[
     alarm("connection_limit", |admin| connection_limit(&admin.metrics)),
-    alarm("divergence", |admin| Some(admin.checks.as_ref()?.alarm()).filter(|found| !found.is_empty())),
+    alarm("divergence", |admin| {
+        Some(admin.consistency_checker.as_ref()?.divergence_alarm()).filter(|found| !found.is_empty())
+    }),
     alarm("certificate_expired", |admin| admin.certificates.describe_expired()),
     Condition {
         name: "certificate_name",
@@ -77,7 +81,7 @@ fn storage_quota(engine: &Engine) -> Option<String> {
 /// last intact copy of the store. The message names no record: every user may read the status, but not every key.
 fn corruption(engine: &Engine) -> Option<String> {
     let Inner { kv, consensus, .. } = &*engine.inner;
-    (kv.corruption().is_found() || consensus.is_state_corrupt()).then(|| {
+    (kv.corruption().is_set() || consensus.is_state_corrupt()).then(|| {
         format!(
             "node {} has corrupt data on disk, and may not start again; its log names the file: if the other voters are \
              a quorum, remove the member, move its data directory away and add it again; otherwise keep it running, \
@@ -93,7 +97,7 @@ fn session_limit(engine: &Engine) -> Option<String> {
 }
 
 fn watch_limit(engine: &Engine) -> Option<String> {
-    (engine.inner.metrics.open_watches() >= WATCHES_MAX).then(|| {
+    (engine.inner.metrics.active_watch_count() >= WATCHES_MAX).then(|| {
         format!("the limit of {WATCHES_MAX} watches is reached (watches_max): close unused watches, or watch prefixes")
     })
 }

@@ -20,8 +20,8 @@ use crate::engine::availability::unavailable;
 use crate::engine::{Engine, EngineError};
 use crate::limits::{BACKUP_PIECE_BYTES, BACKUP_PIECES_WAITING_MAX, BACKUP_STALL_TIMEOUT};
 use crate::metrics::Metrics;
-use crate::storage::layout::BACKUP_DIRECTORY;
-use crate::work::return_cooperatively;
+use crate::storage::layout::BACKUP_STAGING_DIRECTORY;
+use crate::work::return_after_yield;
 
 /// The state that all backups of a node share.
 pub(in crate::engine) struct Backups {
@@ -39,7 +39,7 @@ pub(in crate::engine) struct Backups {
 
 impl Backups {
     pub(in crate::engine) fn new(metrics: Arc<Metrics>, data_directory: Option<&PathBuf>) -> Self {
-        let directory = data_directory.map(|data| data.join(BACKUP_DIRECTORY));
+        let directory = data_directory.map(|data| data.join(BACKUP_STAGING_DIRECTORY));
         Self {
             slot: Arc::new(Semaphore::new(1)),
             waiting: Arc::new(Notify::new()),
@@ -65,7 +65,7 @@ impl Engine {
         &self,
     ) -> Result<impl Stream<Item = Result<v1::SnapshotPiece, EngineError>> + use<>, EngineError> {
         let slot = async { self.inner.backups.try_acquire_slot() };
-        return_cooperatively(self.backup_as(Backup::write_archive, slot).await).await
+        return_after_yield(self.backup_as(Backup::write_archive, slot).await).await
     }
 
     /// As [`backup`](Self::backup), in any format. It waits for earlier backups, because etcd's clients do not retry.

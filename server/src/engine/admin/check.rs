@@ -36,7 +36,7 @@ use crate::state_machine::kv::{KvStateMachine, STATE_HASH_KIND, Store};
 use crate::work::cooperative_yield;
 
 /// The state that all consistency checks of a node share.
-pub(in crate::engine) struct Checks {
+pub(in crate::engine) struct ConsistencyChecker {
     /// Allows one check at a time, because each member keeps only one hash.
     running: tokio::sync::Mutex<()>,
     /// The divergence that this node found in its last check as the leader.
@@ -52,14 +52,14 @@ struct Alarm {
     text: String,
 }
 
-impl Checks {
+impl ConsistencyChecker {
     pub(in crate::engine) fn new(consensus: Consensus, metrics: Arc<Metrics>) -> Self {
         Self { running: tokio::sync::Mutex::default(), alarm: Mutex::default(), consensus, metrics }
     }
 
     /// The alarm text of this node's last check; empty if the states were equal, or if a later leader has checked
     /// since.
-    pub(in crate::engine) fn alarm(&self) -> String {
+    pub(in crate::engine) fn divergence_alarm(&self) -> String {
         let (term, hashed) = (self.consensus.term(), self.consensus.state_hash().map(|state| state.index));
         let alarm = self.alarm.lock();
         // If the term has changed and this node has hashed its state at a later index, a later leader has checked.
@@ -82,11 +82,11 @@ impl Engine {
             // `Store::checked` is the index of the last check entry that this node has applied.
             Ok((header, self.inner.kv.with_store(Store::checked).unwrap_or(LogIndex(0))))
         };
-        self.inner.checks.run(Box::pin(propose), deadline).await
+        self.inner.consistency_checker.run(Box::pin(propose), deadline).await
     }
 }
 
-impl Checks {
+impl ConsistencyChecker {
     /// Compares the states after the entry that `propose` puts into the log.
     pub(super) async fn run(
         &self,

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 
 use super::alarms::{self, CUSTOM_CONDITIONS};
 use super::backup::{BackupChunkStream, Backups};
-use super::check::{Checks, stop_if_diverged};
+use super::check::{ConsistencyChecker, stop_if_diverged};
 use super::{members, status};
 use crate::backup::Backup;
 use crate::consensus::Consensus;
@@ -34,7 +34,7 @@ pub(crate) struct CustomAdmin {
     config: EngineConfig,
     backups: Backups,
     /// The consistency checks; `None` if the state machine offers no digest (a hash of its state) to compare.
-    pub(super) checks: Option<Checks>,
+    pub(super) consistency_checker: Option<ConsistencyChecker>,
     pub(super) certificates: OwnCertificates,
     pub(super) metrics: Arc<Metrics>,
     started: Instant,
@@ -56,7 +56,7 @@ impl CustomAdmin {
             state_machine: engine.state_machine.clone(),
             config,
             backups: Backups::new(metrics.clone(), directory.as_ref()),
-            checks: has_digest.then(|| Checks::new(consensus.clone(), metrics.clone())),
+            consistency_checker: has_digest.then(|| ConsistencyChecker::new(consensus.clone(), metrics.clone())),
             certificates,
             metrics: metrics.clone(),
             started: Instant::now(),
@@ -80,7 +80,7 @@ impl CustomAdmin {
     }
 
     /// Aborts the running backup and the background tasks.
-    pub(crate) fn end(&self) {
+    pub(crate) fn stop(&self) {
         self.backups.abort();
         self.tasks.lock().abort_all();
     }
@@ -144,7 +144,7 @@ impl CustomAdmin {
     }
 
     pub(crate) async fn check(&self, deadline: Deadline) -> Result<v1::CheckResponse, EngineError> {
-        let Some(checks) = &self.checks else {
+        let Some(consistency_checker) = &self.consistency_checker else {
             let message = "the members cannot be compared, because their custom state machine offers no hash of its \
                            state: implement `Machine::digest` or `StateMachine::state_digest`";
             let detail = v1::ErrorDetail::of(ErrorCode::FailedPrecondition, v1::Outcome::NotApplied);
@@ -155,7 +155,7 @@ impl CustomAdmin {
             let index = applied.map_err(|_| deadline_exceeded("the leader to hash its state"))?;
             Ok((self.header(), index.ok_or_else(|| not_confirmed_leader_error(&self.consensus))?))
         };
-        checks.run(propose, deadline).await
+        consistency_checker.run(propose, deadline).await
     }
 
     /// The response header. Its epoch (which grows with each restore of the cluster) and its revision are 0, because

@@ -35,7 +35,7 @@ impl Engine {
 
     /// Adds a member whose node has not started yet, or records a member's new peer address: `placement` says which.
     /// Must be called on the leader.
-    pub(in crate::engine) async fn place_member(
+    pub(in crate::engine) async fn add_or_update_member(
         &self,
         placement: v1::MemberPlacement,
         deadline: Deadline,

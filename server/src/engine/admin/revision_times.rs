@@ -19,7 +19,7 @@ use crate::clock::milliseconds;
 use crate::consensus::{Consensus, Poison};
 use crate::limits::{COMPACTION_PAUSE_MIN, COMPACTIONS_PER_RETENTION, HISTORY_SAMPLE_PAUSE, HISTORY_SAMPLES_MAX};
 use crate::state_machine::StoreTime;
-use crate::state_machine::kv::{Author, KvStateMachine, Store};
+use crate::state_machine::kv::{KvStateMachine, Principal, Store};
 
 /// A sample is dropped only if the gap that it leaves, between the samples before and after it, is shorter than the
 /// sample's age divided by this number. About 2000 samples remain of a year's history.
@@ -164,8 +164,8 @@ impl Compactor {
             let Some(kept) = kept.filter(|kept| *kept > self.kv.with_store(Store::compacted)) else { continue };
             let target = Some(Target::Revision(kept.get()));
             let command = v1::Command::from(Command::Compact(v1::CompactRequest { target }));
-            // `Author::TRUSTED` marks a sender with all permissions, here the node itself.
-            let command = v1::Command { author: Author::TRUSTED.0, ..command };
+            // `Principal::TRUSTED` marks a sender with all permissions, here the node itself.
+            let command = v1::Command { author: Principal::TRUSTED.0, ..command };
             match self.consensus.propose(Bytes::from(command.encode_to_vec())).await {
                 Ok(_) => tracing::debug!(oldest = kept.get(), "compacted the history by age"),
                 Err(error) => tracing::debug!(%error, "compacting the history by age failed"),

@@ -68,7 +68,7 @@ impl Engine {
     }
 
     /// Serves a request for the member list. Adds the median of the voters' wall clocks, or 0 if it is unknown.
-    pub(in crate::engine) fn report_members(
+    pub(in crate::engine) fn serve_members_request(
         &self,
         _: v1::MembersRequest,
         _: Deadline,
@@ -78,7 +78,7 @@ impl Engine {
     }
 
     /// As [`status_with`](Self::status_with), on a blocking thread.
-    pub(in crate::engine) async fn report_status(
+    pub(in crate::engine) async fn serve_status_request(
         &self,
         request: v1::StatusRequest,
         deadline: Deadline,

@@ -25,13 +25,13 @@ use crate::engine::operation::{keys_of, method_of, method_of_command};
 use crate::engine::{Engine, EngineError};
 use crate::limits::{AUDIT_KEY_BYTES_MAX, AUDIT_KEYS_MAX, AUDIT_LINES_WAITING_MAX};
 use crate::metrics::Metrics;
-use crate::state_machine::kv::{AccessesKeys, Denied, KeyAccess, Keys, KvError, key_accesses_of};
+use crate::state_machine::kv::{AccessesKeys, Denied, KeyAccess, KeyOrRange, KvError, key_accesses_of};
 use writer::{LostLines, Writer};
 
 const LOGIN: &str = "Access/Login";
 
 /// The audit log of one node.
-pub(in crate::engine) struct Audit {
+pub(in crate::engine) struct AuditLog {
     scope: AuditScope,
     node: NodeId,
     lines: SyncSender<Vec<u8>>,
@@ -48,7 +48,7 @@ pub(crate) struct AuditEvent {
     line: Map<String, Value>,
 }
 
-impl Audit {
+impl AuditLog {
     /// Opens the file, and creates it if it does not exist.
     ///
     /// # Errors
@@ -95,15 +95,15 @@ impl Engine {
     /// Opens the audit log of this node. Unless this is called, the node writes no audit log.
     pub(crate) fn open_audit_log(&self, path: &Path, scope: AuditScope) -> io::Result<()> {
         let metrics = Arc::clone(&self.inner.metrics);
-        let audit = Audit::open(path, scope, self.inner.consensus.node_id(), metrics)?;
+        let audit = AuditLog::open(path, scope, self.inner.consensus.node_id(), metrics)?;
         // Only the first call has an effect.
-        let _ = self.inner.audit.set(audit);
+        let _ = self.inner.audit_log.set(audit);
         Ok(())
     }
 
     /// The audit event of a command; `None` if there is no audit log, or the command is internal.
     pub(in crate::engine) fn command_audit_event(&self, command: &Command) -> Option<Box<AuditEvent>> {
-        let audit = self.inner.audit.get()?;
+        let audit = self.inner.audit_log.get()?;
         let is_internal = matches!(command, Command::Tick(_) | Command::StateCheck(_) | Command::LeaseRenewals(_));
         // `Forget` is a compaction. A new cluster proposes an unconditional (`raise`) compaction before revision 0. It
         // removes nothing, and serves only to enable etcd's commands. `caller` is then `None`: no client has sent it.
@@ -129,7 +129,7 @@ impl Engine {
         method: &'static str,
         keys: Option<&dyn AccessesKeys>,
     ) -> Option<Box<AuditEvent>> {
-        let audit = self.inner.audit.get()?;
+        let audit = self.inner.audit_log.get()?;
         Some(Box::new(self.event(audit, method, keys, AuditScope::All)))
     }
 
@@ -137,7 +137,7 @@ impl Engine {
     /// status request, or a request that is forwarded to the leader.
     pub(in crate::engine) fn request_audit_event(&self, request: &Request) -> Option<Box<AuditEvent>> {
         let scope = if matches!(request, Request::Compact(_)) { AuditScope::Writes } else { AuditScope::All };
-        Some(Box::new(self.event(self.inner.audit.get()?, method_of(request), keys_of(request), scope)))
+        Some(Box::new(self.event(self.inner.audit_log.get()?, method_of(request), keys_of(request), scope)))
     }
 
     /// Writes the line of a login as `user`. A failed login is logged in every scope, also if it was throttled or the
@@ -185,15 +185,15 @@ impl Engine {
 
     fn event(
         &self,
-        audit: &Audit,
+        audit: &AuditLog,
         method: &'static str,
         touched: Option<&dyn AccessesKeys>,
         scope: AuditScope,
     ) -> AuditEvent {
-        // `by` is the authentication method, and `store.access()` is the replicated table of users and roles. `caller`
-        // is the requesting client; without one, the request is from the node or the embedding application.
+        // `by` is the authentication method, and `store.auth_store()` is the replicated table of users and roles.
+        // `caller` is the requesting client; without one, the request is from the node or the embedding application.
         let (user, by) = match &self.caller {
-            Some(caller) => self.inner.kv.with_store(|store| caller.name_and_auth_method(store.access())),
+            Some(caller) => self.inner.kv.with_store(|store| caller.name_and_auth_method(store.auth_store())),
             None => (None, "program"),
         };
         let address = self.caller.as_ref().and_then(|caller| caller.address());
@@ -202,7 +202,7 @@ impl Engine {
             touched.visit_accesses(&mut |access| {
                 keys.push(text(match access {
                     KeyAccess::Read(touched) | KeyAccess::Delete(touched) => touched,
-                    KeyAccess::Put { key, .. } | KeyAccess::Increment { key, .. } => Keys::One(key),
+                    KeyAccess::Put { key, .. } | KeyAccess::Increment { key, .. } => KeyOrRange::One(key),
                 }));
             });
             keys.dedup();
@@ -230,12 +230,12 @@ impl Engine {
         event: Option<Box<AuditEvent>>,
         outcome: Result<Revision, &EngineError>,
     ) {
-        let (Some(audit), Some(event)) = (self.inner.audit.get(), event) else { return };
+        let (Some(audit), Some(event)) = (self.inner.audit_log.get(), event) else { return };
         let is_denied = outcome.is_err_and(is_denial);
         // `Denied::Nobody` is the denial for lack of credentials. It is not logged for a client that has announced that
         // it will authenticate and retry: that client is only probing whether authentication is enabled.
         let is_auth_probe = matches!(outcome, Err(EngineError::Refused(KvError::Denied(Denied::Nobody))))
-            && self.caller.as_ref().is_some_and(|caller| caller.will_log_in());
+            && self.caller.as_ref().is_some_and(|caller| caller.authenticates_on_denial());
         // A forwarded request may be logged by the member that forwarded it.
         let is_audited_elsewhere = self.caller.as_ref().is_some_and(|caller| caller.is_audited_elsewhere());
         if is_auth_probe || is_audited_elsewhere || event.scope > audit.scope && !is_denied {
@@ -249,7 +249,7 @@ impl Engine {
             && (is_denied || !line.contains_key("user") || line["by"] == "certificate")
         {
             line.remove("user");
-            line.extend(self.user_of(caller).map(|user| ("user".to_owned(), user.into())));
+            line.extend(self.user_name_of(caller).map(|user| ("user".to_owned(), user.into())));
         }
         line.insert("time".to_owned(), timestamp().into());
         match outcome {
@@ -269,7 +269,7 @@ impl Engine {
                 let code = ErrorCode::from_number(detail.code).map_or("unknown", |code| code.name());
                 line.insert("error".to_owned(), code.into());
                 if let Some(caller) = self.caller.as_ref().filter(|_| is_denied)
-                    && let Some(rejection) = self.inner.kv.with_store(|store| caller.jwt_rejection(store.access()))
+                    && let Some(rejection) = self.inner.kv.with_store(|store| caller.jwt_rejection(store.auth_store()))
                 {
                     line.insert("reason".to_owned(), rejection.to_string().into());
                 }
@@ -285,14 +285,14 @@ pub(in crate::engine) fn is_denial(error: &EngineError) -> bool {
 }
 
 /// Formats a key, or the start and the exclusive end of a range.
-fn text(keys: Keys<'_>) -> String {
+fn text(keys: KeyOrRange<'_>) -> String {
     let shown = |key: &[u8]| match key.split_at_checked(AUDIT_KEY_BYTES_MAX) {
         Some((first, rest)) if !rest.is_empty() => format!("{} ({} more bytes)", first.escape_ascii(), rest.len()),
         _ => key.escape_ascii().to_string(),
     };
     match keys {
-        Keys::One(key) => shown(key),
-        Keys::Range(v1::KeyRange { start, end }) => format!("{}..{}", shown(start), shown(end)),
+        KeyOrRange::One(key) => shown(key),
+        KeyOrRange::Range(v1::KeyRange { start, end }) => format!("{}..{}", shown(start), shown(end)),
     }
 }
 
@@ -301,7 +301,7 @@ fn describe_change(change: &v1::AccessChange) -> String {
         let grant = grant.clone().unwrap_or_default();
         let permissions =
             [(grant.read, "read"), (grant.write, "write")].map(|(has, name)| if has { name } else { "" }).concat();
-        format!("{role} {permissions} {}", text(Keys::range(grant.range.as_ref())))
+        format!("{role} {permissions} {}", text(KeyOrRange::range(grant.range.as_ref())))
     };
     match &change.change {
         Some(Change::SetMode(mode)) => match AccessMode::try_from(*mode) {

@@ -14,11 +14,11 @@
 //!
 //! - `AccessMode::Off`: authentication is disabled, and only the access file applies.
 //! - `AccessMode::Rehearsal`: a dry run. A request that the roles would deny is counted and logged, but allowed.
-//! - `store.access()`: the replicated table of users and roles, with the authentication mode (`AccessMode`).
-//! - `Author`: the ID of the authenticated user, or of the password with which that user logged in, which the
-//!   `authorize_*` methods return and a command carries in the log. `Author::TRUSTED` marks a request that needs no
+//! - `store.auth_store()`: the replicated table of users and roles, with the authentication mode (`AccessMode`).
+//! - `Principal`: the ID of the authenticated user, or of the password with which that user logged in, which the
+//!   `authorize_*` methods return and a command carries in the log. `Principal::TRUSTED` marks a request that needs no
 //!   check against roles: it comes from a node or the embedding application, or the access file has allowed it.
-//!   `Author::ANONYMOUS` marks a request without credentials.
+//!   `Principal::ANONYMOUS` marks a request without credentials.
 //! - `self.caller`: the client on whose behalf an `Engine` handle acts. `None` is the node itself or the embedding
 //!   application, which have all permissions.
 //! - A *provisional token* is a token that a member issued without a quorum, after checking a password that may be
@@ -40,12 +40,13 @@ use crate::engine::operation::keys_of;
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::limits::CALL_TIMEOUT_DEFAULT;
 use crate::state_machine::kv::{
-    AccessesKeys, Author, Denied, KeyAccess, KeyPermission, Keys, KvError, Requirement, Store, key_accesses_of,
+    AccessesKeys, Denied, KeyAccess, KeyOrRange, KeyPermission, KvError, Principal, RequiredPermission, Store,
+    key_accesses_of,
 };
-use crate::tls::{AccessFilePermissions, Forbidden};
+use crate::tls::{AccessFilePermissions, PermissionDenied};
 
-impl From<Forbidden> for EngineError {
-    fn from(Forbidden(reason): Forbidden) -> Self {
+impl From<PermissionDenied> for EngineError {
+    fn from(PermissionDenied(reason): PermissionDenied) -> Self {
         Self::Forbidden { reason }
     }
 }
@@ -78,9 +79,9 @@ impl Engine {
     fn authorize(
         &self,
         store: &Store,
-        by_file: impl FnOnce(&AccessFilePermissions) -> Result<(), Forbidden>,
-        by_user: impl FnOnce(Author) -> Result<(), Denied>,
-    ) -> Result<Author, EngineError> {
+        by_file: impl FnOnce(&AccessFilePermissions) -> Result<(), PermissionDenied>,
+        by_user: impl FnOnce(Principal) -> Result<(), Denied>,
+    ) -> Result<Principal, EngineError> {
         self.check_has_joined(store)?;
         self.authorize_even_if_joining(store, by_file, by_user)
     }
@@ -90,40 +91,40 @@ impl Engine {
     fn authorize_even_if_joining(
         &self,
         store: &Store,
-        by_file: impl FnOnce(&AccessFilePermissions) -> Result<(), Forbidden>,
-        by_user: impl FnOnce(Author) -> Result<(), Denied>,
-    ) -> Result<Author, EngineError> {
-        let mode = store.access().mode();
+        by_file: impl FnOnce(&AccessFilePermissions) -> Result<(), PermissionDenied>,
+        by_user: impl FnOnce(Principal) -> Result<(), Denied>,
+    ) -> Result<Principal, EngineError> {
+        let mode = store.auth_store().mode();
         // Nothing is checked for the node itself (no caller), or for a request that another member has forwarded with
         // the author `TRUSTED`. While authentication is disabled, the author is always `ANONYMOUS`.
-        let Some(caller) = self.caller.as_ref().filter(|caller| caller.forwarded_author() != Author::TRUSTED) else {
-            return Ok(if mode == AccessMode::Off { Author::ANONYMOUS } else { Author::TRUSTED });
+        let Some(caller) = self.caller.as_ref().filter(|caller| caller.forwarded_author() != Principal::TRUSTED) else {
+            return Ok(if mode == AccessMode::Off { Principal::ANONYMOUS } else { Principal::TRUSTED });
         };
         let by_file = caller.file_permissions.as_ref().map(by_file);
         if mode == AccessMode::Off {
-            return by_file.unwrap_or(Ok(())).map(|()| Author::ANONYMOUS).map_err(EngineError::from);
+            return by_file.unwrap_or(Ok(())).map(|()| Principal::ANONYMOUS).map_err(EngineError::from);
         }
         if matches!(by_file, Some(Ok(()))) {
-            return Ok(Author::TRUSTED);
+            return Ok(Principal::TRUSTED);
         }
         // A client that has a password, and authenticates only after a denial, is denied even in a dry
         // run, so that it does authenticate and its roles are tested.
-        let is_dry_run = mode == AccessMode::Rehearsal && !caller.will_log_in();
+        let is_dry_run = mode == AccessMode::Rehearsal && !caller.authenticates_on_denial();
         if is_dry_run && caller.is_forwarded() {
             // The forwarding member has already counted the request for the dry run.
             return Ok(caller.forwarded_author());
         }
-        let author = caller.authenticate(store.access()).and_then(|author| by_user(author).map(|()| author));
+        let author = caller.authenticate(store.auth_store()).and_then(|author| by_user(author).map(|()| author));
         match (author, by_file) {
             (Err(denied), None) if is_dry_run => {
                 self.inner.metrics.count_dry_run_denial();
                 // One line per second is enough to find all such clients over time, and cannot flood the log.
                 let now = unix_time().as_secs();
                 if self.inner.dry_run_logged_at.swap(now, Ordering::Relaxed) != now {
-                    let (address, by) = (caller.address(), caller.name_and_auth_method(store.access()).1);
+                    let (address, by) = (caller.address(), caller.name_and_auth_method(store.auth_store()).1);
                     tracing::warn!(?address, by, reason = %denied, "dry run: this request will be denied once authentication is enabled");
                 }
-                Ok(Author::ANONYMOUS)
+                Ok(Principal::ANONYMOUS)
             }
             (Err(_), Some(Err(forbidden))) if is_dry_run => Err(forbidden.into()),
             (author, _) => author.map_err(EngineError::from),
@@ -137,9 +138,9 @@ impl Engine {
         &self,
         store: &Store,
         operation: &dyn AccessesKeys,
-    ) -> Result<Author, EngineError> {
-        if store.access().mode() == AccessMode::Off && !self.has_access_file() && self.has_joined(store) {
-            return Ok(Author::ANONYMOUS);
+    ) -> Result<Principal, EngineError> {
+        if store.auth_store().mode() == AccessMode::Off && !self.has_access_file() && self.has_joined(store) {
+            return Ok(Principal::ANONYMOUS);
         }
         self.authorize_key_access_by_rules(store, operation)
     }
@@ -149,24 +150,27 @@ impl Engine {
         &self,
         store: &Store,
         operation: &dyn AccessesKeys,
-    ) -> Result<Author, EngineError> {
+    ) -> Result<Principal, EngineError> {
         let permitted = self.authorize(
             store,
             |file| check_accesses(file, operation),
             |author| store.authorize_key_accesses(author, operation),
         );
-        self.check_provisional_token(permitted.map_err(hide_unknown_user)?, store.access())
+        self.check_provisional_token(permitted.map_err(hide_unknown_user)?, store.auth_store())
     }
 
     /// Authorizes a request that needs a single permission.
-    pub(in crate::engine) fn authorize_requirement(&self, need: Requirement<'_>) -> Result<Author, EngineError> {
+    pub(in crate::engine) fn authorize_requirement(
+        &self,
+        need: RequiredPermission<'_>,
+    ) -> Result<Principal, EngineError> {
         self.inner.kv.with_store(|store| {
             let author = self.authorize(
                 store,
                 |file| check_requirement_by_file(file, store, need),
                 |author| store.authorize_requirement(author, need),
             )?;
-            self.check_provisional_token(author, store.access())
+            self.check_provisional_token(author, store.auth_store())
         })
     }
 
@@ -178,13 +182,13 @@ impl Engine {
         }
         self.inner.kv.with_store(|store| {
             // The dry run counts the request when its permissions are checked, and must not count it twice.
-            if store.access().mode() == AccessMode::Rehearsal && !self.has_access_file() {
+            if store.auth_store().mode() == AccessMode::Rehearsal && !self.has_access_file() {
                 return Ok(());
             }
             let checked_credentials = self.authorize(
                 store,
-                |file| file.check(Requirement::Authenticated),
-                |author| store.authorize_requirement(author, Requirement::Authenticated),
+                |file| file.check(RequiredPermission::Authenticated),
+                |author| store.authorize_requirement(author, RequiredPermission::Authenticated),
             );
             checked_credentials.map(drop).map_err(hide_unknown_user)
         })
@@ -199,29 +203,29 @@ impl Engine {
 
     /// Authorizes a request that needs an administrator.
     pub(crate) fn authorize_admin(&self) -> Result<(), EngineError> {
-        self.authorize_requirement(Requirement::Admin).map(drop)
+        self.authorize_requirement(RequiredPermission::Admin).map(drop)
     }
 
     /// Authorizes a request that any client may send while authentication is disabled, and any user otherwise.
     pub(crate) fn authorize_any_user(&self) -> Result<(), EngineError> {
-        let is_off = self.inner.kv.with_store(|store| store.access().mode() == AccessMode::Off);
+        let is_off = self.inner.kv.with_store(|store| store.auth_store().mode() == AccessMode::Off);
         if is_off || self.has_valid_provisional_token() {
             Ok(())
         } else {
-            self.authorize_diagnostics(Requirement::Authenticated)
+            self.authorize_diagnostics(RequiredPermission::Authenticated)
         }
     }
 
     /// Authorizes a request for the status, the members or the metrics. These explain why a member has not joined, so
     /// such a member serves them according to the permissions that it knows.
-    pub(crate) fn authorize_diagnostics(&self, need: Requirement<'_>) -> Result<(), EngineError> {
+    pub(crate) fn authorize_diagnostics(&self, need: RequiredPermission<'_>) -> Result<(), EngineError> {
         self.inner.kv.with_store(|store| {
             let author = self.authorize_even_if_joining(
                 store,
                 |file| file.check(need),
                 |author| store.authorize_requirement(author, need),
             )?;
-            self.check_provisional_token(author, store.access()).map(drop)
+            self.check_provisional_token(author, store.auth_store()).map(drop)
         })
     }
 
@@ -244,14 +248,14 @@ impl Engine {
     }
 
     /// Authorizes a command, and returns its author.
-    fn author_of(&self, store: &Store, command: &Command) -> Result<Author, EngineError> {
+    fn author_of(&self, store: &Store, command: &Command) -> Result<Principal, EngineError> {
         let by_file = |file: &AccessFilePermissions| match command {
             Command::LeaseRevoke(v1::LeaseRevokeRequest { lease, .. }) => {
-                check_requirement_by_file(file, store, Requirement::Lease(KeyPermission::Write, LeaseId(*lease)))
+                check_requirement_by_file(file, store, RequiredPermission::Lease(KeyPermission::Write, LeaseId(*lease)))
             }
             command => match key_accesses_of(command) {
                 Some(operation) => check_accesses(file, operation),
-                None => file.check(Requirement::Admin),
+                None => file.check(RequiredPermission::Admin),
             },
         };
         let permitted = self.authorize(store, by_file, |author| store.authorize_command(author, Some(command)));
@@ -266,11 +270,11 @@ impl Engine {
         Ok(self
             .inner
             .kv
-            .with_store(|store| store.authorize_if_auth_enabled(Author::from(command), command.command.as_ref()))?)
+            .with_store(|store| store.authorize_if_auth_enabled(Principal::from(command), command.command.as_ref()))?)
     }
 
     /// Authorizes an operation that is about to be forwarded to the leader.
-    pub(in crate::engine) fn authorize_request(&self, request: &Request) -> Result<Author, EngineError> {
+    pub(in crate::engine) fn authorize_request(&self, request: &Request) -> Result<Principal, EngineError> {
         match keys_of(request) {
             Some(operation) => self.inner.kv.with_store(|store| self.authorize_key_access(store, operation)),
             None => self.authorize_keyless_request(request),
@@ -278,34 +282,35 @@ impl Engine {
     }
 
     /// Authorizes an operation that neither reads nor writes keys.
-    pub(in crate::engine) fn authorize_keyless_request(&self, request: &Request) -> Result<Author, EngineError> {
+    pub(in crate::engine) fn authorize_keyless_request(&self, request: &Request) -> Result<Principal, EngineError> {
         match request {
-            Request::Login(_) | Request::Cancel(_) => Ok(Author::ANONYMOUS),
+            Request::Login(_) | Request::Cancel(_) => Ok(Principal::ANONYMOUS),
             // Every client may list the members, and see whether they are ready.
-            Request::Members(_) | Request::Status(_) => self.authorize_any_user().map(|()| Author::ANONYMOUS),
+            Request::Members(_) | Request::Status(_) => self.authorize_any_user().map(|()| Principal::ANONYMOUS),
             // The parts of the response that the caller may see are checked once the response exists.
             Request::ShowAccess(_) | Request::LeaseTimeToLive(_) => {
-                self.authorize_requirement(Requirement::Authenticated)
+                self.authorize_requirement(RequiredPermission::Authenticated)
             }
             Request::LeaseList(_) => self.inner.kv.with_store(|store| {
-                self.check_provisional_token(self.authorize_lease_list(store, &[])?, store.access())
+                self.check_provisional_token(self.authorize_lease_list(store, &[])?, store.auth_store())
             }),
             Request::LeaseRenew(v1::LeaseRenewRequest { lease }) => self.authorize_lease_renewal(&[*lease]),
-            _ => self.authorize_requirement(Requirement::Admin),
+            _ => self.authorize_requirement(RequiredPermission::Admin),
         }
     }
 
     /// Authorizes the renewal of leases. A user needs the permission to revoke them. Under the access file, any caller
     /// that has an entry in that file may renew any lease.
-    pub(in crate::engine) fn authorize_lease_renewal(&self, leases: &[u64]) -> Result<Author, EngineError> {
+    pub(in crate::engine) fn authorize_lease_renewal(&self, leases: &[u64]) -> Result<Principal, EngineError> {
         self.inner.kv.with_store(|store| {
             let by_user = |author| {
-                store.authorize_requirement(author, Requirement::Authenticated)?;
+                store.authorize_requirement(author, RequiredPermission::Authenticated)?;
                 leases.iter().try_for_each(|lease| {
-                    store.authorize_requirement(author, Requirement::Lease(KeyPermission::Write, LeaseId(*lease)))
+                    store
+                        .authorize_requirement(author, RequiredPermission::Lease(KeyPermission::Write, LeaseId(*lease)))
                 })
             };
-            self.authorize(store, |file| file.check(Requirement::Authenticated), by_user)
+            self.authorize(store, |file| file.check(RequiredPermission::Authenticated), by_user)
         })
     }
 
@@ -314,14 +319,14 @@ impl Engine {
         &self,
         store: &Store,
         leases: &[LeaseId],
-    ) -> Result<Author, EngineError> {
+    ) -> Result<Principal, EngineError> {
         let by_user = |author| {
-            store.authorize_requirement(author, Requirement::Authenticated)?;
+            store.authorize_requirement(author, RequiredPermission::Authenticated)?;
             leases.iter().try_for_each(|lease| {
-                store.authorize_requirement(author, Requirement::Lease(KeyPermission::Read, *lease))
+                store.authorize_requirement(author, RequiredPermission::Lease(KeyPermission::Read, *lease))
             })
         };
-        self.authorize(store, |file| file.check(Requirement::Admin), by_user)
+        self.authorize(store, |file| file.check(RequiredPermission::Admin), by_user)
     }
 
     /// Authorizes the keys that a response lists. Checking the request would not suffice: the lease may gain keys while
@@ -333,12 +338,12 @@ impl Engine {
         if lease.keys.is_empty() || self.caller.is_none() {
             return Ok(());
         }
-        let needs = || lease.keys.iter().map(|key| Requirement::Keys(KeyPermission::Read, Keys::One(key)));
+        let needs = || lease.keys.iter().map(|key| RequiredPermission::Keys(KeyPermission::Read, KeyOrRange::One(key)));
         let message_without_keys = || format!("lease {} has keys that the caller may not read", lease.lease);
         self.inner.kv.with_store(|store| {
             let by_file = |file: &AccessFilePermissions| {
                 let reads_all = needs().all(|need| file.allows(need));
-                if reads_all { Ok(()) } else { Err(Forbidden(message_without_keys() + " (tls.access_file)")) }
+                if reads_all { Ok(()) } else { Err(PermissionDenied(message_without_keys() + " (tls.access_file)")) }
             };
             let by_user = |author| {
                 let reads_all = needs().try_for_each(|need| store.authorize_requirement(author, need));
@@ -364,7 +369,7 @@ impl Engine {
             return Ok(());
         };
         // The lease's keys do not matter if the file allows the caller everything, or has no entry for the caller.
-        if file.allows(Requirement::Admin) || !file.allows(Requirement::Authenticated) {
+        if file.allows(RequiredPermission::Admin) || !file.allows(RequiredPermission::Authenticated) {
             return Ok(());
         }
         Box::pin(self.catch_up(deadline)).await?;
@@ -389,16 +394,16 @@ fn hide_unknown_user(error: EngineError) -> EngineError {
     }
 }
 
-fn check_accesses(file: &AccessFilePermissions, operation: &dyn AccessesKeys) -> Result<(), Forbidden> {
-    let mut checked = file.check(Requirement::Authenticated);
+fn check_accesses(file: &AccessFilePermissions, operation: &dyn AccessesKeys) -> Result<(), PermissionDenied> {
+    let mut checked = file.check(RequiredPermission::Authenticated);
     operation.visit_accesses(&mut |access| {
         if checked.is_ok() {
             checked = file.check(match access {
-                KeyAccess::Read(keys) => Requirement::Keys(KeyPermission::Read, keys),
+                KeyAccess::Read(keys) => RequiredPermission::Keys(KeyPermission::Read, keys),
                 KeyAccess::Put { key, .. } | KeyAccess::Increment { key, .. } => {
-                    Requirement::Keys(KeyPermission::Write, Keys::One(key))
+                    RequiredPermission::Keys(KeyPermission::Write, KeyOrRange::One(key))
                 }
-                KeyAccess::Delete(keys) => Requirement::Keys(KeyPermission::Write, keys),
+                KeyAccess::Delete(keys) => RequiredPermission::Keys(KeyPermission::Write, keys),
             });
         }
     });
@@ -408,14 +413,15 @@ fn check_accesses(file: &AccessFilePermissions, operation: &dyn AccessesKeys) ->
 fn check_requirement_by_file(
     file: &AccessFilePermissions,
     store: &Store,
-    need: Requirement<'_>,
-) -> Result<(), Forbidden> {
-    let Requirement::Lease(permission, lease) = need else { return file.check(need) };
-    file.check(Requirement::Authenticated)?;
-    let allows_all = store
-        .lease(lease)
-        .is_none_or(|lease| lease.keys().all(|key| file.allows(Requirement::Keys(permission, Keys::One(key)))));
+    need: RequiredPermission<'_>,
+) -> Result<(), PermissionDenied> {
+    let RequiredPermission::Lease(permission, lease) = need else { return file.check(need) };
+    file.check(RequiredPermission::Authenticated)?;
+    let allows_all = store.lease(lease).is_none_or(|lease| {
+        lease.keys().all(|key| file.allows(RequiredPermission::Keys(permission, KeyOrRange::One(key))))
+    });
     // The error names none of the keys.
-    let denial = || Forbidden(format!("lease {lease} has keys that the caller may not {permission} (tls.access_file)"));
+    let denial =
+        || PermissionDenied(format!("lease {lease} has keys that the caller may not {permission} (tls.access_file)"));
     if allows_all { Ok(()) } else { Err(denial()) }
 }

@@ -1,8 +1,9 @@
 //! The sender of a request: a user with a token, the holder of a certificate, or an anonymous client.
 //!
-//! `Access`, which `store.access()` returns, is the replicated table of users and roles. In it, each user has a *user
-//! ID* and each stored password a *password ID*. Both are called `number`, come from one counter, and are never reused;
-//! `user_by_number` finds the user by either ID. An `Author` is such an ID, as a command records its sender in the log.
+//! `AuthStore`, which `store.auth_store()` returns, is the replicated table of users and roles. In it, each user has a
+//! *user ID* and each stored password a *password ID*. Both are called `number`, come from one counter, and are never
+//! reused; `user_by_id` finds the user by either ID. A `Principal` is such an ID, as a command records its sender in
+//! the log.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -10,12 +11,12 @@ use std::sync::Arc;
 use d_engine_proto::{MUST_LOG_IN, WILL_LOG_IN};
 use ring::digest::{SHA256, digest};
 
-use super::jwt::{Issuer, Rejection, VerifiedJwt, is_jwt};
+use super::jwt::{JwtIssuer, JwtRejection, VerifiedJwt, is_jwt};
 use super::login::Token;
-use crate::consensus::Flow;
+use crate::consensus::ProposalFlow;
 use crate::engine::Engine;
-use crate::state_machine::kv::{Access, Author, Denied};
-use crate::tls::{AccessFilePermissions, ConnectionInfo as Connection, Identity};
+use crate::state_machine::kv::{AuthStore, Denied, Principal};
+use crate::tls::{AccessFilePermissions, CertificateIdentity, ConnectionInfo as Connection};
 
 /// The client on whose behalf an [`Engine`] acts.
 pub(crate) struct Caller {
@@ -24,7 +25,7 @@ pub(crate) struct Caller {
     pub(super) file_permissions: Option<AccessFilePermissions>,
     credentials: Credentials,
     /// The caller's certificate, even if it also has a token.
-    pub(super) certificate: Option<Arc<Identity>>,
+    pub(super) certificate: Option<Arc<CertificateIdentity>>,
     address: Option<SocketAddr>,
 }
 
@@ -35,11 +36,11 @@ enum Credentials {
     WillLogIn,
     /// The token from a login with a password; `None` if it is malformed.
     Token(Option<Token>),
-    Jwt(Result<VerifiedJwt, Rejection>),
-    Certificate(Arc<Identity>),
+    Jwt(Result<VerifiedJwt, JwtRejection>),
+    Certificate(Arc<CertificateIdentity>),
     /// The member that forwards the request has authenticated the caller.
     Forwarded {
-        author: Author,
+        author: Principal,
         /// Whether that member writes the request to its audit log.
         is_audited: bool,
     },
@@ -55,15 +56,15 @@ impl Caller {
         file: Option<AccessFilePermissions>,
         connection: Option<&Connection>,
         token: Option<&str>,
-        issuer: Option<&Issuer>,
+        issuer: Option<&JwtIssuer>,
     ) -> Option<Arc<Self>> {
         let identity = connection.and_then(|connection| connection.identity.as_ref());
-        let is_member = identity.is_some_and(|identity| identity.is_member);
+        let is_member = identity.is_some_and(|identity| identity.is_peer);
         let credentials = match (token, identity) {
             (None | Some(WILL_LOG_IN), _) if is_member => return None,
             (Some(WILL_LOG_IN | MUST_LOG_IN), _) => Credentials::WillLogIn,
             (Some(token), _) if is_jwt(token) => {
-                Credentials::Jwt(issuer.map_or(Err(Rejection::NotConfigured), |issuer| issuer.verify(token)))
+                Credentials::Jwt(issuer.map_or(Err(JwtRejection::NotConfigured), |issuer| issuer.verify(token)))
             }
             (Some(token), _) => Credentials::Token(Token::parse(token)),
             (None, Some(identity)) => Credentials::Certificate(Arc::clone(identity)),
@@ -76,7 +77,7 @@ impl Caller {
     }
 
     /// The caller of a forwarded request, whom another member has authenticated as `author`.
-    pub(in crate::engine) fn forwarded(author: Author, is_audited: bool) -> Arc<Self> {
+    pub(in crate::engine) fn forwarded(author: Principal, is_audited: bool) -> Arc<Self> {
         Arc::new(Self {
             file_permissions: None,
             credentials: Credentials::Forwarded { author, is_audited },
@@ -95,19 +96,19 @@ impl Caller {
         matches!(self.credentials, Credentials::Forwarded { .. })
     }
 
-    /// The author that was passed to [`forwarded`](Self::forwarded); `Author::ANONYMOUS` for any other caller.
-    pub(in crate::engine) fn forwarded_author(&self) -> Author {
-        if let Credentials::Forwarded { author, .. } = self.credentials { author } else { Author::ANONYMOUS }
+    /// The author that was passed to [`forwarded`](Self::forwarded); `Principal::ANONYMOUS` for any other caller.
+    pub(in crate::engine) fn forwarded_author(&self) -> Principal {
+        if let Credentials::Forwarded { author, .. } = self.credentials { author } else { Principal::ANONYMOUS }
     }
 
     /// Whether the client will authenticate and retry if the request is denied for lack of credentials.
-    pub(super) fn will_log_in(&self) -> bool {
+    pub(super) fn authenticates_on_denial(&self) -> bool {
         matches!(self.credentials, Credentials::WillLogIn)
     }
 
     /// The name of the user, or the name in the certificate, and the authentication method.
-    pub(in crate::engine) fn name_and_auth_method(&self, access: &Access) -> (Option<String>, &'static str) {
-        let user = || Some(access.user_by_number(self.authenticate(access).ok()?.0)?.name.to_string());
+    pub(in crate::engine) fn name_and_auth_method(&self, access: &AuthStore) -> (Option<String>, &'static str) {
+        let user = || Some(access.user_by_id(self.authenticate(access).ok()?.0)?.name.to_string());
         match &self.credentials {
             Credentials::Anonymous | Credentials::WillLogIn => (None, "nobody"),
             Credentials::Token(_) => (user(), "password"),
@@ -118,7 +119,7 @@ impl Caller {
     }
 
     /// The reason why the caller's JWT is rejected; `None` if the caller has no JWT, or a valid one.
-    pub(super) fn jwt_rejection(&self, access: &Access) -> Option<Rejection> {
+    pub(super) fn jwt_rejection(&self, access: &AuthStore) -> Option<JwtRejection> {
         let Credentials::Jwt(token) = &self.credentials else { return None };
         jwt_author(token, access).err()
     }
@@ -157,24 +158,24 @@ impl Caller {
 
     /// Authenticates the caller, and returns its user ID or password ID. `Denied::Nobody` means that there are no
     /// credentials, and `Denied::Token` that the token is invalid.
-    pub(super) fn authenticate(&self, access: &Access) -> Result<Author, Denied> {
+    pub(super) fn authenticate(&self, access: &AuthStore) -> Result<Principal, Denied> {
         match &self.credentials {
             Credentials::Anonymous | Credentials::WillLogIn => Err(Denied::Nobody),
             Credentials::Token(token) => {
                 let valid_token = token.as_ref().filter(|token| token.matches_stored_password(access));
-                valid_token.map(|token| Author(token.number)).ok_or(Denied::Token)
+                valid_token.map(|token| Principal(token.password_id)).ok_or(Denied::Token)
             }
             Credentials::Jwt(token) => jwt_author(token, access).map_err(|rejection| {
                 rejection.log(self.address());
                 Denied::Token
             }),
-            Credentials::Certificate(identity) if identity.common_name.is_none() && identity.names.is_empty() => {
+            Credentials::Certificate(identity) if identity.common_name.is_none() && identity.alt_names.is_empty() => {
                 Err(Denied::Nobody)
             }
             Credentials::Certificate(identity) => {
-                let mut names = identity.common_name.iter().chain(&identity.names);
+                let mut names = identity.common_name.iter().chain(&identity.alt_names);
                 let user = names.find_map(|name| access.user(name));
-                user.map(|user| Author(user.number)).ok_or(Denied::UnknownUser)
+                user.map(|user| Principal(user.id)).ok_or(Denied::UnknownUser)
             }
             Credentials::Forwarded { author, .. } => Ok(*author),
         }
@@ -184,19 +185,19 @@ impl Caller {
 impl Engine {
     /// The fair-queueing flow of the caller's writes. The leader shares the log fairly among flows, and each client
     /// connection is one flow.
-    pub(in crate::engine) fn fair_queue_flow(&self) -> Flow {
+    pub(in crate::engine) fn fair_queue_flow(&self) -> ProposalFlow {
         // `caller` is `None` for the node itself, the embedding application or another member.
-        self.caller.as_ref().and_then(|caller| caller.address).map_or(Flow::Local, Flow::Connection)
+        self.caller.as_ref().and_then(|caller| caller.address).map_or(ProposalFlow::Local, ProposalFlow::Connection)
     }
 
     /// The name of a caller's user, or the subject of its certificate; `None` without valid credentials.
-    pub(crate) fn user_of(&self, caller: &Caller) -> Option<String> {
-        self.inner.kv.with_store(|store| caller.name_and_auth_method(store.access()).0)
+    pub(crate) fn user_name_of(&self, caller: &Caller) -> Option<String> {
+        self.inner.kv.with_store(|store| caller.name_and_auth_method(store.auth_store()).0)
     }
 }
 
-fn jwt_author(token: &Result<VerifiedJwt, Rejection>, access: &Access) -> Result<Author, Rejection> {
-    token.as_ref().map_err(Rejection::clone)?.author(access)
+fn jwt_author(token: &Result<VerifiedJwt, JwtRejection>, access: &AuthStore) -> Result<Principal, JwtRejection> {
+    token.as_ref().map_err(JwtRejection::clone)?.author(access)
 }
 
 pub(super) fn sha256(bytes: &[u8]) -> [u8; 32] {

@@ -20,10 +20,10 @@ use serde_json::{Map, Value};
 use crate::clock::unix_time;
 use crate::config::JwtConfig;
 use crate::engine::Engine;
-use crate::state_machine::kv::{Access, Author};
-use crate::storage::FileAccess;
+use crate::state_machine::kv::{AuthStore, Principal};
+use crate::storage::FileIoGate;
 use key_file::{KeyFile, KeyFileError};
-pub(super) use rejection::Rejection;
+pub(super) use rejection::JwtRejection;
 use signature::{PublicKey, UnverifiedJwt};
 
 /// The clocks of the issuer and of a node may differ by this much.
@@ -33,15 +33,15 @@ type Claims = Map<String, Value>;
 
 /// Verifies JWTs against the public keys in `access.jwt_key_file` and the configured claims. Clones share the keys.
 #[derive(Clone)]
-pub(crate) struct Issuer {
+pub(crate) struct JwtIssuer {
     keys: Arc<KeyFile>,
     /// The claim that names the user.
     user_claim: String,
     /// The issuer (`iss`) and the audience (`aud`) that a token must have, if they are configured.
     expected: JwtConfig,
     /// Makes the node's shutdown wait while the key file is being read. `load` sets a placeholder, which the node
-    /// replaces with its own `FileAccess` when it begins to use this issuer.
-    pub(in crate::engine) file_access: FileAccess,
+    /// replaces with its own `FileIoGate` when it begins to use this issuer.
+    pub(in crate::engine) file_access: FileIoGate,
 }
 
 /// A token with a valid signature, audience and issuer. Times are in seconds since 1970.
@@ -62,13 +62,13 @@ pub(super) fn is_jwt(token: &str) -> bool {
     token.split('.').count() == 3
 }
 
-impl Issuer {
+impl JwtIssuer {
     /// Reads the key file. Blocks.
     ///
     /// # Errors
     /// If the file cannot be read or has no usable key.
     pub(crate) fn load(file: &Path, user_claim: &str, expected: &JwtConfig) -> Result<Self, KeyFileError> {
-        let (keys, file_access) = (Arc::new(KeyFile::load(file)?), FileAccess::default());
+        let (keys, file_access) = (Arc::new(KeyFile::load(file)?), FileIoGate::default());
         Ok(Self { keys, user_claim: user_claim.to_owned(), expected: expected.clone(), file_access })
     }
 
@@ -78,11 +78,11 @@ impl Issuer {
     }
 
     /// Checks everything about a token that cannot change later.
-    pub(super) fn verify(&self, token: &str) -> Result<VerifiedJwt, Rejection> {
+    pub(super) fn verify(&self, token: &str) -> Result<VerifiedJwt, JwtRejection> {
         let token = UnverifiedJwt::parse(token)?;
         let keys = self.keys.trusted();
         let mut verified = token.verify(&keys);
-        if matches!(verified, Err(Rejection::Signature)) {
+        if matches!(verified, Err(JwtRejection::Signature)) {
             // The key may have been added to the file a moment ago. `try_acquire` fails if the node is shutting down.
             if let Ok(_access) = self.file_access.try_acquire() {
                 self.keys.add_new_keys();
@@ -96,18 +96,18 @@ impl Issuer {
         if let Some(issuer) = &self.expected.issuer
             && claims.get("iss").and_then(Value::as_str) != Some(issuer.as_str())
         {
-            return Err(Rejection::Issuer { found: for_log(claims.get("iss")) });
+            return Err(JwtRejection::Issuer { found: for_log(claims.get("iss")) });
         }
         if let Some(audience) = &self.expected.audience
             && !has_audience(&claims, audience)
         {
-            return Err(Rejection::Audience { found: for_log(claims.get("aud")) });
+            return Err(JwtRejection::Audience { found: for_log(claims.get("aud")) });
         }
         let user = claims.get(&self.user_claim).and_then(Value::as_str);
         Ok(VerifiedJwt {
-            user: user.ok_or_else(|| Rejection::NoUser { claim: self.user_claim.clone() })?.to_owned(),
+            user: user.ok_or_else(|| JwtRejection::NoUser { claim: self.user_claim.clone() })?.to_owned(),
             not_before: number(&claims, "nbf")?.unwrap_or(0),
-            expires: number(&claims, "exp")?.ok_or(Rejection::NoExpiry)?,
+            expires: number(&claims, "exp")?.ok_or(JwtRejection::NoExpiry)?,
             revision: number(&claims, "revision")?,
             signed_by,
             keys: Arc::clone(&self.keys),
@@ -117,33 +117,33 @@ impl Issuer {
 }
 
 impl VerifiedJwt {
-    /// Checks that the token is valid now, and returns the `Author`: the ID by which a command records its sender in
-    /// the log. That is a user ID (`user.number`) or a password ID (`password.number`); neither is ever reused.
+    /// Checks that the token is valid now, and returns the `Principal`: the ID by which a command records its sender in
+    /// the log. That is a user ID (`user.id`) or a password ID (`password.number`); neither is ever reused.
     /// `access` is the replicated table of users and roles, and `password_revision` is the auth revision at which a
     /// user was added or last got a new password.
-    pub(in crate::engine) fn author(&self, access: &Access) -> Result<Author, Rejection> {
+    pub(in crate::engine) fn author(&self, access: &AuthStore) -> Result<Principal, JwtRejection> {
         self.check_at(unix_time().as_secs())?;
-        let user = access.user(&self.user).ok_or_else(|| Rejection::UnknownUser { user: self.user.clone() })?;
+        let user = access.user(&self.user).ok_or_else(|| JwtRejection::UnknownUser { user: self.user.clone() })?;
         match self.revision {
             Some(revision) if revision < user.password_revision => {
-                Err(Rejection::OldRevision { revision, needed: user.password_revision })
+                Err(JwtRejection::OldRevision { revision, needed: user.password_revision })
             }
             // A password change revokes a token that has an auth revision, but this member may not have applied the
             // change yet. So the author is the password ID of the user's newest password instead of the user ID: a
             // password ID matches no user once the password is removed, and the leader then rejects the request.
-            Some(_) => Ok(Author(user.passwords.first().map_or(user.number, |password| password.number))),
-            None => Ok(Author(user.number)),
+            Some(_) => Ok(Principal(user.passwords.first().map_or(user.id, |password| password.number))),
+            None => Ok(Principal(user.id)),
         }
     }
 
     /// Checks that the signing key is still trusted, and that `now` is within the validity period of the token.
-    fn check_at(&self, now: u64) -> Result<(), Rejection> {
+    fn check_at(&self, now: u64) -> Result<(), JwtRejection> {
         if !self.keys.trusts(&self.signed_by) {
-            Err(Rejection::KeyRemoved)
+            Err(JwtRejection::KeyRemoved)
         } else if now > self.expires.saturating_add(LEEWAY_SECONDS) {
-            Err(Rejection::Expired { seconds: now - self.expires })
+            Err(JwtRejection::Expired { seconds: now - self.expires })
         } else if self.not_before > now + LEEWAY_SECONDS {
-            Err(Rejection::NotYetValid { seconds: self.not_before - now })
+            Err(JwtRejection::NotYetValid { seconds: self.not_before - now })
         } else {
             Ok(())
         }
@@ -180,10 +180,10 @@ fn has_audience(claims: &Claims, audience: &str) -> bool {
 }
 
 /// A numeric claim without its fraction. A claim of another type is an error: ignoring it would skip its check.
-fn number(claims: &Claims, claim: &'static str) -> Result<Option<u64>, Rejection> {
+fn number(claims: &Claims, claim: &'static str) -> Result<Option<u64>, JwtRejection> {
     let Some(value) = claims.get(claim).filter(|value| !value.is_null()) else { return Ok(None) };
     let whole = value.as_u64().or_else(|| Some(Duration::try_from_secs_f64(value.as_f64()?).ok()?.as_secs()));
-    whole.map(Some).ok_or(Rejection::NotANumber { claim })
+    whole.map(Some).ok_or(JwtRejection::NotANumber { claim })
 }
 
 /// A value from a token, for the log: short, and without control characters.

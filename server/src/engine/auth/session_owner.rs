@@ -6,12 +6,12 @@
 //! a command, because members of version 0.4.0 and older would apply the command differently.
 //!
 //! `self.caller` holds the credentials of the request. It is `None` for the node itself and the embedding application,
-//! which have all permissions. `store.access()` is the replicated table of users and roles. In it, each user has a
+//! which have all permissions. `store.auth_store()` is the replicated table of users and roles. In it, each user has a
 //! *user ID* and each stored password a *password ID*. Both are called `number`, come from one counter, and are never
-//! reused. The reserved ID 1, `Author::TRUSTED`, stands for a sender that needs no check against roles.
+//! reused. The reserved ID 1, `Principal::TRUSTED`, stands for a sender that needs no check against roles.
 //!
-//! An owner is one `u64`: a user ID, a hash of a client certificate, `Author::TRUSTED` if `self.caller` is `None`, or 0
-//! for no owner.
+//! An owner is one `u64`: a user ID, a hash of a client certificate, `Principal::TRUSTED` if `self.caller` is `None`,
+//! or 0 for no owner.
 
 use d_engine_common::guard;
 use d_engine_proto::SessionId;
@@ -19,7 +19,7 @@ use d_engine_proto::v1::{self, AccessMode, command::Command};
 
 use super::caller::{Caller, sha256};
 use crate::engine::{Engine, EngineError};
-use crate::state_machine::kv::{Access, Author, KvError, Store};
+use crate::state_machine::kv::{AuthStore, KvError, Principal, Store};
 
 /// This bit is set in an owner that stands for a certificate, and never in a user ID.
 const CERTIFICATE_BIT: u64 = 1 << 63;
@@ -30,22 +30,22 @@ const NO_SESSION: u64 = u64::MAX;
 impl Engine {
     /// The owner to record for a session that the caller opens, in [`v1::StoredSession::owner`].
     pub(super) fn session_owner(&self) -> u64 {
-        let Some(caller) = &self.caller else { return Author::TRUSTED.0 };
-        let user = self.inner.kv.with_store(|store| user_id(caller, store.access()));
+        let Some(caller) = &self.caller else { return Principal::TRUSTED.0 };
+        let user = self.inner.kv.with_store(|store| user_id(caller, store.auth_store()));
         // A caller with neither a user nor a certificate opens a session without an owner (0).
         user.or_else(|| certificate_owner_id(caller)).unwrap_or(0)
     }
 
     /// Rejects a command in a session that is not the caller's. `command.author` must already identify the sender: it
-    /// is 0 without credentials, `Author::TRUSTED` if no role needs to be checked, and otherwise a user ID, or the
+    /// is 0 without credentials, `Principal::TRUSTED` if no role needs to be checked, and otherwise a user ID, or the
     /// password ID of the password with which the user logged in.
     pub(super) fn authorize_session_use(&self, store: &Store, command: &mut v1::Command) -> Result<(), EngineError> {
         let Some(caller) = &self.caller else { return Ok(()) };
-        let is_from_user = ![0, Author::TRUSTED.0].contains(&command.author);
+        let is_from_user = ![0, Principal::TRUSTED.0].contains(&command.author);
         // Ownership matters only if authentication is enabled, or `tls.access_file` limits the permissions of client
         // certificates. But a user is also checked while authentication is in dry-run mode, which denies nothing else:
         // the leader may already have enabled authentication, and does not check owners itself.
-        if store.access().mode() != AccessMode::On && !self.has_access_file() && !is_from_user {
+        if store.auth_store().mode() != AccessMode::On && !self.has_access_file() && !is_from_user {
             return Ok(());
         }
         let may_use = |session| match store.session_owner(SessionId(session)) {
@@ -56,7 +56,7 @@ impl Engine {
             // owners. A user may not use it, because a caller with all permissions may have opened it.
             Some(0) => !is_from_user,
             Some(owner) if owner & CERTIFICATE_BIT != 0 => certificate_owner_id(caller) == Some(owner),
-            Some(owner) => user_id(caller, store.access()) == Some(owner),
+            Some(owner) => user_id(caller, store.auth_store()) == Some(owner),
         };
         let session = match &mut command.command {
             Some(Command::SessionClose(close)) if !guard!("session-owner", may_use(close.session)) => {
@@ -75,10 +75,10 @@ impl Engine {
     }
 }
 
-/// The caller's user ID. `authenticate` may return a password ID instead. `user_by_number` finds the user by either ID,
+/// The caller's user ID. `authenticate` may return a password ID instead. `user_by_id` finds the user by either ID,
 /// so that a session survives a password change.
-fn user_id(caller: &Caller, access: &Access) -> Option<u64> {
-    Some(access.user_by_number(caller.authenticate(access).ok()?.0)?.number)
+fn user_id(caller: &Caller, access: &AuthStore) -> Option<u64> {
+    Some(access.user_by_id(caller.authenticate(access).ok()?.0)?.id)
 }
 
 /// The owner ID of a certificate: a hash of its names, which a renewal of the certificate does not change. The ID is
@@ -86,7 +86,7 @@ fn user_id(caller: &Caller, access: &Access) -> Option<u64> {
 fn certificate_owner_id(caller: &Caller) -> Option<u64> {
     let identity = caller.certificate.as_ref()?;
     let mut names = Vec::new();
-    for name in identity.common_name.iter().chain(&identity.names) {
+    for name in identity.common_name.iter().chain(&identity.alt_names) {
         names.extend((name.len() as u64).to_be_bytes());
         names.extend(name.as_bytes());
     }

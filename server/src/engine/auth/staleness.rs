@@ -22,7 +22,7 @@ use super::audit::is_denial;
 use crate::engine::availability::confirm_leadership;
 use crate::engine::read::read_barrier;
 use crate::engine::{Deadline, Engine, EngineError};
-use crate::state_machine::kv::{Author, Denied, KvError};
+use crate::state_machine::kv::{Denied, KvError, Principal};
 
 impl Engine {
     /// Whether an error may only mean that this member lacks recent entries. A caller without credentials gains nothing
@@ -69,7 +69,7 @@ impl Engine {
     /// member catch up and decide again. `names_caller` is false if that member runs version 0.4.0 or older.
     pub(in crate::engine) async fn deny_if_auth_was_disabled(
         &self,
-        author: Author,
+        author: Principal,
         names_caller: bool,
         deadline: Deadline,
     ) -> Result<(), EngineError> {

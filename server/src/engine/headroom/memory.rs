@@ -29,7 +29,7 @@ const PENDING_COST_MIN: u64 = 8 << 20;
 
 impl Engine {
     /// The bytes that one response may take. Measures again: the allocator may still hold the previous response.
-    pub(crate) fn response_capacity(&self) -> usize {
+    pub(crate) fn response_memory_limit(&self) -> usize {
         let measured = self.inner.headroom.memory_limit.get().map(|limit| limit.measure()).unwrap_or_default();
         let capacity = measured.iter().map(|ram| ram.response_capacity()).min();
         capacity.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX)

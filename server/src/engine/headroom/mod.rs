@@ -44,7 +44,7 @@ use crate::clock::Moment;
 use crate::consensus::{Consensus, Role};
 use crate::feature_level::FeatureLevel;
 use crate::metrics::Metrics;
-use crate::state_machine::kv::{Author, KeyAccess, KvStateMachine, Store, any_key_access};
+use crate::state_machine::kv::{KeyAccess, KvStateMachine, Principal, Store, any_key_access};
 use crate::storage::layout::LOG_DIRECTORY;
 use crate::storage::memory_limit::MemoryLimit;
 use crate::storage::space::{HistoryUsage, SpaceBudget};
@@ -218,7 +218,7 @@ impl Headroom {
     async fn measure(&self, was_full: bool) -> Option<Measurement> {
         // The simulation provides a fake disk.
         #[cfg(simulation)]
-        if let Some(host) = crate::work::HOST.get() {
+        if let Some(host) = crate::work::SIMULATION_HOOKS.get() {
             let disk = DiskSpace { size_bytes: 64 << 30, free_bytes: (host.free_disk_bytes)()? };
             return Measurement::of([(disk, true)].into_iter(), HistoryUsage::default(), was_full);
         }
@@ -378,8 +378,8 @@ impl Headroom {
                 }
                 None => continue,
             };
-            // `Author::TRUSTED` is a caller with every permission: here, this member.
-            let command = v1::Command { author: Author::TRUSTED.0, ..v1::Command::from(compact) };
+            // `Principal::TRUSTED` is a caller with every permission: here, this member.
+            let command = v1::Command { author: Principal::TRUSTED.0, ..v1::Command::from(compact) };
             if self.consensus.propose(Bytes::from(command.encode_to_vec())).await.is_ok() {
                 bumped_to = (oldest > revision).then_some(oldest);
                 self.metrics.count_early_compaction();

@@ -22,8 +22,8 @@ use prost::Message;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
-use super::keeper::LeaseKeeper;
-use crate::consensus::{Consensus, EntryRequirements, Flow, StartError};
+use super::keeper::Lessor;
+use crate::consensus::{Consensus, EntryRequirements, ProposalFlow, StartError};
 use crate::engine::{Deadline, Engine, EngineError, deadline_exceeded};
 use crate::limits::{LEASE_REVIEW_LEAD, STORE_TIME_LOST_MAX, TICK_PAUSE_MAX, TICK_PAUSE_MIN};
 use crate::state_machine::StoreTime;
@@ -86,7 +86,7 @@ impl Expirer {
     pub(in crate::engine) fn start(
         consensus: Consensus,
         kv: Arc<KvStateMachine>,
-        lease_keeper: Arc<LeaseKeeper>,
+        lessor: Arc<Lessor>,
         tasks: &mut JoinSet<()>,
     ) -> Self {
         let wakeup = Arc::new(Notify::new());
@@ -97,7 +97,7 @@ impl Expirer {
             failure: consensus.failure(),
             consensus,
             kv,
-            lease_keeper,
+            lessor,
         };
         // `guard` turns a panic of the task into a fatal error of the node.
         let poison = task.consensus.poison().clone();
@@ -114,7 +114,7 @@ impl Expirer {
 struct ExpiryTask {
     consensus: Consensus,
     kv: Arc<KvStateMachine>,
-    lease_keeper: Arc<LeaseKeeper>,
+    lessor: Arc<Lessor>,
     is_leading: watch::Receiver<bool>,
     /// The earliest deadline of any lease or session in the store.
     due: watch::Receiver<Option<StoreTime>>,
@@ -143,7 +143,7 @@ impl ExpiryTask {
             self.due.borrow_and_update();
             let applied_time = StoreTime(self.kv.with_store(|store| store.state().store_time));
             let wait = match self.consensus.store_time() {
-                Some(now) => next_tick(self.lease_keeper.next_due(), applied_time, now),
+                Some(now) => next_tick(self.lessor.next_expiry_or_review(), applied_time, now),
                 // This term of leadership is ending: the next iteration waits for another one.
                 None => None,
             };
@@ -155,9 +155,9 @@ impl ExpiryTask {
                 continue;
             }
             // A review advances store time too, so it replaces the tick.
-            let review = self.lease_keeper.review().map(|review| v1::Command::from(Command::LeaseReview(review)));
+            let review = self.lessor.build_review().map(|review| v1::Command::from(Command::LeaseReview(review)));
             let command = review.map_or_else(|| tick.clone(), |review| review.encode_to_vec().into());
-            match self.consensus.propose_in_flow(Flow::Leases, command, EntryRequirements::NONE).await {
+            match self.consensus.propose_in_flow(ProposalFlow::Leases, command, EntryRequirements::NONE).await {
                 Ok(_) => backoff = TICK_PAUSE_MIN,
                 Err(error) => {
                     tracing::debug!(%error, "a log entry that advances the lease clock was not applied");

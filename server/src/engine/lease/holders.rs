@@ -28,7 +28,7 @@ use super::keeper::SWEEP_THRESHOLD_MIN;
 use crate::clock::Moment;
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::state_machine::kv::{
-    Interval, KeyAccess, KeyPermission, Keys, Requirement, Store, any_key_access, key_of_put,
+    KeyAccess, KeyInterval, KeyOrRange, KeyPermission, RequiredPermission, Store, any_key_access, key_of_put,
 };
 
 /// How often a follower forwards renewals, in microseconds. The period must divide one second evenly.
@@ -117,7 +117,7 @@ impl Engine {
                 .consensus
                 .for_each_unapplied_command(|command| drop_holder_checks_affected_by(command, &mut renewals));
         }
-        let (store, mut holders, now) = (self.inner.kv.current(), self.inner.holders.lock(), Moment::now());
+        let (store, mut holders, now) = (self.inner.kv.current(), self.inner.lock_holders.lock(), Moment::now());
         let results = renewals.into_iter().zip(renewed).map(|(v1::Renewal { id, lease, holder }, ttl_ms)| {
             let holder = holder.map(|holder| holders.check(&store, LeaseId(lease), &holder, now));
             v1::RenewalResult { id, ttl_ms, denied: false, holder: holder.unwrap_or_default().into() }
@@ -140,8 +140,9 @@ impl Engine {
     /// A holder check reveals the value of a key, and can get the real holder marked as superseded. So the check is
     /// dropped unless the caller may both read and write the key.
     pub(super) fn drop_unauthorized_holder_checks(&self, renewals: &mut [v1::Renewal]) {
-        let is_denied =
-            |permission, key: &[u8]| self.authorize_requirement(Requirement::Keys(permission, Keys::One(key))).is_err();
+        let is_denied = |permission, key: &[u8]| {
+            self.authorize_requirement(RequiredPermission::Keys(permission, KeyOrRange::One(key))).is_err()
+        };
         for renewal in renewals {
             renewal.holder.take_if(|holder| {
                 is_denied(KeyPermission::Read, &holder.key) || is_denied(KeyPermission::Write, &holder.key)
@@ -162,8 +163,8 @@ fn drop_holder_checks_affected_by(command: &[u8], renewals: &mut [v1::Renewal]) 
     for v1::Renewal { lease: holder_lease, holder, .. } in renewals {
         holder.take_if(|holder| {
             any_key_access(&command, |access| match access {
-                KeyAccess::Delete(Keys::One(key)) => holder.key == key,
-                KeyAccess::Delete(Keys::Range(range)) => Interval::from(range.clone()).contains(&holder.key),
+                KeyAccess::Delete(KeyOrRange::One(key)) => holder.key == key,
+                KeyAccess::Delete(KeyOrRange::Range(range)) => KeyInterval::from(range.clone()).contains(&holder.key),
                 KeyAccess::Put { key, lease, .. } => holder.key == key && lease != *holder_lease,
                 KeyAccess::Read(_) | KeyAccess::Increment { .. } => false,
             })

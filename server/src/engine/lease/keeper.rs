@@ -47,7 +47,7 @@ use crate::state_machine::StoreTime;
 use crate::state_machine::kv::{KvStateMachine, LeaseView, Store, lease_revoked_by};
 
 /// Tracks the deadlines of the leases that this node renews in memory while it leads.
-pub(in crate::engine) struct LeaseKeeper {
+pub(in crate::engine) struct Lessor {
     consensus: Consensus,
     kv: Arc<KvStateMachine>,
     /// Lock order: take this lock before that of the store.
@@ -66,7 +66,7 @@ pub(in crate::engine) struct FirstRenewals {
 /// lease with the same ID.
 type Grant = (StoreTime, Duration);
 
-impl LeaseKeeper {
+impl Lessor {
     pub(in crate::engine) fn new(consensus: Consensus, kv: Arc<KvStateMachine>) -> Self {
         Self { consensus, kv, state: Mutex::default() }
     }
@@ -164,7 +164,7 @@ impl LeaseKeeper {
     }
 
     /// When the next lease or session ends or has to be reviewed.
-    pub(super) fn next_due(&self) -> Option<StoreTime> {
+    pub(super) fn next_expiry_or_review(&self) -> Option<StoreTime> {
         let state = self.now();
         self.kv.with_store(|store| {
             let review = store.leases_renewed_in_memory().next().map(|lease| match &state {
@@ -177,7 +177,7 @@ impl LeaseKeeper {
     }
 
     /// The review of the leases that are due according to the log, or soon will be; `None` if it would be empty.
-    pub(in crate::engine) fn review(&self) -> Option<v1::LeaseReview> {
+    pub(in crate::engine) fn build_review(&self) -> Option<v1::LeaseReview> {
         let (state, now) = self.now()?;
         let leases = self.kv.with_store(|store| state.review(store, now));
         (!leases.is_empty()).then_some(v1::LeaseReview { term: state.term, leases })

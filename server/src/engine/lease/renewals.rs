@@ -31,7 +31,7 @@ const APPLY_TIMEOUT: Duration = Duration::from_millis(50);
 type RenewalOutcome = Result<Vec<u64>, EngineError>;
 
 /// The queue of renewals.
-pub(in crate::engine) struct Renewals {
+pub(in crate::engine) struct RenewalQueue {
     queue: mpsc::Sender<Renewal>,
     metrics: Arc<Metrics>,
 }
@@ -42,7 +42,7 @@ struct Renewal {
     sender: oneshot::Sender<RenewalOutcome>,
 }
 
-impl Renewals {
+impl RenewalQueue {
     pub(in crate::engine) fn start(
         engine: Weak<Inner>,
         metrics: Arc<Metrics>,
@@ -66,13 +66,13 @@ impl Engine {
             self.authorize_as_confirmed_leader(deadline, || self.authorize_lease_renewal(leases).map(drop)).await,
         )?;
         #[cfg(simulation)]
-        crate::work::HOST.get().inspect(|host| (host.on_renewal)(leases));
-        self.inner.renewals.metrics.leases_renewed(leases.len());
+        crate::work::SIMULATION_HOOKS.get().inspect(|host| (host.on_renewal)(leases));
+        self.inner.renewal_queue.metrics.leases_renewed(leases.len());
         // Here 0 means that the lease could not be renewed in memory, and has to go through the log.
-        let mut ttls_ms = self.inner.lease_keeper.renew(leases);
+        let mut ttls_ms = self.inner.lessor.renew(leases);
         let unconfirmed = leases.iter().zip(&mut ttls_ms).filter(|(_, ttl_ms)| **ttl_ms == 0);
         let (late, on_time): (Vec<_>, Vec<_>) =
-            unconfirmed.partition(|(lease, _)| self.inner.lease_keeper.is_expired(**lease));
+            unconfirmed.partition(|(lease, _)| self.inner.lessor.is_expired(**lease));
         // A late renewal, whose lease is past its deadline, must not revive the lease, so it waits until the expiry is
         // applied. A renewal that is on time does not wait for the expiry of other leases.
         let after_expiry = async {
@@ -94,7 +94,7 @@ impl Engine {
         let (sender, response) = oneshot::channel();
         let renewed = async {
             // While the queue is full this waits, and with it the stream that the renewal came from.
-            let queued = self.inner.renewals.queue.send(Renewal { leases, sender }).await;
+            let queued = self.inner.renewal_queue.queue.send(Renewal { leases, sender }).await;
             queued.map_err(|_| self.unavailable("it is shutting down"))?;
             response.await.unwrap_or(Err(EngineError::Stopped))
         };
@@ -106,7 +106,7 @@ impl Engine {
     /// Proposes the renewal of `leases`, which are those of `renewals` in their order, and sends the responses. `slot`
     /// is one of the `RENEWALS_IN_FLIGHT_MAX` permits for a command in flight.
     async fn renew_all(&self, renewals: Vec<Renewal>, leases: Vec<u64>, slot: OwnedSemaphorePermit) {
-        let lessor = &self.inner.lease_keeper;
+        let lessor = &self.inner.lessor;
         // The leases among these that have never been renewed, and so are not `kept` yet.
         let first_renewals = lessor.begin_first_renewals(&leases);
         let command = Command::LeaseRenewals(v1::LeaseRenewals { leases, kept: true });

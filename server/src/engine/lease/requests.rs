@@ -15,8 +15,8 @@ use crate::clock::milliseconds;
 use crate::engine::write::{OnFollower, revision_of};
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::state_machine::StoreTime;
-use crate::state_machine::kv::{KvError, LeaseView, ReadPoint, Requirement, Store};
-use crate::work::{cooperative_yield, return_cooperatively};
+use crate::state_machine::kv::{KvError, LeaseView, ReadPoint, RequiredPermission, Store};
+use crate::work::{cooperative_yield, return_after_yield};
 
 impl Engine {
     /// Renews a lease for its full TTL from now on.
@@ -88,7 +88,7 @@ impl Engine {
         request: v1::LeaseTimeToLiveRequest,
         deadline: Deadline,
     ) -> Result<v1::LeaseTimeToLiveResponse, EngineError> {
-        return_cooperatively(self.time_to_live(request, limits::ANSWER_BYTES_MAX, deadline).await).await
+        return_after_yield(self.time_to_live(request, limits::ANSWER_BYTES_MAX, deadline).await).await
     }
 
     /// As [`lease_time_to_live`](Self::lease_time_to_live), with at most `bytes_max` bytes of keys.
@@ -100,7 +100,7 @@ impl Engine {
     ) -> Result<v1::LeaseTimeToLiveResponse, EngineError> {
         let (store, now) = self.current_store(request.read, deadline).await?;
         // The caller's token may have been revoked while the read waited.
-        self.authorize_requirement(Requirement::Authenticated)?;
+        self.authorize_requirement(RequiredPermission::Authenticated)?;
         let id = LeaseId(request.lease);
         let lease = store.lease(id).ok_or(KvError::LeaseNotFound { lease: id })?;
         let mut keys = Vec::new();
@@ -180,7 +180,7 @@ impl Engine {
         counter: Option<&[u8]>,
     ) -> Reply {
         if let (Reply::Increment(response), Some(key)) = (&mut reply, counter) {
-            response.remaining_ms = self.inner.lease_keeper.remaining_ttl_ms(key, revision_of(header.as_ref()));
+            response.remaining_ms = self.inner.lessor.remaining_ttl_ms(key, revision_of(header.as_ref()));
         }
         reply
     }
@@ -190,7 +190,7 @@ impl Engine {
             lease: lease.id.get(),
             ttl_ms: milliseconds(lease.ttl),
             // On the leader, this deadline includes renewals that are only in memory.
-            remaining_ms: milliseconds(self.inner.lease_keeper.deadline(lease).0.saturating_sub(now.0)),
+            remaining_ms: milliseconds(self.inner.lessor.deadline(lease).0.saturating_sub(now.0)),
             key_count: lease.key_count,
         }
     }

@@ -23,7 +23,7 @@ const BATCH_TIMEOUT: Duration = Duration::from_millis(250);
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum KeepAliveApi {
     /// `Lease/KeepAlive`: served only by the leader, and strictly in the order of the requests.
-    Lease,
+    Native,
     /// etcd's `LeaseKeepAlive`: served by any member.
     Etcd,
     /// `Control/Exchange`, the control stream, whose renewals also check that a client still holds its lock. It is
@@ -43,7 +43,7 @@ impl Engine {
     where
         Requests: Stream<Item = v1::LeaseRenewRequest> + Send + 'static,
     {
-        let responses = self.clone().keep_alive(KeepAliveApi::Lease, requests.map(|request| request.lease)).boxed();
+        let responses = self.clone().keep_alive(KeepAliveApi::Native, requests.map(|request| request.lease)).boxed();
         stream::try_unfold((self.clone(), responses), |(engine, mut responses)| async {
             let mut is_leading = engine.inner.consensus.leading_changes();
             let response = tokio::select! {
@@ -103,7 +103,7 @@ impl Engine {
         api: KeepAliveApi,
         renewals: impl Stream<Item = v1::Renewal> + Send + 'static,
     ) -> impl Stream<Item = (u64, Result<v1::RenewalResult, EngineError>)> + Send {
-        let on_follower = if api == KeepAliveApi::Lease { OnFollower::Redirect } else { OnFollower::ForwardAndRetry };
+        let on_follower = if api == KeepAliveApi::Native { OnFollower::Redirect } else { OnFollower::ForwardAndRetry };
         let renew = move |engine: Self, batch: Vec<v1::Renewal>, deadline| async move {
             if api == KeepAliveApi::Control {
                 // A follower waits for its next forwarding interval, so that the renewals of all its clients share a
@@ -137,7 +137,7 @@ impl Engine {
             }
         });
         let results = batches.buffered(KEEP_ALIVES_PER_STREAM_MAX / KEEP_ALIVES_TOGETHER_MAX).flatten();
-        let results = if api == KeepAliveApi::Lease {
+        let results = if api == KeepAliveApi::Native {
             results.buffered(KEEP_ALIVES_PER_STREAM_MAX).boxed()
         } else {
             results.buffer_unordered(KEEP_ALIVES_PER_STREAM_MAX).boxed()

@@ -16,7 +16,7 @@ use super::version::raise_agreed_version;
 use super::{ANY_TERM, propose_locally};
 use crate::consensus::{Consensus, Stamp};
 use crate::engine::Deadline;
-use crate::state_machine::typed::Adapter;
+use crate::state_machine::typed::MachineAdapter;
 use crate::state_machine::typed::format::Request;
 use crate::state_machine::{Machine, StoreTime};
 
@@ -29,7 +29,7 @@ const TIMER_RESOLUTION: Duration = Duration::from_millis(10);
 pub(crate) struct LeaderTasks<M> {
     pub(crate) consensus: Consensus,
     /// Owns the state machine: gives read access to it, and signals each applied entry.
-    pub(crate) adapter: Arc<Adapter<M>>,
+    pub(crate) adapter: Arc<MachineAdapter<M>>,
     /// Proposes commands with retries and deduplication.
     pub(crate) submitter: Arc<Submitter>,
     /// The timeout of each request.

@@ -17,7 +17,7 @@ use tokio::time::timeout_at;
 pub(crate) use self::leader_tasks::LeaderTasks;
 pub(crate) use self::submitter::{Submission, Submitter};
 use super::{Deadline, EngineError, availability, write};
-use crate::consensus::{Consensus, EntryRequirements, Flow};
+use crate::consensus::{Consensus, EntryRequirements, ProposalFlow};
 
 /// The `term` argument for a request that may be appended in any term.
 const ANY_TERM: Option<u64> = None;
@@ -31,9 +31,9 @@ async fn propose_locally(
     deadline: Deadline,
 ) -> Result<Bytes, EngineError> {
     // The leader shares the log fairly between sources of proposals, called *flows*. Proposals without a client
-    // connection belong to `Flow::Local`.
+    // connection belong to `ProposalFlow::Local`.
     let proposed =
-        consensus.propose_in_flow(Flow::Local, request, EntryRequirements { term, ..EntryRequirements::NONE });
+        consensus.propose_in_flow(ProposalFlow::Local, request, EntryRequirements { term, ..EntryRequirements::NONE });
     let reply = timeout_at(deadline, proposed).await.map_err(|_| write::commit_timeout_error())?;
     reply.map_err(|error| availability::propose_error(consensus, error))
 }

@@ -27,7 +27,7 @@ use crate::engine::read::read_barrier;
 use crate::engine::write::forwarding::{forward_error, is_transient_error, pause_before_retry};
 use crate::engine::{Deadline, EngineError, ReadPolicy, WAITING_IN_QUEUE, availability, check_size, deadline_exceeded};
 use crate::limits::FORWARD_RETRY_PAUSE;
-use crate::state_machine::typed::format::{self, Action, Reply, Request};
+use crate::state_machine::typed::format::{self, DecodedRequest, Reply, Request};
 use crate::state_machine::{Machine, MachineVersions, codec};
 
 /// Commands of one node that are in flight. Further ones wait, which keeps them within the session's window: the range
@@ -70,7 +70,10 @@ impl Submitter {
 
     /// Serves the commands that other members forward. `Consensus` owns the handler, so a handler that owned
     /// `Consensus` would be a reference cycle. Instead, `running` returns the `Consensus` until the node stops.
-    pub(crate) fn serve_forwarded<M: Machine>(&self, running: impl Fn() -> Option<Consensus> + Send + Sync + 'static) {
+    pub(crate) fn install_forward_handler<M: Machine>(
+        &self,
+        running: impl Fn() -> Option<Consensus> + Send + Sync + 'static,
+    ) {
         let node = self.consensus.node_id();
         let handler: ForwardHandler = Arc::new(move |request: Bytes, timeout: Duration| {
             let consensus = running();
@@ -80,8 +83,8 @@ impl Submitter {
                 // Reject a command that this node cannot decode. Once in the log, it would stop this node and every
                 // other node of the same version.
                 let needed_version = format::decode_request::<M>(&request).map(|action| match action {
-                    Action::AgreeOnVersion(needed_version) => Some(needed_version),
-                    Action::OpenSession | Action::Apply { .. } => None,
+                    DecodedRequest::AgreeOnVersion(needed_version) => Some(needed_version),
+                    DecodedRequest::OpenSession | DecodedRequest::Apply { .. } => None,
                 });
                 let needed_version = needed_version.map_err(|error| {
                     let message = format!("the leader, node {node}, cannot decode the command: {error}; upgrade it");

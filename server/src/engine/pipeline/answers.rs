@@ -15,7 +15,7 @@ use prost::Message as _;
 use super::table::Telemetry;
 use crate::engine::{Deadline, ResponseMemory};
 use crate::limits::PIPELINE_BATCH_BYTES_MAX;
-use crate::state_machine::kv::{Page, borrowed_key_value};
+use crate::state_machine::kv::{RangePage, borrowed_key_value};
 use crate::storage::versions::KeyVersion;
 
 // Protobuf field numbers of `v1::AnswerBatch` and `v1::Answer`.
@@ -30,7 +30,7 @@ pub(super) enum ReadResult {
     /// The version of a key, if it exists. This is the common get, which needs no further allocation.
     Key(Option<v1::ResponseHeader>, Option<KeyVersion>),
     /// The versions of a range of keys.
-    Page(Option<v1::ResponseHeader>, Page),
+    Page(Option<v1::ResponseHeader>, RangePage),
     Other(Box<Reply>),
 }
 
@@ -38,12 +38,12 @@ impl ReadResult {
     /// The memory that the response must reserve in the node's pool until it is sent; `None` if it is too small to be
     /// counted.
     pub(super) fn cost(&self) -> Option<ResponseMemory> {
-        ResponseMemory::of(match self {
+        ResponseMemory::if_large(match self {
             Self::Key(_, version) => version.as_ref().map_or(0, KeyVersion::memory_bytes),
-            Self::Page(_, Page { versions, with_values: true, .. }) => {
+            Self::Page(_, RangePage { versions, with_values: true, .. }) => {
                 versions.iter().map(KeyVersion::memory_bytes).sum()
             }
-            Self::Page(_, Page { versions, .. }) => versions.iter().map(|version| version.key().len()).sum(),
+            Self::Page(_, RangePage { versions, .. }) => versions.iter().map(|version| version.key().len()).sum(),
             Self::Other(reply) => reply.encoded_len(),
         })
     }
@@ -51,7 +51,7 @@ impl ReadResult {
 
 /// A count of consecutive responses in one message that have the same metric labels and start time. Most responses of a
 /// message do.
-pub(crate) struct AnswerCount {
+pub(crate) struct ResponseCount {
     /// The equivalent unary method.
     pub(crate) method: &'static str,
     /// When the operations began.
@@ -64,21 +64,21 @@ pub(crate) struct AnswerCount {
 
 /// Bytes that are left free before a message for gRPC's frame header (the *envelope*), which the sender fills in, so
 /// that nothing has to be copied.
-pub(crate) const ENVELOPE_BYTES: usize = 5;
+pub(crate) const GRPC_ENVELOPE_BYTES: usize = 5;
 
 /// Encoded responses that are sent together, as one gRPC message.
-pub(crate) struct Message {
+pub(crate) struct ResponseBatch {
     /// A `v1::AnswerBatch` behind its envelope.
     pub(crate) bytes: Vec<u8>,
     /// The counts of its responses, for the metrics.
-    pub(crate) answered: Vec<AnswerCount>,
+    pub(crate) counts: Vec<ResponseCount>,
 }
 
 /// All responses that wait to be sent.
 #[derive(Default)]
-pub(super) struct Answers {
+pub(super) struct ResponseBuffer {
     /// No message is empty, and only a message with a single response may exceed [`PIPELINE_BATCH_BYTES_MAX`].
-    messages: VecDeque<Message>,
+    messages: VecDeque<ResponseBatch>,
     /// The total length of `messages`, without their envelopes.
     bytes: usize,
     /// The initial capacity of the next message: slightly more than the length of the last one.
@@ -86,7 +86,7 @@ pub(super) struct Answers {
     header: EncodedHeader,
 }
 
-impl Answers {
+impl ResponseBuffer {
     pub(super) fn is_empty(&self) -> bool {
         self.messages.is_empty()
     }
@@ -97,9 +97,9 @@ impl Answers {
     }
 
     /// The next message to be sent.
-    pub(super) fn take(&mut self) -> Option<Message> {
+    pub(super) fn take(&mut self) -> Option<ResponseBatch> {
         let message = self.messages.pop_front()?;
-        self.bytes -= message.bytes.len() - ENVELOPE_BYTES;
+        self.bytes -= message.bytes.len() - GRPC_ENVELOPE_BYTES;
         // Slightly more, because a message that outgrows its buffer is copied.
         self.next_capacity = (message.bytes.len() / 8 * 9).min(PIPELINE_BATCH_BYTES_MAX);
         Some(message)
@@ -157,7 +157,7 @@ impl Answers {
     ) {
         telemetry.record_result(code);
         if self.messages.is_empty() {
-            self.messages.push_back(Message::with_capacity(self.next_capacity));
+            self.messages.push_back(ResponseBatch::with_capacity(self.next_capacity));
         }
         let Some(message) = self.messages.back_mut() else { return };
         let start = message.bytes.len();
@@ -167,8 +167,8 @@ impl Answers {
         });
         self.bytes += message.bytes.len() - start;
         // If this response has made the message too long and is not its only one, move the response to a new message.
-        if start > ENVELOPE_BYTES && message.bytes.len() - ENVELOPE_BYTES > PIPELINE_BATCH_BYTES_MAX {
-            let mut next = Message::with_capacity(message.bytes.len());
+        if start > GRPC_ENVELOPE_BYTES && message.bytes.len() - GRPC_ENVELOPE_BYTES > PIPELINE_BATCH_BYTES_MAX {
+            let mut next = ResponseBatch::with_capacity(message.bytes.len());
             next.bytes.extend_from_slice(&message.bytes[start..]);
             message.bytes.truncate(start);
             next.count(telemetry, code);
@@ -179,15 +179,15 @@ impl Answers {
     }
 }
 
-impl Message {
+impl ResponseBatch {
     fn with_capacity(bytes: usize) -> Self {
-        let mut message = Vec::with_capacity(bytes.max(ENVELOPE_BYTES));
-        message.extend_from_slice(&[0; ENVELOPE_BYTES]);
-        Self { bytes: message, answered: Vec::new() }
+        let mut message = Vec::with_capacity(bytes.max(GRPC_ENVELOPE_BYTES));
+        message.extend_from_slice(&[0; GRPC_ENVELOPE_BYTES]);
+        Self { bytes: message, counts: Vec::new() }
     }
 
     fn count(&mut self, telemetry: &Telemetry, code: &'static str) {
-        match self.answered.last_mut() {
+        match self.counts.last_mut() {
             // The names are constants, so comparing addresses suffices: at worst, equal names are counted separately.
             Some(last)
                 if ptr::eq(last.method, telemetry.method)
@@ -196,7 +196,7 @@ impl Message {
             {
                 last.count += 1;
             }
-            _ => self.answered.push(AnswerCount { method: telemetry.method, began: telemetry.began, code, count: 1 }),
+            _ => self.counts.push(ResponseCount { method: telemetry.method, began: telemetry.began, code, count: 1 }),
         }
     }
 }
@@ -221,8 +221,8 @@ impl EncodedHeader {
     }
 }
 
-fn put_page(range: &mut Vec<u8>, page: &Page) {
-    let Page { versions, with_values, count, next } = page;
+fn put_page(range: &mut Vec<u8>, page: &RangePage) {
+    let RangePage { versions, with_values, count, next } = page;
     versions.iter().for_each(|version| borrowed_key_value(version, *with_values).write(range));
     let (more, next) = (next.is_some(), next.clone().unwrap_or_default());
     v1::RangeResponse { count: *count, more, next, ..v1::RangeResponse::default() }.encode_raw(range);
@@ -253,17 +253,18 @@ mod tests {
             version: 3,
             lease: 9,
         };
-        let mut answers = Answers::default();
+        let mut answers = ResponseBuffer::default();
         answers.push_read_result(7, telemetry(), &ReadResult::Key(Some(header), Some(version.clone())));
         answers.push_read_result(8, telemetry(), &ReadResult::Key(None, None));
-        let page = |with_values, count, next| Page { versions: vec![version.clone(); 2], with_values, count, next };
+        let page =
+            |with_values, count, next| RangePage { versions: vec![version.clone(); 2], with_values, count, next };
         let next_header = Some(v1::ResponseHeader { revision: 301, ..header });
         answers.push_read_result(9, telemetry(), &ReadResult::Page(next_header, page(true, None, Some("next".into()))));
         answers.push_read_result(10, telemetry(), &ReadResult::Page(Some(header), page(false, Some(0), None)));
         answers.push_put_response(11, &telemetry(), Some(&header));
         let message = answers.take().unwrap();
         assert!(answers.is_empty() && answers.bytes == 0);
-        let found = v1::AnswerBatch::decode(&message.bytes[ENVELOPE_BYTES..]).unwrap().answers;
+        let found = v1::AnswerBatch::decode(&message.bytes[GRPC_ENVELOPE_BYTES..]).unwrap().answers;
         let put = Some(Reply::Put(v1::PutResponse { header: Some(header), ..Default::default() }));
         let fifth = v1::Answer { id: 11, reply: put };
         let get = |id, get| v1::Answer { id, reply: Some(Reply::Get(get)) };
@@ -283,7 +284,7 @@ mod tests {
             let kv = Some(v1::KeyValue { value: vec![1; bytes].into(), ..Default::default() });
             Reply::Get(v1::GetResponse { header: None, kv })
         };
-        let mut answers = Answers::default();
+        let mut answers = ResponseBuffer::default();
         for (id, bytes) in (1..).zip([10, PIPELINE_BATCH_BYTES_MAX, 10, 20, PIPELINE_BATCH_BYTES_MAX / 2]) {
             answers.push_reply(id, telemetry(), &value(bytes));
         }
@@ -293,10 +294,9 @@ mod tests {
         assert!(answers.is_full());
         let mut ids = Vec::new();
         while let Some(message) = answers.take() {
-            let batch = v1::AnswerBatch::decode(&message.bytes[ENVELOPE_BYTES..]).unwrap().answers;
+            let batch = v1::AnswerBatch::decode(&message.bytes[GRPC_ENVELOPE_BYTES..]).unwrap().answers;
             ids.push(batch.iter().map(|answer| answer.id).collect::<Vec<_>>());
-            let rejected =
-                message.answered.iter().flat_map(|answered| (0..answered.count).map(|_| answered.code != "Ok"));
+            let rejected = message.counts.iter().flat_map(|counts| (0..counts.count).map(|_| counts.code != "Ok"));
             assert!(rejected.eq(batch.iter().map(|answer| answer.id == 6)));
         }
         assert_eq!(ids, [vec![1], vec![2], vec![3, 4, 5, 6]]);

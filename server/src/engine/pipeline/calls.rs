@@ -15,7 +15,7 @@ use crate::engine::{Deadline, Engine, EngineError};
 /// An operation that runs as its own future.
 pub(super) enum SlowPathCall {
     /// A read at a past revision.
-    Past(Query),
+    HistoricalRead(Query),
     /// A write whose checks have to wait for other members, for instance to learn whether all of them support the
     /// command.
     Write(Command),
@@ -47,7 +47,7 @@ impl SlowPathCall {
     /// Whether the call is read-only, so that it can be dropped at any time.
     pub(super) fn is_read(&self) -> bool {
         match self {
-            Self::Past(_) => true,
+            Self::HistoricalRead(_) => true,
             Self::Other(request) => is_read(request),
             Self::Write(_) | Self::Forwarded(_) => false,
         }
@@ -56,7 +56,7 @@ impl SlowPathCall {
     /// Runs the call, until the deadline at the latest.
     pub(super) async fn run(self, engine: Engine, deadline: Deadline) -> Result<Reply, EngineError> {
         match self {
-            Self::Past(query) => engine.read_for_pipeline(query, deadline).await,
+            Self::HistoricalRead(query) => engine.read_for_pipeline(query, deadline).await,
             Self::Write(command) => engine.write(command, OnFollower::Redirect, deadline).await,
             Self::Other(request) => engine.run(request, deadline).await,
             Self::Forwarded(request) => forward(&engine, request, deadline).await,

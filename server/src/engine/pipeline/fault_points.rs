@@ -38,7 +38,7 @@ impl Pipeline {
         // is the operation's size in bytes.
         let ticket = self
             .table
-            .insert(id, PendingOperation::new(self.now, telemetry, 0, Stage::Running { handle, withdrawable: true }));
+            .insert(id, PendingOperation::new(self.now, telemetry, 0, Stage::Running { handle, cancellable: true }));
         let resume: Resume = Box::new(resume);
         self.paused
             .push(Abortable::new(fault.map(move |passed| (ticket, passed.map(|()| resume))).boxed(), registration));
@@ -53,7 +53,7 @@ impl Pipeline {
             match passed {
                 Ok(resume) => resume(self, pending.telemetry),
                 // Queues the error as the operation's response.
-                Err(error) => self.push(ticket.id, pending.telemetry, Err(error)),
+                Err(error) => self.queue_response(ticket.id, pending.telemetry, Err(error)),
             }
         }
         true

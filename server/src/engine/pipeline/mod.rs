@@ -69,8 +69,8 @@ use super::write::{commit_timeout_error, revision_of};
 use super::{Deadline, Engine, EngineError, WAITING_FOR_QUORUM, WAITING_IN_QUEUE, deadline_exceeded};
 use crate::consensus::{Answer as Applied, Gathering, Role, Ticket};
 use crate::limits::PIPELINE_CALLS_MAX;
-pub(crate) use answers::{AnswerCount, ENVELOPE_BYTES, Message};
-use answers::{Answers, ReadResult};
+pub(crate) use answers::{GRPC_ENVELOPE_BYTES, ResponseBatch, ResponseCount};
+use answers::{ReadResult, ResponseBuffer};
 use calls::SlowPathCall;
 use reads::Reads;
 use table::{OperationTable, PendingOperation, Stage, Telemetry};
@@ -122,7 +122,7 @@ pub(crate) struct Pipeline {
     /// One timer for the deadlines of all operations.
     timer: Timer,
     /// The output buffer of encoded responses.
-    answers: Answers,
+    responses: ResponseBuffer,
     #[cfg(fault_points)]
     paused: fault_points::Paused,
 }
@@ -146,7 +146,7 @@ impl Pipeline {
             calls: FuturesUnordered::new(),
             calls_max: PIPELINE_CALLS_MAX,
             timer: Timer::new(now),
-            answers: Answers::default(),
+            responses: ResponseBuffer::default(),
             #[cfg(fault_points)]
             paused: fault_points::Paused::new(),
         }
@@ -169,12 +169,12 @@ impl Pipeline {
 
     /// Whether a full message of responses is waiting to be sent.
     pub(crate) fn is_full(&self) -> bool {
-        self.answers.is_full()
+        self.responses.is_full()
     }
 
     /// Whether nothing is in flight and nothing waits to be sent.
     pub(crate) fn is_idle(&self) -> bool {
-        self.table.len() == 0 && self.answers.is_empty()
+        self.table.len() == 0 && self.responses.is_empty()
     }
 
     /// Records the arrival of a message of operations, and returns its time. Earlier read barriers do not count for
@@ -266,7 +266,7 @@ impl Pipeline {
         }
         let (accessed_keys, parent_trace) = (None, None);
         self.engine.audit_permission_check(method, accessed_keys, Err(&error));
-        self.push(id, Telemetry::new(method, self.now, parent_trace), Err(error));
+        self.queue_response(id, Telemetry::new(method, self.now, parent_trace), Err(error));
         Ok(())
     }
 
@@ -274,15 +274,15 @@ impl Pipeline {
         if let Some(event) = self.engine.audit_event(telemetry.method, Some(query.keys())) {
             telemetry.set_audit_event(event);
         }
-        match self.reads.begin(&self.engine, &query, self.answers.is_full()) {
-            reads::ReadAttempt::Answered(result) => self.push_read_result(id, telemetry, result),
-            reads::ReadAttempt::Waits(wait) => {
+        match self.reads.begin(&self.engine, &query, self.responses.is_full()) {
+            reads::ReadAttempt::Done(result) => self.push_read_result(id, telemetry, result),
+            reads::ReadAttempt::Blocked(wait) => {
                 let stage = Stage::Read(query.into_owned());
                 let ticket = self.insert(id, PendingOperation::new(deadline, telemetry, bytes, stage));
                 self.reads.park(ticket, deadline, wait);
             }
-            reads::ReadAttempt::Past => {
-                self.queue_call(id, telemetry, SlowPathCall::Past(query.into_owned()), bytes, deadline);
+            reads::ReadAttempt::NeedsHistory => {
+                self.queue_call(id, telemetry, SlowPathCall::HistoricalRead(query.into_owned()), bytes, deadline);
             }
         }
     }
@@ -304,7 +304,7 @@ impl Pipeline {
             Some(PendingOperation { stage: Stage::Read(_) | Stage::Queued(_), .. }) => true,
             // `withdraw` succeeds only if no log entry may hold the write yet.
             Some(PendingOperation { stage: Stage::Write, serial, .. }) => self.completion_queue.withdraw(*serial),
-            Some(PendingOperation { stage: Stage::Running { handle, withdrawable: true }, .. }) => {
+            Some(PendingOperation { stage: Stage::Running { handle, cancellable: true }, .. }) => {
                 handle.abort();
                 true
             }
@@ -314,7 +314,7 @@ impl Pipeline {
             let detail = v1::ErrorDetail::of(ErrorCode::Cancelled, Outcome::NotApplied);
             let message = "the operation was cancelled".to_owned();
             let error = v1::OperationError { detail: Some(detail), message };
-            self.answers.push_reply(id, pending.telemetry, &Reply::Error(error));
+            self.responses.push_reply(id, pending.telemetry, &Reply::Error(error));
         }
     }
 
@@ -326,7 +326,7 @@ impl Pipeline {
             self.poll_writes(context);
             self.reads.poll(context);
             while let Some((reads, error)) = self.reads.next_failed() {
-                reads.into_iter().for_each(|ticket| self.finish(ticket, Err(error.clone())));
+                reads.into_iter().for_each(|ticket| self.complete_operation(ticket, Err(error.clone())));
             }
             self.read();
             // This is polled last, since reads that were just tried may be waiting for a revision now.
@@ -348,8 +348,8 @@ impl Pipeline {
     }
 
     /// Takes the next message of responses.
-    pub(crate) fn take_answers(&mut self) -> Option<Message> {
-        self.answers.take()
+    pub(crate) fn take_response_batch(&mut self) -> Option<ResponseBatch> {
+        self.responses.take()
     }
 
     /// Serves the reads that are ready, while the output buffer has space.
@@ -361,17 +361,17 @@ impl Pipeline {
                 continue;
             };
             match self.reads.read(&self.engine, query, read_time) {
-                reads::ReadAttempt::Answered(result) => {
+                reads::ReadAttempt::Done(result) => {
                     if let Some(pending) = self.table.remove_by_ticket(ticket) {
                         self.push_read_result(ticket.id, pending.telemetry, result);
                     }
                 }
-                reads::ReadAttempt::Waits(wait) => self.reads.park(ticket, *deadline, wait),
-                reads::ReadAttempt::Past => {
+                reads::ReadAttempt::Blocked(wait) => self.reads.park(ticket, *deadline, wait),
+                reads::ReadAttempt::NeedsHistory => {
                     if let Some(PendingOperation { stage, .. }) = self.table.find_mut(ticket)
                         && let Stage::Read(query) = mem::take(stage)
                     {
-                        *stage = Stage::Queued(Box::new(SlowPathCall::Past(query)));
+                        *stage = Stage::Queued(Box::new(SlowPathCall::HistoricalRead(query)));
                         self.waiting.push_back(ticket);
                     }
                 }
@@ -390,7 +390,7 @@ impl Pipeline {
             match self.calls.poll_next_unpin(context) {
                 // The call was aborted by `cancel`, which has already responded to the operation.
                 Poll::Ready(Some(Err(_))) => {}
-                Poll::Ready(Some(Ok((ticket, result)))) => self.finish(ticket, result),
+                Poll::Ready(Some(Ok((ticket, result)))) => self.complete_operation(ticket, result),
                 Poll::Ready(None) | Poll::Pending => return,
             }
             // Stop collecting, because responses in the output buffer do not count against the node's limit on response
@@ -406,7 +406,7 @@ impl Pipeline {
         let Some(PendingOperation { stage, deadline, telemetry, .. }) = self.table.find_mut(ticket) else { return };
         let (handle, registration) = AbortHandle::new_pair();
         if let Stage::Queued(call) = mem::take(stage) {
-            *stage = Stage::Running { handle, withdrawable: call.is_read() };
+            *stage = Stage::Running { handle, cancellable: call.is_read() };
             let run = call.run(self.engine.clone(), *deadline).instrument(telemetry.span());
             let response = run.map(move |result| (ticket, result)).boxed();
             self.calls.push(Abortable::new(response, registration));
@@ -431,8 +431,8 @@ impl Pipeline {
     fn check_deadlines(&mut self, now: Deadline) {
         let (due, earliest) = self.table.take_timed_out(now);
         self.reads.drop_stale_revision_waiters(&self.table);
-        self.timer.earliest = earliest;
-        self.timer.checked = now;
+        self.timer.earliest_deadline = earliest;
+        self.timer.last_checked = now;
         for (id, pending) in due {
             let error = match &pending.stage {
                 Stage::Read(query) => {
@@ -448,7 +448,7 @@ impl Pipeline {
                 Stage::Write if self.completion_queue.withdraw(pending.serial) => deadline_exceeded(WAITING_IN_QUEUE),
                 Stage::Write | Stage::Running { .. } => commit_timeout_error(),
             };
-            self.push(id, pending.telemetry, Err(error));
+            self.queue_response(id, pending.telemetry, Err(error));
         }
         if self.is_idle() {
             // Frees the memory of a burst: the timer fires once more after the last operation.
@@ -459,19 +459,19 @@ impl Pipeline {
     }
 
     /// Responds to an operation, if it is still in flight.
-    fn finish(&mut self, ticket: Ticket, result: Result<Reply, EngineError>) {
+    fn complete_operation(&mut self, ticket: Ticket, result: Result<Reply, EngineError>) {
         if let Some(pending) = self.table.remove_by_ticket(ticket) {
             pass_fault_point!(self, BEFORE_REPLY, ticket.id, pending.telemetry, |this, telemetry| this
-                .push(ticket.id, telemetry, result));
+                .queue_response(ticket.id, telemetry, result));
         }
     }
 
-    fn push(&mut self, id: u64, mut telemetry: Telemetry, result: Result<Reply, EngineError>) {
+    fn queue_response(&mut self, id: u64, mut telemetry: Telemetry, result: Result<Reply, EngineError>) {
         if let Some(event) = telemetry.take_audit_event() {
             let outcome = result.as_ref().map(|reply| revision_of(header_of(reply).as_ref()));
             self.engine.write_audit_event(Some(event), outcome);
         }
-        self.answers.push_reply(id, telemetry, &result.unwrap_or_else(|error| error_reply(&error)));
+        self.responses.push_reply(id, telemetry, &result.unwrap_or_else(|error| error_reply(&error)));
     }
 
     fn push_read_result(&mut self, id: u64, mut telemetry: Telemetry, result: Result<ReadResult, EngineError>) {
@@ -479,8 +479,8 @@ impl Pipeline {
             self.engine.write_audit_event(Some(event), result.as_ref().map(|_| self.engine.revision()));
         }
         pass_fault_point!(self, BEFORE_REPLY, id, telemetry, |this, telemetry| match result {
-            Ok(found) => this.answers.push_read_result(id, telemetry, &found),
-            Err(error) => this.answers.push_reply(id, telemetry, &error_reply(&error)),
+            Ok(found) => this.responses.push_read_result(id, telemetry, &found),
+            Err(error) => this.responses.push_reply(id, telemetry, &error_reply(&error)),
         });
     }
 }

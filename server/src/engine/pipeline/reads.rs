@@ -43,10 +43,10 @@ pub(super) enum Wait {
 
 /// The result of trying to serve a read at once.
 pub(super) enum ReadAttempt {
-    Answered(Result<ReadResult, EngineError>),
-    Waits(Wait),
+    Done(Result<ReadResult, EngineError>),
+    Blocked(Wait),
     /// The read is at a past revision, and needs the history.
-    Past,
+    NeedsHistory,
 }
 
 /// The waiting reads, by their tickets, and the state that the reads of one client message (a batch of operations)
@@ -121,13 +121,13 @@ impl Reads {
             Ok(Consistency::Eventual) => None,
             Ok(Consistency::Lease) => match self.lease.get_or_insert_with(|| read_time_by_leader_lease(engine)) {
                 Ok(Some(now)) => Some(*now),
-                Ok(None) => return ReadAttempt::Waits(Wait::Barrier(Consistency::Lease)),
-                Err(error) => return ReadAttempt::Answered(Err(error.clone())),
+                Ok(None) => return ReadAttempt::Blocked(Wait::Barrier(Consistency::Lease)),
+                Err(error) => return ReadAttempt::Done(Err(error.clone())),
             },
-            Ok(policy) => return ReadAttempt::Waits(Wait::Barrier(policy)),
-            Err(error) => return ReadAttempt::Answered(Err(error)),
+            Ok(policy) => return ReadAttempt::Blocked(Wait::Barrier(policy)),
+            Err(error) => return ReadAttempt::Done(Err(error)),
         };
-        if full { ReadAttempt::Waits(Wait::OutputSpace(read_time)) } else { self.read(engine, query, read_time) }
+        if full { ReadAttempt::Blocked(Wait::OutputSpace(read_time)) } else { self.read(engine, query, read_time) }
     }
 
     /// Serves a read from memory once it has passed its barrier, if the store has the requested state.
@@ -142,9 +142,9 @@ impl Reads {
 
     fn read_from(&mut self, store: &Store, engine: &Engine, query: &Query, read_time: ReadTime) -> ReadAttempt {
         match next_read_action(store, query.options(), read_time) {
-            ReadAction::Answer => {
+            ReadAction::Serve => {
                 if let Err(error) = engine.authorize_key_access(store, query.keys()) {
-                    return ReadAttempt::Answered(Err(error));
+                    return ReadAttempt::Done(Err(error));
                 }
                 let header = self.header(store, engine);
                 let found = find(query, store, header).map_err(EngineError::from);
@@ -153,14 +153,14 @@ impl Reads {
                 if let Some(cost) = found.as_ref().ok().and_then(ReadResult::cost)
                     && self.permit.take().or_else(|| engine.response_pools().try_acquire(cost)).is_none()
                 {
-                    return ReadAttempt::Waits(Wait::Memory(cost, read_time));
+                    return ReadAttempt::Blocked(Wait::Memory(cost, read_time));
                 }
-                ReadAttempt::Answered(found)
+                ReadAttempt::Done(found)
             }
-            ReadAction::Wait(blocker) => ReadAttempt::Waits(Wait::Store(blocker, read_time)),
-            ReadAction::Past => ReadAttempt::Past,
+            ReadAction::Wait(blocker) => ReadAttempt::Blocked(Wait::Store(blocker, read_time)),
+            ReadAction::ReadHistory => ReadAttempt::NeedsHistory,
             // This node has applied nothing yet. Fail at once, so that the client asks another member.
-            ReadAction::NoData => ReadAttempt::Answered(Err(engine.not_joined_error())),
+            ReadAction::NotJoined => ReadAttempt::Done(Err(engine.not_joined_error())),
         }
     }
 

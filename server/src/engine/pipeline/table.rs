@@ -120,7 +120,7 @@ pub(super) enum Stage {
     Running {
         handle: AbortHandle,
         /// Whether the call is read-only, so that it can be dropped at any time.
-        withdrawable: bool,
+        cancellable: bool,
     },
 }
 

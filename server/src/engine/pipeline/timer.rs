@@ -11,25 +11,26 @@ use crate::limits::PIPELINE_DEADLINES_PAUSE;
 pub(super) struct Timer {
     /// A lower bound on the deadlines of the operations; `None` if there is nothing to check. The pipeline updates this
     /// and `last_checked` after each check.
-    pub(super) earliest: Option<Deadline>,
+    pub(super) earliest_deadline: Option<Deadline>,
     /// When the deadlines were last checked.
-    pub(super) checked: Deadline,
+    pub(super) last_checked: Deadline,
     /// Created when it is first needed, and reset from then on.
     sleep: Option<Pin<Box<Sleep>>>,
 }
 
 impl Timer {
     pub(super) fn new(now: Deadline) -> Self {
-        Self { earliest: None, checked: now, sleep: None }
+        Self { earliest_deadline: None, last_checked: now, sleep: None }
     }
 
     pub(super) fn add_deadline(&mut self, deadline: Deadline) {
-        self.earliest = Some(self.earliest.map_or(deadline, |earliest| earliest.min(deadline)));
+        self.earliest_deadline =
+            Some(self.earliest_deadline.map_or(deadline, |earliest_deadline| earliest_deadline.min(deadline)));
     }
 
     /// When to check the deadlines: not before one may have passed, and not too often.
     fn next(&self) -> Option<Deadline> {
-        Some(self.earliest?.max(self.checked + PIPELINE_DEADLINES_PAUSE))
+        Some(self.earliest_deadline?.max(self.last_checked + PIPELINE_DEADLINES_PAUSE))
     }
 
     pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {

@@ -78,7 +78,7 @@ impl Pipeline {
                 let ticket = this.insert(id, pending);
                 this.writes.push((ticket, write));
             }),
-            Err(error) => self.push(id, telemetry, Err(error)),
+            Err(error) => self.queue_response(id, telemetry, Err(error)),
         }
     }
 
@@ -90,10 +90,11 @@ impl Pipeline {
         }
         let now = Deadline::now();
         // Writes that have already timed out are not proposed. That is rare: most operations have seconds left.
-        if self.timer.earliest.is_some_and(|earliest| earliest <= now) {
+        if self.timer.earliest_deadline.is_some_and(|earliest| earliest <= now) {
             let in_time = |ticket: Ticket| self.table.find(ticket).is_some_and(|pending| pending.deadline > now);
             let due: Vec<_> = self.writes.extract_if(.., |(ticket, _)| !in_time(*ticket)).collect();
-            due.into_iter().for_each(|(ticket, _)| self.finish(ticket, Err(deadline_exceeded(WAITING_IN_QUEUE))));
+            due.into_iter()
+                .for_each(|(ticket, _)| self.complete_operation(ticket, Err(deadline_exceeded(WAITING_IN_QUEUE))));
         }
         if self.engine.store_time_if_expiry_due().is_none() {
             self.engine.propose_all(self.writes.drain(..), &self.completion_queue);
@@ -117,7 +118,9 @@ impl Pipeline {
                     writes.retain(|(ticket, _)| self.table.is_pending(*ticket));
                     self.engine.propose_all(writes.into_iter(), &self.completion_queue);
                 }
-                Err(error) => writes.into_iter().for_each(|(ticket, _)| self.finish(ticket, Err(error.clone()))),
+                Err(error) => {
+                    writes.into_iter().for_each(|(ticket, _)| self.complete_operation(ticket, Err(error.clone())));
+                }
             }
         }
         let mut applied = mem::take(&mut self.applied);
@@ -141,7 +144,7 @@ impl Pipeline {
                         converted_error.take_if(|(earlier, _)| *earlier != error);
                         let (_, error) =
                             converted_error.get_or_insert_with(|| (error.clone(), self.engine.propose_error(error)));
-                        self.finish(ticket, Err(error.clone()));
+                        self.complete_operation(ticket, Err(error.clone()));
                     }
                 }
             }
@@ -164,12 +167,12 @@ impl Pipeline {
             let result = self.engine.decode_command_reply(reply).and_then(|(header, reply)| {
                 operation::command_reply_to_response(header, self.engine.with_remaining_ttl(reply, header, counter_key))
             });
-            return self.push(id, telemetry, result);
+            return self.queue_response(id, telemetry, result);
         };
         if let Some(event) = telemetry.take_audit_event() {
             self.engine.write_audit_event(Some(event), Ok(Revision(revision)));
         }
-        self.answers.push_put_response(
+        self.responses.push_put_response(
             id,
             &telemetry,
             header.map(|header| v1::ResponseHeader { revision, ..header }).as_ref(),

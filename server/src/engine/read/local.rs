@@ -82,8 +82,8 @@ impl Engine {
     /// everything that was committed when it joined.
     fn read_now<T>(&self, read_time: ReadTime, read: impl FnOnce(&Store) -> T) -> Result<T, ReadAction> {
         self.inner.kv.with_store(|store| match next_read_action(store, v1::ReadOptions::default(), read_time) {
-            ReadAction::Answer if self.has_joined(store) => Ok(read(store)),
-            ReadAction::Answer => Err(ReadAction::NoData),
+            ReadAction::Serve if self.has_joined(store) => Ok(read(store)),
+            ReadAction::Serve => Err(ReadAction::NotJoined),
             action => Err(action),
         })
     }

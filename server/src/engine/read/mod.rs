@@ -88,11 +88,13 @@ impl Engine {
             permitted.as_ref().map(|_| self.revision()),
         );
         permitted?;
-        let RangeRead { current, past, finish, is_small, allowance } = read;
+        let RangeRead { evaluate_current, evaluate_past, build_response, is_small, allowance } = read;
         match point {
             ReadPoint::Current(store) => {
                 let header = self.header(store.revision());
-                let read = move || current(&store, &request, &allowance).map(|response| finish(header, response));
+                let read = move || {
+                    evaluate_current(&store, &request, &allowance).map(|response| build_response(header, response))
+                };
                 if is_small {
                     return Ok(read()?);
                 }
@@ -100,8 +102,9 @@ impl Engine {
             }
             ReadPoint::Past(revision) => {
                 let header = self.header(self.revision());
-                let read =
-                    move |store: &PastStore| past(store, &request, &allowance).map(|response| finish(header, response));
+                let read = move |store: &PastStore| {
+                    evaluate_past(store, &request, &allowance).map(|response| build_response(header, response))
+                };
                 self.read_past(revision, is_small, deadline, read).await
             }
         }
@@ -134,7 +137,7 @@ impl Engine {
         let engine = self.clone();
         let reading = async move {
             let read = || engine.read_unaudited(query.clone(), deadline);
-            let cost_of = |reply: &Reply| ResponseMemory::of(reply.encoded_len());
+            let cost_of = |reply: &Reply| ResponseMemory::if_large(reply.encoded_len());
             let (reply, permit) = engine.response_pools().read(deadline, read, cost_of).await?;
             let reply = Arc::new(Mutex::new(Some(reply)));
             if let Some(permit) = &permit {
@@ -201,7 +204,7 @@ impl Engine {
             let store = self.inner.kv.current();
             match next_read_action(&store, options, read_time) {
                 ReadAction::Wait(blocker) => self.wait_for(blocker, deadline).await?,
-                ReadAction::Past => {
+                ReadAction::ReadHistory => {
                     self.check_has_joined(&store)?;
                     // The requested revision may have been ahead of `store`, and be the current one by now. Then the
                     // loop checks the current store again.
@@ -209,7 +212,7 @@ impl Engine {
                         return Ok((past, read_time));
                     }
                 }
-                ReadAction::Answer | ReadAction::NoData => {
+                ReadAction::Serve | ReadAction::NotJoined => {
                     self.check_has_joined(&store)?;
                     return Ok((ReadPoint::Current(store), read_time));
                 }
@@ -228,7 +231,7 @@ impl Engine {
 
     /// Rejects every read on a node that has stopped.
     pub(super) fn check_running(&self) -> Result<(), EngineError> {
-        if self.inner.ended.load(Ordering::Acquire) { Err(self.unavailable("it has stopped")) } else { Ok(()) }
+        if self.inner.stopped.load(Ordering::Acquire) { Err(self.unavailable("it has stopped")) } else { Ok(()) }
     }
 
     /// The consistency with which a read is served.
@@ -257,9 +260,9 @@ impl Engine {
 
 /// The functions that evaluate a range read against the current or a past state, and that build its response.
 pub(super) struct RangeRead<Request, Response, T> {
-    pub(super) current: fn(&Store, &Request, &MemoryAllowance) -> Result<Response, KvError>,
-    pub(super) past: fn(&PastStore, &Request, &MemoryAllowance) -> Result<Response, ReadError>,
-    pub(super) finish: fn(Option<v1::ResponseHeader>, Response) -> T,
+    pub(super) evaluate_current: fn(&Store, &Request, &MemoryAllowance) -> Result<Response, KvError>,
+    pub(super) evaluate_past: fn(&PastStore, &Request, &MemoryAllowance) -> Result<Response, ReadError>,
+    pub(super) build_response: fn(Option<v1::ResponseHeader>, Response) -> T,
     /// Whether the read is cheap enough to run without a blocking thread.
     pub(super) is_small: bool,
     /// The memory that the response may take.

@@ -54,7 +54,7 @@ pub(crate) struct ResponseMemory {
 
 impl ResponseMemory {
     /// The cost of a response that is encoded into `bytes`; `None` if it is small.
-    pub(crate) fn of(bytes: usize) -> Option<Self> {
+    pub(crate) fn if_large(bytes: usize) -> Option<Self> {
         (bytes > SMALL_RESPONSE_BYTES_MAX).then_some(Self { own_bytes: bytes, shared_bytes: 0 })
     }
 }
@@ -240,7 +240,7 @@ impl ResponsePools {
 
     fn enqueue(&self, cost: ResponseMemory, stall_after: Option<Duration>) -> oneshot::Receiver<MemoryPermit> {
         let (pool, (granted, permit)) = (self.pool(cost), oneshot::channel());
-        pool.metrics.response_delayed();
+        pool.metrics.count_delayed_response();
         pool.state.lock().waiting.push_back(Waiter { cost, stall_after, granted });
         pool.changed.notify_one();
         permit
@@ -282,7 +282,7 @@ impl Pool {
         // Unlock first: an abort or a failed send below drops a permit, which takes this lock.
         drop(state);
         if !aborts.is_empty() {
-            self.metrics.responses_aborted(aborts.len());
+            self.metrics.count_aborted_responses(aborts.len());
             tracing::warn!(
                 responses = aborts.len(),
                 "aborted large responses that clients read too slowly, because other requests need the memory"
@@ -413,7 +413,7 @@ mod tests {
 
     async fn read(responses: &ResponsePools, bytes: usize, seconds: u64) -> Result<Option<MemoryPermit>, EngineError> {
         let deadline = Deadline::now() + Duration::from_secs(seconds);
-        Ok(responses.read(deadline, || ready(Ok(bytes)), |bytes| ResponseMemory::of(*bytes)).await?.1)
+        Ok(responses.read(deadline, || ready(Ok(bytes)), |bytes| ResponseMemory::if_large(*bytes)).await?.1)
     }
 
     #[tokio::test(start_paused = true)]
@@ -465,7 +465,7 @@ mod tests {
     async fn count_not_aborted(count: usize, mebibytes: usize, has_waiter: bool) -> usize {
         let responses = ResponsePools::new(|| 0, &Arc::default());
         let permits: Vec<_> =
-            (0..count).map(|_| responses.charge(ResponseMemory::of(mebibytes << 20).unwrap())).collect();
+            (0..count).map(|_| responses.charge(ResponseMemory::if_large(mebibytes << 20).unwrap())).collect();
         for permit in &permits {
             permit.begin_sending(|| {});
         }

@@ -18,13 +18,13 @@ pub(in crate::engine) type ReadTime = Option<StoreTime>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::engine) enum ReadAction {
     /// Serve the read from the store that was checked.
-    Answer,
+    Serve,
     /// Check the store again once this no longer blocks the read.
     Wait(ReadBlocker),
     /// Serve the read from the MVCC history, because it asks for a revision other than the current one.
-    Past,
+    ReadHistory,
     /// This node has not received the cluster's data yet: its store is empty because it has applied nothing.
-    NoData,
+    NotJoined,
 }
 
 /// The reason why a store cannot serve a read yet.
@@ -46,13 +46,13 @@ pub(in crate::engine) fn next_read_action(store: &Store, options: v1::ReadOption
     }
     // A `revision` of 0 requests the current revision.
     if options.revision != 0 && Revision(options.revision) != store.revision() {
-        return ReadAction::Past;
+        return ReadAction::ReadHistory;
     }
     match read_time {
         // `store.due()` is the earliest deadline of any lease or session.
         Some(now) if is_due(store.due(), now) => ReadAction::Wait(ReadBlocker::Expiry(now)),
-        None if has_applied_nothing(store) => ReadAction::NoData,
-        _ => ReadAction::Answer,
+        None if has_applied_nothing(store) => ReadAction::NotJoined,
+        _ => ReadAction::Serve,
     }
 }
 
@@ -84,17 +84,17 @@ mod tests {
             let options = v1::ReadOptions { min_revision, revision, ..v1::ReadOptions::default() };
             next_read_action(&kv.current(), options, read_time)
         };
-        assert_eq!(next(0, 0, None), ReadAction::NoData);
+        assert_eq!(next(0, 0, None), ReadAction::NotJoined);
 
         let put = v1::PutRequest { key: "k".into(), ttl_ms: 1000, ..v1::PutRequest::default() };
         let commands = vec![v1::Command::from(Command::Put(put)).encode_to_vec().into()];
         let content = EntryContent::Commands { store_time: at(0), commands };
         let position = LogPosition { term: Term(1), index: LogIndex(2) };
         kv.apply(&CommittedEntry { position, content }).unwrap();
-        assert_eq!(next(0, 0, None), ReadAction::Answer);
-        assert_eq!(next(1, 1, Some(at(999))), ReadAction::Answer);
+        assert_eq!(next(0, 0, None), ReadAction::Serve);
+        assert_eq!(next(1, 1, Some(at(999))), ReadAction::Serve);
         assert_eq!(next(0, 0, Some(at(1000))), ReadAction::Wait(ReadBlocker::Expiry(at(1000))));
         assert_eq!(next(2, 1, Some(at(1000))), ReadAction::Wait(ReadBlocker::Revision(Revision(2))));
-        assert_eq!(next(0, 2, Some(at(1000))), ReadAction::Past);
+        assert_eq!(next(0, 2, Some(at(1000))), ReadAction::ReadHistory);
     }
 }

@@ -24,7 +24,7 @@ async fn start(gate: &ApplyGate) -> Cluster {
 
 async fn change(leader: &Node, change: Change) {
     let change = Some(v1::AccessChange { change: Some(change) });
-    leader.engine.change_access(v1::ChangeAccessRequest { change }, soon()).await.unwrap();
+    leader.engine.change_auth(v1::ChangeAccessRequest { change }, soon()).await.unwrap();
 }
 
 /// Adds the administrators `root` and `alice`, whose passwords are their names.

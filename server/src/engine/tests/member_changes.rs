@@ -54,7 +54,7 @@ async fn a_rejected_retry_does_not_hide_that_a_change_may_have_been_made() {
     ];
     let (engine, _directories) = learner_with_responses([&attempts[..], &attempts, &attempts[1..]].concat()).await;
     let placement = v1::MemberPlacement { id: 3, is_new: true, ..Default::default() };
-    let added = engine.place_member_via_leader(placement, soon()).await;
+    let added = engine.add_or_update_member_via_leader(placement, soon()).await;
     assert_eq!(added.unwrap_err().detail().outcome(), Outcome::Unknown);
 
     // The second time, every attempt is certain.

@@ -8,7 +8,7 @@ use d_engine_proto::v1::operation::Request;
 use prost::Message as _;
 
 use super::*;
-use crate::engine::{ENVELOPE_BYTES, Pipeline};
+use crate::engine::{GRPC_ENVELOPE_BYTES, Pipeline};
 use crate::limits::PIPELINE_BATCH_BYTES_MAX;
 
 /// Begins operations that arrive together, with ids from 1 on, and waits for their answers.
@@ -28,9 +28,9 @@ async fn exchange(pipeline: &mut Pipeline, requests: Vec<Request>, forward: bool
     while answers.len() < count {
         let more = poll_fn(|context| {
             pipeline.poll(context);
-            match pipeline.take_answers() {
+            match pipeline.take_response_batch() {
                 Some(message) => {
-                    Poll::Ready(v1::AnswerBatch::decode(&message.bytes[ENVELOPE_BYTES..]).unwrap().answers)
+                    Poll::Ready(v1::AnswerBatch::decode(&message.bytes[GRPC_ENVELOPE_BYTES..]).unwrap().answers)
                 }
                 None => Poll::Pending,
             }
@@ -149,12 +149,12 @@ async fn a_read_is_answered_when_the_revision_it_waits_for_is_applied() {
         if let Some(waits) = waits.take() {
             waits.send(()).unwrap();
         }
-        pipeline.take_answers().map_or(Poll::Pending, |message| Poll::Ready(message.bytes))
+        pipeline.take_response_batch().map_or(Poll::Pending, |message| Poll::Ready(message.bytes))
     }));
     polled.await.unwrap();
     leader.put("b").await;
     let bytes = within(answered).await.unwrap();
-    let answers = v1::AnswerBatch::decode(&bytes[ENVELOPE_BYTES..]).unwrap().answers;
+    let answers = v1::AnswerBatch::decode(&bytes[GRPC_ENVELOPE_BYTES..]).unwrap().answers;
     assert!(value(answers[0].reply.as_ref().unwrap()).is_some());
 }
 
@@ -172,9 +172,9 @@ async fn a_read_that_came_to_its_deadline_waits_for_no_revision_any_more() {
     }
     let first = poll_fn(|context| {
         pipeline.poll(context);
-        pipeline.take_answers().map_or(Poll::Pending, |message| Poll::Ready(message.bytes))
+        pipeline.take_response_batch().map_or(Poll::Pending, |message| Poll::Ready(message.bytes))
     });
-    let answers = v1::AnswerBatch::decode(&within(first).await[ENVELOPE_BYTES..]).unwrap().answers;
+    let answers = v1::AnswerBatch::decode(&within(first).await[GRPC_ENVELOPE_BYTES..]).unwrap().answers;
     assert_eq!(answers.iter().map(|answer| answer.id).collect::<Vec<_>>(), [1]);
     assert_eq!(pipeline.reads_behind(), 1);
 }
@@ -249,9 +249,9 @@ async fn answers_never_pile_up_beyond_a_message() {
     while answered < begun + 100 {
         let taken = poll_fn(|context| {
             pipeline.poll(context);
-            let Some(message) = pipeline.take_answers() else { return Poll::Pending };
-            let answers = message.answered.iter().map(|answered| answered.count).sum::<u64>();
-            assert!(answers <= at_most as u64 && message.bytes.len() - ENVELOPE_BYTES <= PIPELINE_BATCH_BYTES_MAX);
+            let Some(message) = pipeline.take_response_batch() else { return Poll::Pending };
+            let answers = message.counts.iter().map(|answered| answered.count).sum::<u64>();
+            assert!(answers <= at_most as u64 && message.bytes.len() - GRPC_ENVELOPE_BYTES <= PIPELINE_BATCH_BYTES_MAX);
             Poll::Ready(answers)
         });
         answered += within(taken).await;

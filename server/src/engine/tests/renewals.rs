@@ -35,7 +35,7 @@ async fn kept(leader: &Node, ttl_ms: u64) -> LeaseId {
 }
 
 fn deadline(leader: &Node, lease: LeaseId) -> StoreTime {
-    leader.engine.inner.lease_keeper.deadline(&leader.kv.current().lease(lease).unwrap())
+    leader.engine.inner.lessor.deadline(&leader.kv.current().lease(lease).unwrap())
 }
 
 /// No test grants this lease.
@@ -76,7 +76,7 @@ async fn a_lease_is_not_renewed_after_another_member_has_shown_its_revocation() 
     tokio::spawn(async move { engine.revoke_lease(revoke, soon()).await });
     until("the learner shows it", || cluster.0[1].kv.current().lease(lease).is_none()).await;
     let before = deadline(leader, lease);
-    assert_eq!(leader.engine.inner.lease_keeper.renew(&[lease.get()]), [0]);
+    assert_eq!(leader.engine.inner.lessor.renew(&[lease.get()]), [0]);
     assert!(deadline(leader, lease) > before, "the renewal counts if the revocation is denied");
     drop(release);
     assert_eq!(code(renew(leader, lease).await), Some(ErrorCode::LeaseNotFound));

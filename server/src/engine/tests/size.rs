@@ -119,7 +119,7 @@ async fn large_reads_of_a_pipeline_wait_for_memory_and_small_ones_do_not() {
     engine.put(v1::PutRequest { value: vec![7; 100 << 10].into(), ..put("large") }, soon()).await.unwrap();
     leader.put("small").await;
     let get = |key: &'static str| Request::Get(v1::GetRequest { key: key.into(), read: None });
-    let page = crate::engine::ResponseMemory::of(1 << 20).unwrap();
+    let page = crate::engine::ResponseMemory::if_large(1 << 20).unwrap();
     let held: Vec<_> = std::iter::from_fn(|| engine.response_pools().try_acquire(page)).collect();
 
     let mut pipeline = Pipeline::new(engine.clone());
@@ -149,7 +149,7 @@ async fn large_past_reads_of_a_pipeline_wait_for_memory() {
     let written = engine.put(v1::PutRequest { value: vec![7; 500 << 10].into(), ..put("large") }, soon()).await;
     let read = Some(v1::ReadOptions { revision: written.unwrap().header.unwrap().revision, ..Default::default() });
     leader.put("large").await;
-    let page = crate::engine::ResponseMemory::of(1 << 20).unwrap();
+    let page = crate::engine::ResponseMemory::if_large(1 << 20).unwrap();
     let held: Vec<_> = std::iter::from_fn(|| engine.response_pools().try_acquire(page)).collect();
 
     let mut pipeline = Pipeline::new(engine.clone());

@@ -12,7 +12,7 @@ use d_engine_proto::ErrorCode;
 use d_engine_proto::v1::{self, command::Command};
 
 use super::sessions;
-use crate::consensus::{FeatureLevel, Role, Unsupported};
+use crate::consensus::{FeatureLevel, FeatureLevelError, Role};
 use crate::engine::auth::audit::AuditEvent;
 use crate::engine::operation::take_session;
 use crate::engine::{Deadline, Engine, EngineError};
@@ -32,7 +32,7 @@ pub(in crate::engine) enum WriteSource<'a> {
     },
     /// Another member, which has admitted the write from its own caller and forwarded it. The encoding is kept, because
     /// it may have fields of a newer version.
-    Member { encoded: Bytes },
+    Forwarded { encoded: Bytes },
 }
 
 /// A command that has passed every check, encoded for the log.
@@ -40,7 +40,7 @@ pub(in crate::engine) struct AdmittedWrite {
     pub(super) encoded: Bytes,
     pub(super) level: FeatureLevel,
     /// Whether this is an etcd transaction, which is proposed again if its log entry had no budget left for it.
-    pub(super) is_plan: bool,
+    pub(super) is_etcd_txn: bool,
     #[cfg(fault_points)]
     pub(super) method: &'static str,
 }
@@ -70,7 +70,7 @@ impl Engine {
         // Authorization comes before the quota check, whose error reveals whether a key exists.
         let permitted = match source {
             WriteSource::Caller { .. } => self.authorize_command(&mut write),
-            WriteSource::Member { .. } => self.authorize_forwarded_command(&write),
+            WriteSource::Forwarded { .. } => self.authorize_forwarded_command(&write),
         };
         // A follower's permissions may be stale, so its denial becomes a redirect to the leader. A follower that
         // forwards instead catches up and tries again, in the caller of this function.
@@ -86,12 +86,12 @@ impl Engine {
         }
         Ok(AdmittedWrite {
             level: required_feature_level(command),
-            is_plan: matches!(command, Command::Plan(_)),
+            is_etcd_txn: matches!(command, Command::Plan(_)),
             #[cfg(fault_points)]
             method: crate::engine::operation::method_of_command(command),
             encoded: match source {
                 WriteSource::Caller { trace, buffer, .. } => sessions::encode(v1::Command { trace, ..write }, buffer),
-                WriteSource::Member { encoded } => encoded,
+                WriteSource::Forwarded { encoded } => encoded,
             },
         })
     }
@@ -152,7 +152,7 @@ impl Engine {
         &self,
         level: FeatureLevel,
         deadline: Deadline,
-    ) -> Result<(), Unsupported> {
+    ) -> Result<(), FeatureLevelError> {
         if level <= self.feature_level() {
             return Ok(());
         }
@@ -163,12 +163,12 @@ impl Engine {
             .await
     }
 
-    pub(super) fn unsupported_feature_error(&self, level: FeatureLevel, reason: &Unsupported) -> EngineError {
-        let feature = level.feature();
+    pub(super) fn unsupported_feature_error(&self, level: FeatureLevel, reason: &FeatureLevelError) -> EngineError {
+        let feature = level.info();
         let message =
             format!("{} need version {} or later on every member, but {reason}", feature.name, feature.release);
         // For the levels before `Counters`, released versions return a retryable error, and clients rely on that.
-        if matches!(reason, Unsupported::OlderMember(_)) && level >= FeatureLevel::Counters {
+        if matches!(reason, FeatureLevelError::OlderMember(_)) && level >= FeatureLevel::Counters {
             return EngineError::from_detail(
                 v1::ErrorDetail::of(ErrorCode::Unsupported, v1::Outcome::NotApplied),
                 message,

@@ -6,7 +6,7 @@
 //! by client certificate) and writes the audit line. The forwarded request names its *author*, the caller's user or
 //! password ID. The leader checks that author's permissions again, because the member's copy of them may be stale.
 //! An engine's `caller` is the client for which it acts. `None` means the node itself or the embedding application,
-//! which have all permissions, and whose requests are forwarded with the author `Author::TRUSTED`.
+//! which have all permissions, and whose requests are forwarded with the author `Principal::TRUSTED`.
 //!
 //! For clients of etcd's API, which expect every member to serve them, a request is retried here. A command is retried
 //! only if it was certainly not applied; if no response came, its outcome stays unknown. Renewals and reads of leases
@@ -17,7 +17,7 @@
 //! A `Call` is a forwarded request. `OnFollower` says what a follower does with a leader-only request: `Redirect`
 //! returns an error that names the leader, `Forward` forwards it once, and `ForwardAndRetry` also retries it. A *flow*
 //! is the unit among which the leader shares the log fairly: one client connection, all lease renewals, or everything
-//! without a connection (`Flow::Local`). To *catch up* is to pass a linearizable read barrier.
+//! without a connection (`ProposalFlow::Local`). To *catch up* is to pass a linearizable read barrier.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -34,7 +34,9 @@ use prost::Message;
 
 use super::admission::{AdmittedWrite, WriteSource};
 use super::{HeaderAndReply, OnFollower};
-use crate::consensus::{Consensus, FeatureLevel, Flow, ForwardError, ForwardHandler, ProposalLoad, Role, Unsupported};
+use crate::consensus::{
+    Consensus, FeatureLevel, FeatureLevelError, ForwardError, ForwardHandler, ProposalFlow, ProposalLoad, Role,
+};
 use crate::engine::auth::caller::Caller;
 use crate::engine::lease::holders::{leases_of, renewal_without_holder};
 use crate::engine::operation::method_of;
@@ -42,8 +44,8 @@ use crate::engine::write::pacing::PacingPermit;
 use crate::engine::{Deadline, Engine, EngineError, Inner, WAITING_IN_QUEUE, availability, deadline_exceeded};
 use crate::limits::{FORWARD_RETRY_PAUSE, PLAN_ANSWER_BYTES_MAX};
 use crate::state_machine::StateMachine as _;
-use crate::state_machine::kv::{Author, Denied, KvError, Requirement, Store};
-use crate::work::{cooperative_yield, return_cooperatively};
+use crate::state_machine::kv::{Denied, KvError, Principal, RequiredPermission, Store};
+use crate::work::{cooperative_yield, return_after_yield};
 
 /// Random lease IDs are below this. So these IDs, and the sequential IDs that follow the greatest of them, stay exact
 /// as JSON numbers.
@@ -96,15 +98,17 @@ pub(in crate::engine) fn forward_error(consensus: &Consensus, error: ForwardErro
 #[doc(hidden)]
 impl Engine {
     /// Serves the requests that other members forward to this node. Must be called once.
-    pub(in crate::engine) fn serve_forwarded(&self) {
+    pub(in crate::engine) fn install_forward_handler(&self) {
         let engine: Weak<Inner> = Arc::downgrade(&self.inner);
         let handler: ForwardHandler = Arc::new(move |call, timeout| {
             let engine = engine.upgrade().map(|inner| Self { inner, caller: None });
             async move {
                 let answer = match (engine, v1::ForwardedCall::decode(call)) {
                     (Some(engine), Ok(v1::ForwardedCall { call: Some(call), author, client, names_caller })) => {
-                        let flow = client.parse().map_or(Flow::Local, Flow::Connection);
-                        engine.run_forwarded(flow, call, Author(author), names_caller, Deadline::now() + timeout).await
+                        let flow = client.parse().map_or(ProposalFlow::Local, ProposalFlow::Connection);
+                        engine
+                            .run_forwarded(flow, call, Principal(author), names_caller, Deadline::now() + timeout)
+                            .await
                     }
                     // The engine is gone. The last arm is for a kind of call that this version does not know: the
                     // sender recognizes that error by its empty message.
@@ -131,9 +135,9 @@ impl Engine {
     /// valid only for a `Call::Operation`.
     async fn run_forwarded(
         self,
-        flow: Flow,
+        flow: ProposalFlow,
         call: Call,
-        author: Author,
+        author: Principal,
         names_caller: bool,
         deadline: Deadline,
     ) -> Result<Answer, EngineError> {
@@ -154,7 +158,7 @@ impl Engine {
     /// Admits and proposes a command from another member, and returns the encoded reply.
     async fn commit_forwarded(
         &self,
-        flow: Flow,
+        flow: ProposalFlow,
         encoded: Bytes,
         names_caller: bool,
         deadline: Deadline,
@@ -165,8 +169,8 @@ impl Engine {
         let method = write.command.as_ref().map_or("", crate::engine::operation::method_of_command);
         #[cfg(fault_points)]
         crate::faults::inject_if_armed(crate::faults::RECEIVED, method).await?;
-        self.deny_if_auth_was_disabled(Author::from(&write), names_caller, deadline).await?;
-        let reply = match self.wait_and_admit(write, WriteSource::Member { encoded }, deadline).await {
+        self.deny_if_auth_was_disabled(Principal::from(&write), names_caller, deadline).await?;
+        let reply = match self.wait_and_admit(write, WriteSource::Forwarded { encoded }, deadline).await {
             // Encoded as a reply of the state machine: only in that form does every version recognize the reason.
             Err(EngineError::Refused(reason)) => {
                 let reply = Some(Reply::Error(reason.into()));
@@ -190,7 +194,7 @@ impl Engine {
         let (flow, retries) = (self.fair_queue_flow(), on_follower == OnFollower::ForwardAndRetry);
         // Pacing delays a connection's writes while they make this follower fall behind the leader. It adapts to the
         // lag between the leader's response and the local apply, which is reported below.
-        let is_paced = retries && flow != Flow::Local && self.consensus().role() != Role::Leader;
+        let is_paced = retries && flow != ProposalFlow::Local && self.consensus().role() != Role::Leader;
         let permit = if is_paced { Some(self.pace(flow, &write.encoded, deadline).await?) } else { None };
         let attempt = || async {
             match self.consensus().role() {
@@ -220,13 +224,19 @@ impl Engine {
             Ok(_) => Err(EngineError::unexpected_reply()),
             // A leader gives no message for a call that it does not know.
             Err(EngineError::Rejected { code: ErrorCode::Unsupported, message, .. }) if message.is_empty() => {
-                Err(self.unsupported_feature_error(write.level, &Unsupported::OlderMember("the leader".to_owned())))
+                Err(self
+                    .unsupported_feature_error(write.level, &FeatureLevelError::OlderMember("the leader".to_owned())))
             }
             Err(error) => Err(error),
         }
     }
 
-    async fn pace(&self, flow: Flow, command: &[u8], deadline: Deadline) -> Result<PacingPermit<'_>, EngineError> {
+    async fn pace(
+        &self,
+        flow: ProposalFlow,
+        command: &[u8],
+        deadline: Deadline,
+    ) -> Result<PacingPermit<'_>, EngineError> {
         let permit = self.inner.pacing.acquire(flow, ProposalLoad::of(command, self.inner.kv.extra_cost(command)));
         tokio::time::timeout_at(deadline, permit).await.map_err(|_| deadline_exceeded(WAITING_IN_QUEUE))
     }
@@ -252,8 +262,7 @@ impl Engine {
         request: v1::PutRequest,
         deadline: Deadline,
     ) -> Result<v1::PutResponse, EngineError> {
-        match return_cooperatively(self.write(Command::Put(request), OnFollower::ForwardAndRetry, deadline).await)
-            .await?
+        match return_after_yield(self.write(Command::Put(request), OnFollower::ForwardAndRetry, deadline).await).await?
         {
             answer::Reply::Put(response) => Ok(response),
             _ => Err(EngineError::unexpected_reply()),
@@ -275,7 +284,7 @@ impl Engine {
             // Lease ID 0 means that the caller gave no ID.
             let lease = if request.lease == 0 { fastrand::u64(1..RANDOM_LEASE_ID_END) } else { request.lease };
             let grant = v1::LeaseGrantRequest { lease, ..request };
-            match return_cooperatively(
+            match return_after_yield(
                 self.write(Command::LeaseGrant(grant), OnFollower::ForwardAndRetry, deadline).await,
             )
             .await
@@ -297,10 +306,8 @@ impl Engine {
         request: v1::LeaseRevokeRequest,
         deadline: Deadline,
     ) -> Result<v1::LeaseRevokeResponse, EngineError> {
-        match return_cooperatively(
-            self.write(Command::LeaseRevoke(request), OnFollower::ForwardAndRetry, deadline).await,
-        )
-        .await?
+        match return_after_yield(self.write(Command::LeaseRevoke(request), OnFollower::ForwardAndRetry, deadline).await)
+            .await?
         {
             answer::Reply::LeaseRevoke(response) => Ok(response),
             _ => Err(EngineError::unexpected_reply()),
@@ -356,7 +363,7 @@ impl Engine {
     /// Adds a member that has not started yet, or records a member's new peer address. As
     /// [`add_or_update_member`](Self::add_or_update_member), but on any member, if the caller may change the
     /// membership.
-    pub(crate) async fn place_member_via_leader(
+    pub(crate) async fn add_or_update_member_via_leader(
         &self,
         placement: v1::MemberPlacement,
         deadline: Deadline,
@@ -434,9 +441,9 @@ impl Engine {
         let author = match call {
             Call::Renewals(renewals) => self.authorize_lease_renewal(&renewals.leases),
             Call::HolderRenewals(request) => self.authorize_lease_renewal(&leases_of(&request.renewals)),
-            Call::TimeToLive(_) => self.authorize_requirement(Requirement::Authenticated),
+            Call::TimeToLive(_) => self.authorize_requirement(RequiredPermission::Authenticated),
             Call::Operation(v1::Operation { request: Some(request), .. }) => self.authorize_request(request),
-            _ => self.authorize_requirement(Requirement::Admin),
+            _ => self.authorize_requirement(RequiredPermission::Admin),
         }?;
         let is_audited_by_forwarder = true;
         Ok(self.on_behalf_of(Some(Caller::forwarded(author, is_audited_by_forwarder))))
@@ -526,9 +533,9 @@ impl Engine {
         if timeout == Duration::ZERO {
             return Err(deadline_exceeded(WAITING_IN_QUEUE));
         }
-        let author = self.caller.as_ref().map_or(Author::TRUSTED, |caller| caller.forwarded_author());
-        let flow = if is_renewal(&call) { Flow::Leases } else { self.fair_queue_flow() };
-        let client = if let Flow::Connection(address) = flow { address.to_string() } else { String::new() };
+        let author = self.caller.as_ref().map_or(Principal::TRUSTED, |caller| caller.forwarded_author());
+        let flow = if is_renewal(&call) { ProposalFlow::Leases } else { self.fair_queue_flow() };
+        let client = if let ProposalFlow::Connection(address) = flow { address.to_string() } else { String::new() };
         let call = v1::ForwardedCall { call: Some(call), author: author.0, client, names_caller: true }.encode_to_vec();
         let answer = match self.inner.consensus.forward_in_flow(flow, call.into(), timeout).await {
             Ok(answer) => v1::ForwardedAnswer::decode(answer).ok().and_then(|answer| answer.answer),
@@ -539,7 +546,7 @@ impl Engine {
             Some(Answer::Error(v1::ForwardedError { detail: Some(detail), .. }))
                 if detail.code == ErrorCode::Unauthenticated.number() =>
             {
-                Err(if author == Author::ANONYMOUS { Denied::Nobody } else { Denied::Token }.into())
+                Err(if author == Principal::ANONYMOUS { Denied::Nobody } else { Denied::Token }.into())
             }
             Some(Answer::Error(error)) => {
                 let unknown = || v1::ErrorDetail::of(ErrorCode::Internal, v1::Outcome::Unknown);
@@ -563,7 +570,7 @@ impl Engine {
                 self.redirect_to_leader_if_denied(
                     self.authorize_as_confirmed_leader(deadline, || self.authorize_admin()).await,
                 )?;
-                self.place_member(placement, deadline).await?;
+                self.add_or_update_member(placement, deadline).await?;
                 Answer::Answered(v1::Answer::default())
             }
             Call::Renewals(renewals) => {

@@ -9,7 +9,7 @@
 //! by a quarter for each window that is used and on time. A connection that has nothing pending starts again with the
 //! initial limit.
 //!
-//! A `Flow` identifies a client connection. Windows are measured in *cost*: the bytes of a command, plus an estimate of
+//! A flow is a client connection. Windows are measured in *cost*: the bytes of a command, plus an estimate of
 //! the extra time to apply it, expressed in bytes.
 
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::consensus::{Flow, ProposalLoad};
+use crate::consensus::{ProposalFlow, ProposalLoad};
 use crate::limits::{BATCH_BYTES_MAX, PENDING_BYTES_DEFAULT};
 
 /// A write is late if its lag exceeds the usual lag both by this duration and by more than half of the usual lag.
@@ -43,7 +43,7 @@ pub(in crate::engine) struct Pacing(Mutex<State>);
 #[derive(Default)]
 struct State {
     /// The flows that have writes waiting or in flight.
-    flows: BTreeMap<Flow, FlowWindow>,
+    flows: BTreeMap<ProposalFlow, FlowWindow>,
     waiting_bytes: usize,
     /// The lag that pacing cannot remove, such as that of a distant member or a slow disk.
     usual_lag: Duration,
@@ -78,7 +78,7 @@ struct Gate {
 /// A write that is waiting or in flight. Dropping it frees capacity for the next write.
 pub(in crate::engine) struct PacingPermit<'a> {
     pacing: &'a Pacing,
-    flow: Flow,
+    flow: ProposalFlow,
     load: ProposalLoad,
     /// The round in which it began; `None` while it waits.
     round: Option<u64>,
@@ -86,7 +86,7 @@ pub(in crate::engine) struct PacingPermit<'a> {
 
 impl Pacing {
     /// Waits until `flow` may forward a write. Cancel-safe.
-    pub(in crate::engine) async fn acquire(&self, flow: Flow, load: ProposalLoad) -> PacingPermit<'_> {
+    pub(in crate::engine) async fn acquire(&self, flow: ProposalFlow, load: ProposalLoad) -> PacingPermit<'_> {
         let permit = PacingPermit { pacing: self, flow, load, round: None };
         let gate = {
             let mut state = self.0.lock();
@@ -209,8 +209,8 @@ mod tests {
     const CALLERS: usize = 16;
     const MS: Duration = Duration::from_millis(1);
 
-    fn connection(port: u16) -> Flow {
-        Flow::Connection(([127, 0, 0, 1], port).into())
+    fn connection(port: u16) -> ProposalFlow {
+        ProposalFlow::Connection(([127, 0, 0, 1], port).into())
     }
 
     /// Callers on one connection, each with one large write waiting or in flight.

@@ -12,7 +12,9 @@ use prost::Message;
 
 use super::admission::AdmittedWrite;
 use super::commit_timeout_error;
-use crate::consensus::{EntryRequirements, FeatureLevel, Flow, Gathering, PendingProposal, ProposeError, Ticket};
+use crate::consensus::{
+    EntryRequirements, FeatureLevel, Gathering, PendingProposal, ProposalFlow, ProposeError, Ticket,
+};
 use crate::engine::{Deadline, Engine, EngineError, WAITING_IN_QUEUE, deadline_exceeded};
 
 impl Engine {
@@ -21,7 +23,7 @@ impl Engine {
     /// which has the whole budget.
     pub(super) async fn commit(
         &self,
-        flow: Flow,
+        flow: ProposalFlow,
         write: &AdmittedWrite,
         deadline: Deadline,
     ) -> Result<Bytes, EngineError> {
@@ -36,7 +38,7 @@ impl Engine {
         crate::faults::inject_if_armed(crate::faults::BEFORE_PROPOSE, write.method).await?;
         let must_be_first = false;
         let mut reply = self.await_proposal(propose(must_be_first), deadline).await?;
-        if write.is_plan && lacked_budget(&reply) {
+        if write.is_etcd_txn && lacked_budget(&reply) {
             let must_be_first = true;
             reply = self.await_proposal(propose(must_be_first), deadline).await?;
         }

@@ -28,12 +28,12 @@ const FREELIST_ID: u64 = 2;
 
 /// The root page and the page count, which the meta pages at the start of the file record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::migration) struct Layout {
+pub(in crate::migration) struct PageLayout {
     root: u64,
     pages: u64,
 }
 
-impl Layout {
+impl PageLayout {
     pub(in crate::migration) fn bytes(self) -> u64 {
         self.pages * PAGE_BYTES as u64
     }
@@ -48,7 +48,7 @@ struct Node {
     bytes: usize,
 }
 
-pub(in crate::migration) struct Writer<W> {
+pub(in crate::migration) struct BoltWriter<W> {
     out: W,
     pages: u64,
     /// The unfinished node at each level of the current bucket, from the leaf upwards.
@@ -56,9 +56,9 @@ pub(in crate::migration) struct Writer<W> {
     buckets: Vec<Element>,
 }
 
-impl<W: Write> Writer<W> {
+impl<W: Write> BoltWriter<W> {
     /// Writes the two meta pages and an empty freelist. The dry run passes the default `layout`.
-    pub(in crate::migration) fn begin(out: W, layout: Layout) -> io::Result<Self> {
+    pub(in crate::migration) fn begin(out: W, layout: PageLayout) -> io::Result<Self> {
         let mut writer = Self { out, pages: 0, levels: vec![Node::default()], buckets: Vec::new() };
         for transaction in 0..2 {
             // A meta page has: magic, version, page size, flags (0), root page, root bucket sequence (0), freelist
@@ -102,12 +102,12 @@ impl<W: Write> Writer<W> {
     }
 
     /// Writes the root page, which lists the buckets.
-    pub(in crate::migration) fn finish(mut self) -> io::Result<Layout> {
+    pub(in crate::migration) fn finish(mut self) -> io::Result<PageLayout> {
         let mut buckets = mem::take(&mut self.buckets);
         buckets.sort();
         let root = self.node(0, BUCKET_ELEMENT, &buckets)?;
         self.out.flush()?;
-        Ok(Layout { root, pages: self.pages })
+        Ok(PageLayout { root, pages: self.pages })
     }
 
     /// Adds an element to the unfinished node at `level` (0 is the leaf), and writes that node once it is full.
@@ -182,7 +182,7 @@ fn narrow<T: TryFrom<usize>>(number: usize) -> io::Result<T> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Bolt;
+    use super::super::BoltDb;
     use super::*;
 
     #[test]
@@ -192,20 +192,20 @@ mod tests {
                 (0..keys).map(|key| (vec![key; 30], vec![key; usize::from(key) * 30])).collect();
             let write = |layout| {
                 let mut bytes = Vec::new();
-                let mut writer = Writer::begin(&mut bytes, layout).unwrap();
+                let mut writer = BoltWriter::begin(&mut bytes, layout).unwrap();
                 elements.iter().cloned().for_each(|(key, value)| writer.put(key, value).unwrap());
                 writer.end_bucket("key").unwrap();
                 writer.end_bucket("empty").unwrap();
                 (writer.finish().unwrap(), bytes)
             };
             // The first pass computes the layout that the second pass writes.
-            let (layout, bytes) = write(write(Layout::default()).0);
+            let (layout, bytes) = write(write(PageLayout::default()).0);
             assert_eq!(layout.bytes(), bytes.len() as u64);
             // Bytes 8..12 of a page are its flags (1 = branch) and its element count, each a little-endian `u16`.
             assert!(bytes.chunks(PAGE_BYTES).all(|page| page[8..12] != [1, 0, 1, 0]), "{keys} keys");
             let mut file = tempfile::tempfile().unwrap();
             file.write_all(&bytes).unwrap();
-            let (bolt, mut found) = (Bolt::open(file, "file".as_ref(), layout.bytes()).unwrap(), Vec::new());
+            let (bolt, mut found) = (BoltDb::open(file, "file".as_ref(), layout.bytes()).unwrap(), Vec::new());
             let read = bolt.for_each("key", |key, value, _| {
                 found.push((key.to_vec(), value.to_vec()));
                 Ok(())

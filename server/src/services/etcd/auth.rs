@@ -30,7 +30,7 @@ impl EtcdService {
             return Err(to_status(denied));
         }
         let change = Some(v1::AccessChange { change: Some(change) });
-        let changed = engine.change_access(v1::ChangeAccessRequest { change }, deadline).await;
+        let changed = engine.change_auth(v1::ChangeAccessRequest { change }, deadline).await;
         Ok(to_etcd_header(changed.map_err(to_auth_status)?.header))
     }
 
@@ -48,7 +48,7 @@ impl EtcdService {
                 .map_err(to_status)?;
         }
         engine
-            .audit_result("Access/Show", engine.show_access(v1::ShowAccessRequest::default(), deadline).await)
+            .audit_result("Access/Show", engine.show_users_and_roles(v1::ShowAccessRequest::default(), deadline).await)
             .map_err(to_status)
     }
 
@@ -127,7 +127,8 @@ impl Auth for EtcdService {
         request: Request<etcd::AuthStatusRequest>,
     ) -> Result<Response<etcd::AuthStatusResponse>, Status> {
         let RequestContext { engine, deadline } = self.request_context(&request).await?;
-        let auth_state = engine.with_all_permissions().show_access(v1::ShowAccessRequest::default(), deadline).await;
+        let auth_state =
+            engine.with_all_permissions().show_users_and_roles(v1::ShowAccessRequest::default(), deadline).await;
         let auth_state = auth_state.map_err(to_status)?;
         let (enabled, auth_revision) = (auth_state.mode() == AccessMode::On, auth_state.access_revision);
         Ok(Response::new(etcd::AuthStatusResponse {

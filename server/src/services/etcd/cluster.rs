@@ -55,7 +55,8 @@ impl Cluster for EtcdService {
         // A placement records a peer address in the membership. With `is_new`, it adds a member that has not started
         // yet.
         let placement = v1::MemberPlacement { id, peer_address: peer_address.clone(), is_new: true, promotable };
-        if let Err(error) = engine.audit_result(AUDIT_METHOD, engine.place_member_via_leader(placement, deadline).await)
+        if let Err(error) =
+            engine.audit_result(AUDIT_METHOD, engine.add_or_update_member_via_leader(placement, deadline).await)
         {
             return Err(failed_change_status(&engine, error, deadline, |current| {
                 check_peer_address_unused(current, &peer_address)
@@ -121,7 +122,7 @@ impl Cluster for EtcdService {
             // Without `is_new`, a placement changes the address of an existing member.
             let placement = v1::MemberPlacement { id, peer_address: peer_address.clone(), ..Default::default() };
             engine
-                .audit_result(AUDIT_METHOD, engine.place_member_via_leader(placement, deadline).await)
+                .audit_result(AUDIT_METHOD, engine.add_or_update_member_via_leader(placement, deadline).await)
                 .map_err(change_status)?;
             // Waits until this node has applied the change, unless its own address has changed: the leader no longer
             // reaches it then.
@@ -223,7 +224,7 @@ impl EtcdService {
 
     /// Rejects a change within `etcd.member_change_delay_ms` of this node's start, unless there is only one voter.
     fn check_startup_delay(&self, membership: &ReportedMembers) -> Result<(), Status> {
-        let is_early = self.started.elapsed() < self.settings.limits.member_change_delay;
+        let is_early = self.started.elapsed() < self.settings.config.member_change_delay;
         if is_early && count_voters(membership) > 1 { Err(etcd_status(UNHEALTHY)) } else { Ok(()) }
     }
 
@@ -232,7 +233,7 @@ impl EtcdService {
     /// the check.
     async fn check_quorum_after_add(&self, membership: &ReportedMembers) -> Result<(), Status> {
         let voters = count_voters(membership);
-        let is_exempt = voters == 1 || self.settings.limits.member_change_delay.is_zero();
+        let is_exempt = voters == 1 || self.settings.config.member_change_delay.is_zero();
         let quorum = Quorum::of(voters + 1);
         if is_exempt
             || quorum.is_reached_by(
@@ -280,7 +281,7 @@ impl EtcdService {
                 // In etcd mode (`mode` is set by `d-engine etcd`), equal addresses mean that the member was restored,
                 // and has not reported a client address yet.
                 Some(EtcdMemberInfo { name, .. })
-                    if self.settings.limits.mode.is_some() && member.client_address == member.peer_address =>
+                    if self.settings.config.mode.is_some() && member.client_address == member.peer_address =>
                 {
                     (name.to_owned(), Vec::new())
                 }

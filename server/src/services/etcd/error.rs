@@ -13,7 +13,7 @@ use crate::state_machine::kv::{Denied, KvError};
 pub(crate) fn to_status(error: EngineError) -> Status {
     match &error {
         EngineError::Refused(KvError::Denied(denied)) => return denied_status(denied),
-        _ if error.is_disk_full() => return etcd_status(NO_SPACE),
+        _ if error.is_out_of_space() => return etcd_status(NO_SPACE),
         EngineError::LoginFailed => return etcd_status(LOGIN_FAILED),
         // A client tried to authenticate while authentication is disabled.
         EngineError::UsersOff => return etcd_status(AUTH_NOT_ENABLED),

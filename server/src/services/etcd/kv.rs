@@ -61,7 +61,7 @@ impl Kv for EtcdService {
         // A put runs as a transaction if it needs an option that the engine's native put lacks, or if its previous
         // value may not fit in the native put's response. That can happen only if the configured request size limit is
         // above the default, `REQUEST_BYTES_MAX`.
-        let may_exceed_put_limit = put.prev_kv && self.settings.limits.request_bytes_max > REQUEST_BYTES_MAX;
+        let may_exceed_put_limit = put.prev_kv && self.settings.config.request_bytes_max > REQUEST_BYTES_MAX;
         if put.ignore_value || put.ignore_lease || may_exceed_put_limit {
             let (header, outcome) =
                 run_single_step(&engine, Step::Put(translate::put_to_step(put)), deadline).await.map_err(to_status)?;
@@ -94,7 +94,7 @@ impl Kv for EtcdService {
     }
 
     async fn txn(&self, request: Request<etcd::TxnRequest>) -> Result<Response<etcd::TxnResponse>, Status> {
-        rules::check_txn(request.get_ref(), self.settings.limits.txn_operations_max).map_err(etcd_status)?;
+        rules::check_txn(request.get_ref(), self.settings.config.txn_operations_max).map_err(etcd_status)?;
         let RequestContext { engine, deadline } = self.request_context(&request).await?;
         let (copies, txn) = (response_copies(&request), request.into_inner());
         let operations = || txn.success.iter().chain(&txn.failure);
@@ -109,7 +109,7 @@ impl Kv for EtcdService {
         // A read-only transaction needs no log entry. `allowance` is the most memory that the read may use. If that is
         // too little, `read_any_size` runs the read again with more.
         let plan = Arc::new(plan);
-        let read = |allowance| engine.read_shared_plan(Arc::clone(&plan), linearizable, deadline, allowance);
+        let read = |allowance| engine.read_shared_etcd_txn(Arc::clone(&plan), linearizable, deadline, allowance);
         let cost = |(_, reply): &(_, v1::PlanReply)| memory_cost(reply, copies);
         let ((header, reply), permit) =
             engine.response_pools().read_any_size(deadline, read, cost).await.map_err(to_status)?;
@@ -156,7 +156,8 @@ fn with_permit<T>(message: T, permit: Option<MemoryPermit>) -> Response<T> {
 
 /// The memory that `copies` copies of a response take; `None` if the response is too small to be charged.
 fn memory_cost(message: &impl Message, copies: usize) -> Option<ResponseMemory> {
-    ResponseMemory::of(message.encoded_len()).map(|cost| ResponseMemory { own_bytes: copies * cost.own_bytes, ..cost })
+    ResponseMemory::if_large(message.encoded_len())
+        .map(|cost| ResponseMemory { own_bytes: copies * cost.own_bytes, ..cost })
 }
 
 /// The number of copies of a response in memory: the gateway also holds it decoded, and as JSON.

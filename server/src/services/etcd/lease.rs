@@ -140,7 +140,7 @@ fn keep_alive_response(
     renewed: Result<v1::LeaseRenewResponse, EngineError>,
 ) -> Result<etcd::LeaseKeepAliveResponse, Status> {
     // A request on an open stream counts as a use of the caller's auth token, which delays the token's expiry.
-    engine.note_token_use();
+    engine.record_token_use();
     let renewed =
         renewed.map_err(|error| if has_node_stopped(engine) { etcd_status(STOPPED) } else { to_status(error) })?;
     let (id, ttl) = (renewed.lease.cast_signed(), seconds(renewed.ttl_ms));

@@ -49,7 +49,7 @@ use tonic::service::Routes;
 use tonic::{Request, Status};
 
 use super::authenticator::Authenticator;
-use super::deadline::Deadlines;
+use super::deadline::DeadlinePolicy;
 use super::observe::observe_etcd;
 use crate::config::{EtcdConfig, RaftNodeConfig};
 use crate::engine::{Deadline, Engine};
@@ -67,7 +67,7 @@ const STORAGE_VERSION: &str = "3.7.0";
 #[derive(Clone)]
 pub(super) struct Settings {
     /// The etcd section of the node's configuration.
-    limits: EtcdConfig,
+    config: EtcdConfig,
     /// Whether the separate port for peers uses TLS; `None` if peers share the client port.
     peer_port_has_tls: Option<bool>,
 }
@@ -75,25 +75,25 @@ pub(super) struct Settings {
 impl Settings {
     pub(super) fn from_config(config: &RaftNodeConfig) -> Self {
         let peer_port_has_tls = config.peer.is_separate().then_some(config.peer.cert_file.is_some());
-        Self { limits: config.etcd.clone(), peer_port_has_tls }
+        Self { config: config.etcd.clone(), peer_port_has_tls }
     }
 
     /// The largest gRPC message from a client. As in etcd, it is 512 KiB above the request size limit, so that a
     /// slightly oversized request gets etcd's "request is too large" error, which clients recognize, and not gRPC's.
     pub(super) fn message_bytes_max(&self) -> usize {
-        self.limits.request_bytes_max.max(REQUEST_BYTES_MAX) + (512 << 10)
+        self.config.request_bytes_max.max(REQUEST_BYTES_MAX) + (512 << 10)
     }
 
     /// The most list entries in a message from a client: enough for every valid transaction.
     pub(super) fn entries_max(&self) -> usize {
-        LIST_ENTRIES_MAX.max(rules::txn_entries_max(self.limits.txn_operations_max))
+        LIST_ENTRIES_MAX.max(rules::txn_entries_max(self.config.txn_operations_max))
     }
 }
 
 /// Implements all of etcd's gRPC services.
 struct EtcdService {
     authenticator: Authenticator,
-    deadlines: Deadlines,
+    deadlines: DeadlinePolicy,
     settings: Settings,
     started: Instant,
 }
@@ -108,7 +108,7 @@ struct RequestContext {
 pub(super) fn add_routes(
     routes: Routes,
     authenticator: &Authenticator,
-    deadlines: Deadlines,
+    deadlines: DeadlinePolicy,
     settings: Settings,
     metrics: &Arc<Metrics>,
 ) -> Routes {

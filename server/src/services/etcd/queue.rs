@@ -85,7 +85,7 @@ impl QueueEntry {
             Step::Delete(v1::PlanDeletion { range: Some(queue_key_range(&name)), return_previous: true });
         let plan = v1::Plan { then: vec![v1::PlanStep { step: Some(delete_whole_queue) }], ..v1::Plan::default() };
         // The transaction is only authorized, and never executed.
-        engine.authorize_plan(&plan, single_operation_deadline()).await?;
+        engine.authorize_etcd_txn(&plan, single_operation_deadline()).await?;
         // With the lease ID 0, the store assigns an ID.
         let grant = v1::LeaseGrantRequest { ttl_ms: LEASE_TTL_MS, lease: 0, session: None };
         let lease = engine.grant_lease_anywhere(grant, single_operation_deadline()).await?.lease;

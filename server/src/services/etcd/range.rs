@@ -85,7 +85,7 @@ impl EtcdService {
         // The read returns references into the store, and copies no keys. `allowance` is the most memory that the read
         // may use. If that is too little, the read runs again with more.
         let read = |allowance| {
-            engine.select_by_reference(
+            engine.read_range_by_reference(
                 translate::range_to_selection(&request),
                 !request.serializable,
                 deadline,

@@ -13,10 +13,10 @@ use super::Settings;
 use crate::engine::Engine;
 use crate::metrics::{CONTENT_TYPE, Figures, Metrics};
 use crate::services::authenticator::Authenticator;
-use crate::state_machine::kv::Requirement;
+use crate::state_machine::kv::RequiredPermission;
 
 pub(super) fn route(authenticator: Authenticator, metrics: Arc<Metrics>, settings: &Settings) -> Router {
-    let is_public = settings.limits.public_metrics;
+    let is_public = settings.config.public_metrics;
     let scrape = move |request: Request| async move {
         // `etcd.public_metrics` serves the metrics without authorization. That is safe, because no series names a user
         // or a key.
@@ -26,7 +26,7 @@ pub(super) fn route(authenticator: Authenticator, metrics: Arc<Metrics>, setting
         let engine = authenticator.engine_for_caller_from_parts(request.headers(), request.extensions());
         // Otherwise the caller must be an administrator, because the metrics cover the keys and requests of all users.
         // `audit_result` writes the result of the permission check to the audit log, and passes it on.
-        match engine.audit_result("Metrics", engine.authorize_diagnostics(Requirement::Admin)) {
+        match engine.audit_result("Metrics", engine.authorize_diagnostics(RequiredPermission::Admin)) {
             Ok(()) => metrics_response(&engine, &metrics),
             Err(forbidden) => (StatusCode::FORBIDDEN, forbidden.to_string()).into_response(),
         }

@@ -33,7 +33,7 @@ use crate::limits::WATCHES_PER_STREAM_MAX;
 use crate::services::pipeline::grpc_response;
 use crate::state_machine::kv::KvError;
 use crate::watch::{Delivery, Lane, Update, Watch, WatchError};
-use encoder::{Encoder, PendingResponse};
+use encoder::{PendingResponse, ResponseEncoder};
 
 /// The watch ID in a response that applies to all watches of the stream, or that rejects a new watch.
 const NO_ID: i64 = -1;
@@ -76,9 +76,9 @@ impl EtcdService {
         );
         // Unit tests do not wait for the configured time.
         let progress_interval =
-            if cfg!(test) { Duration::from_millis(50) } else { self.settings.limits.progress_interval };
+            if cfg!(test) { Duration::from_millis(50) } else { self.settings.config.progress_interval };
         let stream = WatchStream::new(engine, request, leader_lost, progress_interval)?;
-        Ok(grpc_response(ChunkedBody::new(Encoder::new(stream))))
+        Ok(grpc_response(ChunkedBody::new(ResponseEncoder::new(stream))))
     }
 }
 
@@ -187,7 +187,7 @@ impl WatchStream {
 
     fn create(&mut self, create: &etcd::WatchCreateRequest) -> Result<(), Status> {
         // A request on an open stream counts as a use of the caller's auth token, which delays the token's expiry.
-        self.engine.note_token_use();
+        self.engine.record_token_use();
         let revision = self.engine.revision();
         let rejection = |stream: &Self, reason: String| etcd::WatchResponse {
             created: true,
@@ -323,7 +323,9 @@ impl WatchStream {
     /// whose messages are encoded in chunks.
     fn has_memory_for(&self, delivery: &Delivery) -> bool {
         let json_bytes = delivery.bytes().saturating_mul(JSON_MEMORY_FACTOR);
-        !self.is_for_gateway || json_bytes <= JSON_BYTES_ALWAYS_ALLOWED || json_bytes <= self.engine.response_capacity()
+        !self.is_for_gateway
+            || json_bytes <= JSON_BYTES_ALWAYS_ALLOWED
+            || json_bytes <= self.engine.response_memory_limit()
     }
 
     /// Handles an update of a watch, and returns its events, if it has any.

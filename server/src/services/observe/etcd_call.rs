@@ -29,7 +29,7 @@ impl EtcdRequestTracker {
     /// Counts the request and its bytes. `None` unless the etcd-compatible metrics are enabled.
     pub(super) fn start(metrics: &Metrics, path: &str, request: &mut Request) -> Option<Self> {
         let (metrics, method) = (Arc::clone(metrics.etcd()?), GrpcMethod::from_path(path)?);
-        metrics.call_started(method);
+        metrics.record_rpc_start(method);
         let body = std::mem::take(request.body_mut());
         *request.body_mut() = Body::new(CountingBody { body, bytes: metrics.received_bytes.clone(), tracker: None });
         Some(Self { metrics, method, started: Instant::now(), code: Code::Cancelled })
@@ -49,7 +49,7 @@ impl EtcdRequestTracker {
 
 impl Drop for EtcdRequestTracker {
     fn drop(&mut self) {
-        self.metrics.call_ended(self.method, self.code as usize, self.started.elapsed());
+        self.metrics.record_rpc_end(self.method, self.code as usize, self.started.elapsed());
     }
 }
 

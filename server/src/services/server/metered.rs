@@ -122,7 +122,7 @@ impl http_body::Body for MeteredBody {
                 None => return Poll::Ready(None),
             };
             if let Some(responses) = &self.responses {
-                unsent.permit = ResponseMemory::of(data.len()).map(|cost| Arc::new(responses.charge(cost)));
+                unsent.permit = ResponseMemory::if_large(data.len()).map(|cost| Arc::new(responses.charge(cost)));
                 unsent.permit.iter().for_each(|permit| self.abort_on_eviction(permit));
             }
             unsent.frame_bytes = data.len();

@@ -12,7 +12,7 @@ const SECRET: &str = "hunter2";
 async fn change(node: &Node, change: Change) {
     let change = v1::ChangeAccessRequest { change: Some(v1::AccessChange { change: Some(change) }) };
     // The embedding application has every permission.
-    node.engine.change_access(change, tokio::time::Instant::now() + TEST_TIMEOUT).await.unwrap();
+    node.engine.change_auth(change, tokio::time::Instant::now() + TEST_TIMEOUT).await.unwrap();
 }
 
 /// Adds `root` and `app`, which may write below `app/`.

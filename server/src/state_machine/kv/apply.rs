@@ -18,11 +18,11 @@ use d_engine_proto::v1::{self, AccessMode, command_reply::Reply};
 use d_engine_proto::{Revision, SessionId, Term, limits};
 use prost::Message;
 
-use super::access::{Author, Denied, KeyPermission, Requirement};
-use super::budget::{AnswerBudget, EntryPlanBudget};
-use super::command::{Command, LeaseAttachment, Proposal, ReviewedLease, SessionRequest};
+use super::access::{Denied, KeyPermission, Principal, RequiredPermission};
+use super::budget::{EtcdTxnBudget, ResponseBudget};
+use super::command::{Command, LeaseAttachment, LeaseDecision, Proposal, SessionRequest};
 use super::error::KvError;
-use super::key_access::Keys;
+use super::key_access::KeyOrRange;
 use super::level::required_feature_level;
 use super::read::KeySource;
 use super::revision_writer::RevisionWriter;
@@ -38,7 +38,7 @@ const RESPONSE_BYTES_TYPICAL: usize = 16;
 
 /// The results of applying an entry.
 #[derive(Default)]
-pub(super) struct Effects {
+pub(super) struct ApplyOutput {
     /// One encoded `CommandReply` for each command.
     pub(super) answers: Vec<Bytes>,
     /// The key changes, sorted by revision and then by key. A revision changes each key at most once.
@@ -61,13 +61,13 @@ pub(super) struct Traced {
 
 impl Store {
     /// Applies the next entry of the log.
-    pub(super) fn apply(&mut self, entry: &CommittedEntry) -> Effects {
+    pub(super) fn apply(&mut self, entry: &CommittedEntry) -> ApplyOutput {
         self.state.position = Some(entry.position);
         match &entry.content {
-            EntryContent::Blank => Effects::default(),
+            EntryContent::Blank => ApplyOutput::default(),
             EntryContent::Membership(membership) => {
                 self.state.membership = Some((entry.position, membership.clone()));
-                Effects::default()
+                ApplyOutput::default()
             }
             EntryContent::Commands { store_time, commands } => {
                 self.state.store_time = self.state.store_time.max(store_time.0);
@@ -76,12 +76,12 @@ impl Store {
         }
     }
 
-    fn apply_commands(&mut self, commands: &[Bytes]) -> Effects {
+    fn apply_commands(&mut self, commands: &[Bytes]) -> ApplyOutput {
         let mut changes = Vec::with_capacity(commands.len());
         // Resets the two budgets that all commands of an entry share: for the keys and bytes of etcd
         // transactions, and for other large responses.
-        self.plan_budget = EntryPlanBudget::default();
-        self.large_answer_bytes = 0;
+        self.etcd_txn_budget = EtcdTxnBudget::default();
+        self.large_response_bytes = 0;
         self.expire(&mut changes);
         let mut answers = Vec::with_capacity(commands.len());
         let mut buffer = BytesMut::with_capacity(commands.len() * RESPONSE_BYTES_TYPICAL);
@@ -99,10 +99,10 @@ impl Store {
             changes.shrink_to_fit();
         }
         let mut records: Vec<_> = self.leases.take_dirty_records().chain(self.sessions.take_dirty_records()).collect();
-        if self.access.has_changed() {
-            records.extend(Arc::make_mut(&mut self.access).take_dirty_records());
+        if self.auth_store.has_changed() {
+            records.extend(Arc::make_mut(&mut self.auth_store).take_dirty_records());
         }
-        Effects { answers, changes, records, expired: mem::take(&mut self.expired_in_entry), traced }
+        ApplyOutput { answers, changes, records, expired: mem::take(&mut self.expired_in_entry), traced }
     }
 
     /// Expires the leases and sessions that are due, earliest first, except for leases that the leader renews in
@@ -126,20 +126,20 @@ impl Store {
     }
 
     /// Applies a lease review, in which the leader extends or expires leases that it renews in memory.
-    fn apply_lease_review(&mut self, term: Term, leases: Vec<ReviewedLease>, changes: &mut Vec<Change>) {
+    fn apply_lease_review(&mut self, term: Term, leases: Vec<LeaseDecision>, changes: &mut Vec<Change>) {
         // Ignore a review from another term: another leader, or the same node in a later term, may have renewed the
         // leases since.
         if self.state.position.is_none_or(|position| position.term != term) && !without!("review-term") {
             return;
         }
         let now = self.now();
-        for ReviewedLease { lease, deadline, renewed } in leases {
+        for LeaseDecision { lease, deadline, new_deadline } in leases {
             // Skips a lease that the leader no longer renews in memory, or whose deadline has changed since the review.
-            if !self.leases.matches_review(lease, deadline) {
+            if !self.leases.is_renewed_in_memory_with_deadline(lease, deadline) {
                 continue;
             }
             // Without a new deadline, the lease has expired.
-            match renewed {
+            match new_deadline {
                 Some(deadline) => self.leases.extend(lease, deadline, now),
                 None => {
                     drop(self.at_next_revision(changes, |writer| writer.end_lease_and_delete_keys(lease)));
@@ -177,7 +177,7 @@ impl Store {
             self.state.raise_feature_level(level);
         }
         // `session_owner` identifies the caller that opens a session, and is stored with the new session.
-        let (author, session_owner) = (Author(command.author), command.session_owner);
+        let (author, session_owner) = (Principal(command.author), command.session_owner);
         let authorized = self.authorize_if_auth_enabled(author, command.command.as_ref());
         match (Proposal::try_from(command), authorized) {
             (Ok(Proposal { session_request, trace, .. }), Err(denied)) => {
@@ -225,12 +225,12 @@ impl Store {
             return self.encode_reply(Err(rejection), buffer);
         }
         // `user` is the ID of the user whose sessions the author may use. 0 allows any session.
-        let (author, mut user) = (Author(put.author), 0);
+        let (author, mut user) = (Principal(put.author), 0);
         // `call` has the session ID and sequence number, and a hash that tells a retry from a different command.
         let session_request = put.call.map(|(session, payload_hash)| SessionRequest::new(session, payload_hash));
         if self.needs_authorization(author) {
-            if let Err(denied) =
-                self.authorize_requirement(author, Requirement::Keys(KeyPermission::Write, Keys::One(put.key)))
+            if let Err(denied) = self
+                .authorize_requirement(author, RequiredPermission::Keys(KeyPermission::Write, KeyOrRange::One(put.key)))
             {
                 return self.deny(denied, author, session_request, buffer);
             }
@@ -256,7 +256,7 @@ impl Store {
     fn deny(
         &mut self,
         denied: Denied,
-        author: Author,
+        author: Principal,
         session_request: Option<SessionRequest>,
         buffer: &mut BytesMut,
     ) -> Bytes {
@@ -282,20 +282,20 @@ impl Store {
             return Ok(cached);
         }
         let response = apply(self, buffer);
-        self.sessions.cache_answer(&session_request, &response);
+        self.sessions.cache_response(&session_request, &response);
         Ok(response)
     }
 
-    /// Whether the author's permissions have to be checked. `Author::TRUSTED` is a caller with every permission: the
+    /// Whether the author's permissions have to be checked. `Principal::TRUSTED` is a caller with every permission: the
     /// embedding application, a member, or a client to which `tls.access_file` grants everything.
-    fn needs_authorization(&self, author: Author) -> bool {
-        self.access().mode() == AccessMode::On && author != Author::TRUSTED
+    fn needs_authorization(&self, author: Principal) -> bool {
+        self.auth_store().mode() == AccessMode::On && author != Principal::TRUSTED
     }
 
     /// The ID of the user whose sessions the author may use. 0 allows any session.
-    fn session_user(&self, author: Author) -> u64 {
+    fn session_user(&self, author: Principal) -> u64 {
         if self.needs_authorization(author) {
-            self.access().user_by_number(author.0).map_or(0, |user| user.number)
+            self.auth_store().user_by_id(author.0).map_or(0, |user| user.id)
         } else {
             0
         }
@@ -306,8 +306,8 @@ impl Store {
     /// same either way.
     fn enforce_entry_response_budget(&mut self, response: Bytes, before: Revision, buffer: &mut BytesMut) -> Bytes {
         let bytes = response.len() as u64;
-        if self.large_answer_bytes + bytes <= ENTRY_ANSWERS_BYTES_MAX {
-            self.large_answer_bytes += bytes;
+        if self.large_response_bytes + bytes <= ENTRY_ANSWERS_BYTES_MAX {
+            self.large_response_bytes += bytes;
             return response;
         }
         let changed_nothing = self.revision() == before;
@@ -341,14 +341,14 @@ impl Store {
         match command {
             Command::Write(write) => {
                 let written =
-                    self.at_next_revision(changes, |writer| writer.write(write, &mut AnswerBudget::default()));
+                    self.at_next_revision(changes, |writer| writer.write(write, &mut ResponseBudget::default()));
                 Ok(written.map_or_else(Reply::Error, Reply::from))
             }
             Command::CompareAndSwap(swap) => self.at_next_revision(changes, |writer| {
-                Ok(Reply::CompareAndSwap(writer.compare_and_swap(&swap, &mut AnswerBudget::default())?))
+                Ok(Reply::CompareAndSwap(writer.compare_and_swap(&swap, &mut ResponseBudget::default())?))
             }),
             Command::Txn(txn) => {
-                let applied = self.at_next_revision(changes, |writer| writer.txn(txn, &mut AnswerBudget::default()));
+                let applied = self.at_next_revision(changes, |writer| writer.txn(txn, &mut ResponseBudget::default()));
                 Ok(applied.map_or_else(Reply::Error, Reply::Txn))
             }
             Command::GrantLease { ttl_ms, requested_id } => self.at_next_revision(changes, |writer| {
@@ -361,14 +361,15 @@ impl Store {
                     deleted: writer.end_lease_and_delete_keys(lease)?,
                 }))
             }),
-            // If `kept` is set, the leader renews these leases in its memory from now on. The reply has
+            // If `renew_in_memory` is set, the leader renews these leases in its memory from now on. The reply has
             // the TTL 0 for a lease that does not exist.
-            Command::RenewLeases { leases, kept } => {
+            Command::RenewLeases { leases, renew_in_memory } => {
                 let now = self.now();
-                let renewed = leases.into_iter().map(|lease| self.leases.renew(lease, now, kept).unwrap_or(0));
+                let renewed =
+                    leases.into_iter().map(|lease| self.leases.renew(lease, now, renew_in_memory).unwrap_or(0));
                 Ok(Reply::LeaseRenewed(v1::LeaseRenewed { ttl_ms: renewed.collect() }))
             }
-            Command::ReviewLeases { term, leases } => {
+            Command::ExtendOrExpireLeases { term, leases } => {
                 self.apply_lease_review(term, leases, changes);
                 Ok(Reply::Ticked(v1::Ticked {}))
             }
@@ -390,20 +391,20 @@ impl Store {
                 }
                 Ok(Reply::SessionClose(v1::SessionCloseResponse::default()))
             }
-            Command::Access(change) => {
+            Command::ChangeAuth(change) => {
                 self.state.raise_feature_level(FeatureLevel::Users);
-                Arc::make_mut(&mut self.access).apply_change(&change)?;
+                Arc::make_mut(&mut self.auth_store).apply_change(&change)?;
                 Ok(Reply::Access(v1::ChangeAccessResponse::default()))
             }
-            Command::Plan(plan) => self.apply_plan(&plan, changes).map(Reply::Plan),
+            Command::EtcdTxn(plan) => self.apply_etcd_txn(&plan, changes).map(Reply::Plan),
             // Unlike `Compact`, etcd's compaction fails if `oldest` is already the oldest revision.
-            Command::Forget(oldest) if oldest == self.compacted() => {
+            Command::EtcdCompact(oldest) if oldest == self.compacted() => {
                 Err(KvError::Compacted { requested: oldest, minimum: oldest })
             }
-            Command::Compact(oldest) | Command::Forget(oldest) => {
+            Command::Compact(oldest) | Command::EtcdCompact(oldest) => {
                 // Record that the cluster uses commands that the first release lacks. One flag covers both etcd's
                 // compactions and etcd's transactions, because a member supports either both or neither.
-                self.state.newer_commands |= matches!(command, Command::Forget(_));
+                self.state.newer_commands |= matches!(command, Command::EtcdCompact(_));
                 self.compact(oldest)?;
                 Ok(self.compacted_reply())
             }

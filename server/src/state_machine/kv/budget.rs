@@ -1,4 +1,4 @@
-//! Size limits for responses. Every key is charged to an [`AnswerBudget`] before it is added to a response. So no
+//! Size limits for responses. Every key is charged to a [`ResponseBudget`] before it is added to a response. So no
 //! response exceeds what clients accept, however it is composed, and building stops as soon as it is too large.
 
 use bytes::Bytes;
@@ -14,7 +14,7 @@ pub(super) const WITH_VALUE: bool = true;
 
 /// The remaining size budget for the response to one request, including nested transactions.
 #[derive(Debug)]
-pub(super) struct AnswerBudget {
+pub(super) struct ResponseBudget {
     /// Bytes left for the whole response. Exceeding them rejects the request.
     bytes: u64,
     /// Bytes left on the page. Range reads are paginated, and all ranges of a transaction share one page, so many
@@ -36,7 +36,7 @@ const _: () = {
     assert!(limits::ANSWER_BYTES_MAX + 256 * limits::TXN_OPERATIONS_MAX <= 4 << 20);
 };
 
-impl Default for AnswerBudget {
+impl Default for ResponseBudget {
     fn default() -> Self {
         Self {
             bytes: limits::ANSWER_BYTES_MAX,
@@ -47,7 +47,7 @@ impl Default for AnswerBudget {
     }
 }
 
-impl AnswerBudget {
+impl ResponseBudget {
     /// Charges a version to the budget, and converts it to a message.
     pub(super) fn charge_and_convert(&mut self, version: &KeyVersion) -> Result<v1::KeyValue, KvError> {
         self.charge(encoded_size(version, WITH_VALUE))?;
@@ -83,7 +83,7 @@ impl AnswerBudget {
 /// The bytes that all etcd transactions (plans) of one log entry may still return, and the keys that they may still
 /// scan. The accounting is identical on every member.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct EntryPlanBudget {
+pub(super) struct EtcdTxnBudget {
     bytes: u64,
     keys: u64,
     /// Whether this is the first plan of the entry. That plan has the whole budget, so if it exceeds the budget, a
@@ -91,28 +91,28 @@ pub(super) struct EntryPlanBudget {
     is_first: bool,
 }
 
-impl Default for EntryPlanBudget {
+impl Default for EtcdTxnBudget {
     fn default() -> Self {
         Self { bytes: PLAN_ANSWER_BYTES_MAX, keys: PLAN_KEYS_MAX, is_first: true }
     }
 }
 
-impl EntryPlanBudget {
+impl EtcdTxnBudget {
     /// For etcd ranges outside a transaction.
     pub(super) const UNLIMITED: Self = Self { bytes: u64::MAX, keys: u64::MAX, is_first: true };
 
     /// The budget of a read-only plan that may return at most `bytes`.
-    pub(super) fn for_read_only_plan(bytes: u64) -> Self {
+    pub(super) fn for_read_only_txn(bytes: u64) -> Self {
         Self { bytes: bytes.min(PLAN_ANSWER_BYTES_MAX), ..Self::default() }
     }
 
     /// The budget after a rejected plan: the keys that it scanned are charged, but its response is not.
-    pub(super) fn refund_answer_bytes(self, before: Self) -> Self {
+    pub(super) fn refund_response_bytes(self, before: Self) -> Self {
         Self { bytes: before.bytes, ..self }
     }
 
     /// The remaining budget, for the next plan of the entry.
-    pub(super) fn for_next_plan(self) -> Self {
+    pub(super) fn for_next_txn(self) -> Self {
         Self { is_first: false, ..self }
     }
 
@@ -149,7 +149,7 @@ pub(super) fn encoded_size(version: &KeyVersion, with_value: bool) -> u64 {
 pub(crate) fn check_response_size(version: &KeyVersion) -> Result<&KeyVersion, KvError> {
     // Most gets skip the computation of the encoded size.
     if version.value().len() as u64 > limits::REQUEST_BYTES_MAX {
-        AnswerBudget::default().charge(encoded_size(version, WITH_VALUE))?;
+        ResponseBudget::default().charge(encoded_size(version, WITH_VALUE))?;
     }
     Ok(version)
 }

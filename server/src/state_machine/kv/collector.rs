@@ -1,6 +1,6 @@
 //! Collects the result of a selection (an etcd range) from candidates that arrive in any order: filters, sorts and
 //! limits them. The collector holds little more than the response needs, and fails with [`KvError::AnswerTooLarge`]
-//! instead of exceeding its [`ReadBudget`].
+//! instead of exceeding its [`ReadMemoryBudget`].
 //!
 //! A candidate is one version of a key. A *current* version shares its memory with the store. A read at a past revision
 //! also needs *past* versions, which have since been overwritten or deleted, and which take memory of their own. To
@@ -22,14 +22,14 @@ const SELECTED_KEY_BYTES: usize = 64;
 
 /// The memory budget of a read. Versions that are shared with the current store are not charged.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ReadBudget {
+pub(crate) struct ReadMemoryBudget {
     /// The read fails if it needs more than this.
     pub(crate) bytes_max: usize,
     /// Once the read holds this much, further values are [deferred](CollectedRange::deferred).
     pub(crate) defer_after_bytes: usize,
 }
 
-impl ReadBudget {
+impl ReadMemoryBudget {
     /// A budget that defers no values.
     pub(crate) const fn with_bytes_max(bytes_max: usize) -> Self {
         Self { bytes_max, defer_after_bytes: usize::MAX }
@@ -70,7 +70,7 @@ impl CollectedRange {
 /// Keeps the key versions that sort first in the order of one selection, up to its limit.
 pub(super) struct RangeCollector<'a> {
     selection: &'a v1::Selection,
-    read_budget: ReadBudget,
+    read_budget: ReadMemoryBudget,
     limit: usize,
     /// A soft memory limit: `limit` is lowered if the entries take much more than this.
     soft_limit_bytes: usize,
@@ -107,7 +107,7 @@ impl Entry {
 }
 
 impl<'a> RangeCollector<'a> {
-    pub(super) fn new(selection: &'a v1::Selection, read_budget: ReadBudget) -> Self {
+    pub(super) fn new(selection: &'a v1::Selection, read_budget: ReadMemoryBudget) -> Self {
         // As in etcd, a limit of 0 means no limit.
         let limit = match selection.limit {
             0 => usize::MAX,
@@ -129,7 +129,7 @@ impl<'a> RangeCollector<'a> {
     /// For a caller that can continue with another read: may collect fewer keys than the limit once they take
     /// `soft_limit_bytes`.
     pub(super) fn with_soft_memory_limit(selection: &'a v1::Selection, soft_limit_bytes: usize) -> Self {
-        Self { soft_limit_bytes, ..Self::new(selection, ReadBudget::with_bytes_max(usize::MAX)) }
+        Self { soft_limit_bytes, ..Self::new(selection, ReadMemoryBudget::with_bytes_max(usize::MAX)) }
     }
 
     /// Adds versions of the current store, which must be in ascending key order, and must be added before any other

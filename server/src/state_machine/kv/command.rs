@@ -8,7 +8,7 @@ use prost::Message;
 
 use super::counter::Increment;
 use super::error::KvError;
-use super::interval::Interval;
+use super::interval::KeyInterval;
 use super::validation::{self, require_field};
 use crate::state_machine::StoreTime;
 use crate::storage::versions::ScanOrder;
@@ -46,16 +46,16 @@ pub(super) enum Command {
         requested_id: Option<LeaseId>,
     },
     RevokeLease(LeaseId),
-    /// Renews leases. If `kept` is set, the leader renews these leases in its memory from now on,
+    /// Renews leases. If `renew_in_memory` is set, the leader renews these leases in its memory from now on,
     /// without log entries.
     RenewLeases {
         leases: Vec<LeaseId>,
-        kept: bool,
+        renew_in_memory: bool,
     },
     /// The decision of the leader of `term` to extend or expire leases that it renews in memory.
-    ReviewLeases {
+    ExtendOrExpireLeases {
         term: Term,
-        leases: Vec<ReviewedLease>,
+        leases: Vec<LeaseDecision>,
     },
     RegisterSession {
         ttl_ms: u64,
@@ -65,14 +65,14 @@ pub(super) enum Command {
     /// Compacts the history before the revision.
     Compact(Revision),
     /// Compacts with etcd's semantics: as `Compact`, but rejected if the history is already compacted to this revision.
-    Forget(Revision),
+    EtcdCompact(Revision),
     /// Raises the store's revision to this one and compacts the history before it. No effect if the store has already
     /// reached it.
     RaiseRevision(Revision),
     /// An etcd transaction, which is applied without conversion.
-    Plan(v1::Plan),
+    EtcdTxn(v1::Plan),
     /// A change to users or roles, which is applied without conversion.
-    Access(v1::AccessChange),
+    ChangeAuth(v1::AccessChange),
     /// Only advances the store time, so that leases and sessions can expire.
     Tick,
     /// Changes nothing; members compare their state hashes after this entry.
@@ -81,12 +81,12 @@ pub(super) enum Command {
 
 /// The leader's decision to extend or expire one lease that it renews in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct ReviewedLease {
+pub(super) struct LeaseDecision {
     pub(super) lease: LeaseId,
     /// The lease's replicated deadline when the leader decided. The decision is ignored if the deadline has changed.
     pub(super) deadline: StoreTime,
     /// The new deadline; `None`: the lease has expired.
-    pub(super) renewed: Option<StoreTime>,
+    pub(super) new_deadline: Option<StoreTime>,
 }
 
 /// A write that can be an operation of a transaction.
@@ -94,7 +94,7 @@ pub(super) struct ReviewedLease {
 pub(super) enum Write {
     Put { key: Bytes, value: Bytes, attachment: LeaseAttachment, return_previous: bool },
     Delete { key: Bytes, return_previous: bool },
-    DeleteRange { interval: Interval, return_previous: bool },
+    DeleteRange { interval: KeyInterval, return_previous: bool },
     Increment(Increment),
 }
 
@@ -139,11 +139,11 @@ pub(super) enum Operation {
 pub(super) struct Compare {
     pub(super) key: Bytes,
     pub(super) relation: compare::Relation,
-    pub(super) target: Target,
+    pub(super) target: CompareTarget,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Target {
+pub(super) enum CompareTarget {
     Value(Bytes),
     Version(u64),
     CreateRevision(Revision),
@@ -155,16 +155,16 @@ pub(super) enum Target {
 /// A range read: the interval, and which of its keys and fields to return.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RangeQuery {
-    pub(super) interval: Interval,
+    pub(super) interval: KeyInterval,
     /// `None`: as many keys as fit in a page.
     pub(super) limit: Option<u64>,
     pub(super) order: ScanOrder,
-    pub(super) part: RangePart,
+    pub(super) projection: Projection,
 }
 
 /// The data that a range read returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RangePart {
+pub(super) enum Projection {
     KeysAndValues,
     Keys,
     Count,
@@ -218,12 +218,13 @@ impl TryFrom<v1::command::Command> for Command {
                 Self::GrantLease { ttl_ms, requested_id: Some(LeaseId(lease)).filter(|lease| *lease != LeaseId(0)) }
             }
             Wire::LeaseRevoke(revoke) => Self::RevokeLease(LeaseId(revoke.lease)),
-            Wire::LeaseRenewals(v1::LeaseRenewals { leases, kept }) => {
-                Self::RenewLeases { leases: leases.into_iter().map(LeaseId).collect(), kept }
+            Wire::LeaseRenewals(v1::LeaseRenewals { leases, kept: renew_in_memory }) => {
+                Self::RenewLeases { leases: leases.into_iter().map(LeaseId).collect(), renew_in_memory }
             }
-            Wire::LeaseReview(v1::LeaseReview { term, leases }) => {
-                Self::ReviewLeases { term: Term(term), leases: leases.into_iter().map(ReviewedLease::from).collect() }
-            }
+            Wire::LeaseReview(v1::LeaseReview { term, leases }) => Self::ExtendOrExpireLeases {
+                term: Term(term),
+                leases: leases.into_iter().map(LeaseDecision::from).collect(),
+            },
             Wire::SessionRegister(v1::SessionRegisterRequest { ttl_ms: 0 }) => {
                 Self::RegisterSession { ttl_ms: defaults::SESSION_TTL_MS }
             }
@@ -237,22 +238,22 @@ impl TryFrom<v1::command::Command> for Command {
                     return Err(KvError::CompactByAge);
                 }
             },
-            Wire::Plan(plan) => Self::Plan(plan),
-            Wire::Access(change) => Self::Access(change),
+            Wire::Plan(plan) => Self::EtcdTxn(plan),
+            Wire::Access(change) => Self::ChangeAuth(change),
             // One wire message encodes two commands, and `raise` selects which.
             Wire::Forget(v1::Forget { before, raise: true }) => Self::RaiseRevision(Revision(before)),
-            Wire::Forget(v1::Forget { before, raise: false }) => Self::Forget(Revision(before)),
+            Wire::Forget(v1::Forget { before, raise: false }) => Self::EtcdCompact(Revision(before)),
             Wire::Tick(v1::Tick {}) => Self::Tick,
             Wire::StateCheck(v1::StateCheck {}) => Self::StateCheck,
         })
     }
 }
 
-impl From<v1::ReviewedLease> for ReviewedLease {
+impl From<v1::ReviewedLease> for LeaseDecision {
     fn from(reviewed: v1::ReviewedLease) -> Self {
         let v1::ReviewedLease { lease, deadline_ns, renewed_deadline_ns } = reviewed;
-        let renewed = (renewed_deadline_ns != 0).then(|| StoreTime::from_nanos(renewed_deadline_ns));
-        Self { lease: LeaseId(lease), deadline: StoreTime::from_nanos(deadline_ns), renewed }
+        let new_deadline = (renewed_deadline_ns != 0).then(|| StoreTime::from_nanos(renewed_deadline_ns));
+        Self { lease: LeaseId(lease), deadline: StoreTime::from_nanos(deadline_ns), new_deadline }
     }
 }
 
@@ -284,7 +285,7 @@ impl TryFrom<v1::DeleteRangeRequest> for Write {
     type Error = KvError;
 
     fn try_from(delete: v1::DeleteRangeRequest) -> Result<Self, KvError> {
-        let interval = Interval::from(require_field(delete.range, "range")?);
+        let interval = KeyInterval::from(require_field(delete.range, "range")?);
         Ok(Self::DeleteRange { interval, return_previous: delete.return_previous })
     }
 }
@@ -301,13 +302,13 @@ impl RangeQuery {
             v1::RangeOrder::Ascending => ScanOrder::Ascending,
             v1::RangeOrder::Descending => ScanOrder::Descending,
         };
-        let part = match (request.keys_only, request.count_only) {
-            (_, true) => RangePart::Count,
-            (true, false) => RangePart::Keys,
-            (false, false) => RangePart::KeysAndValues,
+        let projection = match (request.keys_only, request.count_only) {
+            (_, true) => Projection::Count,
+            (true, false) => Projection::Keys,
+            (false, false) => Projection::KeysAndValues,
         };
         let limit = Some(request.limit).filter(|limit| *limit > 0);
-        Ok(Self { interval: require_field(request.range, "range")?.into(), limit, order, part })
+        Ok(Self { interval: require_field(request.range, "range")?.into(), limit, order, projection })
     }
 }
 
@@ -383,11 +384,11 @@ impl Compare {
         use compare::Target as Wire;
         let relation = compare.relation();
         let target = match require_field(compare.target, "target of a comparison")? {
-            Wire::Value(value) => Target::Value(value),
-            Wire::Version(version) => Target::Version(version),
-            Wire::CreateRevision(revision) => Target::CreateRevision(Revision(revision)),
-            Wire::ModRevision(revision) => Target::ModRevision(Revision(revision)),
-            Wire::Lease(lease) => Target::Lease(lease),
+            Wire::Value(value) => CompareTarget::Value(value),
+            Wire::Version(version) => CompareTarget::Version(version),
+            Wire::CreateRevision(revision) => CompareTarget::CreateRevision(Revision(revision)),
+            Wire::ModRevision(revision) => CompareTarget::ModRevision(Revision(revision)),
+            Wire::Lease(lease) => CompareTarget::Lease(lease),
         };
         Ok(Self { key: compare.key, relation, target })
     }

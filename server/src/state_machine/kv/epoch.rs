@@ -86,7 +86,7 @@ impl KvStateMachine {
     /// If a disk operation fails.
     pub(crate) fn clear_users(&self) -> Result<(), StorageError> {
         self.modify_without_log_entry(|store| {
-            let access = Arc::make_mut(&mut store.access);
+            let access = Arc::make_mut(&mut store.auth_store);
             access.clear();
             Submission {
                 records: access.take_dirty_records().collect(),

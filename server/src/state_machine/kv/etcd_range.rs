@@ -2,15 +2,15 @@
 //! and sorting.
 //!
 //! `Store` is the current state, whose keys are in a `KeyTree`, and `PastStore` is a view of it at a past revision. A
-//! `ReadBudget` limits the memory of one read. An `EntryPlanBudget` limits the keys and bytes that all etcd
+//! `ReadMemoryBudget` limits the memory of one read. An `EtcdTxnBudget` limits the keys and bytes that all etcd
 //! transactions of one log entry may scan and return; it is unlimited for a read outside a transaction.
 
 use d_engine_proto::v1::{self, SelectionOrder};
 
-use super::budget::EntryPlanBudget;
-use super::collector::{CollectedRange, RangeCollector, ReadBudget};
+use super::budget::EtcdTxnBudget;
+use super::collector::{CollectedRange, RangeCollector, ReadMemoryBudget};
 use super::error::{KvError, ReadError};
-use super::interval::Interval;
+use super::interval::KeyInterval;
 use super::keys::KeyTree;
 use super::past::PastStore;
 use super::store::Store;
@@ -23,16 +23,16 @@ impl Store {
     /// # Errors
     /// None at present; the return type matches that of the other reads.
     pub fn select(&self, selection: &v1::Selection) -> Result<v1::Selected, KvError> {
-        self.keys.select(selection, &mut EntryPlanBudget::UNLIMITED.clone())
+        self.keys.select(selection, &mut EtcdTxnBudget::UNLIMITED.clone())
     }
 
     /// As [`select`](Self::select), but returns the keys as references into the store.
     pub(crate) fn collect_range(
         &self,
         selection: &v1::Selection,
-        read_budget: ReadBudget,
+        read_budget: ReadMemoryBudget,
     ) -> Result<CollectedRange, KvError> {
-        self.keys.collect_range(selection, read_budget, &mut EntryPlanBudget::UNLIMITED.clone())
+        self.keys.collect_range(selection, read_budget, &mut EtcdTxnBudget::UNLIMITED.clone())
     }
 }
 
@@ -43,7 +43,7 @@ impl PastStore {
     /// [`ReadError::Storage`]; [`KvError::Compacted`].
     pub fn select(&self, selection: &v1::Selection) -> Result<v1::Selected, ReadError> {
         Ok(self
-            .collect_range(selection, ReadBudget::with_bytes_max(usize::MAX))?
+            .collect_range(selection, ReadMemoryBudget::with_bytes_max(usize::MAX))?
             .into_selected(selection.keys_only, usize::MAX)?
             .0)
     }
@@ -52,7 +52,7 @@ impl PastStore {
     pub(crate) fn collect_range(
         &self,
         selection: &v1::Selection,
-        read_budget: ReadBudget,
+        read_budget: ReadMemoryBudget,
     ) -> Result<CollectedRange, ReadError> {
         self.fail_if_compacted_meanwhile(match non_empty_interval(selection.range.as_ref()) {
             Some(interval) => self.collect_interval(&interval, RangeCollector::new(selection, read_budget)),
@@ -65,9 +65,9 @@ impl KeyTree {
     pub(super) fn select(
         &self,
         selection: &v1::Selection,
-        budget: &mut EntryPlanBudget,
+        budget: &mut EtcdTxnBudget,
     ) -> Result<v1::Selected, KvError> {
-        let collected = self.collect_range(selection, ReadBudget::with_bytes_max(usize::MAX), budget)?;
+        let collected = self.collect_range(selection, ReadMemoryBudget::with_bytes_max(usize::MAX), budget)?;
         collected.versions.iter().try_for_each(|version| budget.charge(version, !selection.keys_only))?;
         Ok(collected.into_selected(selection.keys_only, usize::MAX)?.0)
     }
@@ -78,8 +78,8 @@ impl KeyTree {
     fn collect_range(
         &self,
         selection: &v1::Selection,
-        read_budget: ReadBudget,
-        budget: &mut EntryPlanBudget,
+        read_budget: ReadMemoryBudget,
+        budget: &mut EtcdTxnBudget,
     ) -> Result<CollectedRange, KvError> {
         let Some(interval) = non_empty_interval(selection.range.as_ref()) else { return Ok(CollectedRange::default()) };
         if selection.count_only && interval.start.is_empty() && interval.end.is_none() {
@@ -96,14 +96,17 @@ impl KeyTree {
     }
 
     /// The keys of an interval, in ascending order. A single key is found without a scan.
-    pub(super) fn in_interval<'a>(&'a self, interval: &'a Interval) -> impl DoubleEndedIterator<Item = &'a KeyVersion> {
+    pub(super) fn in_interval<'a>(
+        &'a self,
+        interval: &'a KeyInterval,
+    ) -> impl DoubleEndedIterator<Item = &'a KeyVersion> {
         self.leaves_in_interval(interval).flatten()
     }
 
     /// As [`in_interval`](Self::in_interval), with one slice for each leaf of the tree.
     pub(super) fn leaves_in_interval<'a>(
         &'a self,
-        interval: &'a Interval,
+        interval: &'a KeyInterval,
     ) -> impl DoubleEndedIterator<Item = &'a [KeyVersion]> {
         let one = interval.one_key();
         let range = one.is_none().then(|| self.leaves(interval));
@@ -112,10 +115,10 @@ impl KeyTree {
 }
 
 /// The interval of a range; `None` if its end is not after its start, so that it is empty.
-pub(super) fn non_empty_interval(range: Option<&v1::KeyRange>) -> Option<Interval> {
+pub(super) fn non_empty_interval(range: Option<&v1::KeyRange>) -> Option<KeyInterval> {
     let v1::KeyRange { start, end } = range?;
     let end = Some(end).filter(|end| !end.is_empty());
-    end.is_none_or(|end| end > start).then(|| Interval { start: start.clone(), end: end.cloned() })
+    end.is_none_or(|end| end > start).then(|| KeyInterval { start: start.clone(), end: end.cloned() })
 }
 
 /// Checks that a selection has a range and a known order.

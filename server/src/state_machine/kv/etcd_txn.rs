@@ -2,7 +2,7 @@
 //! operations of its two branches. All branches are chosen and all steps are checked before the first write, so a
 //! rollback is rarely needed.
 //!
-//! A `RevisionWriter` makes all changes of one command at the same new revision. An `EntryPlanBudget` limits the keys
+//! A `RevisionWriter` makes all changes of one command at the same new revision. An `EtcdTxnBudget` limits the keys
 //! that all plans of one log entry may scan, and the bytes that they may return.
 
 use std::hint;
@@ -11,7 +11,7 @@ use d_engine_proto::v1::compare::Relation;
 use d_engine_proto::v1::{self, plan_check::Target, plan_result::Result as Outcome, plan_step::Step as PlanOperation};
 use d_engine_proto::{LeaseId, Revision};
 
-use super::budget::{EntryPlanBudget, WITH_VALUE, key_value};
+use super::budget::{EtcdTxnBudget, WITH_VALUE, key_value};
 use super::command::LeaseAttachment;
 use super::error::KvError;
 use super::etcd_range::{self, non_empty_interval};
@@ -55,22 +55,26 @@ impl Store {
         // In memory, small keys take several times their encoded size, so allow a quarter of the memory limit.
         let encoded_bytes = bytes_max as u64 / 4;
         let mut writer = RevisionWriter { store: &mut self.clone(), revision, changes: &mut changes };
-        match writer.execute_plan(plan, &mut EntryPlanBudget::for_read_only_plan(encoded_bytes)) {
+        match writer.execute_plan(plan, &mut EtcdTxnBudget::for_read_only_txn(encoded_bytes)) {
             Err(KvError::PlanTooLarge) if encoded_bytes < PLAN_ANSWER_BYTES_MAX => Err(KvError::AnswerTooLarge),
             reply => reply,
         }
     }
 
     /// Applies a validated plan. An error leaves all keys unchanged.
-    pub(super) fn apply_plan(&mut self, plan: &v1::Plan, changes: &mut Vec<Change>) -> Result<v1::PlanReply, KvError> {
+    pub(super) fn apply_etcd_txn(
+        &mut self,
+        plan: &v1::Plan,
+        changes: &mut Vec<Change>,
+    ) -> Result<v1::PlanReply, KvError> {
         self.consume_first_revision(changes);
         // Record that the cluster uses commands that the first release does not support.
         self.state.newer_commands = true;
-        let (before, mut budget) = (self.plan_budget, self.plan_budget);
+        let (before, mut budget) = (self.etcd_txn_budget, self.etcd_txn_budget);
         let reply = self.at_next_revision(changes, |writer| writer.execute_plan(plan, &mut budget));
         // The entry's next plan gets the rest of the budget. A rejected plan is charged for the keys that it scanned,
         // but not for its response.
-        self.plan_budget = if reply.is_ok() { budget } else { budget.refund_answer_bytes(before) }.for_next_plan();
+        self.etcd_txn_budget = if reply.is_ok() { budget } else { budget.refund_response_bytes(before) }.for_next_txn();
         reply
     }
 
@@ -115,7 +119,7 @@ pub(super) fn validate(plan: &v1::Plan) -> Result<(), KvError> {
 fn choose_branch<'a>(
     keys: &KeyTree,
     plan: &'a v1::Plan,
-    budget: &mut EntryPlanBudget,
+    budget: &mut EtcdTxnBudget,
 ) -> Result<ChosenBranch<'a>, KvError> {
     let mut succeeded = true;
     for check in &plan.checks {
@@ -132,7 +136,7 @@ fn choose_branch<'a>(
 }
 
 /// Whether a comparison holds for every key in its range. A range without keys is compared as one missing key.
-fn comparison_holds(keys: &KeyTree, check: &v1::PlanCheck, budget: &mut EntryPlanBudget) -> Result<bool, KvError> {
+fn comparison_holds(keys: &KeyTree, check: &v1::PlanCheck, budget: &mut EtcdTxnBudget) -> Result<bool, KvError> {
     let Some(interval) = non_empty_interval(check.range.as_ref()) else {
         return Ok(comparison_holds_for_key(check, None));
     };
@@ -172,7 +176,7 @@ impl RevisionWriter<'_> {
     pub(super) fn execute_plan(
         &mut self,
         plan: &v1::Plan,
-        budget: &mut EntryPlanBudget,
+        budget: &mut EtcdTxnBudget,
     ) -> Result<v1::PlanReply, KvError> {
         let chosen = choose_branch(&self.store.keys, plan, budget)?;
         self.check_steps(&chosen)?;
@@ -229,7 +233,7 @@ impl RevisionWriter<'_> {
         &mut self,
         chosen: &ChosenBranch<'_>,
         first_change_index: usize,
-        budget: &mut EntryPlanBudget,
+        budget: &mut EtcdTxnBudget,
     ) -> Result<v1::PlanReply, KvError> {
         let mut nested = chosen.nested.iter();
         let mut results = Vec::with_capacity(chosen.steps.len());
@@ -255,7 +259,7 @@ impl RevisionWriter<'_> {
         Ok(v1::PlanReply { succeeded: chosen.succeeded, results })
     }
 
-    fn put_planned(&mut self, put: &v1::PlanPut, budget: &mut EntryPlanBudget) -> Result<v1::PlanPutResult, KvError> {
+    fn put_planned(&mut self, put: &v1::PlanPut, budget: &mut EtcdTxnBudget) -> Result<v1::PlanPutResult, KvError> {
         let existing = self.store.keys.get(&put.key).cloned();
         let previous = existing.as_ref().filter(|_| put.return_previous);
         previous.map_or(Ok(()), |existing| budget.charge(existing, WITH_VALUE))?;
@@ -284,7 +288,7 @@ impl RevisionWriter<'_> {
     fn delete_planned(
         &mut self,
         deletion: &v1::PlanDeletion,
-        budget: &mut EntryPlanBudget,
+        budget: &mut EtcdTxnBudget,
     ) -> Result<v1::PlanDeletionResult, KvError> {
         let Some(interval) = non_empty_interval(deletion.range.as_ref()) else {
             return Ok(v1::PlanDeletionResult::default());

@@ -13,7 +13,7 @@ use siphasher::sip::SipHasher13;
 
 use super::budget::key_value;
 use super::error::ReadError;
-use super::interval::Interval;
+use super::interval::KeyInterval;
 use super::past::PastStore;
 use super::store::Store;
 use crate::storage::versions::KeyVersion;
@@ -62,7 +62,7 @@ impl Store {
             write_bytes(&mut hasher, &record);
         }
         // Without users this adds nothing, so the hash equals that of older members, which do not support users.
-        for (number, record) in self.access.records() {
+        for (number, record) in self.auth_store.records() {
             hasher.write_u64(number);
             write_bytes(&mut hasher, &record);
         }
@@ -83,7 +83,7 @@ impl PastStore {
     /// If the history cannot be read, or the revision has been compacted.
     pub fn hash_keys(&self) -> Result<u32, ReadError> {
         self.fail_if_compacted_meanwhile((|| {
-            let mut cursor = self.scan(&Interval { start: Bytes::new(), end: None })?;
+            let mut cursor = self.scan(&KeyInterval { start: Bytes::new(), end: None })?;
             let mut hash = 0;
             while let Some(version) = self.next_scanned_version(&mut cursor)? {
                 hash = append_key_to_hash(hash, &version);
@@ -151,7 +151,7 @@ mod tests {
             ("a user", |store| {
                 let user = v1::UserPassword { user: "app".to_owned(), ..Default::default() };
                 let change = v1::AccessChange { change: Some(v1::access_change::Change::AddUser(user)) };
-                std::sync::Arc::make_mut(&mut store.access).apply_change(&change).unwrap();
+                std::sync::Arc::make_mut(&mut store.auth_store).apply_change(&change).unwrap();
             }),
             ("the revision", |store| store.state.revision = Revision(9)),
             ("the time", |store| store.state.store_time = std::time::Duration::from_nanos(1)),

@@ -22,7 +22,7 @@ use crate::storage::{LogPosition, StorageError};
 const SUBMISSION_BYTES: usize = 256 << 10;
 
 /// A store under construction. The history is added first, then the leases and users.
-pub(crate) struct Importer {
+pub(crate) struct StoreImporter {
     store: Store,
     /// The history on disk.
     versions: VersionStore,
@@ -33,7 +33,7 @@ pub(crate) struct Importer {
     records: BTreeMap<RecordKey, Record>,
 }
 
-impl Importer {
+impl StoreImporter {
     /// The greatest revision that a store may begin with.
     pub(crate) const REVISION_MAX: Revision = Revision(RAISED_REVISION_MAX);
 
@@ -99,10 +99,10 @@ impl Importer {
     }
 
     /// Applies a change of users or roles.
-    pub(crate) fn change_access(&mut self, change: access_change::Change) -> Result<(), AccessError> {
+    pub(crate) fn apply_auth_change(&mut self, change: access_change::Change) -> Result<(), AccessError> {
         // Records that the cluster uses users and roles, which every member must therefore support.
         self.store.state.knows_users = true;
-        let access = Arc::make_mut(&mut self.store.access);
+        let access = Arc::make_mut(&mut self.store.auth_store);
         access.apply_change(&v1::AccessChange { change: Some(change) })?;
         self.records.extend(access.take_dirty_records().map(|record| (record.key, record)));
         Ok(())
@@ -124,7 +124,7 @@ impl Importer {
             .for_each(|level| state.raise_feature_level(*level));
         for (number, record) in access {
             let (key, record) = (RecordKey::Access(*number), Bytes::copy_from_slice(record));
-            let restored = Arc::make_mut(&mut self.store.access).restore(*number, &record);
+            let restored = Arc::make_mut(&mut self.store.auth_store).restore(*number, &record);
             // `contradiction` builds the error for corrupt data.
             restored.map_err(|violation| self.versions.contradiction(violation.to_string()))?;
             self.records.insert(key, Record { key, value: Some(Arc::new(Verbatim(record))) });

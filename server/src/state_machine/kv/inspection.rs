@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use bytes::Bytes;
 use d_engine_proto::{LeaseId, SessionId, v1};
 
-use super::apply::Effects;
+use super::apply::ApplyOutput;
 use super::budget::key_value;
 use super::store::Store;
 use crate::state_machine::CommittedEntry;
@@ -30,7 +30,7 @@ pub struct Applied {
 impl Store {
     /// Validates the store and calls [`ON_APPLIED`]. Scans the whole store, so only a simulation can afford it for each
     /// entry.
-    pub(super) fn inspect(&self, entry: &CommittedEntry, effects: &Effects) {
+    pub(super) fn inspect(&self, entry: &CommittedEntry, effects: &ApplyOutput) {
         assert_eq!(self.validate(), Ok(()), "after entry {}", entry.position.index);
         if let Some(on_applied) = ON_APPLIED.get() {
             let (replies, changes) = (effects.answers.clone(), effects.changes.clone());
@@ -59,6 +59,6 @@ impl Store {
     /// Whether authentication is enabled.
     #[must_use]
     pub fn has_authentication(&self) -> bool {
-        self.access().mode() == v1::AccessMode::On
+        self.auth_store().mode() == v1::AccessMode::On
     }
 }

@@ -5,18 +5,18 @@ use d_engine_proto::v1;
 
 /// The keys from `start` (inclusive) to `end` (exclusive; `None`: unbounded).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Interval {
+pub(crate) struct KeyInterval {
     pub(crate) start: Bytes,
     pub(crate) end: Option<Bytes>,
 }
 
-impl From<v1::KeyRange> for Interval {
+impl From<v1::KeyRange> for KeyInterval {
     fn from(range: v1::KeyRange) -> Self {
         Self { start: range.start, end: Some(range.end).filter(|end| !end.is_empty()) }
     }
 }
 
-impl Interval {
+impl KeyInterval {
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
         *self.start <= *key && self.end.as_ref().is_none_or(|end| *key < **end)
     }

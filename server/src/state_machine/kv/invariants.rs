@@ -9,7 +9,7 @@ use crate::storage::versions::{KeyVersion, RecordKey};
 
 /// A violated invariant.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Violation {
+pub(super) enum InvariantViolation {
     /// The compacted revision is greater than the current revision.
     #[error("the compacted revision is ahead of the current one")]
     CompactedAhead,
@@ -32,14 +32,14 @@ impl Store {
     ///
     /// # Errors
     /// The first violation.
-    pub(super) fn validate(&self) -> Result<(), Violation> {
+    pub(super) fn validate(&self) -> Result<(), InvariantViolation> {
         if self.compacted() > self.revision() {
-            return Err(Violation::CompactedAhead);
+            return Err(InvariantViolation::CompactedAhead);
         }
         let mut previous: Option<&KeyVersion> = None;
         let mut leased = 0;
         for version in self.keys.iter() {
-            let violation = |rule| Err(Violation::Key { key: version.to_bytes().0, rule });
+            let violation = |rule| Err(InvariantViolation::Key { key: version.to_bytes().0, rule });
             let ordered = version.create_revision <= version.mod_revision && version.mod_revision <= self.revision();
             if version.create_revision == Revision(0) || !ordered {
                 return violation("0 < create revision <= mod revision <= the store's revision");
@@ -65,11 +65,11 @@ impl Store {
             previous = Some(version);
         }
         if self.leases.attached_count() != leased {
-            return Err(Violation::LeaseMissing);
+            return Err(InvariantViolation::LeaseMissing);
         }
         let now = StoreTime(self.state.store_time);
         self.leases.validate(now, self.state.last_lease)?;
         self.sessions.validate(now, self.state.last_session)?;
-        self.access.validate()
+        self.auth_store.validate()
     }
 }

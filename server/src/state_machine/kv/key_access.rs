@@ -11,7 +11,7 @@ use super::error::KeyText;
 
 /// The key or the range that an operation accesses.
 #[derive(Clone, Copy)]
-pub(crate) enum Keys<'a> {
+pub(crate) enum KeyOrRange<'a> {
     One(&'a [u8]),
     Range(&'a v1::KeyRange),
 }
@@ -19,7 +19,7 @@ pub(crate) enum Keys<'a> {
 /// One access of an operation to keys.
 #[derive(Clone, Copy)]
 pub(crate) enum KeyAccess<'a> {
-    Read(Keys<'a>),
+    Read(KeyOrRange<'a>),
     /// `lease` and `ttl_ms` are 0 for a key without them.
     Put {
         key: &'a [u8],
@@ -32,7 +32,7 @@ pub(crate) enum KeyAccess<'a> {
         key: &'a [u8],
         ttl_ms: u64,
     },
-    Delete(Keys<'a>),
+    Delete(KeyOrRange<'a>),
 }
 
 /// Called for each access that an operation may make.
@@ -90,39 +90,39 @@ pub(crate) fn any_key_access(command: &Command, is_wanted: impl Fn(KeyAccess<'_>
 impl AccessesKeys for v1::PutRequest {
     fn visit_accesses(&self, visit: Visitor<'_>) {
         visit(KeyAccess::Put { key: &self.key, value: &self.value, lease: self.lease, ttl_ms: self.ttl_ms });
-        visit_previous(self.return_previous, Keys::One(&self.key), visit);
+        visit_previous(self.return_previous, KeyOrRange::One(&self.key), visit);
     }
 }
 
 impl AccessesKeys for v1::GetRequest {
     fn visit_accesses(&self, visit: Visitor<'_>) {
-        visit(KeyAccess::Read(Keys::One(&self.key)));
+        visit(KeyAccess::Read(KeyOrRange::One(&self.key)));
     }
 }
 
 impl AccessesKeys for v1::GetManyRequest {
     fn visit_accesses(&self, visit: Visitor<'_>) {
-        self.keys.iter().for_each(|key| visit(KeyAccess::Read(Keys::One(key))));
+        self.keys.iter().for_each(|key| visit(KeyAccess::Read(KeyOrRange::One(key))));
     }
 }
 
 impl AccessesKeys for v1::RangeRequest {
     fn visit_accesses(&self, visit: Visitor<'_>) {
-        visit(KeyAccess::Read(Keys::range(self.range.as_ref())));
+        visit(KeyAccess::Read(KeyOrRange::range(self.range.as_ref())));
     }
 }
 
 impl AccessesKeys for v1::DeleteRequest {
     fn visit_accesses(&self, visit: Visitor<'_>) {
-        visit(KeyAccess::Delete(Keys::One(&self.key)));
-        visit_previous(self.return_previous, Keys::One(&self.key), visit);
+        visit(KeyAccess::Delete(KeyOrRange::One(&self.key)));
+        visit_previous(self.return_previous, KeyOrRange::One(&self.key), visit);
     }
 }
 
 impl AccessesKeys for v1::DeleteRangeRequest {
     fn visit_accesses(&self, visit: Visitor<'_>) {
-        visit(KeyAccess::Delete(Keys::range(self.range.as_ref())));
-        visit_previous(self.return_previous, Keys::range(self.range.as_ref()), visit);
+        visit(KeyAccess::Delete(KeyOrRange::range(self.range.as_ref())));
+        visit_previous(self.return_previous, KeyOrRange::range(self.range.as_ref()), visit);
     }
 }
 
@@ -130,7 +130,7 @@ impl AccessesKeys for v1::CompareAndSwapRequest {
     fn visit_accesses(&self, visit: Visitor<'_>) {
         visit(KeyAccess::Put { key: &self.key, value: &self.value, lease: self.lease, ttl_ms: 0 });
         // The response reveals the current value if it differs from the expected one.
-        visit(KeyAccess::Read(Keys::One(&self.key)));
+        visit(KeyAccess::Read(KeyOrRange::One(&self.key)));
     }
 }
 
@@ -138,13 +138,13 @@ impl AccessesKeys for v1::IncrementRequest {
     fn visit_accesses(&self, visit: Visitor<'_>) {
         visit(KeyAccess::Increment { key: &self.key, ttl_ms: self.ttl_ms });
         // Its response and its errors reveal the value.
-        visit(KeyAccess::Read(Keys::One(&self.key)));
+        visit(KeyAccess::Read(KeyOrRange::One(&self.key)));
     }
 }
 
 impl AccessesKeys for v1::TxnRequest {
     fn visit_accesses(&self, visit: Visitor<'_>) {
-        self.compare.iter().for_each(|compare| visit(KeyAccess::Read(Keys::One(&compare.key))));
+        self.compare.iter().for_each(|compare| visit(KeyAccess::Read(KeyOrRange::One(&compare.key))));
         for operation in self.then.iter().chain(&self.otherwise) {
             match &operation.operation {
                 Some(Operation::Put(put)) => put.visit_accesses(visit),
@@ -164,18 +164,18 @@ impl AccessesKeys for v1::TxnRequest {
 /// A plan is an etcd transaction: its checks are the comparisons, and its steps are the operations.
 impl AccessesKeys for v1::Plan {
     fn visit_accesses(&self, visit: Visitor<'_>) {
-        self.checks.iter().for_each(|check| visit(KeyAccess::Read(Keys::range(check.range.as_ref()))));
+        self.checks.iter().for_each(|check| visit(KeyAccess::Read(KeyOrRange::range(check.range.as_ref()))));
         for step in self.then.iter().chain(&self.otherwise) {
             match &step.step {
                 Some(Step::Put(v1::PlanPut { key, value, lease, return_previous, .. })) => {
                     visit(KeyAccess::Put { key, value, lease: *lease, ttl_ms: 0 });
-                    visit_previous(*return_previous, Keys::One(key), visit);
+                    visit_previous(*return_previous, KeyOrRange::One(key), visit);
                 }
                 Some(Step::Delete(delete)) => {
-                    visit(KeyAccess::Delete(Keys::range(delete.range.as_ref())));
-                    visit_previous(delete.return_previous, Keys::range(delete.range.as_ref()), visit);
+                    visit(KeyAccess::Delete(KeyOrRange::range(delete.range.as_ref())));
+                    visit_previous(delete.return_previous, KeyOrRange::range(delete.range.as_ref()), visit);
                 }
-                Some(Step::Select(selection)) => visit(KeyAccess::Read(Keys::range(selection.range.as_ref()))),
+                Some(Step::Select(selection)) => visit(KeyAccess::Read(KeyOrRange::range(selection.range.as_ref()))),
                 Some(Step::Plan(nested)) => nested.visit_accesses(visit),
                 None => {}
             }
@@ -184,7 +184,7 @@ impl AccessesKeys for v1::Plan {
 }
 
 /// Returning the previous value counts as a read.
-fn visit_previous(is_returned: bool, keys: Keys<'_>, visit: Visitor<'_>) {
+fn visit_previous(is_returned: bool, keys: KeyOrRange<'_>, visit: Visitor<'_>) {
     if is_returned {
         visit(KeyAccess::Read(keys));
     }
@@ -192,7 +192,7 @@ fn visit_previous(is_returned: bool, keys: Keys<'_>, visit: Visitor<'_>) {
 
 impl AccessesKeys for v1::Selection {
     fn visit_accesses(&self, visit: Visitor<'_>) {
-        visit(KeyAccess::Read(Keys::range(self.range.as_ref())));
+        visit(KeyAccess::Read(KeyOrRange::range(self.range.as_ref())));
     }
 }
 
@@ -212,7 +212,7 @@ impl AccessesKeys for v1::SessionRegisterRequest {}
 impl AccessesKeys for v1::SessionRenewRequest {}
 impl AccessesKeys for v1::SessionCloseRequest {}
 
-impl<'a> Keys<'a> {
+impl<'a> KeyOrRange<'a> {
     /// `None` stands for all keys.
     pub(crate) fn range(range: Option<&'a v1::KeyRange>) -> Self {
         static ALL: v1::KeyRange = v1::KeyRange { start: Bytes::new(), end: Bytes::new() };
@@ -226,7 +226,7 @@ fn is_prefix(start: &[u8], end: &[u8]) -> bool {
     end.split_last() == Some((&(start[last] + 1), &start[..last]))
 }
 
-impl fmt::Display for Keys<'_> {
+impl fmt::Display for KeyOrRange<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::One(key) => write!(f, "{}", KeyText::new(key)),

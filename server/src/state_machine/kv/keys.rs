@@ -12,7 +12,7 @@ use std::{iter, mem};
 
 use triomphe::{Arc, ThinArc};
 
-use super::interval::Interval;
+use super::interval::KeyInterval;
 use super::node_items::{ITEMS_MAX, Keyed, NodeItems};
 use crate::storage::versions::{Change, KeyVersion};
 
@@ -181,7 +181,7 @@ impl KeyTree {
     }
 
     /// Removes the keys of an interval, and passes their versions to `removed` in ascending order.
-    pub(super) fn remove_interval(&mut self, interval: &Interval, mut removed: impl FnMut(KeyVersion)) {
+    pub(super) fn remove_interval(&mut self, interval: &KeyInterval, mut removed: impl FnMut(KeyVersion)) {
         // Compute the final totals first, because `remove_inner` does not update them.
         let (mut len, mut bytes, mut key_bytes) = (self.len, self.bytes, self.key_bytes);
         for version in self.scan_interval(interval) {
@@ -205,18 +205,18 @@ impl KeyTree {
     /// The keys of an interval, in ascending order.
     pub(super) fn scan_interval<'a>(
         &'a self,
-        interval: &'a Interval,
+        interval: &'a KeyInterval,
     ) -> impl DoubleEndedIterator<Item = &'a KeyVersion> {
         self.leaves(interval).flatten()
     }
 
     /// As [`scan_interval`](Self::scan_interval), leaf by leaf.
-    pub(super) fn leaves<'a>(&'a self, interval: &'a Interval) -> impl DoubleEndedIterator<Item = &'a [KeyVersion]> {
+    pub(super) fn leaves<'a>(&'a self, interval: &'a KeyInterval) -> impl DoubleEndedIterator<Item = &'a [KeyVersion]> {
         self.root.leaves(&interval.start, interval.end.as_deref())
     }
 
     /// Number of keys in an interval. Visits the paths to both ends, and the nodes changed since they were counted.
-    pub(super) fn count(&self, interval: &Interval) -> usize {
+    pub(super) fn count(&self, interval: &KeyInterval) -> usize {
         if interval.start.is_empty() && interval.end.is_none() {
             return self.len();
         }
@@ -437,7 +437,7 @@ mod tests {
         assert_eq!(found, expected);
         for (number, key) in expected.iter().enumerate() {
             assert_eq!(keys.get(key).map(KeyVersion::key), Some(&key[..]));
-            let interval = Interval { start: Bytes::copy_from_slice(key), end: None };
+            let interval = KeyInterval { start: Bytes::copy_from_slice(key), end: None };
             assert_eq!(keys.count(&interval), expected.len() - number);
         }
         for key in &expected {
@@ -523,7 +523,7 @@ mod tests {
                 assert_eq!(keys.insert(version(&key, 1)), expected.insert(key.clone(), version(&key, 1)));
             }
             let (start, end) = (any_key(&mut rng, 1_000_000), any_key(&mut rng, 1_000_000));
-            let interval = Interval { start: start.into(), end: (round % 7 != 6).then(|| end.into()) };
+            let interval = KeyInterval { start: start.into(), end: (round % 7 != 6).then(|| end.into()) };
             let within: Vec<_> =
                 expected.values().filter(|existing| interval.contains(existing.key())).cloned().collect();
             let estimate = keys.estimate_count(&interval.start, interval.end.as_deref());
@@ -568,7 +568,7 @@ mod tests {
                 copies.push((keys.clone(), expected.clone()));
                 let end = any_key(&mut rng, key_space);
                 let (end, until) = if rng.bool() { (Some(end.clone()), end) } else { (None, vec![0xff; 60]) };
-                let interval = Interval { start: probe.clone().into(), end: end.map(Bytes::from) };
+                let interval = KeyInterval { start: probe.clone().into(), end: end.map(Bytes::from) };
                 let within: Vec<_> = if probe < until {
                     expected.range(probe..until).map(|(_, version)| version).collect()
                 } else {

@@ -23,7 +23,7 @@ use imbl::{OrdMap, OrdSet};
 use prost::Message;
 
 use super::error::KvError;
-use super::invariants::Violation;
+use super::invariants::InvariantViolation;
 use crate::limits::EXPIRIES_PER_ENTRY_MAX;
 use crate::state_machine::StoreTime;
 use crate::storage::versions::{Record, RecordKey, RecordValue};
@@ -153,7 +153,7 @@ impl Leases {
     }
 
     /// The first deadline of a lease that the leader renews in memory.
-    pub(super) fn next_review_deadline(&self) -> Option<StoreTime> {
+    pub(super) fn next_in_memory_lease_deadline(&self) -> Option<StoreTime> {
         self.in_memory_deadlines.get_min().map(|(deadline, _)| *deadline)
     }
 
@@ -185,7 +185,7 @@ impl Leases {
 
     /// Whether a review applies to this lease: the leader renews the lease in memory, and its deadline is still
     /// `reviewed`, the deadline that the leader saw when it proposed the review.
-    pub(super) fn matches_review(&self, id: LeaseId, reviewed: StoreTime) -> bool {
+    pub(super) fn is_renewed_in_memory_with_deadline(&self, id: LeaseId, reviewed: StoreTime) -> bool {
         self.by_id
             .get(&id)
             .is_some_and(|lease| lease.renewed_in_memory && guard!("review-deadline", lease.deadline == reviewed))
@@ -281,9 +281,9 @@ impl Leases {
     }
 
     /// Restores a lease from its record. Its keys are attached later.
-    pub(super) fn restore(&mut self, id: LeaseId, record: &Bytes) -> Result<(), Violation> {
+    pub(super) fn restore(&mut self, id: LeaseId, record: &Bytes) -> Result<(), InvariantViolation> {
         let stored = v1::StoredLease::decode(record.clone())
-            .map_err(|error| Violation::Record { key: RecordKey::Lease(id), message: error.to_string() })?;
+            .map_err(|error| InvariantViolation::Record { key: RecordKey::Lease(id), message: error.to_string() })?;
         let v1::StoredLease { ttl_ms, deadline_ns, of_one_key: is_implicit, kept: renewed_in_memory } = stored;
         let deadline = StoreTime::from_nanos(deadline_ns);
         let lease = Lease { ttl_ms, deadline, is_implicit, renewed_in_memory, key_count: 0 };
@@ -294,10 +294,11 @@ impl Leases {
 
     /// Checks the invariants that hold between entries; an error states the rule that was broken. `last_id` is the
     /// greatest ID assigned so far.
-    pub(super) fn validate(&self, now: StoreTime, last_id: LeaseId) -> Result<(), Violation> {
+    pub(super) fn validate(&self, now: StoreTime, last_id: LeaseId) -> Result<(), InvariantViolation> {
         let mut keys = 0;
         for (id, lease) in &self.by_id {
-            let violation = |rule| Err(Violation::Record { key: RecordKey::Lease(*id), message: String::from(rule) });
+            let violation =
+                |rule| Err(InvariantViolation::Record { key: RecordKey::Lease(*id), message: String::from(rule) });
             if *id == LeaseId(0) || *id > last_id {
                 return violation("its id was given");
             }
@@ -320,7 +321,7 @@ impl Leases {
         let are_counted = self.attached.iter().map(|(_, key)| key.len()).sum::<usize>() == self.attached_bytes;
         if deadlines != self.by_id.len() || self.attached.len() as u64 != keys || !are_counted || !self.dirty.is_empty()
         {
-            return Err(Violation::LeaseMissing);
+            return Err(InvariantViolation::LeaseMissing);
         }
         Ok(())
     }

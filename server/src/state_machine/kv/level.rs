@@ -61,7 +61,7 @@ impl Store {
         // The state records the highest level of the commands applied so far. The level `Bcrypt` belongs to no command:
         // it is in use while a user has a bcrypt password hash.
         match self.state.feature_level() {
-            FeatureLevel::Users if self.access.has_bcrypt_password_hash() => FeatureLevel::Bcrypt,
+            FeatureLevel::Users if self.auth_store.has_bcrypt_password_hash() => FeatureLevel::Bcrypt,
             level => level,
         }
     }

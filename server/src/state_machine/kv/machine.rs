@@ -30,7 +30,7 @@ use parking_lot::{Mutex, RwLock};
 use prost::Message;
 use tokio::sync::{Notify, watch};
 
-use super::apply::Effects;
+use super::apply::ApplyOutput;
 use super::change_cache::ChangeCache;
 use super::cost::may_cost_extra;
 use super::error::KvError;
@@ -134,14 +134,14 @@ impl KvStateMachine {
         let store = load_store(&versions, memory)?;
         let (revision, _) = watch::channel(store.revision());
         let (next_deadline, _) = watch::channel(store.due());
-        let (auth_state, _) = watch::channel(store.access().mode_and_revision());
-        let checks_permissions = AtomicBool::new(store.access().mode() != AccessMode::Off);
+        let (auth_state, _) = watch::channel(store.auth_store().mode_and_revision());
+        let checks_permissions = AtomicBool::new(store.auth_store().mode() != AccessMode::Off);
         let change_cache = Arc::new(ChangeCache::empty_at(store.revision()));
         let bytes = AtomicU64::new(store.bytes());
         let current = Arc::new(RwLock::new(store));
         let (applying, expired) = (Mutex::new(()), AtomicU64::new(0));
         let path = versions.path().to_owned();
-        let corruption = Mutex::new(versions.corruption());
+        let corruption = Mutex::new(versions.corruption_flag());
         let versions = ArcSwap::from_pointee(versions);
         let (check, check_requested) = (Mutex::default(), Notify::new());
         Ok(Self {
@@ -229,12 +229,12 @@ impl KvStateMachine {
     /// least one if there is one.
     #[must_use]
     pub fn changes_after_within(&self, revision: Revision, bytes_max: usize) -> Option<Vec<Arc<Vec<Change>>>> {
-        self.shared_changes_after(revision, bytes_max).map(unshare_deletions)
+        self.cached_changes_after(revision, bytes_max).map(unshare_deletions)
     }
 
     /// As [`changes_after_within`](Self::changes_after_within), but without copying: the deletions of one revision may
     /// still [share a tombstone](Change::shared_deletion).
-    pub(crate) fn shared_changes_after(&self, revision: Revision, bytes_max: usize) -> Option<Vec<Arc<Vec<Change>>>> {
+    pub(crate) fn cached_changes_after(&self, revision: Revision, bytes_max: usize) -> Option<Vec<Arc<Vec<Change>>>> {
         self.change_cache.changes_after_up_to_bytes(revision, bytes_max.max(1))
     }
 
@@ -308,7 +308,7 @@ impl KvStateMachine {
         }
         // Also wait for the readers of a predecessor, a history that an installed snapshot has replaced: the next start
         // needs the predecessor's path.
-        while Arc::strong_count(&versions) > 1 || versions.has_open_predecessor(&self.path) {
+        while Arc::strong_count(&versions) > 1 || versions.is_replaced_store_still_open(&self.path) {
             std::thread::park_timeout(CLOSE_POLL_INTERVAL);
         }
     }
@@ -421,7 +421,7 @@ impl StateMachine for KvStateMachine {
                 store.state().clone(),
                 store.due(),
                 store.bytes(),
-                store.access().mode_and_revision(),
+                store.auth_store().mode_and_revision(),
                 state_to_check,
             )
         };
@@ -437,7 +437,7 @@ impl StateMachine for KvStateMachine {
             } else {
                 apply(&mut self.current.write())
             };
-        let Effects { answers, changes, records, expired, traced } = effects;
+        let ApplyOutput { answers, changes, records, expired, traced } = effects;
         let revision = state.revision;
         self.bytes.store(bytes, Ordering::Relaxed);
         let changes_permissions = *self.auth_state.borrow() != auth_state;
@@ -518,9 +518,9 @@ impl StateMachine for KvStateMachine {
         // copy.
         let (versions, store) =
             VersionStore::install_validated(&self.path, &directory.join(SNAPSHOT_HISTORY_DIRECTORY), load)?;
-        *self.corruption.lock() = versions.corruption();
+        *self.corruption.lock() = versions.corruption_flag();
         let (revision, next_deadline, bytes, auth_state) =
-            (store.revision(), store.due(), store.bytes(), store.access().mode_and_revision());
+            (store.revision(), store.due(), store.bytes(), store.auth_store().mode_and_revision());
         let mut current = self.current.write();
         // Replace both under the lock, so that a read at a past revision finds the history that belongs to its store.
         let old_versions = self.versions.swap(Arc::new(versions));

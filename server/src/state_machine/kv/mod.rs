@@ -11,14 +11,14 @@
 //! apply                 applies a log entry; `revision_writer` makes the writes of one command
 //! keys, node_items      the B+ tree of the current keys, and its nodes
 //! counter               keys whose value is an integer
-//! access                RBAC; an `Author` is a command's sender, which must hold a `Requirement`
+//! access                RBAC; a `Principal` is a command's sender, which must hold a `RequiredPermission`
 //! key_access            the keys that each operation reads and writes
 //! sessions              deduplicate retries, with a `reply_cache` each; `session_table` wraps them for typed machines
 //! read, page            execute reads and transactions, and paginate ranges
 //! past, past_page       read at a past revision; a `ReadPoint` says whether a read is of the current store or the past
 //! change_cache          the most recent changes, in memory
 //! etcd_range, etcd_txn  etcd's `Range` and `Txn`; `names_one_key` tells whether a range can match only one key
-//! collector             filters, sorts and limits the keys of an etcd range, within a `ReadBudget`
+//! collector             filters, sorts and limits the keys of an etcd range, within a `ReadMemoryBudget`
 //! budget                limits the size of responses; `key_value` and its variants convert a version for a response
 //! cost, slow_entries    estimate the work of a command, and predict which entries are slow to apply
 //! epoch                 after a restore, raises the revision past any that clients have seen: to `revision_at` the
@@ -67,10 +67,10 @@ mod store;
 mod tests;
 mod validation;
 
-pub(crate) use access::{Access, Author, KeyPermission, ROOT, Requirement};
 pub use access::{AccessError, Denied};
+pub(crate) use access::{AuthStore, KeyPermission, Principal, ROOT, RequiredPermission};
 pub(crate) use budget::{borrowed_key_value, check_response_size, key_only, key_value};
-pub(crate) use collector::{CollectedRange, ReadBudget};
+pub(crate) use collector::{CollectedRange, ReadMemoryBudget};
 pub(crate) use cost::{key_of_put, lease_revoked_by};
 pub(crate) use epoch::epoch_after_revision_bump;
 #[doc(hidden)]
@@ -82,11 +82,11 @@ pub use error::{KeyText, KvError};
 pub use etcd_range::names_one_key;
 #[doc(hidden)]
 pub use hash::STATE_HASH_KIND;
-pub(crate) use importer::Importer;
+pub(crate) use importer::StoreImporter;
 #[cfg(simulation)]
 pub use inspection::{Applied, ON_APPLIED};
-pub(crate) use interval::Interval;
-pub(crate) use key_access::{AccessesKeys, KeyAccess, Keys, any_key_access, key_accesses_of};
+pub(crate) use interval::KeyInterval;
+pub(crate) use key_access::{AccessesKeys, KeyAccess, KeyOrRange, any_key_access, key_accesses_of};
 #[doc(hidden)]
 pub use leases::LeaseView;
 pub(crate) use level::required_feature_level;
@@ -94,7 +94,7 @@ pub use machine::KvStateMachine;
 #[doc(hidden)]
 pub use machine::ReadPoint;
 pub(crate) use machine::{SNAPSHOT_HISTORY_DIRECTORY, verify_snapshot};
-pub(crate) use page::Page;
+pub(crate) use page::RangePage;
 #[doc(hidden)]
 pub use past::{PastRevision, PastStore};
 pub(super) use session_table::SessionTable;

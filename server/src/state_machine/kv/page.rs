@@ -1,22 +1,22 @@
 //! Pagination of range reads: fills one page of keys within the size limits of a response, and computes where the next
 //! page begins.
 //!
-//! An `AnswerBudget` counts down the keys and bytes that still fit on the page, and the bytes left for the whole
+//! A `ResponseBudget` counts down the keys and bytes that still fit on the page, and the bytes left for the whole
 //! response. A full page only ends the page, whereas exceeding the response's limit fails the request. The first key of
 //! a response always fits on the page.
 
 use bytes::Bytes;
 use d_engine_proto::v1;
 
-use super::budget::{AnswerBudget, key_only, key_value};
-use super::command::{RangePart, RangeQuery};
+use super::budget::{ResponseBudget, key_only, key_value};
+use super::command::{Projection, RangeQuery};
 use super::error::KvError;
 use super::keys::KeyTree;
 use super::read::KeySource;
 use crate::storage::versions::{KeyVersion, ScanOrder};
 
 /// One page of a range, before it is encoded.
-pub(crate) struct Page {
+pub(crate) struct RangePage {
     /// The keys in the requested order; empty for a count-only request.
     pub(crate) versions: Vec<KeyVersion>,
     /// Whether the response includes the values.
@@ -28,16 +28,16 @@ pub(crate) struct Page {
     pub(crate) next: Option<Bytes>,
 }
 
-impl Page {
+impl RangePage {
     /// The page of a count-only request.
     pub(super) fn count_only(count: u64) -> Self {
         Self { versions: Vec::new(), with_values: false, count: Some(count), next: None }
     }
 }
 
-impl From<Page> for v1::RangeResponse {
-    fn from(page: Page) -> Self {
-        let Page { versions, with_values, count, next } = page;
+impl From<RangePage> for v1::RangeResponse {
+    fn from(page: RangePage) -> Self {
+        let RangePage { versions, with_values, count, next } = page;
         let kv = if with_values { key_value } else { key_only };
         let kvs = versions.iter().map(kv).collect();
         Self { header: None, kvs, count, more: next.is_some(), next: next.unwrap_or_default() }
@@ -52,15 +52,15 @@ impl KeySource for &KeyTree {
         Ok(KeyTree::get(self, key).cloned())
     }
 
-    fn range(&self, query: &RangeQuery, budget: &mut AnswerBudget) -> Result<v1::RangeResponse, KvError> {
+    fn range(&self, query: &RangeQuery, budget: &mut ResponseBudget) -> Result<v1::RangeResponse, KvError> {
         Ok(self.page(query, budget)?.into())
     }
 }
 
 impl KeyTree {
-    pub(super) fn page(&self, query: &RangeQuery, budget: &mut AnswerBudget) -> Result<Page, KvError> {
-        if query.part == RangePart::Count {
-            return Ok(Page::count_only(self.count(&query.interval) as u64));
+    pub(super) fn page(&self, query: &RangeQuery, budget: &mut ResponseBudget) -> Result<RangePage, KvError> {
+        if query.projection == Projection::Count {
+            return Ok(RangePage::count_only(self.count(&query.interval) as u64));
         }
         let mut versions = self.scan_interval(&query.interval).cloned();
         fill_page(query, budget, || {
@@ -76,24 +76,24 @@ impl KeyTree {
 /// holds, so reading an interval page by page costs no more than reading it at once.
 pub(super) fn fill_page<E: From<KvError>>(
     query: &RangeQuery,
-    budget: &mut AnswerBudget,
+    budget: &mut ResponseBudget,
     mut next: impl FnMut() -> Result<Option<KeyVersion>, E>,
-) -> Result<Page, E> {
-    let with_values = query.part == RangePart::KeysAndValues;
+) -> Result<RangePage, E> {
+    let with_values = query.projection == Projection::KeysAndValues;
     let (mut versions, mut count) = (Vec::new(), 0);
     while let Some(version) = next()? {
         if query.limit == Some(count) || !budget.try_charge_to_page(&version, with_values)? {
             let next = bound_of_next_page(query, versions.last(), &version);
             budget.charge(next.len() as u64)?;
-            return Ok(Page { versions, with_values, count: None, next: Some(next) });
+            return Ok(RangePage { versions, with_values, count: None, next: Some(next) });
         }
         versions.push(version);
         count += 1;
     }
-    Ok(Page { versions, with_values, count: Some(count), next: None })
+    Ok(RangePage { versions, with_values, count: Some(count), next: None })
 }
 
-/// The value of `Page::next`. `last` is the last version on this page, and `left_out` is the first after it.
+/// The value of `RangePage::next`. `last` is the last version on this page, and `left_out` is the first after it.
 fn bound_of_next_page(query: &RangeQuery, last: Option<&KeyVersion>, left_out: &KeyVersion) -> Bytes {
     match (query.order, last) {
         (ScanOrder::Ascending, _) => left_out.to_bytes().0,
@@ -107,7 +107,7 @@ fn bound_of_next_page(query: &RangeQuery, last: Option<&KeyVersion>, left_out: &
 mod tests {
     use d_engine_proto::{LeaseId, Revision};
 
-    use super::super::interval::Interval;
+    use super::super::interval::KeyInterval;
     use super::*;
     use crate::storage::versions::VersionNumbers;
 
@@ -116,10 +116,10 @@ mod tests {
         let (create_revision, mod_revision) = (Revision(1), Revision(1));
         let numbers = VersionNumbers { create_revision, mod_revision, version: 1, lease: LeaseId(0) };
         let version = |number: u64| KeyVersion::new(&number.to_be_bytes(), b"", numbers);
-        let interval = Interval { start: Bytes::new(), end: None };
-        let query = RangeQuery { interval, limit: Some(3), order: ScanOrder::Ascending, part: RangePart::Keys };
+        let interval = KeyInterval { start: Bytes::new(), end: None };
+        let query = RangeQuery { interval, limit: Some(3), order: ScanOrder::Ascending, projection: Projection::Keys };
         let mut fetched = 0;
-        let page = fill_page::<KvError>(&query, &mut AnswerBudget::default(), || {
+        let page = fill_page::<KvError>(&query, &mut ResponseBudget::default(), || {
             fetched += 1;
             Ok(Some(version(fetched)))
         });

@@ -19,12 +19,12 @@ use std::time::Duration;
 use d_engine_proto::{Revision, v1};
 use parking_lot::RwLock;
 
-use super::budget::AnswerBudget;
+use super::budget::ResponseBudget;
 use super::change_cache::ChangeCache;
 use super::collector::{CollectedRange, RangeCollector};
 use super::command::RangeQuery;
 use super::error::{KvError, ReadError};
-use super::interval::Interval;
+use super::interval::KeyInterval;
 use super::read::KeySource;
 use super::store::Store;
 use crate::limits::CALL_TIMEOUT_DEFAULT;
@@ -130,7 +130,7 @@ impl PastStore {
     /// number of keys in the interval.
     pub(super) fn collect_interval(
         &self,
-        interval: &Interval,
+        interval: &KeyInterval,
         mut collector: RangeCollector<'_>,
     ) -> Result<CollectedRange, ReadError> {
         if let Some(key) = interval.one_key() {
@@ -146,21 +146,21 @@ impl PastStore {
 
     /// Whether scanning the interval on disk is cheaper than reading the later changes: the interval is small, and very
     /// much has changed.
-    fn is_scan_cheaper(&self, interval: &Interval) -> bool {
+    fn is_scan_cheaper(&self, interval: &KeyInterval) -> bool {
         let PastRevision { revision, newer_store, change_cache, versions, .. } = &self.at;
         // If the cache has all later changes, reading them needs no disk.
         if *revision >= change_cache.start_revision() {
             return false;
         }
-        let bytes = versions.version_bytes(&interval.start, interval.end.as_deref());
+        let bytes = versions.estimate_version_bytes(&interval.start, interval.end.as_deref());
         let cost = SCANNED_KEY_COST * newer_store.keys.count(interval) as u64 + SCANNED_BYTE_COST * bytes;
-        cost < versions.index_bytes(revision.next())
+        cost < versions.estimate_index_bytes(revision.next())
     }
 
     /// Collects an interval by scanning the history on disk at this revision.
     pub(super) fn collect_by_scan(
         &self,
-        interval: &Interval,
+        interval: &KeyInterval,
         mut collector: RangeCollector<'_>,
     ) -> Result<CollectedRange, ReadError> {
         let (mut cursor, mut count) = (self.scan(interval)?, 0);
@@ -176,7 +176,7 @@ impl PastStore {
     /// changes have replaced.
     pub(super) fn collect_by_changes(
         &self,
-        interval: &Interval,
+        interval: &KeyInterval,
         mut collector: RangeCollector<'_>,
     ) -> Result<CollectedRange, ReadError> {
         let (keys, revision) = (&self.at.newer_store.keys, self.revision());
@@ -234,7 +234,7 @@ impl PastStore {
             // Either the cache has evicted the next changes, or the changes of the last entry are not published yet.
             let start = self.at.change_cache.start_revision();
             let until = if visited_through < start { start.min(last) } else { last };
-            self.wait_for_history(until)?.for_each_indexed(visited_through.next()..=until, |entry| {
+            self.wait_for_history(until)?.for_each_index_entry(visited_through.next()..=until, |entry| {
                 self.check_cancelled()?;
                 visit(entry.key, entry.deletes, entry.before.map(Replaced::OnDisk))
             })?;
@@ -272,7 +272,7 @@ impl PastStore {
         Ok(&self.at.versions)
     }
 
-    pub(super) fn scan(&self, interval: &Interval) -> Result<Cursor<'_>, ReadError> {
+    pub(super) fn scan(&self, interval: &KeyInterval) -> Result<Cursor<'_>, ReadError> {
         Ok(self.wait_for_history(self.revision())?.scan(
             &interval.start,
             interval.end.as_deref(),
@@ -303,7 +303,7 @@ impl PastStore {
         }
         if let Err(ReadError::Storage(error)) = &result {
             // Set the flag through which the rest of the node learns that the history is corrupt.
-            self.at.versions.corruption().set_if_corrupt(error);
+            self.at.versions.corruption_flag().set_if_corrupt(error);
         }
         result
     }
@@ -316,7 +316,7 @@ impl KeySource for &PastStore {
         self.version(key)
     }
 
-    fn range(&self, query: &RangeQuery, budget: &mut AnswerBudget) -> Result<v1::RangeResponse, ReadError> {
+    fn range(&self, query: &RangeQuery, budget: &mut ResponseBudget) -> Result<v1::RangeResponse, ReadError> {
         Ok(self.page(query, budget)?.into())
     }
 }
@@ -329,7 +329,7 @@ mod tests {
     use d_engine_proto::LeaseId;
 
     use super::*;
-    use crate::state_machine::kv::ReadBudget;
+    use crate::state_machine::kv::ReadMemoryBudget;
     use crate::storage::versions::{Change, StoreState, Submission, VersionNumbers};
 
     const KEYS: usize = 200;
@@ -388,9 +388,10 @@ mod tests {
                 };
                 let Ok(past) = past.wait(LONG_TIMEOUT) else { panic!("revision {revision} was never written") };
                 let (all, selection) = (v1::KeyRange::default().into(), v1::Selection::default());
-                match past.fail_if_compacted_meanwhile(
-                    past.collect_by_scan(&all, RangeCollector::new(&selection, ReadBudget::with_bytes_max(usize::MAX))),
-                ) {
+                match past.fail_if_compacted_meanwhile(past.collect_by_scan(
+                    &all,
+                    RangeCollector::new(&selection, ReadMemoryBudget::with_bytes_max(usize::MAX)),
+                )) {
                     Ok(page) => {
                         succeeded += 1;
                         let has_expected_value = |version: &KeyVersion| version.value() == revision.get().to_be_bytes();

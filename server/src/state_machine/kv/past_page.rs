@@ -1,5 +1,5 @@
 //! Reads one page of a paginated range read at a past revision. `PastStore` is a view of the store at that revision,
-//! and an `AnswerBudget` counts the keys and bytes that still fit on the page.
+//! and a `ResponseBudget` counts the keys and bytes that still fit on the page.
 //!
 //! [`collect_interval`](PastStore::collect_interval) feeds the keys of an interval, as of that revision, to a
 //! `RangeCollector`, which sorts them and keeps them up to a limit. It scans the whole interval, but a page needs only
@@ -10,12 +10,12 @@
 use bytes::Bytes;
 use d_engine_proto::{limits, v1};
 
-use super::budget::{AnswerBudget, encoded_size};
-use super::collector::{RangeCollector, ReadBudget};
-use super::command::{RangePart, RangeQuery};
+use super::budget::{ResponseBudget, encoded_size};
+use super::collector::{RangeCollector, ReadMemoryBudget};
+use super::command::{Projection, RangeQuery};
 use super::error::ReadError;
-use super::interval::Interval;
-use super::page::{self, Page};
+use super::interval::KeyInterval;
+use super::page::{self, RangePage};
 use super::past::PastStore;
 use crate::storage::versions::{KeyVersion, ScanOrder};
 
@@ -23,12 +23,15 @@ use crate::storage::versions::{KeyVersion, ScanOrder};
 const COLLECTED_KEY_BYTES: u64 = 96;
 
 impl PastStore {
-    pub(super) fn page(&self, query: &RangeQuery, budget: &mut AnswerBudget) -> Result<Page, ReadError> {
-        if query.part == RangePart::Count {
+    pub(super) fn page(&self, query: &RangeQuery, budget: &mut ResponseBudget) -> Result<RangePage, ReadError> {
+        if query.projection == Projection::Count {
             let counting = v1::Selection { count_only: true, ..v1::Selection::default() };
-            return Ok(Page::count_only(
-                self.collect_interval(&query.interval, RangeCollector::new(&counting, ReadBudget::with_bytes_max(0)))?
-                    .count,
+            return Ok(RangePage::count_only(
+                self.collect_interval(
+                    &query.interval,
+                    RangeCollector::new(&counting, ReadMemoryBudget::with_bytes_max(0)),
+                )?
+                .count,
             ));
         }
         let (page_keys, mut part_bytes) = budget.page_remaining();
@@ -36,7 +39,7 @@ impl PastStore {
             // The extra key tells where the next page begins.
             limit: page_keys.min(query.limit.unwrap_or(u64::MAX)) + 1,
             descending: query.order == ScanOrder::Descending,
-            keys_only: query.part == RangePart::Keys,
+            keys_only: query.projection == Projection::Keys,
             ..v1::Selection::default()
         };
         // Once the collected keys take this much memory, they fill a page, and the collector may stop before its limit.
@@ -68,7 +71,7 @@ impl PastStore {
     /// part is the whole interval.
     fn last_of_part<'a>(
         &'a self,
-        interval: &'a Interval,
+        interval: &'a KeyInterval,
         selection: &v1::Selection,
         bytes_max: u64,
     ) -> Option<&'a KeyVersion> {
@@ -85,11 +88,11 @@ impl PastStore {
 }
 
 /// Splits an interval into the keys up to and including `key` in this order, and the rest.
-fn split_after(interval: &Interval, key: &[u8], order: ScanOrder) -> (Interval, Interval) {
+fn split_after(interval: &KeyInterval, key: &[u8], order: ScanOrder) -> (KeyInterval, KeyInterval) {
     let is_ascending = order == ScanOrder::Ascending;
     // An interval excludes its end, and `key` followed by a zero byte is the smallest key after `key`.
     let bound = Bytes::from(if is_ascending { [key, &[0]].concat() } else { key.to_vec() });
-    let below = Interval { start: interval.start.clone(), end: Some(bound.clone()) };
-    let above = Interval { start: bound, end: interval.end.clone() };
+    let below = KeyInterval { start: interval.start.clone(), end: Some(bound.clone()) };
+    let above = KeyInterval { start: bound, end: interval.end.clone() };
     if is_ascending { (below, above) } else { (above, below) }
 }

@@ -1,6 +1,6 @@
 //! Executes reads and transactions, with the same code for the current store and for a past revision.
 //!
-//! Each request has an `AnswerBudget`: the bytes that its response may still take. Everything that is returned is
+//! Each request has a `ResponseBudget`: the bytes that its response may still take. Everything that is returned is
 //! *charged* to the budget, and exceeding it fails the request with `KvError::AnswerTooLarge`.
 
 use std::cmp::Ordering;
@@ -8,8 +8,8 @@ use std::cmp::Ordering;
 use d_engine_proto::v1::compare::Relation;
 use d_engine_proto::v1::{self, command_reply::Reply, txn_result};
 
-use super::budget::AnswerBudget;
-use super::command::{Compare, Operation, RangeQuery, Target, Txn, Write};
+use super::budget::ResponseBudget;
+use super::command::{Compare, CompareTarget, Operation, RangeQuery, Txn, Write};
 use super::error::{KvError, ReadError};
 use super::past::PastStore;
 use super::store::Store;
@@ -23,11 +23,11 @@ pub(super) trait KeySource {
     fn get(&self, key: &[u8]) -> Result<Option<KeyVersion>, Self::Error>;
 
     /// Reads one page of an interval, and charges it to the response's budget.
-    fn range(&self, query: &RangeQuery, budget: &mut AnswerBudget) -> Result<v1::RangeResponse, Self::Error>;
+    fn range(&self, query: &RangeQuery, budget: &mut ResponseBudget) -> Result<v1::RangeResponse, Self::Error>;
 
     /// Applies a write, which later reads see. A read-only source keeps this default, which rejects the write. The
     /// result is charged to the response's budget; if it does not fit, nothing is written.
-    fn write(&mut self, _write: Write, _budget: &mut AnswerBudget) -> Result<WriteResponse, Self::Error> {
+    fn write(&mut self, _write: Write, _budget: &mut ResponseBudget) -> Result<WriteResponse, Self::Error> {
         Err(KvError::NotReadOnly.into())
     }
 }
@@ -105,20 +105,20 @@ reads! {
 }
 
 fn get<S: KeySource>(source: &S, request: &v1::GetRequest) -> Result<v1::GetResponse, S::Error> {
-    get_charging_budget(source, &request.key, &mut AnswerBudget::default())
+    get_charging_budget(source, &request.key, &mut ResponseBudget::default())
 }
 
 fn get_charging_budget<S: KeySource>(
     source: &S,
     key: &[u8],
-    budget: &mut AnswerBudget,
+    budget: &mut ResponseBudget,
 ) -> Result<v1::GetResponse, S::Error> {
     let kv = source.get(key)?.map(|version| budget.charge_and_convert(&version)).transpose()?;
     Ok(v1::GetResponse { header: None, kv })
 }
 
 fn get_many<S: KeySource>(source: &S, request: &v1::GetManyRequest) -> Result<v1::GetManyResponse, S::Error> {
-    let mut budget = AnswerBudget::default();
+    let mut budget = ResponseBudget::default();
     let mut kvs = Vec::with_capacity(request.keys.len());
     for key in &request.keys {
         kvs.extend(get_charging_budget(source, key, &mut budget)?.kv);
@@ -127,11 +127,11 @@ fn get_many<S: KeySource>(source: &S, request: &v1::GetManyRequest) -> Result<v1
 }
 
 fn range<S: KeySource>(source: &S, request: &v1::RangeRequest) -> Result<v1::RangeResponse, S::Error> {
-    source.range(&RangeQuery::new(request)?, &mut AnswerBudget::default())
+    source.range(&RangeQuery::new(request)?, &mut ResponseBudget::default())
 }
 
 fn txn<S: KeySource>(source: &mut S, request: &v1::TxnRequest) -> Result<v1::TxnResponse, S::Error> {
-    execute_txn(source, Txn::new(request)?, &mut AnswerBudget::default())
+    execute_txn(source, Txn::new(request)?, &mut ResponseBudget::default())
 }
 
 /// Executes the branch that the comparisons select, operation by operation. After an error, some writes may have been
@@ -139,7 +139,7 @@ fn txn<S: KeySource>(source: &mut S, request: &v1::TxnRequest) -> Result<v1::Txn
 pub(super) fn execute_txn<S: KeySource>(
     source: &mut S,
     txn: Txn,
-    budget: &mut AnswerBudget,
+    budget: &mut ResponseBudget,
 ) -> Result<v1::TxnResponse, S::Error> {
     let mut succeeded = true;
     for compare in &txn.compare {
@@ -164,14 +164,16 @@ pub(super) fn execute_txn<S: KeySource>(
 fn comparison_holds(compare: &Compare, existing: Option<&KeyVersion>) -> bool {
     let number = |of: fn(&KeyVersion) -> u64| existing.map_or(0, of);
     let ordering = match &compare.target {
-        Target::Value(value) => match existing {
+        CompareTarget::Value(value) => match existing {
             Some(existing) => existing.value().cmp(value),
             None => return compare.relation == Relation::NotEqual,
         },
-        Target::Version(version) => number(|existing| existing.version).cmp(version),
-        Target::CreateRevision(revision) => number(|existing| existing.create_revision.get()).cmp(&revision.get()),
-        Target::ModRevision(revision) => number(|existing| existing.mod_revision.get()).cmp(&revision.get()),
-        Target::Lease(lease) => number(|existing| existing.lease.get()).cmp(lease),
+        CompareTarget::Version(version) => number(|existing| existing.version).cmp(version),
+        CompareTarget::CreateRevision(revision) => {
+            number(|existing| existing.create_revision.get()).cmp(&revision.get())
+        }
+        CompareTarget::ModRevision(revision) => number(|existing| existing.mod_revision.get()).cmp(&revision.get()),
+        CompareTarget::Lease(lease) => number(|existing| existing.lease.get()).cmp(lease),
     };
     satisfies_relation(compare.relation, ordering)
 }

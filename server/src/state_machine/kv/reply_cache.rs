@@ -27,12 +27,12 @@ pub(super) struct ReplyCache {
     bytes: u64,
 }
 
-type Chunk = [Option<CachedAnswer>; CHUNK_LEN];
+type Chunk = [Option<CachedResponse>; CHUNK_LEN];
 
 /// A cached response, with the hash of its request, which tells a retry from another request that reuses the sequence
 /// number.
 #[derive(Clone)]
-pub(super) struct CachedAnswer {
+pub(super) struct CachedResponse {
     pub(super) payload_hash: u64,
     reply: Reply,
 }
@@ -47,7 +47,7 @@ enum Reply {
     Other(Arc<[u8]>),
 }
 
-impl CachedAnswer {
+impl CachedResponse {
     /// Appends the encoded reply, or nothing if it was too large to be cached.
     pub(super) fn encode_into(&self, reply: &mut BytesMut) {
         match &self.reply {
@@ -109,7 +109,7 @@ impl ReplyCache {
     }
 
     /// The cached response to a request, whose sequence number must not be acknowledged yet.
-    pub(super) fn get(&self, sequence: u64) -> Option<&CachedAnswer> {
+    pub(super) fn get(&self, sequence: u64) -> Option<&CachedResponse> {
         self.chunks.get(self.index_of(sequence))?[slot_of(sequence)].as_ref()
     }
 
@@ -121,7 +121,7 @@ impl ReplyCache {
             Some(revision) => Reply::Put(revision),
             None => Reply::Other(reply.into()),
         };
-        let response = CachedAnswer { payload_hash, reply };
+        let response = CachedResponse { payload_hash, reply };
         self.bytes += response.bytes();
         let index = self.index_of(sequence);
         if index >= self.chunks.len() {
@@ -131,7 +131,7 @@ impl ReplyCache {
     }
 
     /// All responses with their sequence numbers, in ascending order.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (u64, &CachedAnswer)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (u64, &CachedResponse)> {
         let first = chunk_of(self.acknowledged_through) * CHUNK_LEN as u64;
         let slots = self.chunks.iter().flat_map(|chunk| chunk.iter()).enumerate();
         slots.filter_map(move |(slot, response)| Some((first + slot as u64, response.as_ref()?)))
@@ -151,8 +151,8 @@ fn slot_of(sequence: u64) -> usize {
     usize::try_from(sequence % CHUNK_LEN as u64).unwrap_or_default()
 }
 
-fn reply_bytes(responses: &[Option<CachedAnswer>]) -> u64 {
-    responses.iter().flatten().map(CachedAnswer::bytes).sum()
+fn reply_bytes(responses: &[Option<CachedResponse>]) -> u64 {
+    responses.iter().flatten().map(CachedResponse::bytes).sum()
 }
 
 #[cfg(test)]
@@ -166,7 +166,7 @@ mod tests {
     type Contents = BTreeMap<u64, (u64, Vec<u8>)>;
 
     fn contents(responses: &ReplyCache) -> Contents {
-        let to_entry = |(sequence, response): (u64, &CachedAnswer)| {
+        let to_entry = |(sequence, response): (u64, &CachedResponse)| {
             let mut reply = BytesMut::new();
             response.encode_into(&mut reply);
             assert_eq!(response.bytes(), reply.len() as u64);

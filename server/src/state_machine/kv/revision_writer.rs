@@ -4,11 +4,11 @@ use bytes::Bytes;
 use d_engine_common::without;
 use d_engine_proto::{LeaseId, Revision, v1};
 
-use super::budget::AnswerBudget;
+use super::budget::ResponseBudget;
 use super::command::{CompareAndSwap, LeaseAttachment, RangeQuery, Txn, Write};
 use super::counter::Increment;
 use super::error::KvError;
-use super::interval::Interval;
+use super::interval::KeyInterval;
 use super::leases::Leases;
 use super::read::{self, KeySource, WriteResponse};
 use super::store::Store;
@@ -82,7 +82,7 @@ impl RevisionWriter<'_> {
         true
     }
 
-    pub(super) fn delete_range(&mut self, interval: &Interval) -> u64 {
+    pub(super) fn delete_range(&mut self, interval: &KeyInterval) -> u64 {
         let count = self.store.keys.count(interval);
         let tombstone = self.prepare_deletions(count);
         let Store { keys, leases, .. } = &mut *self.store;
@@ -103,14 +103,14 @@ impl RevisionWriter<'_> {
     }
 
     /// The current version of a key, charged to the response's budget.
-    fn existing_key_value(&self, key: &[u8], budget: &mut AnswerBudget) -> Result<Option<v1::KeyValue>, KvError> {
+    fn existing_key_value(&self, key: &[u8], budget: &mut ResponseBudget) -> Result<Option<v1::KeyValue>, KvError> {
         self.store.keys.get(key).map(|existing| budget.charge_and_convert(existing)).transpose()
     }
 
     pub(super) fn compare_and_swap(
         &mut self,
         swap: &CompareAndSwap,
-        budget: &mut AnswerBudget,
+        budget: &mut ResponseBudget,
     ) -> Result<v1::CompareAndSwapResponse, KvError> {
         let existing = self.store.keys.get(&swap.key);
         let succeeded = existing.map(KeyVersion::value) == swap.expected.as_deref();
@@ -122,7 +122,7 @@ impl RevisionWriter<'_> {
     }
 
     /// Executes a transaction. If it fails after a write, the store is rolled back to a copy-on-write clone.
-    pub(super) fn txn(&mut self, txn: Txn, budget: &mut AnswerBudget) -> Result<v1::TxnResponse, v1::CommandError> {
+    pub(super) fn txn(&mut self, txn: Txn, budget: &mut ResponseBudget) -> Result<v1::TxnResponse, v1::CommandError> {
         let changed_before = self.changes.len();
         let store_before = (txn.may_need_rollback() && !without!("txn-rollback")).then(|| self.store.clone());
         let result = read::execute_txn(self, txn, budget);
@@ -203,11 +203,11 @@ impl KeySource for RevisionWriter<'_> {
         Ok(KeySource::get(&&self.store.keys, key)?)
     }
 
-    fn range(&self, query: &RangeQuery, budget: &mut AnswerBudget) -> Result<v1::RangeResponse, Self::Error> {
+    fn range(&self, query: &RangeQuery, budget: &mut ResponseBudget) -> Result<v1::RangeResponse, Self::Error> {
         Ok(KeySource::range(&&self.store.keys, query, budget)?)
     }
 
-    fn write(&mut self, write: Write, budget: &mut AnswerBudget) -> Result<WriteResponse, Self::Error> {
+    fn write(&mut self, write: Write, budget: &mut ResponseBudget) -> Result<WriteResponse, Self::Error> {
         Ok(match write {
             Write::Put { key, value, attachment, return_previous } => {
                 let previous = if return_previous { self.existing_key_value(&key, budget)? } else { None };

@@ -41,7 +41,7 @@ impl SessionTable {
             return Ok(cached);
         }
         let response = apply();
-        self.0.cache_answer(&request, &response);
+        self.0.cache_response(&request, &response);
         Ok(response)
     }
 

@@ -15,8 +15,8 @@ use prost::Message;
 
 use super::command::SessionRequest;
 use super::error::KvError;
-use super::invariants::Violation;
-use super::reply_cache::{CachedAnswer, ReplyCache};
+use super::invariants::InvariantViolation;
+use super::reply_cache::{CachedResponse, ReplyCache};
 use crate::state_machine::StoreTime;
 use crate::storage::versions::{Record, RecordKey, RecordValue};
 
@@ -105,7 +105,7 @@ impl Sessions {
 
     /// Renews the request's session, discards the responses that it acknowledges, and returns the cached response if
     /// the request is a retry. After `None`, the caller must apply the request, and pass its response to
-    /// [`cache_answer`](Self::cache_answer).
+    /// [`cache_response`](Self::cache_response).
     pub(super) fn admit_or_replay(
         &mut self,
         request: &SessionRequest,
@@ -125,7 +125,7 @@ impl Sessions {
 
     /// Caches the response to an admitted request. A response that is too large is cached as empty: a retry is then not
     /// applied again, but gets `KvError::AnswerNotKept`.
-    pub(super) fn cache_answer(&mut self, request: &SessionRequest, response: &[u8]) {
+    pub(super) fn cache_response(&mut self, request: &SessionRequest, response: &[u8]) {
         let fits = response.len() as u64 <= limits::SESSION_ANSWER_BYTES_MAX;
         let cached_bytes = if fits { response } else { &[] };
         if let Some(session) = self.by_id.get_mut(&request.session)
@@ -179,8 +179,8 @@ impl Sessions {
     }
 
     /// Restores a session from its record.
-    pub(super) fn restore(&mut self, id: SessionId, record: &Bytes) -> Result<(), Violation> {
-        let violation = |message| Violation::Record { key: RecordKey::Session(id), message };
+    pub(super) fn restore(&mut self, id: SessionId, record: &Bytes) -> Result<(), InvariantViolation> {
+        let violation = |message| InvariantViolation::Record { key: RecordKey::Session(id), message };
         let stored = v1::StoredSession::decode(record.clone()).map_err(|error| violation(error.to_string()))?;
         let session = Session::restore(stored).map_err(|rule| violation(String::from(rule)))?;
         self.deadlines.insert((session.deadline, id));
@@ -191,11 +191,12 @@ impl Sessions {
 
     /// Checks the invariants that hold between entries; an error states the rule that was broken. `last` is the
     /// greatest ID assigned so far.
-    pub(super) fn validate(&self, now: StoreTime, last: SessionId) -> Result<(), Violation> {
+    pub(super) fn validate(&self, now: StoreTime, last: SessionId) -> Result<(), InvariantViolation> {
         let mut response_bytes = 0;
         for (id, session) in &self.by_id {
             response_bytes += session.responses.memory_bytes();
-            let violation = |rule| Err(Violation::Record { key: RecordKey::Session(*id), message: String::from(rule) });
+            let violation =
+                |rule| Err(InvariantViolation::Record { key: RecordKey::Session(*id), message: String::from(rule) });
             if *id == SessionId(0) || *id > last {
                 return violation("its id was given");
             }
@@ -213,7 +214,7 @@ impl Sessions {
         let too_many = self.by_id.len() as u64 > limits::SESSIONS_MAX;
         let are_counted = response_bytes == self.response_bytes;
         if too_many || self.deadlines.len() != self.by_id.len() || !are_counted || !self.dirty.is_empty() {
-            return Err(Violation::SessionMissing);
+            return Err(InvariantViolation::SessionMissing);
         }
         Ok(())
     }
@@ -266,7 +267,7 @@ impl Session {
 
     fn stored(&self) -> v1::StoredSession {
         let mut replies = BytesMut::with_capacity(usize::try_from(self.responses.bytes()).unwrap_or_default());
-        let response = |(sequence, response): (u64, &CachedAnswer)| {
+        let response = |(sequence, response): (u64, &CachedResponse)| {
             response.encode_into(&mut replies);
             let reply = replies.split().freeze();
             v1::StoredAnswer { sequence, payload_hash: response.payload_hash, reply }

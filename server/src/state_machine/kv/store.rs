@@ -6,15 +6,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use d_engine_proto::{LeaseId, LogIndex, Revision, v1};
 
-use super::access::Access;
-use super::budget::{AnswerBudget, EntryPlanBudget};
+use super::access::AuthStore;
+use super::budget::{EtcdTxnBudget, ResponseBudget};
 use super::command::RangeQuery;
 use super::error::KvError;
-use super::interval::Interval;
-use super::invariants::Violation;
+use super::interval::KeyInterval;
+use super::invariants::InvariantViolation;
 use super::keys::{KeyTree, memory_bytes_of};
 use super::leases::{ATTACHED_BYTES, LeaseView, Leases};
-use super::page::Page;
+use super::page::RangePage;
 use super::sessions::Sessions;
 use crate::state_machine::StoreTime;
 use crate::storage::versions::{KeyVersion, RecordKey, StoreState};
@@ -29,7 +29,7 @@ pub struct Store {
     pub(super) leases: Leases,
     pub(super) sessions: Sessions,
     /// Users and roles; copy-on-write.
-    pub(super) access: Arc<Access>,
+    pub(super) auth_store: Arc<AuthStore>,
     /// Invariants: `compacted <= revision`, and no lease or session has an ID above the last one assigned.
     pub(super) state: StoreState,
     /// The index of the last entry, since the node started, that told the members to hash their state for a consistency
@@ -37,9 +37,9 @@ pub struct Store {
     pub(super) last_check_index: Option<LogIndex>,
     /// The bytes that the etcd transactions of the current entry may still return, and the keys that they may still
     /// scan.
-    pub(super) plan_budget: EntryPlanBudget,
+    pub(super) etcd_txn_budget: EtcdTxnBudget,
     /// Bytes of the large responses that the current entry has returned, except for responses to etcd transactions.
-    pub(super) large_answer_bytes: u64,
+    pub(super) large_response_bytes: u64,
     /// The number of leases and sessions that the current entry has expired; 0 between entries.
     pub(super) expired_in_entry: usize,
 }
@@ -58,13 +58,13 @@ impl Store {
     ///
     /// # Errors
     /// If a record cannot be decoded, or violates an invariant.
-    pub(super) fn restore(state: StoreState, records: &[(RecordKey, Bytes)]) -> Result<Self, Violation> {
+    pub(super) fn restore(state: StoreState, records: &[(RecordKey, Bytes)]) -> Result<Self, InvariantViolation> {
         let mut store = Self { state, ..Self::default() };
         for (key, record) in records {
             match key {
                 RecordKey::Lease(lease) => store.leases.restore(*lease, record)?,
                 RecordKey::Session(session) => store.sessions.restore(*session, record)?,
-                RecordKey::Access(number) => Arc::make_mut(&mut store.access).restore(*number, record)?,
+                RecordKey::Access(number) => Arc::make_mut(&mut store.auth_store).restore(*number, record)?,
             }
         }
         Ok(store)
@@ -111,7 +111,7 @@ impl Store {
     /// Takes constant time.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        (self.keys.bytes() + self.leases.bytes() + self.sessions.bytes() + self.access.bytes()) as u64
+        (self.keys.bytes() + self.leases.bytes() + self.sessions.bytes() + self.auth_store.bytes()) as u64
     }
 
     /// Number of leases, including the implicit leases of keys with a TTL.
@@ -143,7 +143,7 @@ impl Store {
     /// time (a review).
     #[must_use]
     pub fn due(&self) -> Option<StoreTime> {
-        self.next_expiry().into_iter().chain(self.leases.next_review_deadline()).min()
+        self.next_expiry().into_iter().chain(self.leases.next_in_memory_lease_deadline()).min()
     }
 
     /// As [`due`](Self::due), apart from leases that the leader renews in memory.
@@ -205,13 +205,13 @@ impl Store {
 
     /// The keys from `start` (inclusive) to `end` (exclusive; empty: unbounded), with their values.
     pub(crate) fn key_value_pairs(&self, start: Bytes, end: Bytes) -> Vec<(Bytes, Bytes)> {
-        let interval = Interval { start, end: (!end.is_empty()).then_some(end) };
+        let interval = KeyInterval { start, end: (!end.is_empty()).then_some(end) };
         self.keys.scan_interval(&interval).map(KeyVersion::to_bytes).collect()
     }
 
     /// Reads one page of a range, as [`range`](Self::range) does, for callers that encode the response themselves,
     /// without copying every key.
-    pub(crate) fn page(&self, request: &v1::RangeRequest) -> Result<Page, KvError> {
-        self.keys.page(&RangeQuery::new(request)?, &mut AnswerBudget::default())
+    pub(crate) fn page(&self, request: &v1::RangeRequest) -> Result<RangePage, KvError> {
+        self.keys.page(&RangeQuery::new(request)?, &mut ResponseBudget::default())
     }
 }

@@ -17,7 +17,7 @@ use parking_lot::{Mutex, RwLock};
 use prost::Message;
 use tokio::sync::watch;
 
-use super::format::{self, Action, METADATA_FILE, Reply, SESSION_TTL_MS, STATE_FILE, SnapshotMetadata};
+use super::format::{self, DecodedRequest, METADATA_FILE, Reply, SESSION_TTL_MS, STATE_FILE, SnapshotMetadata};
 use super::{Context, Machine, MachineVersions, codec};
 use crate::state_machine::kv::{KvError, SessionTable};
 use crate::state_machine::{AppliedState, CommittedEntry, EntryContent, StateDigest, StateMachine, StoreTime, name};
@@ -25,7 +25,7 @@ use crate::storage::{LogPosition, StorageError, io_error};
 
 const FILE_BUFFER_BYTES: usize = 256 << 10;
 
-pub(crate) struct Adapter<M> {
+pub(crate) struct MachineAdapter<M> {
     /// This lock is taken before `machine`, and held throughout `apply`, `restore`, and a `save` that does not clone
     /// the state. While a snapshot is saved, `apply` therefore waits on this lock. If it waited for the write lock of
     /// `machine` instead, it would block new readers.
@@ -46,7 +46,7 @@ struct Sessions {
     last_id: u64,
 }
 
-impl<M: Machine> Adapter<M> {
+impl<M: Machine> MachineAdapter<M> {
     pub(crate) fn new(machine: M) -> Self {
         const { assert!(!name::is_reserved(M::NAME), "Machine::NAME must not be empty, \"custom\" or \"d-engine-kv\"") };
         let (machine, applied) = (RwLock::new(Some(machine)), watch::Sender::default());
@@ -107,8 +107,8 @@ impl<M: Machine> Adapter<M> {
         let actions = actions.map_err(|error| undecodable::<M>(&format!("a command in log entry {index}"), &error))?;
         let replies: Vec<_> = self.modify_state(|machine| {
             let apply = |action| match action {
-                Action::OpenSession => sessions.open(time),
-                Action::AgreeOnVersion(version) => {
+                DecodedRequest::OpenSession => sessions.open(time),
+                DecodedRequest::AgreeOnVersion(version) => {
                     if version > context.version {
                         tracing::info!(version, index, "the cluster has agreed on a new version of the machine");
                         context.version = version;
@@ -116,7 +116,7 @@ impl<M: Machine> Adapter<M> {
                     *self.version.lock() = context.version;
                     Ok(Reply::default())
                 }
-                Action::Apply { call, hash, command } => sessions.apply(machine, call, hash, command, &context),
+                DecodedRequest::Apply { call, hash, command } => sessions.apply(machine, call, hash, command, &context),
             };
             Ok(actions.into_iter().map(apply).collect())
         })?;
@@ -158,7 +158,7 @@ impl Sessions {
     }
 }
 
-impl<M: Machine> StateMachine for Adapter<M> {
+impl<M: Machine> StateMachine for MachineAdapter<M> {
     fn state_machine_name(&self) -> &'static str {
         M::NAME
     }
@@ -192,7 +192,7 @@ impl<M: Machine> StateMachine for Adapter<M> {
         true
     }
 
-    /// Unused: the application reads its state through closures, with [`Adapter::read`].
+    /// Unused: the application reads its state through closures, with [`MachineAdapter::read`].
     fn query(&self, _query: Bytes) -> Result<Bytes, StorageError> {
         Ok(Bytes::new())
     }

@@ -159,19 +159,19 @@ pub(super) fn decode<T: Message + Default>(encoded: &Bytes) -> io::Result<T> {
 }
 
 /// A decoded [`Request`].
-pub(crate) enum Action<C> {
+pub(crate) enum DecodedRequest<C> {
     OpenSession,
     AgreeOnVersion(u32),
     Apply { call: v1::SessionCall, hash: u64, command: C },
 }
 
-pub(crate) fn decode_request<M: Machine>(encoded: &Bytes) -> io::Result<Action<M::Command>> {
+pub(crate) fn decode_request<M: Machine>(encoded: &Bytes) -> io::Result<DecodedRequest<M::Command>> {
     let Request { call, command, version } = decode(encoded)?;
     check_version_supported::<M>(version)?;
     let Some(call) = call else {
-        return Ok(if version == 0 { Action::OpenSession } else { Action::AgreeOnVersion(version) });
+        return Ok(if version == 0 { DecodedRequest::OpenSession } else { DecodedRequest::AgreeOnVersion(version) });
     };
-    Ok(Action::Apply { call, hash: crc32c::crc32c(&command).into(), command: codec::read(&command[..])? })
+    Ok(DecodedRequest::Apply { call, hash: crc32c::crc32c(&command).into(), command: codec::read(&command[..])? })
 }
 
 pub(super) fn check_version_supported<M: Machine>(needed: u32) -> io::Result<()> {

@@ -1,5 +1,5 @@
 //! State machines that live in memory and take typed commands. The application implements [`Machine`], and
-//! [`Adapter`] makes a [`StateMachine`](super::StateMachine) of it.
+//! [`MachineAdapter`] makes a [`StateMachine`](super::StateMachine) of it.
 //!
 //! `codec` is the default encoding (MessagePack) of the application's values, and `strict` makes decoding reject
 //! unknown fields. `format` has the protobuf envelopes around those values in the log and in snapshots.
@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 
 use super::{StateDigest, StoreTime};
 
-pub(crate) use adapter::Adapter;
+pub(crate) use adapter::MachineAdapter;
 
 /// Application state that a [`Replica`](crate::embedded::Replica) keeps in memory and replicates. The engine keeps the
 /// log, the snapshots and the membership, and deduplicates retries.

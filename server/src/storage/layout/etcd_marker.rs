@@ -18,7 +18,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use super::nesting::{effective_data_directory, is_nested_data_directory, nested_data_path, outer_data_directory};
-use crate::storage::{StorageError, create_durably, durable_file, io_error};
+use crate::storage::{StorageError, create_dir_durably, durable_file, io_error};
 
 pub(super) const ETCD_MEMBER_DIRECTORY: &str = "member";
 /// The marker is built under this temporary name, because etcd would treat an empty `db` as a new database.
@@ -46,8 +46,8 @@ pub(crate) fn ensure_exists(data_directory: &Path) -> Result<(), StorageError> {
         return Ok(());
     }
     let create_marker = || -> io::Result<()> {
-        create_durably(&unfinished.join("snap"))?;
-        create_durably(&unfinished.join(WAL))?;
+        create_dir_durably(&unfinished.join("snap"))?;
+        create_dir_durably(&unfinished.join(WAL))?;
         write_database(&unfinished, FIRST_LINE)?;
         fs::rename(&unfinished, &member)?;
         durable_file::sync_parent(&member)

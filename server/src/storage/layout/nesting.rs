@@ -20,9 +20,9 @@ use std::path::{Path, PathBuf};
 
 use super::etcd_marker::{self, ETCD_MEMBER_DIRECTORY};
 use super::replacement::{self, MOVING_DIRECTORY};
-use super::{BACKUP_DIRECTORY, ETCD_MODE_FILE, FORMER_MEMBER_FILE, LOG_DIRECTORY, PEER_ADDRESSES_FILE};
-use crate::storage::quarantine::is_node_data;
-use crate::storage::{StorageError, crash_points, create_durably, io_error, lock_directory};
+use super::{BACKUP_STAGING_DIRECTORY, ETCD_MODE_FILE, FORMER_MEMBER_FILE, LOG_DIRECTORY, PEER_ADDRESSES_FILE};
+use crate::storage::quarantine::is_node_data_name;
+use crate::storage::{StorageError, crash_points, create_dir_durably, io_error, lock_directory};
 
 const NESTED: &str = "d-engine";
 
@@ -57,7 +57,7 @@ pub(super) fn outer_data_directory(directory: &Path) -> &Path {
 /// [`StorageError::Locked`] if a node runs; [`StorageError::Io`], after which [`replacement::resume`] moves the data
 /// back.
 pub(crate) fn move_data_into_member_directory(root: &Path) -> Result<(), StorageError> {
-    let create = |path: &Path| create_durably(path).map_err(|error| io_error("create", path, &error));
+    let create = |path: &Path| create_dir_durably(path).map_err(|error| io_error("create", path, &error));
     let (log, moving, nested) = (root.join(LOG_DIRECTORY), root.join(MOVING_DIRECTORY), nested_data_path(root));
     create(root)?;
     let _root = lock_directory(root)?;
@@ -96,8 +96,8 @@ pub(crate) fn move_data_into_member_directory(root: &Path) -> Result<(), Storage
 /// Whether an entry of the data directory is moved into `member`. This includes the leftovers of an interrupted backup
 /// or snapshot, which the node deletes when it starts.
 fn belongs_to_node(name: &str) -> bool {
-    is_node_data(name.strip_suffix(".new").unwrap_or(name))
-        || [PEER_ADDRESSES_FILE, FORMER_MEMBER_FILE, BACKUP_DIRECTORY].contains(&name.trim_end_matches(".tmp"))
+    is_node_data_name(name.strip_suffix(".new").unwrap_or(name))
+        || [PEER_ADDRESSES_FILE, FORMER_MEMBER_FILE, BACKUP_STAGING_DIRECTORY].contains(&name.trim_end_matches(".tmp"))
 }
 
 #[cfg(test)]

@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 
 use super::etcd_marker::ETCD_MEMBER_DIRECTORY;
 use super::{LOG_DIRECTORY, effective_data_directory, has_log};
-use crate::storage::quarantine::is_node_data;
-use crate::storage::{StorageError, crash_points, create_durably, io_error, lock_directory};
+use crate::storage::quarantine::is_node_data_name;
+use crate::storage::{StorageError, crash_points, create_dir_durably, io_error, lock_directory};
 
 const PARTIAL: &str = "replacement.partial";
 const READY: &str = "replacement.ready";
@@ -76,7 +76,7 @@ pub(crate) fn remove_directory_if_exists(directory: &Path) -> Result<(), Storage
 fn finish(root: &Path) -> Result<(), StorageError> {
     let [ready, moving, replaced] = [READY, MOVING_DIRECTORY, REPLACED_DATA_DIRECTORY].map(|name| root.join(name));
     if ready.exists() {
-        create_durably(&replaced).map_err(|error| io_error("create", &replaced, &error))?;
+        create_dir_durably(&replaced).map_err(|error| io_error("create", &replaced, &error))?;
         move_matching_entries(root, is_data, &replaced)?;
         rename_durably(&ready, &moving)?;
     }
@@ -102,7 +102,7 @@ pub(super) fn move_matching_entries(from: &Path, is_wanted: fn(&str) -> bool, in
 /// Whether an entry is replaced: etcd's `member` directory, or the node's log, state, snapshots and marker files. Other
 /// entries, such as an audit log, stay.
 fn is_data(name: &str) -> bool {
-    name == ETCD_MEMBER_DIRECTORY || is_node_data(name)
+    name == ETCD_MEMBER_DIRECTORY || is_node_data_name(name)
 }
 
 fn entries(directory: &Path, is_wanted: fn(&str) -> bool) -> Result<Vec<PathBuf>, StorageError> {

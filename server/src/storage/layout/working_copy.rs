@@ -23,7 +23,7 @@ impl WorkingCopy {
     ///
     /// # Errors
     /// [`StorageError::Locked`] if the node runs; [`StorageError::Io`].
-    pub(crate) fn of_log(original: &Path, copy: &Path) -> Result<Self, StorageError> {
+    pub(crate) fn copy_log(original: &Path, copy: &Path) -> Result<Self, StorageError> {
         // A crash interrupted a move of the directory's contents, so some of the data may be in a staging directory.
         if replacement::is_unfinished(original) {
             let message =
@@ -36,8 +36,8 @@ impl WorkingCopy {
         Ok(Self { original: original.to_owned(), copy: copy.to_owned(), _lock: lock })
     }
 
-    /// Copies the state too, and fails as [`of_log`](Self::of_log) does. Blocks.
-    pub(crate) fn with_state(self) -> Result<Self, StorageError> {
+    /// Copies the state too, and fails as [`copy_log`](Self::copy_log) does. Blocks.
+    pub(crate) fn and_copy_state(self) -> Result<Self, StorageError> {
         // After a snapshot was installed, the state in use may be in `state.NUMBER`, a generation, instead of `state`.
         copy_current_generation(&self.original.join(STATE_DIRECTORY), &self.copy.join(STATE_DIRECTORY)).map(|()| self)
     }

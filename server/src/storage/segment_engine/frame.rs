@@ -262,7 +262,7 @@ pub(super) fn log_entry<'a>(header: &FrameHeader, body: &'a [u8]) -> Option<(Log
 
 /// The state of the bytes after the last valid frame of the newest segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Tail {
+pub(super) enum TailState {
     /// Nothing was written there.
     Empty,
     /// A torn write, which was truncated or lost some sectors in a power failure. It was never completely on disk.
@@ -273,21 +273,21 @@ pub(super) enum Tail {
 
 /// Classifies the bytes of a segment from `offset` to its end. The frame with number `sequence` should begin at
 /// `offset`.
-pub(super) fn classify_tail(bytes: &[u8], offset: usize, salt: u64, sequence: u64) -> Tail {
+pub(super) fn classify_tail(bytes: &[u8], offset: usize, salt: u64, sequence: u64) -> TailState {
     let tail = &bytes[offset.min(bytes.len())..];
-    let Some(last_nonzero) = tail.iter().rposition(|byte| *byte != 0) else { return Tail::Empty };
+    let Some(last_nonzero) = tail.iter().rposition(|byte| *byte != 0) else { return TailState::Empty };
     // If a later frame says that the expected frame had been synced, the expected frame cannot be a torn write.
     let proves_durable =
         |start: usize| FrameHeader::decode(&tail[start..], salt).is_some_and(|header| header.synced > sequence);
     if (1..=last_nonzero).any(proves_durable) {
-        return Tail::Corrupt;
+        return TailState::Corrupt;
     }
     // The length of the frame. If its header is corrupt, the length is unknown, so only the header and the first byte
     // of the body are checked. That byte is included because an intact header may end in zeros, which would look like a
     // lost sector, while a body begins with a term, an ID or the like.
     let length = FrameHeader::decode(tail, salt).map_or(FRAME_HEADER_BYTES + 1, |header| header.frame_bytes());
     let is_truncated = last_nonzero + 1 < length;
-    if is_truncated || lacks_a_sector(tail, offset, length) { Tail::Torn } else { Tail::Corrupt }
+    if is_truncated || lacks_a_sector(tail, offset, length) { TailState::Torn } else { TailState::Corrupt }
 }
 
 /// Whether the first `length` bytes of `tail` are all zeros within one of the sectors that they span, which means that
@@ -327,7 +327,7 @@ mod tests {
                 bytes[offset + changed] ^= 1;
                 assert_eq!(
                     classify_tail(&bytes, offset, salt, sequence),
-                    Tail::Corrupt,
+                    TailState::Corrupt,
                     "byte {changed} of one at {offset}"
                 );
             }
@@ -336,7 +336,7 @@ mod tests {
                 for missing in [offset..sector_boundary, sector_boundary..offset + frame.len()] {
                     let mut bytes = intact.clone();
                     bytes[missing].fill(0);
-                    assert_eq!(classify_tail(&bytes, offset, salt, sequence), Tail::Torn, "of one at {offset}");
+                    assert_eq!(classify_tail(&bytes, offset, salt, sequence), TailState::Torn, "of one at {offset}");
                 }
             }
         }

@@ -15,11 +15,12 @@ use d_engine_common::text;
 
 use super::disk::{self, SegmentFile};
 use super::frame::{
-    self, DecodedFrame, FIRST_FRAME_OFFSET, FRAME_HEADER_BYTES, ParsedFrame, SEGMENT_HEADER_BYTES, SegmentHeader, Tail,
+    self, DecodedFrame, FIRST_FRAME_OFFSET, FRAME_HEADER_BYTES, ParsedFrame, SEGMENT_HEADER_BYTES, SegmentHeader,
+    TailState,
 };
-use super::scanner::Scanner;
+use super::scanner::SegmentScanner;
 use super::sparse_index::IndexPoint;
-use super::{Contents, Segment, segment_path};
+use super::{LogContents, Segment, segment_path};
 use crate::storage::directory::io_error;
 use crate::storage::record::{self, RecordError};
 use crate::storage::{StorageError, StorageOperation};
@@ -32,7 +33,7 @@ const UNFINISHED: &str = "new";
 /// The log as the last process left it.
 pub(super) struct RecoveredLog {
     /// The log's metadata, the index from entries to file offsets, and the open segments.
-    pub(super) contents: Contents,
+    pub(super) contents: LogContents,
     /// Number of the newest segment; 0: none.
     pub(super) number: u64,
     /// The offset at which the newest segment's last complete write ends.
@@ -46,7 +47,7 @@ pub(super) struct RecoveredLog {
 impl RecoveredLog {
     /// A log before its first segment.
     pub(super) fn empty() -> Self {
-        Self { contents: Contents::default(), number: 0, end: 0, next_sequence: 1, needs_new_segment: true }
+        Self { contents: LogContents::default(), number: 0, end: 0, next_sequence: 1, needs_new_segment: true }
     }
 
     /// Replays the frames of one segment. `declared_end` is where the next segment's header says that this one ends;
@@ -57,7 +58,7 @@ impl RecoveredLog {
         header: &SegmentHeader,
         declared_end: Option<u64>,
     ) -> Result<(), StorageError> {
-        let mut scanner = Scanner::new(file, SEGMENT_HEADER_BYTES, declared_end)?;
+        let mut scanner = SegmentScanner::new(file, SEGMENT_HEADER_BYTES, declared_end)?;
         let mut offset = SEGMENT_HEADER_BYTES;
         let mut sequence = self.next_sequence;
         let mut pending_frames = Vec::new();
@@ -95,16 +96,16 @@ impl RecoveredLog {
         // This is the newest segment. Decide whether the bytes after its last valid frame are unused space, a torn
         // write, or a synced write that was corrupted later.
         let tail = match scanner.has_only_zeros(offset)? {
-            true => Tail::Empty,
+            true => TailState::Empty,
             false => {
-                let mut whole_file = Scanner::new(file, 0, None)?;
+                let mut whole_file = SegmentScanner::new(file, 0, None)?;
                 frame::classify_tail(whole_file.bytes_at(0, usize::MAX)?, offset, header.salt, sequence)
             }
         };
         match tail {
-            Tail::Corrupt => return Err(corrupt(file.path(), offset, "the frame is corrupt")),
-            Tail::Empty => self.needs_new_segment = !pending_frames.is_empty(),
-            Tail::Torn => self.needs_new_segment = true,
+            TailState::Corrupt => return Err(corrupt(file.path(), offset, "the frame is corrupt")),
+            TailState::Empty => self.needs_new_segment = !pending_frames.is_empty(),
+            TailState::Torn => self.needs_new_segment = true,
         }
         if self.needs_new_segment {
             let file = text::path(file.path());

@@ -10,7 +10,7 @@ use crate::storage::StorageError;
 const STEP_BYTES: usize = if cfg!(test) { 1000 } else { READ_BYTES };
 
 /// A sliding window over a file.
-pub(super) struct Scanner<'a> {
+pub(super) struct SegmentScanner<'a> {
     file: &'a SegmentFile,
     /// The offset at which reading stops.
     end: usize,
@@ -20,7 +20,7 @@ pub(super) struct Scanner<'a> {
     filled: usize,
 }
 
-impl<'a> Scanner<'a> {
+impl<'a> SegmentScanner<'a> {
     /// Reads from `start` to `end`, or to the end of the file.
     pub(super) fn new(file: &'a SegmentFile, start: usize, end: Option<u64>) -> Result<Self, StorageError> {
         let end = usize::try_from(file.length()?.min(end.unwrap_or(u64::MAX))).unwrap_or(usize::MAX).max(start);

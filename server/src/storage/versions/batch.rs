@@ -153,12 +153,12 @@ impl BatchSink for WriteBatch {
 
 /// Encodes batches, and reuses its buffers.
 #[derive(Default)]
-pub(super) struct Encoder {
+pub(super) struct BatchEncoder {
     key: Vec<u8>,
     record: Vec<u8>,
 }
 
-impl Encoder {
+impl BatchEncoder {
     /// Writes `removals`, the deletions of compacted versions and their index records, and an optional batch. Every key
     /// is written once, in ascending order: an SST file requires that, and a memtable is fastest that way.
     pub(super) fn write(
@@ -321,7 +321,7 @@ fn write_state(state: &StoreState, sink: &mut impl BatchSink) -> Result<(), rock
         sink.put(NEWER_COMMANDS_KEY, &encoding::encode_newer_commands(state.knows_users))?;
     }
     if state.knows_counters {
-        sink.put(encoding::COUNTERS_KEY, &encoding::encode_counters())?;
+        sink.put(encoding::COUNTERS_KEY, &encoding::encode_counters_flag())?;
     }
     Ok(())
 }
@@ -356,7 +356,7 @@ mod tests {
         }
         assert_eq!((batch.watermark().submissions, batch.bytes()), (10, 30));
         let mut sink = WriteBatch::default();
-        Encoder::default().write(Some(&batch), &GarbageChunk::default(), &mut sink).unwrap();
+        BatchEncoder::default().write(Some(&batch), &GarbageChunk::default(), &mut sink).unwrap();
         // The state, the lease and the session.
         assert_eq!(sink.len(), 3);
         let encoded: Vec<_> = values.iter().map(|value| value.0.load(Relaxed)).collect();
@@ -400,7 +400,7 @@ mod tests {
             batch.add(submission, index, 10);
         }
         let mut sink = KeyRecorder::default();
-        Encoder::default().write(Some(&batch), &GarbageChunk::default(), &mut sink).unwrap();
+        BatchEncoder::default().write(Some(&batch), &GarbageChunk::default(), &mut sink).unwrap();
         assert_eq!(sink.0.len(), 4 * 1000 + 3);
         assert!(sink.0.windows(2).all(|pair| pair[0] < pair[1]));
     }

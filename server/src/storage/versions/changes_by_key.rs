@@ -20,17 +20,18 @@ impl ChangesQuery<'_> {
     pub(super) fn run_by_scanning_versions(&self, database: &Database) -> Result<Option<ChangesPage>, StorageError> {
         // `covered` is the last revision of the page. It is lowered whenever the page grows too large.
         let (first, mut covered) = (*self.revisions.start(), *self.revisions.end());
-        let (estimate, step_bytes) = (database.version_bytes(self.start, self.end), self.bytes_max.max(1) as u64);
+        let (estimate, step_bytes) =
+            (database.estimate_version_bytes(self.start, self.end), self.bytes_max.max(1) as u64);
         // `estimate` is the size of the interval's versions on disk, and `step_bytes` the size of a page. Each page
         // scans the whole interval, and at worst all versions are returned. Compare the cost of all those scans with
         // the size of the index from revision `first` on.
-        if estimate.saturating_mul(estimate.div_ceil(step_bytes)) > database.index_bytes(first) {
+        if estimate.saturating_mul(estimate.div_ceil(step_bytes)) > database.estimate_index_bytes(first) {
             return Ok(None);
         }
         // The estimate does not include unflushed data, so abandon a scan that turns out to be much longer.
         let mut scan_bytes_left = step_bytes.saturating_add(2 * estimate);
 
-        let (lower, upper) = encoding::version_bounds(self.start, self.end);
+        let (lower, upper) = encoding::version_key_range(self.start, self.end);
         let mut options = ReadOptions::default();
         options.set_iterate_lower_bound(lower);
         options.set_iterate_upper_bound(upper);

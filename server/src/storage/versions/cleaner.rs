@@ -74,7 +74,7 @@ impl GarbageChunk {
 impl GarbageCollector {
     /// Starts at the beginning of the index, which shows where the last process stopped.
     pub(super) fn new(compacted: Revision, chunk_bytes: Range<usize>) -> Self {
-        let resume_key = encoding::index_bound(Revision(0)).to_vec();
+        let resume_key = encoding::index_start_key(Revision(0)).to_vec();
         Self { compacted, resume_key, has_work: compacted > Revision(0), chunk_bytes }
     }
 
@@ -124,7 +124,7 @@ impl GarbageCollector {
                     removals.key_bytes += key.len();
                     removals.versions.push(key);
                 }
-                removals.freed_bytes += entry.before_bytes as usize;
+                removals.freed_bytes += entry.prev_value_bytes as usize;
             }
             collected += collectable.len();
             self.resume_key.clear();

@@ -20,7 +20,7 @@ impl CorruptionFlag {
         }
     }
 
-    pub(crate) fn is_found(&self) -> bool {
+    pub(crate) fn is_set(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 }

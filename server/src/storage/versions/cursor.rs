@@ -94,7 +94,7 @@ impl<'a> Scan<'a> {
         order: ScanOrder,
         fills_cache: bool,
     ) -> Self {
-        let (lower, upper) = encoding::version_bounds(start, end);
+        let (lower, upper) = encoding::version_key_range(start, end);
         let mut options = ReadOptions::default();
         options.fill_cache(fills_cache);
         options.set_iterate_lower_bound(lower);

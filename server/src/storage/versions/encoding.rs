@@ -48,17 +48,17 @@ pub(super) const COUNTERS_KEY: &[u8] = b"p";
 
 const INDEX_TAG: u8 = b'e';
 /// First byte string after every key of the index.
-pub(super) const AFTER_INDEX: &[u8] = b"f";
+pub(super) const INDEX_END_KEY: &[u8] = b"f";
 
 const LEASE_TAG: u8 = b'l';
 const SESSION_TAG: u8 = b's';
 const AUTH_TAG: u8 = b't';
 /// The two key intervals (end exclusive) of the records of leases, and of sessions, users and roles.
-pub(super) const RECORD_INTERVALS: [(&[u8], &[u8]); 2] = [(b"l", b"m"), (b"s", b"u")];
+pub(super) const RECORD_KEY_RANGES: [(&[u8], &[u8]); 2] = [(b"l", b"m"), (b"s", b"u")];
 
 const VERSION_TAG: u8 = b'v';
 /// First byte string after every version's key.
-pub(super) const AFTER_VERSIONS: &[u8] = b"w";
+pub(super) const VERSIONS_END_KEY: &[u8] = b"w";
 
 const REVISION_BYTES: usize = 8;
 /// Bytes that a version's key has more than the user's key, if that has no zeros.
@@ -70,7 +70,7 @@ const KIND_PUT: u8 = 1;
 
 /// Why a stored record cannot be decoded.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Malformed {
+pub(super) enum DecodeError {
     /// The record ends too early.
     #[error("the record is too short")]
     TooShort,
@@ -85,7 +85,7 @@ pub(super) enum Malformed {
     Key,
 }
 
-impl From<TryGetError> for Malformed {
+impl From<TryGetError> for DecodeError {
     fn from(_: TryGetError) -> Self {
         Self::TooShort
     }
@@ -104,13 +104,13 @@ pub(super) fn put_escaped_key(out: &mut Vec<u8>, key: &[u8]) {
 }
 
 /// The bounds of all versions of the keys from `start` (inclusive) to `end` (exclusive; `None`: unbounded).
-pub(super) fn version_bounds(start: &[u8], end: Option<&[u8]>) -> (Vec<u8>, Vec<u8>) {
+pub(super) fn version_key_range(start: &[u8], end: Option<&[u8]>) -> (Vec<u8>, Vec<u8>) {
     let encode = |key: &[u8]| {
         let mut encoded = Vec::with_capacity(key.len() + 8);
         put_escaped_key(&mut encoded, key);
         encoded
     };
-    (encode(start), end.map_or_else(|| AFTER_VERSIONS.to_vec(), encode))
+    (encode(start), end.map_or_else(|| VERSIONS_END_KEY.to_vec(), encode))
 }
 
 /// Appends the storage key of the version of `key` at `revision`.
@@ -120,18 +120,18 @@ pub(super) fn put_version_key(out: &mut Vec<u8>, key: &[u8], revision: Revision)
 }
 
 /// Splits a version's key into the encoded user's key and the revision.
-pub(super) fn split_version_key(bytes: &[u8]) -> Result<(&[u8], Revision), Malformed> {
-    let (key, revision) = bytes.split_last_chunk::<REVISION_BYTES>().ok_or(Malformed::Key)?;
+pub(super) fn split_version_key(bytes: &[u8]) -> Result<(&[u8], Revision), DecodeError> {
+    let (key, revision) = bytes.split_last_chunk::<REVISION_BYTES>().ok_or(DecodeError::Key)?;
     Ok((key, Revision(u64::from_be_bytes(*revision))))
 }
 
 /// Decodes a key that [`put_escaped_key`] encoded, and appends it to `out`.
-pub(super) fn unescape_key(out: &mut Vec<u8>, escaped: &[u8]) -> Result<(), Malformed> {
+pub(super) fn unescape_key(out: &mut Vec<u8>, escaped: &[u8]) -> Result<(), DecodeError> {
     let body = escaped.strip_prefix(&[VERSION_TAG]).and_then(|rest| rest.strip_suffix(&[0x00, 0x01]));
-    let mut rest = body.ok_or(Malformed::Key)?;
+    let mut rest = body.ok_or(DecodeError::Key)?;
     while let Some(zero) = rest.iter().position(|byte| *byte == 0) {
         if rest.get(zero + 1) != Some(&0xff) {
-            return Err(Malformed::Key);
+            return Err(DecodeError::Key);
         }
         out.put_slice(&rest[..=zero]);
         rest = &rest[zero + 2..];
@@ -158,14 +158,14 @@ pub(super) fn encode_version(out: &mut Vec<u8>, version_key: &[u8], written: &Ke
 }
 
 /// Decodes a version record; `None` for a tombstone.
-pub(super) fn decode_version(version_key: &[u8], mut record: &[u8]) -> Result<Option<KeyVersion>, Malformed> {
+pub(super) fn decode_version(version_key: &[u8], mut record: &[u8]) -> Result<Option<KeyVersion>, DecodeError> {
     if record.try_get_u32()? != checksum(version_key, record) {
-        return Err(Malformed::Checksum);
+        return Err(DecodeError::Checksum);
     }
     match record.try_get_u8()? {
         KIND_DELETE => return Ok(None),
         KIND_PUT => {}
-        unknown => return Err(Malformed::Kind(unknown)),
+        unknown => return Err(DecodeError::Kind(unknown)),
     }
     let (key, mod_revision) = decode_version_key(version_key)?;
     let create_revision = Revision(record.try_get_u64()?);
@@ -175,7 +175,7 @@ pub(super) fn decode_version(version_key: &[u8], mut record: &[u8]) -> Result<Op
 }
 
 /// Decodes a version record as a put or a deletion, without the version that it replaced.
-pub(super) fn decode_change(version_key: &[u8], record: &[u8]) -> Result<Change, Malformed> {
+pub(super) fn decode_change(version_key: &[u8], record: &[u8]) -> Result<Change, DecodeError> {
     match decode_version(version_key, record)? {
         Some(version) => Ok(Change::put(version, None)),
         None => decode_version_key(version_key).map(|(key, revision)| Change::deletion(&key, revision, None)),
@@ -183,7 +183,7 @@ pub(super) fn decode_change(version_key: &[u8], record: &[u8]) -> Result<Change,
 }
 
 /// The user's key and the revision in a version's key.
-pub(super) fn decode_version_key(version_key: &[u8]) -> Result<(Vec<u8>, Revision), Malformed> {
+pub(super) fn decode_version_key(version_key: &[u8]) -> Result<(Vec<u8>, Revision), DecodeError> {
     let (escaped, revision) = split_version_key(version_key)?;
     let mut key = Vec::with_capacity(escaped.len());
     unescape_key(&mut key, escaped)?;
@@ -217,7 +217,7 @@ pub(super) fn encode_index_record<'a>(
         out.put_slice(change.key);
         change.put_change(out);
     }
-    index_key.extend_from_slice(&index_bound(last.revision));
+    index_key.extend_from_slice(&index_start_key(last.revision));
     index_key.extend_from_slice(last.key);
     last.put_change(out);
     put_checksum(out, index_key);
@@ -227,21 +227,21 @@ pub(super) fn encode_index_record<'a>(
 pub(super) fn decode_index_record<'a>(
     index_key: &'a [u8],
     mut record: &'a [u8],
-) -> Result<Vec<IndexEntry<'a>>, Malformed> {
+) -> Result<Vec<IndexEntry<'a>>, DecodeError> {
     if record.try_get_u32()? != checksum(index_key, record) {
-        return Err(Malformed::Checksum);
+        return Err(DecodeError::Checksum);
     }
     let mut entries = Vec::new();
     // The last change is shorter than the others, because its revision and its key are in `index_key`.
     while record.len() > INDEX_CHANGE_BYTES {
         let revision = Revision(record.try_get_u64()?);
         let key_bytes = record.try_get_u32()? as usize;
-        let (key, rest) = record.split_at_checked(key_bytes).ok_or(Malformed::TooShort)?;
+        let (key, rest) = record.split_at_checked(key_bytes).ok_or(DecodeError::TooShort)?;
         record = rest;
         entries.push(IndexEntry::get_change(revision, key, &mut record)?);
     }
-    let rest = index_key.strip_prefix(&[INDEX_TAG]).ok_or(Malformed::Key)?;
-    let (revision, key) = rest.split_first_chunk::<REVISION_BYTES>().ok_or(Malformed::Key)?;
+    let rest = index_key.strip_prefix(&[INDEX_TAG]).ok_or(DecodeError::Key)?;
+    let (revision, key) = rest.split_first_chunk::<REVISION_BYTES>().ok_or(DecodeError::Key)?;
     entries.push(IndexEntry::get_change(Revision(u64::from_be_bytes(*revision)), key, &mut record)?);
     Ok(entries)
 }
@@ -256,19 +256,19 @@ pub(crate) struct IndexEntry<'a> {
     /// The revision of the version that the change replaced; `None` if the key did not exist.
     pub(crate) before: Option<Revision>,
     /// Bytes of the value that the change replaced.
-    pub(super) before_bytes: u32,
+    pub(super) prev_value_bytes: u32,
 }
 
 impl<'a> IndexEntry<'a> {
     /// The index entry for a change.
     pub(super) fn of(change: &'a Change) -> Self {
-        let before_bytes = change.before.as_ref().map_or(0, |before| before.value().len());
+        let prev_value_bytes = change.before.as_ref().map_or(0, |before| before.value().len());
         Self {
             revision: change.revision(),
             key: change.key(),
             deletes: change.after().is_none(),
             before: change.before.as_ref().map(|before| before.mod_revision),
-            before_bytes: u32::try_from(before_bytes).unwrap_or(u32::MAX),
+            prev_value_bytes: u32::try_from(prev_value_bytes).unwrap_or(u32::MAX),
         }
     }
 
@@ -276,23 +276,23 @@ impl<'a> IndexEntry<'a> {
         out.put_u8(if self.deletes { KIND_DELETE } else { KIND_PUT });
         // No change ever has revision 0.
         out.put_u64(self.before.map_or(0, Revision::get));
-        out.put_u32(self.before_bytes);
+        out.put_u32(self.prev_value_bytes);
     }
 
-    fn get_change(revision: Revision, key: &'a [u8], record: &mut &[u8]) -> Result<Self, Malformed> {
+    fn get_change(revision: Revision, key: &'a [u8], record: &mut &[u8]) -> Result<Self, DecodeError> {
         let deletes = match record.try_get_u8()? {
             KIND_DELETE => true,
             KIND_PUT => false,
-            unknown => return Err(Malformed::Kind(unknown)),
+            unknown => return Err(DecodeError::Kind(unknown)),
         };
         let before = Some(Revision(record.try_get_u64()?)).filter(|revision| *revision != Revision(0));
-        Ok(Self { revision, key, deletes, before, before_bytes: record.try_get_u32()? })
+        Ok(Self { revision, key, deletes, before, prev_value_bytes: record.try_get_u32()? })
     }
 }
 
 /// A bound in the index: records whose last change is of `revision` or later come after it, all others before. No
 /// record has it as its key.
-pub(super) fn index_bound(revision: Revision) -> [u8; 1 + REVISION_BYTES] {
+pub(super) fn index_start_key(revision: Revision) -> [u8; 1 + REVISION_BYTES] {
     tagged(INDEX_TAG, revision.get())
 }
 
@@ -321,17 +321,17 @@ pub(super) fn encode_record(stored_key: &[u8], body: &[u8]) -> Vec<u8> {
 }
 
 /// Decodes a record from [`encode_record`].
-pub(super) fn decode_record(stored_key: &[u8], mut record: &[u8]) -> Result<(RecordKey, Bytes), Malformed> {
+pub(super) fn decode_record(stored_key: &[u8], mut record: &[u8]) -> Result<(RecordKey, Bytes), DecodeError> {
     if record.try_get_u32()? != checksum(stored_key, record) {
-        return Err(Malformed::Checksum);
+        return Err(DecodeError::Checksum);
     }
-    let (tag, id) = stored_key.split_last_chunk::<ID_BYTES>().ok_or(Malformed::Key)?;
+    let (tag, id) = stored_key.split_last_chunk::<ID_BYTES>().ok_or(DecodeError::Key)?;
     let id = u64::from_be_bytes(*id);
     let key = match tag {
         [LEASE_TAG] => RecordKey::Lease(LeaseId(id)),
         [SESSION_TAG] => RecordKey::Session(SessionId(id)),
         [AUTH_TAG] => RecordKey::Access(id),
-        _ => return Err(Malformed::Key),
+        _ => return Err(DecodeError::Key),
     };
     Ok((key, Bytes::copy_from_slice(record)))
 }
@@ -367,9 +367,9 @@ pub(super) fn encode_state(state: &StoreState) -> Vec<u8> {
 }
 
 /// Decodes a record from [`encode_state`]. The fields that have their own records get default values.
-pub(super) fn decode_state(mut record: &[u8]) -> Result<StoreState, Malformed> {
+pub(super) fn decode_state(mut record: &[u8]) -> Result<StoreState, DecodeError> {
     if record.try_get_u32()? != checksum(STATE_KEY, record) {
-        return Err(Malformed::Checksum);
+        return Err(DecodeError::Checksum);
     }
     let revision = Revision(record.try_get_u64()?);
     let compacted = Revision(record.try_get_u64()?);
@@ -404,9 +404,9 @@ pub(super) fn encode_epoch(epoch: Epoch) -> Vec<u8> {
 }
 
 /// Decodes a record from [`encode_epoch`].
-pub(super) fn decode_epoch(mut record: &[u8]) -> Result<Epoch, Malformed> {
+pub(super) fn decode_epoch(mut record: &[u8]) -> Result<Epoch, DecodeError> {
     if record.try_get_u32()? != checksum(EPOCH_KEY, record) {
-        return Err(Malformed::Checksum);
+        return Err(DecodeError::Checksum);
     }
     Ok(Epoch(record.try_get_u64()?))
 }
@@ -418,13 +418,13 @@ pub(super) fn encode_newer_commands(knows_users: bool) -> Vec<u8> {
 }
 
 /// Decodes `knows_users` from a record from [`encode_newer_commands`].
-pub(super) fn decode_newer_commands(record: &[u8]) -> Result<bool, Malformed> {
+pub(super) fn decode_newer_commands(record: &[u8]) -> Result<bool, DecodeError> {
     let mut matching = [false, true].into_iter().filter(|knows_users| record == encode_newer_commands(*knows_users));
-    matching.next().ok_or(Malformed::Checksum)
+    matching.next().ok_or(DecodeError::Checksum)
 }
 
 /// The record under [`COUNTERS_KEY`].
-pub(super) fn encode_counters() -> Vec<u8> {
+pub(super) fn encode_counters_flag() -> Vec<u8> {
     encode_record(COUNTERS_KEY, &[])
 }
 
@@ -436,11 +436,11 @@ fn put_position(out: &mut Vec<u8>, position: Option<LogPosition>) {
     }
 }
 
-fn get_position(record: &mut &[u8]) -> Result<Option<LogPosition>, Malformed> {
+fn get_position(record: &mut &[u8]) -> Result<Option<LogPosition>, DecodeError> {
     match record.try_get_u8()? {
         0 => Ok(None),
         1 => Ok(Some(LogPosition { term: Term(record.try_get_u64()?), index: LogIndex(record.try_get_u64()?) })),
-        unknown => Err(Malformed::Kind(unknown)),
+        unknown => Err(DecodeError::Kind(unknown)),
     }
 }
 
@@ -454,7 +454,7 @@ mod tests {
         out
     }
 
-    fn unescaped(bytes: &[u8]) -> Result<Vec<u8>, Malformed> {
+    fn unescaped(bytes: &[u8]) -> Result<Vec<u8>, DecodeError> {
         let mut out = Vec::new();
         unescape_key(&mut out, bytes).map(|()| out)
     }
@@ -499,9 +499,9 @@ mod tests {
     #[test]
     fn malformed_keys_are_rejected() {
         for bad in [&b""[..], b"v", b"va", b"x\0\x01", b"va\0\x02b\0\x01", b"va\0\0\x01"] {
-            assert_eq!(unescaped(bad), Err(Malformed::Key), "{bad:?}");
+            assert_eq!(unescaped(bad), Err(DecodeError::Key), "{bad:?}");
         }
-        assert_eq!(split_version_key(b"v\0\x01"), Err(Malformed::Key));
+        assert_eq!(split_version_key(b"v\0\x01"), Err(DecodeError::Key));
     }
 
     fn sample_put() -> (Vec<u8>, Change) {
@@ -556,7 +556,7 @@ mod tests {
         let (_, put) = sample_put();
         let delete = Change::deletion(put.key(), Revision(10), put.after().cloned());
         assert_eq!(IndexEntry::of(&put).before, None);
-        assert_eq!((IndexEntry::of(&delete).before, IndexEntry::of(&delete).before_bytes), (Some(Revision(9)), 5));
+        assert_eq!((IndexEntry::of(&delete).before, IndexEntry::of(&delete).prev_value_bytes), (Some(Revision(9)), 5));
         let (mut key, mut record) = (Vec::new(), Vec::new());
         let changes = [put, delete, Change::deletion(b"", Revision(11), None)];
         for run in [&changes[..1], &changes[1..2], &changes[..2], &changes] {
@@ -564,7 +564,7 @@ mod tests {
             let expected: Vec<_> = run.iter().map(IndexEntry::of).collect();
             assert_eq!(decode_index_record(&key, &record), Ok(expected));
             let last = run.last().unwrap().revision();
-            assert!(key[..] >= index_bound(last)[..] && key[..] < index_bound(last.next())[..]);
+            assert!(key[..] >= index_start_key(last)[..] && key[..] < index_start_key(last.next())[..]);
             assert_damage_is_detected(&key, &record, |key, record| decode_index_record(key, record).is_err());
         }
     }
@@ -573,13 +573,13 @@ mod tests {
     fn records_round_trip_and_damage_is_detected() {
         for key in [RecordKey::Lease(LeaseId(7)), RecordKey::Session(SessionId(u64::MAX)), RecordKey::Access(3)] {
             let stored_key = record_key(key);
-            assert!(RECORD_INTERVALS.iter().any(|(start, end)| stored_key[..] >= **start && stored_key[..] < **end));
+            assert!(RECORD_KEY_RANGES.iter().any(|(start, end)| stored_key[..] >= **start && stored_key[..] < **end));
             let record = encode_record(&stored_key, b"what it holds");
             assert_eq!(decode_record(&stored_key, &record), Ok((key, Bytes::from_static(b"what it holds"))));
             assert_damage_is_detected(&stored_key, &record, |key, record| decode_record(key, record).is_err());
         }
         let stray = encode_record(b"x2345678", b"");
-        assert_eq!(decode_record(b"x2345678", &stray), Err(Malformed::Key));
+        assert_eq!(decode_record(b"x2345678", &stray), Err(DecodeError::Key));
     }
 
     #[test]

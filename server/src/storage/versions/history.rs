@@ -12,7 +12,7 @@ use d_engine_proto::Revision;
 use rocksdb::{DBRawIterator, ReadOptions};
 
 use super::database::Database;
-use super::encoding::{self, AFTER_INDEX, IndexEntry, RECORD_INTERVALS};
+use super::encoding::{self, INDEX_END_KEY, IndexEntry, RECORD_KEY_RANGES};
 use super::{Change, KeyVersion, RecordKey};
 use crate::storage::StorageError;
 
@@ -44,31 +44,31 @@ pub(crate) struct ChangesPage {
     /// The last revision that the changes cover.
     pub(crate) through: Revision,
     /// Whether the next revision was left out because it does not fit into memory.
-    pub(crate) lacks_memory: bool,
+    pub(crate) is_out_of_memory: bool,
 }
 
 impl ChangesPage {
     pub(super) fn new(changes: Vec<Change>, through: Revision) -> Self {
-        Self { changes, through, lacks_memory: false }
+        Self { changes, through, is_out_of_memory: false }
     }
 
     fn out_of_memory_at(revision: Revision, mut changes: Vec<Change>) -> Self {
         changes.retain(|change| change.revision() < revision);
         changes.shrink_to_fit();
-        Self { changes, through: Revision(revision.get() - 1), lacks_memory: true }
+        Self { changes, through: Revision(revision.get() - 1), is_out_of_memory: true }
     }
 }
 
 impl ChangesQuery<'_> {
     /// Finds the changes in the index.
-    pub(super) fn run_by_index(&self, database: &Database) -> Result<ChangesPage, StorageError> {
+    pub(super) fn run_by_revision_index(&self, database: &Database) -> Result<ChangesPage, StorageError> {
         let snapshot = database.rocks().snapshot();
         let mut in_snapshot = ReadOptions::default();
         in_snapshot.set_snapshot(&snapshot);
         let version = |key: &[u8], revision| read_exact_version(database, key, revision, &in_snapshot);
 
         let (first, last) = (*self.revisions.start(), *self.revisions.end());
-        let options = index_read_options(encoding::index_bound(first));
+        let options = index_read_options(encoding::index_start_key(first));
         let mut iterator = snapshot.raw_iterator_opt(options);
         iterator.seek_to_first();
         // `bytes` counts towards `bytes_max`, and includes the entries of other keys. `covered` is the revision being
@@ -156,12 +156,13 @@ fn version_key(key: &[u8], revision: Revision) -> Vec<u8> {
 }
 
 /// Visits the index entries of these revisions, in order.
-pub(super) fn for_each_indexed<E: From<StorageError>>(
+pub(super) fn for_each_index_entry<E: From<StorageError>>(
     database: &Database,
     revisions: RangeInclusive<Revision>,
     mut visit: impl FnMut(&IndexEntry<'_>) -> Result<(), E>,
 ) -> Result<(), E> {
-    let mut iterator = database.rocks().raw_iterator_opt(index_read_options(encoding::index_bound(*revisions.start())));
+    let mut iterator =
+        database.rocks().raw_iterator_opt(index_read_options(encoding::index_start_key(*revisions.start())));
     iterator.seek_to_first();
     while let Some(entries) = index_record_at(database, &iterator)? {
         entries.iter().filter(|entry| revisions.contains(&entry.revision)).try_for_each(&mut visit)?;
@@ -176,7 +177,7 @@ pub(super) fn for_each_indexed<E: From<StorageError>>(
 /// The records of all leases, then of all sessions, then of all users and roles, each kind sorted by ID.
 pub(super) fn read_records(database: &Database) -> Result<Vec<(RecordKey, Bytes)>, StorageError> {
     let mut records = Vec::new();
-    for (start, end) in RECORD_INTERVALS {
+    for (start, end) in RECORD_KEY_RANGES {
         let mut options = ReadOptions::default();
         options.set_iterate_lower_bound(start);
         options.set_iterate_upper_bound(end);
@@ -198,7 +199,7 @@ pub(super) fn read_records(database: &Database) -> Result<Vec<(RecordKey, Bytes)
 pub(super) fn index_read_options(start: impl Into<Vec<u8>>) -> ReadOptions {
     let mut options = ReadOptions::default();
     options.set_iterate_lower_bound(start);
-    options.set_iterate_upper_bound(AFTER_INDEX);
+    options.set_iterate_upper_bound(INDEX_END_KEY);
     options
 }
 

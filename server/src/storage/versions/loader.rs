@@ -29,7 +29,7 @@ pub(super) fn load(
     consume: impl FnMut(KeyVersion),
 ) -> Result<(), StorageError> {
     let cores = thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
-    let intervals = (database.version_bytes(&[], None) / INTERVAL_BYTES_MIN).min(cores).clamp(1, THREADS_MAX);
+    let intervals = (database.estimate_version_bytes(&[], None) / INTERVAL_BYTES_MIN).min(cores).clamp(1, THREADS_MAX);
     load_in_parallel(database, &boundaries(database, intervals), keep, consume)
 }
 
@@ -73,7 +73,7 @@ pub(super) fn load_in_parallel(
 
 /// Ascending keys that divide the versions into at most `intervals` parts. A wrong estimate costs only time.
 pub(super) fn boundaries(database: &Database, intervals: u64) -> Vec<Vec<u8>> {
-    let bytes = database.version_bytes(&[], None) / intervals;
+    let bytes = database.estimate_version_bytes(&[], None) / intervals;
     let mut keys: Vec<_> = (1..intervals).map(|number| key_after(database, number * bytes, bytes / 32)).collect();
     keys.sort_unstable();
     keys.dedup();
@@ -84,8 +84,8 @@ pub(super) fn boundaries(database: &Database, intervals: u64) -> Vec<Vec<u8>> {
 /// built byte by byte: a binary search finds the greatest next byte with which the estimate stays within `bytes`.
 fn key_after(database: &Database, bytes: u64, tolerance: u64) -> Vec<u8> {
     let mut key = Vec::new();
-    while key.len() < BOUNDARY_BYTES_MAX && database.version_bytes(&[], Some(&key)) + tolerance < bytes {
-        let fits = |byte: &u8| database.version_bytes(&[], Some(&[&key[..], &[*byte]].concat())) <= bytes;
+    while key.len() < BOUNDARY_BYTES_MAX && database.estimate_version_bytes(&[], Some(&key)) + tolerance < bytes {
+        let fits = |byte: &u8| database.estimate_version_bytes(&[], Some(&[&key[..], &[*byte]].concat())) <= bytes;
         key.push((0..u8::BITS).rev().fold(0, |byte, bit| Some(byte | 1 << bit).filter(fits).unwrap_or(byte)));
     }
     key

@@ -15,7 +15,7 @@ use d_engine_proto::Revision;
 use rocksdb::{DB, ReadOptions};
 
 use super::database::{open_error, read_state, table_options};
-use super::encoding::{self, Malformed, RECORD_INTERVALS};
+use super::encoding::{self, DecodeError, RECORD_KEY_RANGES};
 use super::sorter::{ExternalSorter, SortedRuns};
 use super::{KeyVersion, RecordKey, StoreState};
 use crate::storage::{StorageError, rocksdb_options};
@@ -97,7 +97,7 @@ impl CheckpointReader {
         mut measure: impl FnMut(&KeyVersion) -> Result<usize, E>,
     ) -> Result<SortedRuns, E> {
         let mut sorter = ExternalSorter::create(self.copy.path().join(ORDER_FILE))?;
-        let (start, end) = encoding::version_bounds(&[], None);
+        let (start, end) = encoding::version_key_range(&[], None);
         // Each version is held back in `previous`, and encoded in `entry`, until the next one shows whether it is
         // needed.
         let (mut previous, mut entry) = (None::<KeyVersion>, Vec::new());
@@ -131,7 +131,7 @@ impl CheckpointReader {
         mut visit: impl FnMut(SortedVersion<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
         sorted.for_each(|entry| {
-            visit(SortedVersion::decode(entry).ok_or_else(|| self.corrupt(entry, &Malformed::TooShort))?)
+            visit(SortedVersion::decode(entry).ok_or_else(|| self.corrupt(entry, &DecodeError::TooShort))?)
         })
     }
 
@@ -155,7 +155,7 @@ impl CheckpointReader {
         &self,
         mut visit: impl FnMut(RecordKey, Bytes) -> Result<(), E>,
     ) -> Result<(), E> {
-        RECORD_INTERVALS.into_iter().try_for_each(|(start, end)| {
+        RECORD_KEY_RANGES.into_iter().try_for_each(|(start, end)| {
             self.scan(start, end, |key, record| {
                 let (key, record) = encoding::decode_record(key, record).map_err(|error| self.corrupt(key, &error))?;
                 visit(key, record)
@@ -187,7 +187,7 @@ impl CheckpointReader {
         Ok(version_or_tombstone.clone())
     }
 
-    fn corrupt(&self, key: &[u8], malformed: &Malformed) -> StorageError {
+    fn corrupt(&self, key: &[u8], malformed: &DecodeError) -> StorageError {
         let what = format!("record {}", key.escape_ascii());
         StorageError::Corrupt { what, path: self.source.clone(), message: malformed.to_string() }
     }

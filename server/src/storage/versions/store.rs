@@ -109,7 +109,7 @@ impl VersionStore {
     /// The flag that raises the alarm for a corrupt history. A read of a past revision does not set the flag, because a
     /// missing version may also be due to a concurrent compaction. The reader's caller sets the flag once it has ruled
     /// out a compaction.
-    pub(crate) fn corruption(&self) -> CorruptionFlag {
+    pub(crate) fn corruption_flag(&self) -> CorruptionFlag {
         self.open.as_ref().map(|open| open.database.corruption.clone()).unwrap_or_default()
     }
 
@@ -122,7 +122,7 @@ impl VersionStore {
 
     /// Whether a directory that this store has replaced is still open, because it has readers. `path` is the path that
     /// was passed to `install`, without the number of an installed directory.
-    pub(crate) fn has_open_predecessor(&self, path: &Path) -> bool {
+    pub(crate) fn is_replaced_store_still_open(&self, path: &Path) -> bool {
         self.open.is_some() && generations::is_other_generation_open(path, &self.path)
     }
 
@@ -139,7 +139,7 @@ impl VersionStore {
             queue_bytes_max: 8 << 10,
             table_bytes: 4 << 10,
             buffer_time: Duration::from_millis(10),
-            clean_bytes: 64,
+            gc_chunk_bytes: 64,
         };
         Self::open_with_limits(path, limits)
     }
@@ -224,7 +224,7 @@ impl VersionStore {
         // changes to all keys. `None` means that the index is cheaper.
         let by_key = if is_everything { None } else { query.run_by_scanning_versions(database).transpose() };
         by_key
-            .unwrap_or_else(|| query.run_by_index(database))
+            .unwrap_or_else(|| query.run_by_revision_index(database))
             .inspect_err(|error| database.corruption.set_if_corrupt(error))
     }
 
@@ -299,7 +299,7 @@ impl VersionStore {
     pub fn checkpoint(&self, into: &Path) -> Result<StoreState, StorageError> {
         // The checkpoint flushes only what is written, not what is still queued.
         self.flush()?;
-        self.open_store()?.database.checkpoint(into).inspect_err(|error| self.corruption().set_if_corrupt(error))
+        self.open_store()?.database.checkpoint(into).inspect_err(|error| self.corruption_flag().set_if_corrupt(error))
     }
 
     /// The error for records that are individually valid, but inconsistent with each other.
@@ -340,21 +340,21 @@ impl VersionStore {
 
     /// Visits the changes of these revisions, which must be written and not compacted, without reading any value.
     /// Blocks on the disk.
-    pub(crate) fn for_each_indexed<E: From<StorageError>>(
+    pub(crate) fn for_each_index_entry<E: From<StorageError>>(
         &self,
         revisions: RangeInclusive<Revision>,
         visit: impl FnMut(&IndexEntry<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
-        history::for_each_indexed(&self.open_store()?.database, revisions, visit)
+        history::for_each_index_entry(&self.open_store()?.database, revisions, visit)
     }
 
     /// Estimates the flushed bytes that a [`scan`](Self::scan) of this interval reads.
-    pub(crate) fn version_bytes(&self, start: &[u8], end: Option<&[u8]>) -> u64 {
-        self.open.as_ref().map_or(0, |open| open.database.version_bytes(start, end))
+    pub(crate) fn estimate_version_bytes(&self, start: &[u8], end: Option<&[u8]>) -> u64 {
+        self.open.as_ref().map_or(0, |open| open.database.estimate_version_bytes(start, end))
     }
 
-    /// Estimates the flushed bytes that [`for_each_indexed`](Self::for_each_indexed) reads from `first` on.
-    pub(crate) fn index_bytes(&self, first: Revision) -> u64 {
-        self.open.as_ref().map_or(0, |open| open.database.index_bytes(first))
+    /// Estimates the flushed bytes that [`for_each_index_entry`](Self::for_each_index_entry) reads from `first` on.
+    pub(crate) fn estimate_index_bytes(&self, first: Revision) -> u64 {
+        self.open.as_ref().map_or(0, |open| open.database.estimate_index_bytes(first))
     }
 }

@@ -304,7 +304,7 @@ fn a_record_that_is_not_what_was_written_is_corruption() {
         ("key", b"v\0\x03".to_vec(), record),
         ("state", encoding::STATE_KEY.to_vec(), b"nonsense".to_vec()),
         ("index", index_key, damaged(&entry)),
-        ("place in the index", [&encoding::index_bound(Revision(2)), &b"z"[..]].concat(), entry),
+        ("place in the index", [&encoding::index_start_key(Revision(2)), &b"z"[..]].concat(), entry),
         ("lease", lease_key.clone(), damaged(&lease)),
         ("place of a lease", encoding::record_key(RecordKey::Lease(LeaseId(8))).to_vec(), lease.clone()),
         ("kind of a lease", encoding::record_key(RecordKey::Session(SessionId(7))).to_vec(), lease.clone()),
@@ -341,7 +341,9 @@ fn a_version_that_the_index_lists_and_is_not_there_is_corruption() {
 #[test]
 fn cleaning_that_meets_damage_stops_the_writer() {
     let directory = filled();
-    tamper(directory.path(), |batch| batch.put([&encoding::index_bound(Revision(3)), &b"a"[..]].concat(), b"nonsense"));
+    tamper(directory.path(), |batch| {
+        batch.put([&encoding::index_start_key(Revision(3)), &b"a"[..]].concat(), b"nonsense");
+    });
     let store = VersionStore::open(directory.path()).unwrap();
     submit(&store, Vec::new(), StoreState { compacted: Revision(10), ..state(100) }).unwrap();
     let rejected = store.wait_written(Revision(101), LONG_TIMEOUT);

@@ -10,7 +10,7 @@ use d_engine_proto::Revision;
 use rocksdb::{DB, ReadOptions};
 
 use super::database::{HISTORY_FORMAT, open_error};
-use super::encoding::{self, AFTER_INDEX, RECORD_INTERVALS};
+use super::encoding::{self, INDEX_END_KEY, RECORD_KEY_RANGES};
 use crate::storage::{StorageError, descriptors, directory, rocksdb_options, rocksdb_records};
 
 /// Whether `path` is a history directory in a format that this version reads. Blocks.
@@ -37,7 +37,7 @@ pub(crate) fn verify_checkpoint(copy: &Path, source: &Path) -> Result<(), Storag
         let error_if_wal_exists = false;
         DB::open_for_read_only(&rocksdb_options::defaults(), copy, error_if_wal_exists).map_err(to_error)
     })?;
-    let (index, versions) = (encoding::index_bound(Revision(0)), encoding::version_bounds(&[], None));
+    let (index, versions) = (encoding::index_start_key(Revision(0)), encoding::version_key_range(&[], None));
     let mut options = ReadOptions::default();
     options.fill_cache(false);
     let mut records = rocks.raw_iterator_opt(options);
@@ -48,9 +48,9 @@ pub(crate) fn verify_checkpoint(copy: &Path, source: &Path) -> Result<(), Storag
         // user. Decoding a record verifies its checksum.
         let malformed = if is_in(&versions.0, &versions.1) {
             encoding::decode_version(key, record).err()
-        } else if is_in(&index, AFTER_INDEX) {
+        } else if is_in(&index, INDEX_END_KEY) {
             encoding::decode_index_record(key, record).err()
-        } else if RECORD_INTERVALS.iter().any(|(start, end)| is_in(start, end)) {
+        } else if RECORD_KEY_RANGES.iter().any(|(start, end)| is_in(start, end)) {
             encoding::decode_record(key, record).err()
         } else {
             // The store's metadata, such as its revision, which was verified when the checkpoint was made.

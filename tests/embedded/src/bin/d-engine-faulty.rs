@@ -62,7 +62,7 @@ async fn serve(config: &Path) {
         std::process::exit(0);
     });
     let node = Node::start(config).await.expect("the node starts");
-    faults::prepare(node.engine().expect("a key-value store").clone(), |point| println!("reached {point}"));
+    faults::enable(node.engine().expect("a key-value store").clone(), |point| println!("reached {point}"));
     node.run_until(async move {
         terminate.recv().await;
     })

@@ -49,7 +49,7 @@ impl Situation {
             position,
             is_member: true,
             is_at_recorded_address: true,
-            may_be_successor: false,
+            may_self_replace: false,
         };
         Self { cluster_id: Some(7), initial_cluster, local_membership, stage: HandshakeStage::Starting, probes }
     }
@@ -102,7 +102,7 @@ impl Situation {
         (self.hello().committed_address, self.hello().membership) = (address(7), position(index));
     }
 
-    fn decide(&self) -> Result<Verdict, MembershipRefused> {
+    fn decide(&self) -> Result<HelloOutcome, MembershipRefused> {
         let members = self.local_membership.members.iter();
         let round = HelloRound {
             node_id: 1,
@@ -117,7 +117,7 @@ impl Situation {
             probes: &self.probes,
         };
         let HelloResult { id, address, response } = &self.probes[0];
-        round.decide(*id, address, response.as_ref().unwrap())
+        round.evaluate_response(*id, address, response.as_ref().unwrap())
     }
 }
 
@@ -137,7 +137,7 @@ fn a_member_is_the_process_at_its_known_address() {
         ("it has lost its data", |s| s.hello().incarnation = 99, "Ok(OtherIncarnation"),
         ("one process has two addresses", |s| _ = s.second_address(2), "Ok(Expected"),
         ("its old address is silent", |s| s.second_address(9).probes[1].response = Err(String::new()), "Ok(Moved"),
-        ("the original still runs", |s| _ = s.second_address(9), r#"Ok(Duplicate { original: "n2:9081""#),
+        ("the original still runs", |s| _ = s.second_address(9), r#"Ok(ClonedMember { original: "n2:9081""#),
         ("this node was left behind", |s| s.recorded_elsewhere(6), "Err(InUse"),
         ("node 2 has missed its move", |s| s.recorded_elsewhere(4), "Ok(Expected"),
         ("this node moves on", |s| s.moved().recorded_elsewhere(6), "Ok(Expected"),
@@ -195,7 +195,7 @@ fn only_a_leader_stops_a_node_that_catches_up() {
 #[test]
 fn a_possible_successor_keeps_running_unless_it_was_removed() {
     fn enable(situation: &mut Situation) {
-        situation.local_membership.may_be_successor = true;
+        situation.local_membership.may_self_replace = true;
     }
     check(&[
         ("wiped", |s| enable(s.empty(10, 5)), "Ok(Expected"),

@@ -9,7 +9,7 @@ use crate::consensus::membership::view::LeaderView;
 use crate::limits::{SELF_REPLACEMENT_WINDOW, SELF_REPLACEMENTS_MAX};
 
 /// The facts that the leader has just gathered.
-pub(super) struct Evidence<'a> {
+pub(super) struct ReplacementEvidence<'a> {
     /// The member to replace.
     pub(super) id: u32,
     pub(super) leader_id: u32,
@@ -23,7 +23,7 @@ pub(super) struct Evidence<'a> {
     /// Whether that address is the member's, according to the membership or to the leader's configuration.
     pub(super) is_at_member_address: bool,
     /// The hello response from the member's known address, where its old process may still run.
-    pub(super) incumbent: Option<&'a v1::HelloResponse>,
+    pub(super) hello_at_known_address: Option<&'a v1::HelloResponse>,
     /// The responses of the other voters, without the leader.
     pub(super) voters: &'a [v1::HelloResponse],
     /// The members that have reached the replacement limit, by the leader's own count.
@@ -71,8 +71,8 @@ pub(super) enum Rejection {
 }
 
 /// Grants the replacement, or says why not.
-pub(super) fn decide(evidence: &Evidence<'_>) -> Result<(), Rejection> {
-    let Evidence { id, view, successor, .. } = *evidence;
+pub(super) fn decide(evidence: &ReplacementEvidence<'_>) -> Result<(), Rejection> {
+    let ReplacementEvidence { id, view, successor, .. } = *evidence;
     let member = view.members.get(&id).filter(|member| member.has_started()).ok_or(Rejection::NotRequested)?;
     // An empty node has cluster ID 0. But the successor already has this cluster's ID if an earlier leader recorded the
     // successor, and was deposed before that entry was committed.
@@ -89,12 +89,12 @@ pub(super) fn decide(evidence: &Evidence<'_>) -> Result<(), Rejection> {
     if !evidence.has_waited_for_responses {
         return Err(Rejection::NewLeader);
     }
-    let responds = evidence.incumbent.is_some_and(|hello| hello.incarnation == member.incarnation);
+    let responds = evidence.hello_at_known_address.is_some_and(|hello| hello.incarnation == member.incarnation);
     if responds && !without!("replace-silent") {
         reached!("replacement/still-responds");
         return Err(Rejection::StillResponds);
     }
-    if view.responsive_lags.contains_key(&id) && !without!("replace-silent") {
+    if view.responsive_member_lags.contains_key(&id) && !without!("replace-silent") {
         return Err(Rejection::RecentlyHeard);
     }
     check_quorum(evidence)?;
@@ -113,12 +113,12 @@ pub(super) fn decide(evidence: &Evidence<'_>) -> Result<(), Rejection> {
 
 /// Checks that the other voters that follow this leader are a majority of all voters. They are then also a majority of
 /// the remaining voters, so both halves of the joint configuration commit without the member.
-fn check_quorum(evidence: &Evidence<'_>) -> Result<(), Rejection> {
-    let Evidence { id, leader_id, view, .. } = *evidence;
+fn check_quorum(evidence: &ReplacementEvidence<'_>) -> Result<(), Rejection> {
+    let ReplacementEvidence { id, leader_id, view, .. } = *evidence;
     let follows = |voter: u32| {
         let incarnation = view.members.get(&voter).map(|member| member.incarnation);
         let mut responses = evidence.voters.iter();
-        view.responsive_lags.contains_key(&voter)
+        view.responsive_member_lags.contains_key(&voter)
             && responses.any(|hello| {
                 (hello.node_id, Some(hello.incarnation), hello.leader_id) == (voter, incarnation, leader_id)
             })
@@ -139,7 +139,7 @@ fn check_no_other_change(id: u32, view: &LeaderView) -> Result<(), Rejection> {
     view.check_no_change_in_progress().map_err(|_| Rejection::ChangeInProgress)?;
     let learners = view.members.iter().filter(|(other, member)| member.promotable && !view.voters.contains(other));
     let mut others = learners.map(|(other, _)| *other).filter(|other| *other != id);
-    let other = others.find(|other| view.voters.contains(&id) || view.responsive_lags.contains_key(other));
+    let other = others.find(|other| view.voters.contains(&id) || view.responsive_member_lags.contains_key(other));
     other.map_or(Ok(()), |other| Err(Rejection::OtherLearner(other)))
 }
 

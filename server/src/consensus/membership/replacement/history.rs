@@ -9,7 +9,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 
 use crate::clock::Moment;
 use crate::consensus::membership::manager::MembershipTask;
-use crate::consensus::types::{Member, server_state};
+use crate::consensus::types::{Member, watch_server_state};
 use crate::limits::{SELF_REPLACEMENT_WINDOW, SELF_REPLACEMENTS_MAX};
 
 impl MembershipTask {
@@ -18,7 +18,7 @@ impl MembershipTask {
         let (local, state) = (&self.bootstrap.local, &self.bootstrap.self_replacement);
         let incarnation = |members: &BTreeMap<u32, Member>, id| members.get(&id).map(|member| member.incarnation);
         // A watch channel with openraft's state, which includes the committed membership.
-        let mut metrics = server_state(&self.raft);
+        let mut metrics = watch_server_state(&self.raft);
         let mut before = BTreeMap::new();
         loop {
             let committed = metrics.borrow_watched().committed_membership_config.clone();

@@ -13,9 +13,9 @@ use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{ChangeMembers, Precondition, ServerState};
 
-use super::decision::{Evidence, Rejection, decide};
+use super::decision::{Rejection, ReplacementEvidence, decide};
 use crate::clock::Moment;
-use crate::consensus::membership::announcement::{Announcement, with_addresses};
+use crate::consensus::membership::announcement::{Announcement, member_with_addresses};
 use crate::consensus::membership::manager::MembershipTask;
 use crate::consensus::membership::request::ChangeError;
 use crate::consensus::membership::view::LeaderView;
@@ -110,13 +110,13 @@ impl MembershipTask {
         let voters = before
             .voters
             .iter()
-            .filter(|voter| ![id, leader_id].contains(voter) && before.responsive_lags.contains_key(voter));
+            .filter(|voter| ![id, leader_id].contains(voter) && before.responsive_member_lags.contains_key(voter));
         let voters: Vec<_> = voters.map(|voter| hello(*voter, known_address(*voter))).collect();
-        let (successor, incumbent, voters) =
+        let (successor, hello_at_known_address, voters) =
             tokio::join!(hello(id, Some(address.clone())), hello(id, known_address(id)), join_all(voters));
         let successor = successor.ok_or_else(|| Rejection::Unreachable(address.clone()))?;
         let view = self.leader_view().await.filter(|view| view.vote == before.vote).ok_or(Rejection::NewLeader)?;
-        decide(&Evidence {
+        decide(&ReplacementEvidence {
             id,
             leader_id,
             // 0 stands for no cluster ID, as in hello responses.
@@ -126,7 +126,7 @@ impl MembershipTask {
             successor: &successor,
             is_at_member_address: known_address(id).as_ref() == Some(address)
                 || self.bootstrap.initial_cluster_lists(id, address),
-            incumbent: incumbent.as_ref(),
+            hello_at_known_address: hello_at_known_address.as_ref(),
             voters: &voters.into_iter().flatten().collect::<Vec<_>>(),
             replaced_too_often: &self.bootstrap.self_replacement.replaced_too_often(),
         })?;
@@ -147,7 +147,7 @@ impl MembershipTask {
         let set = |member: &Member| ChangeMembers::SetNodes(BTreeMap::from([(id, member.clone())]));
         let if_still_at = |last_membership_log_id| Some(Precondition::LastMembershipLogId { last_membership_log_id });
         // The log ID of the latest membership entry.
-        let mut position = view.position;
+        let mut position = view.membership_log_id;
         if view.voters.contains(&id) && !without!("replace-learner") {
             // The leader promotes a promotable learner automatically once it has caught up.
             member.promotable = true;
@@ -161,7 +161,7 @@ impl MembershipTask {
             client: successor.client_address,
             application: successor.application_address,
         };
-        let learner = Member { incarnation: successor.incarnation, ..with_addresses(&member, addresses) };
+        let learner = Member { incarnation: successor.incarnation, ..member_with_addresses(&member, addresses) };
         self.commit_change_if(set(&learner), if_still_at(position)).await?;
         tracing::warn!(
             member = id,

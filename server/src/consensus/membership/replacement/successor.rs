@@ -41,9 +41,9 @@ impl SelfReplacement {
         (request.replaces != 0).then(|| format!("this node has no data, and self-replacement is waiting: {reason}"))
     }
 
-    /// Updates the request after a round of hellos. `may_be_successor` is false if self-replacement is disabled, or if
+    /// Updates the request after a round of hellos. `may_self_replace` is false if self-replacement is disabled, or if
     /// this node is a member already. The node then requests nothing.
-    pub(crate) fn update_request(&self, own_incarnation: u64, may_be_successor: bool, hellos: &HelloResponses) {
+    pub(crate) fn update_request(&self, own_incarnation: u64, may_self_replace: bool, hellos: &HelloResponses) {
         // Trust the response with the newest membership, and the leader's among equals. A responder with the cluster ID
         // 0 belongs to no cluster yet.
         let of_cluster = hellos.values().filter(|hello| hello.cluster_id != 0);
@@ -51,7 +51,7 @@ impl SelfReplacement {
         let request = &mut *self.request.lock();
         // `known_incarnation` is the incarnation that the responder's membership has for this node's ID; 0: none.
         let replaces = match newest {
-            _ if !may_be_successor => 0,
+            _ if !may_self_replace => 0,
             Some(hello) if hello.known_incarnation == own_incarnation => 0,
             Some(hello) => hello.known_incarnation,
             None => request.replaces,

@@ -11,7 +11,7 @@ use crate::limits::PENDING_BYTES_DEFAULT;
 
 const LARGE: usize = 1 << 20;
 const SMALL: usize = 100;
-/// The client that stands for [`Flow::Leases`].
+/// The client that stands for [`ProposalFlow::Leases`].
 const LEASES: u16 = 0;
 
 /// A queue whose commands are known by their client and their serial number.
@@ -37,8 +37,8 @@ impl Fixture {
         };
         let commands = (0..count).map(command).collect();
         let proposal = Proposal::new(commands, EntryRequirements::NONE, Recipient::Many(gathering.shared().clone()));
-        let connection = Flow::Connection(SocketAddr::from(([127, 0, 0, 1], client)));
-        let flow = if client == LEASES { Flow::Leases } else { connection };
+        let connection = ProposalFlow::Connection(SocketAddr::from(([127, 0, 0, 1], client)));
+        let flow = if client == LEASES { ProposalFlow::Leases } else { connection };
         self.queue.push(flow, proposal, Instant::now()).map_or(0, |rest| rest.commands.len())
     }
 
@@ -153,7 +153,7 @@ fn unapplied_renewals_are_bounded_and_leave_room_for_writes() {
         let command = Command { ticket: Ticket { id: 0, serial: 0 }, encoded: Bytes::new(), extra_cost: 0 };
         let timed_out = Recipient::One(Some(tokio::sync::oneshot::channel().0));
         fixture.queue.push(
-            Flow::Leases,
+            ProposalFlow::Leases,
             Proposal::new([command].into(), EntryRequirements::NONE, timed_out),
             Instant::now(),
         );

@@ -36,7 +36,7 @@ impl LostLines {
 
     pub(super) fn count(&self, lines: usize) {
         self.unrecorded.fetch_add(lines as u64, Ordering::Relaxed);
-        (0..lines).for_each(|_| self.metrics.audit_line_lost());
+        (0..lines).for_each(|_| self.metrics.count_lost_audit_line());
     }
 }
 

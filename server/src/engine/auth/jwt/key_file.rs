@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use super::signature::PublicKey;
-use crate::storage::FileAccess;
+use crate::storage::FileIoGate;
 
 /// How often the file is read.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
@@ -98,7 +98,7 @@ impl KeyFile {
     }
 
     /// Reloads the file periodically, and when asked to. Never returns.
-    pub(super) async fn keep_reloading(self: Arc<Self>, access: &FileAccess) {
+    pub(super) async fn keep_reloading(self: Arc<Self>, access: &FileIoGate) {
         if !self.is_reloadable {
             tracing::warn!("access.jwt_key_file is not a regular file, so its keys are not reloaded until a restart");
             return std::future::pending().await;
@@ -129,7 +129,7 @@ impl KeyFile {
     /// or the runtime is shutting down.
     async fn in_background<T: Send + 'static>(
         self: &Arc<Self>,
-        access: &FileAccess,
+        access: &FileIoGate,
         work: fn(&Self) -> T,
     ) -> Option<T> {
         let file = Arc::clone(self);

@@ -15,7 +15,7 @@ const LOG_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// Why a JWT is rejected. No message contains the token or its signature.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(in crate::engine) enum Rejection {
+pub(in crate::engine) enum JwtRejection {
     #[error("JWT authentication is not configured on this node: access.jwt_key_file is not set")]
     NotConfigured,
     #[error("the token is malformed: its header and claims must be JSON objects in base64url")]
@@ -52,11 +52,11 @@ pub(in crate::engine) enum Rejection {
     OldRevision { revision: u64, needed: u64 },
 }
 
-impl Rejection {
+impl JwtRejection {
     /// Logs the rejection. The rate is limited for each kind of reason, so that a flood of one kind hides no other.
     pub(in crate::engine) fn log(&self, address: Option<IpAddr>) {
         // The rate limit is global, because all nodes in a process share the log that it protects.
-        static LOGGED: LazyLock<Mutex<HashMap<Discriminant<Rejection>, Moment>>> = LazyLock::new(Mutex::default);
+        static LOGGED: LazyLock<Mutex<HashMap<Discriminant<JwtRejection>, Moment>>> = LazyLock::new(Mutex::default);
         let (now, mut logged) = (Moment::now(), LOGGED.lock());
         if logged.get(&discriminant(self)).is_some_and(|last| now.since(*last) < LOG_INTERVAL_MIN) {
             return;

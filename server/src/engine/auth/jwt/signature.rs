@@ -18,7 +18,7 @@ use serde_json::Value;
 use x509_cert::Certificate;
 use x509_cert::der::{Decode, Encode};
 
-use super::{Claims, Rejection, for_log};
+use super::{Claims, JwtRejection, for_log};
 
 static RING: CryptoProvider = CryptoProvider {
     signer_factory: |_, _| Err(ErrorKind::UnsupportedAlgorithm.into()),
@@ -70,24 +70,24 @@ pub(super) struct UnverifiedJwt<'a> {
 }
 
 impl<'a> UnverifiedJwt<'a> {
-    pub(super) fn parse(token: &'a str) -> Result<Self, Rejection> {
+    pub(super) fn parse(token: &'a str) -> Result<Self, JwtRejection> {
         let header = token.split('.').next().and_then(|header| BASE64_URL_SAFE_NO_PAD.decode(header).ok());
         let header: Claims =
-            header.and_then(|header| serde_json::from_slice(&header).ok()).ok_or(Rejection::Malformed)?;
+            header.and_then(|header| serde_json::from_slice(&header).ok()).ok_or(JwtRejection::Malformed)?;
         // `crit` lists extensions that the recipient must understand, and none is supported: RFC 7515, section 4.1.11.
         if header.contains_key("crit") {
-            return Err(Rejection::Extension);
+            return Err(JwtRejection::Extension);
         }
         let name = header.get("alg").and_then(Value::as_str).unwrap_or_default();
         match name.parse() {
             Ok(algorithm) if ring_algorithm(algorithm).is_some() => Ok(Self { token, algorithm: Some(algorithm) }),
             _ if name == "ES512" => Ok(Self { token, algorithm: None }),
-            _ => Err(Rejection::Algorithm { found: for_log(header.get("alg")) }),
+            _ => Err(JwtRejection::Algorithm { found: for_log(header.get("alg")) }),
         }
     }
 
     /// The key that signed the token, and the claims, which are not validated yet.
-    pub(super) fn verify(&self, keys: &[Arc<PublicKey>]) -> Result<(Arc<PublicKey>, Claims), Rejection> {
+    pub(super) fn verify(&self, keys: &[Arc<PublicKey>]) -> Result<(Arc<PublicKey>, Claims), JwtRejection> {
         let family = self.algorithm.map_or(AlgorithmFamily::Ec, Algorithm::family);
         for key in keys.iter().filter(|key| key.0.family() == family) {
             let claims = match self.algorithm {
@@ -97,12 +97,12 @@ impl<'a> UnverifiedJwt<'a> {
             match claims.map_err(Error::into_kind) {
                 Ok(claims) => return Ok((Arc::clone(key), claims)),
                 Err(ErrorKind::InvalidToken | ErrorKind::Base64(_) | ErrorKind::Json(_) | ErrorKind::Utf8(_)) => {
-                    return Err(Rejection::Malformed);
+                    return Err(JwtRejection::Malformed);
                 }
                 Err(_) => {}
             }
         }
-        Err(Rejection::Signature)
+        Err(JwtRejection::Signature)
     }
 }
 

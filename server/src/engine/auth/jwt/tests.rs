@@ -46,8 +46,8 @@ impl Signer {
         String::from_utf8(self.openssl("pkey -in key -pubout")).unwrap()
     }
 
-    fn issuer(&self) -> Issuer {
-        Issuer::load(&self.file(), "username", &JwtConfig::default()).unwrap()
+    fn issuer(&self) -> JwtIssuer {
+        JwtIssuer::load(&self.file(), "username", &JwtConfig::default()).unwrap()
     }
 
     fn sign(&self, algorithm: &str, claims: &Value) -> String {
@@ -83,7 +83,7 @@ fn with(mut claims: Value, name: &str, value: Value) -> Value {
     claims
 }
 
-fn check(issuer: &Issuer, token: &str) -> Result<(), Rejection> {
+fn check(issuer: &JwtIssuer, token: &str) -> Result<(), JwtRejection> {
     issuer.verify(token)?.check_at(NOW)
 }
 
@@ -96,10 +96,18 @@ fn every_algorithm_accepts_only_the_signed_claims_and_the_right_key() {
         for algorithm in algorithms {
             let token = signer.sign(algorithm, &claims());
             assert_eq!(check(&issuer, &token), Ok(()), "{algorithm}");
-            assert_eq!(check(&issuer, &stranger.sign(algorithm, &claims())), Err(Rejection::Signature), "{algorithm}");
+            assert_eq!(
+                check(&issuer, &stranger.sign(algorithm, &claims())),
+                Err(JwtRejection::Signature),
+                "{algorithm}"
+            );
             let as_root = message(&json!({ "alg": algorithm }), &with(claims(), "username", json!("root")));
             for signature in [token.rsplit('.').next().unwrap(), ""] {
-                assert_eq!(check(&issuer, &format!("{as_root}.{signature}")), Err(Rejection::Signature), "{algorithm}");
+                assert_eq!(
+                    check(&issuer, &format!("{as_root}.{signature}")),
+                    Err(JwtRejection::Signature),
+                    "{algorithm}"
+                );
             }
         }
     }
@@ -114,7 +122,7 @@ fn a_certificate_verifies_tokens_whatever_algorithm_its_ca_uses() {
             ca.openssl("x509 -new -subj /CN=idp -key key -force_pubkey subject -out public");
             let issuer = ca.issuer();
             assert_eq!(check(&issuer, &signer.sign(algorithm, &claims())), Ok(()), "{algorithm} by {ca_algorithm}");
-            assert_eq!(check(&issuer, &ca.sign(ca_algorithm, &claims())), Err(Rejection::Signature));
+            assert_eq!(check(&issuer, &ca.sign(ca_algorithm, &claims())), Err(JwtRejection::Signature));
         }
     }
 }
@@ -127,11 +135,11 @@ fn tokens_without_a_public_key_signature_are_rejected() {
     for algorithm in ["none", "HS256"] {
         let message = message(&json!({ "alg": algorithm }), &claims());
         let token = format!("{message}.{}", BASE64.encode(ring::hmac::sign(&hmac, message.as_bytes())));
-        assert_eq!(check(&issuer, &token), Err(Rejection::Algorithm { found: format!("{algorithm:?}") }));
+        assert_eq!(check(&issuer, &token), Err(JwtRejection::Algorithm { found: format!("{algorithm:?}") }));
     }
-    assert_eq!(check(&issuer, "a.b.c"), Err(Rejection::Malformed));
+    assert_eq!(check(&issuer, "a.b.c"), Err(JwtRejection::Malformed));
     let critical = message(&json!({ "alg": "ES512", "crit": ["x"], "x": 1 }), &claims());
-    assert_eq!(check(&issuer, &format!("{critical}.")), Err(Rejection::Extension));
+    assert_eq!(check(&issuer, &format!("{critical}.")), Err(JwtRejection::Extension));
 }
 
 #[test]
@@ -140,17 +148,17 @@ fn a_token_is_valid_from_nbf_to_exp_with_a_minute_of_leeway() {
     let issuer = signer.issuer();
     for (claim, value, expected) in [
         ("exp", json!(NOW - 60), Ok(())),
-        ("exp", json!(NOW - 61), Err(Rejection::Expired { seconds: 61 })),
+        ("exp", json!(NOW - 61), Err(JwtRejection::Expired { seconds: 61 })),
         ("exp", json!(1_800_000_000.5), Ok(())),
         ("exp", json!(u64::MAX), Ok(())),
-        ("exp", Value::Null, Err(Rejection::NoExpiry)),
-        ("exp", json!("never"), Err(Rejection::NotANumber { claim: "exp" })),
+        ("exp", Value::Null, Err(JwtRejection::NoExpiry)),
+        ("exp", json!("never"), Err(JwtRejection::NotANumber { claim: "exp" })),
         ("nbf", json!(NOW + 60), Ok(())),
-        ("nbf", json!(NOW + 61), Err(Rejection::NotYetValid { seconds: 61 })),
+        ("nbf", json!(NOW + 61), Err(JwtRejection::NotYetValid { seconds: 61 })),
         // CVE-2026-25537: a claim of the wrong type was treated as absent.
-        ("nbf", json!("99999999999"), Err(Rejection::NotANumber { claim: "nbf" })),
-        ("revision", json!("1"), Err(Rejection::NotANumber { claim: "revision" })),
-        ("username", json!(7), Err(Rejection::NoUser { claim: "username".to_owned() })),
+        ("nbf", json!("99999999999"), Err(JwtRejection::NotANumber { claim: "nbf" })),
+        ("revision", json!("1"), Err(JwtRejection::NotANumber { claim: "revision" })),
+        ("username", json!(7), Err(JwtRejection::NoUser { claim: "username".to_owned() })),
     ] {
         let claims = with(claims(), claim, value);
         assert_eq!(check(&issuer, &signer.sign("ES256", &claims)), expected, "{claims}");
@@ -170,9 +178,9 @@ fn a_revision_may_be_written_as_a_float() {
 fn audience_and_issuer_must_match_if_they_are_configured() {
     let signer = Signer::new("ES256");
     let expected = JwtConfig { audience: Some("d-engine".to_owned()), issuer: Some("idp".to_owned()) };
-    let (strict, lenient) = (Issuer::load(&signer.file(), "username", &expected).unwrap(), signer.issuer());
-    let audience = |found: &str| Err(Rejection::Audience { found: found.to_owned() });
-    let issuer = |found: &str| Err(Rejection::Issuer { found: found.to_owned() });
+    let (strict, lenient) = (JwtIssuer::load(&signer.file(), "username", &expected).unwrap(), signer.issuer());
+    let audience = |found: &str| Err(JwtRejection::Audience { found: found.to_owned() });
+    let issuer = |found: &str| Err(JwtRejection::Issuer { found: found.to_owned() });
     for (mut claims, expected) in [
         (json!({ "aud": "d-engine", "iss": "idp" }), Ok(())),
         (json!({ "aud": ["wiki", "d-engine"], "iss": "idp" }), Ok(())),
@@ -204,7 +212,7 @@ fn keys_are_read_in_every_usual_form_but_a_private_key_is_not() {
         std::fs::write(signer.file(), contents).unwrap();
         assert_eq!(check(&signer.issuer(), &token), Ok(()));
     }
-    let load = |path: &Path| Issuer::load(path, "username", &JwtConfig::default()).err().unwrap();
+    let load = |path: &Path| JwtIssuer::load(path, "username", &JwtConfig::default()).err().unwrap();
     assert!(matches!(load(&signer.0.path().join("key")), KeyFileError::NoKey));
     assert!(matches!(load(Path::new("/dev/zero")), KeyFileError::TooLarge));
 }
@@ -229,8 +237,8 @@ fn a_removed_key_invalidates_tokens_that_were_verified_before() {
             None => std::fs::remove_file(old.file()).unwrap(),
         }
         let _ = issuer.keys.reload();
-        assert_eq!(verified.check_at(NOW), Err(Rejection::KeyRemoved), "{contents:?}");
-        assert_eq!(check(&issuer, &token), Err(Rejection::Signature), "{contents:?}");
+        assert_eq!(verified.check_at(NOW), Err(JwtRejection::KeyRemoved), "{contents:?}");
+        assert_eq!(check(&issuer, &token), Err(JwtRejection::Signature), "{contents:?}");
         assert!(verified.key_removed().now_or_never().is_some());
         assert!(verified.key_removed().now_or_never().is_none(), "a removal is reported once");
 

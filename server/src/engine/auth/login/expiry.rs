@@ -88,15 +88,15 @@ impl TokenExpiry {
 impl Engine {
     /// Whether `text` is a token from a login with a password, and has expired. Counts as a use of the token.
     pub(crate) fn has_token_expired(&self, text: &str) -> bool {
-        let Some(now) = self.inner.logins.expiry.now() else { return false };
+        let Some(now) = self.inner.password_auth.expiry.now() else { return false };
         Token::parse(text).is_some_and(|token| !self.check_expiry_and_record_use(&token, now))
     }
 
     /// Counts a request on an open stream as a use of the caller's token. A token that has expired stays expired.
-    pub(crate) fn note_token_use(&self) {
+    pub(crate) fn record_token_use(&self) {
         // `caller` is `None` for the node itself, another member or the embedding application, which need no token.
         if let Some(token) = self.caller.as_ref().and_then(|caller| caller.token())
-            && let Some(now) = self.inner.logins.expiry.now()
+            && let Some(now) = self.inner.password_auth.expiry.now()
         {
             self.check_expiry_and_record_use(token, now);
         }
@@ -104,11 +104,11 @@ impl Engine {
 
     /// Returns whether the token is still unexpired at `now`, and if so counts this as a use of the token.
     fn check_expiry_and_record_use(&self, token: &Token, now: u64) -> bool {
-        let expiry = &self.inner.logins.expiry;
-        // `store.access()` is the replicated table of users, with their password hashes, and roles.
-        let matches_password = || self.inner.kv.with_store(|store| token.matches_stored_password(store.access()));
+        let expiry = &self.inner.password_auth.expiry;
+        // `store.auth_store()` is the replicated table of users, with their password hashes, and roles.
+        let matches_password = || self.inner.kv.with_store(|store| token.matches_stored_password(store.auth_store()));
         match token.issued_ms {
-            Some(issue_time) => expiry.check_and_record_use((token.number, issue_time), now, matches_password),
+            Some(issue_time) => expiry.check_and_record_use((token.password_id, issue_time), now, matches_password),
             None => expiry.is_unexpired_without_issue_time(now),
         }
     }

@@ -25,7 +25,7 @@ use ring::rand::SystemRandom;
 
 use crate::engine::EngineError;
 use crate::engine::auth::caller::sha256;
-use crate::state_machine::kv::{Access, AccessError};
+use crate::state_machine::kv::{AccessError, AuthStore};
 
 /// The bcrypt cost: etcd's default, which takes 50 to 100 ms of a core. A simulation uses the lowest cost.
 const COST: u32 = if cfg!(simulation) { 4 } else { 10 };
@@ -36,7 +36,7 @@ const VERSION_2: u8 = 2;
 const _: () = assert!(limits::PASSWORD_BYTES_MAX <= 72, "bcrypt ignores what follows");
 
 /// The token secret: the value that a token carries, and whose SHA-256 is stored.
-pub(super) type Secret = [u8; 32];
+pub(super) type TokenSecret = [u8; 32];
 type Salt = [u8; 16];
 
 /// Rejects a password that cannot be stored.
@@ -68,11 +68,11 @@ pub(super) fn new_legacy(password: &str) -> Result<StoredPassword, EngineError> 
 /// # Errors
 /// [`AccessError::PasswordHash`] if `text` is not a bcrypt hash, or its cost is out of range.
 pub(super) fn from_bcrypt(text: &str) -> Result<StoredPassword, EngineError> {
-    from_bcrypt_with(text, random_salt()?)
+    from_bcrypt_and_salt(text, random_salt()?)
 }
 
 /// As [`from_bcrypt`], with a given token salt.
-pub(super) fn from_bcrypt_with(text: &str, token_salt: Salt) -> Result<StoredPassword, EngineError> {
+pub(super) fn from_bcrypt_and_salt(text: &str, token_salt: Salt) -> Result<StoredPassword, EngineError> {
     // `$2x$` marks hashes of a faulty implementation.
     let hash =
         text.parse::<HashParts>().ok().filter(|hash| COSTS.contains(&hash.get_cost()) && !text.starts_with("$2x"));
@@ -81,15 +81,15 @@ pub(super) fn from_bcrypt_with(text: &str, token_salt: Salt) -> Result<StoredPas
 
 /// Whether this is a well-formed hash of version 2.
 pub(super) fn is_valid_version_2(stored: &StoredPassword) -> bool {
-    salts(stored).is_some() && COSTS.contains(&stored.cost) && stored.verifier.len() == size_of::<Secret>()
+    salts(stored).is_some() && COSTS.contains(&stored.cost) && stored.verifier.len() == size_of::<TokenSecret>()
 }
 
 /// Returns the token secret if the password matches the stored hash. Blocks.
-pub(super) fn verify(password: &str, stored: &StoredPassword) -> Option<Secret> {
+pub(super) fn verify(password: &str, stored: &StoredPassword) -> Option<TokenSecret> {
     if validate_new_password(password).is_err() || !COSTS.contains(&stored.cost) {
         return None;
     }
-    let secret = if Access::is_legacy_hash(stored) {
+    let secret = if AuthStore::is_legacy_hash(stored) {
         legacy_secret(password, stored.cost, stored.salt[..].try_into().ok()?)
     } else {
         let (salt, token_salt) = salts(stored)?;
@@ -128,7 +128,7 @@ fn to_stored_version_2(hash: &HashParts, token_salt: Salt) -> StoredPassword {
     stored(salt, hash.get_cost(), &version_2_secret(hash, token_salt))
 }
 
-fn stored(salt: Vec<u8>, cost: u32, secret: &Secret) -> StoredPassword {
+fn stored(salt: Vec<u8>, cost: u32, secret: &TokenSecret) -> StoredPassword {
     // `number` is the password ID. The state machine assigns it when it stores the password, so 0 is a placeholder.
     StoredPassword { number: 0, salt: salt.into(), cost, verifier: sha256(secret).to_vec().into() }
 }
@@ -139,11 +139,11 @@ fn salts(stored: &StoredPassword) -> Option<(Salt, Salt)> {
     Some((*salt, token_salt.try_into().ok()?))
 }
 
-fn version_2_secret(hash: &HashParts, token_salt: Salt) -> Secret {
+fn version_2_secret(hash: &HashParts, token_salt: Salt) -> TokenSecret {
     sha256(&[b"token", &token_salt[..], hash.format_for_version(Version::TwoB).as_bytes()].concat())
 }
 
-fn legacy_secret(password: &str, cost: u32, salt: Salt) -> Secret {
+fn legacy_secret(password: &str, cost: u32, salt: Salt) -> TokenSecret {
     sha256(&[b"token", &bcrypt::bcrypt(cost, salt, password.as_bytes())[..]].concat())
 }
 
@@ -201,7 +201,7 @@ mod tests {
     #[test]
     fn legacy_hash_is_detected_and_still_verifies() {
         let stored = new_legacy("hunter2").unwrap();
-        assert!(Access::is_legacy_hash(&stored) && !Access::is_legacy_hash(&low_cost_hash("hunter2")));
+        assert!(AuthStore::is_legacy_hash(&stored) && !AuthStore::is_legacy_hash(&low_cost_hash("hunter2")));
         assert!(verify("hunter2", &stored).is_some() && verify("hunter3", &stored).is_none());
     }
 

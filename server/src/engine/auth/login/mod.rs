@@ -34,28 +34,33 @@ use d_engine_proto::v1::{self, AccessMode};
 
 pub(super) use token::Token;
 
-use crate::engine::{Deadline, Engine, EngineError, Tuning, WAITING_IN_QUEUE, deadline_exceeded};
+use crate::engine::{Deadline, Engine, EngineError, ExtraEngineConfig, WAITING_IN_QUEUE, deadline_exceeded};
 use crate::limits::{CALL_TIMEOUT_DEFAULT, LOGIN_FAILURE_PAUSE, LOGIN_QUORUM_TIMEOUT};
 use expiry::TokenExpiry;
-use provisional::Confirmation;
-use throttle::Throttle;
-use verifier::{MatchedPassword, Verifier};
+use provisional::AuthFreshness;
+use throttle::LoginThrottle;
+use verifier::{MatchedPassword, PasswordVerifier};
 
 /// The state of password authentication on one member.
 pub(in crate::engine) struct PasswordAuth {
-    throttle: Throttle,
-    verifier: Verifier,
+    throttle: LoginThrottle,
+    verifier: PasswordVerifier,
     /// Tracks whether this member has passed the read barrier that it needs before it serves reads for provisional
     /// tokens, and whether its recent barriers were slow.
-    confirmation: Arc<Confirmation>,
+    freshness: Arc<AuthFreshness>,
     /// The lifetime of tokens. Its `now()` is the issue time to put into a token, or `None` if tokens never expire.
     expiry: TokenExpiry,
 }
 
 impl PasswordAuth {
-    pub(in crate::engine) fn new(tuning: &Tuning) -> Self {
-        let expiry = TokenExpiry::new(tuning.token_ttl, tuning.token_idle_timeout);
-        Self { throttle: Throttle::default(), verifier: Verifier::new(), confirmation: Arc::default(), expiry }
+    pub(in crate::engine) fn new(extra_config: &ExtraEngineConfig) -> Self {
+        let expiry = TokenExpiry::new(extra_config.token_ttl, extra_config.token_idle_timeout);
+        Self {
+            throttle: LoginThrottle::default(),
+            verifier: PasswordVerifier::new(),
+            freshness: Arc::default(),
+            expiry,
+        }
     }
 }
 
@@ -77,24 +82,24 @@ impl Engine {
         // linearizable read barrier (`catch_up`), with a short timeout.
         let timeout = LOGIN_QUORUM_TIMEOUT.min(deadline.saturating_duration_since(Deadline::now()) / 2);
         let has_caught_up = self.catch_up(Deadline::now() + timeout).await.is_ok();
-        let confirmation = &self.inner.logins.confirmation;
+        let freshness = &self.inner.password_auth.freshness;
         // The barrier may have failed only because the deadline was short or the quorum is slow, as a recent barrier
         // has shown. Neither means that the quorum is lost, so in these cases wait for the barrier until the request's
         // deadline.
-        let needs_longer_wait = timeout < LOGIN_QUORUM_TIMEOUT || confirmation.quorum_is_slow();
+        let needs_longer_wait = timeout < LOGIN_QUORUM_TIMEOUT || freshness.quorum_is_slow();
         if !has_caught_up && needs_longer_wait && self.inner.consensus.leader().is_some() {
             let began = Deadline::now();
             self.catch_up(deadline).await?;
             // Records how long the barrier took, which `quorum_is_slow` uses for later logins.
-            confirmation.record_passed_barrier(began);
+            freshness.record_passed_barrier(began);
         } else if !has_caught_up {
             // No quorum has responded, so check the password against this member's own state.
             match self.check_password(request, deadline).await {
                 Ok(Some((stored, secret))) => {
                     // The password may be revoked already, so this member must pass a new barrier before the token may
                     // read keys.
-                    confirmation.invalidate();
-                    return Ok(token::issue_provisional(&stored, &secret, self.inner.logins.expiry.now()));
+                    freshness.invalidate();
+                    return Ok(token::issue_provisional(&stored, &secret, self.inner.password_auth.expiry.now()));
                 }
                 // The error is not `LoginFailed`, on which clients give up, because another member may know a newer
                 // password.
@@ -114,7 +119,7 @@ impl Engine {
             tokio::time::sleep(LOGIN_FAILURE_PAUSE).await;
             return Err(EngineError::LoginFailed);
         };
-        Ok(token::issue_ordinary(&stored, &secret, self.inner.logins.expiry.now()))
+        Ok(token::issue_ordinary(&stored, &secret, self.inner.password_auth.expiry.now()))
     }
 
     /// Checks a password against this member's state, if the throttle allows the attempt. Returns the stored password
@@ -125,10 +130,10 @@ impl Engine {
         deadline: Deadline,
     ) -> Result<Option<MatchedPassword>, EngineError> {
         let v1::LoginRequest { user, password } = request;
-        // `candidates` are the user's valid password hashes, from `store.access()`, the replicated table of users and
-        // roles. The outer `None`: authentication is disabled. The inner one: no such user.
+        // `candidates` are the user's valid password hashes, from `store.auth_store()`, the replicated table of users
+        // and roles. The outer `None`: authentication is disabled. The inner one: no such user.
         let candidates = self.inner.kv.with_store(|store| {
-            let access = store.access();
+            let access = store.auth_store();
             (access.mode() != AccessMode::Off).then(|| access.user(user).map(|user| user.passwords.clone()))
         });
         let candidates = candidates.ok_or(EngineError::UsersOff)?;
@@ -140,7 +145,7 @@ impl Engine {
         };
         let candidates = candidates.unwrap_or_default();
 
-        let PasswordAuth { throttle, verifier, .. } = &self.inner.logins;
+        let PasswordAuth { throttle, verifier, .. } = &self.inner.password_auth;
         // `caller` is the requesting client, or `None` for the node itself and the embedding application.
         let address = self.caller.as_ref().and_then(|caller| caller.address());
         let (source, attempt) = (throttle.source(address), verifier.fingerprint(user, password, &candidates));
@@ -153,7 +158,7 @@ impl Engine {
         // count as a wrong one.
         let checking = tokio::spawn(async move {
             let deadline = deadline.max(Deadline::now() + CALL_TIMEOUT_DEFAULT);
-            let found = engine.inner.logins.verifier.verify(attempt, &password, candidates, deadline).await?;
+            let found = engine.inner.password_auth.verifier.verify(attempt, &password, candidates, deadline).await?;
             if found.is_some() {
                 permit.succeeded();
             } else {
@@ -171,7 +176,7 @@ impl Engine {
     /// The user name for logs. An unknown name is truncated, because it may be `name:password`, the form that
     /// `etcdctl --user` takes, or may have any length.
     fn user_name_for_log<'a>(&self, user: &'a str) -> &'a str {
-        if self.inner.kv.with_store(|store| store.access().user(user).is_some()) {
+        if self.inner.kv.with_store(|store| store.auth_store().user(user).is_some()) {
             return user;
         }
         let is_end =

@@ -31,7 +31,7 @@ use crate::consensus::Consensus;
 use crate::engine::read::read_barrier;
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::limits::{CALL_TIMEOUT_MAX, FORWARD_RETRY_PAUSE};
-use crate::state_machine::kv::{Access, Author, KvStateMachine};
+use crate::state_machine::kv::{AuthStore, KvStateMachine, Principal};
 
 /// After a successful barrier that took the time `d`, the quorum counts as slow, not lost, for this factor times `d`.
 const SLOW_QUORUM_FACTOR: u32 = 4;
@@ -39,7 +39,7 @@ const SLOW_QUORUM_FACTOR: u32 = 4;
 /// Tracks whether this member is caught up: whether a barrier has succeeded since its copy of the users last became
 /// possibly stale. Only then may it accept provisional tokens for reads and watches.
 #[derive(Default)]
-pub(super) struct Confirmation {
+pub(super) struct AuthFreshness {
     /// Counts the events after which the member's state may be stale, apart from its start.
     invalidations: AtomicU64,
     /// The value of `invalidations` at the start of the last successful barrier, plus one; 0: no barrier has succeeded.
@@ -51,7 +51,7 @@ pub(super) struct Confirmation {
     slow_until: Mutex<Option<Deadline>>,
 }
 
-impl Confirmation {
+impl AuthFreshness {
     /// Marks the member as not caught up, until the next barrier succeeds.
     pub(super) fn invalidate(&self) {
         self.invalidations.fetch_add(1, Ordering::SeqCst);
@@ -80,11 +80,11 @@ impl Confirmation {
     async fn keep_caught_up(self: Arc<Self>, consensus: Consensus, kv: Arc<KvStateMachine>) {
         let (mut leader, mut access) = (consensus.leader_changes(), kv.subscribe_to_permission_changes());
         loop {
-            // `store.access()` is the replicated table of users and roles. Its mode `On` means that authentication is
-            // enabled.
+            // `store.auth_store()` is the replicated table of users and roles. Its mode `On` means that authentication
+            // is enabled.
             let needs_barrier = !self.is_caught_up()
                 && consensus.leader().is_some()
-                && kv.with_store(|store| store.access().mode() == AccessMode::On);
+                && kv.with_store(|store| store.auth_store().mode() == AccessMode::On);
             let run_barrier = async {
                 let invalidations = self.invalidations.load(Ordering::SeqCst);
                 let began = Deadline::now();
@@ -113,33 +113,33 @@ impl Confirmation {
 impl Engine {
     /// Starts the task that runs the barriers for provisional tokens. Must be called once.
     pub(in crate::engine) fn start_provisional_token_task(&self) {
-        let confirmation = Arc::clone(&self.inner.logins.confirmation);
-        let task = confirmation.keep_caught_up(self.inner.consensus.clone(), Arc::clone(&self.inner.kv));
+        let freshness = Arc::clone(&self.inner.password_auth.freshness);
+        let task = freshness.keep_caught_up(self.inner.consensus.clone(), Arc::clone(&self.inner.kv));
         // `guard` turns a panic of the task into a fatal error of the node.
         self.inner.tasks.lock().spawn(self.inner.consensus.poison().guard("the check of provisional tokens", task));
     }
 
     /// Fails with a retryable error if the request relies on a provisional token and this member is not caught up.
     /// Otherwise returns `author` unchanged: the identity under which the request has been authorized.
-    /// `Author::TRUSTED` means that the request relies on no token: it comes from a member or the embedding
+    /// `Principal::TRUSTED` means that the request relies on no token: it comes from a member or the embedding
     /// application, or `tls.access_file` has allowed it by its client certificate. `access` is the table of users and
     /// roles.
     pub(in crate::engine) fn check_provisional_token(
         &self,
-        author: Author,
-        access: &Access,
-    ) -> Result<Author, EngineError> {
-        let confirmation = &self.inner.logins.confirmation;
+        author: Principal,
+        access: &AuthStore,
+    ) -> Result<Principal, EngineError> {
+        let freshness = &self.inner.password_auth.freshness;
         // `self.caller` is `None` if the node itself or the embedding application makes the request.
         let is_provisional = self.caller.as_ref().is_some_and(|caller| caller.has_provisional_token());
         if !is_provisional
-            || author == Author::TRUSTED
+            || author == Principal::TRUSTED
             || access.mode() != AccessMode::On
-            || confirmation.is_caught_up()
+            || freshness.is_caught_up()
         {
             return Ok(author);
         }
-        confirmation.barrier_needed.notify_one();
+        freshness.barrier_needed.notify_one();
         Err(self.unavailable(
             "the client authenticated without a quorum, so it may only read the status and the member list until this \
              member has caught up with a quorum",
@@ -149,6 +149,6 @@ impl Engine {
     /// Whether the caller has a provisional token that is valid by this member's state, which suffices for diagnostics.
     pub(in crate::engine) fn has_valid_provisional_token(&self) -> bool {
         let caller = self.caller.as_ref().filter(|caller| caller.has_provisional_token());
-        caller.is_some_and(|caller| self.inner.kv.with_store(|store| caller.authenticate(store.access()).is_ok()))
+        caller.is_some_and(|caller| self.inner.kv.with_store(|store| caller.authenticate(store.auth_store()).is_ok()))
     }
 }

@@ -26,11 +26,11 @@ const REMEMBERED_MAX: usize = 64;
 /// An HMAC that identifies a login attempt. It covers the user name, the password that was sent, and the user's
 /// password IDs. Every newly set password gets a new ID, so an attempt counts as new once the user's password has
 /// changed.
-pub(super) type Fingerprint = [u8; 32];
+pub(super) type LoginFingerprint = [u8; 32];
 
 /// The allowances of all addresses.
 #[derive(Default)]
-pub(super) struct Throttle {
+pub(super) struct LoginThrottle {
     /// The key `None` is shared by callers without an address, and by all new addresses while the table is full.
     sources: Mutex<HashMap<Option<IpAddr>, Arc<SourceAddress>>>,
 }
@@ -42,17 +42,17 @@ pub(super) struct SourceAddress {
     /// The time at which the bucket will be empty again. Each charged attempt adds [`LOGIN_FAILURE_INTERVAL`].
     charged_until: Mutex<Instant>,
     /// The failed attempts, the newest last.
-    failed: Mutex<VecDeque<Fingerprint>>,
+    failed: Mutex<VecDeque<LoginFingerprint>>,
 }
 
 /// The permission to check one password. Dropping it leaves the charge in place.
 pub(super) struct AttemptPermit {
     source: Arc<SourceAddress>,
-    attempt: Fingerprint,
+    attempt: LoginFingerprint,
     _first_in_queue: tokio::sync::OwnedMutexGuard<()>,
 }
 
-impl Throttle {
+impl LoginThrottle {
     /// The entry of an address, which is created if necessary. A full table first drops the entries that are neither in
     /// use nor charged.
     pub(super) fn source(&self, address: Option<IpAddr>) -> Arc<SourceAddress> {
@@ -81,7 +81,7 @@ impl SourceAddress {
     /// `DeadlineExceeded`.
     pub(super) async fn admit(
         self: &Arc<Self>,
-        attempt: Fingerprint,
+        attempt: LoginFingerprint,
         deadline: Deadline,
     ) -> Result<Option<AttemptPermit>, EngineError> {
         let has_failed = || self.failed.lock().contains(&attempt);
@@ -156,7 +156,7 @@ mod tests {
         Throttled,
     }
 
-    async fn attempt(throttle: &Throttle, address: &str, password_id: usize, is_correct: bool) -> Outcome {
+    async fn attempt(throttle: &LoginThrottle, address: &str, password_id: usize, is_correct: bool) -> Outcome {
         let source = throttle.source(Some(address.parse().unwrap()));
         let fingerprint = crate::engine::auth::caller::sha256(&password_id.to_le_bytes());
         match source.admit(fingerprint, Instant::now() + Duration::from_secs(60)).await {
@@ -174,7 +174,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn correct_guess_is_throttled_like_wrong_guesses() {
-        let throttle = Throttle::default();
+        let throttle = LoginThrottle::default();
         let seen = join_all((0..1000).map(|guess| attempt(&throttle, "192.0.2.1", guess, guess == 500))).await;
         assert_eq!(count(&seen, Outcome::Checked), LOGIN_FAILURES_PER_ADDRESS_MAX + 1);
         assert_eq!(seen[500], Outcome::Throttled);
@@ -190,7 +190,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn repeated_wrong_password_is_checked_once_and_throttles_no_login() {
-        let (throttle, before) = (Throttle::default(), Instant::now());
+        let (throttle, before) = (LoginThrottle::default(), Instant::now());
         let seen = join_all((0..4000).map(|client| attempt(&throttle, "192.0.2.1", client % 2, client % 2 == 0))).await;
         assert_eq!((count(&seen, Outcome::Checked), count(&seen, Outcome::Remembered)), (2001, 1999));
         assert_eq!(Instant::now(), before);
@@ -198,7 +198,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn abandoned_attempt_counts_as_failure() {
-        let source = Throttle::default().source(None);
+        let source = LoginThrottle::default().source(None);
         for _ in 0..LOGIN_FAILURES_PER_ADDRESS_MAX {
             drop(source.admit([0; 32], Instant::now() + Duration::from_secs(60)).await.unwrap());
         }
@@ -207,7 +207,7 @@ mod tests {
 
     #[tokio::test]
     async fn ipv6_is_grouped_by_prefix_and_mapped_ipv4_by_address() {
-        let throttle = Throttle::default();
+        let throttle = LoginThrottle::default();
         let source = |address: &str| throttle.source(Some(address.parse().unwrap()));
         let same = |one, other| Arc::ptr_eq(&source(one), &source(other));
         assert!(same("2001:db8::1", "2001:db8::ffff:0:0:2") && same("192.0.2.1", "::ffff:192.0.2.1"));
@@ -216,7 +216,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn address_table_is_bounded_and_evicts_only_expired_entries() {
-        let throttle = Throttle::default();
+        let throttle = LoginThrottle::default();
         for network in 0..LOGIN_ADDRESSES_MAX + 5 {
             attempt(&throttle, &format!("2001:db8:0:{network:x}::1"), network, false).await;
         }

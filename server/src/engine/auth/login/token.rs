@@ -20,16 +20,16 @@
 use d_engine_proto::v1::StoredPassword;
 use ring::hmac::{self, HMAC_SHA256};
 
-use super::hash::Secret;
+use super::hash::TokenSecret;
 use crate::engine::auth::caller::sha256;
-use crate::state_machine::kv::Access;
+use crate::state_machine::kv::AuthStore;
 
 const PROVISIONAL_PREFIX: &str = "p";
 
 /// A token that a request carries.
 pub(in crate::engine) struct Token {
     /// The password ID.
-    pub(in crate::engine) number: u64,
+    pub(in crate::engine) password_id: u64,
     /// The issue time, as Unix time in milliseconds; `None` if the issuing member has no token expiry configured.
     pub(super) issued_ms: Option<u64>,
     is_provisional: bool,
@@ -42,7 +42,7 @@ enum Proof {
     /// requests of a stream.
     Verifier([u8; 32]),
     /// The masked token secret of a provisional or expiring token. Unmasking it needs the stored verifier.
-    Masked(Secret),
+    Masked(TokenSecret),
 }
 
 impl Token {
@@ -51,7 +51,7 @@ impl Token {
         let provisional = text.strip_prefix(PROVISIONAL_PREFIX);
         let (number, digits) = provisional.unwrap_or(text).split_once('.')?;
         let byte = |digits: &[u8]| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok();
-        let bytes: Secret = digits.as_bytes().chunks(2).map(byte).collect::<Option<Vec<u8>>>()?.try_into().ok()?;
+        let bytes: TokenSecret = digits.as_bytes().chunks(2).map(byte).collect::<Option<Vec<u8>>>()?.try_into().ok()?;
         let (number, issued_ms) = match number.split_once('-') {
             Some((number, time)) => (number, Some(time.parse().ok()?)),
             None => (number, None),
@@ -59,20 +59,20 @@ impl Token {
         let is_provisional = provisional.is_some();
         let is_masked = is_provisional || issued_ms.is_some();
         let proof = if is_masked { Proof::Masked(bytes) } else { Proof::Verifier(sha256(&bytes)) };
-        Some(Self { number: number.parse().ok()?, issued_ms, is_provisional, proof })
+        Some(Self { password_id: number.parse().ok()?, issued_ms, is_provisional, proof })
     }
 
     /// Whether the token was issued for a password that is still valid. `access` is the table of users and roles, whose
-    /// `user_by_number` finds the user that has a password ID.
-    pub(in crate::engine) fn matches_stored_password(&self, access: &Access) -> bool {
+    /// `user_by_id` finds the user that has a password ID.
+    pub(in crate::engine) fn matches_stored_password(&self, access: &AuthStore) -> bool {
         access
-            .user_by_number(self.number)
+            .user_by_id(self.password_id)
             .is_some_and(|user| user.passwords.iter().any(|password| self.matches(password)))
     }
 
     /// Whether the token was issued for this password.
     fn matches(&self, password: &StoredPassword) -> bool {
-        password.number == self.number
+        password.number == self.password_id
             && match &self.proof {
                 Proof::Verifier(verifier) => *password.verifier == *verifier,
                 Proof::Masked(masked) => {
@@ -86,13 +86,13 @@ impl Token {
     }
 }
 
-pub(super) fn issue_ordinary(password: &StoredPassword, secret: &Secret, issued_ms: Option<u64>) -> String {
+pub(super) fn issue_ordinary(password: &StoredPassword, secret: &TokenSecret, issued_ms: Option<u64>) -> String {
     let is_provisional = false;
     let bytes = if issued_ms.is_some() { toggle_mask(secret, password, is_provisional, issued_ms) } else { *secret };
     text(password, &bytes, issued_ms)
 }
 
-pub(super) fn issue_provisional(password: &StoredPassword, secret: &Secret, issued_ms: Option<u64>) -> String {
+pub(super) fn issue_provisional(password: &StoredPassword, secret: &TokenSecret, issued_ms: Option<u64>) -> String {
     let is_provisional = true;
     format!(
         "{PROVISIONAL_PREFIX}{}",
@@ -100,14 +100,19 @@ pub(super) fn issue_provisional(password: &StoredPassword, secret: &Secret, issu
     )
 }
 
-fn text(password: &StoredPassword, bytes: &Secret, issued_ms: Option<u64>) -> String {
+fn text(password: &StoredPassword, bytes: &TokenSecret, issued_ms: Option<u64>) -> String {
     let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     format!("{}{}.{digits}", password.number, issued_ms.map(|time| format!("-{time}")).unwrap_or_default())
 }
 
 /// Masks or unmasks a token secret with XOR. Each password has masks of its own, which only ever hide that password's
 /// one token secret, so a mask is never reused for different data.
-fn toggle_mask(bytes: &Secret, password: &StoredPassword, is_provisional: bool, issued_ms: Option<u64>) -> Secret {
+fn toggle_mask(
+    bytes: &TokenSecret,
+    password: &StoredPassword,
+    is_provisional: bool,
+    issued_ms: Option<u64>,
+) -> TokenSecret {
     let mut mask = hmac::Context::with_key(&hmac::Key::new(HMAC_SHA256, &password.verifier));
     mask.update(if is_provisional { "provisional token" } else { "expiring token" }.as_bytes());
     if let Some(time) = issued_ms {

@@ -7,14 +7,14 @@
 use d_engine_proto::v1::{self, access_change::Change, command::Command, password::Form};
 
 use super::hash;
-use crate::consensus::{FeatureLevel, Unsupported};
+use crate::consensus::{FeatureLevel, FeatureLevelError};
 use crate::engine::write::OnFollower;
 use crate::engine::{Deadline, Engine, EngineError};
-use crate::state_machine::kv::{AccessError, Requirement};
+use crate::state_machine::kv::{AccessError, RequiredPermission};
 
 impl Engine {
     /// Changes users, roles, or whether authentication is enabled.
-    pub(crate) async fn change_access(
+    pub(crate) async fn change_auth(
         &self,
         request: v1::ChangeAccessRequest,
         deadline: Deadline,
@@ -49,14 +49,14 @@ impl Engine {
     /// separately from an etcd snapshot store the same password record. A user's token is derived from the bcrypt hash
     /// and a salt. That salt is usually random, but here the caller supplies it as `token_salt`. Anyone who knows both
     /// arguments can compute the token.
-    pub(crate) fn password_from_bcrypt_with(text: &str, token_salt: [u8; 16]) -> Result<v1::Password, EngineError> {
-        Ok(v1::Password { form: Some(Form::Stored(hash::from_bcrypt_with(text, token_salt)?)) })
+    pub(crate) fn password_from_bcrypt_and_salt(text: &str, token_salt: [u8; 16]) -> Result<v1::Password, EngineError> {
+        Ok(v1::Password { form: Some(Form::Stored(hash::from_bcrypt_and_salt(text, token_salt)?)) })
     }
 
     /// The hash to store: the standard one if every member can verify it, and otherwise the legacy one.
     async fn hash_to_store(&self, form: Option<Form>, deadline: Deadline) -> Result<v1::StoredPassword, EngineError> {
         // `verifier` runs the slow hashing on a bounded number of blocking threads.
-        let verifier = &self.inner.logins.verifier;
+        let verifier = &self.inner.password_auth.verifier;
         let text = match form {
             Some(Form::Text(text)) => text,
             // The client has sent a hash instead of a password.
@@ -84,12 +84,12 @@ impl Engine {
     }
 
     /// Lists users and roles: all of them for an administrator, and for other users only their own.
-    pub(crate) async fn show_access(
+    pub(crate) async fn show_users_and_roles(
         &self,
         request: v1::ShowAccessRequest,
         deadline: Deadline,
     ) -> Result<v1::ShowAccessResponse, EngineError> {
-        self.authorize_requirement(Requirement::Authenticated)?;
+        self.authorize_requirement(RequiredPermission::Authenticated)?;
         // Waits until this member has applied all committed changes. That wait needs none of the caller's permissions.
         self.with_all_permissions().catch_up(deadline).await?;
         let sees_all = match self.authorize_admin() {
@@ -101,19 +101,19 @@ impl Engine {
         let header = self.header(self.revision());
         self.inner.kv.with_store(|store| {
             // The replicated table of users and roles.
-            let access = store.access();
+            let access = store.auth_store();
             // `self.caller` is `None` for the node itself, a member or the embedding application, which see all users.
             let caller = self.caller.as_ref().filter(|_| !sees_all);
             // `author.0` is the caller's user ID, or the password ID of the password with which the caller logged in.
-            // `user_by_number` finds the user by either ID.
+            // `user_by_id` finds the user by either ID.
             let author = caller.map(|caller| caller.authenticate(access)).transpose()?;
-            let only_user = author.and_then(|author| access.user_by_number(author.0)).map(|user| &**user);
+            let only_user = author.and_then(|author| access.user_by_id(author.0)).map(|user| &**user);
             Ok(v1::ShowAccessResponse { header, ..access.list_users_and_roles(only_user, request.range.as_ref()) })
         })
     }
 }
 
-fn upgrade_required_error(what: &str, reason: &Unsupported) -> EngineError {
+fn upgrade_required_error(what: &str, reason: &FeatureLevelError) -> EngineError {
     let reason = format!("{what} can be set only once every member is running 0.4.0 or later: {reason}");
     // This variant is a failed precondition on the cluster's members.
     EngineError::MembersForbid { reason }

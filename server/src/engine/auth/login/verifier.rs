@@ -20,12 +20,12 @@ use ring::hmac::{self, HMAC_SHA256};
 use ring::rand::SystemRandom;
 use tokio::sync::Semaphore;
 
-use super::hash::{self, Secret};
-use super::throttle::Fingerprint;
+use super::hash::{self, TokenSecret};
+use super::throttle::LoginFingerprint;
 use crate::engine::{Deadline, EngineError, WAITING_IN_QUEUE, deadline_exceeded};
 use crate::limits::LOGINS_WAITING_MAX;
 
-pub(super) struct Verifier {
+pub(super) struct PasswordVerifier {
     /// Bounds the cores that hash passwords.
     hashing: Arc<Semaphore>,
     /// Bounds the hashing jobs that are queued or running.
@@ -36,12 +36,12 @@ pub(super) struct Verifier {
 }
 
 /// Maps a password ID to the fingerprint of the login attempt that matched that password, and to the token secret.
-type Cache = HashMap<u64, (Fingerprint, Secret)>;
+type Cache = HashMap<u64, (LoginFingerprint, TokenSecret)>;
 
 /// The stored password that matched, and its token secret.
-pub(super) type MatchedPassword = (StoredPassword, Secret);
+pub(super) type MatchedPassword = (StoredPassword, TokenSecret);
 
-impl Verifier {
+impl PasswordVerifier {
     pub(super) fn new() -> Self {
         let cores = if cfg!(simulation) { 2 } else { std::thread::available_parallelism().map_or(1, usize::from) };
         // If the system provides no random numbers, an empty key is enough: fingerprints never leave this process.
@@ -56,7 +56,7 @@ impl Verifier {
 
     /// Identifies a login attempt. The password IDs are included because a password that is wrong now may be right
     /// after a password change.
-    pub(super) fn fingerprint(&self, user: &str, password: &str, candidates: &[StoredPassword]) -> Fingerprint {
+    pub(super) fn fingerprint(&self, user: &str, password: &str, candidates: &[StoredPassword]) -> LoginFingerprint {
         let mut context = hmac::Context::with_key(&self.key);
         for text in [user, password] {
             context.update(&text.len().to_le_bytes());
@@ -73,7 +73,7 @@ impl Verifier {
     /// The first of the candidates that the password matches.
     pub(super) async fn verify(
         &self,
-        attempt: Fingerprint,
+        attempt: LoginFingerprint,
         password: &str,
         candidates: Vec<StoredPassword>,
         deadline: Deadline,
@@ -129,7 +129,7 @@ impl Verifier {
     }
 }
 
-fn cached(cache: &Cache, candidates: &[StoredPassword], attempt: Fingerprint) -> Option<MatchedPassword> {
+fn cached(cache: &Cache, candidates: &[StoredPassword], attempt: LoginFingerprint) -> Option<MatchedPassword> {
     candidates.iter().find_map(|candidate| {
         let (_, secret) = cache.get(&candidate.number).filter(|(matched, _)| *matched == attempt)?;
         Some((candidate.clone(), *secret))

@@ -18,7 +18,7 @@ use prost::encoding::{WireType, encode_key, encode_varint};
 use tonic::Status;
 
 use super::super::{to_etcd_header, translate};
-use crate::engine::{ENVELOPE_BYTES, ResponseMemory, SMALL_RESPONSE_BYTES_MAX};
+use crate::engine::{GRPC_ENVELOPE_BYTES, ResponseMemory, SMALL_RESPONSE_BYTES_MAX};
 use crate::state_machine::kv::{CollectedRange, borrowed_key_value, key_only, key_value};
 use crate::storage::versions::KeyVersion;
 
@@ -165,7 +165,7 @@ impl RangeResult {
         let length = self.summary.encoded_len() + self.kvs_bytes;
         let too_large = |_| Status::resource_exhausted("the response exceeds 4 GiB: request the range in pages");
         let envelope = u32::try_from(length).map_err(too_large)?;
-        let capacity = (ENVELOPE_BYTES + length).min(2 * CHUNK_BYTES);
+        let capacity = (GRPC_ENVELOPE_BYTES + length).min(2 * CHUNK_BYTES);
         let mut chunk = Vec::with_capacity(capacity);
         // The gRPC message prefix: the compression flag (0: uncompressed), then the length.
         chunk.put_u8(0);

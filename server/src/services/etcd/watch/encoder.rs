@@ -50,20 +50,20 @@ impl From<etcd::WatchResponse> for PendingResponse {
 }
 
 /// Encodes a stream of responses as the bytes of gRPC messages.
-pub(super) struct Encoder<S> {
+pub(super) struct ResponseEncoder<S> {
     responses: Fuse<S>,
     partial: Option<PartlyEncoded>,
     /// An error to return after the bytes that were encoded before it.
     error: Option<Status>,
 }
 
-impl<S: Stream> Encoder<S> {
+impl<S: Stream> ResponseEncoder<S> {
     pub(super) fn new(responses: S) -> Self {
         Self { responses: responses.fuse(), partial: None, error: None }
     }
 }
 
-impl<S: Stream<Item = Result<PendingResponse, Status>> + Unpin> Stream for Encoder<S> {
+impl<S: Stream<Item = Result<PendingResponse, Status>> + Unpin> Stream for ResponseEncoder<S> {
     type Item = Result<Bytes, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {

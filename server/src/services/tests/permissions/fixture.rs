@@ -31,15 +31,15 @@ use crate::cluster::{
 };
 use crate::config::{AuditScope, TlsConfig};
 use crate::consensus::Consensus;
-use crate::engine::{Deadline, Engine, EngineConfig, Issuer};
+use crate::engine::{Deadline, Engine, EngineConfig, JwtIssuer};
 use crate::metrics::Metrics;
 use crate::services::authenticator::Authenticator;
-use crate::services::deadline::Deadlines;
+use crate::services::deadline::DeadlinePolicy;
 use crate::services::dispatcher::Dispatcher;
 use crate::services::{etcd, serve};
 use crate::state_machine::kv::KvStateMachine;
 use crate::storage::MemoryStorageEngine;
-use crate::tls::{AccessFile, ConnectionInfo, Identity};
+use crate::tls::{AccessFile, CertificateIdentity, ConnectionInfo};
 
 pub(super) const PASSWORD: &str = "hunter2";
 /// Has only keys under `team/`.
@@ -200,11 +200,11 @@ impl Member {
             [&b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00"[..], signing_key().public_key().as_ref()].concat();
         let pem = format!("-----BEGIN PUBLIC KEY-----\n{}\n-----END PUBLIC KEY-----\n", BASE64_STANDARD.encode(key));
         std::fs::write(path("jwt.pem"), pem).unwrap();
-        engine.trust_issuer(Issuer::load(&path("jwt.pem"), "username", &config.jwt).unwrap());
+        engine.trust_jwt_issuer(JwtIssuer::load(&path("jwt.pem"), "username", &config.jwt).unwrap());
         std::fs::write(path("access.toml"), ACCESS_FILE).unwrap();
         let file = AccessFile::load(&TlsConfig { access_file: Some(path("access.toml")), ..TlsConfig::default() });
 
-        let (draining, deadlines) = (watch::Sender::new(false), Deadlines::new(TEST_TIMEOUT));
+        let (draining, deadlines) = (watch::Sender::new(false), DeadlinePolicy::new(TEST_TIMEOUT));
         let services = |authenticator: Authenticator| {
             let dispatcher = Dispatcher {
                 authenticator: authenticator.clone(),
@@ -250,7 +250,7 @@ impl Member {
 
     pub(super) async fn change(&self, change: Change) {
         let change = Some(v1::AccessChange { change: Some(change) });
-        self.engine.change_access(v1::ChangeAccessRequest { change }, soon()).await.unwrap();
+        self.engine.change_auth(v1::ChangeAccessRequest { change }, soon()).await.unwrap();
     }
 
     async fn add_users(&self) {
@@ -274,7 +274,7 @@ impl Member {
             with_token(name, self.engine.login(login, soon()).await.unwrap().token)
         };
         let with_certificate = |name, subject| Client { name, certificate: Some(subject), ..Client::default() };
-        let shown = self.engine.show_access(v1::ShowAccessRequest::default(), soon()).await.unwrap();
+        let shown = self.engine.show_users_and_roles(v1::ShowAccessRequest::default(), soon()).await.unwrap();
         vec![
             Client { name: "anonymous", ..Client::default() },
             with_token("wrong token", "99.00".to_owned()),
@@ -318,7 +318,7 @@ impl Member {
         }
         let identity = client.certificate.map(|name| {
             let (subject, common_name) = (format!("CN={name}"), Some(name.to_owned()));
-            Arc::new(Identity { subject, common_name, names: Vec::new(), is_member: name == "peer" })
+            Arc::new(CertificateIdentity { subject, common_name, alt_names: Vec::new(), is_peer: name == "peer" })
         });
         // Without TLS, the access file does not apply.
         let (address, uses_tls) = (Some(SocketAddr::from((address, 1))), identity.is_some());

@@ -10,7 +10,7 @@ use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, MethodDes
 use serde_json::{Value, json};
 
 use super::fixture::{HIDDEN_LEASE, PASSWORD, SESSION, TEAM_LEASE, password_hash};
-use crate::engine::OPERATIONS;
+use crate::engine::UNARY_METHODS;
 use crate::services::methods::{ETCD_DESCRIPTORS, ETCD_METHODS, METHODS};
 
 /// Stands for a number that differs in every request that is sent.
@@ -53,7 +53,7 @@ pub(super) fn all() -> Vec<Sample> {
     for name in METHODS.iter().filter(|name| !PIPELINE.ends_with(*name)) {
         let method = find(&own, &format!("d_engine.v1.{name}"));
         for sample in of_method(&method, name) {
-            if OPERATIONS.contains(name) {
+            if UNARY_METHODS.contains(name) {
                 samples.extend([false, true].map(|forward| in_pipeline(&sample, &method, &operation, forward)));
             }
             samples.push(sample);

@@ -12,7 +12,7 @@ use d_engine_proto::v1::access_change::Change;
 use d_engine_proto::v1::{self, AccessMode, password::Form};
 use d_engine_proto::{ErrorCode, limits};
 
-use super::{Access, MODE_RECORD, ROOT, Role, User};
+use super::{AuthStore, MODE_RECORD, ROOT, Role, User};
 
 /// How many passwords of a user can be valid at once: during a rotation, the new one and the previous one.
 const PASSWORDS_MAX: usize = 2;
@@ -97,7 +97,7 @@ impl AccessError {
     }
 }
 
-impl Access {
+impl AuthStore {
     /// Applies a change. An error leaves users and roles unchanged. Each handler below returns whether it changed
     /// anything.
     pub(in super::super) fn apply_change(&mut self, change: &v1::AccessChange) -> Result<(), AccessError> {
@@ -154,10 +154,10 @@ impl Access {
             return Err(AccessError::Limit("users_max"));
         }
         let password = stored_password(added.password.as_ref())?;
-        let number = self.next_id();
+        let id = self.next_id();
         let passwords = password.map(|password| v1::StoredPassword { number: self.next_id(), ..password });
         let user = User {
-            number,
+            id,
             name: (*added.user).into(),
             roles: Vec::new(),
             passwords: passwords.into_iter().collect(),
@@ -174,7 +174,7 @@ impl Access {
         }
         let user = self.user(name).cloned().ok_or(AccessError::UserNotFound)?;
         self.remove_user(&user);
-        self.dirty.push((user.number, None));
+        self.dirty.push((user.id, None));
         Ok(true)
     }
 
@@ -225,8 +225,8 @@ impl Access {
         if self.roles.len() as u64 >= limits::USERS_MAX {
             return Err(AccessError::Limit("users_max"));
         }
-        let number = self.next_id();
-        self.put_role(name, Role { number, grants: Vec::new() });
+        let id = self.next_id();
+        self.put_role(name, Role { id, grants: Vec::new() });
         Ok(true)
     }
 
@@ -235,7 +235,7 @@ impl Access {
             return Err(AccessError::Invalid);
         }
         let role = self.roles.remove(name).ok_or(AccessError::RoleNotFound)?;
-        self.dirty.push((role.number, None));
+        self.dirty.push((role.id, None));
         for user in self.users_with_role(name) {
             self.replace_user(&user, |changed| changed.roles.retain(|role| **role != *name));
         }
@@ -280,13 +280,13 @@ impl Access {
 
     /// The users that have this role.
     fn users_with_role(&self, role: &str) -> Vec<Arc<User>> {
-        let users = self.users.values().filter_map(|number| self.by_number.get(number));
+        let users = self.users.values().filter_map(|id| self.by_id.get(id));
         users.filter(|user| user.has_role(role)).cloned().collect()
     }
 
     /// Adds or replaces a role, and resets the cached permissions of its users.
     fn put_role(&mut self, name: &str, role: Role) {
-        self.dirty.push((role.number, Some(role.to_record(name))));
+        self.dirty.push((role.id, Some(role.to_record(name))));
         self.roles.insert(name.into(), Arc::new(role));
         for user in self.users_with_role(name) {
             self.insert_user(user.changed(|_| {}));
@@ -294,7 +294,7 @@ impl Access {
     }
 
     fn put_user(&mut self, user: User) {
-        self.dirty.push((user.number, Some(user.to_record())));
+        self.dirty.push((user.id, Some(user.to_record())));
         self.insert_user(user);
     }
 
@@ -305,8 +305,8 @@ impl Access {
 
     fn remove_user(&mut self, user: &User) {
         self.users.remove(&user.name);
-        for number in user.numbers() {
-            self.by_number.remove(&number);
+        for id in user.ids() {
+            self.by_id.remove(&id);
         }
     }
 }
@@ -315,7 +315,7 @@ impl User {
     /// A copy of the user with `change` applied, and without its cached permissions (`allowed`).
     fn changed(&self, change: impl FnOnce(&mut Self)) -> Self {
         let mut changed = Self {
-            number: self.number,
+            id: self.id,
             name: Arc::clone(&self.name),
             roles: self.roles.clone(),
             passwords: self.passwords.clone(),

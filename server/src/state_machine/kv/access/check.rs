@@ -5,16 +5,16 @@ use d_engine_proto::v1::command::Command;
 use d_engine_proto::v1::{self, AccessMode, Denial};
 use d_engine_proto::{ErrorCode, LeaseId, SessionId};
 
-use super::{Access, User};
+use super::{AuthStore, User};
 use crate::state_machine::kv::error::KeyText;
-use crate::state_machine::kv::key_access::{AccessesKeys, KeyAccess, Keys, key_accesses_of};
+use crate::state_machine::kv::key_access::{AccessesKeys, KeyAccess, KeyOrRange, key_accesses_of};
 use crate::state_machine::kv::store::Store;
 
 /// The sender of a command, as recorded in the log: [`TRUSTED`](Self::TRUSTED), [`ANONYMOUS`](Self::ANONYMOUS), a user
 /// ID, or the password ID of the password with which the user logged in. These IDs are never reused, so an ID stops
 /// matching any user once that user or password is removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Author(pub(crate) u64);
+pub(crate) struct Principal(pub(crate) u64);
 
 /// A permission on keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,10 +25,10 @@ pub(crate) enum KeyPermission {
 
 /// A condition that the caller must meet for an operation to be authorized.
 #[derive(Clone, Copy)]
-pub(crate) enum Requirement<'a> {
+pub(crate) enum RequiredPermission<'a> {
     /// Any authenticated caller.
     Authenticated,
-    Keys(KeyPermission, Keys<'a>),
+    Keys(KeyPermission, KeyOrRange<'a>),
     /// The permission on all keys that are attached to a lease.
     Lease(KeyPermission, LeaseId),
     /// An administrator, who has every permission.
@@ -52,7 +52,7 @@ pub enum Denied {
     Right(String),
 }
 
-impl Author {
+impl Principal {
     /// The author of a request without credentials.
     pub(crate) const ANONYMOUS: Self = Self(0);
     /// The author of a request that needs no check against roles: it comes from a member or the embedding application,
@@ -106,11 +106,11 @@ impl Denied {
 
 impl Store {
     /// The replicated table of users and roles, with the authentication mode.
-    pub(crate) fn access(&self) -> &Access {
-        &self.access
+    pub(crate) fn auth_store(&self) -> &AuthStore {
+        &self.auth_store
     }
 
-    /// Identifies the caller that opened a session: 1 (`Author::TRUSTED`), a user ID, a hash of a certificate's
+    /// Identifies the caller that opened a session: 1 (`Principal::TRUSTED`), a user ID, a hash of a certificate's
     /// names, or 0 if unknown. `None` if the session does not exist.
     pub(crate) fn session_owner(&self, session: SessionId) -> Option<u64> {
         self.sessions.owner(session)
@@ -118,32 +118,31 @@ impl Store {
 
     /// Denies a command whose author lacks a permission, if authentication is enabled. The check runs when the command
     /// is applied, because only then are the affected keys known.
-    pub(crate) fn authorize_if_auth_enabled(&self, author: Author, command: Option<&Command>) -> Result<(), Denied> {
-        if self.access.mode() == AccessMode::On { self.authorize_command(author, command) } else { Ok(()) }
+    pub(crate) fn authorize_if_auth_enabled(&self, author: Principal, command: Option<&Command>) -> Result<(), Denied> {
+        if self.auth_store.mode() == AccessMode::On { self.authorize_command(author, command) } else { Ok(()) }
     }
 
     /// Checks the author's permissions for a command as if authentication were enabled.
-    pub(crate) fn authorize_command(&self, author: Author, command: Option<&Command>) -> Result<(), Denied> {
-        if author == Author::TRUSTED {
+    pub(crate) fn authorize_command(&self, author: Principal, command: Option<&Command>) -> Result<(), Denied> {
+        if author == Principal::TRUSTED {
             return Ok(());
         }
         match command {
             // These are internal commands, which the nodes themselves propose.
             Some(Command::Tick(_) | Command::StateCheck(_) | Command::LeaseReview(_) | Command::LeaseRenewals(_))
             | None => Ok(()),
-            Some(Command::LeaseRevoke(revoke)) => {
-                self.authorize_requirement(author, Requirement::Lease(KeyPermission::Write, LeaseId(revoke.lease)))
-            }
+            Some(Command::LeaseRevoke(revoke)) => self
+                .authorize_requirement(author, RequiredPermission::Lease(KeyPermission::Write, LeaseId(revoke.lease))),
             // `key_accesses_of` is `None` for an administrative command, such as a compaction or a change to users.
             Some(command) => match key_accesses_of(command) {
                 Some(operation) => self.authorize_key_accesses(author, operation),
-                None => self.authorize_requirement(author, Requirement::Admin),
+                None => self.authorize_requirement(author, RequiredPermission::Admin),
             },
         }
     }
 
     /// Denies an operation unless the user has permission for each of its key accesses.
-    pub(crate) fn authorize_key_accesses(&self, author: Author, operation: &dyn AccessesKeys) -> Result<(), Denied> {
+    pub(crate) fn authorize_key_accesses(&self, author: Principal, operation: &dyn AccessesKeys) -> Result<(), Denied> {
         let user = self.user_of(author)?;
         let mut checked = Ok(());
         operation.visit_accesses(&mut |access| {
@@ -158,38 +157,42 @@ impl Store {
     }
 
     /// Denies a user who does not meet the requirement.
-    pub(crate) fn authorize_requirement(&self, author: Author, requirement: Requirement<'_>) -> Result<(), Denied> {
+    pub(crate) fn authorize_requirement(
+        &self,
+        author: Principal,
+        requirement: RequiredPermission<'_>,
+    ) -> Result<(), Denied> {
         self.check_user(self.user_of(author)?, requirement)
     }
 
-    fn user_of(&self, author: Author) -> Result<&User, Denied> {
-        let unknown = if author == Author::ANONYMOUS { Denied::Nobody } else { Denied::Token };
-        self.access.user_by_number(author.0).map(|user| &**user).ok_or(unknown)
+    fn user_of(&self, author: Principal) -> Result<&User, Denied> {
+        let unknown = if author == Principal::ANONYMOUS { Denied::Nobody } else { Denied::Token };
+        self.auth_store.user_by_id(author.0).map(|user| &**user).ok_or(unknown)
     }
 
-    fn check_user(&self, user: &User, requirement: Requirement<'_>) -> Result<(), Denied> {
+    fn check_user(&self, user: &User, requirement: RequiredPermission<'_>) -> Result<(), Denied> {
         let name = &user.name;
         let denied = |what: String| {
             Err(Denied::Right(format!("user {name:?} may not {what}: none of the user's roles allows it")))
         };
         match requirement {
             _ if user.is_root() => Ok(()),
-            Requirement::Authenticated => Ok(()),
-            Requirement::Keys(permission, keys) if self.access.allows(user, permission, keys) => Ok(()),
-            Requirement::Keys(permission, keys) => denied(format!("{permission} {keys}")),
-            Requirement::Lease(permission, lease) => match self.first_denied_key(user, permission, lease) {
+            RequiredPermission::Authenticated => Ok(()),
+            RequiredPermission::Keys(permission, keys) if self.auth_store.allows(user, permission, keys) => Ok(()),
+            RequiredPermission::Keys(permission, keys) => denied(format!("{permission} {keys}")),
+            RequiredPermission::Lease(permission, lease) => match self.first_denied_key(user, permission, lease) {
                 // The message must not reveal the name of the key.
                 Some(_) => denied(format!("{permission} all keys of lease {lease}")),
                 None => Ok(()),
             },
-            Requirement::Admin => denied("perform this operation, which requires the role root".to_owned()),
+            RequiredPermission::Admin => denied("perform this operation, which requires the role root".to_owned()),
         }
     }
 
     /// The first key of a lease for which the user lacks the permission. A lease may have very many keys, so this skips
     /// all keys within a permitted interval at once.
     fn first_denied_key(&self, user: &User, permission: KeyPermission, lease: LeaseId) -> Option<KeyText> {
-        let allowed = self.access.effective_permissions(user);
+        let allowed = self.auth_store.effective_permissions(user);
         let covered = if permission == KeyPermission::Read { &allowed.reads } else { &allowed.writes };
         let mut next = self.leases.first_key_from(lease, &[]);
         while let Some(key) = next {
@@ -202,15 +205,17 @@ impl Store {
 
 /// The permissions that a key access requires. A put with a lease also requires the permission to revoke that lease,
 /// which is the permission to write all of the lease's keys.
-fn requirements_of(access: KeyAccess<'_>) -> [Option<Requirement<'_>>; 2] {
+fn requirements_of(access: KeyAccess<'_>) -> [Option<RequiredPermission<'_>>; 2] {
     match access {
-        KeyAccess::Read(keys) => [Some(Requirement::Keys(KeyPermission::Read, keys)), None],
-        KeyAccess::Delete(keys) => [Some(Requirement::Keys(KeyPermission::Write, keys)), None],
-        KeyAccess::Increment { key, .. } => [Some(Requirement::Keys(KeyPermission::Write, Keys::One(key))), None],
+        KeyAccess::Read(keys) => [Some(RequiredPermission::Keys(KeyPermission::Read, keys)), None],
+        KeyAccess::Delete(keys) => [Some(RequiredPermission::Keys(KeyPermission::Write, keys)), None],
+        KeyAccess::Increment { key, .. } => {
+            [Some(RequiredPermission::Keys(KeyPermission::Write, KeyOrRange::One(key))), None]
+        }
         KeyAccess::Put { key, lease, .. } => {
             // Lease ID 0 means that the put has no lease.
-            let lease = (lease != 0).then_some(Requirement::Lease(KeyPermission::Write, LeaseId(lease)));
-            [Some(Requirement::Keys(KeyPermission::Write, Keys::One(key))), lease]
+            let lease = (lease != 0).then_some(RequiredPermission::Lease(KeyPermission::Write, LeaseId(lease)));
+            [Some(RequiredPermission::Keys(KeyPermission::Write, KeyOrRange::One(key))), lease]
         }
     }
 }
@@ -221,7 +226,7 @@ impl std::fmt::Display for KeyPermission {
     }
 }
 
-impl From<&v1::Command> for Author {
+impl From<&v1::Command> for Principal {
     fn from(command: &v1::Command) -> Self {
         Self(command.author)
     }

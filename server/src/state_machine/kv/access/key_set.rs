@@ -3,21 +3,21 @@
 use bytes::Bytes;
 use d_engine_proto::v1;
 
-use crate::state_machine::kv::{Interval, Keys};
+use crate::state_machine::kv::{KeyInterval, KeyOrRange};
 
 /// The smallest valid key.
 const FIRST_KEY: &[u8] = &[0];
 
 /// Sorted intervals, no two of which overlap or are adjacent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct KeySet(Vec<Interval>);
+pub(super) struct KeySet(Vec<KeyInterval>);
 
 impl KeySet {
     /// The union of the ranges.
     pub(super) fn union_of<'a>(ranges: impl Iterator<Item = &'a v1::KeyRange>) -> Self {
-        let mut intervals: Vec<_> = ranges.cloned().map(Interval::from).collect();
+        let mut intervals: Vec<_> = ranges.cloned().map(KeyInterval::from).collect();
         intervals.sort_by(|a, b| a.start.cmp(&b.start));
-        let mut merged: Vec<Interval> = Vec::new();
+        let mut merged: Vec<KeyInterval> = Vec::new();
         for next in intervals {
             match merged.last_mut() {
                 Some(last) if last.end.as_ref().is_none_or(|end| next.start <= *end) => {
@@ -31,10 +31,10 @@ impl KeySet {
     }
 
     /// Whether the set contains all of these keys.
-    pub(super) fn covers(&self, keys: Keys<'_>) -> bool {
+    pub(super) fn covers(&self, keys: KeyOrRange<'_>) -> bool {
         match keys {
-            Keys::One(key) => self.interval_containing(key).is_some(),
-            Keys::Range(v1::KeyRange { start, end }) => {
+            KeyOrRange::One(key) => self.interval_containing(key).is_some(),
+            KeyOrRange::Range(v1::KeyRange { start, end }) => {
                 // No two intervals are adjacent, so a single interval must cover the whole range. In a `KeyRange`, an
                 // empty `start` means the smallest key, and an empty `end` means unbounded.
                 let first = self.interval_containing(FIRST_KEY.max(start));
@@ -44,7 +44,7 @@ impl KeySet {
     }
 
     /// The interval that contains this key.
-    pub(super) fn interval_containing(&self, key: &[u8]) -> Option<&Interval> {
+    pub(super) fn interval_containing(&self, key: &[u8]) -> Option<&KeyInterval> {
         let after = self.0.partition_point(|interval| *interval.start <= *key);
         self.0[..after].last().filter(|interval| interval.contains(key))
     }
@@ -72,20 +72,20 @@ mod tests {
             ("x", "x\0", true),
             ("x", "x\0\0", false),
         ] {
-            assert_eq!(set.covers(Keys::Range(&range(start, end))), is_covered, "{start:?} to {end:?}");
+            assert_eq!(set.covers(KeyOrRange::Range(&range(start, end))), is_covered, "{start:?} to {end:?}");
         }
         for (key, is_covered) in [("a", true), ("f", true), ("g", false), ("o", true), ("p", false), ("x", true)] {
-            assert_eq!(set.covers(Keys::One(key.as_bytes())), is_covered, "{key}");
+            assert_eq!(set.covers(KeyOrRange::One(key.as_bytes())), is_covered, "{key}");
         }
     }
 
     #[test]
     fn open_ended_range_covers_all_later_keys() {
         let set = KeySet::union_of([range("b", ""), range("a", "z")].iter());
-        assert!(set.covers(Keys::Range(&range("a", ""))) && set.covers(Keys::One(b"zz")));
-        assert!(!set.covers(Keys::Range(&range("", ""))));
+        assert!(set.covers(KeyOrRange::Range(&range("a", ""))) && set.covers(KeyOrRange::One(b"zz")));
+        assert!(!set.covers(KeyOrRange::Range(&range("", ""))));
         let all = KeySet::union_of([range("\0", "")].iter());
-        assert!(all.covers(Keys::Range(&range("", ""))), "there is no key before it");
-        assert!(!KeySet::default().covers(Keys::One(b"a")));
+        assert!(all.covers(KeyOrRange::Range(&range("", ""))), "there is no key before it");
+        assert!(!KeySet::default().covers(KeyOrRange::One(b"a")));
     }
 }

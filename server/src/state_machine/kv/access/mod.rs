@@ -19,10 +19,10 @@ use prost::Message;
 
 pub use change::AccessError;
 pub use check::Denied;
-pub(crate) use check::{Author, KeyPermission, Requirement};
+pub(crate) use check::{KeyPermission, Principal, RequiredPermission};
 
-use super::invariants::Violation;
-use super::key_access::Keys;
+use super::invariants::InvariantViolation;
+use super::key_access::KeyOrRange;
 use crate::storage::versions::{Record, RecordKey, RecordValue};
 use key_set::KeySet;
 
@@ -40,7 +40,7 @@ const MODE_RECORD: u64 = 0;
 
 /// All users and roles. Cloning is cheap.
 #[derive(Clone)]
-pub(crate) struct Access {
+pub(crate) struct AuthStore {
     mode: AccessMode,
     /// The auth revision (`access_revision` in the API and on disk), which increases with every change to users or
     /// roles.
@@ -50,7 +50,7 @@ pub(crate) struct Access {
     /// The user ID for each user name.
     users: OrdMap<Arc<str>, u64>,
     /// Each user under its user ID, and under each of its password IDs.
-    by_number: OrdMap<u64, Arc<User>>,
+    by_id: OrdMap<u64, Arc<User>>,
     roles: OrdMap<Arc<str>, Arc<Role>>,
     /// The on-disk records that the current log entry has changed, by ID; `None` deletes the record. Each user and each
     /// role is one record. Empty between entries.
@@ -60,7 +60,7 @@ pub(crate) struct Access {
 /// A user. Every change to these fields must also be written to the stored record of the user.
 #[derive(Debug)]
 pub(crate) struct User {
-    pub(crate) number: u64,
+    pub(crate) id: u64,
     pub(crate) name: Arc<str>,
     /// Sorted by name. Some of the roles may not exist.
     pub(crate) roles: Vec<Arc<str>>,
@@ -80,26 +80,26 @@ struct EffectivePermissions {
 
 #[derive(Clone, Debug)]
 struct Role {
-    number: u64,
+    id: u64,
     /// Sorted by range, with at most one grant for each range.
     grants: Vec<v1::Grant>,
 }
 
-impl Default for Access {
+impl Default for AuthStore {
     fn default() -> Self {
         Self {
             mode: AccessMode::Off,
             revision: 1,
-            last_number: Author::LAST_RESERVED,
+            last_number: Principal::LAST_RESERVED,
             users: OrdMap::new(),
-            by_number: OrdMap::new(),
+            by_id: OrdMap::new(),
             roles: OrdMap::new(),
             dirty: Vec::new(),
         }
     }
 }
 
-impl Access {
+impl AuthStore {
     pub(crate) fn mode(&self) -> AccessMode {
         self.mode
     }
@@ -116,12 +116,12 @@ impl Access {
 
     /// The user with this name.
     pub(crate) fn user(&self, name: &str) -> Option<&Arc<User>> {
-        self.by_number.get(self.users.get(name)?)
+        self.by_id.get(self.users.get(name)?)
     }
 
     /// The user that has this user ID or password ID.
-    pub(crate) fn user_by_number(&self, number: u64) -> Option<&Arc<User>> {
-        self.by_number.get(&number)
+    pub(crate) fn user_by_id(&self, id: u64) -> Option<&Arc<User>> {
+        self.by_id.get(&id)
     }
 
     /// Whether a password was hashed with the scheme of release 0.3.0 instead of standard bcrypt. Newer hashes store a
@@ -132,7 +132,7 @@ impl Access {
 
     /// Whether any password has a hash that members of 0.3.0 cannot verify.
     pub(crate) fn has_bcrypt_password_hash(&self) -> bool {
-        self.by_number.values().flat_map(|user| &user.passwords).any(|password| !Self::is_legacy_hash(password))
+        self.by_id.values().flat_map(|user| &user.passwords).any(|password| !Self::is_legacy_hash(password))
     }
 
     /// Lists all users and roles, or `only` one user and its roles. With a `range`, lists only the users who may read
@@ -142,9 +142,9 @@ impl Access {
         only: Option<&User>,
         range: Option<&v1::KeyRange>,
     ) -> v1::ShowAccessResponse {
-        let users = self.users.values().filter_map(|number| self.by_number.get(number));
-        let users = users.filter(|user| only.is_none_or(|only| only.number == user.number)).filter_map(|user| {
-            let may = |permission| range.is_some_and(|range| self.allows(user, permission, Keys::Range(range)));
+        let users = self.users.values().filter_map(|id| self.by_id.get(id));
+        let users = users.filter(|user| only.is_none_or(|only| only.id == user.id)).filter_map(|user| {
+            let may = |permission| range.is_some_and(|range| self.allows(user, permission, KeyOrRange::Range(range)));
             let (reads, writes) = (may(KeyPermission::Read), may(KeyPermission::Write));
             let roles = user.roles.iter().map(ToString::to_string).collect();
             let shown = v1::UserAccess {
@@ -181,7 +181,7 @@ impl Access {
     }
 
     /// Whether a user has the permission on all of these keys.
-    fn allows(&self, user: &User, permission: KeyPermission, keys: Keys<'_>) -> bool {
+    fn allows(&self, user: &User, permission: KeyPermission, keys: KeyOrRange<'_>) -> bool {
         let allowed = || self.effective_permissions(user);
         user.is_root()
             || match permission {
@@ -192,8 +192,8 @@ impl Access {
 
     /// Removes all users and roles, and disables authentication.
     pub(super) fn clear(&mut self) {
-        let numbers = self.users.values().copied().chain(self.roles.values().map(|role| role.number));
-        let removed: Vec<_> = numbers.map(|number| (number, None)).collect();
+        let numbers = self.users.values().copied().chain(self.roles.values().map(|role| role.id));
+        let removed: Vec<_> = numbers.map(|id| (id, None)).collect();
         // IDs are never reused, so that no earlier token becomes valid again.
         *self = Self { revision: self.revision + 1, last_number: self.last_number, dirty: removed, ..Self::default() };
         self.dirty.push((MODE_RECORD, Some(self.to_record())));
@@ -208,27 +208,27 @@ impl Access {
     pub(super) fn take_dirty_records(&mut self) -> impl Iterator<Item = Record> + use<> {
         // Only the last value of each record is written.
         let dirty: std::collections::BTreeMap<_, _> = std::mem::take(&mut self.dirty).into_iter().collect();
-        dirty.into_iter().map(|(number, stored)| {
+        dirty.into_iter().map(|(id, stored)| {
             let value = stored.map(|stored| Arc::new(Encoded(stored)) as Arc<dyn RecordValue>);
-            Record { key: RecordKey::Access(number), value }
+            Record { key: RecordKey::Access(id), value }
         })
     }
 
     /// Every record, sorted by ID. Empty if users and roles were never changed.
     pub(super) fn records(&self) -> Vec<(u64, Vec<u8>)> {
-        if self.revision == 1 && self.last_number == Author::LAST_RESERVED {
+        if self.revision == 1 && self.last_number == Principal::LAST_RESERVED {
             return Vec::new();
         }
-        let users = self.users.values().filter_map(|number| Some((*number, self.by_number.get(number)?.to_record())));
-        let roles = self.roles.iter().map(|(name, role)| (role.number, role.to_record(name)));
+        let users = self.users.values().filter_map(|id| Some((*id, self.by_id.get(id)?.to_record())));
+        let roles = self.roles.iter().map(|(name, role)| (role.id, role.to_record(name)));
         let mut records: Vec<_> = [(MODE_RECORD, self.to_record())].into_iter().chain(users).chain(roles).collect();
-        records.sort_by_key(|(number, _)| *number);
-        records.into_iter().map(|(number, stored)| (number, Encoded(stored).encode())).collect()
+        records.sort_by_key(|(id, _)| *id);
+        records.into_iter().map(|(id, stored)| (id, Encoded(stored).encode())).collect()
     }
 
     /// Restores the mode, a user or a role from its record.
-    pub(super) fn restore(&mut self, number: u64, record: &Bytes) -> Result<(), Violation> {
-        let violation = |message: String| Violation::Record { key: RecordKey::Access(number), message };
+    pub(super) fn restore(&mut self, id: u64, record: &Bytes) -> Result<(), InvariantViolation> {
+        let violation = |message: String| InvariantViolation::Record { key: RecordKey::Access(id), message };
         let stored = v1::StoredAccess::decode(record.clone()).map_err(|error| violation(error.to_string()))?;
         match stored.record {
             Some(Stored::Switch(switch)) => {
@@ -238,7 +238,7 @@ impl Access {
             Some(Stored::User(v1::StoredUser { name, roles, passwords, since: password_revision })) => {
                 let roles = roles.into_iter().map(Arc::from).collect();
                 self.insert_user(User {
-                    number,
+                    id,
                     name: name.into(),
                     roles,
                     passwords,
@@ -247,7 +247,7 @@ impl Access {
                 });
             }
             Some(Stored::Role(v1::RoleAccess { name, grants })) => {
-                self.roles.insert(name.into(), Arc::new(Role { number, grants }));
+                self.roles.insert(name.into(), Arc::new(Role { id, grants }));
             }
             None => return Err(violation("it is of an unknown kind".to_owned())),
         }
@@ -255,21 +255,17 @@ impl Access {
     }
 
     /// Checks the invariants that hold between entries.
-    pub(super) fn validate(&self) -> Result<(), Violation> {
-        let numbers = self.by_number.keys().copied().chain(self.roles.values().map(|role| role.number));
-        let is_assigned = |number: u64| number > Author::LAST_RESERVED && number <= self.last_number;
-        let id_count: usize = self
-            .users
-            .values()
-            .filter_map(|number| self.by_number.get(number))
-            .map(|user| 1 + user.passwords.len())
-            .sum();
-        let holds = numbers.into_iter().all(is_assigned) && id_count == self.by_number.len() && self.dirty.is_empty();
+    pub(super) fn validate(&self) -> Result<(), InvariantViolation> {
+        let numbers = self.by_id.keys().copied().chain(self.roles.values().map(|role| role.id));
+        let is_assigned = |id: u64| id > Principal::LAST_RESERVED && id <= self.last_number;
+        let id_count: usize =
+            self.users.values().filter_map(|id| self.by_id.get(id)).map(|user| 1 + user.passwords.len()).sum();
+        let holds = numbers.into_iter().all(is_assigned) && id_count == self.by_id.len() && self.dirty.is_empty();
         let message = "users, passwords and roles have numbers that were given, and each user is there once";
         if holds {
             Ok(())
         } else {
-            Err(Violation::Record { key: RecordKey::Access(MODE_RECORD), message: message.to_owned() })
+            Err(InvariantViolation::Record { key: RecordKey::Access(MODE_RECORD), message: message.to_owned() })
         }
     }
 
@@ -281,9 +277,9 @@ impl Access {
 
     fn insert_user(&mut self, user: User) {
         let user = Arc::new(user);
-        self.users.insert(Arc::clone(&user.name), user.number);
-        for number in user.numbers() {
-            self.by_number.insert(number, Arc::clone(&user));
+        self.users.insert(Arc::clone(&user.name), user.id);
+        for id in user.ids() {
+            self.by_id.insert(id, Arc::clone(&user));
         }
     }
 }
@@ -298,8 +294,8 @@ impl User {
     }
 
     /// The user ID and the user's password IDs.
-    fn numbers(&self) -> impl Iterator<Item = u64> + use<'_> {
-        std::iter::once(self.number).chain(self.passwords.iter().map(|password| password.number))
+    fn ids(&self) -> impl Iterator<Item = u64> + use<'_> {
+        std::iter::once(self.id).chain(self.passwords.iter().map(|password| password.number))
     }
 
     fn to_record(&self) -> Stored {

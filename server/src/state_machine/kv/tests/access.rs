@@ -72,7 +72,7 @@ fn with_app() -> (Store, u64) {
     ] {
         self::change(&mut store, change).unwrap();
     }
-    let number = store.access().user("app").unwrap().passwords[0].number;
+    let number = store.auth_store().user("app").unwrap().passwords[0].number;
     (store, number)
 }
 
@@ -143,7 +143,7 @@ fn a_session_is_its_users_and_a_denial_comes_before_its_cached_response() {
     let (mut store, app) = with_app();
     change(&mut store, Change::AddUser(user("other", Some(password())))).unwrap();
     change(&mut store, Change::GiveRole(role_of("other", "a"))).unwrap();
-    let other = store.access().user("other").unwrap().passwords[0].number;
+    let other = store.auth_store().user("other").unwrap().passwords[0].number;
     run(&mut store, app, None, Command::SessionRegister(v1::SessionRegisterRequest { ttl_ms: 60_000 }));
     let session = store.state().last_session;
     let call = |sequence| Some(v1::SessionCall { session: session.get(), sequence, acknowledged_through: 0 });
@@ -239,5 +239,7 @@ fn users_are_the_same_after_a_restart() {
         restored.validate().unwrap();
         assert_eq!(restored.hash(), store.hash());
     }
-    assert!(store.access().mode() != AccessMode::Off || store.access().user("b").is_some() || !records.is_empty());
+    assert!(
+        store.auth_store().mode() != AccessMode::Off || store.auth_store().user("b").is_some() || !records.is_empty()
+    );
 }

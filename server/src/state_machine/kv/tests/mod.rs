@@ -26,7 +26,7 @@ use d_engine_proto::{LogIndex, Term};
 use prost::Message;
 
 use super::Store;
-use super::apply::Effects;
+use super::apply::ApplyOutput;
 use crate::state_machine::{CommittedEntry, EntryContent, StoreTime};
 use crate::storage::LogPosition;
 
@@ -58,7 +58,7 @@ fn apply(store: &mut Store, command: command::Command) -> v1::CommandReply {
 }
 
 /// Applies commands as the next entry, at a store time of its own, and checks the invariants.
-fn apply_at(store: &mut Store, milliseconds: u64, commands: &[v1::Command]) -> Effects {
+fn apply_at(store: &mut Store, milliseconds: u64, commands: &[v1::Command]) -> ApplyOutput {
     let index = store.state().position.map_or(1, |position| position.index.get() + 1);
     let effects = store.apply(&entry_at(index, Duration::from_millis(milliseconds), commands));
     store.validate().unwrap();

@@ -15,7 +15,7 @@ use crate::state_machine::StateMachine;
 use crate::state_machine::kv::collector::RangeCollector;
 use crate::state_machine::kv::etcd_range::non_empty_interval;
 use crate::state_machine::kv::{
-    CollectedRange, KvError, KvStateMachine, PastStore, ReadBudget, ReadError, ReadPoint, Store,
+    CollectedRange, KvError, KvStateMachine, PastStore, ReadError, ReadMemoryBudget, ReadPoint, Store,
 };
 use crate::storage::versions::VersionStore;
 
@@ -134,7 +134,7 @@ fn check_read(machine: &KvStateMachine, model: &Model, rng: &mut Rng) -> Result<
     let page = past.range(&v1::RangeRequest { range: range.clone(), limit, order, keys_only, ..Default::default() })?;
     let plain = select_naively(keys, &v1::Selection { range, limit, descending, keys_only, ..Default::default() });
     assert_eq!((page.kvs, page.more), (plain.kvs, plain.more), "{selection:?}");
-    let read_budget = ReadBudget { bytes_max: usize::MAX, defer_after_bytes: rng.usize(..2000) };
+    let read_budget = ReadMemoryBudget { bytes_max: usize::MAX, defer_after_bytes: rng.usize(..2000) };
     let collector = || RangeCollector::new(&selection, read_budget);
     for collected in [past.collect_by_changes(&interval, collector()), past.collect_by_scan(&interval, collector())] {
         assert_eq!(
@@ -211,7 +211,7 @@ fn everything() -> v1::Selection {
 fn a_past_read_holds_only_what_its_response_needs() {
     let directory = tempfile::tempdir().unwrap();
     let past = overwritten(&directory, KEYS, 0).allow_disk_reads(LONG_TIMEOUT, None);
-    let read_budget = ReadBudget::with_bytes_max(5 * VALUE_BYTES);
+    let read_budget = ReadMemoryBudget::with_bytes_max(5 * VALUE_BYTES);
     for selection in [
         v1::Selection { keys_only: true, ..everything() },
         v1::Selection { descending: true, limit: 1, ..everything() },
@@ -220,8 +220,9 @@ fn a_past_read_holds_only_what_its_response_needs() {
         assert_eq!(past.collect_range(&selection, read_budget).unwrap().count, KEYS);
     }
     assert!(matches!(past.collect_range(&everything(), read_budget), Err(ReadError::Refused(KvError::AnswerTooLarge))));
-    let collected =
-        past.collect_range(&everything(), ReadBudget { defer_after_bytes: 3 * VALUE_BYTES, ..read_budget }).unwrap();
+    let collected = past
+        .collect_range(&everything(), ReadMemoryBudget { defer_after_bytes: 3 * VALUE_BYTES, ..read_budget })
+        .unwrap();
     assert!(complete(&past, collected, &everything()).unwrap() == past.select(&everything()).unwrap());
 }
 
@@ -238,7 +239,8 @@ fn unchanged_keys_and_recent_changes_need_no_disk() {
     assert!(recent.range(&v1::RangeRequest { range: everything().range, ..Default::default() }).unwrap().more);
     for past in [recent, old.allow_disk_reads(LONG_TIMEOUT, None)] {
         assert_eq!(
-            past.collect_range(&everything(), ReadBudget::with_bytes_max(usize::MAX)).unwrap().own_bytes / VALUE_BYTES,
+            past.collect_range(&everything(), ReadMemoryBudget::with_bytes_max(usize::MAX)).unwrap().own_bytes
+                / VALUE_BYTES,
             10
         );
     }

@@ -9,8 +9,8 @@ use d_engine_proto::{LeaseId, SessionId};
 
 use super::{apply_at, decode, entry, position, put};
 use crate::state_machine::StateMachine;
-use crate::state_machine::kv::apply::Effects;
-use crate::state_machine::kv::invariants::Violation;
+use crate::state_machine::kv::apply::ApplyOutput;
+use crate::state_machine::kv::invariants::InvariantViolation;
 use crate::state_machine::kv::{KvStateMachine, REVISION_GAP, Store};
 use crate::storage::versions::{KeyVersion, RecordKey, StoreState};
 
@@ -23,7 +23,7 @@ pub(super) struct Recorded {
 }
 
 impl Recorded {
-    pub(super) fn take(&mut self, effects: Effects, state: &StoreState) {
+    pub(super) fn take(&mut self, effects: ApplyOutput, state: &StoreState) {
         assert!(effects.records.windows(2).all(|pair| pair[0].key < pair[1].key), "each once");
         for record in effects.records {
             match record.value {
@@ -40,7 +40,7 @@ impl Recorded {
         self.state = state.clone();
     }
 
-    pub(super) fn restore(&self) -> Result<Store, Violation> {
+    pub(super) fn restore(&self) -> Result<Store, InvariantViolation> {
         let records: Vec<_> = self.records.iter().map(|(key, record)| (*key, record.clone())).collect();
         let mut store = Store::restore(self.state.clone(), &records)?;
         self.versions.values().for_each(|version| store.restore_key(version.clone()));

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::format::{Reply, Request, SESSION_TTL_MS};
-use super::{Adapter, Context, Machine, codec};
+use super::{Context, Machine, MachineAdapter, codec};
 use crate::state_machine::{CommittedEntry, EntryContent, StateMachine, StoreTime, contract};
 use crate::storage::{LogPosition, StorageError};
 
@@ -55,19 +55,19 @@ fn add(sequence: u64, acknowledged_through: u64) -> Bytes {
     request(sequence, acknowledged_through, &Command::Add { amount: 100 })
 }
 
-fn append(adapter: &Adapter<Counter>, content: EntryContent) -> Result<Vec<Bytes>, StorageError> {
+fn append(adapter: &MachineAdapter<Counter>, content: EntryContent) -> Result<Vec<Bytes>, StorageError> {
     let index = adapter.applied().position.map_or(1, |position| position.index.get() + 1);
     adapter.apply(&CommittedEntry { position: LogPosition { term: 7.into(), index: index.into() }, content })
 }
 
 /// Returns the reply to the last command.
-fn apply(adapter: &Adapter<Counter>, time_ms: u64, commands: &[Bytes]) -> Result<Reply, StorageError> {
+fn apply(adapter: &MachineAdapter<Counter>, time_ms: u64, commands: &[Bytes]) -> Result<Reply, StorageError> {
     let content =
         EntryContent::Commands { store_time: StoreTime::default().after_ms(time_ms), commands: commands.into() };
     Ok(Reply::decode(append(adapter, content)?.pop().unwrap()).unwrap())
 }
 
-fn total(adapter: &Adapter<Counter>) -> Option<u64> {
+fn total(adapter: &MachineAdapter<Counter>) -> Option<u64> {
     adapter.read(|counter| counter.total).now_or_never()
 }
 
@@ -75,12 +75,13 @@ fn total(adapter: &Adapter<Counter>) -> Option<u64> {
 fn adapter_keeps_the_contract_of_a_state_machine() {
     let (scratch, commands) =
         (tempfile::tempdir().unwrap(), [open(), add(1, 0), add(2, 0), add(1, 0), open(), add(3, 2)]);
-    contract::check_state_machine(scratch.path(), |_| Ok(Adapter::new(Counter::default())), &commands, &[]).unwrap();
+    contract::check_state_machine(scratch.path(), |_| Ok(MachineAdapter::new(Counter::default())), &commands, &[])
+        .unwrap();
 }
 
 #[test]
 fn late_copy_is_rejected_after_an_acknowledgement_or_the_end_of_its_session() {
-    let adapter = Adapter::new(Counter::default());
+    let adapter = MachineAdapter::new(Counter::default());
     let code =
         |time_ms, commands: &[Bytes]| apply(&adapter, time_ms, commands).unwrap().error.unwrap().detail.unwrap().code;
     assert_eq!(code(0, &[open(), add(1, 0), add(2, 1), add(1, 0)]), ErrorCode::AlreadyAcknowledged.number());
@@ -90,7 +91,7 @@ fn late_copy_is_rejected_after_an_acknowledgement_or_the_end_of_its_session() {
 
 #[test]
 fn a_request_without_effect_only_advances_the_time_and_has_format_1() {
-    let adapter = Adapter::new(Counter::default());
+    let adapter = MachineAdapter::new(Counter::default());
     let request = Request::no_op(codec::encode(&Command::Panic).unwrap().into()).to_bytes();
     assert_eq!(request[..2], [0xc1, 1]);
     apply(&adapter, 5, &[open(), request]).unwrap();
@@ -106,7 +107,7 @@ fn undecodable_command_fails_its_whole_entry() {
         (Bytes::from_static(b"\xc1\x03"), "format 3"),
         (Bytes::new(), "not written by a Replica"),
     ] {
-        let adapter = Adapter::new(Counter::default());
+        let adapter = MachineAdapter::new(Counter::default());
         let error = apply(&adapter, 0, &[open(), add(1, 0), command]).unwrap_err().to_string();
         assert!(error.contains(reason) && error.contains("log entry 1"), "{error}");
         assert_eq!((adapter.applied().position, total(&adapter)), (None, Some(0)));
@@ -115,7 +116,7 @@ fn undecodable_command_fails_its_whole_entry() {
 
 #[test]
 fn state_is_neither_read_nor_saved_after_a_panic() {
-    let adapter = Adapter::new(Counter::default());
+    let adapter = MachineAdapter::new(Counter::default());
     catch_unwind(AssertUnwindSafe(|| apply(&adapter, 0, &[open(), add(1, 0), request(2, 0, &Command::Panic)])))
         .unwrap_err();
     assert_eq!(total(&adapter), None);

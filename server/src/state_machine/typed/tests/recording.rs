@@ -11,8 +11,8 @@ const ENGINE: &[u8] = b"\xc1\x01\x0a\x04\x08\x07\x10\x02\x10\x09\x1a\x04\x08\x07
     \x02\x22\x0e\x08\x03\x11\x67\xf8\x78\x97\x00\x00\x00\x00\x1a\x01\x64";
 const SNAPSHOT: [(&str, &[u8]); 2] = [("engine", ENGINE), ("machine", b"\x81\xa5total\x64")];
 
-fn replayed() -> Adapter<Counter> {
-    let adapter = Adapter::new(Counter::default());
+fn replayed() -> MachineAdapter<Counter> {
+    let adapter = MachineAdapter::new(Counter::default());
     append(&adapter, EntryContent::Membership("members".into())).unwrap();
     let commands =
         EntryContent::Commands { store_time: StoreTime::from_nanos(9), commands: vec![OPEN.into(), ADD.into()] };
@@ -32,7 +32,7 @@ fn commands_replies_and_snapshots_are_written_as_recorded() {
 
 #[test]
 fn recorded_snapshot_is_restored_with_its_sessions() {
-    let (directory, adapter) = (tempfile::tempdir().unwrap(), Adapter::new(Counter::default()));
+    let (directory, adapter) = (tempfile::tempdir().unwrap(), MachineAdapter::new(Counter::default()));
     for (file, recorded) in SNAPSHOT {
         std::fs::write(directory.path().join(file), recorded).unwrap();
     }
@@ -48,12 +48,12 @@ fn an_agreed_version_is_written_in_format_2_and_restored() {
     const AGREE: &[u8] = b"\xc1\x02\x18\x02";
     const ENGINE: &[u8] = b"\xc1\x02\x0a\x04\x08\x07\x10\x01\x38\x02";
     assert_eq!(Request::agree_on_version(2).to_bytes(), AGREE);
-    let (directory, adapter) = (tempfile::tempdir().unwrap(), Adapter::new(Counter::default()));
+    let (directory, adapter) = (tempfile::tempdir().unwrap(), MachineAdapter::new(Counter::default()));
     // A former leader's entry may have a lower version.
     apply(&adapter, 0, &[AGREE.into(), Request::agree_on_version(1).to_bytes()]).unwrap();
     adapter.save(directory.path()).unwrap();
     assert_eq!(Bytes::from(std::fs::read(directory.path().join("engine")).unwrap()), Bytes::from(ENGINE));
-    let restored = Adapter::new(Counter::default());
+    let restored = MachineAdapter::new(Counter::default());
     restored.restore(directory.path()).unwrap();
     assert_eq!(restored.machine_versions().agreed, 2);
 }

@@ -49,7 +49,7 @@ fn a_history_that_is_read_after_it_was_replaced_does_not_take_the_new_one_with_i
     old.checkpoint(&copy).unwrap();
     let new = VersionStore::install(&path, &copy).unwrap();
     old.retire();
-    assert!(new.has_open_predecessor(&path));
+    assert!(new.is_replaced_store_still_open(&path));
     drop(new);
     // A start while the old history still has readers.
     let rejected = VersionStore::open_newest(&path).err();
@@ -57,7 +57,7 @@ fn a_history_that_is_read_after_it_was_replaced_does_not_take_the_new_one_with_i
     drop(old);
     let new = VersionStore::open_newest(&path).unwrap();
     assert_eq!(scan_all(&new, 1).unwrap(), [version(b"a", 1)]);
-    assert!(!new.has_open_predecessor(&path));
+    assert!(!new.is_replaced_store_still_open(&path));
 }
 
 /// An operator may make such a copy before an upgrade.

@@ -78,7 +78,7 @@ fn every_feature_level_is_stored_with_its_format() {
         store.flush().unwrap();
         drop(store);
         let recovered = VersionStore::open(root.path()).unwrap().recovered().feature_level();
-        assert_eq!(recovered.feature().store_format, level.feature().store_format, "{level:?} is not stored");
+        assert_eq!(recovered.info().store_format, level.info().store_format, "{level:?} is not stored");
     }
 }
 

@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 
 use super::{Progress, Shared, WriteBehind};
 use crate::storage::StorageError;
-use crate::storage::space::{HistoryUsage, merge_budget};
+use crate::storage::space::{HistoryUsage, defrag_budget_bytes};
 use crate::storage::{disk_bytes, disk_space};
 
 /// How often the thread decides whether a defragmentation is worth its cost.
@@ -27,7 +27,7 @@ const GARBAGE_SHARE: u64 = 4;
 
 /// The state that the defragmenter shares with the writer and with callers.
 #[derive(Default)]
-pub(super) struct MergeState {
+pub(super) struct DefragState {
     /// Bytes removed since the last defragmentation began. RocksDB's own compactions may have freed some of them.
     pub(super) garbage_bytes: u64,
     /// Whether an earlier process may have left garbage, which `garbage_bytes` only estimates.
@@ -35,21 +35,21 @@ pub(super) struct MergeState {
     /// A lower bound on the live bytes in the tables, and `garbage_bytes` when it was measured. Avoids counting again.
     last_live_count: Option<(u64, u64)>,
     /// Tables written since the defragmenter last decided whether to run, which it does every `CHECK_INTERVAL`.
-    pub(super) tables_since_review: u32,
+    pub(super) tables_since_check: u32,
     /// Whether GC still has compacted versions to remove.
-    pub(super) is_cleaning: bool,
+    pub(super) is_gc_pending: bool,
     /// Whether the defragmenter is waiting for GC to finish.
-    pub(super) awaits_cleaning: bool,
+    pub(super) awaits_gc: bool,
     pub(super) is_running: bool,
     requests: Vec<Request>,
 }
 
-impl MergeState {
+impl DefragState {
     /// `is_compacted` says whether the history was ever compacted. `deleted_bytes` estimates the garbage that an
     /// earlier process left. Until that garbage is reclaimed, every start reads it again.
     pub(super) fn new(is_compacted: bool, deleted_bytes: u64) -> Self {
         let garbage_bytes = if is_compacted { deleted_bytes } else { 0 };
-        Self { garbage_bytes, is_cleaning: is_compacted, has_old_garbage: is_compacted, ..Self::default() }
+        Self { garbage_bytes, is_gc_pending: is_compacted, has_old_garbage: is_compacted, ..Self::default() }
     }
 }
 
@@ -69,9 +69,9 @@ impl WriteBehind {
             return result;
         }
         let mut progress = self.shared.progress.lock();
-        progress.merging.requests.retain(|request| !request.done.is_closed());
-        progress.merging.requests.push(Request { garbage_bytes_min, done });
-        self.shared.wake_merger.notify_one();
+        progress.defrag.requests.retain(|request| !request.done.is_closed());
+        progress.defrag.requests.push(Request { garbage_bytes_min, done });
+        self.shared.wake_defragmenter.notify_one();
         result
     }
 
@@ -89,15 +89,15 @@ impl WriteBehind {
 
 impl Shared {
     /// The main loop of the defragmenter thread. After a failure it only reports that failure to callers.
-    pub(super) fn run_merger(&self) {
+    pub(super) fn run_defragmenter(&self) {
         let mut progress = self.progress.lock();
         loop {
-            let is_idle = |progress: &mut Progress| progress.merging.requests.is_empty() && !progress.stopping;
-            self.wake_merger.wait_while_for(&mut progress, is_idle, CHECK_INTERVAL);
+            let is_idle = |progress: &mut Progress| progress.defrag.requests.is_empty() && !progress.stopping;
+            self.wake_defragmenter.wait_while_for(&mut progress, is_idle, CHECK_INTERVAL);
             if progress.stopping {
                 return;
             }
-            let requests = mem::take(&mut progress.merging.requests);
+            let requests = mem::take(&mut progress.defrag.requests);
             if let Some(garbage_bytes_min) = requests.iter().map(|request| request.garbage_bytes_min).min() {
                 let result = self.reclaim(&mut progress, garbage_bytes_min);
                 for request in requests {
@@ -114,33 +114,33 @@ impl Shared {
 
     fn is_worth_defragmenting(&self, progress: &mut MutexGuard<'_, Progress>) -> bool {
         // A defragmentation needs two amounts of garbage: a quarter of the size of one new table
-        // (`bounds.table_bytes`), and a share of all tables (`database.table_bytes()`).
-        let MergeState { garbage_bytes, is_cleaning, .. } = progress.merging;
+        // (`limits.table_bytes`), and a share of all tables (`database.table_bytes()`).
+        let DefragState { garbage_bytes, is_gc_pending, .. } = progress.defrag;
         // At this rate of writes, RocksDB soon compacts by itself.
-        let is_busy = mem::take(&mut progress.merging.tables_since_review) > 2;
+        let is_busy = mem::take(&mut progress.defrag.tables_since_check) > 2;
         !is_busy
-            && !is_cleaning
-            && garbage_bytes >= self.bounds.table_bytes as u64 / 4
+            && !is_gc_pending
+            && garbage_bytes >= self.limits.table_bytes as u64 / 4
             && garbage_bytes >= MutexGuard::unlocked(progress, || self.database.table_bytes()) / GARBAGE_SHARE
     }
 
     /// Waits for GC up to the last MVCC compaction that was submitted, and defragments if there is enough garbage then.
     fn reclaim(&self, progress: &mut MutexGuard<'_, Progress>, garbage_bytes_min: u64) -> Result<(), StorageError> {
-        // `submitted` counts the submissions so far. Raising `flush_to` to that count has them all written and
+        // `submitted` counts the submissions so far. Raising `flush_target` to that count has them all written and
         // flushed, which is needed because the writer collects garbage only up to a compacted revision that it has
         // written.
         let target = progress.submitted;
-        progress.flush_to = progress.flush_to.max(target);
-        progress.merging.awaits_cleaning = true;
+        progress.flush_target = progress.flush_target.max(target);
+        progress.defrag.awaits_gc = true;
         self.wake_writer.notify_one();
         self.wake_flusher.notify_one();
         self.progressed.wait_while(progress, |progress| {
-            let is_done = progress.written.submissions >= target && !progress.merging.is_cleaning;
+            let is_done = progress.written.submissions >= target && !progress.defrag.is_gc_pending;
             !is_done && !progress.stopping && progress.failure.is_none()
         });
-        progress.merging.awaits_cleaning = false;
+        progress.defrag.awaits_gc = false;
         self.check_failure(progress)?;
-        let MergeState { garbage_bytes, has_old_garbage, .. } = progress.merging;
+        let DefragState { garbage_bytes, has_old_garbage, .. } = progress.defrag;
         if has_old_garbage || garbage_bytes >= garbage_bytes_min { self.defragment(progress) } else { Ok(()) }
     }
 
@@ -150,16 +150,16 @@ impl Shared {
         let disk = disk?;
         // A file system that reports a size of 0 cannot be checked.
         if disk.size_bytes > 0 {
-            self.check_space(progress, merge_budget(&disk, memtable_bytes))?;
+            self.check_space(progress, defrag_budget_bytes(&disk, memtable_bytes))?;
         }
         self.check_failure(progress)?;
         if progress.stopping {
             return Err(self.write_error("the node is stopping".to_owned()));
         }
-        progress.merging.garbage_bytes = 0;
-        progress.merging.has_old_garbage = false;
-        progress.merging.last_live_count = None;
-        progress.merging.is_running = true;
+        progress.defrag.garbage_bytes = 0;
+        progress.defrag.has_old_garbage = false;
+        progress.defrag.last_live_count = None;
+        progress.defrag.is_running = true;
         let compacted = MutexGuard::unlocked(progress, || {
             // `live_bytes` reads all tables, and is called only to find corruption first. A RocksDB compaction that
             // meets a corrupt block stops the node, whose memory may have the only intact copy. A read only raises a
@@ -168,7 +168,7 @@ impl Shared {
                 .live_bytes(|_| !self.progress.lock().stopping)
                 .and_then(|_| self.database.compact_all_tables())
         });
-        progress.merging.is_running = false;
+        progress.defrag.is_running = false;
         compacted
     }
 
@@ -180,13 +180,13 @@ impl Shared {
         }
         // The live bytes cannot be derived from `garbage_bytes`, which may be far too high, or too low after a restart.
         // So count them, unless the last count already exceeded the budget and nothing was removed since.
-        let MergeState { garbage_bytes, last_live_count, .. } = progress.merging;
+        let DefragState { garbage_bytes, last_live_count, .. } = progress.defrag;
         if !last_live_count.is_some_and(|(live_bytes, garbage_when_counted)| {
             garbage_when_counted == garbage_bytes && live_bytes > budget_bytes
         }) {
             let should_continue = |bytes| bytes <= budget_bytes && !self.progress.lock().stopping;
             let live_bytes = MutexGuard::unlocked(progress, || database.live_bytes(should_continue))?;
-            progress.merging.last_live_count = Some((live_bytes, garbage_bytes));
+            progress.defrag.last_live_count = Some((live_bytes, garbage_bytes));
             if live_bytes <= budget_bytes {
                 return Ok(());
             }
@@ -236,7 +236,7 @@ mod tests {
         assert!(history.shared.check_space(&mut progress, MIB / 2).is_err());
         assert!(history.shared.check_space(&mut progress, 2 * MIB).is_ok());
         // The counter includes garbage that RocksDB's own compactions freed long ago.
-        progress.merging.garbage_bytes = 4 * MIB;
+        progress.defrag.garbage_bytes = 4 * MIB;
         assert!(history.shared.check_space(&mut progress, MIB / 2).is_err());
     }
 
@@ -251,7 +251,7 @@ mod tests {
 
         assert!(matches!(history.reclaim(0).blocking_recv().unwrap(), Err(StorageError::Corrupt { .. })));
         let (database, mut batch) = (&history.shared.database, WriteBatch::default());
-        assert!(database.corruption.is_found());
+        assert!(database.corruption.is_set());
         batch.put(b"\xfflater", b"");
         database.write(batch).unwrap();
         database.flush().unwrap();
@@ -273,11 +273,11 @@ mod tests {
         drop(database);
         let (database, mut state) = Database::open(directory.path()).unwrap();
         state.compacted = state.compacted.next();
-        let bounds = BufferLimits { table_bytes: 1 << 20, ..BufferLimits::default() };
-        let history = WriteBehind::start(Arc::new(database), &state, bounds).unwrap();
+        let limits = BufferLimits { table_bytes: 1 << 20, ..BufferLimits::default() };
+        let history = WriteBehind::start(Arc::new(database), &state, limits).unwrap();
         let mut progress = history.shared.progress.lock();
-        history.shared.progressed.wait_while(&mut progress, |progress| progress.merging.is_cleaning);
-        let has_begun = !progress.merging.has_old_garbage;
+        history.shared.progressed.wait_while(&mut progress, |progress| progress.defrag.is_gc_pending);
+        let has_begun = !progress.defrag.has_old_garbage;
         assert!(has_begun || history.shared.is_worth_defragmenting(&mut progress));
     }
 
@@ -291,7 +291,7 @@ mod tests {
         };
         assert_eq!(reclaim(), 4, "nothing was compacted");
         // Simulates the restart of a compacted history whose garbage is estimated at 0 bytes.
-        history.shared.progress.lock().merging = MergeState { is_cleaning: false, ..MergeState::new(true, 0) };
+        history.shared.progress.lock().defrag = DefragState { is_gc_pending: false, ..DefragState::new(true, 0) };
         assert_eq!(reclaim(), 1);
     }
 }

@@ -8,7 +8,7 @@ struct Situation {
     has_waited_for_responses: bool,
     successor: v1::HelloResponse,
     is_at_member_address: bool,
-    incumbent: Option<v1::HelloResponse>,
+    hello_at_known_address: Option<v1::HelloResponse>,
     voters: Vec<v1::HelloResponse>,
     replaced_too_often: Vec<u32>,
 }
@@ -29,20 +29,20 @@ impl Situation {
     fn new() -> Self {
         let view = LeaderView {
             vote: RaftVote::new(1, 1),
-            position: None,
+            membership_log_id: None,
             members: [].into(),
             voters: [].into(),
-            joint: false,
-            committed: true,
+            is_joint: false,
+            is_committed: true,
             unrecorded_own_move: None,
-            responsive_lags: [].into(),
+            responsive_member_lags: [].into(),
         };
         let mut situation = Self {
             view,
             has_waited_for_responses: true,
             successor: v1::HelloResponse { node_id: 3, incarnation: 99, replaces: 33, ..Default::default() },
             is_at_member_address: true,
-            incumbent: None,
+            hello_at_known_address: None,
             voters: Vec::new(),
             replaced_too_often: Vec::new(),
         };
@@ -53,13 +53,13 @@ impl Situation {
     fn add(&mut self, id: u32) -> &mut Self {
         self.view.members.insert(id, Member { incarnation: hello(id).incarnation, ..Member::default() });
         self.view.voters.insert(id);
-        self.view.responsive_lags.insert(id, 0);
+        self.view.responsive_member_lags.insert(id, 0);
         self.voters.push(hello(id));
         self
     }
 
     fn silence(&mut self, id: u32) -> &mut Self {
-        self.view.responsive_lags.remove(&id);
+        self.view.responsive_member_lags.remove(&id);
         self.voters.retain(|hello| hello.node_id != id);
         self
     }
@@ -75,7 +75,7 @@ fn check(rows: &[Row]) {
     for (name, change, expected) in rows {
         let mut situation = Situation::new();
         change(&mut situation);
-        let evidence = Evidence {
+        let evidence = ReplacementEvidence {
             id: 3,
             leader_id: 1,
             cluster_id: 7,
@@ -83,7 +83,7 @@ fn check(rows: &[Row]) {
             has_waited_for_responses: situation.has_waited_for_responses,
             successor: &situation.successor,
             is_at_member_address: situation.is_at_member_address,
-            incumbent: situation.incumbent.as_ref(),
+            hello_at_known_address: situation.hello_at_known_address.as_ref(),
             voters: &situation.voters,
             replaced_too_often: &situation.replaced_too_often,
         };
@@ -110,8 +110,12 @@ fn only_the_successor_at_the_members_address_can_request_a_replacement() {
 #[test]
 fn a_member_that_may_still_run_is_not_replaced() {
     check(&[
-        ("it responds to heartbeats", |s| _ = s.view.responsive_lags.insert(3, 0), Err(Rejection::RecentlyHeard)),
-        ("it responds to a hello", |s| s.incumbent = Some(hello(3)), Err(Rejection::StillResponds)),
+        (
+            "it responds to heartbeats",
+            |s| _ = s.view.responsive_member_lags.insert(3, 0),
+            Err(Rejection::RecentlyHeard),
+        ),
+        ("it responds to a hello", |s| s.hello_at_known_address = Some(hello(3)), Err(Rejection::StillResponds)),
         ("it had no time to respond", |s| s.has_waited_for_responses = false, Err(Rejection::NewLeader)),
     ]);
 }
@@ -121,7 +125,7 @@ fn the_other_voters_must_be_a_quorum_now() {
     let no_quorum = |responding, voters| Err(Rejection::NoQuorum { responding, voters });
     check(&[
         ("node 2 has just died", |s| s.voters.clear(), no_quorum(1, 3)),
-        ("node 2 misses heartbeats", |s| _ = s.view.responsive_lags.remove(&2), no_quorum(1, 3)),
+        ("node 2 misses heartbeats", |s| _ = s.view.responsive_member_lags.remove(&2), no_quorum(1, 3)),
         ("node 2 is empty too", |s| s.voters[0].incarnation = 98, no_quorum(1, 3)),
         ("node 2 follows another leader", |s| s.voters[0].leader_id = 2, no_quorum(1, 3)),
         ("one of two voters", |s| _ = s.demote(2, false), no_quorum(1, 2)),
@@ -134,8 +138,8 @@ fn the_other_voters_must_be_a_quorum_now() {
 #[test]
 fn one_change_is_under_way_at_a_time() {
     check(&[
-        ("joint consensus", |s| s.view.joint = true, Err(Rejection::ChangeInProgress)),
-        ("an uncommitted change", |s| s.view.committed = false, Err(Rejection::ChangeInProgress)),
+        ("joint consensus", |s| s.view.is_joint = true, Err(Rejection::ChangeInProgress)),
+        ("an uncommitted change", |s| s.view.is_committed = false, Err(Rejection::ChangeInProgress)),
         ("another is demoted", |s| _ = s.add(4).demote(4, true).silence(4), Err(Rejection::OtherLearner(4))),
         ("another catches up", |s| _ = s.add(4).demote(4, true).demote(3, true), Err(Rejection::OtherLearner(4))),
         ("a permanent learner", |s| _ = s.add(4).demote(4, false), Ok(())),
