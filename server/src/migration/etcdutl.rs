@@ -46,34 +46,35 @@ struct MemberChange {
 pub(crate) struct EtcdutlRestore {
     database: PathBuf,
     node_id: NodeId,
-    members: BTreeMap<NodeId, String>,
+    peer_addresses: BTreeMap<NodeId, String>,
     names: BTreeMap<NodeId, String>,
-    /// The time at which the WAL was written or copied here, in Unix seconds. It serves as a Raft term: the restored
-    /// member does not vote for a candidate whose log ends in an earlier term, which is left over from an earlier
-    /// restore.
+    /// The time at which the WAL was written or copied here, in Unix seconds, used as a Raft term. A candidate whose
+    /// log ends in an earlier term is left over from an earlier restore, so the restored member does not vote for it.
     pub(crate) restored_at: Term,
     /// etcd's cluster ID, which etcdutl derives from the members and its `--initial-cluster-token`.
     cluster_id: u64,
 }
 
 impl EtcdutlRestore {
-    /// Reads the WAL of etcd's directory `member`. Returns `None` if etcd has run there since the restore. Blocks.
+    /// Reads the WAL in `wal_directory`, which defaults to `wal` in etcd's directory `member`. Returns `None` if etcd
+    /// has run there since the restore. Blocks.
     ///
     /// # Errors
     /// If the WAL is missing, corrupt or unreadable.
-    pub(crate) fn find(member: &Path, wal: Option<&Path>) -> Result<Option<Self>, MigrationError> {
-        let files = wal::files_with_entries_after(wal.unwrap_or(&member.join("wal")), 0)?;
+    pub(crate) fn find(member_directory: &Path, wal_directory: Option<&Path>) -> Result<Option<Self>, MigrationError> {
+        let files = wal::files_with_entries_after(wal_directory.unwrap_or(&member_directory.join("wal")), 0)?;
         // A restore leaves exactly one WAL file, which begins at index 0.
         let [(0, file)] = &files[..] else { return Ok(None) };
-        // `entries` counts the log entries, and `snapshot` is the index in the last snapshot record.
-        let (mut metadata, mut members, mut entries, mut snapshot) = (Metadata::default(), BTreeMap::new(), 0, 0);
+        // `members` maps each member's name to its etcd ID and peer address.
+        let (mut metadata, mut members, mut entry_count, mut snapshot_index) =
+            (Metadata::default(), BTreeMap::new(), 0, 0);
         let (previous_checksum, is_last_file) = (None, true);
         wal::read_records(file, previous_checksum, is_last_file, |record| {
             match record.kind {
                 METADATA_RECORD => metadata = Metadata::decode(record.data)?,
-                SNAPSHOT_RECORD => snapshot = Snapshot::decode(record.data)?.index,
+                SNAPSHOT_RECORD => snapshot_index = Snapshot::decode(record.data)?.index,
                 ENTRY_RECORD => {
-                    entries += 1;
+                    entry_count += 1;
                     members.extend(added_member(Entry::decode(record.data)?));
                 }
                 _ => {}
@@ -83,12 +84,14 @@ impl EtcdutlRestore {
         // Uses ctime, because a copy of the directory that is restored a second time would keep its mtime.
         let ctime_seconds = file.metadata().map_err(io_error("read", file))?.ctime();
         // Node IDs follow the order of the names, as in `d-engine etcd`.
-        let numbered = || (1..).map(NodeId).zip(members.values());
-        let this_member = numbered().find(|(_, (id, _))| *id == metadata.member_id);
-        Ok(this_member.filter(|_| entries == snapshot && entries == members.len() as u64).map(|(node_id, _)| Self {
-            database: member.join("snap/db"),
+        let with_node_ids = || (1..).map(NodeId).zip(members.values());
+        let this_member = with_node_ids().find(|(_, (id, _))| *id == metadata.member_id);
+        // etcd has not run if the snapshot record has the index of the last entry, and every entry adds a member.
+        Ok(this_member.filter(|_| entry_count == snapshot_index && entry_count == members.len() as u64)
+            .map(|(node_id, _)| Self {
+            database: member_directory.join("snap/db"),
             node_id,
-            members: numbered().map(|(id, (_, address))| (id, address.clone())).collect(),
+            peer_addresses: with_node_ids().map(|(id, (_, address))| (id, address.clone())).collect(),
             names: (1..).map(NodeId).zip(members.keys().cloned()).collect(),
             restored_at: Term(ctime_seconds.unsigned_abs()),
             cluster_id: metadata.cluster_id,
@@ -107,7 +110,7 @@ impl EtcdutlRestore {
             log_engine,
             names: self.names,
             is_from_etcdutl: true,
-            ..RestoreOptions::new(into.to_owned(), self.node_id, self.members)
+            ..RestoreOptions::new(into.to_owned(), self.node_id, self.peer_addresses)
         };
         data.restore(&options, &mut |_, _, _| {})
     }

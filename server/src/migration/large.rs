@@ -7,7 +7,7 @@ use d_engine_proto::limits::{ANSWER_BYTES_MAX, REQUEST_BYTES_MAX};
 
 use crate::limits::ETCD_REQUEST_BYTES_MAX;
 
-/// The most keys that the warning names, and the most bytes of each.
+/// The most keys that the warning names, and the length at which it truncates a key.
 const SHOWN_KEYS_MAX: usize = 5;
 const SHOWN_KEY_BYTES_MAX: usize = 256;
 

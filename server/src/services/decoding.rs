@@ -88,7 +88,7 @@ pub(super) fn method_name(path: &str) -> &'static str {
     &SCHEMA.method(path).name
 }
 
-/// Enforces these rules on the requests of one port.
+/// Enforces this module's rules on the requests of one port.
 pub(super) struct DecodeLimiter {
     /// `None`: the port serves only peers and operators, whose certificates are checked before a body is read.
     authenticator: Option<Authenticator>,
@@ -122,12 +122,14 @@ impl DecodeLimiter {
         // Peer requests are neither decompressed nor authenticated here: peers never compress, and the peer service
         // checks a peer's certificate before it reads the body.
         let is_compressed = !is_peer && take_gzip_header(request.headers_mut());
+        // The pipeline applies the rules itself, so it needs this reader only for decompression.
         if is_pipeline && !is_compressed {
             return request;
         }
         let credentials = (!is_peer).then(|| Credentials::from_request_parts(request.headers(), request.extensions()));
-        let caller = request.extensions().get::<ConnectionInfo>().filter(|_| method.is_unary && !is_peer);
-        let reservation = caller.map(|caller| ByteReservation { traffic: Arc::clone(&caller.traffic), bytes: 0 });
+        let connection = request.extensions().get::<ConnectionInfo>().filter(|_| method.is_unary && !is_peer);
+        let reservation =
+            connection.map(|connection| ByteReservation { traffic: Arc::clone(&connection.traffic), bytes: 0 });
         request.map(|body| {
             let reader = BodyReader {
                 limiter: self,
@@ -210,13 +212,13 @@ impl BodyReader {
         let bytes_max = self.limiter.etcd.message_bytes_max();
         // For an oversized or truncated message, the bytes received so far go to `decompress`, which fails.
         let end = loop {
-            if let Some(bytes) = compressed.first_chunk().map(message_length) {
-                if bytes > UNAUTHENTICATED_BYTES_MAX {
+            if let Some(message_bytes) = compressed.first_chunk().map(message_length) {
+                if message_bytes > UNAUTHENTICATED_BYTES_MAX {
                     self.authenticate().await?;
-                    self.reserve(bytes).await?;
+                    self.reserve(message_bytes).await?;
                 }
-                if bytes > bytes_max || compressed.len() - GRPC_ENVELOPE_BYTES >= bytes {
-                    break compressed.len().min(bytes.saturating_add(GRPC_ENVELOPE_BYTES));
+                if message_bytes > bytes_max || compressed.len() - GRPC_ENVELOPE_BYTES >= message_bytes {
+                    break compressed.len().min(message_bytes.saturating_add(GRPC_ENVELOPE_BYTES));
                 }
             }
             match self.receive().await? {
@@ -277,7 +279,7 @@ fn message_length(&[_, length @ ..]: &[u8; GRPC_ENVELOPE_BYTES]) -> usize {
 
 /// Measures the uncompressed messages of a body, which arrives in arbitrary chunks.
 struct MessageMeter {
-    /// `None`: the messages have no lists.
+    /// `None`: list entries are not counted, because the messages have none or the pipeline counts them itself.
     message_type: Option<MessageType>,
     envelope: [u8; GRPC_ENVELOPE_BYTES],
     /// Bytes of the next envelope that have arrived.
@@ -337,8 +339,8 @@ mod tests {
         let put = v1::PutRequest { value: vec![0; 1_000_000].into(), ..Default::default() };
         let message = fill_grpc_envelope([vec![0; GRPC_ENVELOPE_BYTES], put.encode_to_vec()].concat()).unwrap();
         // Sends only the first 100 bytes of the 1 MB request. Its reservation lasts while the body is kept.
-        let begin = async |caller: &ConnectionInfo| {
-            let request = http::Request::post("/d_engine.v1.Kv/Put").extension(caller.clone());
+        let begin_request = async |connection: &ConnectionInfo| {
+            let request = http::Request::post("/d_engine.v1.Kv/Put").extension(connection.clone());
             let request = request.body(Body::from(message[..100].to_vec())).unwrap();
             let mut body = Arc::clone(&limiter).limit_request_body(request).into_body().into_data_stream();
             let first = body.try_next().await;
@@ -353,12 +355,12 @@ mod tests {
         };
         let (busy, mut bodies) = (connect(), Vec::new());
         for _ in 0..8 {
-            bodies.push(begin(&busy).await.unwrap());
+            bodies.push(begin_request(&busy).await.unwrap());
         }
-        assert_eq!(begin(&busy).await.err(), Some(Code::ResourceExhausted));
-        assert!(begin(&connect()).await.is_ok());
+        assert_eq!(begin_request(&busy).await.err(), Some(Code::ResourceExhausted));
+        assert!(begin_request(&connect()).await.is_ok());
         bodies.pop();
-        assert!(begin(&busy).await.is_ok());
+        assert!(begin_request(&busy).await.is_ok());
     }
 
     #[test]

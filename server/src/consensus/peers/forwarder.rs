@@ -36,7 +36,7 @@ type ForwardResult = Result<Bytes, ForwardError>;
 /// The stream to one leader. Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct Forwarder {
-    calls: mpsc::Sender<v1::ForwardRequest>,
+    queue: mpsc::Sender<v1::ForwardRequest>,
     pending: Arc<Mutex<PendingRequests>>,
 }
 
@@ -55,14 +55,14 @@ impl Forwarder {
         route: v1::Route,
         leader: watch::Receiver<Option<LeaderInfo>>,
     ) -> Self {
-        let (calls, outgoing) = mpsc::channel(FORWARDED_WAITING_MAX);
+        let (queue, outgoing) = mpsc::channel(FORWARDED_WAITING_MAX);
         let pending = Arc::default();
         tokio::spawn(run(
             client,
             coalesce_packets(requests_until_leader_changes(route, outgoing, leader)),
             Arc::clone(&pending),
         ));
-        Self { calls, pending }
+        Self { queue, pending }
     }
 
     pub(crate) fn has_ended(&self) -> bool {
@@ -73,7 +73,7 @@ impl Forwarder {
     pub(crate) async fn forward(&self, call: Bytes, timeout: Duration) -> ForwardResult {
         let timeout_us = u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX);
         let sending = async {
-            let slot = self.calls.reserve().await.map_err(|_| not_sent())?;
+            let slot = self.queue.reserve().await.map_err(|_| not_sent())?;
             // No `await` from here to `send`, so that every request that waits for a response was sent.
             let (caller, response) = oneshot::channel();
             let number = self.pending.lock().add(caller).ok_or_else(not_sent)?;
@@ -104,20 +104,20 @@ impl PendingRequests {
 /// leader has changed. The former leader rejects it, so it is certainly not executed.
 fn requests_until_leader_changes(
     route: v1::Route,
-    calls: mpsc::Receiver<v1::ForwardRequest>,
+    queue: mpsc::Receiver<v1::ForwardRequest>,
     leader: watch::Receiver<Option<LeaderInfo>>,
 ) -> impl Stream<Item = v1::ForwardRequest> {
     let header = v1::ForwardRequest { route: Some(route), ..v1::ForwardRequest::default() };
-    let rest = stream::unfold((calls, leader), |(mut calls, mut leader)| async move {
+    let rest = stream::unfold((queue, leader), |(mut queue, mut leader)| async move {
         let next = tokio::select! {
             biased;
-            next = calls.recv() => next,
+            next = queue.recv() => next,
             _ = leader.changed() => {
-                calls.close();
-                calls.recv().await
+                queue.close();
+                queue.recv().await
             }
         };
-        next.map(|call| (call, (calls, leader)))
+        next.map(|call| (call, (queue, leader)))
     });
     stream::once(std::future::ready(header)).chain(rest)
 }
@@ -142,7 +142,7 @@ async fn run(
     requests: impl Stream<Item = v1::ForwardRequest> + Send + 'static,
     pending: Arc<Mutex<PendingRequests>>,
 ) {
-    let end = match client.forward(requests).await {
+    let end_error = match client.forward(requests).await {
         Ok(responses) => {
             let mut responses = responses.into_inner();
             loop {
@@ -166,7 +166,7 @@ async fn run(
         std::mem::take(&mut pending.callers)
     };
     for caller in unanswered.into_values() {
-        let _ = caller.send(Err(end.clone()));
+        let _ = caller.send(Err(end_error.clone()));
     }
 }
 

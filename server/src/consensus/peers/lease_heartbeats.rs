@@ -69,12 +69,12 @@ impl LeaseExtensions {
         }
     }
 
-    fn end(&self, id: u32) {
+    fn discard(&self, id: u32) {
         self.ends.lock().remove(&id);
     }
 
-    fn covers(&self, follower: FollowerSession, now: Moment) -> bool {
-        self.ends.lock().get(&follower.id).is_some_and(|(known, end)| *known == follower && now < *end)
+    fn covers(&self, follower: FollowerSession, moment: Moment) -> bool {
+        self.ends.lock().get(&follower.id).is_some_and(|(known, end)| *known == follower && moment < *end)
     }
 }
 
@@ -103,7 +103,7 @@ impl LeaseHeartbeats {
         sending.await.unwrap_or_else(|status| {
             peers.latency.note_heartbeat_sent(id, Moment::now());
             peers.latency.note_failure(id);
-            peers.lease_extensions.end(id);
+            peers.lease_extensions.discard(id);
             Err(peers.unreachable_error(id, status))
         })
     }
@@ -118,16 +118,17 @@ struct HeartbeatStream {
     /// The time spent waiting for the next response. Counted in intervals, so that a pause of this process does not
     /// count.
     waited: Duration,
-    /// When this stream was last polled, and when this process last resumed from a pause.
-    polled: Moment,
-    resumed: Moment,
+    /// When this stream was last polled. A gap of more than two heartbeat intervals counts as a pause of this process.
+    last_polled: Moment,
+    /// When this process last resumed from a pause.
+    last_resumed: Moment,
 }
 
 struct PendingHeartbeat {
     sent: Moment,
     extension_ms: u64,
-    /// Whether this module raised `prev_log_id` above openraft's match index, to the last entry that the member has
-    /// ever acknowledged to this leader. A member whose disk was rolled back detects its loss that way.
+    /// Whether this module replaced openraft's `prev_log_id` with a later one: the last entry that the member has ever
+    /// acknowledged to this leader. A member whose disk was rolled back detects its loss that way.
     has_later_prev_log_id: bool,
 }
 
@@ -138,7 +139,8 @@ impl HeartbeatStream {
             peers.prepare_append_stream(id, member, ConnectionClass::Control, ReceiverStream::new(outgoing))?;
         let opened = async move { client.heartbeat(outgoing).await.map(Response::into_inner) };
         let (responses, now) = (opened.try_flatten_stream().boxed(), Moment::now());
-        Ok(Self { requests, responses, unanswered: VecDeque::new(), waited: Duration::ZERO, polled: now, resumed: now })
+        Ok(Self { requests, responses, unanswered: VecDeque::new(), waited: Duration::ZERO,
+            last_polled: now, last_resumed: now })
     }
 
     /// Returns the stream unless it has ended. While no heartbeat awaits a response, only the end of the stream can
@@ -163,9 +165,10 @@ impl HeartbeatStream {
         // The responses to the heartbeats of earlier calls arrive first, and do not answer `request`.
         let mut older_unanswered = self.unanswered.len();
         loop {
-            // During a leadership transfer, which suspends the lease, openraft stops its heartbeats so that the others
-            // can elect a leader. The repeats must stop too. A leader that has lost its quorum also goes silent at
-            // times (`must_stop_sending`), for the same reason.
+            // In two cases, the leader sends nothing so that the others can elect its successor:
+            // - During a leadership transfer, which suspends the lease, openraft stops its heartbeats. The repeats
+            //   must stop too.
+            // - A leader that has lost its quorum goes silent at times (`must_stop_sending`).
             let is_repeat = self.unanswered.len() > older_unanswered;
             let is_transferring =
                 is_repeat && peers.leadership.is_lease_suspended(follower.leader_vote.leader_id().term);
@@ -196,7 +199,7 @@ impl HeartbeatStream {
                 reached!("lease/extended");
                 // The clock is read under the lock, so that the value never decreases.
                 peers.lease_extensions.last_used.lock().replace(Moment::now());
-                // Acknowledges the heartbeat on the member's behalf, without a match index.
+                // Acknowledges the heartbeat on the member's behalf. `None`: this confirms no log entry.
                 return Ok(Ok(Ok(None)));
             }
         }
@@ -206,7 +209,8 @@ impl HeartbeatStream {
         if self.unanswered.len() >= HEARTBEATS_IN_FLIGHT_MAX {
             return;
         }
-        // Lease reads must wait for every commit position that a peer may have seen.
+        // The member may apply entries up to this commit index and show them to readers. Record the index before
+        // sending, so that lease reads on this leader wait for those entries too.
         peers.announced_commit.announce(request.leader_commit.as_ref());
         let openraft_prev_log_id = request.prev_log_id;
         request.prev_log_id = peers.acknowledged.last_log_id(follower).max(openraft_prev_log_id);
@@ -216,7 +220,7 @@ impl HeartbeatStream {
         // The channel has capacity, and the response stream reports a closed stream.
         let _ = self.requests.try_send(v1::AppendRequest { extension_ms, ..append_to_wire(route, request) });
         if self.unanswered.is_empty() {
-            (self.polled, self.waited) = (sent, Duration::ZERO);
+            (self.last_polled, self.waited) = (sent, Duration::ZERO);
         }
         self.unanswered.push_back(PendingHeartbeat { sent, extension_ms, has_later_prev_log_id });
         peers.latency.note_heartbeat_sent(follower.id, sent);
@@ -231,8 +235,8 @@ impl HeartbeatStream {
     ) -> Result<Option<AppendRpcResult>, Status> {
         let (id, response) = (follower.id, timeout_at(until, self.responses.next()).await);
         let now = Moment::now();
-        if now.since(std::mem::replace(&mut self.polled, now)) > 2 * peers.latency.timings.heartbeat {
-            self.resumed = now;
+        if now.since(std::mem::replace(&mut self.last_polled, now)) > 2 * peers.latency.timings.heartbeat {
+            self.last_resumed = now;
         }
         let Ok(response) = response else { return Ok(None) };
         let ended = || Status::unavailable("the peer closed the heartbeat stream");
@@ -240,10 +244,11 @@ impl HeartbeatStream {
         let PendingHeartbeat { sent, extension_ms, has_later_prev_log_id } =
             self.unanswered.pop_front().ok_or_else(ended)?;
         self.waited = Duration::ZERO;
-        // `peers.latency` derives timeouts from these timings, and detects slow links.
+        // `peers.latency` derives timeouts from these timings, and detects slow links. The last argument says whether
+        // later heartbeats still await a response.
         peers.latency.note_heartbeat_response(id, sent, !self.unanswered.is_empty());
         // A round trip that spans a pause of this process says nothing about the link.
-        if sent >= self.resumed {
+        if sent >= self.last_resumed {
             peers.latency.note_round_trip(id, sent);
             // The member has fast links to a quorum without this leader, and so might be a better leader.
             if response.has_fast_quorum {
@@ -260,7 +265,7 @@ impl HeartbeatStream {
         match result {
             Ok(Ok(_)) => peers.lease_extensions.note(follower, sent, response.extension_ms.min(extension_ms)),
             // The extension ends, so that openraft gets the member's real response to a later heartbeat.
-            _ => peers.lease_extensions.end(id),
+            _ => peers.lease_extensions.discard(id),
         }
         Ok(Some(result))
     }

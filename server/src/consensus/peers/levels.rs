@@ -60,25 +60,25 @@ impl PeerFeatureLevels {
 
     /// Whether a member supports a level, by its last response; `None` if this incarnation has never responded.
     pub(crate) fn supports(&self, id: u32, incarnation: u64, level: FeatureLevel) -> Option<bool> {
-        let (known, reported) = *self.entries.lock().get(&id)?;
-        (known == incarnation).then_some(level.number() <= reported)
+        let (known_incarnation, reported_level) = *self.entries.lock().get(&id)?;
+        (known_incarnation == incarnation).then_some(level.number() <= reported_level)
     }
 
     /// Writes the file, without former members, if a level has changed.
-    pub(super) async fn save(self: &Arc<Self>, access: &FileIoGate, is_member: impl Fn(u32) -> bool) {
+    pub(super) async fn save(self: &Arc<Self>, file_io_gate: &FileIoGate, is_member: impl Fn(u32) -> bool) {
         if !self.has_changed.swap(false, Ordering::AcqRel) {
             return;
         }
         self.entries.lock().retain(|id, _| is_member(*id));
         let levels = Arc::clone(self);
         // `unless_closed` skips the write once the node has stopped and released its data directory.
-        let saving = access.unless_closed(move || {
+        let saving = file_io_gate.unless_closed(move || {
             let path = levels.path.lock();
             let entries = levels.entries.lock().clone();
             if let Some(path) = &*path
                 && let Err(error) = write(path, &entries)
             {
-                // The old file may have the level from before a downgrade.
+                // Remove the old file: it may overstate the level of a member that was downgraded since.
                 let _ = fs::remove_file(path);
                 tracing::warn!(
                     file = %text::path(path),
@@ -94,25 +94,25 @@ impl PeerFeatureLevels {
 }
 
 /// The highest level that a node supports. Versions up to 0.4.0 advertise a flag for each level instead of a number.
-pub(crate) fn reported_feature_level(node: &v1::HelloResponse) -> u32 {
-    let flagged = match node {
+pub(crate) fn reported_feature_level(hello: &v1::HelloResponse) -> u32 {
+    let level_from_flags = match hello {
         v1::HelloResponse { knows_counters: true, .. } => FeatureLevel::Counters,
         v1::HelloResponse { knows_bcrypt: true, .. } => FeatureLevel::Bcrypt,
         v1::HelloResponse { knows_users: true, .. } => FeatureLevel::Users,
         v1::HelloResponse { applies_plans: true, .. } => FeatureLevel::Etcd,
         _ => FeatureLevel::Base,
     };
-    node.feature_level.max(flagged.number())
+    hello.feature_level.max(level_from_flags.number())
 }
 
 fn read(path: &Path) -> io::Result<Entries> {
     let mut bytes = Vec::new();
     fs::File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
-    let entry = |line: &str| {
+    let parse_line = |line: &str| {
         let mut words = line.split_whitespace();
         Some((words.next()?.parse().ok()?, (u64::from_str_radix(words.next()?, 16).ok()?, words.next()?.parse().ok()?)))
     };
-    Ok(String::from_utf8_lossy(&bytes).lines().filter_map(entry).collect())
+    Ok(String::from_utf8_lossy(&bytes).lines().filter_map(parse_line).collect())
 }
 
 fn write(path: &Path, entries: &Entries) -> io::Result<()> {

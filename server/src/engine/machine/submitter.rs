@@ -69,29 +69,29 @@ impl Submitter {
     }
 
     /// Serves the commands that other members forward. `Consensus` owns the handler, so a handler that owned
-    /// `Consensus` would be a reference cycle. Instead, `running` returns the `Consensus` until the node stops.
+    /// `Consensus` would be a reference cycle. Instead, `running_consensus` returns it until the node stops.
     pub(crate) fn install_forward_handler<M: Machine>(
         &self,
-        running: impl Fn() -> Option<Consensus> + Send + Sync + 'static,
+        running_consensus: impl Fn() -> Option<Consensus> + Send + Sync + 'static,
     ) {
         let node = self.consensus.node_id();
         let handler: ForwardHandler = Arc::new(move |request: Bytes, timeout: Duration| {
-            let consensus = running();
+            let consensus = running_consensus();
             let proposed = async move {
                 let stopping = || EngineError::Unavailable { node, reason: "it is shutting down".to_owned() };
                 let consensus = consensus.ok_or_else(stopping)?;
                 // Reject a command that this node cannot decode. Once in the log, it would stop this node and every
                 // other node of the same version.
-                let needed_version = format::decode_request::<M>(&request).map(|action| match action {
+                let version_to_agree_on = format::decode_request::<M>(&request).map(|decoded| match decoded {
                     DecodedRequest::AgreeOnVersion(needed_version) => Some(needed_version),
                     DecodedRequest::OpenSession | DecodedRequest::Apply { .. } => None,
                 });
-                let needed_version = needed_version.map_err(|error| {
+                let version_to_agree_on = version_to_agree_on.map_err(|error| {
                     let message = format!("the leader, node {node}, cannot decode the command: {error}; upgrade it");
                     EngineError::of(ErrorCode::Unsupported, Outcome::NotApplied, message)
                 })?;
                 let deadline = Deadline::now() + timeout;
-                match needed_version {
+                match version_to_agree_on {
                     Some(needed_version) => version::raise_agreed_version(&consensus, needed_version, deadline).await,
                     None => propose_locally(&consensus, request, ANY_TERM, deadline).await,
                 }
@@ -108,10 +108,11 @@ impl Submitter {
         check_size(submission.command.len())?;
         let _permit =
             timeout_at(deadline, self.in_flight.acquire()).await.map_err(|_| deadline_exceeded(WAITING_IN_QUEUE))?;
-        // The sequence number of an attempt that may have been applied, which every retry must reuse. While all
-        // attempts were certainly not applied, each retry takes a new number. The session's cache frees responses only
-        // below the oldest pending number, so keeping the old number would keep later responses cached, and a full
-        // cache may be why the attempt was rejected.
+        // The sequence number of an attempt that may have been applied, which every retry must reuse.
+        //
+        // While this is `None`, each retry takes a new number. The session's cache frees responses only below the
+        // oldest pending number, so keeping the old number would keep later responses cached, and a full cache may be
+        // why the attempt was rejected.
         let mut in_doubt: Option<Sequence> = None;
         let mut backoff = FORWARD_RETRY_PAUSE;
         loop {
@@ -151,10 +152,10 @@ impl Submitter {
         }
         let sequence = match in_doubt.take() {
             Some(sequence) => sequence,
-            None => self.session(deadline).await?.next(),
+            None => self.session(deadline).await?.next_sequence(),
         };
         // `version` is set only in a request to raise the agreed version.
-        let request = Request { call: Some(sequence.call()), command: command.clone(), version: 0 };
+        let request = Request { call: Some(sequence.to_session_call()), command: command.clone(), version: 0 };
         let sent = self.send(&request, term, deadline).await;
         if let Err(error) = &sent {
             sequence.session.state.lock().has_expired |= error.code() == ErrorCode::SessionExpired;
@@ -171,8 +172,8 @@ impl Submitter {
         }
         // An empty request opens a session.
         let opened = self.prepare(&Request::default(), "its session", deadline).await?;
-        // The first command of a new cluster should not run under the rules of version 0. So try to raise the agreed
-        // version now. During an upgrade the attempt fails, which is ignored.
+        // A new cluster's agreed version is 0. Try to raise it now, so that the first command already runs under the
+        // version that this node supports. During a rolling upgrade the attempt fails, which is ignored.
         let MachineVersions { supported, agreed } = self.consensus.machine_versions();
         if supported > agreed {
             let _ = self.send(&Request::agree_on_version(supported), ANY_TERM, deadline).await;
@@ -197,7 +198,7 @@ impl Submitter {
         }
         let mut leader = consensus.leader_changes();
         let initial_leader = *leader.borrow();
-        let replaced =
+        let leader_replaced =
             leader.wait_for(|leader| leader.is_some() && *leader != initial_leader).map(|changed| changed.is_ok());
         let sent = async {
             if consensus.role() != Role::Leader && term.is_none() {
@@ -214,7 +215,7 @@ impl Submitter {
             biased;
             reply = sent => reply?,
             // A hung leader would use up the time in which its successor can apply the command.
-            true = replaced => return Err(EngineError::LeadershipLost),
+            true = leader_replaced => return Err(EngineError::LeadershipLost),
             () = self.until_node_stops() => return Err(EngineError::Stopped),
         };
         match Reply::decode(reply) {
@@ -306,7 +307,7 @@ struct SessionState {
 }
 
 impl Session {
-    fn next(self: Arc<Self>) -> Sequence {
+    fn next_sequence(self: Arc<Self>) -> Sequence {
         let mut state = self.state.lock();
         let number = state.last + 1;
         state.last = number;
@@ -323,7 +324,7 @@ struct Sequence {
 }
 
 impl Sequence {
-    fn call(&self) -> v1::SessionCall {
+    fn to_session_call(&self) -> v1::SessionCall {
         let oldest = self.session.state.lock().pending.first().copied().unwrap_or(self.number);
         v1::SessionCall { session: self.session.id, sequence: self.number, acknowledged_through: oldest - 1 }
     }

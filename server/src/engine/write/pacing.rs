@@ -57,18 +57,18 @@ struct FlowWindow {
     in_flight: usize,
     /// The size of the window: the most cost that may be in flight.
     limit: usize,
-    /// How often `limit` has fallen. Writes that began before it last fell do not lower it again.
-    round: u64,
-    /// The highest cost in flight in this round.
-    peak: usize,
+    /// Incremented whenever `limit` falls. Writes that began in an earlier generation do not lower it again.
+    generation: u64,
+    /// The highest cost in flight in this generation.
+    peak_in_flight: usize,
     /// The cost of the late writes since the last one that was on time. A write that is on time resets this, because
     /// lag that comes and goes is not a backlog.
-    late: usize,
-    gate: Arc<Gate>,
+    late_cost: usize,
+    queue: Arc<WaitQueue>,
 }
 
 #[derive(Default)]
-struct Gate {
+struct WaitQueue {
     /// Held by the first write that waits. The mutex is fair, so writes pass in their order.
     first: tokio::sync::Mutex<()>,
     /// Wakes the write that holds `first`.
@@ -80,15 +80,15 @@ pub(in crate::engine) struct PacingPermit<'a> {
     pacing: &'a Pacing,
     flow: ProposalFlow,
     load: ProposalLoad,
-    /// The round in which it began; `None` while it waits.
-    round: Option<u64>,
+    /// The window's generation when the write began; `None` while it waits.
+    generation: Option<u64>,
 }
 
 impl Pacing {
     /// Waits until `flow` may forward a write. Cancel-safe.
     pub(in crate::engine) async fn acquire(&self, flow: ProposalFlow, load: ProposalLoad) -> PacingPermit<'_> {
-        let permit = PacingPermit { pacing: self, flow, load, round: None };
-        let gate = {
+        let permit = PacingPermit { pacing: self, flow, load, generation: None };
+        let queue = {
             let mut state = self.0.lock();
             state.waiting_bytes += load.bytes;
             let is_full = state.waiting_bytes > WAITING_BYTES_MAX;
@@ -97,17 +97,17 @@ impl Pacing {
             if is_full {
                 // Too many bytes are waiting, so pacing is suspended. Wake the oldest write instead of letting this one
                 // skip the queue: if new writes overtook the oldest, they would use up the limit forever.
-                window.gate.capacity_freed.notify_one();
+                window.queue.capacity_freed.notify_one();
             }
-            Arc::clone(&window.gate)
+            Arc::clone(&window.queue)
         };
         let has_room = || {
             let state = self.0.lock();
             state.waiting_bytes > WAITING_BYTES_MAX || state.flows.get(&flow).is_none_or(|it| it.has_room(load.cost))
         };
-        let _first = gate.first.lock().await;
+        let _first = queue.first.lock().await;
         while !has_room() {
-            gate.capacity_freed.notified().await;
+            queue.capacity_freed.notified().await;
         }
         permit.begin()
     }
@@ -120,7 +120,8 @@ impl Pacing {
 
 impl FlowWindow {
     fn new() -> Self {
-        Self { writes: 0, in_flight: 0, limit: LIMIT_INITIAL, round: 0, peak: 0, late: 0, gate: Arc::default() }
+        Self { writes: 0, in_flight: 0, limit: LIMIT_INITIAL, generation: 0, peak_in_flight: 0,
+            late_cost: 0, queue: Arc::default() }
     }
 
     fn has_room(&self, cost: usize) -> bool {
@@ -128,19 +129,19 @@ impl FlowWindow {
     }
 
     fn count_on_time(&mut self, cost: usize) {
-        self.late = 0;
+        self.late_cost = 0;
         // Grow the limit only if at least half of it has been used. A steady trickle of writes says nothing about what
         // a burst would do.
-        if self.limit <= 2 * self.peak {
+        if self.limit <= 2 * self.peak_in_flight {
             self.limit += cost / 4;
         }
     }
 
     fn count_late(&mut self, cost: usize) {
-        self.late += cost;
-        if self.late > self.peak / 2 {
-            self.limit = (self.limit.min(self.peak) / 2).max(LIMIT_MIN);
-            (self.round, self.peak, self.late) = (self.round + 1, 0, 0);
+        self.late_cost += cost;
+        if self.late_cost > self.peak_in_flight / 2 {
+            self.limit = (self.limit.min(self.peak_in_flight) / 2).max(LIMIT_MIN);
+            (self.generation, self.peak_in_flight, self.late_cost) = (self.generation + 1, 0, 0);
         }
     }
 }
@@ -151,8 +152,8 @@ impl PacingPermit<'_> {
         state.waiting_bytes -= self.load.bytes;
         if let Some(window) = state.flows.get_mut(&self.flow) {
             window.in_flight += self.load.cost;
-            window.peak = window.peak.max(window.in_flight);
-            self.round = Some(window.round);
+            window.peak_in_flight = window.peak_in_flight.max(window.in_flight);
+            self.generation = Some(window.generation);
         }
         drop(state);
         self
@@ -163,19 +164,19 @@ impl PacingPermit<'_> {
         let mut state = self.pacing.0.lock();
         let State { flows, usual_lag, .. } = &mut *state;
         let Some(window) = flows.get_mut(&self.flow) else { return };
-        let (cost, is_current) = (self.load.cost, self.round == Some(window.round));
+        let (cost, is_current_generation) = (self.load.cost, self.generation == Some(window.generation));
         // The window cannot shrink any further.
         let is_minimal = window.limit <= LIMIT_MIN.max(cost);
         // The usual lag is a moving average. It rises only while the window is minimal, because only then is the lag
         // not caused by this connection's own backlog.
         if lag < *usual_lag {
             *usual_lag -= (*usual_lag - lag) / 4;
-        } else if is_current && is_minimal {
+        } else if is_current_generation && is_minimal {
             *usual_lag += (lag - *usual_lag) / 8;
         }
         if lag <= *usual_lag + EXTRA_LAG_MAX.max(*usual_lag / 2) {
             window.count_on_time(cost);
-        } else if is_current && !is_minimal {
+        } else if is_current_generation && !is_minimal {
             window.count_late(cost);
         }
     }
@@ -186,12 +187,12 @@ impl Drop for PacingPermit<'_> {
         let mut state = self.pacing.0.lock();
         let State { flows, waiting_bytes, .. } = &mut *state;
         let Some(window) = flows.get_mut(&self.flow) else { return };
-        match self.round {
+        match self.generation {
             Some(_) => window.in_flight -= self.load.cost,
             None => *waiting_bytes -= self.load.bytes,
         }
         window.writes -= 1;
-        window.gate.capacity_freed.notify_one();
+        window.queue.capacity_freed.notify_one();
         if window.writes == 0 {
             flows.remove(&self.flow);
         }
@@ -289,9 +290,9 @@ mod tests {
         let pacing = Pacing::default();
         let mut client = Client::new(&pacing);
         client.run(4, |_| 50 * MS);
-        let oldest = client.waiting.len();
+        let already_waiting = client.waiting.len();
         client.send(200);
-        assert!(oldest > 0 && client.waiting.len() == 200 + oldest, "no write passes the oldest");
+        assert!(already_waiting > 0 && client.waiting.len() == 200 + already_waiting, "no write passes the oldest");
         // Poll the waiting writes again, without adding any.
         client.send(0);
         assert_eq!(client.waiting.len() * LARGE.bytes, WAITING_BYTES_MAX);

@@ -29,8 +29,8 @@ pub(super) struct ReplyCache {
 
 type Chunk = [Option<CachedResponse>; CHUNK_LEN];
 
-/// A cached response, with the hash of its request, which tells a retry from another request that reuses the sequence
-/// number.
+/// A cached response: the encoded reply, and the hash of its request. The hash tells a retry from another request that
+/// reuses the sequence number.
 #[derive(Clone)]
 pub(super) struct CachedResponse {
     pub(super) payload_hash: u64,
@@ -91,17 +91,17 @@ impl ReplyCache {
 
     /// Discards the responses up to and including `through`.
     pub(super) fn acknowledge(&mut self, through: u64) {
-        let before = self.acknowledged_through;
-        if through <= before {
+        let old_through = self.acknowledged_through;
+        if through <= old_through {
             return;
         }
         self.acknowledged_through = through;
-        let obsolete_chunks = usize::try_from(chunk_of(through) - chunk_of(before)).unwrap_or(usize::MAX);
+        let obsolete_chunks = usize::try_from(chunk_of(through) - chunk_of(old_through)).unwrap_or(usize::MAX);
         let mut freed: u64 =
             self.chunks.drain(..obsolete_chunks.min(self.chunks.len())).map(|chunk| reply_bytes(&chunk[..])).sum();
         if let Some(chunk) = self.chunks.front_mut() {
-            let first = if obsolete_chunks == 0 { slot_of(before) } else { 0 };
-            let responses = &mut Arc::make_mut(chunk)[first..=slot_of(through)];
+            let first_slot = if obsolete_chunks == 0 { slot_of(old_through) } else { 0 };
+            let responses = &mut Arc::make_mut(chunk)[first_slot..=slot_of(through)];
             freed += reply_bytes(responses);
             responses.fill(None);
         }
@@ -132,9 +132,9 @@ impl ReplyCache {
 
     /// All responses with their sequence numbers, in ascending order.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u64, &CachedResponse)> {
-        let first = chunk_of(self.acknowledged_through) * CHUNK_LEN as u64;
+        let first_sequence = chunk_of(self.acknowledged_through) * CHUNK_LEN as u64;
         let slots = self.chunks.iter().flat_map(|chunk| chunk.iter()).enumerate();
-        slots.filter_map(move |(slot, response)| Some((first + slot as u64, response.as_ref()?)))
+        slots.filter_map(move |(slot, response)| Some((first_sequence + slot as u64, response.as_ref()?)))
     }
 
     /// The position in `chunks` of the chunk for a sequence number.

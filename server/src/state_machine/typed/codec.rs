@@ -32,8 +32,8 @@ pub fn read<T: DeserializeOwned>(input: impl Read) -> io::Result<T> {
     strict::deserialize(&mut Deserializer::new(input).with_human_readable()).map_err(io::Error::other)
 }
 
-fn write_with(value: &impl Serialize, output: impl Write, bytes: BytesMode) -> io::Result<()> {
-    let mut serializer = Serializer::new(output).with_struct_map().with_human_readable().with_bytes(bytes);
+fn write_with(value: &impl Serialize, output: impl Write, bytes_mode: BytesMode) -> io::Result<()> {
+    let mut serializer = Serializer::new(output).with_struct_map().with_human_readable().with_bytes(bytes_mode);
     value.serialize(&mut serializer).map_err(io::Error::other)
 }
 
