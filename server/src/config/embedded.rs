@@ -40,6 +40,7 @@ fn is_application_config(path: &Path) -> bool {
     match source::read_config_file(path) {
         Ok((_, text)) => match text.parse::<toml::Table>() {
             Ok(table) => !table.keys().any(|name| keys::is_top_level_section(name)),
+            // Invalid TOML may be a d-engine file with a typo, so look for a section name line by line.
             Err(_) => !text.lines().filter_map(toml_section).any(keys::is_top_level_section),
         },
         Err(ConfigError::Unreadable { source, .. }) => source.kind() == ErrorKind::IsADirectory,

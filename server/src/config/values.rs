@@ -33,7 +33,7 @@ impl<'de, T: ConfigValue> Deserialize<'de> for Parsed<T> {
 }
 
 /// Implements `ConfigValue` for the listed types. The name before the colon is the function below that reads them.
-macro_rules! values {
+macro_rules! impl_config_value {
     ($read:ident: $($type:ty),+) => {$(
         impl ConfigValue for $type {
             fn read<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
@@ -41,17 +41,19 @@ macro_rules! values {
             }
 
             fn to_toml(&self) -> Option<String> {
-                toml(self)
+                redacted_toml(self)
             }
         }
     )+};
 }
 
-values! { plain: bool, f64, u32, u64, usize }
-values! { trimmed: String }
-values! { path: PathBuf }
-values! { keyword: ClientIdentity }
-values! { keyword: AuditScope, ClientAuth, FlushPolicy, InitialClusterState, LogEngine, PersistenceStrategy, ReadPolicy }
+impl_config_value! { read_plain: bool, f64, u32, u64, usize }
+impl_config_value! { read_trimmed: String }
+impl_config_value! { read_path: PathBuf }
+impl_config_value! { read_keyword: ClientIdentity }
+impl_config_value! {
+    read_keyword: AuditScope, ClientAuth, FlushPolicy, InitialClusterState, LogEngine, PersistenceStrategy, ReadPolicy
+}
 
 impl<T: ConfigValue> ConfigValue for Option<T> {
     fn read<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
@@ -70,7 +72,7 @@ impl ConfigValue for Duration {
     }
 
     fn to_toml(&self) -> Option<String> {
-        toml(&milliseconds(*self))
+        redacted_toml(&milliseconds(*self))
     }
 }
 
@@ -86,7 +88,7 @@ impl ConfigValue for Vec<String> {
     }
 
     fn to_toml(&self) -> Option<String> {
-        Some(format!("[{}]", self.iter().map(toml).collect::<Option<Self>>()?.join(", ")))
+        Some(format!("[{}]", self.iter().map(redacted_toml).collect::<Option<Self>>()?.join(", ")))
     }
 }
 
@@ -99,7 +101,7 @@ impl ConfigValue for Vec<InitialMember> {
     fn to_toml(&self) -> Option<String> {
         let mut list = "[\n".to_owned();
         for member in self {
-            let address = toml(&member.address)?;
+            let address = redacted_toml(&member.address)?;
             let (role, status) = (format!("{:?}", member.role), format!("{:?}", member.status));
             let (role, status) = (role.to_lowercase(), status.to_lowercase());
             list.push_str(&format!(
@@ -112,8 +114,8 @@ impl ConfigValue for Vec<InitialMember> {
     }
 }
 
-/// Formats a value as TOML; `None` if it is unset.
-fn toml(value: &impl Serialize) -> Option<String> {
+/// Formats a value as TOML, and hides the secrets in a string's URLs; `None` if it is unset.
+fn redacted_toml(value: &impl Serialize) -> Option<String> {
     Some(match toml::Value::try_from(value).ok()? {
         toml::Value::String(text) => quoted(&secret::hidden(&text)),
         value => value.to_string(),
@@ -134,25 +136,25 @@ fn quoted(text: &str) -> String {
     quoted
 }
 
-fn plain<'de, T: Deserialize<'de>, D: Deserializer<'de>>(deserializer: D) -> Result<T, D::Error> {
+fn read_plain<'de, T: Deserialize<'de>, D: Deserializer<'de>>(deserializer: D) -> Result<T, D::Error> {
     T::deserialize(deserializer)
 }
 
 /// Reads a string, and trims white space and invisible characters.
-fn trimmed<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+fn read_trimmed<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
     String::deserialize(deserializer).map(|text| text::trim(&text).to_owned())
 }
 
-fn path<'de, D: Deserializer<'de>>(deserializer: D) -> Result<PathBuf, D::Error> {
+fn read_path<'de, D: Deserializer<'de>>(deserializer: D) -> Result<PathBuf, D::Error> {
     path::parse(&String::deserialize(deserializer)?).map_err(D::Error::custom)
 }
 
 /// Reads a variant name of the enum `T`, ignoring letter case and surrounding white space.
-fn keyword<'de, T: DeserializeOwned, D: Deserializer<'de>>(deserializer: D) -> Result<T, D::Error> {
+fn read_keyword<'de, T: DeserializeOwned, D: Deserializer<'de>>(deserializer: D) -> Result<T, D::Error> {
     T::deserialize(Keyword(toml::Value::deserialize(deserializer)?)).map_err(D::Error::custom)
 }
 
-/// A deserializer that matches a string, or a table's only key, to an enum's variants as [`keyword`] describes.
+/// A deserializer that matches a string, or a table's only key, to an enum's variants as [`read_keyword`] describes.
 struct Keyword(toml::Value);
 
 impl<'de> Deserializer<'de> for Keyword {
@@ -201,8 +203,8 @@ fn member_list<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Initial
         #[serde(default)]
         status: MemberStatus,
     }
-    struct Members;
-    impl<'de> Visitor<'de> for Members {
+    struct MemberListVisitor;
+    impl<'de> Visitor<'de> for MemberListVisitor {
         type Value = Vec<InitialMember>;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -236,14 +238,14 @@ fn member_list<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Initial
             if members.is_empty() { Err(E::invalid_value(Unexpected::Str(text), &self)) } else { Ok(members) }
         }
     }
-    deserializer.deserialize_any(Members)
+    deserializer.deserialize_any(MemberListVisitor)
 }
 
 /// A visitor for a value that is written as a name or as a number.
 struct WordOrNumber<T> {
     expected: &'static str,
     read: fn(&str) -> Option<T>,
-    value: PhantomData<T>,
+    value_type: PhantomData<T>,
 }
 
 impl<T> Visitor<'_> for WordOrNumber<T> {
@@ -272,7 +274,7 @@ impl<'de> Deserialize<'de> for MemberRole {
                 "learner" | "4" => Some(Self::Learner),
                 _ => None,
             },
-            value: PhantomData,
+            value_type: PhantomData,
         })
     }
 }
@@ -286,7 +288,7 @@ impl<'de> Deserialize<'de> for MemberStatus {
                 "active" | "2" | "3" => Some(Self::Active),
                 _ => None,
             },
-            value: PhantomData,
+            value_type: PhantomData,
         })
     }
 }

@@ -11,9 +11,10 @@ use super::log::SnapshotError;
 
 impl Consensus {
     /// Builds a snapshot and purges the log, as [`trigger_snapshot`](Self::trigger_snapshot) does, but to free disk
-    /// space: retains no entries for lagging members, and does nothing unless the snapshot may free `bytes_min`. While
-    /// a member catches up from a snapshot, this method acts only if the disk is full or the log has grown to several
-    /// times the size at which a snapshot is due.
+    /// space, so it retains no entries for lagging members.
+    ///
+    /// Does nothing if that cannot free at least `bytes_min` bytes. While a member catches up from a snapshot, it acts
+    /// only if the disk is full or the log has grown to several times the size at which a snapshot is due.
     pub(crate) async fn compact_log_to_free_space(
         &self,
         bytes_min: u64,
@@ -22,8 +23,8 @@ impl Consensus {
         self.inner.compactor.reclaim_disk_space(bytes_min, is_disk_full).await
     }
 
-    /// Records whether the disk is full. While the disk is full, this node's leader priority causes no transfer of
-    /// leadership to this node.
+    /// Records whether the disk is full. While it is, this node reports a health problem, so a healthy leader does not
+    /// transfer leadership to it even if it has a higher leader priority.
     pub(crate) fn set_disk_full(&self, is_full: bool) {
         self.inner.peers.priorities.is_disk_full.store(is_full, Ordering::Relaxed);
     }

@@ -1,9 +1,9 @@
 //! Coalesces the frames of a small unary response into one write, like `TCP_CORK`.
 //!
-//! h2 flushes after it has acknowledged a ping, and after each data frame of 256 bytes or more. etcd's client pings all
-//! the time, so a response to it would take three writes: the ping acknowledgement, the data and the trailers. Here, a
-//! flush first yields to the other tasks. When h2 is polled again, it adds the frames that are ready by then. A flush
-//! still completes only once everything is written.
+//! The HTTP/2 library, h2, flushes after it has acknowledged a ping, and after each data frame of 256 bytes or more.
+//! etcd's client pings all the time, so a response to it would take three writes: the ping acknowledgement, the data
+//! and the trailers. Here, a flush first yields to the other tasks. When h2 is polled again, it adds the frames that
+//! are ready by then. A flush still completes only once everything is written.
 
 use std::io::{self, IoSlice};
 use std::mem;

@@ -18,7 +18,7 @@ use crate::storage::{LogPosition, StorageError};
 pub(crate) struct ContractChecked {
     machine: Arc<dyn StateMachine>,
     /// The position of the last snapshot that was restored.
-    restored: Mutex<Option<LogPosition>>,
+    restored_position: Mutex<Option<LogPosition>>,
     /// Serializes `save`: a snapshot and a backup may be due at once, and the trait does not require support for
     /// concurrent calls.
     saving: Mutex<()>,
@@ -26,7 +26,7 @@ pub(crate) struct ContractChecked {
 
 impl ContractChecked {
     pub(crate) fn new(machine: Arc<dyn StateMachine>) -> Self {
-        Self { machine, restored: Mutex::default(), saving: Mutex::default() }
+        Self { machine, restored_position: Mutex::default(), saving: Mutex::default() }
     }
 }
 
@@ -43,9 +43,10 @@ impl StateMachine for ContractChecked {
     ///
     /// The position of the restored snapshot is also reported as `None`. Releases up to 0.6.0 required even an
     /// in-memory state machine to report a restored snapshot as durable. Such a state machine never reports a later
-    /// position, so the log would never be purged beyond that snapshot.
+    /// position, so the log would never be purged beyond that snapshot. With `None`, it is purged up to each new
+    /// snapshot, from which the node would restart.
     fn durable(&self) -> Option<LogPosition> {
-        self.machine.durable().filter(|durable| Some(*durable) != *self.restored.lock())
+        self.machine.durable().filter(|durable| Some(*durable) != *self.restored_position.lock())
     }
 
     fn apply(&self, entry: &CommittedEntry) -> Result<Vec<Bytes>, StorageError> {
@@ -96,7 +97,7 @@ impl StateMachine for ContractChecked {
     fn restore(&self, directory: &Path) -> Result<(), StorageError> {
         self.machine.restore(directory)?;
         let applied = self.applied();
-        *self.restored.lock() = applied.position;
+        *self.restored_position.lock() = applied.position;
         let missing = match applied {
             AppliedState { position: None, .. } => "position",
             AppliedState { membership: None, .. } => "membership",
@@ -145,10 +146,10 @@ pub(crate) fn check_applied_state_after_open(applied: &AppliedState) -> Result<(
 }
 
 fn check_not_older(method: &'static str, found: &AppliedState, before: &AppliedState) -> Result<(), StorageError> {
-    let members_since = |applied: &AppliedState| applied.membership.as_ref().map(|(position, _)| *position);
+    let membership_position = |applied: &AppliedState| applied.membership.as_ref().map(|(position, _)| *position);
     let fields = [
         ("position", found.position < before.position),
-        ("membership", members_since(found) < members_since(before)),
+        ("membership", membership_position(found) < membership_position(before)),
         ("store_time", found.store_time < before.store_time),
     ];
     let Some((field, _)) = fields.into_iter().find(|(_, is_older)| *is_older) else { return Ok(()) };

@@ -65,13 +65,14 @@ pub(crate) enum Ineligible {
 /// The conditions that a leader's successor must meet.
 #[derive(Clone, Debug)]
 pub(crate) struct SuccessorRequirements {
-    /// The successor must have stored `last_index` and applied `committed_index`. Both are the leader's indexes at its
-    /// previous check for a successor, about an election timeout ago, which is the time that a transfer would give the
-    /// successor to catch up. Both are 0 if the requirements serve only to rank the candidates.
+    /// The successor must have stored `last_index` (0 if the requirements only rank the candidates). This is the
+    /// leader's last index at its previous check for a successor, about an election timeout ago. A transfer would give
+    /// the successor just as long to catch up.
     pub(crate) last_index: u64,
+    /// The successor must have applied this index: the leader's commit index at that same check, or 0 likewise.
     pub(crate) committed_index: u64,
-    /// The voters that respond to the leader, including the leader. A transfer must not leave any of them without a
-    /// leader.
+    /// The voters that respond to the leader, including the leader. The successor must reach all of them, so that a
+    /// transfer leaves none of them without a leader.
     pub(crate) voters: BTreeSet<u32>,
     /// Set if the leader's own disk is slow. A voter that reports a stalled disk is then still eligible, provided that
     /// it has reached the two indexes above.
@@ -151,7 +152,7 @@ impl PrioritySelector {
                 ineligible.insert(id, reason);
                 continue;
             }
-            let since = previous.get(&id).filter(|(known, _)| *known == process).map_or(now, |(_, since)| *since);
+            let since = previous.get(&id).filter(|(earlier, _)| *earlier == process).map_or(now, |(_, since)| *since);
             self.eligible.insert(id, (process, since));
             // After a transfer to a voter, the leader waits for a while before it tries the same voter again.
             match backoff.current_pause(now, TransferReason::Priority(id)) {

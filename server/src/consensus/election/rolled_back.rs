@@ -42,7 +42,7 @@ pub(crate) struct DiskRollbackTracker {
     /// The file that keeps `lost`, one log position, across restarts. It exists only while entries are missing.
     file: Mutex<PositionFile<1>>,
     /// Rejects file operations once the node has stopped.
-    access: FileIoGate,
+    io_gate: FileIoGate,
 }
 
 impl DiskRollbackTracker {
@@ -52,11 +52,12 @@ impl DiskRollbackTracker {
         data_directory: &Path,
         incarnation: u64,
         log_end: Option<LogPosition>,
-        access: &FileIoGate,
+        io_gate: &FileIoGate,
     ) -> Result<Arc<Self>, StartError> {
         let path = data_directory.join(ROLLED_BACK_FILE);
-        let opened = spawn_blocking(access.unless_closed(move || {
+        let opened = spawn_blocking(io_gate.unless_closed(move || {
             let mut file = PositionFile::open(path, incarnation)?;
+            // If the log has caught up, `lost` is `None`, and saving that removes the file.
             let lost = file.positions().filter(|[lost]| Some(*lost) > log_end && !without!("rollback-record"));
             file.save(lost).map(|()| file)
         }));
@@ -66,7 +67,7 @@ impl DiskRollbackTracker {
             persistence,
             lost: watch::Sender::new(lost),
             file: Mutex::new(file),
-            access: access.clone(),
+            io_gate: io_gate.clone(),
         }))
     }
 
@@ -94,10 +95,10 @@ impl DiskRollbackTracker {
         saved.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
     }
 
-    /// Records that the leader's entries up to `acknowledged` are on this node's disk. If they include the last lost
+    /// Records that the leader's entries up to `durable` are on this node's disk. If they include the last lost
     /// entry, the vote restriction ends.
-    pub(crate) fn record_durable(self: &Arc<Self>, acknowledged: Option<LogId>) {
-        let has_caught_up = self.lost.borrow().is_some_and(|lost| acknowledged >= Some(lost));
+    pub(crate) fn record_durable(self: &Arc<Self>, durable: Option<LogId>) {
+        let has_caught_up = self.lost.borrow().is_some_and(|lost| durable >= Some(lost));
         if has_caught_up {
             reached!("rollback/caught-up");
             self.lost.send_replace(None);
@@ -125,7 +126,7 @@ impl DiskRollbackTracker {
     /// Writes `lost` to the file. The value is read under the file's lock, so that concurrent calls leave the latest
     /// value on disk. Blocks.
     fn save(&self) -> Result<(), StorageError> {
-        let _access = self.access.try_acquire()?;
+        let _io_permit = self.io_gate.try_acquire()?;
         let mut file = self.file.lock();
         let lost = self.lost.borrow().map(|lost| [to_log_position(&lost)]);
         file.save(lost)

@@ -3,8 +3,8 @@
 //! the log's writer thread does not wait.
 //!
 //! The flusher does not decide what is acknowledged. It only bounds the time in which a power failure could lose
-//! acknowledged entries. Votes, the identity, membership entries and truncations do not wait for it: the writer fsyncs
-//! them itself.
+//! acknowledged entries. Votes, membership entries, truncations and the node's identity (its node ID, incarnation and
+//! cluster ID) do not wait for it: the writer fsyncs them itself.
 
 use std::io;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ struct Shared {
     unsynced: Mutex<Unsynced>,
     changed: Notify,
     /// An fsync is due once this many entries are unsynced.
-    entries: u64,
+    entries_max: u64,
     /// An fsync is due once the oldest unsynced write is this old.
     interval: Duration,
 }
@@ -49,19 +49,19 @@ impl Flusher {
     /// Starts the thread. The first failed fsync is sent to `disk_error`, after which nothing is acknowledged. `guard`
     /// turns a panic of the thread into a fatal error of the node.
     pub(super) fn start(
-        engine: Arc<dyn StorageEngine>,
+        storage: Arc<dyn StorageEngine>,
         disk_error: DiskErrorSender,
-        entries: u64,
+        entries_max: u64,
         interval: Duration,
         guard: ThreadPanicGuard,
     ) -> io::Result<Self> {
-        let shared = Arc::new(Shared { unsynced: Mutex::default(), changed: Notify::new(), entries, interval });
+        let shared = Arc::new(Shared { unsynced: Mutex::default(), changed: Notify::new(), entries_max, interval });
         let thread_shared = shared.clone();
         let run = async move {
             while thread_shared.wait_until_due().await {
                 // A test can inject a panic here.
                 guard.fault_point();
-                if let Err(error) = engine.sync() {
+                if let Err(error) = storage.sync() {
                     tracing::error!(%error, "cannot sync the log to disk; the node no longer acknowledges writes");
                     disk_error.send_if_modified(|disk_error| {
                         disk_error.get_or_insert_with(|| Arc::new(error));
@@ -81,7 +81,7 @@ impl Flusher {
         unsynced.entries = unsynced.entries.saturating_add(entries);
         let is_first_unsynced = unsynced.since.is_none();
         unsynced.since.get_or_insert_with(Instant::now);
-        if is_first_unsynced || unsynced.entries >= self.shared.entries {
+        if is_first_unsynced || unsynced.entries >= self.shared.entries_max {
             self.shared.changed.notify_one();
         }
     }
@@ -102,7 +102,7 @@ impl Shared {
             let deadline = {
                 let mut unsynced = self.unsynced.lock();
                 let deadline = unsynced.since.map(|since| since + self.interval);
-                let is_due = unsynced.stopping || unsynced.entries >= self.entries;
+                let is_due = unsynced.stopping || unsynced.entries >= self.entries_max;
                 match deadline {
                     Some(deadline) if is_due || deadline <= Instant::now() => {
                         *unsynced = Unsynced { stopping: unsynced.stopping, ..Unsynced::default() };

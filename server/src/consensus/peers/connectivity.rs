@@ -6,8 +6,9 @@
 //! leader 1 reaches the new pod 3, and voter 2 still has its old address
 //! 3 is ready, so the rollout stops 1 ──► 2 and 3 elect no leader until that cache entry expires
 //! ```
-//! Every member therefore reports the processes to which it is connected. A voter that no member reports is down, and
-//! is not waited for.
+//! Every member therefore reports the processes to which it is connected. A *process* is one run of a member,
+//! identified by the node ID and a random ID drawn at startup. A voter that no member reports is down, and is not
+//! waited for.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -32,13 +33,13 @@ pub(crate) struct Connectivity {
     started: Moment,
     /// The last hello response of each member that has responded on all connections that this node keeps open to it.
     reached: Mutex<BTreeMap<u32, v1::HelloResponse>>,
-    /// The members in `reached` that have sent a request to this node.
+    /// The members in `reached` that have sent a hello to this node.
     callers: Mutex<BTreeSet<u32>>,
     /// Whether the check has passed. Once set, the flag stays set: a link that breaks later must not take both of its
     /// ends out of service.
     has_connected: AtomicBool,
     has_received_hello: AtomicBool,
-    /// Notified when a request arrives from a process that this node is not connected to.
+    /// Notified when a hello arrives from a process that this node is not connected to.
     pub(super) hello_from_unconnected_peer: Notify,
 }
 
@@ -71,7 +72,7 @@ impl Connectivity {
     }
 
     /// Records a hello from `caller`. Returns, for the response, the processes to which this process is connected,
-    /// including itself. A process is identified by its node ID and a random ID that it draws at startup.
+    /// including itself.
     pub(crate) fn note_hello_and_list_connections(&self, caller: &v1::Route) -> Vec<v1::MemberProcess> {
         self.has_received_hello.fetch_or(caller.from != self.own_process.id, Ordering::Relaxed);
         let reached = self.reached.lock();
@@ -95,16 +96,17 @@ impl Connectivity {
         if self.has_connected.load(Ordering::Relaxed) || membership.get(NodeId(self.own_process.id)).is_none() {
             return None;
         }
+        // If all peer addresses are IP addresses, no DNS cache is involved, so there is nothing to wait for.
         let uses_host_names =
             membership.members.values().any(|(member, _)| member.peer_address.parse::<SocketAddr>().is_err());
         let voters: Vec<u32> = membership.voters().map(NodeId::get).collect();
-        let Some(link) =
+        let Some(problem) =
             self.missing_link(&voters).filter(|_| uses_host_names && Moment::now().since(self.started) < WAIT_MAX)
         else {
             self.has_connected.store(true, Ordering::Relaxed);
             return None;
         };
-        Some(format!("{link} yet: a DNS cache may have an old address, or a firewall blocks the connection"))
+        Some(format!("{problem} yet: a DNS cache may have an old address, or a firewall blocks the connection"))
     }
 
     /// Whether member `id`, whose last response is `hello`, is connected to this process.
@@ -120,10 +122,10 @@ impl Connectivity {
     /// Describes a missing connection between this node and a running voter, in either direction.
     fn missing_link(&self, voters: &[u32]) -> Option<String> {
         let reached = self.reached.lock();
-        let known = voters.iter().filter(|id| **id == self.own_process.id || reached.contains_key(id)).count();
+        let reached_count = voters.iter().filter(|id| **id == self.own_process.id || reached.contains_key(id)).count();
         // Fewer voters than a quorum cannot tell that the others are down.
         let is_down = |id: u32| {
-            Quorum::of(voters.len()).is_reached_by(known)
+            Quorum::of(voters.len()).is_reached_by(reached_count)
                 && reached.values().flat_map(|hello| &hello.connected).all(|other| other.id != id)
         };
         voters.iter().filter(|id| **id != self.own_process.id).find_map(|id| match reached.get(id) {

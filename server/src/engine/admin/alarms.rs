@@ -1,6 +1,6 @@
-//! The single list of alarms: conditions that need an operator although the node is ready. The status (and with it the
-//! CLI and the console), the log and the metric `d_engine_alarm` all derive from this list. The reasons why a node is
-//! not ready are not alarms: the module `availability` reports those.
+//! Defines all alarms: conditions that need an operator although the node is ready. The status (and with it the
+//! CLI and the console), the log and the metric `d_engine_alarm` all derive from these definitions. The reasons why a
+//! node is not ready are not alarms: the module `availability` reports those.
 //!
 //! An alarm is computed on demand, so it clears when its cause is gone.
 
@@ -20,8 +20,8 @@ pub(crate) const QUOTA_ALARM: &str = "storage_quota";
 
 /// How often the log and the metric are updated.
 pub(super) const PERIOD: Duration = Duration::from_secs(1);
-/// How long the alarm stays raised after a connection was rejected. It has to outlast its cause, because the operator
-/// can connect and see the alarm only once the node is below the connection limit again.
+/// How long `connection_limit` stays raised after a connection was rejected. It has to outlast its cause, because the
+/// operator can connect and see the alarm only once the node is below the connection limit again.
 const REJECTION_MEMORY: Duration = Duration::from_secs(60);
 
 /// An alarm or a warning, and how to evaluate it on a node of type `T`.
@@ -45,7 +45,7 @@ const CONDITIONS: &[Condition<Engine>] = &[
     alarm("connection_limit", |engine| connection_limit(&engine.inner.metrics)),
     // The last consistency check found that the members' states differ.
     alarm("divergence", |engine| {
-        Some(engine.inner.consistency_checker.divergence_alarm()).filter(|found| !found.is_empty())
+        Some(engine.inner.consistency_checker.divergence_alarm()).filter(|text| !text.is_empty())
     }),
     alarm("corruption", corruption),
     alarm("certificate_expired", |engine| engine.inner.certificates.get()?.describe_expired()),
@@ -62,7 +62,7 @@ const CONDITIONS: &[Condition<Engine>] = &[
 pub(super) const CUSTOM_CONDITIONS: &[Condition<CustomAdmin>] = &[
     alarm("connection_limit", |admin| connection_limit(&admin.metrics)),
     alarm("divergence", |admin| {
-        Some(admin.consistency_checker.as_ref()?.divergence_alarm()).filter(|found| !found.is_empty())
+        Some(admin.consistency_checker.as_ref()?.divergence_alarm()).filter(|text| !text.is_empty())
     }),
     alarm("certificate_expired", |admin| admin.certificates.describe_expired()),
     Condition {
@@ -149,10 +149,10 @@ pub(super) fn update_metric_and_log<T>(conditions: &[Condition<T>], node: &T, me
 }
 
 /// Updates the alarm metric and logs changed alarms once per [`PERIOD`]. Never returns.
-pub(in crate::engine) async fn publish_periodically(engine: Weak<Inner>) {
+pub(in crate::engine) async fn publish_periodically(weak_inner: Weak<Inner>) {
     loop {
         tokio::time::sleep(PERIOD).await;
-        if let Some(inner) = engine.upgrade() {
+        if let Some(inner) = weak_inner.upgrade() {
             // `caller: None`: the node itself acts here, with all permissions.
             Engine { inner, caller: None }.publish_alarms();
         }

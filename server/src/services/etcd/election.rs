@@ -73,17 +73,17 @@ impl Election for EtcdService {
         let (responses, receiver) = mpsc::channel(1);
         let name = request.into_inner().name;
         tokio::spawn(async move {
-            let ended = tokio::select! {
+            let status = tokio::select! {
                 biased;
                 () = responses.closed() => return,
-                ended = leader_lost => ended,
-                ended = observe(&engine, &name, &responses) => match ended {
+                status = leader_lost => status,
+                result = observe(&engine, &name, &responses) => match result {
                     Ok(()) => return,
                     Err(error) => to_status(error),
                 },
             };
             // The client may have disconnected.
-            let _ = responses.send(Err(ended)).await;
+            let _ = responses.send(Err(status)).await;
         });
         Ok(Response::new(ReceiverStream::new(receiver).boxed()))
     }
@@ -91,6 +91,7 @@ impl Election for EtcdService {
     async fn resign(&self, request: Request<ResignRequest>) -> Result<Response<ResignResponse>, Status> {
         let RequestContext { engine, deadline } = self.request_context(&request).await?;
         let leader = request.into_inner().leader.ok_or_else(missing_leader)?;
+        // A key that was deleted and created again belongs to a later campaign, and must stay.
         let plan = if_create_revision_equals(&leader.key, leader.rev.cast_unsigned(), delete_key_step(&leader.key));
         let (header, _) = engine.plan(plan, deadline).await.map_err(to_status)?;
         Ok(Response::new(ResignResponse { header: to_etcd_header(header) }))

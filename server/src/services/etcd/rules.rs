@@ -38,8 +38,8 @@ pub(super) fn check_delete(delete: &etcd::DeleteRangeRequest) -> Result<(), Etcd
     check_key(&delete.key)
 }
 
-/// The most entries in all lists of a transaction, including nested transactions. etcd has no such total, and bounds
-/// only the nesting depth.
+/// The most entries in all lists of a transaction, including nested transactions: enough to fill its three lists (the
+/// comparisons and both branches). etcd has no such total, and bounds only the nesting depth.
 pub(super) fn txn_entries_max(operations_max: usize) -> usize {
     3 * operations_max.max(ETCD_TXN_OPERATIONS_DEFAULT)
 }
@@ -56,23 +56,23 @@ fn check_key(key: &Bytes) -> Result<(), EtcdError> {
     if key.is_empty() { Err(KEY_NOT_PROVIDED) } else { Ok(()) }
 }
 
-/// Checks the sizes and operations of a transaction. `max` bounds each of its lists. A nested transaction's limit is
-/// `max` minus the longest list of the outer one. `total` is the number of list entries that the whole request may
-/// still have, and is reduced by the entries of this transaction.
-fn check_operations(txn: &etcd::TxnRequest, depth: u64, max: usize, total: &mut usize) -> Result<(), EtcdError> {
+/// Checks the sizes and operations of a transaction. `list_max` bounds each of its lists. A nested transaction's limit
+/// is `list_max` minus the longest list of the outer one. `budget` is the number of list entries that the whole request
+/// may still have, and is reduced by the entries of this transaction.
+fn check_operations(txn: &etcd::TxnRequest, depth: u64, list_max: usize, budget: &mut usize) -> Result<(), EtcdError> {
     if depth > TXN_DEPTH_MAX {
         return Err(NESTED_TOO_DEEP);
     }
     let longest = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
-    let left = max.checked_sub(longest).ok_or(TOO_MANY_OPERATIONS)?;
-    let all = txn.compare.len() + txn.success.len() + txn.failure.len();
-    *total = total.checked_sub(all).ok_or(TOO_MANY_OPERATIONS)?;
+    let nested_list_max = list_max.checked_sub(longest).ok_or(TOO_MANY_OPERATIONS)?;
+    let entry_count = txn.compare.len() + txn.success.len() + txn.failure.len();
+    *budget = budget.checked_sub(entry_count).ok_or(TOO_MANY_OPERATIONS)?;
     txn.compare.iter().try_for_each(|compare| check_key(&compare.key))?;
     txn.success.iter().chain(&txn.failure).try_for_each(|operation| match &operation.request {
         Some(Op::RequestRange(range)) => check_range(range),
         Some(Op::RequestPut(put)) => check_put(put),
         Some(Op::RequestDeleteRange(delete)) => check_delete(delete),
-        Some(Op::RequestTxn(nested)) => check_operations(nested, depth + 1, left, total),
+        Some(Op::RequestTxn(nested)) => check_operations(nested, depth + 1, nested_list_max, budget),
         // etcd returns this error for an empty operation.
         None => Err(KEY_NOT_FOUND),
     })
@@ -131,7 +131,7 @@ impl Deletions {
         if !end.is_empty() && end <= start {
             return;
         }
-        while let Some((existing_start, existing_end)) = self.last_starting_by(&end)
+        while let Some((existing_start, existing_end)) = self.last_starting_at_or_before(&end)
             && (existing_end.is_empty() || start <= *existing_end)
         {
             let existing_start = existing_start.clone();
@@ -147,7 +147,7 @@ impl Deletions {
     }
 
     /// The last range that starts at or before `end`; if `end` is empty, the last of all ranges.
-    fn last_starting_by(&self, end: &Bytes) -> Option<(&Bytes, &Bytes)> {
+    fn last_starting_at_or_before(&self, end: &Bytes) -> Option<(&Bytes, &Bytes)> {
         if end.is_empty() { self.0.last_key_value() } else { self.0.range::<Bytes, _>(..=end).next_back() }
     }
 }

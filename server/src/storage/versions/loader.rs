@@ -18,7 +18,8 @@ const INTERVAL_BYTES_MIN: u64 = 16 << 20;
 /// The maximum number of reader threads. More threads would only wait for the thread that builds the store. The
 /// simulation is single-threaded.
 const THREADS_MAX: u64 = if cfg!(simulation) { 1 } else { 8 };
-/// Keys that share a longer prefix are read by the same thread.
+/// The maximum length of a boundary, the key at which an interval begins. Keys with a longer common prefix are
+/// therefore read by the same thread.
 const BOUNDARY_BYTES_MAX: usize = 256;
 
 /// Calls `consume` with the newest version of every existing key, in ascending order. The reader threads drop the
@@ -29,8 +30,10 @@ pub(super) fn load(
     consume: impl FnMut(KeyVersion),
 ) -> Result<(), StorageError> {
     let cores = thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
-    let intervals = (database.estimate_version_bytes(&[], None) / INTERVAL_BYTES_MIN).min(cores).clamp(1, THREADS_MAX);
-    load_in_parallel(database, &boundaries(database, intervals), keep, consume)
+    // The range from the empty key to `None` covers all keys.
+    let interval_count =
+        (database.estimate_version_bytes(&[], None) / INTERVAL_BYTES_MIN).min(cores).clamp(1, THREADS_MAX);
+    load_in_parallel(database, &boundaries(database, interval_count), keep, consume)
 }
 
 /// Starts a thread at each boundary. This thread reads the first interval, and any for which no thread can be started.
@@ -41,21 +44,22 @@ pub(super) fn load_in_parallel(
     keep: &(impl Fn(&KeyVersion) -> bool + Sync),
     mut consume: impl FnMut(KeyVersion),
 ) -> Result<(), StorageError> {
-    let interval = |number: usize| {
-        let start = number.checked_sub(1).map_or(&[][..], |before| &boundaries[before]);
-        let end = boundaries.get(number).map(Vec::as_slice);
+    let read_interval = |index: usize| {
+        let start = index.checked_sub(1).map_or(&[][..], |before| &boundaries[before]);
+        let end = boundaries.get(index).map(Vec::as_slice);
         // Read at the greatest possible revision. A version newer than the store's revision is corruption, which the
         // caller can only notice if it gets that version.
         let mut cursor = Cursor::uncached(database, start, end, Revision(u64::MAX));
-        iter::from_fn(move || cursor.advance().transpose()).filter(move |read| read.as_ref().map_or(true, keep))
+        iter::from_fn(move || cursor.advance().transpose()).filter(move |result| result.as_ref().map_or(true, keep))
     };
     thread::scope(|scope| {
-        let start_reader = |number| {
-            let read = move || interval(number).collect::<Result<Vec<_>, _>>();
+        let start_reader = |index| {
+            let read = move || read_interval(index).collect::<Result<Vec<_>, _>>();
             thread::Builder::new().name("kv-load".into()).spawn_scoped(scope, read).ok()
         };
+        // One element per interval. `None`: no thread was started for it, so this thread reads it.
         let readers: Vec<_> = iter::once(None).chain((1..=boundaries.len()).map(start_reader)).collect();
-        for (number, reader) in readers.into_iter().enumerate() {
+        for (index, reader) in readers.into_iter().enumerate() {
             match reader {
                 Some(reader) => {
                     reader
@@ -64,17 +68,18 @@ pub(super) fn load_in_parallel(
                         .into_iter()
                         .for_each(&mut consume);
                 }
-                None => interval(number).try_for_each(|version| version.map(&mut consume))?,
+                None => read_interval(index).try_for_each(|version| version.map(&mut consume))?,
             }
         }
         Ok(())
     })
 }
 
-/// Ascending keys that divide the versions into at most `intervals` parts. A wrong estimate costs only time.
-pub(super) fn boundaries(database: &Database, intervals: u64) -> Vec<Vec<u8>> {
-    let bytes = database.estimate_version_bytes(&[], None) / intervals;
-    let mut keys: Vec<_> = (1..intervals).map(|number| key_after(database, number * bytes, bytes / 32)).collect();
+/// Ascending keys that divide the versions into at most `interval_count` parts. A wrong estimate costs only time.
+pub(super) fn boundaries(database: &Database, interval_count: u64) -> Vec<Vec<u8>> {
+    let interval_bytes = database.estimate_version_bytes(&[], None) / interval_count;
+    let mut keys: Vec<_> =
+        (1..interval_count).map(|index| key_at_offset(database, index * interval_bytes, interval_bytes / 32)).collect();
     keys.sort_unstable();
     keys.dedup();
     keys
@@ -82,7 +87,7 @@ pub(super) fn boundaries(database: &Database, intervals: u64) -> Vec<Vec<u8>> {
 
 /// Finds a key such that the versions of all smaller keys take `bytes` on disk, or up to `tolerance` less. The key is
 /// built byte by byte: a binary search finds the greatest next byte with which the estimate stays within `bytes`.
-fn key_after(database: &Database, bytes: u64, tolerance: u64) -> Vec<u8> {
+fn key_at_offset(database: &Database, bytes: u64, tolerance: u64) -> Vec<u8> {
     let mut key = Vec::new();
     while key.len() < BOUNDARY_BYTES_MAX && database.estimate_version_bytes(&[], Some(&key)) + tolerance < bytes {
         let fits = |byte: &u8| database.estimate_version_bytes(&[], Some(&[&key[..], &[*byte]].concat())) <= bytes;

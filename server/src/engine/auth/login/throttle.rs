@@ -4,7 +4,7 @@
 //! `LOGIN_FAILURE_INTERVAL`. The logins of an address are serialized, before the password is compared with anything.
 //! Each attempt is *charged* (counted as a failure of the address) in advance, and refunded if the password was
 //! correct. So correct passwords are not limited, a client gains nothing by not waiting for the response, and an
-//! address occupies at most one slot in the queue for bcrypt.
+//! address occupies at most one slot in the node's queue of logins that wait for a password check.
 //!
 //! An attempt that has failed before from the same address is not a new guess, and is not charged. Otherwise a fleet of
 //! clients with an outdated password would use up the allowance of every client behind the same NAT or proxy. The price
@@ -21,11 +21,11 @@ use crate::engine::{Deadline, EngineError, WAITING_IN_QUEUE, deadline_exceeded};
 use crate::limits::{LOGIN_ADDRESSES_MAX, LOGIN_FAILURE_INTERVAL, LOGIN_FAILURES_PER_ADDRESS_MAX};
 
 /// How many failed attempts are remembered for each address.
-const REMEMBERED_MAX: usize = 64;
+const REMEMBERED_FAILURES_MAX: usize = 64;
 
-/// An HMAC that identifies a login attempt. It covers the user name, the password that was sent, and the user's
-/// password IDs. Every newly set password gets a new ID, so an attempt counts as new once the user's password has
-/// changed.
+/// An HMAC that identifies a login attempt. It covers the user name, the password that was sent, and the IDs of the
+/// user's valid passwords (two during a rotation). Every newly set password gets a new ID, so an attempt counts as new
+/// once the user's password has changed.
 pub(super) type LoginFingerprint = [u8; 32];
 
 /// The allowances of all addresses.
@@ -111,8 +111,9 @@ impl SourceAddress {
 
     /// When the next attempt may begin; `None`: now.
     pub(super) fn throttled_until(&self) -> Option<Instant> {
-        let burst = LOGIN_FAILURE_INTERVAL * u32::try_from(LOGIN_FAILURES_PER_ADDRESS_MAX - 1).unwrap_or(0);
-        self.charged_until.lock().checked_sub(burst).filter(|until| *until > Instant::now())
+        // The bucket has room for one more attempt once its charge has drained to this duration.
+        let charge_max = LOGIN_FAILURE_INTERVAL * u32::try_from(LOGIN_FAILURES_PER_ADDRESS_MAX - 1).unwrap_or(0);
+        self.charged_until.lock().checked_sub(charge_max).filter(|until| *until > Instant::now())
     }
 }
 
@@ -125,7 +126,7 @@ impl AttemptPermit {
     /// Keeps the charge, and remembers the attempt so that a retry of it is not charged again.
     pub(super) fn failed(self) {
         let mut failed = self.source.failed.lock();
-        if failed.len() >= REMEMBERED_MAX {
+        if failed.len() >= REMEMBERED_FAILURES_MAX {
             failed.pop_front();
         }
         failed.push_back(self.attempt);
@@ -156,9 +157,9 @@ mod tests {
         Throttled,
     }
 
-    async fn attempt(throttle: &LoginThrottle, address: &str, password_id: usize, is_correct: bool) -> Outcome {
+    async fn attempt(throttle: &LoginThrottle, address: &str, guess: usize, is_correct: bool) -> Outcome {
         let source = throttle.source(Some(address.parse().unwrap()));
-        let fingerprint = crate::engine::auth::caller::sha256(&password_id.to_le_bytes());
+        let fingerprint = crate::engine::auth::caller::sha256(&guess.to_le_bytes());
         match source.admit(fingerprint, Instant::now() + Duration::from_secs(60)).await {
             Ok(Some(permit)) if is_correct => permit.succeeded(),
             Ok(Some(permit)) => permit.failed(),
