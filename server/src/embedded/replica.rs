@@ -1,7 +1,7 @@
 //! An embedded node that replicates a [`Machine`], the application's own state machine, with typed commands and reads.
 //!
-//! `running_engine()` fails once the node has stopped or failed. `return_after_yield` yields only if the task has used
-//! up its scheduling budget.
+//! `running_engine()` fails once the node has stopped or failed. `return_after_yield` returns its argument, but first
+//! lets other tasks run if this task has used up its scheduling budget.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -99,6 +99,7 @@ impl<M: Machine> Replica<M> {
         machine: M,
         start: impl FnOnce(RaftNodeConfig, Arc<MachineAdapter<M>>) -> F,
     ) -> Result<Self, EmbeddedError> {
+        // The settings are copied first, because `start` consumes `config`.
         let (reads, timeout) = (&config.raft.read_consistency, config.network.call_timeout);
         let policy =
             ReadPolicy { default: reads.default_policy.into(), allow_client_override: reads.allow_client_override };
@@ -159,12 +160,12 @@ impl<M: Machine> Replica<M> {
     ) -> Result<M::Response, LocalClientError> {
         let submission = Submission::of::<M>(&command).map(|submission| Submission { term, ..submission });
         let adapter = self.adapter.clone();
-        drop(command);
+        drop(command); // Only its encoded form is needed from here on.
         // The command runs on the node's runtime, because it may open the connection to the leader and the session (for
         // deduplicating retries) that all commands share.
         let submitted = self.run_on_node_runtime(move |submitter, deadline| async move {
             let reply = submitter.submit(submission?, deadline).await?;
-            // The command has succeeded even if this node never applies it.
+            // An error of this wait is ignored: the command has succeeded even if this node never applies it.
             let _ = submitter.wait_unless_stopped(adapter.until_applied(reply.index), deadline).await;
             Ok(reply.response)
         });
@@ -185,11 +186,11 @@ impl<M: Machine> Replica<M> {
         request: impl FnOnce(Arc<Submitter>, Deadline) -> F + Send + 'static,
     ) -> Result<T, LocalClientError> {
         let (client, submitter) = (self.engine.client(), self.submitter.clone());
-        let (request_engine, mut task) = (client.running_engine()?, JoinSet::new());
+        let (engine_for_errors, mut task) = (client.running_engine()?, JoinSet::new());
         let client_for_deadline = client.clone();
         task.spawn_on(async move { request(submitter, client_for_deadline.deadline()).await }, self.engine.runtime());
         let result = task.join_next().await.and_then(Result::ok).unwrap_or(Err(EngineError::Stopped));
-        result.map_err(|error| client.convert_error(error, &request_engine))
+        result.map_err(|error| client.convert_error(error, &engine_for_errors))
     }
 
     /// Calls `read` with this node's state, on the caller's thread. Commands wait meanwhile, so keep it short.
@@ -263,9 +264,10 @@ impl<M: Machine> Replica<M> {
         Box::pin(stream::unfold(
             (self.clone(), view, None),
             |(replica, mut view, last): (Self, V, Option<T>)| async move {
-                let is_first = last.is_none();
+                // Only the first value waits for a confirmed read.
+                let confirms_read = last.is_none();
                 let changed = |machine: &M| Some(view(machine)).filter(|value| last.as_ref() != Some(value));
-                let value = return_after_yield(replica.wait_for_condition(is_first, changed).await).await.ok()?;
+                let value = return_after_yield(replica.wait_for_condition(confirms_read, changed).await).await.ok()?;
                 Some((value.clone(), (replica, view, Some(value))))
             },
         ))

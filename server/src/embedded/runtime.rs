@@ -24,13 +24,14 @@ impl NodeRuntime {
         };
         let runtime =
             Builder::new_multi_thread().worker_threads(workers).thread_name("d-engine-worker").enable_all().build()?;
-        let (handle, own) = (runtime.handle().clone(), DedicatedRuntime(Some(runtime)));
-        let (in_use, unused) = oneshot::channel();
+        let (handle, dedicated) = (runtime.handle().clone(), DedicatedRuntime(Some(runtime)));
+        let (in_use, released) = oneshot::channel();
         // A task on the application's runtime owns the dedicated runtime, so that the node has ended when `main`
         // returns. Otherwise RocksDB's exit handlers, which run after `main`, would crash a node that is still running.
         tokio::spawn(async move {
-            let _ = unused.await;
-            drop(crate::work::spawn_blocking(move || drop(own)));
+            let _ = released.await;
+            // Dropping the runtime blocks, so a blocking thread does it. This task does not wait for that thread.
+            drop(crate::work::spawn_blocking(move || drop(dedicated)));
         });
         Ok(Arc::new(Self { handle, _in_use: Some(in_use) }))
     }

@@ -13,11 +13,13 @@
 //! decoding           bounds the memory for decoding a request; `compression` supports gzip
 //! authenticator      identifies the caller by its certificate and its token
 //! observe, slow      spans and metrics, labelled with the names in `methods`; the slow-request log
+//! deadline, error    the deadline of a request; converts errors into gRPC statuses
 //! dispatcher         routes the methods of `d_engine.v1`, most of which are unary operations
-//! pipeline, watch    the streams that multiplex operations, and watches
+//! pipeline, watch    the stream that multiplexes operations; the stream that multiplexes watches
 //! control            the stream for lease renewals, and for notifications of leader and membership changes
 //! clients            reports which clients cause the load, for `d-engine top`
 //! admin              the administrative API of a node with a custom state machine
+//! health, reflection gRPC's standard services for health checks and server reflection
 //! etcd               etcd's v3 API, and its health checks (`etcd_probes`)
 //! in_process         d-engine's own services without a connection, for the application that embeds the node
 //! instruction_guard  the pipeline without a connection, for the benchmark that counts CPU instructions

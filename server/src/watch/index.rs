@@ -11,14 +11,14 @@ use super::filter::WatchFilter;
 use super::group::Group;
 use crate::state_machine::kv::KeyInterval;
 
-/// All groups, by the keys they watch.
+/// All groups, by the keys they watch. A *slot* is the position in `slots` that holds the groups of one key or range.
 #[derive(Clone, Default)]
 pub(super) struct GroupIndex {
     /// The slot of each single key that is watched.
     keys: HashMap<Bytes, usize>,
     /// The slot of each key range that is watched.
     intervals: Tree,
-    /// Each slot holds the groups of one interval: one group for each combination of options in use.
+    /// In each slot, one group for each combination of options in use.
     slots: Vec<Vec<Arc<Group>>>,
     /// Slots without groups.
     free: Vec<usize>,
@@ -62,10 +62,10 @@ impl GroupIndex {
         }
     }
 
-    /// Adds the slots whose interval contains a key.
+    /// Appends to `found` the slots whose key or range contains `key`.
     pub(super) fn find_slots_containing(&self, key: &[u8], found: &mut Vec<usize>) {
         found.extend(self.keys.get(key));
-        self.intervals.containing(key, found);
+        self.intervals.collect_containing(key, found);
     }
 
     pub(super) fn groups_of(&self, slot: usize) -> &[Arc<Group>] {
@@ -126,19 +126,19 @@ impl Tree {
     }
 
     fn remove(&mut self, interval: &KeyInterval) {
-        self.root = without(self.root.take(), interval);
+        self.root = remove_interval(self.root.take(), interval);
     }
 
-    fn containing(&self, key: &[u8], found: &mut Vec<usize>) {
-        containing(&self.root, key, found);
+    fn collect_containing(&self, key: &[u8], found: &mut Vec<usize>) {
+        collect_containing(&self.root, key, found);
     }
 }
 
 impl Node {
     /// Sets the node's children, and recomputes `max_end`.
-    fn with(mut self: Box<Self>, left: Link, right: Link) -> Link {
-        let below = [&left, &right].into_iter().flatten().map(|node| &node.max_end);
-        let max_end = below.fold(&self.interval.end, |furthest, max_end| match (furthest, max_end) {
+    fn with_children(mut self: Box<Self>, left: Link, right: Link) -> Link {
+        let child_ends = [&left, &right].into_iter().flatten().map(|node| &node.max_end);
+        let max_end = child_ends.fold(&self.interval.end, |furthest, max_end| match (furthest, max_end) {
             (Some(a), Some(b)) => {
                 if a < b {
                     max_end
@@ -171,10 +171,10 @@ fn split(link: Link, interval: &KeyInterval) -> (Link, Link) {
     let (left, right) = (node.left.take(), node.right.take());
     if order(&node.interval, interval).is_lt() {
         let (middle, right) = split(right, interval);
-        (node.with(left, middle), right)
+        (node.with_children(left, middle), right)
     } else {
         let (left, middle) = split(left, interval);
-        (left, node.with(middle, right))
+        (left, node.with_children(middle, right))
     }
 }
 
@@ -185,37 +185,37 @@ fn join(a: Link, b: Link) -> Link {
         (Some(mut a), Some(mut b)) => {
             if a.priority > b.priority {
                 let (left, right) = (a.left.take(), a.right.take());
-                a.with(left, join(right, Some(b)))
+                a.with_children(left, join(right, Some(b)))
             } else {
                 let (left, right) = (b.left.take(), b.right.take());
-                b.with(join(Some(a), left), right)
+                b.with_children(join(Some(a), left), right)
             }
         }
     }
 }
 
-fn without(link: Link, interval: &KeyInterval) -> Link {
+fn remove_interval(link: Link, interval: &KeyInterval) -> Link {
     let mut node = link?;
     let (left, right) = (node.left.take(), node.right.take());
     match order(interval, &node.interval) {
         Ordering::Equal => join(left, right),
-        Ordering::Less => node.with(without(left, interval), right),
-        Ordering::Greater => node.with(left, without(right, interval)),
+        Ordering::Less => node.with_children(remove_interval(left, interval), right),
+        Ordering::Greater => node.with_children(left, remove_interval(right, interval)),
     }
 }
 
-/// Adds the slots of the intervals in this subtree that contain `key`.
-fn containing(link: &Link, key: &[u8], found: &mut Vec<usize>) {
+/// Appends to `found` the slots of the intervals in this subtree that contain `key`.
+fn collect_containing(link: &Link, key: &[u8], found: &mut Vec<usize>) {
     let Some(node) = link else { return };
     if node.max_end.as_ref().is_some_and(|max_end| **max_end <= *key) {
         return;
     }
-    containing(&node.left, key, found);
+    collect_containing(&node.left, key, found);
     if *node.interval.start <= *key {
         if node.interval.contains(key) {
             found.push(node.slot);
         }
-        containing(&node.right, key, found);
+        collect_containing(&node.right, key, found);
     }
 }
 
@@ -266,8 +266,8 @@ mod tests {
             let mut slots = Vec::new();
             index.find_slots_containing(&key, &mut slots);
             let mut found: Vec<_> = slots.iter().flat_map(|slot| index.groups_of(*slot)).map(Arc::as_ptr).collect();
-            let holds = |group: &&Arc<Group>| group.filter.interval.contains(&key);
-            let mut expected: Vec<_> = present.iter().filter(holds).map(Arc::as_ptr).collect();
+            let contains_key = |group: &&Arc<Group>| group.filter.interval.contains(&key);
+            let mut expected: Vec<_> = present.iter().filter(contains_key).map(Arc::as_ptr).collect();
             found.sort();
             expected.sort();
             assert_eq!(found, expected);
@@ -278,9 +278,9 @@ mod tests {
     #[test]
     fn sorted_inserts_keep_the_tree_balanced() {
         let mut tree = Tree::default();
-        for number in 0..10_000_u32 {
-            let start = Bytes::copy_from_slice(&number.to_be_bytes());
-            tree.insert(KeyInterval { start, end: None }, number as usize);
+        for slot in 0..10_000_u32 {
+            let start = Bytes::copy_from_slice(&slot.to_be_bytes());
+            tree.insert(KeyInterval { start, end: None }, slot as usize);
         }
         assert!(depth(&tree.root) < 100, "{}", depth(&tree.root));
     }

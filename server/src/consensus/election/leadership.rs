@@ -96,8 +96,8 @@ impl Role {
 
 /// The leader lease, known leader and store clock of this node, kept up to date by [`LeadershipMonitor`].
 pub(crate) struct Leadership {
-    /// The *published* leader: the leader that the rest of the server sees.
-    info: watch::Sender<Option<LeaderInfo>>,
+    /// The leader that the rest of the server sees.
+    published_leader: watch::Sender<Option<LeaderInfo>>,
     /// A `Role` as `u8`; 0 is `Learner`.
     role: AtomicU8,
     term: AtomicU64,
@@ -106,10 +106,10 @@ pub(crate) struct Leadership {
     /// Notified when the lease is given up or shortened.
     lease_shortened: Notify,
     /// Store time minus [`Moment`], in nanoseconds. Read without a lock on every read; changed under `leader_term`.
-    store_clock: AtomicI64,
+    clock_offset: AtomicI64,
     /// The store time at which the clock stops without a further acknowledgement, in nanoseconds; [`NOT_LEADING`] while
     /// there is no store time. Like the end of the lease, this limit holds even if the whole process is paused. Written
-    /// after `store_clock` and read before it, so that no reader counts a pause that has just ended.
+    /// after `clock_offset` and read before it, so that no reader counts a pause that has just ended.
     store_time_max: AtomicU64,
     /// Whether this node leads and has applied the first entry of its term, and so has a store time.
     is_leading: watch::Sender<bool>,
@@ -118,8 +118,8 @@ pub(crate) struct Leadership {
     last_contact: AtomicU64,
     /// When this leader lost its quorum, as nanoseconds of [`Moment`]; 0: it has not.
     quorum_lost_at: AtomicU64,
-    /// This node's own promise not to vote, where a restart or a leader on a slow link has lengthened it. Its
-    /// `extension` is the extra time for which such a leader may be silent.
+    /// This node's own promise not to vote. It covers the time after a restart, and any extra time that a leader on a
+    /// slow link has requested.
     pub(crate) vote_promise: Arc<VotePromise>,
     /// The last term in which a leader was published; 0: none yet.
     last_leader_term: AtomicU64,
@@ -138,16 +138,16 @@ struct LeaderTerm {
     clock_term: Option<u64>,
     /// Set while the lease has no expiry.
     sole_voter: Option<SoleVoter>,
-    /// The log index of the last membership that this node has proposed to change. Only a later membership can make the
-    /// lease unlimited again.
-    changed_membership: Option<u64>,
+    /// The log index of the membership that was current when this node last proposed a membership change. Only a later
+    /// membership can make the lease unlimited again.
+    changed_membership_index: Option<u64>,
 }
 
 /// A leader that is the only voter.
 #[derive(Clone, Copy)]
 struct SoleVoter {
     /// The log index of the membership in which it is the only voter.
-    membership: Option<u64>,
+    membership_index: Option<u64>,
     /// How long its lease would last with other voters.
     lease: Duration,
 }
@@ -166,12 +166,12 @@ pub struct Stamp {
 impl Leadership {
     pub(crate) fn new() -> Self {
         Self {
-            info: watch::Sender::new(None),
+            published_leader: watch::Sender::new(None),
             role: AtomicU8::new(0),
             term: AtomicU64::new(0),
             lease_end: AtomicU64::new(0),
             lease_shortened: Notify::new(),
-            store_clock: AtomicI64::new(0),
+            clock_offset: AtomicI64::new(0),
             store_time_max: AtomicU64::new(NOT_LEADING),
             is_leading: watch::Sender::new(false),
             leader_term: Mutex::default(),
@@ -184,11 +184,11 @@ impl Leadership {
     }
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<Option<LeaderInfo>> {
-        self.info.subscribe()
+        self.published_leader.subscribe()
     }
 
     pub(crate) fn known_leader(&self) -> Option<LeaderInfo> {
-        *self.info.borrow()
+        *self.published_leader.borrow()
     }
 
     /// Whether this node leads and may serve lease reads. Reads the clock on every call.
@@ -250,7 +250,7 @@ impl Leadership {
         let mut leader_term = self.leader_term.lock();
         let given_up = |info: &LeaderInfo| leader_term.transfers > 0 || leader_term.suspended_term == Some(info.term);
         let info = info.filter(|info| info.leader_id != me || !given_up(info));
-        leader_term.sole_voter = sole_voter.filter(|sole_voter| sole_voter.membership > leader_term.changed_membership);
+        leader_term.sole_voter = sole_voter.filter(|it| it.membership_index > leader_term.changed_membership_index);
         let lease_end = if leader_term.sole_voter.is_some() { u64::MAX } else { lease_end };
         self.set_lease_end(if info.is_some() { lease_end } else { 0 });
         info
@@ -261,7 +261,7 @@ impl Leadership {
     /// is elected.
     pub(crate) fn limit_sole_voter_lease(&self, current: Option<u64>) {
         let mut leader_term = self.leader_term.lock();
-        leader_term.changed_membership = leader_term.changed_membership.max(current);
+        leader_term.changed_membership_index = leader_term.changed_membership_index.max(current);
         if let Some(SoleVoter { lease, .. }) = leader_term.sole_voter.take() {
             self.set_lease_end(nanoseconds(Moment::now() + lease).min(self.lease_end.load(Ordering::Acquire)));
         }
@@ -324,7 +324,7 @@ impl Leadership {
     /// quorum.
     pub(crate) fn store_time(&self) -> Option<StoreTime> {
         let max = self.store_time_max.load(Ordering::Acquire);
-        let offset = self.store_clock.load(Ordering::Acquire);
+        let offset = self.clock_offset.load(Ordering::Acquire);
         (max != NOT_LEADING)
             .then(|| StoreTime(Duration::from_nanos(nanoseconds(Moment::now()).saturating_add_signed(offset).min(max))))
     }
@@ -365,13 +365,13 @@ impl Leadership {
             // `time` is the store time from which the clock continues, and `max` is its limit so far (0: a new term).
             let (time, max) = if is_same_term {
                 let max = self.store_time_max.load(Ordering::Acquire);
-                (now.saturating_add_signed(self.store_clock.load(Ordering::Acquire)).min(max), max)
+                (now.saturating_add_signed(self.clock_offset.load(Ordering::Acquire)).min(max), max)
             } else if without!("store-clock") {
-                (now.saturating_add_signed(self.store_clock.load(Ordering::Acquire)), 0)
+                (now.saturating_add_signed(self.clock_offset.load(Ordering::Acquire)), 0)
             } else {
                 (duration_nanoseconds(applied.0), 0)
             };
-            self.store_clock.store(time.cast_signed().saturating_sub(now.cast_signed()), Ordering::Release);
+            self.clock_offset.store(time.cast_signed().saturating_sub(now.cast_signed()), Ordering::Release);
             self.store_time_max.store(max.max(time.saturating_add(until.saturating_sub(now))), Ordering::Release);
         } else {
             self.store_time_max.store(NOT_LEADING, Ordering::Release);
@@ -419,7 +419,7 @@ impl VotePromiseDurations {
 
     /// Returns `lease`, shortened to fit the shortest promise among `members`. A member that has not responded is
     /// assumed to have this node's timeouts.
-    fn bound(&self, lease: Duration, members: impl Iterator<Item = u32>) -> Duration {
+    fn limit_lease(&self, lease: Duration, members: impl Iterator<Item = u32>) -> Duration {
         let promise_durations = self.0.borrow();
         let shortest = members.filter_map(|member| promise_durations.get(&member).copied()).min();
         shortest.map_or(lease, |promise_ms| lease.min(Duration::from_millis(lease_ms_below(promise_ms))))
@@ -452,8 +452,7 @@ struct MetricsSnapshot {
     leader: Option<u32>,
     quorum_acknowledged: Option<Moment>,
     sole_voter: bool,
-    /// The log index of the membership.
-    membership: Option<u64>,
+    membership_index: Option<u64>,
     /// The last entry that the leader reported as committed, whether or not the local log has it.
     committed: Option<u64>,
     /// The lease duration that one acknowledgement gives.
@@ -531,11 +530,11 @@ impl LeadershipMonitor {
                 leader: metrics.current_leader.filter(|leader| membership.get_node(leader).is_some()),
                 quorum_acknowledged: metrics.last_quorum_acked.map(|acknowledged| acknowledged.into_inner().0),
                 sole_voter: voters.next() == Some(metrics.id) && voters.next().is_none(),
-                membership: metrics.membership_config.log_id().as_ref().map(|id| id.index()),
+                membership_index: metrics.membership_config.log_id().as_ref().map(|id| id.index()),
                 committed: metrics.cluster_committed.as_ref().map(|id| id.index()),
                 lease: match metrics.state {
                     ServerState::Leader => {
-                        self.promise_durations.bound(self.timings.lease, membership.nodes().map(|(id, _)| *id))
+                        self.promise_durations.limit_lease(self.timings.lease, membership.nodes().map(|(id, _)| *id))
                     }
                     _ => self.timings.lease,
                 },
@@ -549,7 +548,7 @@ impl LeadershipMonitor {
         self.leadership.term.store(observed.term, Ordering::Relaxed);
         // A sole voter is its own quorum.
         let acknowledged = if observed.sole_voter { Some(now) } else { observed.quorum_acknowledged };
-        let heard = self.leadership.last_contact.load(Ordering::Relaxed);
+        let last_contact = self.leadership.last_contact.load(Ordering::Relaxed);
         let silence_max = self.timings.election_max + self.leadership.vote_promise.extension(now);
         // A leader publishes itself only while its lease is valid. Any other node publishes its leader only while it
         // hears from that leader. Both wait until the first entry of the term is applied.
@@ -558,7 +557,7 @@ impl LeadershipMonitor {
             let valid = end.filter(|end| guard!("first-entry", first_entry_is_applied) && *end > now);
             (valid.map(|_| self.raft.node_id()), valid.map_or(0, nanoseconds))
         } else {
-            let in_contact = nanoseconds(now).saturating_sub(heard) < duration_nanoseconds(silence_max);
+            let in_contact = nanoseconds(now).saturating_sub(last_contact) < duration_nanoseconds(silence_max);
             (observed.leader.as_ref().filter(|_| in_contact && first_entry_is_applied), 0)
         };
         let info = info.map(|leader_id| LeaderInfo { leader_id: *leader_id, term: observed.term });
@@ -569,21 +568,21 @@ impl LeadershipMonitor {
         self.leadership.update_store_clock(is_leading.then_some(observed.term), applied.store_time, runs_until);
         // Freshness is updated before the leader is published: a caller that waits for a leader may ask next whether
         // this node is ready.
-        let index = applied.position.map_or(0, |position| position.index.get());
+        let applied_index = applied.position.map_or(0, |position| position.index.get());
         if info.is_some() {
             let mut freshness = self.leadership.freshness.lock();
             if is_leading {
                 freshness.note_leading(now, self.timings.election_max);
             } else if let Some(committed) = observed.committed {
-                let heard = Moment::default() + Duration::from_nanos(heard);
+                let heard = Moment::default() + Duration::from_nanos(last_contact);
                 freshness.note_leader_report(
                     CommitReport { heard, term: observed.term, committed },
-                    index,
+                    applied_index,
                     silence_max,
                 );
             }
         }
-        let sole_voter = SoleVoter { membership: observed.membership, lease: observed.lease };
+        let sole_voter = SoleVoter { membership_index: observed.membership_index, lease: observed.lease };
         self.publish(info, lease_end, (is_leading && observed.sole_voter).then_some(sole_voter));
         Some(observed.lease)
     }
@@ -595,16 +594,16 @@ impl LeadershipMonitor {
         if observed.role != Role::Leader || observed.sole_voter {
             return None;
         }
-        let known = self.elected.filter(|(term, _)| *term == observed.term);
-        let (_, elected) = *self.elected.insert(known.unwrap_or((observed.term, now)));
-        Some(observed.quorum_acknowledged.unwrap_or(elected) + self.timings.election_max).filter(|at| *at < now)
+        let this_term = self.elected.filter(|(term, _)| *term == observed.term);
+        let (_, elected_at) = *self.elected.insert(this_term.unwrap_or((observed.term, now)));
+        Some(observed.quorum_acknowledged.unwrap_or(elected_at) + self.timings.election_max).filter(|at| *at < now)
     }
 
     fn publish(&self, info: Option<LeaderInfo>, lease_end: u64, sole_voter: Option<SoleVoter>) {
         let me = *self.raft.node_id();
         let info = self.leadership.update_lease(me, info, lease_end, sole_voter);
         self.metrics.raft_role(self.leadership.term().get(), info.is_some_and(|info| info.leader_id == me));
-        if publish_if_changed(&self.leadership.info, info) {
+        if publish_if_changed(&self.leadership.published_leader, info) {
             self.leadership.last_leader_term.fetch_max(info.map_or(0, |info| info.term), Ordering::Relaxed);
             match info {
                 Some(info) => tracing::info!(leader = info.leader_id, term = info.term, "leader known"),
@@ -621,7 +620,7 @@ impl LeadershipMonitor {
 /// Withdraws the published leader and lease, also if the runtime shuts down before openraft does.
 impl Drop for LeadershipMonitor {
     fn drop(&mut self) {
-        self.leadership.role.store(0, Ordering::Relaxed);
+        self.leadership.role.store(0, Ordering::Relaxed); // `Role::Learner`.
         self.leadership.update_store_clock(None, StoreTime::default(), Moment::default());
         self.publish(None, 0, None); // No leader and no lease.
     }
@@ -684,9 +683,9 @@ mod tests {
         leadership.update_store_clock(Some(3), seconds(1000), in_one_hour());
         let mut last = seconds(1000);
         for _ in 0..1000 {
-            let read = leadership.store_time().unwrap();
+            let store_now = leadership.store_time().unwrap();
             let stamp = leadership.stamp().unwrap();
-            assert!(last <= read && read <= stamp.store_time);
+            assert!(last <= store_now && store_now <= stamp.store_time);
             assert_eq!(stamp.term, 3);
             last = stamp.store_time;
             // Entries that are applied meanwhile do not move the clock.
@@ -724,8 +723,8 @@ mod tests {
         for (peer, promise_ms) in [(2, 7500), (3, 375), (4, 0)] {
             promise_durations.note_response(peer, &v1::AppendResponse { promise_ms, ..Default::default() });
         }
-        assert_eq!(promise_durations.bound(own, [1, 2, 4].into_iter()), own);
-        let bounded = promise_durations.bound(own, [1, 2, 3].into_iter());
+        assert_eq!(promise_durations.limit_lease(own, [1, 2, 4].into_iter()), own);
+        let bounded = promise_durations.limit_lease(own, [1, 2, 3].into_iter());
         let with_clock_drift = bounded * 105 / 100;
         assert!(with_clock_drift < Duration::from_millis(375), "{bounded:?}");
     }
@@ -747,7 +746,7 @@ mod tests {
     fn sole_voter_lease_is_unlimited_until_membership_change() {
         let (leadership, lease) = (Leadership::new(), Duration::from_secs(600));
         let is_unlimited_in_membership = |index| {
-            let sole_voter = SoleVoter { membership: Some(index), lease };
+            let sole_voter = SoleVoter { membership_index: Some(index), lease };
             leadership.update_lease(
                 1,
                 Some(LeaderInfo { leader_id: 1, term: 1 }),

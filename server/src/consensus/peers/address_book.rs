@@ -26,7 +26,7 @@ use crate::storage::layout::PEER_ADDRESSES_FILE;
 /// The maximum bytes to read from the file: enough for hundreds of members.
 const FILE_BYTES_MAX: u64 = 256 << 10;
 
-/// How long a starting node waits for the lookup of its own name, if it knows where it listened before.
+/// How long to wait for a DNS lookup that checks where this node listens.
 const OWN_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The two ends of a connection to a member.
@@ -51,10 +51,10 @@ impl AddressBook {
     /// Reads the file in a data directory, if there is one.
     pub(crate) async fn load(data_directory: &Path) -> Self {
         let path = data_directory.join(PEER_ADDRESSES_FILE);
-        let file = path.clone();
+        let to_read = path.clone();
         let entries = match cfg!(simulation) {
             true => Entries::new(),
-            false => crate::work::spawn_blocking(move || read(&file).unwrap_or_default()).await.unwrap_or_default(),
+            false => crate::work::spawn_blocking(move || read(&to_read).unwrap_or_default()).await.unwrap_or_default(),
         };
         Self { path, saved: Mutex::new(entries.clone()), entries: Mutex::new(entries) }
     }
@@ -85,6 +85,7 @@ impl AddressBook {
         })
     }
 
+    /// The socket address at which the member with this `host:port` was last reached.
     pub(super) fn get(&self, address: &str) -> Option<SocketAddr> {
         self.entries.lock().get(address).map(|endpoints| endpoints.remote)
     }
@@ -112,7 +113,7 @@ impl AddressBook {
     }
 
     /// Drops the entries of former members, and writes the file if anything has changed.
-    pub(super) async fn save(&self, access: &FileIoGate, is_member: impl Fn(&str) -> bool) {
+    pub(super) async fn save(&self, io_gate: &FileIoGate, is_member: impl Fn(&str) -> bool) {
         let entries = {
             let mut entries = self.entries.lock();
             entries.retain(|address, _| is_member(address));
@@ -123,7 +124,7 @@ impl AddressBook {
         }
         // `unless_closed` skips the write once the node has stopped and released its data directory.
         let path = self.path.clone();
-        let saving = access.unless_closed(move || write(&path, &entries));
+        let saving = io_gate.unless_closed(move || write(&path, &entries));
         if let Ok(Ok(Err(error))) = crate::work::spawn_blocking(saving).await {
             let file = text::path(&self.path);
             tracing::warn!(%file, %error, "cannot save the members' IP addresses; a restart will depend on DNS");

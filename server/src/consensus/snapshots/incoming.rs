@@ -1,9 +1,10 @@
 //! Receives a snapshot chunk by chunk, and resumes an interrupted transfer.
 //!
-//! Every chunk has a checksum, and so has every file. A file that does not match the manifest is fetched again. The
-//! files become a snapshot only once they are complete and the key-value store's records in them match their own
-//! checksums. The *manifest* lists a snapshot's files with their lengths and checksums. `crash_points::reach` marks the
-//! places where tests inject a crash.
+//! The *manifest* lists a snapshot's files with their lengths and checksums. A file that does not match the manifest is
+//! fetched again. Every chunk has a checksum too. The files become a snapshot only once they are complete and the
+//! key-value store's records in them match their own checksums.
+//!
+//! `crash_points::reach` marks the places where tests inject a crash.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
@@ -25,12 +26,12 @@ use crate::storage::{LogPosition, StorageError, disk_space, io_error};
 pub(crate) struct IncomingSnapshot {
     directory: PathBuf,
     manifest: Manifest,
-    /// The number of the transfer that may write to it. A newer transfer takes over.
+    /// The number of the only transfer that may write to this snapshot. A newer transfer takes over.
     transfer: u64,
     /// The file that is being received, as its position in the manifest. The next three fields are its handle, and the
     /// length and checksum of its content so far.
-    file: usize,
-    open: Option<File>,
+    file_index: usize,
+    handle: Option<File>,
     offset: u64,
     crc32c: u32,
     /// Bytes written since the last sync.
@@ -73,7 +74,7 @@ impl SnapshotStore {
         manifest: Manifest,
     ) -> Result<(u64, v1::snapshot_response::Resume), ReceiveError> {
         // Keeps the node from completing its shutdown while files are in use. Fails once the node has closed its files.
-        let _access = self.file_access.try_acquire()?;
+        let _io_guard = self.file_access.try_acquire()?;
         let mut slot = self.incoming.lock();
         // An earlier transfer of this snapshot has shown that it is corrupt at the leader.
         if *self.id_corrupt_at_leader.lock() == Some(manifest.id()) {
@@ -106,7 +107,7 @@ impl SnapshotStore {
             && let Some(failed) = slot.take()
         {
             // The disk is most likely full, so the partial snapshot is removed to leave the space to the Raft log.
-            drop(failed.open);
+            drop(failed.handle);
             remove_directory(&failed.directory)?;
         }
         written
@@ -132,7 +133,7 @@ impl SnapshotStore {
     /// Turns the received files into a complete snapshot, which is not yet the current snapshot. It survives a crash:
     /// the next start [installs](super::recover_at_startup) it if it is newer than the state.
     pub(crate) fn complete_transfer(&self, transfer: u64) -> Result<Arc<Snapshot>, ReceiveError> {
-        let _access = self.file_access.try_acquire()?;
+        let _io_guard = self.file_access.try_acquire()?;
         let mut slot = self.incoming.lock();
         let complete = |incoming: &mut IncomingSnapshot| incoming.transfer == transfer && incoming.is_complete();
         let incoming = slot.take_if(complete).ok_or(ReceiveError::Superseded)?;
@@ -167,47 +168,49 @@ impl IncomingSnapshot {
             manifest.write(&directory)?;
         }
         crash_points::reach("receive/begun")?;
+        // The caller sets `transfer`.
         let mut incoming =
-            Self { directory, manifest, transfer: 0, file: 0, open: None, offset: 0, crc32c: 0, unsynced: 0 };
+            Self { directory, manifest, transfer: 0, file_index: 0, handle: None, offset: 0, crc32c: 0, unsynced: 0 };
         incoming.open_next_file()?;
         Ok(incoming)
     }
 
     /// Finds the first incomplete file, and opens it for appending.
     fn open_next_file(&mut self) -> Result<(), StorageError> {
-        while let Some(file) = self.manifest.files().get(self.file) {
+        while let Some(file) = self.manifest.files().get(self.file_index) {
             let path = self.directory.join(&file.path);
             let failed = |error| io_error("open", &path, &error);
             if let Some(parent) = path.parent() {
                 fs::create_dir_all(parent).map_err(failed)?;
             }
-            let mut open = OpenOptions::new().append(true).create(true).open(&path).map_err(failed)?;
+            let mut handle = OpenOptions::new().append(true).create(true).open(&path).map_err(failed)?;
             let (mut length, mut crc32c) = length_and_checksum(&path).map_err(failed)?;
             if length == file.bytes && crc32c == file.crc32c {
-                open.sync_all().map_err(failed)?;
-                self.file += 1;
+                handle.sync_all().map_err(failed)?;
+                self.file_index += 1;
                 continue;
             }
+            // A file that is long enough but does not match is corrupt, so it is received again from its start.
             if length >= file.bytes {
-                open.set_len(0).and_then(|()| open.flush()).map_err(failed)?;
+                handle.set_len(0).and_then(|()| handle.flush()).map_err(failed)?;
                 (length, crc32c) = (0, 0);
             }
-            (self.open, self.offset, self.crc32c) = (Some(open), length, crc32c);
+            (self.handle, self.offset, self.crc32c) = (Some(handle), length, crc32c);
             return Ok(());
         }
-        (self.open, self.offset) = (None, 0);
+        (self.handle, self.offset) = (None, 0);
         Ok(())
     }
 
     fn write_chunk(&mut self, chunk: &v1::SnapshotChunk) -> Result<(), ReceiveError> {
         let rejected = |message: &str| Err(ReceiveError::Rejected(message.to_owned()));
-        if (chunk.file as usize, chunk.offset) != (self.file, self.offset) {
+        if (chunk.file as usize, chunk.offset) != (self.file_index, self.offset) {
             return rejected("a chunk arrived out of order");
         }
         if chunk.crc32c != crc32c::crc32c(&chunk.data) {
             return rejected("a chunk was corrupted in transit");
         }
-        let Some((file, open)) = self.manifest.files().get(self.file).zip(self.open.as_mut()) else {
+        let Some((file, handle)) = self.manifest.files().get(self.file_index).zip(self.handle.as_mut()) else {
             return rejected("a chunk arrived after the end of the snapshot");
         };
         let path = self.directory.join(&file.path);
@@ -216,22 +219,22 @@ impl IncomingSnapshot {
             return rejected("a chunk has the wrong length");
         }
         crash_points::reach("receive/piece")?;
-        open.write_all(&chunk.data).map_err(|error| io_error("write", &path, &error))?;
+        handle.write_all(&chunk.data).map_err(|error| io_error("write", &path, &error))?;
         self.offset = length;
         self.crc32c = crc32c::crc32c_append(self.crc32c, &chunk.data);
         self.unsynced += chunk.data.len() as u64;
         if length < file.bytes {
             if self.unsynced >= SNAPSHOT_UNSYNCED_BYTES_MAX {
-                open.sync_data().map_err(|error| io_error("write", &path, &error))?;
+                handle.sync_data().map_err(|error| io_error("write", &path, &error))?;
                 self.unsynced = 0;
             }
             return Ok(());
         }
         let is_intact = self.crc32c == file.crc32c;
-        open.sync_all().map_err(|error| io_error("write", &path, &error))?;
+        handle.sync_all().map_err(|error| io_error("write", &path, &error))?;
         self.unsynced = 0;
         if is_intact {
-            self.file += 1;
+            self.file_index += 1;
         }
         // This truncates a corrupt file, which is then fetched again.
         self.open_next_file()?;
@@ -243,15 +246,15 @@ impl IncomingSnapshot {
     }
 
     fn is_complete(&self) -> bool {
-        self.file >= self.manifest.files().len()
+        self.file_index >= self.manifest.files().len()
     }
 
     fn resume_point(&self) -> v1::snapshot_response::Resume {
-        v1::snapshot_response::Resume { file: u32::try_from(self.file).unwrap_or(u32::MAX), offset: self.offset }
+        v1::snapshot_response::Resume { file: u32::try_from(self.file_index).unwrap_or(u32::MAX), offset: self.offset }
     }
 
     fn missing_bytes(&self) -> u64 {
-        let rest = self.manifest.files().iter().skip(self.file).map(|file| file.bytes).fold(0, u64::saturating_add);
+        let rest = self.manifest.files().iter().skip(self.file_index).map(|it| it.bytes).fold(0, u64::saturating_add);
         rest.saturating_sub(self.offset)
     }
 }

@@ -45,12 +45,12 @@ impl RevisionTimes {
     pub(in crate::engine) fn start(kv: Arc<KvStateMachine>, poison: &Poison, tasks: &mut JoinSet<()>) -> Arc<Self> {
         let revision_times = Arc::new(Self { samples: Mutex::default() });
         // Subscribed first, so that no revision is missed after the first sample.
-        let mut revisions = kv.revisions();
+        let mut revision_changes = kv.revisions();
         revision_times.take_sample(&kv);
         let sampler = revision_times.clone();
         // The guard turns a panic of the task into a fatal error of the node.
         tasks.spawn(poison.guard("revision time sampling", async move {
-            while revisions.changed().await.is_ok() {
+            while revision_changes.changed().await.is_ok() {
                 sampler.take_sample(&kv);
                 tokio::time::sleep(HISTORY_SAMPLE_PAUSE).await;
             }
@@ -71,11 +71,11 @@ impl RevisionTimes {
     /// All samples, for the status.
     pub(in crate::engine) fn all_samples(&self) -> Vec<v1::RevisionTime> {
         let samples = self.samples.lock();
-        let known = samples.0.iter().map(|sample| v1::RevisionTime {
+        let messages = samples.0.iter().map(|sample| v1::RevisionTime {
             store_time_ms: milliseconds(sample.time.0),
             revision: sample.revision.get(),
         });
-        known.collect()
+        messages.collect()
     }
 
     /// The revision that was current `age` before `now`, or an older one; `None` if no sample is that old.
@@ -148,26 +148,26 @@ impl Compactor {
         let mut failure = self.consensus.failure();
         tokio::select! {
             _ = failure.wait_for(Option::is_some) => {}
-            () = self.compact() => {}
+            () = self.compact_periodically() => {}
         }
     }
 
-    async fn compact(&self) {
+    async fn compact_periodically(&self) {
         let interval = (self.retention / COMPACTIONS_PER_RETENTION).max(COMPACTION_PAUSE_MIN);
         loop {
             tokio::time::sleep(interval).await;
             let Some(now) = self.consensus.store_time() else { continue };
-            // `kept` is the oldest revision to keep.
-            let kept = self.revision_times.revision_before(now, self.retention);
+            // Age and count each give an oldest revision to keep. The older of the two satisfies both.
+            let by_age = self.revision_times.revision_before(now, self.retention);
             let by_count = Revision(self.kv.with_store(Store::revision).get().saturating_sub(self.retained_revisions));
-            let kept = kept.map(|by_age| by_age.min(by_count));
-            let Some(kept) = kept.filter(|kept| *kept > self.kv.with_store(Store::compacted)) else { continue };
-            let target = Some(Target::Revision(kept.get()));
+            let oldest = by_age.map(|by_age| by_age.min(by_count));
+            let Some(oldest) = oldest.filter(|oldest| *oldest > self.kv.with_store(Store::compacted)) else { continue };
+            let target = Some(Target::Revision(oldest.get()));
             let command = v1::Command::from(Command::Compact(v1::CompactRequest { target }));
             // `Principal::TRUSTED` marks a sender with all permissions, here the node itself.
             let command = v1::Command { author: Principal::TRUSTED.0, ..command };
             match self.consensus.propose(Bytes::from(command.encode_to_vec())).await {
-                Ok(_) => tracing::debug!(oldest = kept.get(), "compacted the history by age"),
+                Ok(_) => tracing::debug!(oldest = oldest.get(), "compacted the history by age"),
                 Err(error) => tracing::debug!(%error, "compacting the history by age failed"),
             }
         }

@@ -1,9 +1,12 @@
 //! Writes a bbolt file, the format of etcd's database, from front to back, with one unfinished node for each level of a
 //! tree in memory.
 //!
-//! ```text meta  meta  freelist  the nodes of each bucket, children before their parent  the root, which lists the
-//! buckets ``` The meta pages come first, but record the root page and the page count, which are known only at the end.
-//! So the caller first makes a dry run, in which only the lengths of the values matter, and passes the resulting
+//! ```text
+//! meta | meta | freelist | the nodes of each bucket, children before their parent | the root, which lists the buckets
+//! ```
+//!
+//! The meta pages come first, but record the root page and the page count, which are known only at the end. So the
+//! caller first makes a dry run, in which only the lengths of the values matter, and passes the resulting
 //! [`PageLayout`] to the real run.
 
 use std::io::{self, Write};
@@ -50,7 +53,7 @@ struct Node {
 
 pub(in crate::migration) struct BoltWriter<W> {
     out: W,
-    pages: u64,
+    pages_written: u64,
     /// The unfinished node at each level of the current bucket, from the leaf upwards.
     levels: Vec<Node>,
     buckets: Vec<Element>,
@@ -59,20 +62,20 @@ pub(in crate::migration) struct BoltWriter<W> {
 impl<W: Write> BoltWriter<W> {
     /// Writes the two meta pages and an empty freelist. The dry run passes the default `layout`.
     pub(in crate::migration) fn begin(out: W, layout: PageLayout) -> io::Result<Self> {
-        let mut writer = Self { out, pages: 0, levels: vec![Node::default()], buckets: Vec::new() };
-        for transaction in 0..2 {
+        let mut writer = Self { out, pages_written: 0, levels: vec![Node::default()], buckets: Vec::new() };
+        for transaction_id in 0..2 {
             // A meta page has: magic, version, page size, flags (0), root page, root bucket sequence (0), freelist
             // page, page count, transaction ID and checksum.
             let mut meta = MAGIC.to_vec();
             [VERSION, narrow(PAGE_BYTES)?, 0].into_iter().for_each(|field| meta.put_u32_le(field));
-            [layout.root, 0, FREELIST_ID, layout.pages, transaction]
+            [layout.root, 0, FREELIST_ID, layout.pages, transaction_id]
                 .into_iter()
                 .for_each(|field| meta.put_u64_le(field));
             let checksum = fnv1a(&meta);
             meta.put_u64_le(checksum);
-            writer.page(META_PAGE, 0, &meta)?;
+            writer.write_page(META_PAGE, 0, &meta)?;
         }
-        writer.page(FREELIST_PAGE, 0, &[])?;
+        writer.write_page(FREELIST_PAGE, 0, &[])?;
         Ok(writer)
     }
 
@@ -89,7 +92,7 @@ impl<W: Write> BoltWriter<W> {
             if level + 1 == self.levels.len() {
                 break match &elements[..] {
                     [(_, only_child)] if level > 0 => only_child.clone(),
-                    _ => self.node(level, 0, &elements)?.to_le_bytes().to_vec(),
+                    _ => self.write_node(level, 0, &elements)?.to_le_bytes().to_vec(),
                 };
             }
             self.flush_node(level, &elements)?;
@@ -105,9 +108,9 @@ impl<W: Write> BoltWriter<W> {
     pub(in crate::migration) fn finish(mut self) -> io::Result<PageLayout> {
         let mut buckets = mem::take(&mut self.buckets);
         buckets.sort();
-        let root = self.node(0, BUCKET_ELEMENT, &buckets)?;
+        let root = self.write_node(0, BUCKET_ELEMENT, &buckets)?;
         self.out.flush()?;
-        Ok(PageLayout { root, pages: self.pages })
+        Ok(PageLayout { root, pages: self.pages_written })
     }
 
     /// Adds an element to the unfinished node at `level` (0 is the leaf), and writes that node once it is full.
@@ -133,36 +136,37 @@ impl<W: Write> BoltWriter<W> {
     /// Writes a node, unless it is empty, and adds it to its parent.
     fn flush_node(&mut self, level: usize, elements: &[Element]) -> io::Result<()> {
         let Some((first_key, _)) = elements.first() else { return Ok(()) };
-        let page = self.node(level, 0, elements)?;
+        let page = self.write_node(level, 0, elements)?;
         self.push(level + 1, (first_key.clone(), page.to_le_bytes().to_vec()))
     }
 
     /// Writes a leaf (`level` 0), whose elements get these `flags`, or a branch. Returns its page ID.
-    fn node(&mut self, level: usize, flags: u32, elements: &[Element]) -> io::Result<u64> {
+    fn write_node(&mut self, level: usize, flags: u32, elements: &[Element]) -> io::Result<u64> {
         let mut body = vec![0; elements.len() * ELEMENT_BYTES];
         body.reserve(elements.iter().map(|(key, value)| key.len() + value.len()).sum());
         for (index, (key, value)) in elements.iter().enumerate() {
-            let offset = index * ELEMENT_BYTES;
-            let (position, key_bytes) = (narrow(body.len() - offset)?, narrow(key.len())?);
+            let header_offset = index * ELEMENT_BYTES;
+            // bbolt counts the offset of a key from the start of its element's header.
+            let (key_offset, key_bytes) = (narrow(body.len() - header_offset)?, narrow(key.len())?);
             body.extend_from_slice(key);
-            let mut header = &mut body[offset..];
+            let mut header = &mut body[header_offset..];
             if level == 0 {
-                [flags, position, key_bytes, narrow(value.len())?]
+                [flags, key_offset, key_bytes, narrow(value.len())?]
                     .into_iter()
                     .for_each(|field| header.put_u32_le(field));
                 body.extend_from_slice(value);
             } else {
-                header.put_u32_le(position);
+                header.put_u32_le(key_offset);
                 header.put_u32_le(key_bytes);
                 header.put_slice(value);
             }
         }
-        self.page(if level == 0 { LEAF_PAGE } else { BRANCH_PAGE }, narrow(elements.len())?, &body)
+        self.write_page(if level == 0 { LEAF_PAGE } else { BRANCH_PAGE }, narrow(elements.len())?, &body)
     }
 
     /// Writes a page with its overflow pages, and returns its ID.
-    fn page(&mut self, kind: u16, count: u16, body: &[u8]) -> io::Result<u64> {
-        let (id, bytes) = (self.pages, PAGE_HEADER_BYTES + body.len());
+    fn write_page(&mut self, kind: u16, count: u16, body: &[u8]) -> io::Result<u64> {
+        let (id, bytes) = (self.pages_written, PAGE_HEADER_BYTES + body.len());
         let page_count = bytes.div_ceil(PAGE_BYTES);
         let mut header = id.to_le_bytes().to_vec();
         header.put_u16_le(kind);
@@ -171,11 +175,12 @@ impl<W: Write> BoltWriter<W> {
         for part in [&header[..], body, &[0; PAGE_BYTES][..page_count * PAGE_BYTES - bytes]] {
             self.out.write_all(part)?;
         }
-        self.pages += page_count as u64;
+        self.pages_written += page_count as u64;
         Ok(id)
     }
 }
 
+/// Converts a length, count or offset to the integer type of its field in the file.
 fn narrow<T: TryFrom<usize>>(number: usize) -> io::Result<T> {
     T::try_from(number).map_err(|_| io::Error::other("a record is too large for etcd's format"))
 }
@@ -187,9 +192,9 @@ mod tests {
 
     #[test]
     fn trees_round_trip_without_single_child_branches() {
-        for keys in 0..150_u8 {
+        for key_count in 0..150_u8 {
             let elements: Vec<Element> =
-                (0..keys).map(|key| (vec![key; 30], vec![key; usize::from(key) * 30])).collect();
+                (0..key_count).map(|key| (vec![key; 30], vec![key; usize::from(key) * 30])).collect();
             let write = |layout| {
                 let mut bytes = Vec::new();
                 let mut writer = BoltWriter::begin(&mut bytes, layout).unwrap();
@@ -202,16 +207,16 @@ mod tests {
             let (layout, bytes) = write(write(PageLayout::default()).0);
             assert_eq!(layout.bytes(), bytes.len() as u64);
             // Bytes 8..12 of a page are its flags (1 = branch) and its element count, each a little-endian `u16`.
-            assert!(bytes.chunks(PAGE_BYTES).all(|page| page[8..12] != [1, 0, 1, 0]), "{keys} keys");
+            assert!(bytes.chunks(PAGE_BYTES).all(|page| page[8..12] != [1, 0, 1, 0]), "{key_count} keys");
             let mut file = tempfile::tempfile().unwrap();
             file.write_all(&bytes).unwrap();
             let (bolt, mut found) = (BoltDb::open(file, "file".as_ref(), layout.bytes()).unwrap(), Vec::new());
-            let read = bolt.for_each("key", |key, value, _| {
+            let result = bolt.for_each("key", |key, value, _| {
                 found.push((key.to_vec(), value.to_vec()));
                 Ok(())
             });
-            read.unwrap();
-            assert!(found == elements, "{keys} keys");
+            result.unwrap();
+            assert!(found == elements, "{key_count} keys");
         }
     }
 }

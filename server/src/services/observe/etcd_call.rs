@@ -55,6 +55,7 @@ impl Drop for EtcdRequestTracker {
 
 struct CountingBody {
     body: Body,
+    /// The metric to which the bytes of this body are added.
     bytes: Counter,
     /// The streaming request that ends with this body.
     tracker: Option<EtcdRequestTracker>,
@@ -74,6 +75,7 @@ impl http_body::Body for CountingBody {
             if let Some(status) = frame.trailers_ref().and_then(Status::from_header_map)
                 && let Some(mut tracker) = self.tracker.take()
             {
+                // The tracker is dropped here, which counts the stream as handled with this status.
                 tracker.code = status.code();
             }
         }

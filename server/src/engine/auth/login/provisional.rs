@@ -45,7 +45,7 @@ pub(super) struct AuthFreshness {
     /// The value of `invalidations` at the start of the last successful barrier, plus one; 0: no barrier has succeeded.
     /// The member is caught up while this exceeds `invalidations`.
     caught_up_through: AtomicU64,
-    /// Wakes the task that passes the barrier.
+    /// Wakes the task that runs the barrier.
     barrier_needed: Notify,
     /// Until this time, a slow barrier is no sign of a lost quorum.
     slow_until: Mutex<Option<Deadline>>,
@@ -78,10 +78,9 @@ impl AuthFreshness {
 
     /// Runs a barrier whenever this member is not caught up, authentication is enabled and a leader is known.
     async fn keep_caught_up(self: Arc<Self>, consensus: Consensus, kv: Arc<KvStateMachine>) {
-        let (mut leader, mut access) = (consensus.leader_changes(), kv.subscribe_to_permission_changes());
+        let (mut leader, mut auth_changes) = (consensus.leader_changes(), kv.subscribe_to_permission_changes());
         loop {
-            // `store.auth_store()` is the replicated table of users and roles. Its mode `On` means that authentication
-            // is enabled.
+            // `AccessMode::On` means that authentication is enabled.
             let needs_barrier = !self.is_caught_up()
                 && consensus.leader().is_some()
                 && kv.with_store(|store| store.auth_store().mode() == AccessMode::On);
@@ -104,7 +103,7 @@ impl AuthFreshness {
                 },
                 () = run_barrier, if needs_barrier => {}
                 () = self.barrier_needed.notified(), if !needs_barrier => {}
-                Ok(()) = access.changed(), if !needs_barrier => {}
+                Ok(()) = auth_changes.changed(), if !needs_barrier => {}
             }
         }
     }
@@ -121,20 +120,20 @@ impl Engine {
 
     /// Fails with a retryable error if the request relies on a provisional token and this member is not caught up.
     /// Otherwise returns `author` unchanged: the identity under which the request has been authorized.
-    /// `Principal::TRUSTED` means that the request relies on no token: it comes from a member or the embedding
-    /// application, or `tls.access_file` has allowed it by its client certificate. `access` is the table of users and
-    /// roles.
+    ///
+    /// A request whose `author` is `Principal::TRUSTED` relies on no token: it comes from a member or the embedding
+    /// application, or `tls.access_file` has allowed it by its client certificate.
     pub(in crate::engine) fn check_provisional_token(
         &self,
         author: Principal,
-        access: &AuthStore,
+        auth_store: &AuthStore,
     ) -> Result<Principal, EngineError> {
         let freshness = &self.inner.password_auth.freshness;
         // `self.caller` is `None` if the node itself or the embedding application makes the request.
         let is_provisional = self.caller.as_ref().is_some_and(|caller| caller.has_provisional_token());
         if !is_provisional
             || author == Principal::TRUSTED
-            || access.mode() != AccessMode::On
+            || auth_store.mode() != AccessMode::On
             || freshness.is_caught_up()
         {
             return Ok(author);

@@ -21,6 +21,7 @@ impl Engine {
     ) -> Result<v1::ChangeAccessResponse, EngineError> {
         let change = self.prepare_change(request.change.unwrap_or_default(), deadline).await;
         // Only a failure to prepare the change is audited here. Once the command is proposed, the write path audits it.
+        // `None`: the request accesses no keys.
         let change = change.inspect_err(|error| self.audit_permission_check("Access/Change", None, Err(error)))?;
         let (header, _) = self.propose(Command::Access(change), OnFollower::ForwardAndRetry, deadline).await?;
         Ok(v1::ChangeAccessResponse { header })
@@ -41,16 +42,16 @@ impl Engine {
     }
 
     /// Converts a standard bcrypt hash into a password that [`change_auth`](Self::change_auth) accepts.
-    pub(crate) fn password_from_bcrypt(text: &str) -> Result<v1::Password, EngineError> {
-        Ok(v1::Password { form: Some(Form::Stored(hash::from_bcrypt(text)?)) })
+    pub(crate) fn password_from_bcrypt(hash: &str) -> Result<v1::Password, EngineError> {
+        Ok(v1::Password { form: Some(Form::Stored(hash::from_bcrypt(hash)?)) })
     }
 
     /// As [`password_from_bcrypt`](Self::password_from_bcrypt), but deterministic, so that members that are restored
     /// separately from an etcd snapshot store the same password record. A user's token is derived from the bcrypt hash
     /// and a salt. That salt is usually random, but here the caller supplies it as `token_salt`. Anyone who knows both
     /// arguments can compute the token.
-    pub(crate) fn password_from_bcrypt_and_salt(text: &str, token_salt: [u8; 16]) -> Result<v1::Password, EngineError> {
-        Ok(v1::Password { form: Some(Form::Stored(hash::from_bcrypt_and_salt(text, token_salt)?)) })
+    pub(crate) fn password_from_bcrypt_and_salt(hash: &str, token_salt: [u8; 16]) -> Result<v1::Password, EngineError> {
+        Ok(v1::Password { form: Some(Form::Stored(hash::from_bcrypt_and_salt(hash, token_salt)?)) })
     }
 
     /// The hash to store: the standard one if every member can verify it, and otherwise the legacy one.
@@ -100,15 +101,13 @@ impl Engine {
         };
         let header = self.header(self.revision());
         self.inner.kv.with_store(|store| {
-            // The replicated table of users and roles.
-            let access = store.auth_store();
+            let auth_store = store.auth_store();
             // `self.caller` is `None` for the node itself, a member or the embedding application, which see all users.
             let caller = self.caller.as_ref().filter(|_| !sees_all);
-            // `author.0` is the caller's user ID, or the password ID of the password with which the caller logged in.
-            // `user_by_id` finds the user by either ID.
-            let author = caller.map(|caller| caller.authenticate(access)).transpose()?;
-            let only_user = author.and_then(|author| access.user_by_id(author.0)).map(|user| &**user);
-            Ok(v1::ShowAccessResponse { header, ..access.list_users_and_roles(only_user, request.range.as_ref()) })
+            // `principal.0` is the ID of the caller's user, or of the password with which the caller authenticated.
+            let principal = caller.map(|caller| caller.authenticate(auth_store)).transpose()?;
+            let only_user = principal.and_then(|principal| auth_store.user_by_id(principal.0)).map(|user| &**user);
+            Ok(v1::ShowAccessResponse { header, ..auth_store.list_users_and_roles(only_user, request.range.as_ref()) })
         })
     }
 }
