@@ -27,7 +27,7 @@ const MAGIC: &[u8; 16] = b"d-engine archive";
 /// its files for the key-value store's.
 pub const FORMAT_VERSION: u32 = 2;
 /// The format of the key-value store's archive.
-const STORE_VERSION: u32 = 1;
+const KV_FORMAT_VERSION: u32 = 1;
 
 const HEADER_BYTES: usize = MAGIC.len() + 4;
 const FRAME_HEADER_BYTES: usize = 9;
@@ -38,7 +38,7 @@ const KIND_NAME: u8 = 4;
 const END_BYTES: usize = 12;
 
 /// Clients of etcd expect the length of a snapshot, without its SHA-256, to be a multiple of this.
-const PADDED_BYTES: usize = 512;
+const ETCD_ALIGNMENT_BYTES: usize = 512;
 const SHA256_BYTES: usize = 32;
 
 /// The payload size of every chunk except the last.
@@ -47,22 +47,22 @@ const CHUNK_BYTES: usize = 256 << 10;
 const PAYLOAD_BYTES_MAX: usize = 4 << 20;
 
 /// Writes an archive of the manifest's files, which are in `directory`. After each file was read, `check` gets its
-/// name, the open file, and its length and CRC-32C. If `check` fails, the archive has no end frame. `custom` is the
-/// name of the state machine, unless that is the key-value store.
+/// name, the open file, and its length and CRC-32C. If `check` fails, the archive has no end frame. `custom_name` is
+/// the name of the state machine, unless that is the key-value store.
 pub(super) fn write(
     manifest: &v1::ArchiveManifest,
-    custom: Option<&str>,
+    custom_name: Option<&str>,
     directory: &Path,
     out: &mut impl Write,
     check: impl Fn(&str, &File, (u64, u32)) -> Result<(), BackupError>,
 ) -> Result<(), BackupError> {
     let failed = |error| io_error("save", Path::new("the archive"))(error);
     let mut writer = FrameWriter { out, bytes: 0, checksum: 0 };
-    let version = if custom.is_some() { FORMAT_VERSION } else { STORE_VERSION };
+    let version = if custom_name.is_some() { FORMAT_VERSION } else { KV_FORMAT_VERSION };
     writer.write_raw(MAGIC).and_then(|()| writer.write_raw(&version.to_be_bytes())).map_err(failed)?;
-    writer.frame(KIND_MANIFEST, &manifest.encode_to_vec()).map_err(failed)?;
-    if let Some(name) = custom {
-        writer.frame(KIND_NAME, name.as_bytes()).map_err(failed)?;
+    writer.write_frame(KIND_MANIFEST, &manifest.encode_to_vec()).map_err(failed)?;
+    if let Some(name) = custom_name {
+        writer.write_frame(KIND_NAME, name.as_bytes()).map_err(failed)?;
     }
     let mut chunk = Vec::with_capacity(CHUNK_BYTES);
     for v1::ArchiveFile { name, bytes } in &manifest.files {
@@ -70,14 +70,15 @@ pub(super) fn write(
         let mut file = File::open(&path).map_err(io_error("save", &path))?.take(*bytes);
         let mut checksum = 0;
         loop {
-            let capacity = CHUNK_BYTES - chunk.len();
-            let read = file.by_ref().take(capacity as u64).read_to_end(&mut chunk).map_err(io_error("save", &path))?;
-            checksum = crc32c::crc32c_append(checksum, &chunk[chunk.len() - read..]);
+            let free_bytes = CHUNK_BYTES - chunk.len();
+            let bytes_read =
+                file.by_ref().take(free_bytes as u64).read_to_end(&mut chunk).map_err(io_error("save", &path))?;
+            checksum = crc32c::crc32c_append(checksum, &chunk[chunk.len() - bytes_read..]);
             if chunk.len() == CHUNK_BYTES {
-                writer.frame(KIND_CHUNK, &chunk).map_err(failed)?;
+                writer.write_frame(KIND_CHUNK, &chunk).map_err(failed)?;
                 chunk.clear();
             }
-            if read < capacity {
+            if bytes_read < free_bytes {
                 break;
             }
         }
@@ -88,28 +89,30 @@ pub(super) fn write(
         check(name, file.get_ref(), (*bytes, checksum))?;
     }
     if !chunk.is_empty() {
-        writer.frame(KIND_CHUNK, &chunk).map_err(failed)?;
+        writer.write_frame(KIND_CHUNK, &chunk).map_err(failed)?;
     }
     let mut end = [0; END_BYTES];
     end[..8].copy_from_slice(&writer.bytes.to_be_bytes());
     end[8..].copy_from_slice(&writer.checksum.to_be_bytes());
-    writer.frame(KIND_END, &end).and_then(|()| writer.out.flush()).map_err(failed)
+    writer.write_frame(KIND_END, &end).and_then(|()| writer.out.flush()).map_err(failed)
 }
 
 /// The number of zeros that etcd's clients expect after an archive of this many bytes.
 pub(crate) fn etcd_padding_bytes(bytes: u64) -> usize {
-    let remainder = bytes % PADDED_BYTES as u64;
+    let remainder = bytes % ETCD_ALIGNMENT_BYTES as u64;
     // The conversion cannot fail: the remainder is smaller than the divisor.
-    if remainder == 0 { 0 } else { PADDED_BYTES - usize::try_from(remainder).unwrap_or_default() }
+    if remainder == 0 { 0 } else { ETCD_ALIGNMENT_BYTES - usize::try_from(remainder).unwrap_or_default() }
 }
 
 /// The size of the archive in bytes.
-pub(super) fn encoded_length(manifest: &v1::ArchiveManifest, custom: Option<&str>) -> u64 {
-    let content: u64 = manifest.files.iter().map(|file| file.bytes).sum();
+pub(super) fn encoded_length(manifest: &v1::ArchiveManifest, custom_name: Option<&str>) -> u64 {
+    let file_bytes: u64 = manifest.files.iter().map(|file| file.bytes).sum();
     // The manifest frame, the end frame, and the chunks.
-    let frames = 2 + content.div_ceil(CHUNK_BYTES as u64);
-    let name = custom.map_or(0, |name| FRAME_HEADER_BYTES + name.len());
-    (HEADER_BYTES + manifest.encoded_len() + name + END_BYTES) as u64 + frames * FRAME_HEADER_BYTES as u64 + content
+    let frames = 2 + file_bytes.div_ceil(CHUNK_BYTES as u64);
+    let name_frame_bytes = custom_name.map_or(0, |name| FRAME_HEADER_BYTES + name.len());
+    (HEADER_BYTES + manifest.encoded_len() + name_frame_bytes + END_BYTES) as u64
+        + frames * FRAME_HEADER_BYTES as u64
+        + file_bytes
 }
 
 /// Writes frames, and keeps the length and the CRC-32C of everything written, for the end frame.
@@ -120,7 +123,7 @@ struct FrameWriter<'a, W: Write> {
 }
 
 impl<W: Write> FrameWriter<'_, W> {
-    fn frame(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {
+    fn write_frame(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {
         let header = frame_header(kind, payload);
         self.write_raw(&header)?;
         self.write_raw(payload)
@@ -152,7 +155,8 @@ pub struct Archive {
     bytes: u64,
     checksum: u32,
     manifest: v1::ArchiveManifest,
-    custom: Option<String>,
+    /// The name of the custom state machine; `None` for the key-value store.
+    custom_name: Option<String>,
 }
 
 impl fmt::Debug for Archive {
@@ -178,7 +182,7 @@ impl Archive {
     pub fn receive(input: impl Read + Send + Sync + 'static, path: &Path) -> Result<Self, BackupError> {
         let input: Box<dyn Read + Send + Sync> = Box::new(input);
         let (input, manifest) = (BufReader::with_capacity(CHUNK_BYTES, input), v1::ArchiveManifest::default());
-        let mut archive = Self { path: path.to_owned(), input, bytes: 0, checksum: 0, manifest, custom: None };
+        let mut archive = Self { path: path.to_owned(), input, bytes: 0, checksum: 0, manifest, custom_name: None };
         let has_magic = match archive.input.fill_buf() {
             Ok(start) => {
                 let length = start.len().min(MAGIC.len());
@@ -197,16 +201,16 @@ impl Archive {
         if version > FORMAT_VERSION {
             return Err(BackupError::Newer { path: archive.path, found: version });
         }
-        let (kind, payload) = archive.frame()?;
+        let (kind, payload) = archive.read_frame()?;
         let manifest = v1::ArchiveManifest::decode(&payload[..]).ok().filter(|_| kind == KIND_MANIFEST);
         archive.manifest = manifest.ok_or_else(|| archive.corrupt("its manifest cannot be decoded"))?;
-        if version > STORE_VERSION {
-            let (kind, name) = archive.frame()?;
+        if version > KV_FORMAT_VERSION {
+            let (kind, name) = archive.read_frame()?;
             let name = String::from_utf8(name).ok().filter(|_| kind == KIND_NAME);
-            archive.custom = Some(name.ok_or_else(|| archive.corrupt("it does not name its state machine"))?);
+            archive.custom_name = Some(name.ok_or_else(|| archive.corrupt("it does not name its state machine"))?);
         }
         // Unpacking must not write outside its directory. Only a custom state machine may have subdirectories.
-        let stays_inside_snapshot = |name: &str| match archive.custom {
+        let stays_inside_snapshot = |name: &str| match archive.custom_name {
             Some(_) => name.split('/').all(|part| !["", ".", ".."].contains(&part)),
             None => !name.is_empty() && !name.starts_with('.') && !name.contains(['/', '\\', '\0']),
         };
@@ -225,7 +229,7 @@ impl Archive {
     /// The name of the custom state machine that has saved its files; `None` for the key-value store.
     #[must_use]
     pub fn custom_state_machine(&self) -> Option<&str> {
-        self.custom.as_deref()
+        self.custom_name.as_deref()
     }
 
     /// Bytes of the whole archive, as `d-engine` writes it.
@@ -244,7 +248,7 @@ impl Archive {
 
     /// As [`unpack_files`](Self::unpack_files), but rejects the archive of a custom state machine.
     pub(crate) fn unpack(self, directory: &Path) -> Result<(), BackupError> {
-        match self.custom {
+        match self.custom_name {
             Some(name) => Err(BackupError::Custom { path: self.path, name }),
             None => self.unpack_files(directory),
         }
@@ -253,12 +257,12 @@ impl Archive {
     /// Writes the files into `directory`, which exists; on return they are durable. After an error, the directory's
     /// content is useless.
     pub(super) fn unpack_files(self, directory: &Path) -> Result<(), BackupError> {
-        let names: Vec<_> = self.manifest.files.iter().map(|file| directory.join(&file.name)).collect();
-        for parent in names.iter().filter_map(|path| path.parent()).filter(|parent| *parent != directory) {
+        let paths: Vec<_> = self.manifest.files.iter().map(|file| directory.join(&file.name)).collect();
+        for parent in paths.iter().filter_map(|path| path.parent()).filter(|parent| *parent != directory) {
             fs::create_dir_all(parent).map_err(io_error("create", parent))?;
         }
         self.read(|name| Ok(Box::new(BufWriter::new(File::create_new(directory.join(name))?))))?;
-        for path in &names {
+        for path in &paths {
             File::open(path).and_then(|file| file.sync_all()).map_err(io_error("sync", path))?;
         }
         File::open(directory).and_then(|file| file.sync_all()).map_err(io_error("sync", directory))
@@ -268,36 +272,36 @@ impl Archive {
     fn read(mut self, open: impl Fn(&str) -> io::Result<Box<dyn Write>>) -> Result<(), BackupError> {
         let files = std::mem::take(&mut self.manifest.files);
         let mut chunk: Vec<u8> = Vec::new();
-        let mut used = 0;
+        let mut chunk_offset = 0;
         for v1::ArchiveFile { name, bytes } in files {
             let failed = |source| BackupError::Io { action: "write", path: PathBuf::from(&name), source };
             let mut out = open(&name).map_err(failed)?;
-            let mut missing = bytes;
-            while missing > 0 {
-                if used == chunk.len() {
-                    chunk = match self.frame()? {
+            let mut bytes_left = bytes;
+            while bytes_left > 0 {
+                if chunk_offset == chunk.len() {
+                    chunk = match self.read_frame()? {
                         (KIND_CHUNK, chunk) if !chunk.is_empty() => chunk,
                         _ => return Err(self.corrupt("files listed in its manifest are missing")),
                     };
-                    used = 0;
+                    chunk_offset = 0;
                 }
-                let part = usize::try_from(missing).unwrap_or(usize::MAX).min(chunk.len() - used);
-                out.write_all(&chunk[used..used + part]).map_err(failed)?;
-                used += part;
-                missing -= part as u64;
+                let part_bytes = usize::try_from(bytes_left).unwrap_or(usize::MAX).min(chunk.len() - chunk_offset);
+                out.write_all(&chunk[chunk_offset..chunk_offset + part_bytes]).map_err(failed)?;
+                chunk_offset += part_bytes;
+                bytes_left -= part_bytes as u64;
             }
             out.flush().map_err(failed)?;
         }
         let (bytes, checksum) = (self.bytes, self.checksum);
-        let (kind, end) = self.frame()?;
+        let (kind, end) = self.read_frame()?;
         let mut expected = bytes.to_be_bytes().to_vec();
         expected.extend_from_slice(&checksum.to_be_bytes());
-        if used != chunk.len() || kind != KIND_END || end != expected {
+        if chunk_offset != chunk.len() || kind != KIND_END || end != expected {
             return Err(self.corrupt("its trailer does not match its contents"));
         }
         let mut rest = Vec::new();
-        let read = self.input.by_ref().take((PADDED_BYTES + SHA256_BYTES) as u64).read_to_end(&mut rest);
-        read.map_err(|source| BackupError::Io { action: "read", path: self.path.clone(), source })?;
+        let result = self.input.by_ref().take((ETCD_ALIGNMENT_BYTES + SHA256_BYTES) as u64).read_to_end(&mut rest);
+        result.map_err(|source| BackupError::Io { action: "read", path: self.path.clone(), source })?;
         let padding = etcd_padding_bytes(self.bytes);
         let has_etcd_trailer = rest.len() == padding + SHA256_BYTES && rest[..padding].iter().all(|byte| *byte == 0);
         // The SHA-256 is not verified, because the archive's own checksums already cover the data.
@@ -309,7 +313,7 @@ impl Archive {
     }
 
     /// Reads the next frame and verifies its checksum. Returns its kind and its payload.
-    fn frame(&mut self) -> Result<(u8, Vec<u8>), BackupError> {
+    fn read_frame(&mut self) -> Result<(u8, Vec<u8>), BackupError> {
         let at = self.bytes;
         let mut header = [0; FRAME_HEADER_BYTES];
         self.read_checksummed(&mut header)?;

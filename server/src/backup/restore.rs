@@ -3,8 +3,8 @@
 //!
 //! ```text
 //! data/restoring/state     the backup, or a copy of the survivor's state or snapshot with its log replayed
-//! data/restoring/log       a copy of the survivor's log until it is replayed; then a new identity, and a log
-//!                          that is empty after the restored entry
+//! data/restoring/log       a copy of the survivor's log until it is replayed; then a new log, which is empty after
+//!                          the restored entry and holds the node's identity (node ID, incarnation and cluster ID)
 //! data/log, data/state     the targets of the final renames; a node does not start while `restoring` exists
 //! ```
 //! The restored store begins a new *restore epoch*, a number that increases with every restore. Its revision jumps
@@ -94,10 +94,10 @@ pub fn restore(archive: &Path, node: &NewNode) -> Result<Restored, BackupError> 
 /// # Errors
 /// [`BackupError`]. The directory is then left empty.
 pub fn restore_archive(archive: Archive, node: &NewNode) -> Result<Restored, BackupError> {
-    create_single_node_cluster(node, |state| {
-        fs::create_dir(state).map_err(io_error("create", state))?;
-        archive.unpack(state)?;
-        KvStateMachine::open(state).map_err(BackupError::from)
+    create_single_node_cluster(node, |state_dir| {
+        fs::create_dir(state_dir).map_err(io_error("create", state_dir))?;
+        archive.unpack(state_dir)?;
+        KvStateMachine::open(state_dir).map_err(BackupError::from)
     })
 }
 
@@ -124,40 +124,41 @@ pub fn recover(survivor: &Path, node: &NewNode) -> Result<Restored, BackupError>
 pub fn force_recover(survivor: &Path, node: &NewNode) -> Result<Restored, BackupError> {
     // In etcd's directory layout, the data may be in the subdirectory `member/d-engine`.
     let survivor = &effective_data_directory(survivor);
-    let (log, snapshots) = (survivor.join(LOG_DIRECTORY), survivor.join(SNAPSHOT_DIRECTORY));
-    let custom = |name: &str| BackupError::Custom { path: survivor.clone(), name: name.to_owned() };
+    let (log_dir, snapshots_dir) = (survivor.join(LOG_DIRECTORY), survivor.join(SNAPSHOT_DIRECTORY));
+    // The error for the data of a custom state machine. `name` is empty if it is unknown.
+    let custom_machine_error = |name: &str| BackupError::Custom { path: survivor.clone(), name: name.to_owned() };
     // The owner file in the snapshot directory names the state machine that wrote the data.
-    let owner = SnapshotOwner::read(&snapshots);
+    let owner = SnapshotOwner::read(&snapshots_dir);
     if let Some(owner) = owner.as_ref().filter(|owner| is_custom_state_machine(&owner.state_machine)) {
-        return Err(custom(&owner.state_machine));
+        return Err(custom_machine_error(&owner.state_machine));
     }
-    fs::metadata(&log).map_err(io_error("open", &log))?;
-    create_single_node_cluster(node, |state| {
+    fs::metadata(&log_dir).map_err(io_error("open", &log_dir))?;
+    create_single_node_cluster(node, |state_dir| {
         reached!("restore/survivor");
         let staging = node.data_directory.join(STAGING_DIRECTORY);
         // Copies the survivor's log and state, so that the replay leaves the originals unchanged.
         let copy = WorkingCopy::copy_log(survivor, &staging)?.and_copy_state()?;
         // Releases up to 0.4.0 write no owner file, so the data may belong to a custom state machine. The key-value
         // store would reject each command in such a log and stay empty, which is checked after the replay.
-        let may_be_custom = owner.is_none() && !versions::is_history_directory(state);
+        let may_be_custom = owner.is_none() && !versions::is_history_directory(state_dir);
         let newer_than = None;
         if may_be_custom
-            && newest_intact_snapshot(&snapshots, newer_than)?
+            && newest_intact_snapshot(&snapshots_dir, newer_than)?
                 .is_some_and(|saved| !saved.join(SNAPSHOT_HISTORY_DIRECTORY).exists())
         {
-            return Err(custom(""));
+            return Err(custom_machine_error(""));
         }
         let copied_log = staging.join(LOG_DIRECTORY);
         let (kv, identity, membership) =
-            replay_survivor(state, &copied_log, &snapshots).map_err(|error| match error {
+            replay_survivor(state_dir, &copied_log, &snapshots_dir).map_err(|error| match error {
                 ReplayError::Storage(error) => BackupError::Storage(copy.with_original_paths(error)),
-                source @ ReplayError::Entry { .. } => BackupError::Replay { path: log, source },
+                source @ ReplayError::Entry { .. } => BackupError::Replay { path: log_dir, source },
             })?;
         if may_be_custom && kv.applied().position.is_some() && kv.current().key_count() == 0 {
-            return Err(custom(""));
+            return Err(custom_machine_error(""));
         }
         fs::remove_dir_all(&copied_log).map_err(io_error("remove", &copied_log))?;
-        // The new node reports which member it was recovered from, so that the other old members stop.
+        // The new node reports the survivor's incarnation in its hello responses, so that the other old members stop.
         if let Some(identity) = identity {
             let root = &node.data_directory;
             record_recovery_source(root, survivor, identity, membership).map_err(io_error("write into", root))?;
@@ -166,24 +167,24 @@ pub fn force_recover(survivor: &Path, node: &NewNode) -> Result<Restored, Backup
     })
 }
 
-/// Opens a survivor's state, or a newer snapshot from `snapshots`, and replays its log. Also returns the survivor's
-/// identity and its latest membership.
+/// Opens a survivor's state, or a newer snapshot from `snapshots_dir`, and replays its log. Also returns the
+/// survivor's identity and its latest membership.
 fn replay_survivor(
-    state: &Path,
-    log: &Path,
-    snapshots: &Path,
+    state_dir: &Path,
+    log_dir: &Path,
+    snapshots_dir: &Path,
 ) -> Result<(KvStateMachine, Option<Identity>, Membership), ReplayError> {
-    let engine = open_existing_log(log)?;
-    let applied = VersionStore::open_newest(state)?.recovered().position;
-    let newer = newest_intact_snapshot(snapshots, applied)?;
-    if let Some(newer) = &newer {
+    let engine = open_existing_log(log_dir)?;
+    let applied = VersionStore::open_newest(state_dir)?.recovered().position;
+    let newer_snapshot = newest_intact_snapshot(snapshots_dir, applied)?;
+    if let Some(newer_snapshot) = &newer_snapshot {
         reached!("restore/survivor-snapshot");
-        // Opening the state renames the installed snapshot to its final name.
-        versions::install(state, &newer.join(SNAPSHOT_HISTORY_DIRECTORY))?;
+        // Copies the snapshot to a numbered directory, such as `state.1`, which `open` below renames to `state_dir`.
+        versions::install(state_dir, &newer_snapshot.join(SNAPSHOT_HISTORY_DIRECTORY))?;
     }
-    let kv = KvStateMachine::open(state)?;
+    let kv = KvStateMachine::open(state_dir)?;
     // If the state comes from a snapshot, the log may end before it or conflict with it. Such a log is not replayed.
-    let is_snapshot = newer.is_some() || has_interrupted_snapshot_installation(snapshots, applied);
+    let is_snapshot = newer_snapshot.is_some() || has_interrupted_snapshot_installation(snapshots_dir, applied);
     if is_snapshot { replay_onto_snapshot(&*engine, &kv) } else { replay(&*engine, &kv) }?;
     let membership = latest_membership(&*engine, &kv.applied())?;
     Ok((kv, engine.state()?.identity, membership))
@@ -214,7 +215,7 @@ fn create_single_node_cluster(
     node: &NewNode,
     fill: impl FnOnce(&Path) -> Result<KvStateMachine, BackupError>,
 ) -> Result<Restored, BackupError> {
-    create_data_directory(&node.data_directory, node.log_engine, |state| bootstrap_cluster(node, fill(state)?))
+    create_data_directory(&node.data_directory, node.log_engine, |state_dir| bootstrap_cluster(node, fill(state_dir)?))
 }
 
 /// Creates the data directory `root`, which must be empty or not exist. `fill` creates the state at the given path,
@@ -228,8 +229,8 @@ pub(crate) fn create_data_directory<T, E: From<BackupError>>(
     for entry in fs::read_dir(root).map_err(io_error("list", root))? {
         let found = entry.map_err(io_error("list", root))?.file_name().to_string_lossy().into_owned();
         let path = root.join(&found);
-        // The marker is a fake `member` directory that keeps etcd from starting here. It may stay, unless a node's data
-        // is nested in it.
+        // The etcd marker is a fake `member` directory that keeps etcd from starting here. It may stay, unless a
+        // node's data is nested in it.
         let is_only_marker = etcd_marker::is_marker_directory(&path) && effective_data_directory(&path) == path;
         // File systems create `lost+found` at the root of a volume.
         if found != "lost+found" && !is_only_marker {

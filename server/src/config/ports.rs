@@ -78,7 +78,7 @@ pub struct ExtraAddresses {
     pub monitoring: Vec<String>,
 }
 
-/// Keys of `[tls]` that restrict what a handshake accepts and what a certificate proves.
+/// Settings of `[tls]` that restrict what a handshake accepts and what a certificate proves.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct TlsPolicy {
@@ -118,7 +118,7 @@ pub const TLS12_CIPHER_SUITES: [&str; 6] = [
 ];
 
 impl RaftNodeConfig {
-    /// The lists of addresses to listen on, with their keys.
+    /// The lists of addresses to listen on, each with the name of its setting.
     pub(crate) fn extra_listen_address_lists(&self) -> [(&'static str, &[String]); 4] {
         [
             ("cluster.extra_listen_addresses", &self.extra_addresses.client),
@@ -129,17 +129,18 @@ impl RaftNodeConfig {
     }
 }
 
-/// Checks the addresses, after `cluster.listen_address` has been filled in, and the keys that belong to a peer port.
+/// Checks the addresses, the cipher suites and the peer port, and warns of self-signed certificates. Call it after
+/// `cluster.listen_address` has been filled in.
 pub(super) fn validate(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
     let main_addresses = [&config.cluster.listen_address, &config.monitoring.listen_address].into_iter().flatten();
     let mut used_addresses: Vec<_> = main_addresses.filter_map(|address| Address::parse(address).ok()).collect();
-    for (key, addresses) in config.extra_listen_address_lists() {
+    for (setting, addresses) in config.extra_listen_address_lists() {
         for address in addresses {
             let address =
-                Address::parse(address).map_err(|problem| invalid_setting(config, key, problem, ADDRESS_REMEDY))?;
+                Address::parse(address).map_err(|problem| invalid_setting(config, setting, problem, ADDRESS_REMEDY))?;
             if let Some(other) = used_addresses.iter().find(|other| other.collides_with(&address)) {
                 let problem = format!("{address} has the same port as {other}, on which this node also listens");
-                return Err(invalid_setting(config, key, problem, "choose a different port"));
+                return Err(invalid_setting(config, setting, problem, "choose a different port"));
             }
             used_addresses.push(address);
         }
@@ -154,7 +155,7 @@ pub(super) fn validate(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
             remedy,
         ));
     }
-    for (key, is_set, risk) in [
+    for (setting, is_set, risk) in [
         (
             "tls.self_signed",
             config.tls_policy.self_signed && config.tls.is_on(),
@@ -167,8 +168,8 @@ pub(super) fn validate(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
         ),
     ] {
         if is_set {
-            // The key, together with where it was set.
-            let origin = config.origin(key);
+            // The setting's name, together with where it was set.
+            let origin = config.origin(setting);
             config
                 .warnings
                 .push(format!("{origin}: a self-signed certificate encrypts but does not authenticate, so {risk}"));
@@ -177,12 +178,12 @@ pub(super) fn validate(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
     check_peer_port(config)
 }
 
-/// Checks that the `[peer]` keys are set only with a separate peer port, and are complete and consistent.
+/// Checks that the `[peer]` settings are set only with a separate peer port, and are complete and consistent.
 fn check_peer_port(config: &RaftNodeConfig) -> Result<(), ConfigError> {
     let RaftNodeConfig { peer, tls, .. } = config;
-    let first_set = |keys: &[(&'static str, bool)]| keys.iter().find(|(_, is_set)| *is_set).map(|(key, _)| *key);
-    // The first key that is set and that concerns the verification of peers.
-    let verification_key = first_set(&[
+    let first_set = |list: &[(&'static str, bool)]| list.iter().find(|(_, is_set)| *is_set).map(|(name, _)| *name);
+    // The first setting that is set and that concerns the verification of peers.
+    let verification_setting = first_set(&[
         ("peer.ca_file", peer.ca_file.is_some()),
         ("peer.allowed_common_names", !peer.allowed_common_names.is_empty()),
         ("peer.allowed_hosts", !peer.allowed_hosts.is_empty()),
@@ -190,54 +191,54 @@ fn check_peer_port(config: &RaftNodeConfig) -> Result<(), ConfigError> {
         ("peer.client_key_file", peer.client_key_file.is_some()),
         ("peer.crl_file", peer.crl_file.is_some()),
     ]);
-    // The first key that is set and that implies TLS on the peer port.
-    let tls_key = first_set(&[
+    // The first setting that is set and that implies TLS on the peer port.
+    let tls_setting = first_set(&[
         ("peer.cert_file", peer.cert_file.is_some()),
         ("peer.key_file", peer.key_file.is_some()),
         ("peer.self_signed", peer.self_signed),
     ])
-    .or(verification_key);
+    .or(verification_setting);
     if !peer.is_separate() {
         let plain = [("cluster.plain_listen_addresses", !config.extra_addresses.plain.is_empty())];
-        return tls_key.or(first_set(&plain)).map_or(Ok(()), |key| {
+        return tls_setting.or(first_set(&plain)).map_or(Ok(()), |setting| {
             let problem = "this setting needs a separate port for peers".to_owned();
-            Err(invalid_setting(config, key, problem, "set peer.listen_addresses, or remove the setting"))
+            Err(invalid_setting(config, setting, problem, "set peer.listen_addresses, or remove the setting"))
         });
     }
-    if let Some(key) =
+    if let Some(setting) =
         first_set(&[("tls.peer_ca_file", tls.peer_ca_file.is_some()), ("tls.peer_name", tls.peer_name.is_some())])
     {
         let problem = "peers have their own port, peer.listen_addresses, to which [tls] does not apply".to_owned();
         return Err(invalid_setting(
             config,
-            key,
+            setting,
             problem,
             "remove it, and set peer.cert_file, peer.key_file and peer.ca_file",
         ));
     }
-    if let Some(key) = verification_key.filter(|_| peer.self_signed) {
+    if let Some(setting) = verification_setting.filter(|_| peer.self_signed) {
         let problem = "peers with self-signed certificates cannot be verified".to_owned();
         return Err(invalid_setting(
             config,
-            key,
+            setting,
             problem,
             "remove the setting, or give the peers certificates from a CA",
         ));
     }
     if peer.client_cert_file.is_some() != peer.client_key_file.is_some() {
-        let key = if peer.client_cert_file.is_some() { "peer.client_cert_file" } else { "peer.client_key_file" };
+        let name = if peer.client_cert_file.is_some() { "peer.client_cert_file" } else { "peer.client_key_file" };
         let problem = "a certificate and its private key belong together".to_owned();
-        return Err(invalid_setting(config, key, problem, "set both peer.client_cert_file and peer.client_key_file"));
+        return Err(invalid_setting(config, name, problem, "set both peer.client_cert_file and peer.client_key_file"));
     }
-    let missing_key = first_set(&[
+    let missing_setting = first_set(&[
         ("peer.cert_file", peer.cert_file.is_none()),
         ("peer.key_file", peer.key_file.is_none()),
         ("peer.ca_file", peer.ca_file.is_none() && !peer.self_signed),
     ]);
-    match (tls_key, missing_key) {
-        (Some(set), Some(missing_key)) => {
+    match (tls_setting, missing_setting) {
+        (Some(tls_setting), Some(missing_setting)) => {
             let remedy = "TLS for peers needs peer.cert_file, peer.key_file and peer.ca_file";
-            Err(invalid_setting(config, set, format!("{missing_key} is not set"), remedy))
+            Err(invalid_setting(config, tls_setting, format!("{missing_setting} is not set"), remedy))
         }
         _ => Ok(()),
     }

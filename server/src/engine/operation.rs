@@ -18,7 +18,7 @@ use bytes::Bytes;
 use d_engine_proto::ErrorCode;
 use d_engine_proto::v1::answer::Reply;
 use d_engine_proto::v1::command::Command;
-use d_engine_proto::v1::command_reply::Reply as Applied;
+use d_engine_proto::v1::command_reply::Reply as CommandReply;
 use d_engine_proto::v1::operation::Request;
 use d_engine_proto::v1::{self, Outcome};
 use prost::{DecodeError, Message};
@@ -38,7 +38,7 @@ pub(super) enum OperationKind {
     Other(Request),
 }
 
-/// A read of keys. Large requests are boxed, since thousands of gets may wait.
+/// A read of keys. The large variants are boxed to keep the enum small, since thousands of gets may be waiting at once.
 #[derive(Clone)]
 pub(super) enum Query {
     Get(v1::GetRequest),
@@ -127,8 +127,8 @@ macro_rules! operations {
             }
 
             pub(super) fn options(&self) -> v1::ReadOptions {
-                let read = match self { $(Self::$query(request) => request.read,)+ };
-                read.unwrap_or_default()
+                let options = match self { $(Self::$query(request) => request.read,)+ };
+                options.unwrap_or_default()
             }
 
             /// Evaluates the read against `store`. The response has no header yet.
@@ -162,17 +162,17 @@ macro_rules! operations {
         /// send such a command.
         pub(super) fn command_reply_to_response(
             header: Option<v1::ResponseHeader>,
-            applied: Applied,
+            command_reply: CommandReply,
         ) -> Result<Reply, EngineError> {
-            let reply = match applied {
-                $(Applied::$command(response) => Reply::$command(response),)+
-                Applied::Txn(response) => Reply::Txn(response),
-                Applied::Compact(_)
-                | Applied::Error(_)
-                | Applied::LeaseRenewed(_)
-                | Applied::Plan(_)
-                | Applied::Access(_)
-                | Applied::Ticked(_) => {
+            let reply = match command_reply {
+                $(CommandReply::$command(response) => Reply::$command(response),)+
+                CommandReply::Txn(response) => Reply::Txn(response),
+                CommandReply::Compact(_)
+                | CommandReply::Error(_)
+                | CommandReply::LeaseRenewed(_)
+                | CommandReply::Plan(_)
+                | CommandReply::Access(_)
+                | CommandReply::Ticked(_) => {
                     return Err(EngineError::unexpected_reply());
                 }
             };
@@ -266,8 +266,8 @@ macro_rules! operations {
 }
 
 operations! {
-    // Each row is `Variant = engine_method(Request) -> Response, "gRPC method"`. The variants are named after their
-    // commands. `session` marks a command that a client session makes exactly-once.
+    // Each row is `Variant = engine_method(Request) -> Response, "gRPC method"`. In this section, `Command` has a
+    // variant of the same name. `session` marks a command that a client session makes exactly-once.
     commands {
         /// Writes one key.
         Put = put(PutRequest session) -> PutResponse, "Kv/Put";
@@ -342,11 +342,11 @@ impl Engine {
         let permitted = match request {
             // These two requests must work without a quorum, so they are authorized against the local state.
             Request::Members(_) | Request::Status(_) => self.authorize_keyless_request(&request).map(drop),
-            // Permissions on this member may be stale. `linearizably` catches up with the leader before it decides, and
-            // `retry_denial_after_catch_up` does so only after a denial.
+            // Permissions on this member may be stale. This arm catches up with the leader before it decides; the arms
+            // below catch up after a denial, and then decide again.
             Request::ChangeAccess(_) => self.authorize_admin_linearizably(deadline).await,
-            // These may write no log entry that is authorized again when it is applied. So only a leader that is known
-            // to be current, by its leader lease or by a quorum, may permit them.
+            // These requests may never be authorized again when a log entry is applied, so this check must see current
+            // permissions. Only a leader that is confirmed by its leader lease or by a quorum may permit them.
             Request::ChangeMember(_) | Request::TransferLeadership(_) | Request::Compact(_) => {
                 self.retry_denial_after_catch_up(deadline, || {
                     self.authorize_as_confirmed_leader(deadline, || self.authorize_admin())
@@ -359,28 +359,28 @@ impl Engine {
             }
         };
         let audits_itself = matches!(request, Request::Login(_) | Request::ChangeAccess(_) | Request::Compact(_));
-        let done = match permitted {
+        let result = match permitted {
             Ok(()) if audits_itself => return self.run_other(request, deadline).await,
             Ok(()) => self.run_other(request, deadline).await,
             Err(error) => Err(error),
         };
-        self.write_audit_event(event, done.as_ref().map(|reply| revision_of(header_of(reply).as_ref())));
-        done
+        self.write_audit_event(event, result.as_ref().map(|reply| revision_of(header_of(reply).as_ref())));
+        result
     }
 
     /// Reads keys. The current state is read on this thread, since the size of the response is bounded; a past revision
     /// may need the disk, and another thread.
     pub(super) async fn read(&self, query: Query, deadline: Deadline) -> Result<Reply, EngineError> {
         let event = self.audit_event(query.method(), Some(query.keys()));
-        let read = self.read_unaudited(query, deadline).await;
-        self.write_audit_event(event, read.as_ref().map(|reply| revision_of(header_of(reply).as_ref())));
-        read
+        let result = self.read_unaudited(query, deadline).await;
+        self.write_audit_event(event, result.as_ref().map(|reply| revision_of(header_of(reply).as_ref())));
+        result
     }
 
     pub(super) async fn read_unaudited(&self, query: Query, deadline: Deadline) -> Result<Reply, EngineError> {
         query.check()?;
         let options = query.options();
-        // Pass the read barrier, and learn whether the read is of the current store or of the history.
+        // Pass the read barrier. The first result (`.0`) tells whether to read the current store or the history.
         match self.wait_for_read_point(self.effective_consistency(options.consistency())?, options, deadline).await?.0 {
             ReadPoint::Current(store) => {
                 self.authorize_key_access(&store, query.keys())?;
@@ -390,8 +390,8 @@ impl Engine {
                 self.inner.kv.with_store(|store| self.authorize_key_access(store, query.keys()))?;
                 let header = self.header(options.revision.into());
                 let is_one_key = matches!(query, Query::Get(_));
-                let read = move |store: &PastStore| query.evaluate_at_past_revision(store);
-                Ok(with_header(self.read_past(revision, is_one_key, deadline, read).await?, header))
+                let evaluate = move |store: &PastStore| query.evaluate_at_past_revision(store);
+                Ok(with_header(self.read_past(revision, is_one_key, deadline, evaluate).await?, header))
             }
         }
     }

@@ -25,7 +25,7 @@ pub(super) struct RevocableProxy<T: ?Sized> {
     /// `None` once revoked. Each call holds the read lock, and `revoke` takes the write lock. A call fails instead of
     /// waiting for the lock: while a hung call delays `revoke`, waiting calls would block the async runtime.
     component: RwLock<Option<Arc<T>>>,
-    cause: RootCause,
+    root_cause: RootCause,
     /// The first failure of `apply` or `restore`. The state may be half changed after it, so it must not be flushed or
     /// saved.
     mutation_error: OnceLock<StorageError>,
@@ -37,8 +37,8 @@ pub(super) struct RevocableProxy<T: ?Sized> {
 pub(super) struct RootCause(Arc<OnceLock<StorageError>>);
 
 impl RootCause {
-    /// Returns the root cause in place of `failure`, if `failure` is only its consequence: an error of openraft, which
-    /// passes on only the text, or the panic of a task that the root cause has ended.
+    /// Returns the root cause in place of `failure`, if `failure` is only its consequence. That is either an openraft
+    /// error, which keeps only the text of a storage error, or the panic of a task that the root cause has ended.
     pub(super) fn replace_secondary_error(&self, failure: NodeError) -> NodeError {
         match (failure, self.0.get()) {
             (NodeError::Consensus(StartError::Raft(_)), Some(cause))
@@ -52,10 +52,10 @@ impl RootCause {
 }
 
 impl<T: ?Sized> RevocableProxy<T> {
-    pub(super) fn new(component: Arc<T>, cause: &RootCause) -> Arc<Self> {
+    pub(super) fn new(component: Arc<T>, root_cause: &RootCause) -> Arc<Self> {
         Arc::new(Self {
             component: RwLock::new(Some(component)),
-            cause: cause.clone(),
+            root_cause: root_cause.clone(),
             mutation_error: OnceLock::new(),
         })
     }
@@ -68,7 +68,7 @@ impl<T: ?Sized> RevocableProxy<T> {
 
     /// Calls `method` of the component, unless it is revoked. Turns a panic into an error, and records corruption as
     /// the root cause.
-    fn with<R>(
+    fn with_component<R>(
         &self,
         method: &'static str,
         call: impl FnOnce(&T) -> Result<R, StorageError>,
@@ -78,12 +78,12 @@ impl<T: ?Sized> RevocableProxy<T> {
             component.as_ref().and_then(|component| component.as_deref()).ok_or_else(StorageError::node_stopped)?;
         catch(method, || call(component))?.inspect_err(|error| {
             if matches!(error, StorageError::Corrupt { .. }) {
-                self.cause.0.get_or_init(|| error.clone());
+                self.root_cause.0.get_or_init(|| error.clone());
             }
         })
     }
 
-    /// As [`with`](Self::with), for a method that changes the state.
+    /// As [`with_component`](Self::with_component), for a method that changes the state.
     fn with_mutation<R>(
         &self,
         method: &'static str,
@@ -91,23 +91,23 @@ impl<T: ?Sized> RevocableProxy<T> {
     ) -> Result<R, StorageError> {
         // A failure is recorded in `mutation_error` while the read lock is still held, so that `flush_and_revoke` sees
         // it.
-        self.with(method, |component| {
+        self.with_component(method, |component| {
             catch(method, || call(component)).flatten().inspect_err(|error| {
                 self.mutation_error.get_or_init(|| error.clone());
-                self.cause.0.get_or_init(|| error.clone());
+                self.root_cause.0.get_or_init(|| error.clone());
             })
         })
     }
 
-    /// As [`with`](Self::with), for a method that cannot return an error. Its panic ends the calling task. Returns the
-    /// default value once the component is revoked.
+    /// As [`with_component`](Self::with_component), for a method that cannot return an error. Its panic ends the
+    /// calling task. Returns the default value once the component is revoked.
     fn with_infallible<R: Default>(&self, method: &'static str, call: impl FnOnce(&T) -> R) -> R {
         let component = self.component.try_read();
         let Some(component) = component.as_ref().and_then(|component| component.as_deref()) else {
             return R::default();
         };
         catch_unwind(AssertUnwindSafe(|| call(component))).unwrap_or_else(|panic| {
-            self.cause.0.get_or_init(|| panicked(method, &*panic));
+            self.root_cause.0.get_or_init(|| panicked(method, &*panic));
             resume_unwind(panic)
         })
     }
@@ -136,19 +136,19 @@ fn panicked(method: &'static str, panic: &(dyn Any + Send)) -> StorageError {
 
 impl StorageEngine for RevocableProxy<dyn StorageEngine> {
     fn state(&self) -> Result<StorageState, StorageError> {
-        self.with("StorageEngine::state", |engine| engine.state())
+        self.with_component("StorageEngine::state", |engine| engine.state())
     }
 
     fn read(&self, start: LogIndex, end: LogIndex, bytes_max: usize) -> Result<Vec<LogRecord>, StorageError> {
-        self.with("StorageEngine::read", |engine| engine.read(start, end, bytes_max))
+        self.with_component("StorageEngine::read", |engine| engine.read(start, end, bytes_max))
     }
 
     fn write(&self, operations: &[StorageOperation], durability: Durability) -> Result<(), StorageError> {
-        self.with("StorageEngine::write", |engine| engine.write(operations, durability))
+        self.with_component("StorageEngine::write", |engine| engine.write(operations, durability))
     }
 
     fn sync(&self) -> Result<(), StorageError> {
-        self.with("StorageEngine::sync", |engine| engine.sync())
+        self.with_component("StorageEngine::sync", |engine| engine.sync())
     }
 }
 
@@ -177,24 +177,24 @@ impl StateMachine for RevocableProxy<dyn StateMachine> {
         self.with_infallible("StateMachine::may_block", |machine| machine.may_block(entry))
     }
 
-    /// A panic in this method reaches only the caller that proposes the command, so it is not the cause of a later
-    /// failure.
+    /// Bypasses `with_infallible`, so that a panic is not recorded as the root cause: it reaches only the caller that
+    /// proposes the command, and causes no later failure.
     fn extra_cost(&self, command: &[u8]) -> u32 {
         self.component.try_read().and_then(|machine| Some(machine.as_ref()?.extra_cost(command))).unwrap_or(0)
     }
 
     fn query(&self, query: Bytes) -> Result<Bytes, StorageError> {
-        self.with("StateMachine::query", |machine| machine.query(query))
+        self.with_component("StateMachine::query", |machine| machine.query(query))
     }
 
     fn flush(&self) -> Result<(), StorageError> {
-        self.with("StateMachine::flush", |machine| {
+        self.with_component("StateMachine::flush", |machine| {
             self.mutation_error.get().map_or_else(|| machine.flush(), |error| Err(error.clone()))
         })
     }
 
     fn save(&self, directory: &Path) -> Result<AppliedState, StorageError> {
-        self.with("StateMachine::save", |machine| {
+        self.with_component("StateMachine::save", |machine| {
             // `mutation_error` is checked after the save, because a concurrent `apply` may fail halfway while the state
             // is saved.
             let saved = machine.save(directory)?;

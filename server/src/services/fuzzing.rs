@@ -10,16 +10,18 @@ use super::pipeline::{fast_decode_get, fast_decode_put};
 /// The bytes that h2 reads from a connection on which `frames` arrive in chunks of `chunk_bytes`. On the way, the
 /// server repairs an invalid `:authority` header, which some gRPC clients send and h2 would reject.
 pub fn repaired_frames(frames: &[u8], chunk_bytes: usize) -> Vec<u8> {
-    let mut repair = AuthorityRewriter::default();
-    [PREFACE, frames].concat().chunks(chunk_bytes).for_each(|chunk| repair.receive(chunk));
-    repair.pass_through();
-    repair.output.to_vec()
+    let mut rewriter = AuthorityRewriter::default();
+    [PREFACE, frames].concat().chunks(chunk_bytes).for_each(|chunk| rewriter.receive(chunk));
+    // Releases the bytes that the rewriter still buffers.
+    rewriter.pass_through();
+    rewriter.output.to_vec()
 }
 
-/// Returns the function that repairs the `:authority` in the HPACK header blocks of one connection.
+/// Returns the function that repairs the `:authority` in the HPACK header blocks of one connection. That function
+/// returns `None` for a malformed block.
 pub fn header_block_repair() -> impl FnMut(&[u8]) -> Option<Vec<u8>> {
-    let mut blocks = HpackRewriter::default();
-    move |block| blocks.repair(block)
+    let mut rewriter = HpackRewriter::default();
+    move |block| rewriter.repair(block)
 }
 
 /// Decodes an operation of a `Pipeline` stream with the hand-written decoders for plain gets and puts; `None` if

@@ -10,7 +10,7 @@ mod name;
 pub(crate) mod typed;
 
 pub(crate) use checked::{ContractChecked, check_applied_state, check_applied_state_after_open};
-/// An alias of the key-value store, which keeps its MVCC history in RocksDB.
+/// Another name for the key-value store, so called because the store keeps its MVCC history in RocksDB.
 pub use kv::KvStateMachine as RocksDBStateMachine;
 pub(crate) use name::{KV_STORE_NAME, are_state_machines_compatible, is_custom_state_machine};
 #[doc(hidden)]
@@ -106,8 +106,8 @@ pub struct AppliedState {
 /// A hash of a state, by which `d-engine check` compares members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StateDigest {
-    /// Change it whenever a release computes another hash for the same state. Hashes of different versions are not
-    /// compared, so a rolling upgrade does not make a member stop because of a hash mismatch.
+    /// The version of the hash function. Change it whenever a release computes another hash for the same state. Hashes
+    /// of different versions are not compared, so a rolling upgrade does not stop a member because of a hash mismatch.
     pub version: u32,
     /// The same on every member that has applied the same entries.
     pub hash: u64,
@@ -129,10 +129,14 @@ pub trait StateMachine: Send + Sync + 'static {
     /// cluster, opens no data directory and installs no snapshot that has another name, so keep the name across
     /// versions.
     ///
-    /// The default, `"custom"`, matches every name except that of the key-value store. An empty name matches all, and
-    /// is the default for a wrapper that delegates [`applied`](Self::applied) to the key-value store.
+    /// The default, `"custom"`, matches every name except that of the key-value store, so that an application can
+    /// introduce its name in a rolling upgrade.
+    ///
+    /// A wrapper that delegates [`applied`](Self::applied) to the key-value store has the empty name by default. The
+    /// empty name matches every name, so the wrapper can share a cluster with nodes that run the unwrapped store.
     fn state_machine_name(&self) -> &'static str {
-        // Calls `applied` only to detect whether this state machine wraps the key-value store.
+        // The key-value store's `applied` sets a thread-local flag. `default_name` runs this call and checks the flag,
+        // to detect whether this state machine wraps the store.
         name::default_name(|| drop(self.applied()))
     }
 

@@ -33,21 +33,21 @@ pub(crate) mod tests {
     }
 
     pub(super) fn pass(point: &'static str) -> Result<(), StorageError> {
-        STATE.with_borrow_mut(|(left, passed)| {
-            if *left == 0 {
+        STATE.with_borrow_mut(|(passes_left, passed)| {
+            if *passes_left == 0 {
                 let message = "this test ends here".to_owned();
                 return Err(StorageError::Io { action: "pass", path: point.into(), message });
             }
-            *left -= 1;
+            *passes_left -= 1;
             passed.push(point);
             Ok(())
         })
     }
 
-    /// Runs `work` on this thread. The first `passing` crash points succeed, and the next one fails. Returns the result
+    /// Runs `work` on this thread. The first `passes` crash points succeed, and the next one fails. Returns the result
     /// and the crash points that succeeded.
-    pub(crate) fn interrupted<T>(passing: usize, work: impl FnOnce() -> T) -> (T, Vec<&'static str>) {
-        STATE.set((passing, Vec::new()));
+    pub(crate) fn interrupted<T>(passes: usize, work: impl FnOnce() -> T) -> (T, Vec<&'static str>) {
+        STATE.set((passes, Vec::new()));
         let result = work();
         (result, STATE.replace((usize::MAX, Vec::new())).1)
     }

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use super::{LogPosition, StorageError, descriptors, io_error};
 use crate::storage::durable_file;
 
-/// A file with `N` positions, whether or not it exists.
+/// A file that holds `N` positions, and a copy of them in memory. Without positions, the file does not exist.
 #[derive(Debug)]
 pub(crate) struct PositionFile<const N: usize> {
     path: PathBuf,
@@ -34,6 +34,7 @@ impl<const N: usize> PositionFile<N> {
             path: file.path.clone(),
             message: "expected an incarnation, and a term and an index for each position".into(),
         })?;
+        // Set even for another incarnation: `save(None)` removes the file only if the positions change.
         file.positions = Some(positions);
         if file_incarnation != incarnation {
             file.save(None)?;
@@ -83,7 +84,7 @@ mod tests {
     fn file_of_another_incarnation_is_discarded() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("POSITIONS");
-        let open = |id| PositionFile::open(path.clone(), id);
+        let open = |incarnation| PositionFile::open(path.clone(), incarnation);
         let positions = Some([LogPosition { term: 3.into(), index: 17.into() }]);
         open(0xab).unwrap().save(positions).unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "00000000000000ab 3 17\n", "later releases read this");

@@ -21,8 +21,8 @@ impl ChainExpiry {
     /// The expiry of the first certificate in `chain`. Its issuers may be in `chain` or in `ca_files`, all in PEM.
     /// Other certificates there do not count, such as the old CA during a rotation.
     pub(super) fn of_chain<'a>(chain: &'a [u8], ca_files: impl IntoIterator<Item = &'a [u8]>) -> Option<Self> {
-        let pems = std::iter::once(chain).chain(ca_files).flat_map(|pem| CertificateDer::pem_slice_iter(pem).flatten());
-        let mut certificates = pems.map(|der| Certificate::from_der(&der).ok());
+        let ders = std::iter::once(chain).chain(ca_files).flat_map(|pem| CertificateDer::pem_slice_iter(pem).flatten());
+        let mut certificates = ders.map(|der| Certificate::from_der(&der).ok());
         let leaf = certificates.next()??;
         Some(Self::of_best_path(&leaf, &mut certificates.flatten().collect()))
     }
@@ -32,6 +32,8 @@ impl ChainExpiry {
         self.time.to_unix_duration().as_secs()
     }
 
+    /// The effective expiry of `certificate`, whose issuers are searched in `unused`.
+    ///
     /// A renewed or cross-signed CA has several certificates, of which a verifier needs only one, so the longest-lived
     /// path counts. A path uses each of the `unused` certificates at most once, so cycles terminate.
     fn of_best_path(certificate: &Certificate, unused: &mut Vec<Certificate>) -> Self {
@@ -40,13 +42,16 @@ impl ChainExpiry {
             return own_expiry;
         }
         let issuers: Vec<_> = unused.extract_if(.., |issuer| has_issued(issuer, certificate)).collect();
-        let paths = issuers.iter().map(|issuer| {
-            let path = Self::of_best_path(issuer, &mut unused.clone());
-            Self { ca: path.ca.or_else(|| Some(text::visible(&issuer.tbs_certificate.subject.to_string()))), ..path }
+        let path_expiries = issuers.iter().map(|issuer| {
+            let expiry = Self::of_best_path(issuer, &mut unused.clone());
+            Self {
+                ca: expiry.ca.or_else(|| Some(text::visible(&issuer.tbs_certificate.subject.to_string()))),
+                ..expiry
+            }
         });
-        paths
+        path_expiries
             .max_by_key(Self::unix_seconds)
-            .filter(|path| path.unix_seconds() < own_expiry.unix_seconds())
+            .filter(|expiry| expiry.unix_seconds() < own_expiry.unix_seconds())
             .unwrap_or(own_expiry)
     }
 }
@@ -102,12 +107,12 @@ mod tests {
     fn chain_expires_with_its_earliest_certificate() {
         let [root, middle, node] = ["root", "middle", "node"].map(Subject::new);
         let leaf = node.issued_by(&middle, 2040);
-        let with = |middle_year, root_year| {
+        let expiry_with = |middle_year, root_year| {
             expiry(&[&leaf, &middle.issued_by(&root, middle_year)], &[&root.issued_by(&root, root_year)])
         };
-        assert_eq!(with(2045, 2046), (2040, None));
-        assert_eq!(with(2035, 2046), (2035, Some("CN=middle".to_owned())));
-        assert_eq!(with(2035, 2030), (2030, Some("CN=root".to_owned())));
+        assert_eq!(expiry_with(2045, 2046), (2040, None));
+        assert_eq!(expiry_with(2035, 2046), (2035, Some("CN=middle".to_owned())));
+        assert_eq!(expiry_with(2035, 2030), (2030, Some("CN=root".to_owned())));
     }
 
     #[test]

@@ -6,7 +6,7 @@
 //! kind 0     blank       body is empty
 //! kind 1     commands    body = store_time_nanoseconds:u64 count:u32 (length:u32 command)*
 //! kind 2     membership  body = a protobuf StoredMembership
-//! kind 3...  commands    as kind 1, with some of a higher feature level: see `feature_level`
+//! kind 3...  commands    as kind 1, but some of the commands need a higher feature level
 //! ```
 //! Numbers are little-endian. The encoding is stored on disk, so a change needs a new kind. A *feature level* is the
 //! set of commands that a release supports. Each level has its own kind, so that an older release rejects the entry and
@@ -61,8 +61,8 @@ impl CommandBatch {
         store_time: StoreTime,
         commands: impl ExactSizeIterator<Item = &'a Bytes> + Clone,
     ) -> Self {
-        let bytes: usize = commands.clone().map(|command| COMMAND_OVERHEAD_BYTES + command.len()).sum();
-        let mut buffer = BytesMut::with_capacity(COMMANDS_HEADER_BYTES + bytes);
+        let commands_bytes: usize = commands.clone().map(|command| COMMAND_OVERHEAD_BYTES + command.len()).sum();
+        let mut buffer = BytesMut::with_capacity(COMMANDS_HEADER_BYTES + commands_bytes);
         buffer.put_u8(level.info().entry_kind);
         buffer.put_u64_le(u64::try_from(store_time.0.as_nanos()).unwrap_or(u64::MAX));
         // Lengths fit: a batch is capped far below 4 GiB.
@@ -96,6 +96,7 @@ impl CommandBatch {
         if rest.remaining() < COMMANDS_HEADER_BYTES {
             return Err(DecodeError::Truncated);
         }
+        // Skip the kind.
         rest.advance(1);
         let store_time = StoreTime(Duration::from_nanos(rest.get_u64_le()));
         let count = rest.get_u32_le() as usize;
@@ -162,10 +163,10 @@ pub(crate) fn decode_for_state_machine(
     Ok(match payload {
         Payload::Blank => (before, EntryContent::Blank),
         Payload::Normal(batch) => {
-            let (proposed, commands) = batch.decode()?;
+            let (proposed_time, commands) = batch.decode()?;
             // The leader may have proposed the batch before it knew its predecessor's last store time. All nodes apply
             // the log in the same order, so they compute the same maximum.
-            let store_time = before.max(proposed);
+            let store_time = before.max(proposed_time);
             (store_time, EntryContent::Commands { store_time, commands })
         }
         Payload::Membership(membership) => (before, EntryContent::Membership(encode_membership(membership))),
@@ -269,8 +270,8 @@ mod tests {
         assert_eq!(decode(record).unwrap_err(), DecodeError::UnknownKind(9));
     }
 
-    /// Payloads of format 1, as they are stored in logs. If this test fails, the encoding has changed: give the new
-    /// encoding a new kind, and keep reading these payloads.
+    /// Payloads of kinds 0 to 2, as they are stored in existing logs. If this test fails, the encoding
+    /// has changed: give the new encoding a new kind, and keep reading these payloads.
     #[test]
     fn payloads_of_format_1_are_read_and_written() {
         const BLANK: &str = "00";

@@ -3,7 +3,8 @@
 //! for a client that cannot reach the leader.
 //!
 //! A forwarded operation goes to the leader once, with its session and its deadline. If the outcome is unknown, the
-//! client retries it under the same sequence number, so it is applied exactly once on any path.
+//! client retries it with the same session and sequence number, by which the state machine detects a duplicate. So it
+//! is applied exactly once on any path.
 
 use d_engine_proto::v1::{self, Consistency, answer::Reply, command::Command, operation::Request};
 
@@ -28,15 +29,16 @@ pub(super) enum SlowPathCall {
 impl SlowPathCall {
     /// The call by which a node that does not lead forwards an operation. `None`: the operation needs no leader.
     pub(super) fn forward_if_leader_only(engine: &Engine, request: &Request) -> Option<Self> {
-        // Of all reads, only those under the leader lease need the leader. A follower serves linearizable reads itself.
-        let by_lease = |options: v1::ReadOptions| {
+        // Of all reads, only lease reads, which rely on the leader lease, need the leader. A follower serves
+        // linearizable reads itself.
+        let is_lease_read = |options: v1::ReadOptions| {
             matches!(engine.effective_consistency(options.consistency()), Ok(Consistency::Lease))
         };
         let needs_leader = match OperationKind::of(request.clone()) {
             OperationKind::Command(_) => true,
-            OperationKind::Query(query) => by_lease(query.options()),
-            OperationKind::Other(Request::LeaseTimeToLive(request)) => by_lease(request.read.unwrap_or_default()),
-            OperationKind::Other(Request::LeaseList(request)) => by_lease(request.read.unwrap_or_default()),
+            OperationKind::Query(query) => is_lease_read(query.options()),
+            OperationKind::Other(Request::LeaseTimeToLive(request)) => is_lease_read(request.read.unwrap_or_default()),
+            OperationKind::Other(Request::LeaseList(request)) => is_lease_read(request.read.unwrap_or_default()),
             // A change of users or roles runs on this member, which hashes any password and then forwards the command.
             OperationKind::Other(Request::ChangeAccess(_)) => false,
             OperationKind::Other(request) => !is_read(&request),
@@ -70,7 +72,8 @@ async fn forward(engine: &Engine, request: Request, deadline: Deadline) -> Resul
     match OperationKind::of(request.clone()) {
         OperationKind::Command(command) => engine.write(command, OnFollower::Forward, deadline).await,
         OperationKind::Other(Request::LeaseRenew(v1::LeaseRenewRequest { lease })) => {
-            // A renewal can also ask whether the client still holds the lock that the lease backs. This one does not.
+            // A renewal can also check that the client still holds a lock. `LeaseRenewRequest` names only the lease, so
+            // there is no lock holder to check.
             let results = engine.renew(vec![renewal_without_holder(lease)], OnFollower::Forward, deadline).await;
             engine
                 .renew_response_or_not_found(lease, &engine.audit_result("Lease/Renew", results)?)
@@ -81,7 +84,8 @@ async fn forward(engine: &Engine, request: Request, deadline: Deadline) -> Resul
             let reply = engine.forward_operation_to_leader(request, deadline).await;
             engine.write_audit_event(event, reply.as_ref().map(|reply| revision_of(header_of(reply).as_ref())));
             let reply = reply?;
-            // Clients assume that the node in the header is the node at the address that they used.
+            // Clients assume that the header names the node that they connected to, so replace the leader's header with
+            // this node's, at the same revision.
             let local_header = header_of(&reply).and_then(|header| engine.header(header.revision.into()));
             Ok(with_header(reply, local_header))
         }

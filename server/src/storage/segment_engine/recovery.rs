@@ -28,7 +28,7 @@ use crate::storage::{StorageError, StorageOperation};
 /// The file extension of a segment.
 pub(super) const EXTENSION: &str = "segment";
 /// The additional extension of a segment that is being created.
-const UNFINISHED: &str = "new";
+const UNFINISHED_EXTENSION: &str = "new";
 
 /// The log as the last process left it.
 pub(super) struct RecoveredLog {
@@ -65,11 +65,11 @@ impl RecoveredLog {
         self.number = header.number;
         self.end = FIRST_FRAME_OFFSET;
         loop {
-            let mut next = frame::parse(scanner.bytes_at(offset, FRAME_HEADER_BYTES)?, header.salt);
-            if let ParsedFrame::Partial(frame_bytes) = next {
-                next = frame::parse(scanner.bytes_at(offset, frame_bytes)?, header.salt);
+            let mut parsed = frame::parse(scanner.bytes_at(offset, FRAME_HEADER_BYTES)?, header.salt);
+            if let ParsedFrame::Partial(frame_bytes) = parsed {
+                parsed = frame::parse(scanner.bytes_at(offset, frame_bytes)?, header.salt);
             }
-            let ParsedFrame::Frame(frame_header, body) = next else { break };
+            let ParsedFrame::Frame(frame_header, body) = parsed else { break };
             if frame_header.sequence != sequence {
                 break;
             }
@@ -116,11 +116,12 @@ impl RecoveredLog {
 
     /// Applies one frame of a complete write to the log's metadata and to the index.
     fn apply(&mut self, decoded: &DecodedFrame, offset: usize, path: &Path) -> Result<(), StorageError> {
-        let contradicts = || corrupt(path, offset, "the frame is inconsistent with the preceding frames");
+        let inconsistency_error = || corrupt(path, offset, "the frame is inconsistent with the preceding frames");
         let DecodedFrame { operation, last_entry } = decoded;
-        // Only a truncation looks up a position, that of the last remaining entry, which its frame records.
-        let position_of = |_| last_entry.ok_or_else(contradicts);
-        let dropped = self.contents.log.apply(operation, path, position_of).map_err(|_| contradicts())?;
+        // `log.apply` calls this only for a truncation, to learn the term and index of the last remaining entry. The
+        // frame of a truncation records that position, so no entry has to be read.
+        let position_of = |_| last_entry.ok_or_else(inconsistency_error);
+        let dropped = self.contents.log.apply(operation, path, position_of).map_err(|_| inconsistency_error())?;
         if let Some(dropped) = dropped {
             self.contents.index.drop_entries(&dropped);
         }
@@ -131,7 +132,7 @@ impl RecoveredLog {
                     .append(self.number, IndexPoint { index: record.position.index.get(), offset: offset as u64 });
             }
             StorageOperation::TruncateAfter(_) if self.contents.log.state.last != *last_entry => {
-                return Err(contradicts());
+                return Err(inconsistency_error());
             }
             _ => {}
         }
@@ -141,15 +142,15 @@ impl RecoveredLog {
 
 /// The temporary path of a segment that is being created.
 pub(super) fn temporary_segment_path(directory: &Path, number: u64) -> PathBuf {
-    segment_path(directory, number).with_extension(format!("{EXTENSION}.{UNFINISHED}"))
+    segment_path(directory, number).with_extension(format!("{EXTENSION}.{UNFINISHED_EXTENSION}"))
 }
 
 /// Removes segments whose creation was interrupted; with `also_complete`, complete segments too.
 pub(super) fn remove_unfinished_segments(directory: &Path, also_complete: bool) -> Result<(), StorageError> {
     for path in list_files(directory)? {
         let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-        let is_unfinished = name.ends_with(&format!(".{EXTENSION}.{UNFINISHED}"));
-        if is_unfinished || also_complete && number_of(&path).is_some() {
+        let is_unfinished = name.ends_with(&format!(".{EXTENSION}.{UNFINISHED_EXTENSION}"));
+        if is_unfinished || also_complete && segment_number(&path).is_some() {
             disk::remove(&path)?;
         }
     }
@@ -158,21 +159,21 @@ pub(super) fn remove_unfinished_segments(directory: &Path, also_complete: bool) 
 
 /// Replays and verifies the whole log.
 pub(super) fn recover(directory: &Path) -> Result<RecoveredLog, StorageError> {
-    let mut numbers: Vec<u64> = list_files(directory)?.iter().filter_map(|path| number_of(path)).collect();
-    numbers.sort_unstable();
-    for pair in numbers.windows(2) {
+    let mut segment_numbers: Vec<u64> = list_files(directory)?.iter().filter_map(|path| segment_number(path)).collect();
+    segment_numbers.sort_unstable();
+    for pair in segment_numbers.windows(2) {
         if pair[1] != pair[0] + 1 {
             let missing = segment_path(directory, pair[0] + 1);
             return Err(StorageError::Corrupt { what: "log".into(), path: missing, message: "it is missing".into() });
         }
     }
-    let mut headers = Vec::with_capacity(numbers.len());
-    for number in numbers {
+    let mut segments = Vec::with_capacity(segment_numbers.len());
+    for number in segment_numbers {
         let file = SegmentFile::open(&segment_path(directory, number))?;
         let header = read_header(&file, number)?;
-        headers.push((Arc::new(file), header));
+        segments.push((Arc::new(file), header));
     }
-    let Some((_, oldest_header)) = headers.first() else { return Err(no_segments_error(directory)) };
+    let Some((_, oldest_header)) = segments.first() else { return Err(no_segments_error(directory)) };
 
     let mut recovered = RecoveredLog::empty();
     recovered.contents.log = oldest_header.log.clone();
@@ -182,8 +183,8 @@ pub(super) fn recover(directory: &Path) -> Result<RecoveredLog, StorageError> {
         // checks that.
         recovered.contents.index.append_without_segment(stored_indexes);
     }
-    for (index, (file, header)) in headers.iter().enumerate() {
-        let declared_end = headers.get(index + 1).map(|(_, next)| next.previous_end);
+    for (i, (file, header)) in segments.iter().enumerate() {
+        let declared_end = segments.get(i + 1).map(|(_, next)| next.previous_end);
         if header.first_sequence != recovered.next_sequence || header.log != recovered.contents.log {
             return Err(corrupt(file.path(), 0, "it does not continue the previous segment"));
         }
@@ -220,7 +221,7 @@ pub(super) fn list_files(directory: &Path) -> Result<Vec<PathBuf>, StorageError>
 }
 
 /// The number in the name of a segment.
-fn number_of(path: &Path) -> Option<u64> {
+fn segment_number(path: &Path) -> Option<u64> {
     if path.extension()? != EXTENSION {
         return None;
     }
