@@ -1,4 +1,5 @@
-//! All limits of the server, each with its unit in its name, and the relations between them.
+//! All limits of the server, and the relations between them. The name of a size, or of a time that is not a `Duration`,
+//! includes its unit.
 //!
 //! The protocol's limits are in `d_engine_proto::limits`. A configurable limit has its default here, and `config`
 //! validates it. If a limit depends on another, an assertion below relates them, so that changing only one fails to
@@ -66,7 +67,7 @@ pub const PEER_MESSAGE_BYTES_MAX: usize = 16 << 20;
 /// Bytes of the commands that share a log entry. A single command may exceed it, up to [`COMMAND_BYTES_MAX`].
 pub const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// Commands that share a log entry. Keeps the time to apply one entry far below a heartbeat.
+/// Commands that share a log entry. Keeps the time to apply one entry far below the heartbeat interval.
 pub const BATCH_COMMANDS_MAX: usize = 8192;
 
 /// Total bytes of the responses to all etcd transactions in one log entry. All members must use the same value.
@@ -119,11 +120,11 @@ pub const LOGIN_FAILURE_PAUSE: Duration = Duration::from_millis(300);
 /// Logins from one address that may fail in a row before [`LOGIN_FAILURE_INTERVAL`] applies.
 pub const LOGIN_FAILURES_PER_ADDRESS_MAX: usize = 10;
 
-/// An address may fail one more login in each such interval. Also the longest time that a login waits for its next
-/// attempt.
+/// After its burst of failed logins, an address gets one more attempt per interval. Also the longest time that a login
+/// waits for such an attempt before it is rejected.
 pub const LOGIN_FAILURE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Addresses whose failed logins are counted separately; further ones share one allowance.
+/// Addresses whose failed logins are counted separately. All further addresses are counted as one.
 pub const LOGIN_ADDRESSES_MAX: usize = 10_000;
 
 /// How long a login waits for a quorum before the member checks the password against its own state.
@@ -157,7 +158,8 @@ pub const COMMITS_WAITING_MAX: u64 = 65_536;
 /// machine counts as hung. Busy disks stall for a second or two.
 pub const LOG_STALL_MAX: Duration = Duration::from_secs(5);
 
-/// Heartbeats in flight to one peer. By default, this covers a round trip of more than two seconds.
+/// Heartbeats in flight to one peer. At the default heartbeat interval, this covers a round trip of more than two
+/// seconds.
 pub(crate) const HEARTBEATS_IN_FLIGHT_MAX: usize = 32;
 
 /// `AppendEntries` messages in the send queue to one peer.
@@ -195,9 +197,9 @@ pub const READS_WAITING_MAX: usize = 65_536;
 /// Concurrent `ReadIndex` rounds. With one round per millisecond, this covers the round trip between nearby regions.
 pub const READ_ROUNDS_MAX: usize = 32;
 
-/// How long a `ReadIndex` round runs before the next may start concurrently, if rounds are fast or many. On a fast
-/// network a round ends sooner, so the waiting reads share the next round and no extra messages are sent. Timers round
-/// this up to a full millisecond.
+/// How long a `ReadIndex` round runs before the next may start concurrently. On a fast network a round ends sooner, so
+/// the waiting reads share the next round and no extra messages are sent. The spacing is skipped if the last round was
+/// slow and few rounds are running. Timers round it up to a full millisecond.
 pub const READ_ROUND_SPACING: Duration = Duration::from_micros(400);
 
 /// The most store time (the replicated clock by which leases expire) that a leader change may lose. While anything can
@@ -296,12 +298,12 @@ pub const STREAM_WINDOW_BYTES: u32 = 2 << 20;
 
 /// Flow-control window of a connection.
 ///
-/// h2 counts each unread frame as 256 bytes, and closes the connection when they take half of this window. A stream
-/// that the server has stopped reading must run into its own window first, even with one message of 7 bytes in each
-/// frame.
+/// The `h2` crate counts each unread frame as 256 bytes, and closes the connection when they take half of this window.
+/// To avoid that, a stream that the server has stopped reading must fill its own window first, even if each frame has
+/// only one message of 7 bytes. So this window is twice the counted size of that many frames.
 pub const CONNECTION_WINDOW_BYTES: u32 = STREAM_WINDOW_BYTES / 7 * 256 * 2;
 
-/// Bytes of an HTTP/2 frame that a client may send, and so of one read. HTTP/2's default is 16 KiB.
+/// Bytes of an HTTP/2 frame that a client may send. HTTP/2's default is 16 KiB.
 pub const FRAME_BYTES_MAX: u32 = 64 << 10;
 
 /// Bytes of the headers of one request.
@@ -384,8 +386,8 @@ pub const PIPELINE_CALLS_MAX: usize = 64;
 /// this bounds how many of them share a log entry.
 pub const IN_PROCESS_CALLS_MAX: usize = PIPELINE_RETURNING_MAX;
 
-/// Batches of reads in progress on one pipeline, one for each message with such reads. Waiting batches share a
-/// leadership confirmation. At this limit, new reads join the next batch.
+/// Rounds in progress on one pipeline. A *round* is a batch of reads that need a leadership confirmation, one for each
+/// message with such reads. Waiting rounds share a confirmation. At this limit, new reads join the next round.
 pub const PIPELINE_ROUNDS_MAX: usize = 16;
 
 /// Messages that a pipeline reads before it yields to the other streams of its connection.
@@ -424,8 +426,8 @@ pub const SNAPSHOT_STALE_BYTES_MAX: u64 = 16 << 20;
 /// How long the interrupted transfer of a snapshot may take to resume. Until then, no other snapshot replaces it.
 pub const SNAPSHOT_TRANSFER_PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// The factor by which the log may exceed its usual size when disk space is low, while a member catches up from a
-/// snapshot.
+/// While a member catches up from a snapshot, the next snapshot is postponed and the log grows. If disk space is low,
+/// the log may grow only to this multiple of its usual size; the snapshot is then *overdue*.
 pub const SNAPSHOT_OVERDUE_FACTOR: u64 = 4;
 
 /// The factor by which the log may exceed its usual size while it is retained for a slow member, before that member
@@ -473,7 +475,8 @@ pub const WATCH_CHUNK_BYTES: usize = 256 << 10;
 /// Watches of a node that read the history on disk at the same time.
 pub const WATCH_READERS_MAX: usize = 8;
 
-/// Watches of one stream that concurrently read the history on disk, or still hold the events that they read.
+/// Watches of one stream (its *lane*) that concurrently read the history on disk, or still hold the events that they
+/// read.
 pub const WATCH_READS_PER_LANE_MAX: usize = 2;
 
 /// How often an idle watch gets a progress notification (bookmark) with the current revision.
@@ -534,8 +537,9 @@ pub const HEARTBEATS_PER_ELECTION_MIN: u64 = 3;
 /// The fewest heartbeats per leader lease, so that the lease does not lapse between two heartbeats.
 pub const HEARTBEATS_PER_LEASE_MIN: u64 = 2;
 
-/// Default number of heartbeats per leader lease, or per minimum election timeout if that is shorter. Heartbeats are
-/// pipelined, and with three per lease, one may be lost or late without the lease lapsing.
+/// Default number of heartbeats per leader lease, or per minimum election timeout if that is shorter. A heartbeat does
+/// not wait for the response to the previous one, so with three per lease, one may be lost or late without the lease
+/// lapsing.
 pub const HEARTBEATS_PER_LEASE_DEFAULT: u64 = 3;
 
 /// How far the rates of two members' clocks may differ, in percent.
@@ -562,16 +566,18 @@ pub const fn election_timeout_max_ms_default(lease_or_min_ms: u64) -> u64 {
 }
 
 const _: () = {
+    // The cast in `REQUEST_BYTES_MAX` is lossless.
     assert!(protocol::REQUEST_BYTES_MAX <= u32::MAX as u64, "the constant above must not truncate");
     // Every valid request, and every message with log entries, is decoded.
     assert!(protocol::TXN_OPERATIONS_MAX < LIST_ENTRIES_MAX as u64);
     assert!(protocol::GET_MANY_KEYS_MAX < LIST_ENTRIES_MAX as u64);
     assert!(APPEND_ENTRIES_MAX < LIST_ENTRIES_MAX as u64);
-    // A key, and a whole page of a range, fit in what a request or an answer may carry.
+    // The longest key fits in a request.
     assert!(protocol::KEY_BYTES_MAX < protocol::REQUEST_BYTES_MAX);
-    // Otherwise a plan that a follower forwarded could be applied, and its answer lost.
+    // The answer to a forwarded plan fits, with a margin. Otherwise the plan could be applied, and its answer lost.
     assert!(PLAN_ANSWER_BYTES_MAX + (4 << 20) <= FORWARDED_ANSWER_BYTES_MAX as u64);
-    // Any answer fits if it is the first of its entry. All small answers together take no more than the large ones.
+    // Any answer (at most 4 MiB) fits if it is the first of its entry. All small answers together take no more than the
+    // large ones.
     assert!(4 << 20 <= ENTRY_ANSWERS_BYTES_MAX);
     assert!(BATCH_COMMANDS_MAX as u64 * SMALL_ANSWER_BYTES_MAX <= ENTRY_ANSWERS_BYTES_MAX);
     assert!(SMALL_ANSWER_BYTES_MAX <= protocol::SESSION_ANSWER_BYTES_MAX);
@@ -605,6 +611,7 @@ const _: () = {
     assert!(2 * protocol::REQUEST_BYTES_MAX + 4 * protocol::KEY_BYTES_MAX + 1024 < 4 << 20);
     assert!(WATCH_FRAME_BYTES_MAX + 1024 < 4 << 20);
     assert!(WATCHES_PER_STREAM_MAX <= WATCHES_MAX);
+    // The cast in `PIPELINE_BATCH_BYTES_MAX` is lossless.
     assert!(protocol::PIPELINE_BATCH_BYTES_MAX <= u32::MAX as u64, "the constant above must not truncate");
     // A message with the largest operation, or a full batch, can be read, and two such messages can be in flight.
     assert!(PIPELINE_BATCH_BYTES_MAX <= CLIENT_MESSAGE_BYTES_MAX);

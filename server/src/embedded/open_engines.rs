@@ -41,7 +41,7 @@ impl OpenEngine {
             if !is_same_directory(&engine.directory, &self.directory) {
                 continue;
             }
-            // Waits without a limit, and warns after every `ABANDON_TIMEOUT` (10 seconds).
+            // Nothing is abandoned here: the timeout only sets the interval between warnings.
             while tokio::time::timeout(ABANDON_TIMEOUT, engine.released.changed()).await.is_err() {
                 tracing::warn!(
                     directory = %text::path(&self.directory),

@@ -7,7 +7,8 @@ use std::cell::Cell;
 pub(crate) const KV_STORE_NAME: &str = "d-engine-kv";
 /// The name of a state machine that does not choose one.
 const UNNAMED: &str = "custom";
-/// The name that releases up to 0.4.0 report, because they have no names. It is compatible with every name.
+/// The name that releases up to 0.4.0 report, because they predate state machine names. It is compatible with every
+/// name.
 const UNKNOWN: &str = "";
 
 thread_local! {
@@ -21,7 +22,7 @@ pub(crate) fn are_state_machines_compatible(ours: &str, theirs: &str) -> bool {
     ours == theirs || names.contains(&UNKNOWN) || (names.contains(&UNNAMED) && !names.contains(&KV_STORE_NAME))
 }
 
-/// Whether the name is [`KV_STORE_NAME`], [`UNNAMED`] or [`UNKNOWN`].
+/// Whether the name is [`KV_STORE_NAME`], [`UNNAMED`] or [`UNKNOWN`], ignoring ASCII case.
 pub(super) const fn is_reserved(name: &str) -> bool {
     name.is_empty() || name.eq_ignore_ascii_case(UNNAMED) || name.eq_ignore_ascii_case(KV_STORE_NAME)
 }
@@ -31,10 +32,12 @@ pub(crate) fn is_custom_state_machine(name: &str) -> bool {
     !are_state_machines_compatible(KV_STORE_NAME, name)
 }
 
-/// The name of a state machine that does not set one. An application's wrapper around the key-value store, written
-/// before state machines had names, may share a cluster with servers that run the unwrapped store, so it gets
-/// [`UNKNOWN`]. The only way to detect such a wrapper is that its `applied` method, which `call_applied` calls,
-/// delegates to the store.
+/// The name of a state machine that does not set one: [`UNNAMED`], or [`UNKNOWN`] if it wraps the key-value store. A
+/// wrapper that predates state machine names may share a cluster with servers that run the unwrapped store, so its name
+/// must be compatible with theirs.
+///
+/// `call_applied` calls the state machine's `applied` method. The only way to detect a wrapper is that this call
+/// reaches the store.
 pub(super) fn default_name(call_applied: impl FnOnce()) -> &'static str {
     KV_STORE_APPLIED_WAS_CALLED.set(false);
     call_applied();

@@ -18,7 +18,9 @@
 //! ```
 //!
 //! Above, `·` separates consecutive fields, "family" is a RocksDB column family, and `x?` is an optional `x`.
-//! `committed`, `purged` and `last` in the state are positions.
+//! In the state, `committed`, `purged` and `last` are the positions of the last committed, the last purged and the last
+//! stored entry, and `first` is the index of the first stored entry. In a vote, `committed` is 1 if a quorum has
+//! granted the vote.
 //!
 //! The state is one record, and part of every write: if a faulty disk loses entries, the state still says which entries
 //! should exist.
@@ -98,15 +100,15 @@ fn decode_entry_parts<'a>(key: &[u8], value: &'a [u8]) -> Result<(LogPosition, &
 }
 
 /// Encodes the state's value into `buffer`, replacing the buffer's content.
-pub(super) fn encode_state(log: &LogState, buffer: &mut Vec<u8>) {
-    let state = &log.state;
+pub(super) fn encode_state(log_state: &LogState, buffer: &mut Vec<u8>) {
+    let state = &log_state.state;
     begin_value(buffer);
     put_option(buffer, state.identity, put_identity);
     put_option(buffer, state.vote, put_vote);
     put_option(buffer, state.committed, put_position);
     put_option(buffer, state.purged, put_position);
     put_option(buffer, state.last, put_position);
-    put_option(buffer, log.first, |buffer, index| buffer.put_u64_le(index.get()));
+    put_option(buffer, log_state.first, |buffer, index| buffer.put_u64_le(index.get()));
     fill_checksum(STATE_KEY, buffer);
 }
 
@@ -119,8 +121,8 @@ pub(super) fn decode_state(value: &[u8]) -> Result<LogState, RecordError> {
     let purged = get_option(body, get_position)?;
     let last = get_option(body, get_position)?;
     let first = get_option(body, |body| Ok(LogIndex(body.try_get_u64_le()?)))?;
-    let log = LogState { state: StorageState { identity, vote, committed, purged, last }, first };
-    if body.is_empty() && log.is_valid() { Ok(log) } else { Err(RecordError::Malformed) }
+    let log_state = LogState { state: StorageState { identity, vote, committed, purged, last }, first };
+    if body.is_empty() && log_state.is_valid() { Ok(log_state) } else { Err(RecordError::Malformed) }
 }
 
 fn begin_value(buffer: &mut Vec<u8>) {
@@ -232,9 +234,9 @@ mod tests {
             encode_entry(&record, &mut buffer);
             assert_eq!(decode_entry(&entry_key(u64::MAX), &buffer), Ok(record));
         }
-        for log in [LogState::default(), full_state()] {
-            encode_state(&log, &mut buffer);
-            assert_eq!(decode_state(&buffer), Ok(log));
+        for log_state in [LogState::default(), full_state()] {
+            encode_state(&log_state, &mut buffer);
+            assert_eq!(decode_state(&buffer), Ok(log_state));
         }
     }
 
@@ -280,12 +282,12 @@ mod tests {
     #[test]
     fn inconsistent_state_with_valid_checksum_is_malformed() {
         let mut buffer = Vec::new();
-        let mut log = full_state();
-        log.first = Some(LogIndex(21));
-        encode_state(&log, &mut buffer);
+        let mut log_state = full_state();
+        log_state.first = Some(LogIndex(21));
+        encode_state(&log_state, &mut buffer);
         assert_eq!(decode_state(&buffer), Err(RecordError::Malformed));
-        log.first = None;
-        encode_state(&log, &mut buffer);
+        log_state.first = None;
+        encode_state(&log_state, &mut buffer);
         assert_eq!(decode_state(&buffer), Err(RecordError::Malformed));
     }
 }

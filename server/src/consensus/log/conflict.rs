@@ -11,8 +11,9 @@
 //! without this check  (5,13) and (5,14) are skipped, and (5,15) is applied to a state that no other member has
 //! ```
 //!
-//! The node stops, and must stay stopped even if a supervisor restarts it. Once the leader has purged (5,14), it sends
-//! a snapshot instead. The snapshot shows no conflict, and would replace the only copy of the lost entries.
+//! A node that detects a conflict stops. It must stay stopped even if a supervisor restarts it, because it may not
+//! detect the conflict again: once the leader has purged (5,14), it sends a snapshot instead. The snapshot shows no
+//! conflict, and would replace the only copy of the lost entries.
 
 use std::cmp::Ordering;
 

@@ -17,11 +17,12 @@ use crate::storage::memory_limit::{MemoryLimit, StoreUsage};
 /// The prefix of the error message for a write that was rejected for lack of memory.
 pub(in crate::engine) const MEMORY_FULL: &str = "memory exhausted";
 
-/// The next measurement comes before a store that grows by this much in a millisecond reaches its capacity.
+/// The fastest growth of the store that is assumed. The pause between two measurements is the time that the store would
+/// need to use up the headroom at this rate.
 const GROWTH_BYTES_PER_MS: u64 = 512 << 10;
 /// The longest pause between two measurements. It is well below the time after which the leader discards a report.
 const MEASURE_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Headroom that one byte of a command takes until it is applied.
+/// The estimated bytes of memory that one byte of a proposed command takes until it is applied.
 const COST_PER_PENDING_BYTE: u64 = 2;
 /// Writes in flight may always take this much memory, even without headroom. It comes from the reserve that the
 /// capacity leaves free.
@@ -31,7 +32,7 @@ impl Engine {
     /// The bytes that one response may take. Measures again: the allocator may still hold the previous response.
     pub(crate) fn response_memory_limit(&self) -> usize {
         let measured = self.inner.headroom.memory_limit.get().map(|limit| limit.measure()).unwrap_or_default();
-        let capacity = measured.iter().map(|ram| ram.response_capacity()).min();
+        let capacity = measured.iter().map(|usage| usage.response_capacity()).min();
         capacity.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX)
     }
 
@@ -39,7 +40,8 @@ impl Engine {
     /// store.
     pub(crate) fn enforce_memory_limit(&self, limit: MemoryLimit) {
         let _ = self.inner.headroom.memory_limit.set(limit);
-        // `measure` returns the usage under each memory limit that applies to this process. None is known here.
+        // `measure` returns one usage for each memory limit of this process. With no limit, there is nothing to
+        // monitor.
         if limit.measure().is_empty() {
             self.inner.metrics.set_memory_headroom(u64::MAX);
         } else {
@@ -62,7 +64,7 @@ impl Headroom {
             let store = StoreUsage { bytes, freed_bytes, deletion_bytes };
             // For hysteresis: a store that was full needs more free memory before it may grow again.
             let was_full = self.local_store_capacity().is_some_and(|capacity| bytes >= capacity);
-            let capacity_by_limit = limit.measure().into_iter().map(|ram| ram.store_capacity(store, was_full));
+            let capacity_by_limit = limit.measure().into_iter().map(|usage| usage.store_capacity(store, was_full));
             // A process that has run out of file descriptors cannot measure, and keeps its previous capacity.
             let capacity = capacity_by_limit.min().or(self.local_store_capacity()).unwrap_or(u64::MAX);
             let headroom_bytes = capacity.saturating_sub(bytes);
@@ -73,9 +75,10 @@ impl Headroom {
                 kv.free_deleted_keys();
             }
             let is_low = headroom_bytes < REPORT_BELOW_BYTES;
+            // `u64::MAX` stands for plenty of headroom.
             self.store_capacity.store(if is_low { capacity } else { u64::MAX }, Ordering::Relaxed);
             self.metrics.set_memory_headroom(headroom_bytes);
-            // If the disk is low too, the disk reports already carry the capacity, so no separate report is needed.
+            // A node that is low on disk space already sends the leader regular reports, which include the capacity.
             if is_low && !self.is_disk_reported() && self.consensus.role() != Role::Leader {
                 self.report_to_leader().await;
             }
@@ -92,11 +95,13 @@ impl Headroom {
     /// Whether [`check_memory_headroom`](Self::check_memory_headroom) may reject a put. Takes no lock while memory is
     /// plentiful.
     pub(super) fn is_memory_tight(&self) -> bool {
+        // `budget` holds the capacities that the other members have reported.
         let capacity = self.store_capacity.load(Ordering::Relaxed).min(self.budget.lowest_capacity());
         capacity != u64::MAX && self.store_bytes() + self.pending_cost() >= capacity
     }
 
-    /// Rejects a put for which a member has no memory. A put that does not grow the store needs memory only in flight.
+    /// Rejects a put for which a member has no memory. A put that does not grow the store needs memory only until it is
+    /// applied, so it is rejected only if the writes in flight take too much.
     pub(super) fn check_memory_headroom(&self, grows_store: impl FnOnce() -> bool) -> Result<(), EngineError> {
         let Some((capacity, node)) = self.capacities().min() else { return Ok(()) };
         let headroom_bytes = capacity.saturating_sub(self.store_bytes());
@@ -116,7 +121,7 @@ impl Headroom {
     }
 
     fn memory_alarm_of(&self, node: u32) -> String {
-        alarm(node, self.store_bytes(), self.peak_store_bytes.load(Ordering::Relaxed))
+        alarm_message(node, self.store_bytes(), self.peak_store_bytes.load(Ordering::Relaxed))
     }
 
     pub(super) fn members_out_of_memory(&self) -> impl Iterator<Item = u32> {
@@ -124,7 +129,7 @@ impl Headroom {
         self.capacities().filter(move |(capacity, _)| bytes >= *capacity).map(|(_, node)| node)
     }
 
-    /// The known capacities, each with its member.
+    /// The known capacities, this node's and the reported ones, each with the ID of its member.
     fn capacities(&self) -> impl Iterator<Item = (u64, u32)> {
         let own = self.local_store_capacity().map(|capacity| (capacity, self.consensus.node_id().get()));
         own.into_iter().chain(self.budget.capacities())
@@ -134,12 +139,13 @@ impl Headroom {
         self.kv.upgrade().map_or(0, |kv| kv.bytes())
     }
 
+    /// The estimated memory of the writes in flight.
     fn pending_cost(&self) -> u64 {
         COST_PER_PENDING_BYTE * self.consensus.pending_bytes() as u64
     }
 }
 
-fn alarm(node: u32, store_bytes: u64, peak_bytes: u64) -> String {
+fn alarm_message(node: u32, store_bytes: u64, peak_bytes: u64) -> String {
     // Memory is full although the store has shrunk by more than an eighth, which suggests fragmentation: an allocator
     // cannot move the keys that are left, so only keys of a similar size fit between them.
     if store_bytes < peak_bytes / 8 * 7 {
@@ -163,7 +169,7 @@ mod tests {
     #[test]
     fn alarm_recommends_restart_only_for_fragmentation() {
         // Current store sizes in MiB, after a peak of 377 MiB.
-        let [full, fragmented] = [370, 167].map(|store| alarm(1, store << 20, 377 << 20));
+        let [full, fragmented] = [370, 167].map(|store| alarm_message(1, store << 20, 377 << 20));
         assert!(full.contains("delete keys") && !full.contains("restart"), "{full}");
         assert!(fragmented.contains("fragmentation") && fragmented.contains("rolling restart"), "{fragmented}");
     }

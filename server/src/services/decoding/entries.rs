@@ -39,8 +39,8 @@ struct OpenMessage {
 #[derive(Clone, Copy)]
 enum Expected {
     Key,
-    /// The value of a varint field, which is ignored.
-    Number,
+    /// The value of a varint field.
+    IgnoredValue,
     /// The length of a field. The field's content is scanned if it is a message with lists.
     Length(Option<MessageType>),
 }
@@ -71,22 +71,23 @@ impl EntryCounter {
                 self.current = self.outer.pop().ok_or(Malformed)?;
             }
             self.consume(1)?;
+            // Each byte of a varint has seven bits of the value. The high bit is set if another byte follows.
             let value = value | u64::from(byte & 0x7f).checked_shl(bits).ok_or(Malformed)?;
             if byte < 0x80 {
                 self.varint = (0, 0);
-                self.handle(value)?;
+                self.handle_varint(value)?;
             } else {
                 self.varint = (value, bits + 7);
             }
         }
     }
 
-    fn handle(&mut self, varint: u64) -> Result<(), Malformed> {
+    fn handle_varint(&mut self, varint: u64) -> Result<(), Malformed> {
         match mem::replace(&mut self.expected, Expected::Key) {
             // The low three bits of a key are the wire type: 0 is a varint, 1 is 64 bits, 2 is length-delimited and 5
             // is 32 bits.
             Expected::Key => match varint & 7 {
-                0 => self.expected = Expected::Number,
+                0 => self.expected = Expected::IgnoredValue,
                 1 => self.skip_bytes = self.consume(8)?,
                 2 => {
                     let field =
@@ -100,7 +101,7 @@ impl EntryCounter {
                 5 => self.skip_bytes = self.consume(4)?,
                 _ => return Err(Malformed),
             },
-            Expected::Number => {}
+            Expected::IgnoredValue => {}
             Expected::Length(None) => self.skip_bytes = self.consume(varint)?,
             Expected::Length(_) if self.outer.len() == DEPTH_MAX => return Err(Malformed),
             Expected::Length(message_type) => {

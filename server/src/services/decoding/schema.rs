@@ -14,11 +14,12 @@ use crate::services::methods::ETCD_DESCRIPTORS;
 pub(super) static SCHEMA: LazyLock<Schema> = LazyLock::new(Schema::new);
 
 pub(super) struct Schema {
-    /// Indexed by request path.
+    /// Keyed by request path, such as `/d_engine.v1.Kv/Put`.
     methods: HashMap<String, Method>,
     /// Returned for a path that names no known method.
     unknown: Method,
-    /// The type of an `Operation`, many of which are multiplexed on one `Pipeline` stream and measured separately.
+    /// The type of the protobuf message `Operation`. The `Pipeline` method streams many operations of one client, and
+    /// the list entries of each operation are counted separately.
     pub(super) operation: Option<MessageType>,
     /// For each [`MessageType`], its full name and the fields that are or contain lists.
     message_types: Vec<(String, Vec<Field>)>,
@@ -43,6 +44,7 @@ pub(super) struct MessageType(usize);
 pub(super) struct Field {
     number: u32,
     pub(super) is_list: bool,
+    /// The type of the field, or of its entries, if that is a message with lists.
     pub(super) nested: Option<MessageType>,
 }
 
@@ -98,13 +100,14 @@ impl Schema {
         self.methods.get(path).unwrap_or(&self.unknown)
     }
 
-    /// `None`: the field is unknown, or has no lists.
+    /// The field with this protobuf field number. `None`: the field is unknown, or neither is nor contains a list.
     pub(super) fn field(&self, MessageType(index): MessageType, number: u64) -> Option<Field> {
         self.message_types[index].1.iter().find(|field| u64::from(field.number) == number).copied()
     }
 }
 
-/// Lists of numbers do not count: decoded, they are at most eight times as large as on the wire.
+/// Whether the field is a list whose entries must be counted. A list of numbers is not: decoded, it is at most eight
+/// times as large as on the wire.
 fn is_list(field: &FieldDescriptor) -> bool {
     field.is_map() || field.is_list() && matches!(field.kind(), Kind::Message(_) | Kind::Bytes | Kind::String)
 }

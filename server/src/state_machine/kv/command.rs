@@ -209,6 +209,7 @@ impl TryFrom<v1::command::Command> for Command {
                     key,
                     expected,
                     value,
+                    // A compare-and-swap has no TTL, so `ttl_ms` is 0.
                     attachment: LeaseAttachment::new(lease, 0),
                 })
             }
@@ -233,7 +234,8 @@ impl TryFrom<v1::command::Command> for Command {
             Wire::SessionClose(close) => Self::CloseSession(SessionId(close.session)),
             Wire::Compact(compact) => match require_field(compact.target, "target")? {
                 v1::compact_request::Target::Revision(revision) => Self::Compact(Revision(revision)),
-                // Clients may request these targets, but they are not valid in the log.
+                // The server converts these targets before it proposes the command, so neither is valid in the log.
+                // `CompactByAge` is the error for both.
                 v1::compact_request::Target::OlderThanMs(_) | v1::compact_request::Target::RaiseTo(_) => {
                     return Err(KvError::CompactByAge);
                 }
@@ -291,7 +293,7 @@ impl TryFrom<v1::DeleteRangeRequest> for Write {
 }
 
 impl RangeQuery {
-    /// Checks and converts a request; its read options are left to the caller.
+    /// Validates and converts a request. The caller handles its `ReadOptions`.
     pub(super) fn new(request: &v1::RangeRequest) -> Result<Self, KvError> {
         validation::validate_range(request)?;
         Self::convert(request.clone())
@@ -313,7 +315,7 @@ impl RangeQuery {
 }
 
 impl Txn {
-    /// Checks and converts a request; its read options are left to the caller.
+    /// Validates and converts a request. The caller handles its `ReadOptions`.
     pub(super) fn new(request: &v1::TxnRequest) -> Result<Self, KvError> {
         validation::validate_txn(request)?;
         Self::convert(request.clone())
@@ -351,7 +353,8 @@ impl Operation {
         }
     }
 
-    /// Whether the operation returns keys, attaches a key to a lease, or increments a counter.
+    /// Whether the operation can fail: returned keys may make the response too large, the lease of a put may not exist,
+    /// and an increment may be rejected.
     fn may_fail(&self) -> bool {
         match self {
             Self::Get(_) | Self::Range(_) => true,

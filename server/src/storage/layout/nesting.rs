@@ -2,7 +2,7 @@
 //! data nested inside etcd's subdirectory `member`, because etcd's operating procedures copy, replace and delete only
 //! that subdirectory.
 //!
-//! `member` also holds the *marker*: a text file in place of etcd's database, which keeps etcd from starting there.
+//! `member` also holds the *marker*: a text file at the path of etcd's database, which keeps etcd from starting there.
 //! `member/d-engine` has the layout of a data directory. Restores, and releases up to 0.5.0, put the data beside
 //! `member` instead. It is moved from there in three steps, which are safe against a crash, even if the node is then
 //! downgraded to 0.5.0:
@@ -24,24 +24,26 @@ use super::{BACKUP_STAGING_DIRECTORY, ETCD_MODE_FILE, FORMER_MEMBER_FILE, LOG_DI
 use crate::storage::quarantine::is_node_data_name;
 use crate::storage::{StorageError, crash_points, create_dir_durably, io_error, lock_directory};
 
-const NESTED: &str = "d-engine";
+/// The name of the directory inside `member` that holds the node's data.
+const NESTED_NAME: &str = "d-engine";
 
 /// The directory that holds the node's log and state: the nested `member/d-engine` if it exists, otherwise `path`.
 /// `path` is a data directory, or a copy of its subdirectory `member`.
 pub(crate) fn effective_data_directory(path: &Path) -> PathBuf {
-    let nested = if etcd_marker::is_marker_directory(path) { path.join(NESTED) } else { nested_data_path(path) };
+    let nested =
+        if etcd_marker::is_marker_directory(path) { path.join(NESTED_NAME) } else { nested_data_path(path) };
     if nested.is_dir() { nested } else { path.to_owned() }
 }
 
 /// The path at which a data directory has, or would have, the node's data in etcd mode.
 pub(crate) fn nested_data_path(root: &Path) -> PathBuf {
-    root.join(ETCD_MEMBER_DIRECTORY).join(NESTED)
+    root.join(ETCD_MEMBER_DIRECTORY).join(NESTED_NAME)
 }
 
 /// Whether this is the `member/d-engine` of an outer data directory. The marker's text is not checked, because it may
 /// be corrupt.
 pub(super) fn is_nested_data_directory(directory: &Path) -> bool {
-    directory.ends_with(NESTED) && directory.parent().is_some_and(etcd_marker::looks_like_etcd_member_directory)
+    directory.ends_with(NESTED_NAME) && directory.parent().is_some_and(etcd_marker::looks_like_etcd_member_directory)
 }
 
 /// The data directory whose `member/d-engine` this is, or else the directory itself.
@@ -54,21 +56,21 @@ pub(super) fn outer_data_directory(directory: &Path) -> &Path {
 /// return. Blocks.
 ///
 /// # Errors
-/// [`StorageError::Locked`] if a node runs; [`StorageError::Io`], after which [`replacement::resume`] moves the data
-/// back.
+/// [`StorageError::Locked`] if a node runs in this directory; [`StorageError::Io`], after which [`replacement::resume`]
+/// moves the data back.
 pub(crate) fn move_data_into_member_directory(root: &Path) -> Result<(), StorageError> {
     let create = |path: &Path| create_dir_durably(path).map_err(|error| io_error("create", path, &error));
     let (log, moving, nested) = (root.join(LOG_DIRECTORY), root.join(MOVING_DIRECTORY), nested_data_path(root));
     create(root)?;
-    let _root = lock_directory(root)?;
+    let _root_lock = lock_directory(root)?;
     if nested.is_dir() {
         return Ok(());
     }
     // Create the log directory even for a new node, so that a marker without data always means that the data is lost.
     create(&log)?;
-    let _log = lock_directory(&log)?;
+    let _log_lock = lock_directory(&log)?;
     etcd_marker::ensure_exists(root)?;
-    // `ensure_exists` wrote no marker, so `member` holds etcd's own data.
+    // If there is still no intact marker, `member` holds etcd's own data.
     if !etcd_marker::has_intact_marker(root) {
         return Ok(());
     }
@@ -96,6 +98,7 @@ pub(crate) fn move_data_into_member_directory(root: &Path) -> Result<(), Storage
 /// Whether an entry of the data directory is moved into `member`. This includes the leftovers of an interrupted backup
 /// or snapshot, which the node deletes when it starts.
 fn belongs_to_node(name: &str) -> bool {
+    // `.new` and `.tmp` are the suffixes of entries that were not completely written.
     is_node_data_name(name.strip_suffix(".new").unwrap_or(name))
         || [PEER_ADDRESSES_FILE, FORMER_MEMBER_FILE, BACKUP_STAGING_DIRECTORY].contains(&name.trim_end_matches(".tmp"))
 }
@@ -134,6 +137,7 @@ mod tests {
             assert!(replacement::is_unfinished(root) || is_complete(&effective_data_directory(root)));
             is_done
         };
+        // `first` and `second` are the numbers of crash points that the first and the second start pass.
         for first in 0.. {
             for second in 0.. {
                 let root = flat_data_directory();

@@ -1,7 +1,7 @@
 //! The in-memory representation of key versions and of changes.
 //!
 //! The store holds a version for every key, so versions are compact: each is a single allocation, with two words of
-//! overhead besides its numbers, and a reference to it takes one word.
+//! overhead besides its key, value and `VersionNumbers`, and a reference to it takes one word.
 
 use std::fmt;
 use std::ops::Deref;
@@ -13,16 +13,16 @@ use triomphe::ThinArc;
 /// A key and a value of up to this total length are concatenated on the stack.
 const STACK_BUFFER_BYTES: usize = 512;
 
-/// A log entry whose deleted versions take more memory than this is a mass deletion. Unit tests use a limit that they
-/// exceed all the time.
+/// A log entry whose deleted versions take more memory than this is a mass deletion. The limit is tiny in unit tests,
+/// so that they exercise mass deletions often.
 pub(super) const MASS_DELETION_BYTES: usize = if cfg!(test) { 256 } else { 4 << 20 };
 
-/// One MVCC version of a key: the key, the value and the numbers that a put wrote. Reference-counted, so cloning is
-/// cheap. Derefs to its numbers.
+/// One MVCC version of a key: the key, the value and the `VersionNumbers` that a put wrote. Reference-counted, so
+/// cloning is cheap. Derefs to its `VersionNumbers`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct KeyVersion(ThinArc<Header, u8>);
 
-/// The numbers of a version.
+/// The metadata of a version: its revisions, its count of puts and its lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VersionNumbers {
     /// Revision of the key's latest creation. Never after `mod_revision`.
@@ -71,6 +71,7 @@ impl KeyVersion {
     /// The key.
     #[must_use]
     pub fn key(&self) -> &[u8] {
+        // The first `header` is the wrapper of `ThinArc`, and the second is this module's `Header`.
         &self.0.slice[..self.0.header.header.key_bytes]
     }
 

@@ -27,12 +27,12 @@ use crate::metrics::self_replacement::ReplacementStep;
 #[derive(Default)]
 pub(crate) struct ReplacementQueue {
     waiting: VecDeque<Announcement>,
-    /// This leader's vote, and when this queue first saw it.
+    /// The Raft vote (term and node ID) with which this node leads, and when `pop` was first called with it.
     leading_since: Option<(RaftVote, Moment)>,
 }
 
 impl ReplacementQueue {
-    /// Queues a node. If the queue is full, the node will repeat its hello.
+    /// Queues a node, unless it is already queued or the queue is full. A node that is left out will repeat its hello.
     pub(crate) fn push(&mut self, node: Announcement) {
         let is_new = self.waiting.iter().all(|other| (other.id, &other.addresses) != (node.id, &node.addresses));
         if is_new && self.waiting.len() < MEMBER_CHANGES_WAITING_MAX {
@@ -70,7 +70,7 @@ impl MembershipTask {
         node: Announcement,
         led_for: Duration,
     ) -> bool {
-        let (id, state) = (node.id, &self.bootstrap.self_replacement);
+        let (id, self_replacement) = (node.id, &self.bootstrap.self_replacement);
         let (view, successor) = match self.evaluate_request(before, &node, led_for).await {
             Ok(granted) => granted,
             // None of these needs an operator's attention: the node does not ask for a replacement, this leader was
@@ -78,14 +78,15 @@ impl MembershipTask {
             Err(Rejection::NotRequested | Rejection::NewLeader | Rejection::RecentlyHeard) => return true,
             Err(rejection) => {
                 let reason = rejection.to_string();
-                if state.rejections.lock().insert(id, reason.clone()).as_ref() != Some(&reason) {
+                // `rejections` has each member's last reason, so a repeated rejection is logged and counted only once.
+                if self_replacement.rejections.lock().insert(id, reason.clone()).as_ref() != Some(&reason) {
                     tracing::warn!(member = id, "self-replacement rejected for now: {reason}");
-                    state.metrics.count(ReplacementStep::Rejected);
+                    self_replacement.metrics.count(ReplacementStep::Rejected);
                 }
                 return false;
             }
         };
-        state.rejections.lock().remove(&id);
+        self_replacement.rejections.lock().remove(&id);
         let replaced = self.replace(&view, node.addresses.peer, successor).await;
         if let Err(error) = &replaced {
             reached!("replacement/interrupted");
@@ -111,9 +112,9 @@ impl MembershipTask {
             .voters
             .iter()
             .filter(|voter| ![id, leader_id].contains(voter) && before.responsive_member_lags.contains_key(voter));
-        let voters: Vec<_> = voters.map(|voter| hello(*voter, known_address(*voter))).collect();
-        let (successor, hello_at_known_address, voters) =
-            tokio::join!(hello(id, Some(address.clone())), hello(id, known_address(id)), join_all(voters));
+        let voter_hellos: Vec<_> = voters.map(|voter| hello(*voter, known_address(*voter))).collect();
+        let (successor, hello_at_known_address, voter_responses) =
+            tokio::join!(hello(id, Some(address.clone())), hello(id, known_address(id)), join_all(voter_hellos));
         let successor = successor.ok_or_else(|| Rejection::Unreachable(address.clone()))?;
         let view = self.leader_view().await.filter(|view| view.vote == before.vote).ok_or(Rejection::NewLeader)?;
         decide(&ReplacementEvidence {
@@ -122,12 +123,14 @@ impl MembershipTask {
             // 0 stands for no cluster ID, as in hello responses.
             cluster_id: self.bootstrap.local.cluster_id().unwrap_or(0),
             view: &view,
+            // After leading for this long, this node has heard from every member that is running.
             has_waited_for_responses: led_for >= self.transfer.timings.liveness_timeout(),
             successor: &successor,
             is_at_member_address: known_address(id).as_ref() == Some(address)
                 || self.bootstrap.initial_cluster_lists(id, address),
             hello_at_known_address: hello_at_known_address.as_ref(),
-            voters: &voters.into_iter().flatten().collect::<Vec<_>>(),
+            voters: &voter_responses.into_iter().flatten().collect::<Vec<_>>(),
+            // The IDs of the members that have reached the limit on replacements.
             replaced_too_often: &self.bootstrap.self_replacement.replaced_too_often(),
         })?;
         self.check_compatibility(address, &successor).map_err(|unfit| Rejection::Unfit(unfit.to_string()))?;
@@ -144,15 +147,16 @@ impl MembershipTask {
     ) -> Result<(), ChangeError> {
         let (id, metrics) = (successor.node_id, &self.bootstrap.self_replacement.metrics);
         let mut member = view.members.get(&id).cloned().ok_or(ChangeError::NoMember { id: id.into() })?;
-        let set = |member: &Member| ChangeMembers::SetNodes(BTreeMap::from([(id, member.clone())]));
+        let set_member = |member: &Member| ChangeMembers::SetNodes(BTreeMap::from([(id, member.clone())]));
         let if_still_at = |last_membership_log_id| Some(Precondition::LastMembershipLogId { last_membership_log_id });
         // The log ID of the latest membership entry.
-        let mut position = view.membership_log_id;
+        let mut last_change = view.membership_log_id;
         if view.voters.contains(&id) && !without!("replace-learner") {
             // The leader promotes a promotable learner automatically once it has caught up.
             member.promotable = true;
-            let demotion = ChangeMembers::Batch(vec![set(&member), ChangeMembers::RemoveVoters(BTreeSet::from([id]))]);
-            position = Some(self.commit_change_if(demotion, if_still_at(position)).await?);
+            let demotion =
+                ChangeMembers::Batch(vec![set_member(&member), ChangeMembers::RemoveVoters(BTreeSet::from([id]))]);
+            last_change = Some(self.commit_change_if(demotion, if_still_at(last_change)).await?);
             tracing::warn!(member = id, "self-replacement: demoted a voter that has lost its data");
             metrics.count(ReplacementStep::Demoted);
         }
@@ -162,7 +166,7 @@ impl MembershipTask {
             application: successor.application_address,
         };
         let learner = Member { incarnation: successor.incarnation, ..member_with_addresses(&member, addresses) };
-        self.commit_change_if(set(&learner), if_still_at(position)).await?;
+        self.commit_change_if(set_member(&learner), if_still_at(last_change)).await?;
         tracing::warn!(
             member = id,
             lost = format_args!("{:016x}", member.incarnation),

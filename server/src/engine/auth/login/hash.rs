@@ -27,10 +27,11 @@ use crate::engine::EngineError;
 use crate::engine::auth::caller::sha256;
 use crate::state_machine::kv::{AccessError, AuthStore};
 
-/// The bcrypt cost: etcd's default, which takes 50 to 100 ms of a core. A simulation uses the lowest cost.
+/// The bcrypt cost of new hashes: etcd's default, which takes 50 to 100 ms of a core. A simulation uses the lowest
+/// cost.
 const COST: u32 = if cfg!(simulation) { 4 } else { 10 };
 /// The accepted bcrypt costs. Each step doubles the time. Above this range, one login would hold a core for seconds.
-const COSTS: RangeInclusive<u32> = 4..=14;
+const ACCEPTED_COSTS: RangeInclusive<u32> = 4..=14;
 const VERSION_2: u8 = 2;
 
 const _: () = assert!(limits::PASSWORD_BYTES_MAX <= 72, "bcrypt ignores what follows");
@@ -60,7 +61,7 @@ pub(super) fn new(password: &str) -> Result<StoredPassword, EngineError> {
 /// As [`new`], with the legacy hash (version 1), which members of release 0.3.0 can verify.
 pub(super) fn new_legacy(password: &str) -> Result<StoredPassword, EngineError> {
     let salt = random_salt()?;
-    Ok(stored(salt.to_vec(), COST, &legacy_secret(password, COST, salt)))
+    Ok(to_stored(salt.to_vec(), COST, &legacy_secret(password, COST, salt)))
 }
 
 /// Converts a standard bcrypt hash, such as etcd stores.
@@ -74,25 +75,29 @@ pub(super) fn from_bcrypt(text: &str) -> Result<StoredPassword, EngineError> {
 /// As [`from_bcrypt`], with a given token salt.
 pub(super) fn from_bcrypt_and_salt(text: &str, token_salt: Salt) -> Result<StoredPassword, EngineError> {
     // `$2x$` marks hashes of a faulty implementation.
-    let hash =
-        text.parse::<HashParts>().ok().filter(|hash| COSTS.contains(&hash.get_cost()) && !text.starts_with("$2x"));
+    let hash = text
+        .parse::<HashParts>()
+        .ok()
+        .filter(|hash| ACCEPTED_COSTS.contains(&hash.get_cost()) && !text.starts_with("$2x"));
     Ok(to_stored_version_2(&hash.ok_or(EngineError::Refused(AccessError::PasswordHash.into()))?, token_salt))
 }
 
 /// Whether this is a well-formed hash of version 2.
 pub(super) fn is_valid_version_2(stored: &StoredPassword) -> bool {
-    salts(stored).is_some() && COSTS.contains(&stored.cost) && stored.verifier.len() == size_of::<TokenSecret>()
+    version_2_salts(stored).is_some()
+        && ACCEPTED_COSTS.contains(&stored.cost)
+        && stored.verifier.len() == size_of::<TokenSecret>()
 }
 
 /// Returns the token secret if the password matches the stored hash. Blocks.
 pub(super) fn verify(password: &str, stored: &StoredPassword) -> Option<TokenSecret> {
-    if validate_new_password(password).is_err() || !COSTS.contains(&stored.cost) {
+    if validate_new_password(password).is_err() || !ACCEPTED_COSTS.contains(&stored.cost) {
         return None;
     }
     let secret = if AuthStore::is_legacy_hash(stored) {
         legacy_secret(password, stored.cost, stored.salt[..].try_into().ok()?)
     } else {
-        let (salt, token_salt) = salts(stored)?;
+        let (salt, token_salt) = version_2_salts(stored)?;
         version_2_secret(&standard_bcrypt(password, stored.cost, salt)?, token_salt)
     };
     (*stored.verifier == sha256(&secret)).then_some(secret)
@@ -125,16 +130,16 @@ fn standard_bcrypt(password: &str, cost: u32, salt: Salt) -> Option<HashParts> {
 /// bcrypt hash could compute the token.
 fn to_stored_version_2(hash: &HashParts, token_salt: Salt) -> StoredPassword {
     let salt = [&[VERSION_2][..], &hash.get_salt_raw(), &token_salt].concat();
-    stored(salt, hash.get_cost(), &version_2_secret(hash, token_salt))
+    to_stored(salt, hash.get_cost(), &version_2_secret(hash, token_salt))
 }
 
-fn stored(salt: Vec<u8>, cost: u32, secret: &TokenSecret) -> StoredPassword {
+fn to_stored(salt: Vec<u8>, cost: u32, secret: &TokenSecret) -> StoredPassword {
     // `number` is the password ID. The state machine assigns it when it stores the password, so 0 is a placeholder.
     StoredPassword { number: 0, salt: salt.into(), cost, verifier: sha256(secret).to_vec().into() }
 }
 
 /// bcrypt's salt and the token salt of a version 2 hash.
-fn salts(stored: &StoredPassword) -> Option<(Salt, Salt)> {
+fn version_2_salts(stored: &StoredPassword) -> Option<(Salt, Salt)> {
     let (salt, token_salt) = stored.salt.strip_prefix(&[VERSION_2])?.split_first_chunk()?;
     Some((*salt, token_salt.try_into().ok()?))
 }
@@ -171,10 +176,10 @@ mod tests {
         let long = ["a".repeat(71), "a".repeat(71) + "\0", "a".repeat(72), "a".repeat(71) + "b"];
         let passwords: Vec<&str> = short.into_iter().chain(long.iter().map(String::as_str)).collect();
         let too_long = "a".repeat(73);
-        for set in &passwords {
-            let stored = low_cost_hash(set);
+        for actual in &passwords {
+            let stored = low_cost_hash(actual);
             for tried in passwords.iter().chain(&["", too_long.as_str()]) {
-                assert_eq!(verify(tried, &stored).is_some(), tried == set, "{tried:?} for {set:?}");
+                assert_eq!(verify(tried, &stored).is_some(), tried == actual, "{tried:?} for {actual:?}");
             }
         }
     }
