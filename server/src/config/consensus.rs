@@ -86,12 +86,12 @@ impl RaftConfig {
 impl RaftNodeConfig {
     /// How long a follower waits for a silent leader before it campaigns. Unless configured, this is `election_min +
     /// election_max` or `LEADER_TIMEOUT_MS_DEFAULT`, whichever is longer. An operator who has set an election timeout
-    /// or a short leader lease wants a specific failover time, and gets the plain sum.
+    /// or a short leader lease wants a specific failover time, and gets `election_min + election_max`.
     pub(crate) fn effective_leader_timeout(&self) -> Duration {
         let (election, timings) = (&self.raft.election, self.raft.timings());
         let is_tuned = election.timeout_min.or(election.timeout_max).is_some()
             || milliseconds(timings.lease) < limits::LEASE_MS_DEFAULT;
-        let default = Duration::from_millis(if is_tuned { 0 } else { limits::LEADER_TIMEOUT_MS_DEFAULT });
-        self.leader_timeout.unwrap_or(default.max(timings.leader_timeout_min()))
+        let floor = Duration::from_millis(if is_tuned { 0 } else { limits::LEADER_TIMEOUT_MS_DEFAULT });
+        self.leader_timeout.unwrap_or(floor.max(timings.leader_timeout_min()))
     }
 }

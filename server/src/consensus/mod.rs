@@ -45,14 +45,12 @@
 // Stamp                     a store time, with the term in which it is valid
 // ProposalLoad              the resources that pending commands use
 // publish_if_changed        updates a watch channel only if the value differs
-// RESTORED_POSITION         the log position of a restored state that does not come from a d-engine log
-// restore_term_from_clock   the term of a restored member: Unix time, which grows faster than a cluster's terms
+// RESTORED_POSITION         the log position given to a restored state that has none, such as etcd's data
+// restore_term_from_clock   a restored member's first term: Unix time, to exceed the terms of an earlier restore
 // FormerCluster             a cluster from which a data directory was recovered
 // begin_alone               the initial state of a new cluster with this node as its only voter
 // replay                    applies the rest of a stopped node's log, committed or not
-// ExtraConsensusConfig      settings that cannot join `ConsensusConfig` without breaking applications
-//
-// The module `instruction_guard` has the entry points of a benchmark that counts CPU instructions.
+// ExtraConsensusConfig      settings kept out of `ConsensusConfig`, where a new field would break applications
 
 mod cluster_time;
 mod disk_space;
@@ -61,6 +59,7 @@ mod failure;
 mod handle;
 #[cfg(simulation)]
 mod inspection;
+// The entry points of a benchmark that counts CPU instructions.
 #[doc(hidden)]
 pub mod instruction_guard;
 mod joining;

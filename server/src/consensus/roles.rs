@@ -18,11 +18,11 @@ use super::types::{Member, StoredMembership};
 /// A member, as clients see it.
 #[derive(Clone, Debug)]
 pub(crate) struct ReportedMember {
-    /// The member's record. Its `promotable` means that the leader promotes the learner automatically, so a promotion
-    /// that an operator has requested shows only in `awaits_promotion`.
+    /// The member's record. Its `promotable` flag covers only automatic promotion by the leader.
     pub(crate) member: Member,
     pub(crate) is_voter: bool,
-    /// Whether it is a learner that becomes a voter without a further request.
+    /// Whether it is a learner that becomes a voter without a further request: automatically, or because an
+    /// operator's promotion is in progress.
     pub(crate) awaits_promotion: bool,
 }
 
@@ -59,9 +59,9 @@ impl Consensus {
     /// How many of these voters respond to this node now, including itself.
     pub(crate) async fn count_responding_voters(&self, members: &ReportedMembers) -> usize {
         let mut responses = Vec::new();
-        for (id, reported) in members {
-            if reported.is_voter {
-                responses.push(self.responds(*id, &reported.member));
+        for (id, entry) in members {
+            if entry.is_voter {
+                responses.push(self.responds(*id, &entry.member));
             }
         }
         join_all(responses).await.into_iter().filter(|responds| *responds).count()
@@ -94,12 +94,12 @@ fn reported(latest: &StoredMembership, committed: &StoredMembership) -> Reported
     let next = latest.membership().get_joint_config().last();
     let report = |(id, member): (&u32, &Member)| {
         let [was_voter, will_vote] = [previous, next].map(|voters| voters.is_some_and(|voters| voters.contains(id)));
-        // A voter that has moved or lost its data is demoted and then promoted again. It cannot vote meanwhile, and the
-        // change depends on the other voters, so it is reported as a learner at once.
-        let is_demoted_for_now =
+        // A voter that has moved or lost its data is demoted and then promoted again, so it is marked `promotable`.
+        // It cannot vote meanwhile, and the change depends on the other voters, so it is reported as a learner at once.
+        let is_temporarily_demoted =
             was_voter && !will_vote && latest.membership().get_node(id).is_some_and(|member| member.promotable);
-        let is_voter = was_voter && !is_demoted_for_now;
-        let member = Member { promotable: member.promotable || is_demoted_for_now, ..member.clone() };
+        let is_voter = was_voter && !is_temporarily_demoted;
+        let member = Member { promotable: member.promotable || is_temporarily_demoted, ..member.clone() };
         (
             NodeId(*id),
             ReportedMember { is_voter, awaits_promotion: !is_voter && (member.promotable || will_vote), member },
@@ -115,12 +115,12 @@ mod tests {
 
     /// A membership of nodes 1 to 3 with these sets of voters. Two sets are a joint configuration.
     fn stored(voters: &[&[u32]]) -> StoredMembership {
-        stored_of(3, voters)
+        stored_with_members(3, voters)
     }
 
-    fn stored_of(members: u32, voters: &[&[u32]]) -> StoredMembership {
+    fn stored_with_members(member_count: u32, voters: &[&[u32]]) -> StoredMembership {
         let voters = voters.iter().map(|voters| voters.iter().copied().collect()).collect();
-        let members: BTreeMap<u32, Member> = (1..=members).map(|id| (id, Member::default())).collect();
+        let members: BTreeMap<u32, Member> = (1..=member_count).map(|id| (id, Member::default())).collect();
         StoredMembership::new(None, RaftMembership::new(voters, members).unwrap())
     }
 
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn an_addition_or_a_removal_is_reported_only_once_it_is_committed() {
-        let (two, three) = (stored_of(2, &[&[1, 2]]), stored_of(3, &[&[1, 2]]));
+        let (two, three) = (stored_with_members(2, &[&[1, 2]]), stored_with_members(3, &[&[1, 2]]));
         let steps = [(&three, &two), (&three, &three), (&two, &three), (&two, &two)];
         assert_eq!(steps.map(|(latest, committed)| reported(latest, committed).len()), [2, 3, 3, 2]);
     }

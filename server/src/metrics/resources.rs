@@ -14,18 +14,18 @@ impl Metrics {
         self.memory_headroom.set(saturating(bytes));
     }
 
-    /// As the leader, this node compacted the history before its retention period was over, because a member was low on
-    /// disk space.
+    /// Counts a compaction that this node, as the leader, made before the history's retention period was over, because
+    /// a member was low on disk space.
     pub(crate) fn count_early_compaction(&self) {
         self.early_compactions.inc();
     }
 
-    /// A large read has to wait, because the node's memory budget for responses is used up.
+    /// Counts a large read that has to wait, because the node's memory budget for responses is used up.
     pub(crate) fn count_delayed_response(&self) {
         self.responses_delayed.inc();
     }
 
-    /// Large responses were aborted, because their clients read them too slowly.
+    /// Counts large responses that were aborted, because their clients read them too slowly.
     pub(crate) fn count_aborted_responses(&self, responses: usize) {
         self.responses_aborted.inc_by(responses as u64);
     }

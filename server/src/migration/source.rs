@@ -2,7 +2,7 @@
 //!
 //! | bucket | key | value |
 //! | --- | --- | --- |
-//! | `key` | revision, `_`, number within the revision, and `t` for a deletion | `mvccpb.KeyValue` |
+//! | `key` | revision, `_`, sub-revision (position within the revision), and `t` for a deletion | `mvccpb.KeyValue` |
 //! | `lease` | ID | `leasepb.Lease` |
 //! | `meta` | `consistent_index`, `scheduledCompactRev`, `finishedCompactRev`, `storageVersion` | |
 //! | `cluster` | `clusterVersion` | |
@@ -59,7 +59,7 @@ pub struct EtcdData {
     pub(super) leases: BTreeMap<i64, EtcdLease>,
     /// d-engine's own backup metadata. Set if d-engine has written the file, and no etcd has changed it.
     pub(super) extension: Option<BackupExtension>,
-    /// Whether `etcdutl` has bumped the revision, and no etcd has run since.
+    /// Whether `etcdutl snapshot restore --bump-revision` has raised the revision, and no etcd has run since.
     pub(super) is_revision_bumped: bool,
     pub(super) auth: EtcdAuth,
     /// The current keys whose lease does not exist, with their revisions. In etcd, they never expire.
@@ -121,7 +121,7 @@ pub(super) struct EtcdLease {
     /// The exact TTL. This field and the next are d-engine's additions, and are valid only with a [`BackupExtension`].
     #[prost(uint64, tag = "1001")]
     pub(super) ttl_ms: u64,
-    // Whether a put with a TTL has created this lease for its key.
+    /// Whether a put with a TTL has created this lease for its key.
     #[prost(bool, tag = "1002")]
     pub(super) of_one_key: bool,
 }
@@ -133,8 +133,9 @@ pub(super) enum HistoryEvent {
 }
 
 impl EtcdData {
-    /// Reads a snapshot, or the `snap/db` of a member. `path` is used only in errors. Until the result is dropped, no
-    /// etcd can start on that file. Blocks, and needs memory for the current keys without their values.
+    /// Reads a snapshot, or the `snap/db` of a member. `path` is used only in errors. If `verify` is set, checks the
+    /// file's SHA-256, if it has one. Until the result is dropped, no etcd can start on that file. Blocks, and needs
+    /// memory for the current keys without their values.
     ///
     /// # Errors
     /// If the file is in use, truncated or corrupt, or from an etcd after 3.7.
@@ -143,12 +144,12 @@ impl EtcdData {
         if flock(&file, FlockOperation::NonBlockingLockShared) == Err(Errno::WOULDBLOCK) {
             return Err(MigrationError::InUse { path: path.to_owned() });
         }
-        let bytes = file.metadata().map_err(io_error("read", path))?.len();
-        let bolt = BoltDb::open(file, path, bytes)?;
-        let checksum = match bytes % SECTOR_BYTES {
+        let file_bytes = file.metadata().map_err(io_error("read", path))?.len();
+        let bolt = BoltDb::open(file, path, file_bytes)?;
+        let checksum = match file_bytes % SECTOR_BYTES {
             0 => Checksum::Missing,
             _ if !verify => Checksum::Skipped,
-            CHECKSUM_BYTES => verify_checksum(&bolt, bytes - CHECKSUM_BYTES, progress)?,
+            CHECKSUM_BYTES => verify_checksum(&bolt, file_bytes - CHECKSUM_BYTES, progress)?,
             _ => return Err(bolt.corruption_error("its last bytes are not a complete SHA-256 checksum")),
         };
         if bolt.bucket("key")?.is_none() || bolt.bucket("meta")?.is_none() {
@@ -172,7 +173,7 @@ impl EtcdData {
             roles: auth.role_count(),
             auth_enabled: auth.is_enabled,
             corruption_alarm: has_corruption_alarm(&bolt)?,
-            bytes,
+            bytes: file_bytes,
             checksum,
             ..Summary::default()
         };
@@ -194,6 +195,7 @@ impl EtcdData {
         summary.keys = current.len() as u64;
         let keys_with_missing_lease =
             current.into_iter().filter_map(|(key, revision)| Some((key, revision?))).collect();
+        // d-engine's metadata holds a fingerprint of the data. If it differs, an etcd has since changed the file.
         let extension = match BackupExtension::read(&bolt)? {
             Some(extension) if extension.matches_fingerprint(&bolt, summary.changes, last_revision)? => Some(extension),
             _ => None,
@@ -243,11 +245,11 @@ pub(super) fn for_each_history_event(
     progress: Progress<'_>,
     mut visit: impl FnMut(Revision, HistoryEvent) -> Result<(), MigrationError>,
 ) -> Result<(), MigrationError> {
-    let mut reported = 0;
+    let mut reported_bytes = 0;
     bolt.for_each("key", |position, value, read_bytes| {
-        if read_bytes > reported {
+        if read_bytes > reported_bytes {
             progress(pass, read_bytes, bolt.bytes());
-            reported = read_bytes;
+            reported_bytes = read_bytes;
         }
         // `position` is the bucket's key: 8 bytes of revision, `_`, 8 bytes of sub-revision, and `t` for a deletion.
         let is_deletion = position.get(17..) == Some(b"t");
@@ -287,6 +289,7 @@ pub(super) fn check_key_length(bolt: &BoltDb, key: &[u8]) -> Result<(), Migratio
     })
 }
 
+/// Compares the SHA-256 of the file's first `bytes` bytes with the checksum that follows them.
 fn verify_checksum(bolt: &BoltDb, bytes: u64, progress: Progress<'_>) -> Result<Checksum, MigrationError> {
     let read = |buffer: &mut [u8], at| bolt.file().read_exact_at(buffer, at).map_err(io_error("read", bolt.path()));
     let (mut digest, mut buffer, mut done) = (Context::new(&SHA256), vec![0; 1 << 20], 0);
@@ -316,8 +319,8 @@ fn version(bolt: &BoltDb) -> Result<Option<String>, MigrationError> {
     let Some(stored) = bolt.get("meta", "storageVersion")?.or(bolt.get("cluster", "clusterVersion")?) else {
         return Ok(None);
     };
-    let mut numbers = str::from_utf8(&stored).unwrap_or_default().split('.').map(|number| number.parse::<u32>().ok());
-    let Some((major, minor)) = numbers.next().flatten().zip(numbers.next().flatten()) else {
+    let mut parts = str::from_utf8(&stored).unwrap_or_default().split('.').map(|number| number.parse::<u32>().ok());
+    let Some((major, minor)) = parts.next().flatten().zip(parts.next().flatten()) else {
         return Err(bolt.corruption_error("its version is invalid"));
     };
     if (major, minor) > VERSION_MAX {

@@ -63,7 +63,7 @@ impl AdminService {
                 "Cluster/TransferLeadership" => unary(Method::TransferLeadership),
                 "Maintenance/Check" => unary(Method::Check),
                 "Maintenance/Snapshot" => any(move |request| service.snapshot(request)),
-                // Left unimplemented, so that clients fall back to unary requests.
+                // These streams get no route, so clients see them as unimplemented and fall back to unary requests.
                 "Pipeline/Exchange" | "Control/Exchange" => return routes,
                 _ => any(|| ready(no_kv_store_response())),
             };
@@ -85,7 +85,7 @@ impl AdminService {
 
     async fn snapshot(self, request: axum::extract::Request) -> http::Response<Body> {
         match self.access.check(request.extensions().get(), RequiredPermission::Admin) {
-            Ok(()) => grpc().server_streaming(service_fn(|_| self.chunks()), request).await,
+            Ok(()) => grpc().server_streaming(service_fn(|_| self.backup_chunks()), request).await,
             Err(forbidden) => denied(forbidden),
         }
     }
@@ -102,7 +102,7 @@ impl AdminService {
         response.map(Response::new)
     }
 
-    async fn chunks(&self) -> Result<Response<impl Stream<Item = Result<Vec<u8>, Status>> + use<>>, Status> {
+    async fn backup_chunks(&self) -> Result<Response<impl Stream<Item = Result<Vec<u8>, Status>> + use<>>, Status> {
         Ok(Response::new(self.admin.backup().await.map_err(to_status)?.map(encode)))
     }
 }
@@ -124,6 +124,7 @@ pub(super) enum AdminAccess {
 impl AdminAccess {
     /// Chooses the rule for a port from its TLS settings, and from whether it also serves the other members.
     pub(super) fn for_port(sockets: &[BoundPort], serves_peers: bool) -> Self {
+        // The outer `Option` is whether the port has TLS, and the inner one whether `tls.access_file` is set.
         match sockets.iter().find_map(|socket| socket.tls.as_ref()).map(|tls| tls.access_file.clone()) {
             Some(Some(file)) => Self::File(file),
             _ if !serves_peers => Self::Closed,
@@ -139,14 +140,14 @@ impl AdminAccess {
         requirement: RequiredPermission<'_>,
     ) -> Result<(), PermissionDenied> {
         let is_peer = caller.and_then(|caller| caller.identity.as_ref()).is_some_and(|identity| identity.is_peer);
-        let required = match self {
+        let explanation = match self {
             Self::Open => return Ok(()),
             Self::Peers if is_peer => return Ok(()),
             Self::File(file) => return AccessFilePermissions::new(file.clone(), caller).check(requirement),
             Self::Peers => "requires the peer certificate, or a certificate that tls.access_file names",
             Self::Closed => "and a separate peer port requires a certificate that tls.access_file names",
         };
-        Err(PermissionDenied(format!("a node with a custom state machine {required}")))
+        Err(PermissionDenied(format!("a node with a custom state machine {explanation}")))
     }
 }
 

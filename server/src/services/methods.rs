@@ -8,8 +8,8 @@ use prost_reflect::{DescriptorPool, MethodDescriptor};
 
 use crate::engine::UNARY_METHODS;
 
-/// The client methods of `d_engine.v1` that may run for as long as the client stays connected. All others are the
-/// engine's unary `UNARY_METHODS`.
+/// The client methods of `d_engine.v1` that may run for as long as the client stays connected. All others are in
+/// `UNARY_METHODS`.
 pub(super) const LONG_RUNNING_METHODS: [&str; 7] = [
     "Clients/Top",
     "Control/Exchange",

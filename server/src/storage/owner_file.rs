@@ -1,7 +1,7 @@
 //! The file that says which node a snapshot directory belongs to.
 //!
-//! It has one line: a checksum of the rest, the node ID, the incarnation of the node's log in hexadecimal, and the name
-//! of its state machine.
+//! It has one line: a checksum of the rest, the node ID, the node's incarnation in hexadecimal, and the name of its
+//! state machine.
 
 use std::fs;
 use std::io;
@@ -33,6 +33,7 @@ impl SnapshotOwner {
             incarnation: u64::from_str_radix(words.next()?, 16).ok()?,
             state_machine: words.next()?.to_owned(),
         };
+        // `line` recomputes the checksum, so this also verifies the first word, which was skipped above.
         (owner.line() == text).then_some(owner)
     }
 

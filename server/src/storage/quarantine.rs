@@ -24,7 +24,7 @@ use super::layout::{
 use super::versions::is_installed_generation;
 use super::{StorageError, crash_points};
 
-const PARTIAL: &str = "quarantine.partial";
+const PARTIAL_DIRECTORY: &str = "quarantine.partial";
 const REASON_FILE: &str = "REASON";
 /// The directories that may be on other file systems. The state cannot be: it is renamed when a snapshot is installed.
 const RELOCATABLE: [&str; 2] = [LOG_DIRECTORY, SNAPSHOT_DIRECTORY];
@@ -68,15 +68,15 @@ pub(crate) fn move_aside(root: &Path, reason: &str) -> Result<(), StorageError> 
         }
     }
     crash_points::reach("quarantine/cleared")?;
-    let partial = root.join(PARTIAL);
-    create(&partial)?;
+    let partial = root.join(PARTIAL_DIRECTORY);
+    create_directory(&partial)?;
     write_line_and_sync(&partial.join(REASON_FILE), reason)?;
     finish(root)
 }
 
 /// Whether a move was interrupted.
 pub(crate) fn is_unfinished(root: &Path) -> bool {
-    root.join(PARTIAL).exists()
+    root.join(PARTIAL_DIRECTORY).exists()
 }
 
 /// Finishes a move that was interrupted. Blocks, and fails as [`move_aside`] does.
@@ -93,7 +93,7 @@ fn lock(root: &Path) -> Result<Vec<DirectoryLock>, StorageError> {
 
 /// Moves whatever is left of the node's data into `quarantine.partial`, and renames that to `quarantine`.
 fn finish(root: &Path) -> Result<(), StorageError> {
-    let partial = root.join(PARTIAL);
+    let partial = root.join(PARTIAL_DIRECTORY);
     for name in list_names(root)?.into_iter().filter(|name| name.to_str().is_some_and(is_node_data_name)) {
         crash_points::reach("quarantine/moving")?;
         let path = root.join(&name);
@@ -165,7 +165,7 @@ fn state_generation_number(name: &str) -> Option<u64> {
 /// Moves the contents of a directory that cannot be renamed into its own `quarantine` subdirectory.
 fn move_contents(directory: &Path) -> Result<(), StorageError> {
     let aside = directory.join(QUARANTINE_DIRECTORY);
-    create(&aside)?;
+    create_directory(&aside)?;
     for name in list_names(directory)?.into_iter().filter(|name| name != QUARANTINE_DIRECTORY && name != "lost+found") {
         crash_points::reach("quarantine/moving-contents")?;
         let path = directory.join(&name);
@@ -179,7 +179,7 @@ fn list_names(directory: &Path) -> Result<Vec<OsString>, StorageError> {
     names.map_err(|error| io_error("list", directory, &error))
 }
 
-fn create(directory: &Path) -> Result<(), StorageError> {
+fn create_directory(directory: &Path) -> Result<(), StorageError> {
     create_dir_durably(directory).map_err(|error| io_error("create directory", directory, &error))
 }
 
@@ -219,7 +219,7 @@ mod tests {
             fill(root, "earlier");
             move_aside(root, "first").unwrap();
             fill(root, "later");
-            // `interrupted` simulates a crash after this many crash points.
+            // `interrupted` simulates a crash after `steps` crash points.
             let (moved, _) = interrupted(steps, || move_aside(root, "second"));
             if is_unfinished(root) {
                 resume(root).unwrap();

@@ -24,8 +24,8 @@ use x509_cert::ext::pkix::{AuthorityKeyIdentifier, SubjectKeyIdentifier};
 use x509_cert::name::Name;
 use x509_cert::{Certificate, TbsCertificate};
 
-/// A serial number of this length is random, so it identifies a certificate among those of all CAs. A shorter one may
-/// come from a counter. So a short serial number is revoked only if the issuer's name matches too.
+/// A serial number of at least this length is taken to be random, and thus unique among all CAs. A shorter one may come
+/// from a counter, so it is revoked only if the issuer's name matches too.
 const RANDOM_SERIAL_BYTES_MIN: usize = 8;
 
 /// Why a file has no usable lists.

@@ -1,4 +1,4 @@
-//! Watches: every change of a key or an interval, from any revision that is not compacted, in the order of revisions,
+//! Watches: every change of a key or a key range, from any revision that is not compacted, in the order of revisions,
 //! none lost and none twice, and only once it can be read on this node.
 //!
 //! ```text
@@ -64,7 +64,7 @@ pub enum WatchError {
          keys"
     )]
     TooMany {
-        /// The limit.
+        /// The maximum number of watches.
         max: usize,
         /// The name of the limit.
         limit: &'static str,
@@ -104,7 +104,7 @@ impl WatchError {
     #[must_use]
     pub fn code(&self) -> ErrorCode {
         match self {
-            Self::Refused(rejected) => rejected.code(),
+            Self::Refused(error) => error.code(),
             Self::NothingLeft => ErrorCode::InvalidArgument,
             Self::TooMany { .. } => ErrorCode::ResourceExhausted,
             Self::Disabled => ErrorCode::FailedPrecondition,

@@ -20,13 +20,13 @@ impl Peers {
     pub(crate) async fn may_build_snapshot(self, membership: Membership) -> bool {
         let (peers, own_id) = (&self, self.local.node_id);
         let others = membership.members.iter().filter(|(id, _)| id.get() != own_id);
-        let goes_first = others.map(|(id, (member, _))| async move {
-            match peers.probe_member_within(id.get(), member, REPORT_TIMEOUT).await.map(|it| it.snapshot_phase()) {
+        let peer_goes_first = others.map(|(id, (member, _))| async move {
+            match peers.probe_member_within(id.get(), member, REPORT_TIMEOUT).await.map(|peer| peer.snapshot_phase()) {
                 Ok(SnapshotPhase::Building) => true,
                 Ok(SnapshotPhase::Due) => id.get() < own_id,
                 Ok(SnapshotPhase::Unspecified) | Err(_) => false,
             }
         });
-        !join_all(goes_first).await.contains(&true)
+        !join_all(peer_goes_first).await.contains(&true)
     }
 }

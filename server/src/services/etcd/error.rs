@@ -1,5 +1,5 @@
-//! The gRPC errors of etcd's API, and the conversion of engine errors into them. The texts are exactly etcd's, because
-//! clients recognize an error by its whole text.
+//! The gRPC errors of etcd's API, and the conversion of engine errors into them. An error that etcd also has uses
+//! exactly etcd's text, because clients recognize an error by its whole text.
 
 use d_engine_proto::ErrorCode;
 use d_engine_proto::v1::Outcome;
@@ -9,7 +9,7 @@ use crate::engine::EngineError;
 use crate::state_machine::kv::{Denied, KvError};
 
 /// Converts an engine error into etcd's status. The text also conveys the outcome: "request timed out" stands for a
-/// write that may have been applied.
+/// write that may have been applied, or that was applied but whose response failed.
 pub(crate) fn to_status(error: EngineError) -> Status {
     match &error {
         EngineError::Refused(KvError::Denied(denied)) => return denied_status(denied),
@@ -31,7 +31,7 @@ pub(crate) fn to_status(error: EngineError) -> Status {
         (Some(ErrorCode::LeaseExists), _) => (Code::FailedPrecondition, "lease already exists"),
         // The state machine rejected the command: a put with `ignore_value` or `ignore_lease` needs an existing key.
         (Some(ErrorCode::FailedPrecondition), _) if matches!(error, EngineError::Rejected { .. }) => KEY_NOT_FOUND,
-        // Permission was denied by the certificate permissions in `tls.access_file`, or by the leader.
+        // Permission was denied by `tls.access_file`, or by the leader to which the request was forwarded.
         (Some(ErrorCode::FailedPrecondition), _) if matches!(error, EngineError::Forbidden { .. }) => FORBIDDEN,
         (Some(ErrorCode::ResourceExhausted), _) if matches!(error, EngineError::TooLarge { .. }) => TOO_LARGE,
         (Some(ErrorCode::ResourceExhausted), _) if error.is_quota_exceeded() => NO_SPACE,

@@ -18,7 +18,7 @@ use super::error::KvError;
 use crate::storage::versions::{KeyVersion, VersionNumbers};
 
 /// The overhead that is counted for each key of a [`v1::Selected`], besides the key and the value.
-const SELECTED_KEY_BYTES: usize = 64;
+const KEY_OVERHEAD_BYTES: usize = 64;
 
 /// The memory budget of a read. Versions that are shared with the current store are not charged.
 #[derive(Clone, Copy, Debug)]
@@ -56,7 +56,7 @@ impl CollectedRange {
     pub(crate) fn into_selected(self, keys_only: bool, bytes_max: usize) -> Result<(v1::Selected, usize), KvError> {
         debug_assert!(self.deferred.is_empty());
         let bytes_of = |version: &KeyVersion| {
-            SELECTED_KEY_BYTES + version.key().len() + if keys_only { 0 } else { version.value().len() }
+            KEY_OVERHEAD_BYTES + version.key().len() + if keys_only { 0 } else { version.value().len() }
         };
         let bytes: usize = self.versions.iter().map(bytes_of).sum();
         if bytes > bytes_max {
@@ -185,6 +185,7 @@ impl<'a> RangeCollector<'a> {
     /// Adds a version that is [loaded](Self::load_missing_versions) only if it ends up in the result. Requires
     /// [`can_select_by_index_entry`](Self::can_select_by_index_entry).
     pub(super) fn add_index_entry(&mut self, key: &[u8], mod_revision: Revision) -> Result<(), KvError> {
+        // Only `mod_revision` is real. The other fields are placeholders until the version is loaded.
         let numbers = VersionNumbers { create_revision: mod_revision, mod_revision, version: 1, lease: LeaseId(0) };
         let version = KeyVersion::new(key, &[], numbers);
         if !self.is_candidate(&version) {
@@ -194,32 +195,33 @@ impl<'a> RangeCollector<'a> {
         self.push(Entry { version, kind: EntryKind::Indexed })
     }
 
-    /// Loads the missing data of the collected versions. Call this after the last candidate.
+    /// Loads the versions that are known only from the history's index, and the deferred values that fit now. Call this
+    /// after the last candidate.
     pub(super) fn load_missing_versions<E: From<KvError>>(
         &mut self,
         read: impl Fn(&[u8], Revision) -> Result<KeyVersion, E>,
     ) -> Result<(), E> {
         self.trim();
-        let mut complete_bytes = 0;
+        let mut processed_bytes = 0;
         for index in 0..self.entries.len() {
-            if complete_bytes > self.soft_limit_bytes {
+            if processed_bytes > self.soft_limit_bytes {
                 self.limit = index;
                 break;
             }
             let entry = &self.entries[index];
-            let is_needed = match entry.kind {
+            let should_load = match entry.kind {
                 EntryKind::Indexed => true,
                 // Dropping candidates may have freed enough memory since.
                 EntryKind::Deferred(bytes) => self.value_fits(bytes as usize),
                 EntryKind::Current | EntryKind::Past => false,
             };
-            if is_needed {
+            if should_load {
                 let loaded = self.entry_of_past(&read(entry.version.key(), entry.version.mod_revision)?);
                 let grown_bytes = loaded.bytes() - entry.bytes();
                 self.charge(grown_bytes)?;
                 self.entries[index] = loaded;
             }
-            complete_bytes += self.entries[index].bytes();
+            processed_bytes += self.entries[index].bytes();
         }
         Ok(())
     }
@@ -265,12 +267,12 @@ impl<'a> RangeCollector<'a> {
     /// The entry for a past version. Unless the selection sorts by value, the value is dropped if only keys are
     /// requested, and deferred if it does not fit in the budget.
     fn entry_of_past(&self, version: &KeyVersion) -> Entry {
-        let is_compared = self.selection.order() == SelectionOrder::Value;
-        if !is_compared && self.selection.keys_only {
+        let sorts_by_value = self.selection.order() == SelectionOrder::Value;
+        if !sorts_by_value && self.selection.keys_only {
             return Entry { version: version.without_value(), kind: EntryKind::Past };
         }
         match u32::try_from(version.value().len()) {
-            Ok(bytes @ 1..) if !is_compared && !self.value_fits(bytes as usize) => {
+            Ok(bytes @ 1..) if !sorts_by_value && !self.value_fits(bytes as usize) => {
                 Entry { version: version.without_value(), kind: EntryKind::Deferred(bytes) }
             }
             _ => Entry { version: version.clone(), kind: EntryKind::Past },
@@ -280,7 +282,7 @@ impl<'a> RangeCollector<'a> {
     fn push(&mut self, entry: Entry) -> Result<(), KvError> {
         self.charge(entry.bytes())?;
         self.entries.push(entry);
-        // Allow some slack, so that one sort serves many candidates.
+        // Trim only at 1.5 times the limit or 4 times the soft memory limit, so that one sort serves many candidates.
         if self.entries.len() > self.limit.saturating_add(self.limit / 2) || self.bytes / 4 > self.soft_limit_bytes {
             self.trim();
         }
@@ -296,7 +298,7 @@ impl<'a> RangeCollector<'a> {
     fn trim(&mut self) {
         if !self.is_sorted {
             let selection = self.selection;
-            // The stable sort only merges the runs that are already sorted.
+            // Use the stable sort, because it merges runs that are already sorted instead of sorting them again.
             self.entries.sort_by(|a, b| compare(selection, &a.version, &b.version));
             self.is_sorted = true;
         }

@@ -62,11 +62,11 @@ impl SegmentFile {
     }
 
     pub(super) fn write(&self, bytes: &[u8], offset: u64) -> Result<(), StorageError> {
-        self.write_by(&self.file, bytes, offset)
+        self.write_through_handle(&self.file, bytes, offset)
     }
 
     /// Writes through `file`, which is this file's ordinary handle or a second one for direct I/O.
-    fn write_by(&self, file: &File, bytes: &[u8], offset: u64) -> Result<(), StorageError> {
+    fn write_through_handle(&self, file: &File, bytes: &[u8], offset: u64) -> Result<(), StorageError> {
         #[cfg(test)]
         record::note(record::Step::Write(
             self.path.clone(),
@@ -98,12 +98,12 @@ impl SegmentFile {
         let zeros = vec![0; step_bytes + PAGE_BYTES];
         let zeros = &zeros[zeros.as_ptr().align_offset(PAGE_BYTES)..][..step_bytes];
         for (step, ()) in permits.into_iter().enumerate() {
-            let filled = (step * step_bytes) as u64;
+            let offset = (step * step_bytes) as u64;
             match &direct {
-                Some(direct) if self.write_by(direct, zeros, filled).is_ok() => {}
+                Some(direct) if self.write_through_handle(direct, zeros, offset).is_ok() => {}
                 // Fall back to a buffered write, which also reports any real error. Sync it at once, or the next fsync
                 // of the log would have to wait for all these zeros.
-                _ => self.write(zeros, filled).and_then(|()| self.sync())?,
+                _ => self.write(zeros, offset).and_then(|()| self.sync())?,
             }
         }
         Ok(self)
@@ -135,6 +135,7 @@ pub(super) mod record {
     #[derive(Clone, Debug)]
     pub(in super::super) enum Step {
         Create(PathBuf),
+        /// The file, the offset and the bytes.
         Write(PathBuf, usize, Vec<u8>),
         Sync(PathBuf),
         Rename(PathBuf, PathBuf),

@@ -7,9 +7,11 @@
 //! just before the compacted revision are all kept, because watch events at that revision report them as previous
 //! values.
 //!
+//! An *index record* holds the index entries of several consecutive changes. It is rewritten if only some of them are
+//! removed.
+//!
 //! A version is written once and deleted once, as RocksDB's `single_delete` requires. Unlike an ordinary deletion,
-//! `single_delete` leaves no RocksDB tombstone, but only memtables support it. An index record may be rewritten, if
-//! only some of its changes are removed. (An index record holds the index entries of several consecutive changes.)
+//! `single_delete` leaves no RocksDB tombstone. It is available only in a write to a memtable, not to an SST file.
 
 use std::ops::Range;
 
@@ -35,12 +37,11 @@ pub(super) struct GarbageCollector {
 /// The deletions of one chunk, each kind in key order.
 #[derive(Default)]
 pub(super) struct GarbageChunk {
-    /// The keys of the index records to delete.
-    index: Vec<Vec<u8>>,
+    index_keys: Vec<Vec<u8>>,
     /// The key and the remaining content of an index record that is only partly removed. It sorts after the deleted
     /// records.
-    rest: Option<(Vec<u8>, Vec<u8>)>,
-    versions: Vec<Vec<u8>>,
+    rewritten_index_record: Option<(Vec<u8>, Vec<u8>)>,
+    version_keys: Vec<Vec<u8>>,
     /// The total length of the deleted keys.
     key_bytes: usize,
     /// Bytes of the values removed, which the disk gets back once the removal is flushed and RocksDB has compacted the
@@ -50,15 +51,15 @@ pub(super) struct GarbageChunk {
 
 impl GarbageChunk {
     pub(super) fn index_keys(&self) -> impl Iterator<Item = &[u8]> {
-        self.index.iter().map(Vec::as_slice)
+        self.index_keys.iter().map(Vec::as_slice)
     }
 
     pub(super) fn rewritten_index_record(&self) -> Option<(&[u8], &[u8])> {
-        self.rest.as_ref().map(|(key, record)| (&**key, &**record))
+        self.rewritten_index_record.as_ref().map(|(key, record)| (&**key, &**record))
     }
 
     pub(super) fn version_keys(&self) -> impl Iterator<Item = &[u8]> {
-        self.versions.iter().map(Vec::as_slice)
+        self.version_keys.iter().map(Vec::as_slice)
     }
 
     pub(super) fn freed_bytes(&self) -> usize {
@@ -78,9 +79,9 @@ impl GarbageCollector {
         Self { compacted, resume_key, has_work: compacted > Revision(0), chunk_bytes }
     }
 
-    /// Allows collecting the changes of revisions before `compacted`. The state with this `compacted` must already be
-    /// written, so that no crash leaves a removal without the state that allows it: batches become durable in the order
-    /// in which they are written.
+    /// Allows collecting the changes of revisions before `compacted`. The batch that records this compacted revision
+    /// must already be written. Batches become durable in the order in which they are written, so a crash then cannot
+    /// keep a removal and lose the compaction that allows it.
     pub(super) fn set_compacted_revision(&mut self, compacted: Revision) {
         if compacted > self.compacted {
             self.compacted = compacted;
@@ -93,14 +94,14 @@ impl GarbageCollector {
         self.has_work
     }
 
-    /// The next chunk of removals, which covers the given number of changes, within the size limits of a chunk. The
+    /// The next chunk of removals, which covers `changes` changes, or more or fewer to respect `chunk_bytes`. The
     /// caller must write the chunk before the next call.
     pub(super) fn next_chunk(&mut self, database: &Database, changes: usize) -> Result<GarbageChunk, StorageError> {
         let mut removals = GarbageChunk::default();
         if !self.has_work {
             return Ok(removals);
         }
-        let mut collected = 0;
+        let mut collected_changes = 0;
         let mut options = index_read_options(&*self.resume_key);
         // These records are removed right after they are read. In the block cache, they would evict blocks that readers
         // need again.
@@ -108,7 +109,7 @@ impl GarbageCollector {
         let mut iterator = database.rocks().raw_iterator_opt(options);
         iterator.seek_to_first();
         while removals.key_bytes < self.chunk_bytes.start
-            || (collected < changes && removals.key_bytes < self.chunk_bytes.end)
+            || (collected_changes < changes && removals.key_bytes < self.chunk_bytes.end)
         {
             let (Some(entries), Some(index_key)) = (index_record_at(database, &iterator)?, iterator.key()) else {
                 self.has_work = false;
@@ -122,11 +123,11 @@ impl GarbageCollector {
                     let mut key = Vec::with_capacity(entry.key.len() + encoding::VERSION_KEY_OVERHEAD_BYTES);
                     encoding::put_version_key(&mut key, entry.key, revision);
                     removals.key_bytes += key.len();
-                    removals.versions.push(key);
+                    removals.version_keys.push(key);
                 }
                 removals.freed_bytes += entry.prev_value_bytes as usize;
             }
-            collected += collectable.len();
+            collected_changes += collectable.len();
             self.resume_key.clear();
             self.resume_key.extend_from_slice(index_key);
             // This record reaches the compacted revision, so it is the last one to collect. Its newer entries are kept.
@@ -134,16 +135,16 @@ impl GarbageCollector {
                 if !collectable.is_empty() {
                     let (mut key, mut record) = (Vec::new(), Vec::new());
                     encoding::encode_index_record(&mut key, &mut record, rest.iter().copied());
-                    removals.rest = Some((key, record));
+                    removals.rewritten_index_record = Some((key, record));
                 }
                 self.has_work = false;
                 break;
             }
             removals.key_bytes += index_key.len();
-            removals.index.push(index_key.to_vec());
+            removals.index_keys.push(index_key.to_vec());
             iterator.next();
         }
-        removals.versions.sort_unstable();
+        removals.version_keys.sort_unstable();
         Ok(removals)
     }
 }

@@ -1,14 +1,15 @@
 //! Verifies passwords with bcrypt, on the member that receives a login.
 //!
+//! A login is checked against `candidates`: the user's currently valid stored passwords, of which there are two during
+//! a rotation. Each stored password has a *password ID* (`StoredPassword::number`), which is never reused.
+//!
 //! bcrypt is slow on purpose, so it runs on blocking threads, on at most half of the cores. Thousands of clients may
 //! reconnect at once, so successful logins are cached. The cache holds no password, only a `LoginFingerprint`: an HMAC
 //! of the user name, the password and the user's password IDs, under a random key that stays in memory.
 //!
 //! A successful check yields the *token secret* (`TokenSecret`): a SHA-256 derived from the password's bcrypt hash,
 //! which the client's token carries. The store holds neither the bcrypt hash nor the token secret, but only the salts
-//! and the SHA-256 of the token secret, so its contents cannot be used to authenticate. A login is checked against
-//! `candidates`: the user's currently valid stored passwords, of which there are two during a rotation. Each stored
-//! password has a *password ID* (`number`), which is never reused.
+//! and the SHA-256 of the token secret, so its contents cannot be used to authenticate.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -27,9 +28,9 @@ use crate::limits::LOGINS_WAITING_MAX;
 
 pub(super) struct PasswordVerifier {
     /// Bounds the cores that hash passwords.
-    hashing: Arc<Semaphore>,
+    cores: Arc<Semaphore>,
     /// Bounds the hashing jobs that are queued or running.
-    waiting: Semaphore,
+    queue_slots: Semaphore,
     cache: Arc<Mutex<Cache>>,
     /// The key of the fingerprints.
     key: hmac::Key,
@@ -47,8 +48,8 @@ impl PasswordVerifier {
         // If the system provides no random numbers, an empty key is enough: fingerprints never leave this process.
         let key = hmac::Key::generate(HMAC_SHA256, &SystemRandom::new());
         Self {
-            hashing: Arc::new(Semaphore::new(cores.div_ceil(2))),
-            waiting: Semaphore::new(LOGINS_WAITING_MAX),
+            cores: Arc::new(Semaphore::new(cores.div_ceil(2))),
+            queue_slots: Semaphore::new(LOGINS_WAITING_MAX),
             cache: Arc::default(),
             key: key.unwrap_or_else(|_| hmac::Key::new(HMAC_SHA256, &[])),
         }
@@ -73,12 +74,12 @@ impl PasswordVerifier {
     /// The first of the candidates that the password matches.
     pub(super) async fn verify(
         &self,
-        attempt: LoginFingerprint,
+        fingerprint: LoginFingerprint,
         password: &str,
         candidates: Vec<StoredPassword>,
         deadline: Deadline,
     ) -> Result<Option<MatchedPassword>, EngineError> {
-        if let Some(found) = cached(&self.cache.lock(), &candidates, attempt) {
+        if let Some(found) = cached(&self.cache.lock(), &candidates, fingerprint) {
             return Ok(Some(found));
         }
         // A password that could never have been set matches nothing.
@@ -89,7 +90,7 @@ impl PasswordVerifier {
         let verify = move || {
             // Many clients of a user may reconnect together: the first one does the work for all, even if it has
             // stopped waiting in the meantime.
-            if let Some(found) = cached(&cache.lock(), &candidates, attempt) {
+            if let Some(found) = cached(&cache.lock(), &candidates, fingerprint) {
                 return Some(found);
             }
             // Take as long as a real check, so that the response time does not reveal which users exist.
@@ -99,10 +100,11 @@ impl PasswordVerifier {
             let matching = |stored: StoredPassword| hash::verify(&password, &stored).map(|secret| (stored, secret));
             let (stored, secret) = candidates.into_iter().find_map(matching)?;
             let mut cache = cache.lock();
+            // Entries of replaced passwords are never removed individually, so empty the cache to bound its size.
             if cache.len() as u64 >= limits::USERS_MAX {
                 cache.clear();
             }
-            cache.insert(stored.number, (attempt, secret));
+            cache.insert(stored.number, (fingerprint, secret));
             Some((stored, secret))
         };
         self.run_hashing(deadline, verify).await
@@ -114,11 +116,11 @@ impl PasswordVerifier {
         deadline: Deadline,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, EngineError> {
-        let Ok(_queue_slot) = self.waiting.try_acquire() else {
+        let Ok(_queue_slot) = self.queue_slots.try_acquire() else {
             let reason = "too many clients are authenticating at the same time: retry later".to_owned();
             return Err(EngineError::Overloaded { reason });
         };
-        let Ok(Ok(permit)) = tokio::time::timeout_at(deadline, Arc::clone(&self.hashing).acquire_owned()).await else {
+        let Ok(Ok(permit)) = tokio::time::timeout_at(deadline, Arc::clone(&self.cores).acquire_owned()).await else {
             return Err(deadline_exceeded(WAITING_IN_QUEUE));
         };
         let done = crate::work::spawn_blocking(move || {
@@ -129,9 +131,9 @@ impl PasswordVerifier {
     }
 }
 
-fn cached(cache: &Cache, candidates: &[StoredPassword], attempt: LoginFingerprint) -> Option<MatchedPassword> {
+fn cached(cache: &Cache, candidates: &[StoredPassword], fingerprint: LoginFingerprint) -> Option<MatchedPassword> {
     candidates.iter().find_map(|candidate| {
-        let (_, secret) = cache.get(&candidate.number).filter(|(matched, _)| *matched == attempt)?;
+        let (_, secret) = cache.get(&candidate.number).filter(|(matched, _)| *matched == fingerprint)?;
         Some((candidate.clone(), *secret))
     })
 }
