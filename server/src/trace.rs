@@ -35,8 +35,8 @@ macro_rules! call_span {
             otel.kind = "server",
             otel.status_code = Empty,
             rpc.system = "grpc",
-            rpc.service = %format_args!("d_engine.v1.{}", service($method)),
-            rpc.method = %method($method),
+            rpc.service = %format_args!("d_engine.v1.{}", service_name($method)),
+            rpc.method = %method_name($method),
             error.type = Empty,
         )
     };
@@ -47,6 +47,7 @@ macro_rules! call_span {
 #[must_use]
 pub fn call(method: &'static str, parent: Option<&v1::TraceContext>) -> Span {
     // If any crate of the application enables tracing's feature `log`, even a disabled span evaluates its fields.
+    // Returning early avoids that cost.
     if LevelFilter::current() < LevelFilter::DEBUG {
         return Span::none();
     }
@@ -91,11 +92,11 @@ pub fn apply(parent: &v1::TraceContext, position: LogPosition, revision: Revisio
     with_remote_parent(span, parent)
 }
 
-fn service(method: &str) -> &str {
+fn service_name(method: &str) -> &str {
     method.split_once('/').map_or("unknown", |(service, _)| service)
 }
 
-fn method(method: &str) -> &str {
+fn method_name(method: &str) -> &str {
     method.split_once('/').map_or(method, |(_, method)| method)
 }
 
@@ -153,7 +154,7 @@ mod bridge {
 
 use bridge::with_remote_parent;
 
-/// The trace context of a span, for the command that is proposed under it. `None` unless the span is recorded.
+/// The trace context of a span, for the command that is proposed under it. `None` unless the span is sampled.
 #[must_use]
 pub fn context(span: &Span) -> Option<v1::TraceContext> {
     bridge::context(span)

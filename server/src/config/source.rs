@@ -56,12 +56,12 @@ impl fmt::Display for Place {
 pub(super) enum ConfigSource {
     /// A file, with its content.
     File { path: PathBuf, text: String },
-    /// One key, by an environment variable or a flag.
+    /// One key, set by the environment variable or flag whose name is `origin`.
     Setting { origin: String, key: String, value: String },
 }
 
 impl ConfigSource {
-    /// Parses the source into its assignments.
+    /// Parses the source into the values that it assigns to configuration keys.
     pub(super) fn parse(&self) -> Result<Assignments, ConfigError> {
         match self {
             Self::File { path, text } => parse_toml(text).map_err(|(line, message)| {
@@ -91,7 +91,7 @@ impl ConfigSource {
                         let value = parse_toml_value(value);
                         value
                             .as_ref()
-                            .and_then(|value| rest.split('.').try_fold(value, |at, name| at.get(name)))
+                            .and_then(|value| rest.split('.').try_fold(value, |table, name| table.get(name)))
                             .is_some()
                     }),
                     None => false,
@@ -130,7 +130,7 @@ pub(super) fn read_config_file(path: &Path) -> Result<(PathBuf, String), ConfigE
     let with_extension = candidates.get(1).cloned();
     let mut rejected = None;
     for candidate in candidates {
-        let source = match std::fs::read(&candidate) {
+        let io_error = match std::fs::read(&candidate) {
             Ok(bytes) => match text::decode(&bytes) {
                 Ok(text) => return Ok((candidate, text)),
                 Err(encoding) => io::Error::new(ErrorKind::InvalidData, encoding),
@@ -138,8 +138,8 @@ pub(super) fn read_config_file(path: &Path) -> Result<(PathBuf, String), ConfigE
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => continue,
             Err(error) => error,
         };
-        let is_directory = source.kind() == ErrorKind::IsADirectory;
-        rejected = Some(ConfigError::Unreadable { path: candidate, source });
+        let is_directory = io_error.kind() == ErrorKind::IsADirectory;
+        rejected = Some(ConfigError::Unreadable { path: candidate, source: io_error });
         // If the path is a directory, the user may mean the file with the same name and `.toml`.
         if !is_directory {
             break;

@@ -41,7 +41,7 @@ pub struct EmbeddedClient {
     /// The engine of either the key-value store or a custom state machine. `None` once the engine has stopped.
     request_engine: ArcSwapOption<RequestEngine>,
     /// The error that requests return once the engine is gone.
-    closed: OnceLock<LocalClientError>,
+    close_reason: OnceLock<LocalClientError>,
     /// Holds the node's fatal error, if it has one, without keeping the node alive.
     poison: Poison,
     call_timeout: Duration,
@@ -54,7 +54,7 @@ impl EmbeddedClient {
         let poison = request_engine.consensus().poison().clone();
         Self {
             request_engine: ArcSwapOption::from_pointee(request_engine),
-            closed: OnceLock::new(),
+            close_reason: OnceLock::new(),
             poison,
             call_timeout,
             is_typed: false.into(),
@@ -62,14 +62,14 @@ impl EmbeddedClient {
     }
 
     /// Rejects `propose` and `query` from now on. Called for the engine of a [`Replica`](super::Replica), whose
-    /// commands are typed: arbitrary bytes in its log would stop every member.
+    /// commands are typed: every member would stop at a log entry that it cannot decode.
     pub(super) fn reject_untyped_requests(&self) {
         self.is_typed.store(true, Ordering::Relaxed);
     }
 
     /// Releases the engine. From now on, requests return the `reason` of the first call to this method.
     pub(super) fn close(&self, reason: LocalClientError) {
-        self.closed.get_or_init(|| reason);
+        self.close_reason.get_or_init(|| reason);
         self.request_engine.store(None);
     }
 
@@ -82,7 +82,7 @@ impl EmbeddedClient {
     /// Returns the node's request engine, whichever state machine it runs. Fails once the node has stopped or failed.
     pub(super) fn running_engine(&self) -> Result<Arc<RequestEngine>, LocalClientError> {
         match self.request_engine.load_full() {
-            None => Err(self.closed.get().cloned().unwrap_or(LocalClientError::Stopped)),
+            None => Err(self.close_reason.get().cloned().unwrap_or(LocalClientError::Stopped)),
             Some(_) if self.poison.has_failed() => Err(LocalClientError::failed(&self.poison)),
             Some(request_engine) => Ok(request_engine),
         }
@@ -139,7 +139,7 @@ impl EmbeddedClient {
                 request(engine, self.deadline()).await.map_err(|error| self.convert_error(error, request_engine))
             }
             Ok(_) => Err(LocalClientError::Unsupported { operation, remedy: USE_CUSTOM_API }),
-            Err(ended) => Err(ended.clone()),
+            Err(error) => Err(error.clone()),
         };
         // Yields first if the task has used up its scheduling budget.
         return_after_yield(result).await
@@ -149,7 +149,7 @@ impl EmbeddedClient {
     pub(super) fn convert_error(&self, error: EngineError, request_engine: &RequestEngine) -> LocalClientError {
         let may_be_due_to_stop =
             matches!(error, EngineError::NotLeader { .. } | EngineError::Unavailable { .. } | EngineError::Storage(_));
-        match self.closed.get() {
+        match self.close_reason.get() {
             Some(reason) if may_be_due_to_stop => reason.clone(),
             _ => LocalClientError::from_engine_error(error, request_engine),
         }
@@ -169,7 +169,7 @@ impl EmbeddedClient {
                 request(engine, self.deadline()).await.map_err(|error| self.convert_error(error, request_engine))
             }
             Ok(_) => Err(LocalClientError::Unsupported { operation, remedy: USE_KV_API }),
-            Err(ended) => Err(ended.clone()),
+            Err(error) => Err(error.clone()),
         };
         return_after_yield(result).await
     }
@@ -245,7 +245,7 @@ impl EmbeddedClient {
                 && let Some(request_engine @ RequestEngine::Kv(engine)) = self.request_engine.load().as_deref()
             {
                 match engine.try_get_value(key, consistency) {
-                    // The read needs no yield while the task has scheduling budget left.
+                    // `found` is `None` for a missing key. No yield is needed while the task has Tokio budget left.
                     Ok(Some(found)) if read_may_skip_yield() => return Ok(found),
                     Ok(Some(found)) => break 'read Ok(found),
                     // The read has to wait, so it takes the slow path below.
@@ -287,6 +287,7 @@ impl EmbeddedClient {
         let scan = async |engine: &Engine, deadline| {
             engine.get_key_values(start, end, Consistency::Unspecified, deadline).await
         };
+        // Returns the pairs without the revision at which they were read.
         Ok(self.run_on_kv_store("scan_prefix", scan).await?.1)
     }
 
@@ -316,10 +317,10 @@ impl EmbeddedClient {
             value: Bytes::copy_from_slice(value.as_ref()),
             ..v1::CompareAndSwapRequest::default()
         };
-        let swapped = self.run_on_kv_store("compare_and_swap", async |engine, deadline| {
+        let response = self.run_on_kv_store("compare_and_swap", async |engine, deadline| {
             engine.compare_and_swap(request, deadline).await
         });
-        Ok(swapped.await?.succeeded)
+        Ok(response.await?.succeeded)
     }
 
     /// Atomically adds `delta` to a counter and returns its new value. A missing key counts as 0. The value is stored
@@ -396,7 +397,7 @@ impl EmbeddedClient {
     /// ```
     ///
     /// # Errors
-    /// As [`watch`](Self::watch); `Compacted` if the history is repeatedly compacted before the keys can be read.
+    /// As [`watch`](Self::watch); `Compacted` if the keys' revision is repeatedly compacted before the watch begins.
     pub async fn watch_from_snapshot(
         &self,
         request: impl Into<WatchRequest>,

@@ -36,9 +36,9 @@ impl Metrics {
         self.alarms.raised.get_or_create(&AlarmLabels { name }).set(i64::from(is_raised)) == 1
     }
 
-    /// Whether the connection limit has made this node reject a connection within the last `time`.
-    pub(crate) fn rejected_connection_within(&self, time: Duration) -> bool {
-        self.alarms.connection_refused.lock().is_some_and(|at| Moment::now().since(at) < time)
+    /// Whether the connection limit has made this node reject a connection within the last `window`.
+    pub(crate) fn rejected_connection_within(&self, window: Duration) -> bool {
+        self.alarms.connection_refused.lock().is_some_and(|at| Moment::now().since(at) < window)
     }
 
     pub(crate) fn active_watch_count(&self) -> usize {

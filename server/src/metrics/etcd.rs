@@ -74,9 +74,9 @@ pub(crate) struct EtcdMetrics {
     /// The latest term whose leader this node has known.
     leader_term: AtomicU64,
     proposals_failed: Counter,
-    started: Family<GrpcMethod, Counter>,
-    handled: Family<HandledLabels, Counter>,
-    handling: Family<GrpcMethod, Histogram>,
+    rpcs_started: Family<GrpcMethod, Counter>,
+    rpcs_handled: Family<HandledLabels, Counter>,
+    rpc_latency: Family<GrpcMethod, Histogram>,
     /// Bytes of requests.
     pub(crate) received_bytes: Counter,
     /// Bytes of responses.
@@ -138,7 +138,7 @@ impl Metrics {
         }
         let fsync = self.log_write_duration.clone();
         registry.register("etcd_disk_wal_fsync_duration_seconds", "Latency of a write to the log, with fsync", fsync);
-        let handling: Family<GrpcMethod, Histogram> = Family::new_with_constructor(|| Histogram::new(HANDLING_SECONDS));
+        let latency: Family<GrpcMethod, Histogram> = Family::new_with_constructor(|| Histogram::new(HANDLING_SECONDS));
         let minor_version = ETCD_VERSION.rsplit_once('.').map_or(ETCD_VERSION, |(minor, _)| minor);
         for (label, version) in [("server_version", ETCD_VERSION), ("cluster_version", minor_version)] {
             let family: Family<[(&str, &str); 1], Gauge> =
@@ -153,16 +153,17 @@ impl Metrics {
             leader_changes: add(registry, "etcd_server_leader_changes_seen", "New leaders seen by this node"),
             leader_term: AtomicU64::new(0),
             proposals_failed: add(registry, "etcd_server_proposals_failed", "Writes that were dropped or timed out"),
-            started: add(registry, "grpc_server_started", "Requests and streams of etcd's API that were started"),
-            handled: add(registry, "grpc_server_handled", "Requests and streams of etcd's API that have ended"),
-            handling: add_with(registry, "grpc_server_handling_seconds", "Latency of unary requests", handling),
+            rpcs_started: add(registry, "grpc_server_started", "Requests and streams of etcd's API that were started"),
+            rpcs_handled: add(registry, "grpc_server_handled", "Requests and streams of etcd's API that have ended"),
+            rpc_latency: add_with(registry, "grpc_server_handling_seconds", "Latency of unary requests", latency),
             received_bytes: add(registry, "etcd_network_client_grpc_received_bytes", "Bytes from etcd's clients"),
             sent_bytes: add(registry, "etcd_network_client_grpc_sent_bytes", "Bytes to etcd's clients"),
         };
+        // Creates every counter now, so that it is exported as 0 before the first request.
         for method in METHODS.values().copied() {
-            drop(etcd.started.get_or_create(&method));
+            drop(etcd.rpcs_started.get_or_create(&method));
             for grpc_code in CODES {
-                drop(etcd.handled.get_or_create(&HandledLabels { grpc_code, method }));
+                drop(etcd.rpcs_handled.get_or_create(&HandledLabels { grpc_code, method }));
             }
         }
         self.etcd = Some(Arc::new(etcd));
@@ -189,22 +190,23 @@ impl EtcdMetrics {
     /// its users.
     pub(crate) fn set_scrape_values(&self, is_learner: bool, (puts, deletes): (u64, u64)) {
         self.is_learner.set(i64::from(is_learner));
+        // A counter cannot be set, so it is raised to the total.
         self.puts.inner().fetch_max(puts, Ordering::Relaxed);
         self.deletes.inner().fetch_max(deletes, Ordering::Relaxed);
     }
 
     pub(crate) fn record_rpc_start(&self, method: GrpcMethod) {
-        self.started.get_or_create(&method).inc();
+        self.rpcs_started.get_or_create(&method).inc();
     }
 
     /// A request or a stream has ended with the gRPC status of this number.
     pub(crate) fn record_rpc_end(&self, method: GrpcMethod, code: usize, elapsed: Duration) {
         let grpc_code = CODES.get(code).copied().unwrap_or("Unknown");
-        self.handled.get_or_create(&HandledLabels { grpc_code, method }).inc();
+        self.rpcs_handled.get_or_create(&HandledLabels { grpc_code, method }).inc();
         // `Lock` and `Campaign` wait for other clients by design. Recording their latency would fire etcd's alert for
         // slow requests.
         if method.is_unary() && !["Lock", "Campaign"].contains(&method.grpc_method) {
-            self.handling.get_or_create(&method).observe(elapsed.as_secs_f64());
+            self.rpc_latency.get_or_create(&method).observe(elapsed.as_secs_f64());
         }
         if PROPOSAL_FAILURES.contains(&grpc_code) && PROPOSALS.contains(&method.grpc_method) {
             self.proposals_failed.inc();
@@ -219,7 +221,7 @@ mod tests {
     use super::*;
     use crate::metrics::Figures;
 
-    /// A `quota` of 0 means no storage quota.
+    /// The metrics of a node that exports etcd's names if `etcd_names` is true. A `quota` of 0 means no storage quota.
     fn metrics(etcd_names: bool, quota: u64) -> Metrics {
         let mut config = RaftNodeConfig::default();
         (config.metrics.etcd_names, config.store.max_bytes) = (etcd_names, quota);

@@ -60,6 +60,7 @@ impl Dispatcher {
             }
             "Maintenance/Check" => grpc.unary(service_fn(|request| self.check(request)), request).await,
             "Control/Exchange" => {
+                // The stream on which a client renews its leases, and learns of leader and membership changes.
                 grpc.streaming(service_fn(|request| ready(Ok::<_, Status>(control::serve(self, request)))), request)
                     .await
             }
@@ -86,15 +87,16 @@ impl Dispatcher {
         let engine = self.authenticator.engine_for_caller(&request);
         let operation = decode_unary_request(method, request.into_inner()).ok_or_else(|| Status::unimplemented(""))?;
         let operation = operation.map_err(|error| Status::internal(error.to_string()))?;
-        // Large responses count against the node's memory budget for responses. A read may wait for that memory. The
-        // response to any other operation is charged without waiting.
-        // `cost_of` is `None` for a response that is too small to count.
+        // Large responses count against the node's memory budget for responses. `cost_of` is `None` for a response that
+        // is too small to count.
         let cost_of = |message: &Vec<u8>| ResponseMemory::if_large(message.len());
         let (message, permit) = if reads_keys(&operation) {
-            // A clone shares the keys with the request.
+            // If the budget is exhausted, a read drops its response, waits for memory and runs again. So each run gets
+            // a clone of the operation, which copies no key bytes.
             let read = || engine.run(operation.clone(), deadline).map_ok(|reply| encode_unary_response(&reply));
             engine.response_pools().read(deadline, read, cost_of).await.map_err(to_status)?
         } else {
+            // Any other operation may not be safe to repeat, so its response is charged without waiting.
             let message = encode_unary_response(&engine.run(operation, deadline).await.map_err(to_status)?);
             let permit = cost_of(&message).map(|cost| engine.response_pools().charge(cost));
             (message, permit)
@@ -121,9 +123,9 @@ impl Dispatcher {
         request: Request<Streaming<Bytes>>,
     ) -> RpcResult<impl Stream<Item = Result<Vec<u8>, Status>> + use<>> {
         // An unreadable request ends the stream: the client has disconnected, or the request is malformed.
-        let read = |request: Result<Bytes, Status>| v1::LeaseRenewRequest::decode(request.ok()?).ok();
+        let decode = |request: Result<Bytes, Status>| v1::LeaseRenewRequest::decode(request.ok()?).ok();
         let engine = self.authenticator.engine_for_caller(&request);
-        let requests = request.into_inner().scan((), move |(), request| ready(read(request)));
+        let requests = request.into_inner().scan((), move |(), request| ready(decode(request)));
         // Renews a lease for each request, and yields one response for each.
         let responses = engine.keep_leases(requests);
         Ok(Response::new(responses.map(|reply| reply.map(|reply| reply.encode_to_vec()).map_err(to_status))))

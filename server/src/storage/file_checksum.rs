@@ -15,7 +15,7 @@ use rustix::fs::{XattrFlags, fsetxattr, getxattr};
 /// The attribute: the length as `u64` and the CRC-32C as `u32`, both little-endian.
 const ATTRIBUTE: &str = "user.d-engine.crc32c";
 const ATTRIBUTE_BYTES: usize = 12;
-/// The size of the read buffer. The buffer is zeroed for each file, and most files are small.
+/// The size of the read buffer: modest, because the buffer is zeroed for each file, and most files are small.
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// Reads `file` from its position to its end, and updates the length and the checksum. After an error, they cover the
@@ -25,9 +25,9 @@ pub(crate) fn update_from_reader(file: &mut impl Read, (length, crc32c): &mut (u
     loop {
         match file.read(&mut buffer)? {
             0 => return Ok(()),
-            read => {
-                *crc32c = crc32c::crc32c_append(*crc32c, &buffer[..read]);
-                *length += read as u64;
+            bytes_read => {
+                *crc32c = crc32c::crc32c_append(*crc32c, &buffer[..bytes_read]);
+                *length += bytes_read as u64;
             }
         }
     }
@@ -55,8 +55,8 @@ pub(crate) fn compute_and_save_in_xattr(path: &Path) {
 /// length.
 pub(crate) fn load_from_xattr(path: &Path) -> Option<(u64, u32)> {
     let mut value = [0_u8; ATTRIBUTE_BYTES];
-    let read = getxattr(path, ATTRIBUTE, &mut value).ok()?;
-    let mut value = &value[..read];
+    let value_len = getxattr(path, ATTRIBUTE, &mut value).ok()?;
+    let mut value = &value[..value_len];
     let saved = (value.try_get_u64_le().ok()?, value.try_get_u32_le().ok()?);
     (fs::metadata(path).ok()?.len() == saved.0).then_some(saved)
 }

@@ -114,8 +114,8 @@ impl LatencyTracker {
         self.with_estimate(id, |peer| peer.note_append_failure(Moment::now(), opened, timeout));
     }
 
-    pub(crate) fn retain_members(&self, keep: impl Fn(u32) -> bool) {
-        self.peers.lock().retain(|id, _| keep(*id));
+    pub(crate) fn retain_members(&self, is_member: impl Fn(u32) -> bool) {
+        self.peers.lock().retain(|id, _| is_member(*id));
     }
 
     /// Whether the last heartbeat or hello to a member got a response.
@@ -155,8 +155,8 @@ impl LatencyTracker {
     /// The time since which this leader has been waiting for heartbeat responses from so many voters that the remaining
     /// voters are not a quorum.
     pub(super) fn quorum_overdue_since(&self) -> Option<Moment> {
-        let waits: Vec<Moment> = self.peers.lock().values().filter_map(|peer| peer.waiting_since).collect();
-        waits
+        let wait_starts: Vec<Moment> = self.peers.lock().values().filter_map(|peer| peer.waiting_since).collect();
+        wait_starts
             .into_iter()
             .filter(|at| !self.is_quorum(|_, peer| peer.waiting_since.is_none_or(|since| since > *at)))
             .min()
@@ -171,15 +171,17 @@ impl LatencyTracker {
         let is_prompt = |peer: &PeerEstimate| {
             peer.responds && peer.round_trip_if_slow().is_none() && guard!("prompt-quorum", !is_late(peer))
         };
-        let (late, slow, latest) =
+        let (member_is_late, slow_round_trip, last_round_trip) =
             self.with_estimate(id, |peer| (is_late(peer), peer.round_trip_if_slow(), peer.last_heartbeat_round_trip()));
         // The extension has to last until the next response arrives, which is two round trips and a heartbeat interval
         // after the acknowledged heartbeat was sent. The third round trip is for jitter.
         let extension_for = |round_trip: Duration| 3 * round_trip + heartbeat;
-        let extension = match slow {
+        let extension = match slow_round_trip {
             // The member is unexpectedly late, and the punctual members are no quorum: its link may have just become
             // slow.
-            _ if late && !self.is_quorum(|_, peer| !is_late(peer)) => extension_for(latest).max(FIRST_EXTENSION),
+            _ if member_is_late && !self.is_quorum(|_, peer| !is_late(peer)) => {
+                extension_for(last_round_trip).max(FIRST_EXTENSION)
+            }
             // The link is known to be slow, and the members on fast links are no quorum.
             Some(round_trip) if !self.is_quorum(|_, peer| is_prompt(peer)) => extension_for(round_trip),
             _ => return Duration::ZERO,
@@ -266,8 +268,8 @@ impl LatencyTracker {
         Quorum::is_reached_in(membership.get_joint_config(), counts)
     }
 
-    fn with_estimate<T>(&self, id: u32, access: impl FnOnce(&mut PeerEstimate) -> T) -> T {
-        access(self.peers.lock().entry(id).or_default())
+    fn with_estimate<T>(&self, id: u32, use_estimate: impl FnOnce(&mut PeerEstimate) -> T) -> T {
+        use_estimate(self.peers.lock().entry(id).or_default())
     }
 }
 
@@ -278,10 +280,10 @@ struct PeerEstimate {
     responds: bool,
     /// The latest non-overlapping round trips, newest first.
     samples: VecDeque<Duration>,
-    /// When the newest of the `samples` ended.
-    sampled: Moment,
+    last_sample_end: Moment,
     /// How many of the newest `samples` were slow.
     slow_in_a_row: usize,
+    /// Set after `SLOW_IN_A_ROW` slow round trips in a row, and cleared once all `samples` are fast.
     is_slow: bool,
     /// When the last response to a heartbeat arrived, and how long it took.
     acknowledged: Option<(Moment, Duration)>,
@@ -291,16 +293,16 @@ struct PeerEstimate {
     /// round trip is shorter than the lease.
     fast_quorum_reports: u32,
     /// The last append timeout that was too short, and when.
-    exceeded: Option<(Duration, Moment)>,
+    exceeded_timeout: Option<(Duration, Moment)>,
 }
 
 impl PeerEstimate {
     fn note_round_trip(&mut self, sent: Moment, now: Moment, fast_max: Duration) {
         self.responds = true;
-        if sent < self.sampled {
+        if sent < self.last_sample_end {
             return;
         }
-        self.sampled = now;
+        self.last_sample_end = now;
         self.samples.truncate(SAMPLES_MAX - 1);
         self.samples.push_front(now.since(sent));
         self.slow_in_a_row = self.samples.iter().take_while(|sample| **sample > fast_max).count();
@@ -338,8 +340,9 @@ impl PeerEstimate {
     }
 
     fn append_timeout(&self, now: Moment, link_timeout: Duration) -> Duration {
-        let exceeded =
-            self.exceeded.filter(|(_, at)| now.since(*at) < APPEND_TIMEOUT_RESET && !without!("append-timeout"));
+        let exceeded = self
+            .exceeded_timeout
+            .filter(|(_, at)| now.since(*at) < APPEND_TIMEOUT_RESET && !without!("append-timeout"));
         exceeded
             .map_or(link_timeout, |(timeout, _)| (2 * timeout).clamp(link_timeout, TIMEOUT_GROWTH_MAX * link_timeout))
     }
@@ -348,10 +351,10 @@ impl PeerEstimate {
     /// The timeout stays short for a member that is down or partitioned, so that its return is noticed soon.
     fn note_append_failure(&mut self, now: Moment, opened: Moment, timeout: Duration) {
         if !self.responds {
-            self.exceeded = None;
+            self.exceeded_timeout = None;
         } else if now.since(opened) >= timeout {
             reached!("peer/append-timeout-grown");
-            self.exceeded = Some((timeout, now));
+            self.exceeded_timeout = Some((timeout, now));
         }
     }
 }

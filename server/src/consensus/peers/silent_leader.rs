@@ -19,8 +19,9 @@ use crate::consensus::election::LeaderInfo;
 /// Watches one [`Forwarder`]: the gRPC stream that forwards requests to the leader of one term.
 pub(super) struct SilentLeaderCheck {
     pub(super) forwarder: Forwarder,
-    /// The connection that carries the stream, and the control connection to the same leader.
+    /// The connection that carries the stream.
     pub(super) forwarding: Link,
+    /// The connection to the same leader on which `hello` is sent as the probe.
     pub(super) control: Link,
     pub(super) hello: v1::HelloRequest,
     pub(super) response_timeout: Duration,

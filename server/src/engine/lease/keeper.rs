@@ -59,12 +59,11 @@ pub(in crate::engine) struct FirstRenewals {
     term: u64,
     /// No later than the store time of the renewal's entry.
     began: StoreTime,
-    leases: Vec<(LeaseId, Grant)>,
+    leases: Vec<(LeaseId, DeadlineAndTtl)>,
 }
 
-/// The deadline and the TTL of a lease that the leader does not keep. Together they distinguish the lease from a later
-/// lease with the same ID.
-type Grant = (StoreTime, Duration);
+/// Distinguishes a lease that is not kept yet from a later lease with the same ID.
+type DeadlineAndTtl = (StoreTime, Duration);
 
 impl Lessor {
     pub(in crate::engine) fn new(consensus: Consensus, kv: Arc<KvStateMachine>) -> Self {
@@ -72,7 +71,7 @@ impl Lessor {
     }
 
     /// The state of this term of leadership, and the current store time; `None` on a node that does not lead.
-    fn now(&self) -> Option<(MutexGuard<'_, TermState>, StoreTime)> {
+    fn state_and_time(&self) -> Option<(MutexGuard<'_, TermState>, StoreTime)> {
         let mut state = self.state.lock();
         // Read under the lock, so that a lease that was found expired stays expired.
         let stamp = self.consensus.stamp();
@@ -84,8 +83,8 @@ impl Lessor {
     pub(in crate::engine) fn renew(&self, leases: &[u64]) -> Vec<u64> {
         let mut ttls_ms = vec![0; leases.len()];
         let mut revoked = BTreeSet::new();
-        // `read_by_lease` is `None` in two cases: the leader lease is not valid, in which case `is_leader` is false
-        // too, or some committed entries are not applied here yet.
+        // `read_by_lease` is `None` in two cases. If the leader lease is not valid, `is_leader` is false too, and
+        // nothing is renewed. Otherwise some committed entries are not applied yet, and are searched for revocations.
         if self.consensus.read_by_lease().is_none() {
             if !guard!("renewal-lease", self.consensus.is_leader()) {
                 return ttls_ms;
@@ -94,7 +93,7 @@ impl Lessor {
             // store is read, so that a revocation is found either in the log or in the store.
             self.consensus.for_each_unapplied_command(|command| revoked.extend(lease_revoked_by(command)));
         }
-        if let Some((mut state, now)) = self.now() {
+        if let Some((mut state, now)) = self.state_and_time() {
             self.kv.with_store(|store| {
                 for (lease, ttl_ms) in leases.iter().map(|lease| LeaseId(*lease)).zip(&mut ttls_ms) {
                     // The renewal is recorded in any case, because the revocation may yet fail its permission check
@@ -109,7 +108,7 @@ impl Lessor {
 
     /// Whether a lease is past its deadline, but still in the store.
     pub(super) fn is_expired(&self, lease: u64) -> bool {
-        let Some((state, now)) = self.now() else { return false };
+        let Some((state, now)) = self.state_and_time() else { return false };
         self.kv.with_store(|store| store.lease(LeaseId(lease)).is_some_and(|lease| state.deadline(&lease) <= now))
     }
 
@@ -129,13 +128,14 @@ impl Lessor {
     /// lease whose deadline is still ahead had not expired at the store time of the renewal's entry, so every future
     /// leader keeps it.
     pub(super) fn commit_first_renewals(&self, first_renewals: FirstRenewals) {
-        if let Some((mut state, now)) = self.now().filter(|(state, _)| state.term == first_renewals.term) {
+        if let Some((mut state, now)) = self.state_and_time().filter(|(state, _)| state.term == first_renewals.term) {
             self.kv.with_store(|store| {
-                let is_unapplied = |id: &LeaseId, _: &mut Grant| store.lease(*id).is_some_and(|lease| !lease.kept);
+                let is_unapplied =
+                    |id: &LeaseId, _: &mut DeadlineAndTtl| store.lease(*id).is_some_and(|lease| !lease.kept);
                 state.unapplied_first_renewals.retain(is_unapplied);
-                let is_in_time = |(_, (deadline, _)): &(LeaseId, Grant)| guard!("hand-over", *deadline > now);
-                for (id, grant) in first_renewals.leases.into_iter().filter(is_in_time) {
-                    state.unapplied_first_renewals.insert(id, grant);
+                let is_in_time = |(_, (deadline, _)): &(LeaseId, DeadlineAndTtl)| guard!("hand-over", *deadline > now);
+                for (id, deadline_and_ttl) in first_renewals.leases.into_iter().filter(is_in_time) {
+                    state.unapplied_first_renewals.insert(id, deadline_and_ttl);
                     state.record_renewal(store, id, first_renewals.began);
                 }
             });
@@ -144,14 +144,14 @@ impl Lessor {
 
     /// When a lease is due, as far as this node knows.
     pub(in crate::engine) fn deadline(&self, lease: &LeaseView<'_>) -> StoreTime {
-        self.now().map_or(lease.deadline, |(state, _)| state.deadline(lease))
+        self.state_and_time().map_or(lease.deadline, |(state, _)| state.deadline(lease))
     }
 
     /// The remaining TTL of the key that was written at `revision`, as `IncrementResponse` reports it. It is 0 for a
     /// key without a lease, and otherwise at least 1 ms. `None` unless this node leads and has applied `revision`: only
     /// the leader knows the renewals and the current store time.
     pub(super) fn remaining_ttl_ms(&self, key: &[u8], revision: Revision) -> Option<u64> {
-        let (state, now) = self.now()?;
+        let (state, now) = self.state_and_time()?;
         self.kv.with_store(|store| {
             let lease = match store.current_version(key) {
                 _ if store.revision() < revision => return None,
@@ -165,9 +165,9 @@ impl Lessor {
 
     /// When the next lease or session ends or has to be reviewed.
     pub(super) fn next_expiry_or_review(&self) -> Option<StoreTime> {
-        let state = self.now();
+        let leading = self.state_and_time();
         self.kv.with_store(|store| {
-            let review = store.leases_renewed_in_memory().next().map(|lease| match &state {
+            let review = store.leases_renewed_in_memory().next().map(|lease| match &leading {
                 // Reviewed early, so that no request waits for a lease that was renewed.
                 Some((state, _)) if state.deadline(&lease) > lease.deadline => lease.deadline.before(LEASE_REVIEW_LEAD),
                 _ => lease.deadline,
@@ -178,7 +178,7 @@ impl Lessor {
 
     /// The review of the leases that are due according to the log, or soon will be; `None` if it would be empty.
     pub(in crate::engine) fn build_review(&self) -> Option<v1::LeaseReview> {
-        let (state, now) = self.now()?;
+        let (state, now) = self.state_and_time()?;
         let leases = self.kv.with_store(|store| state.review(store, now));
         (!leases.is_empty()).then_some(v1::LeaseReview { term: state.term, leases })
     }
@@ -189,12 +189,12 @@ impl Lessor {
 struct TermState {
     term: u64,
     grace: GracePeriod,
-    /// The time of each lease's last renewal. Leases that have ended stay until `renewed_max` is exceeded.
+    /// The time of each lease's last renewal. Leases that have ended stay until the next sweep.
     renewed: HashMap<LeaseId, StoreTime>,
     /// Above this many entries in `renewed`, the leases that have ended are dropped.
-    renewed_max: usize,
+    sweep_threshold: usize,
     /// Leases whose first renewal is committed, but may not be applied yet.
-    unapplied_first_renewals: HashMap<LeaseId, Grant>,
+    unapplied_first_renewals: HashMap<LeaseId, DeadlineAndTtl>,
 }
 
 /// A map with fewer leases is not worth a sweep for those that have ended.
@@ -247,12 +247,14 @@ impl TermState {
     /// Records a renewal, unless a later one is known.
     fn record_renewal(&mut self, store: &Store, id: LeaseId, time: StoreTime) {
         self.renewed.entry(id).and_modify(|known| *known = time.max(*known)).or_insert(time);
-        if self.renewed.len() > self.renewed_max {
+        if self.renewed.len() > self.sweep_threshold {
             self.renewed.retain(|id, _| store.lease(*id).is_some());
-            self.renewed_max = SWEEP_THRESHOLD_MIN.max(2 * self.renewed.len());
+            self.sweep_threshold = SWEEP_THRESHOLD_MIN.max(2 * self.renewed.len());
         }
     }
 
+    /// The entries of a review: the kept leases whose deadline in the log is near or past, and which have either
+    /// expired or been extended in memory.
     fn review(&self, store: &Store, now: StoreTime) -> Vec<v1::ReviewedLease> {
         let soon = now.after(LEASE_REVIEW_SPAN);
         let due =

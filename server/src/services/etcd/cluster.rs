@@ -88,7 +88,7 @@ impl Cluster for EtcdService {
         }
         // Builds the list from the earlier membership, because this node may be the removed member, which receives no
         // further log entries.
-        let mut members = self.members(&request, &old_members);
+        let mut members = self.etcd_members(&request, &old_members);
         members.retain(|member| member.id != u64::from(id));
         // Any other node waits until it has applied the removal, so that its next member list shows it.
         if engine.consensus().node_id() != NodeId(id) {
@@ -131,7 +131,7 @@ impl Cluster for EtcdService {
             }
             membership.entry(NodeId(id)).and_modify(|moved| moved.member.peer_address = peer_address);
         }
-        let members = self.members(&request, &membership);
+        let members = self.etcd_members(&request, &membership);
         Ok(Response::new(etcd::MemberUpdateResponse { header: self.current_header(), members }))
     }
 
@@ -150,7 +150,7 @@ impl Cluster for EtcdService {
         };
         // etcd's responses about members have no revision.
         let header = self.current_header().map(|header| etcd::ResponseHeader { revision: 0, ..header });
-        let members = self.members(&request, &membership);
+        let members = self.etcd_members(&request, &membership);
         Ok(Response::new(etcd::MemberListResponse { header, members }))
     }
 
@@ -229,8 +229,8 @@ impl EtcdService {
     }
 
     /// etcd's strict reconfiguration check: the reachable voters must still be a quorum after adding a voter that is
-    /// down. A single voter is exempt, because its cluster could never grow. `etcd.member_change_delay_ms = 0` disables
-    /// the check.
+    /// down. A single voter is exempt, because its cluster could never grow. The check has no setting of its own: it is
+    /// enabled together with the startup delay, by a nonzero `etcd.member_change_delay_ms`.
     async fn check_quorum_after_add(&self, membership: &ReportedMembers) -> Result<(), Status> {
         let voters = count_voters(membership);
         let is_exempt = voters == 1 || self.settings.config.member_change_delay.is_zero();
@@ -258,11 +258,11 @@ impl EtcdService {
         let engine = self.authenticator.engine_without_permission_checks();
         let membership =
             engine.linearizable_members(deadline).await.map_err(|_| etcd_status(super::error::TIMED_OUT))?;
-        Ok(self.members(request, &membership))
+        Ok(self.etcd_members(request, &membership))
     }
 
     /// Converts the membership into etcd's member list.
-    fn members<T>(&self, request: &Request<T>, membership: &ReportedMembers) -> Vec<etcd::Member> {
+    fn etcd_members<T>(&self, request: &Request<T>, membership: &ReportedMembers) -> Vec<etcd::Member> {
         // The client URLs get the scheme with which the client has connected to this node.
         let uses_tls = request.extensions().get::<ConnectionInfo>().is_some_and(|caller| caller.uses_tls);
         let url = |is_tls, address: &str| match address {
@@ -278,8 +278,8 @@ impl EtcdService {
                 Some(EtcdMemberInfo { name, client_urls, .. }) if !client_urls.is_empty() => {
                     (name.to_owned(), client_urls.into_iter().map(str::to_owned).collect())
                 }
-                // In etcd mode (`mode` is set by `d-engine etcd`), equal addresses mean that the member was restored,
-                // and has not reported a client address yet.
+                // In etcd mode (`mode` is set by `d-engine etcd`), a restore records the peer address as a placeholder
+                // for the client address. No client URL is shown until the member has reported the real one.
                 Some(EtcdMemberInfo { name, .. })
                     if self.settings.config.mode.is_some() && member.client_address == member.peer_address =>
                 {
@@ -334,7 +334,8 @@ async fn failed_change_status(
     change_status(error)
 }
 
-/// A member has one peer URL: the one that sorts first.
+/// Picks the URL that sorts first, because a member has only one peer address. Fails if any URL is malformed, or if the
+/// picked one has port 0, to which no peer can connect.
 fn peer_url(urls: &[String]) -> Result<MemberUrl, Status> {
     let urls: Result<Vec<_>, _> = urls.iter().map(|url| MemberUrl::parse(url.trim())).collect();
     let lowest_url = urls.ok().and_then(|urls| urls.into_iter().min());

@@ -50,12 +50,13 @@ impl Store {
         if may_write(plan) {
             return Err(KvError::NotReadOnly);
         }
-        // The writer needs a mutable store, and cloning is free. A read-only plan does not change the clone.
+        // The writer needs a mutable store, so it gets a cheap clone, which a read-only plan does not change.
         let (revision, mut changes) = (self.revision().next(), Vec::new());
         // In memory, small keys take several times their encoded size, so allow a quarter of the memory limit.
         let encoded_bytes = bytes_max as u64 / 4;
         let mut writer = RevisionWriter { store: &mut self.clone(), revision, changes: &mut changes };
         match writer.execute_plan(plan, &mut EtcdTxnBudget::for_read_only_txn(encoded_bytes)) {
+            // The caller's memory limit was stricter than the fixed limit for all plans, which `PlanTooLarge` reports.
             Err(KvError::PlanTooLarge) if encoded_bytes < PLAN_ANSWER_BYTES_MAX => Err(KvError::AnswerTooLarge),
             reply => reply,
         }
@@ -70,11 +71,11 @@ impl Store {
         self.consume_first_revision(changes);
         // Record that the cluster uses commands that the first release does not support.
         self.state.newer_commands = true;
-        let (before, mut budget) = (self.etcd_txn_budget, self.etcd_txn_budget);
+        let (start, mut budget) = (self.etcd_txn_budget, self.etcd_txn_budget);
         let reply = self.at_next_revision(changes, |writer| writer.execute_plan(plan, &mut budget));
         // The entry's next plan gets the rest of the budget. A rejected plan is charged for the keys that it scanned,
         // but not for its response.
-        self.etcd_txn_budget = if reply.is_ok() { budget } else { budget.refund_response_bytes(before) }.for_next_txn();
+        self.etcd_txn_budget = if reply.is_ok() { budget } else { budget.refund_response_bytes(start) }.for_next_txn();
         reply
     }
 
@@ -144,7 +145,7 @@ fn comparison_holds(keys: &KeyTree, check: &v1::PlanCheck, budget: &mut EtcdTxnB
     for leaf in keys.leaves_in_interval(&interval) {
         // `leaf` is one leaf of the key tree: pointers to the current versions of its keys. Following each pointer is a
         // cache miss, so prefetch them all in a loop so short that the CPU overlaps the misses.
-        hint::black_box(leaf.iter().fold(0, |any, existing| any | existing.version));
+        hint::black_box(leaf.iter().fold(0, |bits, existing| bits | existing.version));
         for version in leaf {
             budget.charge_scanned_key()?;
             found = true;
@@ -159,14 +160,14 @@ fn comparison_holds(keys: &KeyTree, check: &v1::PlanCheck, budget: &mut EtcdTxnB
 /// Compares as etcd does: numbers are signed, and every value comparison fails for a missing key.
 fn comparison_holds_for_key(check: &v1::PlanCheck, existing: Option<&KeyVersion>) -> bool {
     // The version, the revisions and the lease ID of a missing key are all 0.
-    let number = |of: fn(&KeyVersion) -> u64| existing.map_or(0, of).cast_signed();
+    let signed = |field: fn(&KeyVersion) -> u64| existing.map_or(0, field).cast_signed();
     let ordering = match (&check.target, existing) {
         (Some(Target::Value(value)), Some(existing)) => existing.value().cmp(value),
         (Some(Target::Value(_)), None) | (None, _) => return false,
-        (Some(Target::Version(version)), _) => number(|existing| existing.version).cmp(version),
-        (Some(Target::CreateRevision(revision)), _) => number(|existing| existing.create_revision.get()).cmp(revision),
-        (Some(Target::ModRevision(revision)), _) => number(|existing| existing.mod_revision.get()).cmp(revision),
-        (Some(Target::Lease(lease)), _) => number(|existing| existing.lease.get()).cmp(lease),
+        (Some(Target::Version(version)), _) => signed(|existing| existing.version).cmp(version),
+        (Some(Target::CreateRevision(revision)), _) => signed(|existing| existing.create_revision.get()).cmp(revision),
+        (Some(Target::ModRevision(revision)), _) => signed(|existing| existing.mod_revision.get()).cmp(revision),
+        (Some(Target::Lease(lease)), _) => signed(|existing| existing.lease.get()).cmp(lease),
     };
     satisfies_relation(check.relation(), ordering)
 }
@@ -253,6 +254,7 @@ impl RevisionWriter<'_> {
                 },
                 None => continue,
             };
+            // A step reports the new revision once the plan has changed a key, and the current revision until then.
             let revision = if self.changes.len() > first_change_index { self.revision } else { self.store.revision() };
             results.push(v1::PlanResult { revision: revision.get(), result: Some(outcome) });
         }
@@ -281,6 +283,7 @@ impl RevisionWriter<'_> {
     fn attachment_of(&self, existing: &KeyVersion) -> LeaseAttachment {
         match self.store.leases.implicit_lease_ttl_ms(existing.lease) {
             Some(ttl_ms) => LeaseAttachment::ImplicitLease { ttl_ms },
+            // The key has a granted lease or none, so the TTL argument is 0.
             None => LeaseAttachment::new(existing.lease.get(), 0),
         }
     }

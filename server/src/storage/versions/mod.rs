@@ -6,18 +6,17 @@
 //! submissions, together with the [`StoreState`] of exactly the last one. This module does not interpret changes: the
 //! state machine assigns revisions and versions.
 //!
-//! - Interface: `store`, `submission` and `key_version`. A `Record` is a stored lease, session or user. `prefix` is a
-//!   key's first eight bytes as a number, for fast comparisons. A *mass deletion* is a log entry that deletes so many
-//!   keys that its changes are shared instead of copied.
+//! - Interface: `store` is the entry point. `submission` defines its input, in which a `Record` is a stored lease,
+//!   session, user or role. `key_version` defines one version of a key, and the change that creates it.
 //! - Format: `database` opens RocksDB, and `encoding` defines its keys and values.
 //! - Writing: `write_behind` queues submissions, `batch` encodes them, `table` writes SST files, and `cleaner`
 //!   garbage-collects compacted versions.
 //! - Reading: `cursor` reads keys as of one revision, `history` reads changes in revision order, `changes_by_key` reads
 //!   the changes of a narrow key range, and `loader` loads the current keys at startup.
-//! - Snapshots: `generations` installs one by replacing the history's directory. Each numbered directory is a
+//! - Snapshots: `generations` installs a snapshot by replacing the history's directory. Each numbered directory is a
 //!   *generation*.
 //! - Export: `ordered` reads a RocksDB checkpoint in revision order, with the external merge sort in `sorter`.
-//! - Corruption: `verification` finds it in a checkpoint, and `corruption` remembers that a reader has found it.
+//! - Corruption: `verification` checks a checkpoint, and `corruption` remembers that a reader has found corrupt data.
 
 mod batch;
 mod changes_by_key;

@@ -33,7 +33,7 @@ pub enum RecordKey {
     Lease(LeaseId),
     /// A client session.
     Session(SessionId),
-    /// A user or a role, by its number; 0: the authentication mode.
+    /// A user or a role, by the numeric ID of its record. Record 0 holds the authentication mode.
     Access(u64),
 }
 
@@ -73,8 +73,8 @@ pub struct StoreState {
     pub last_session: SessionId,
     /// The restore epoch: 0 at first, and greater after each restore from a backup.
     pub epoch: Epoch,
-    /// Whether a command was applied that the first release does not support. If so, every member supports such
-    /// commands.
+    /// Whether a command was applied that the first release does not support, such as an etcd transaction. If so, every
+    /// member supports the commands of etcd's API.
     pub newer_commands: bool,
     /// Whether users or roles were ever changed. If so, every member supports them.
     pub knows_users: bool,
@@ -99,7 +99,7 @@ impl StoreState {
         match level {
             FeatureLevel::Base => {}
             FeatureLevel::Etcd => self.newer_commands = true,
-            // Bcrypt password hashes have no flag of their own, and are recorded as `Users`.
+            // `Bcrypt` needs no flag of its own: the store derives that level from its users' password hashes.
             FeatureLevel::Users | FeatureLevel::Bcrypt => (self.newer_commands, self.knows_users) = (true, true),
             FeatureLevel::Counters => self.knows_counters = true,
         }

@@ -36,7 +36,7 @@ impl SelfReplacement {
         let request = self.request.lock();
         let reason = match request.waiting_reason.as_str() {
             "" => "the leader has yet to replace the member with its ID",
-            obstacle => obstacle,
+            reason => reason,
         };
         (request.replaces != 0).then(|| format!("this node has no data, and self-replacement is waiting: {reason}"))
     }
@@ -47,11 +47,12 @@ impl SelfReplacement {
         // Trust the response with the newest membership, and the leader's among equals. A responder with the cluster ID
         // 0 belongs to no cluster yet.
         let of_cluster = hellos.values().filter(|hello| hello.cluster_id != 0);
-        let newest = of_cluster.max_by_key(|hello| (hello.membership.map(log_id_from_wire), leads(hello)));
+        let newest = of_cluster.max_by_key(|hello| (hello.membership.map(log_id_from_wire), is_from_leader(hello)));
         let request = &mut *self.request.lock();
         // `known_incarnation` is the incarnation that the responder's membership has for this node's ID; 0: none.
         let replaces = match newest {
             _ if !may_self_replace => 0,
+            // The cluster already knows this data directory, so there is nothing to replace.
             Some(hello) if hello.known_incarnation == own_incarnation => 0,
             Some(hello) => hello.known_incarnation,
             None => request.replaces,
@@ -70,21 +71,21 @@ impl SelfReplacement {
             *request = ReplacementRequest { replaces, was_ever_made: true, waiting_reason: String::new() };
             self.metrics.set_waiting(replaces != 0);
         }
-        let obstacle = waiting_reason(hellos);
-        if replaces != 0 && !obstacle.is_empty() && obstacle != request.waiting_reason {
-            tracing::warn!("self-replacement is waiting: {obstacle}");
-            obstacle.clone_into(&mut request.waiting_reason);
+        let reason = waiting_reason(hellos);
+        if replaces != 0 && !reason.is_empty() && reason != request.waiting_reason {
+            tracing::warn!("self-replacement is waiting: {reason}");
+            reason.clone_into(&mut request.waiting_reason);
         }
     }
 }
 
-fn leads(hello: &v1::HelloResponse) -> bool {
+fn is_from_leader(hello: &v1::HelloResponse) -> bool {
     hello.leader_id == hello.node_id
 }
 
 /// Why the request is not granted; empty if no reason is known.
 fn waiting_reason(hellos: &HelloResponses) -> &str {
-    match hellos.values().find(|hello| leads(hello)) {
+    match hellos.values().find(|hello| is_from_leader(hello)) {
         None => {
             "no leader responds; start the other members, and if a majority of the voters have lost their data, follow \
              docs/operating/disaster-recovery.md"
