@@ -28,7 +28,7 @@ use crate::limits::LOGINS_WAITING_MAX;
 
 pub(super) struct PasswordVerifier {
     /// Bounds the cores that hash passwords.
-    cores: Arc<Semaphore>,
+    cpu_slots: Arc<Semaphore>,
     /// Bounds the hashing jobs that are queued or running.
     queue_slots: Semaphore,
     cache: Arc<Mutex<Cache>>,
@@ -48,7 +48,7 @@ impl PasswordVerifier {
         // If the system provides no random numbers, an empty key is enough: fingerprints never leave this process.
         let key = hmac::Key::generate(HMAC_SHA256, &SystemRandom::new());
         Self {
-            cores: Arc::new(Semaphore::new(cores.div_ceil(2))),
+            cpu_slots: Arc::new(Semaphore::new(cores.div_ceil(2))),
             queue_slots: Semaphore::new(LOGINS_WAITING_MAX),
             cache: Arc::default(),
             key: key.unwrap_or_else(|_| hmac::Key::new(HMAC_SHA256, &[])),
@@ -120,7 +120,7 @@ impl PasswordVerifier {
             let reason = "too many clients are authenticating at the same time: retry later".to_owned();
             return Err(EngineError::Overloaded { reason });
         };
-        let Ok(Ok(permit)) = tokio::time::timeout_at(deadline, Arc::clone(&self.cores).acquire_owned()).await else {
+        let Ok(Ok(permit)) = tokio::time::timeout_at(deadline, Arc::clone(&self.cpu_slots).acquire_owned()).await else {
             return Err(deadline_exceeded(WAITING_IN_QUEUE));
         };
         let done = crate::work::spawn_blocking(move || {
