@@ -74,17 +74,19 @@ impl EtcdAuth {
         Ok(Self { is_enabled, users, roles })
     }
 
-    /// Converts d-engine's stored users and roles for an export to etcd, and also returns the auth revision. No user
-    /// gets a password: etcd needs the bcrypt hash, and d-engine stores only a hash of that hash.
+    /// Converts d-engine's stored users and roles for an export to etcd. Also returns the auth revision, which starts
+    /// at 1 and increases with every change to users or roles.
+    ///
+    /// No user gets a password: etcd needs the bcrypt hash, and d-engine stores only a hash of that hash.
     pub(super) fn from_store_records<'a>(
         records: impl Iterator<Item = &'a Vec<u8>>,
     ) -> Result<(Self, u64), prost::DecodeError> {
-        let (mut auth, mut revision) = (Self { is_enabled: false, users: Vec::new(), roles: BTreeMap::new() }, 1);
+        let (mut auth, mut auth_revision) = (Self { is_enabled: false, users: Vec::new(), roles: BTreeMap::new() }, 1);
         for record in records {
             match v1::StoredAccess::decode(&record[..])?.record {
                 // The record that says whether authentication is enabled, and holds the auth revision.
                 Some(Record::Switch(switch)) => {
-                    (auth.is_enabled, revision) = (switch.mode() == AccessMode::On, switch.access_revision);
+                    (auth.is_enabled, auth_revision) = (switch.mode() == AccessMode::On, switch.access_revision);
                 }
                 Some(Record::User(v1::StoredUser { name, roles, passwords, .. })) => {
                     let options = Some(etcd::UserAddOptions { no_password: passwords.is_empty() });
@@ -101,14 +103,14 @@ impl EtcdAuth {
                 None => {}
             }
         }
-        Ok((auth, revision))
+        Ok((auth, auth_revision))
     }
 
     /// Encodes the buckets that [`read`](Self::read) reads.
-    pub(super) fn to_buckets(&self, revision: u64) -> Vec<(&'static str, BTreeMap<&str, Vec<u8>>)> {
-        let (enabled, revision) = (vec![u8::from(self.is_enabled)], revision.to_be_bytes().to_vec());
+    pub(super) fn to_buckets(&self, auth_revision: u64) -> Vec<(&'static str, BTreeMap<&str, Vec<u8>>)> {
+        let (enabled, auth_revision) = (vec![u8::from(self.is_enabled)], auth_revision.to_be_bytes().to_vec());
         vec![
-            ("auth", [("authEnabled", enabled), ("authRevision", revision)].into()),
+            ("auth", [("authEnabled", enabled), ("authRevision", auth_revision)].into()),
             ("authRoles", self.roles.values().map(|role| (role.name.as_str(), role.encode_to_vec())).collect()),
             ("authUsers", self.users.iter().map(|user| (user.name.as_str(), user.encode_to_vec())).collect()),
         ]
@@ -117,15 +119,15 @@ impl EtcdAuth {
     /// A warning about the passwords that [`from_store_records`](Self::from_store_records) has left out.
     pub(super) fn passwords_not_exported_warning(&self) -> Option<String> {
         let has_password = |user: &&User| user.options.as_ref().is_some_and(|options| !options.no_password);
-        let users = self.users.iter().filter(has_password).count();
-        let how = match self.is_enabled {
+        let user_count = self.users.iter().filter(has_password).count();
+        let login_hint = match self.is_enabled {
             true => "; authentication is enabled, so that needs a client certificate with the common name root",
             false => "",
         };
-        (users > 0).then(|| {
+        (user_count > 0).then(|| {
             format!(
                 "etcd cannot verify d-engine's password hashes: if you restore this file into etcd, set the passwords \
-                 again there ({users} in all){how}"
+                 again there ({user_count} in all){login_hint}"
             )
         })
     }
@@ -142,9 +144,11 @@ impl EtcdAuth {
             }
             false => "set them with `etcdctl user passwd`",
         };
-        let users = lost.len();
-        (users > 0).then(|| {
-            format!("passwords are missing ({users} in all), as after etcd has run on a backup of d-engine: {remedy}")
+        let user_count = lost.len();
+        (user_count > 0).then(|| {
+            format!(
+                "passwords are missing ({user_count} in all), as after etcd has run on a backup of d-engine: {remedy}"
+            )
         })
     }
 
@@ -157,7 +161,7 @@ impl EtcdAuth {
     }
 
     pub(super) fn has_passwords(&self) -> bool {
-        self.users.iter().any(|user| user.hash().is_some())
+        self.users.iter().any(|user| user.bcrypt_hash().is_some())
     }
 
     /// Adds everything that [`replay_as_changes`](Self::replay_as_changes) depends on to a digest.
@@ -183,10 +187,10 @@ impl EtcdAuth {
         }
         for user in &self.users {
             let rejected = |error| format!("user {}: {error}", user.name);
-            let password = user.password(seed).map_err(rejected)?;
+            let password = user.to_stored_password(seed).map_err(rejected)?;
             let added = v1::UserPassword { user: user.name.clone(), password, keep_old: false };
             apply(Change::AddUser(added)).map_err(rejected)?;
-            // A role that does not exist permits nothing.
+            // Skips roles that do not exist, which permit nothing. The role `root` permits everything, and is kept.
             for role in user.roles.iter().filter(|role| *role == ROOT || self.roles.contains_key(*role)) {
                 let granted = v1::UserRole { user: user.name.clone(), role: role.clone() };
                 apply(Change::GiveRole(granted)).map_err(rejected)?;
@@ -203,15 +207,15 @@ impl EtcdAuth {
 impl User {
     /// The user's bcrypt hash, if the user can authenticate with a password. etcd accepts no password of a user that
     /// was added with `--no-password`, even if one was set later.
-    fn hash(&self) -> Option<&Bytes> {
+    fn bcrypt_hash(&self) -> Option<&Bytes> {
         let has_none = self.password.is_empty() || self.options.as_ref().is_some_and(|options| options.no_password);
         (!has_none).then_some(&self.password)
     }
 
     /// Converts the user's bcrypt hash into d-engine's stored password, which includes the salt of the user's auth
     /// tokens. The salt is derived from `seed`, so that members that are restored separately store the same salt.
-    fn password(&self, seed: &hmac::Key) -> Result<Option<v1::Password>, AccessError> {
-        let Some(hash) = self.hash() else { return Ok(None) };
+    fn to_stored_password(&self, seed: &hmac::Key) -> Result<Option<v1::Password>, AccessError> {
+        let Some(hash) = self.bcrypt_hash() else { return Ok(None) };
         let derived = hmac::sign(seed, format!("token salt of {}", self.name).as_bytes());
         let inputs = str::from_utf8(hash).ok().zip(derived.as_ref().first_chunk());
         let stored = inputs.and_then(|(hash, salt)| Engine::password_from_bcrypt_and_salt(hash, *salt).ok());
@@ -232,12 +236,12 @@ impl Role {
                 _ => range_end.clone(),
             };
             // etcd can store an unknown type, and etcd 3.4 an empty range. Neither permits anything.
-            if let Ok(kind) = Type::try_from(*perm_type)
+            if let Ok(permission_type) = Type::try_from(*perm_type)
                 && (end.is_empty() || end > *key)
             {
                 let (read, write) = ranges.entry((key.clone(), end)).or_default();
-                *read |= kind != Type::Write;
-                *write |= kind != Type::Read;
+                *read |= permission_type != Type::Write;
+                *write |= permission_type != Type::Read;
             }
         }
         let ranges = ranges.into_iter();

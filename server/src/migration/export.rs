@@ -3,8 +3,8 @@
 //! leases, users, roles and metadata. One more bucket, which etcd ignores, holds the `BackupExtension`: the data that
 //! d-engine needs in addition to restore the file as a backup.
 //!
-//! The file names no version and no members: `etcdutl snapshot restore` adds the members, and etcd rejects a file whose
-//! version is newer than its own.
+//! The file names no etcd version, because etcd rejects a file whose version is newer than its own. It lists no
+//! members, because `etcdutl snapshot restore` adds them.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -41,9 +41,9 @@ pub fn convert_to_etcd(archive: Archive, scratch: &Path, out: impl Write) -> Res
     archive.unpack(scratch)?;
     // Rejects a format that this version does not know.
     drop(VersionStore::open(scratch)?);
-    let mut out = Checksummed { out, digest: Context::new(&SHA256), bytes: 0 };
+    let mut out = Sha256Writer { out, digest: Context::new(&SHA256), bytes: 0 };
     let warnings = export(&CheckpointReader::open(scratch, scratch)?, &manifest, &mut out)?;
-    let Checksummed { mut out, digest, bytes } = out;
+    let Sha256Writer { mut out, digest, bytes } = out;
     out.write_all(digest.finish().as_ref()).and_then(|()| out.flush()).map_err(write_error)?;
     Ok(Converted { bytes: bytes + SHA256_OUTPUT_LEN as u64, warnings })
 }
@@ -63,21 +63,21 @@ fn export(
     manifest: &v1::ArchiveManifest,
     out: &mut dyn BackupOutput,
 ) -> Result<Vec<String>, BackupError> {
-    // Sorts the key versions by revision, and notes the encoded size of each for the dry run. `check_open` fails if the
-    // export is no longer wanted.
+    // Sorts the key versions by revision, and notes the encoded size of each for the first pass. `check_open` fails if
+    // the export is no longer wanted.
     let sorted = checkpoint
         .sort_by_revision(|version| out.check_open().map(|()| key_value(version).encoded_len()).map_err(write_error))?;
     let unknown_layout = None;
     let (layout, _) = write(checkpoint, &sorted, manifest, unknown_layout, io::sink())?;
     out.set_size(layout.bytes());
-    let (written, warnings) = write(checkpoint, &sorted, manifest, Some(layout), out)?;
-    match written == layout {
+    let (written_layout, warnings) = write(checkpoint, &sorted, manifest, Some(layout), out)?;
+    match written_layout == layout {
         true => Ok(warnings),
         false => Err(write_error(io::Error::other("the store's files changed while they were being read"))),
     }
 }
 
-/// Writes the database. Without a `layout`, this is the dry run that computes the layout, and reads no values.
+/// Writes the database. Without a `layout`, this is the first pass, which only computes the layout and reads no values.
 fn write(
     checkpoint: &CheckpointReader,
     sorted: &SortedRuns,
@@ -88,18 +88,18 @@ fn write(
     let state = checkpoint.state();
     let mut writer = BoltWriter::begin(out, layout.unwrap_or_default()).map_err(write_error)?;
 
-    let (mut changes, mut last_revision, mut sub_revision) = (0, Revision(0), 0);
+    let (mut change_count, mut last_revision, mut sub_revision) = (0, Revision(0), 0);
     checkpoint.for_each(sorted, |change| {
         sub_revision = if change.revision == last_revision { sub_revision + 1 } else { 0 };
-        (changes, last_revision) = (changes + 1, change.revision);
+        (change_count, last_revision) = (change_count + 1, change.revision);
         let value = match layout {
             Some(_) => key_value(&checkpoint.read(&change)?).encode_to_vec(),
             None => vec![0; change.size],
         };
         writer.put(revision_key(last_revision, sub_revision, change.is_deletion), value).map_err(write_error)
     })?;
-    // If the revision has jumped past the last change, adds an empty tombstone at the current revision, because etcdutl
-    // reads the revision from the last entry, even when it bumps the revision.
+    // etcdutl takes the store's revision from the last entry of this bucket, even with `--bump-revision`. So if the
+    // current revision is greater than that of the last change, an empty tombstone records it.
     if state.revision > last_revision.max(Revision(1)) {
         let (sub_revision, is_deletion) = (0, true);
         writer.put(revision_key(state.revision, sub_revision, is_deletion), Vec::new()).map_err(write_error)?;
@@ -107,9 +107,8 @@ fn write(
     writer.end_bucket("key").map_err(write_error)?;
 
     let invalid = |error: prost::DecodeError| write_error(io::Error::other(error));
-    // The fingerprint is a hash by which a later restore detects whether etcd has changed the file. `access` collects
-    // the store's records of users and roles.
-    let (mut fingerprint, mut access) = (Fingerprint::new(changes, last_revision), BTreeMap::new());
+    // The fingerprint is a hash by which a later restore detects whether etcd has changed the file.
+    let (mut fingerprint, mut auth_records) = (Fingerprint::new(change_count, last_revision), BTreeMap::new());
     checkpoint.for_each_record(|key, record| match key {
         RecordKey::Lease(id) => {
             let v1::StoredLease { ttl_ms, of_one_key, .. } = v1::StoredLease::decode(record).map_err(invalid)?;
@@ -118,8 +117,8 @@ fn write(
             fingerprint.add(&key, &value);
             writer.put(key, value).map_err(write_error)
         }
-        RecordKey::Access(number) => {
-            access.insert(number, record.to_vec());
+        RecordKey::Access(user_or_role_id) => {
+            auth_records.insert(user_or_role_id, record.to_vec());
             Ok(())
         }
         // Client sessions are not exported, because every restore ends them.
@@ -127,7 +126,7 @@ fn write(
     })?;
     writer.end_bucket("lease").map_err(write_error)?;
 
-    let (auth, auth_revision) = EtcdAuth::from_store_records(access.values()).map_err(invalid)?;
+    let (auth, auth_revision) = EtcdAuth::from_store_records(auth_records.values()).map_err(invalid)?;
     let mut buckets = auth.to_buckets(auth_revision);
     buckets.iter().flat_map(|(_, entries)| entries).for_each(|(key, value)| fingerprint.add(key.as_bytes(), value));
     let extension = BackupExtension {
@@ -137,13 +136,14 @@ fn write(
         last_lease: state.last_lease.get(),
         last_session: state.last_session.get(),
         feature_level: state.feature_level().number(),
-        access,
+        access: auth_records,
     };
     buckets.push((extension::BUCKET, [(extension::KEY, extension.encode_to_vec())].into()));
     let (sub_revision, is_deletion) = (0, false);
     let compactions = ["finishedCompactRev", "scheduledCompactRev"]
         .map(|key| (key, revision_key(state.compacted, sub_revision, is_deletion)));
     buckets.push(("meta", compactions.into_iter().filter(|_| state.compacted > Revision(0)).collect()));
+    // These buckets of etcd stay empty: no alarms and no members are exported.
     buckets.extend(["alarm", "cluster", "members", "members_removed"].map(|name| (name, BTreeMap::new())));
     for (name, entries) in buckets {
         let written = entries.into_iter().try_for_each(|(key, value)| writer.put(key.into(), value));
@@ -177,13 +177,13 @@ fn write_error(error: io::Error) -> BackupError {
     io_error("save", Path::new("the snapshot"))(error)
 }
 
-struct Checksummed<W> {
+struct Sha256Writer<W> {
     out: W,
     digest: Context,
     bytes: u64,
 }
 
-impl<W: Write> Write for Checksummed<W> {
+impl<W: Write> Write for Sha256Writer<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.out.write(bytes).inspect(|written| self.digest.update(&bytes[..*written]))
     }
@@ -193,7 +193,7 @@ impl<W: Write> Write for Checksummed<W> {
     }
 }
 
-impl<W: Write> BackupOutput for Checksummed<W> {
+impl<W: Write> BackupOutput for Sha256Writer<W> {
     fn set_size(&mut self, bytes: u64) {
         self.bytes = bytes;
     }

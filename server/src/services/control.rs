@@ -29,20 +29,20 @@ pub(super) fn serve(
 ) -> Response<impl Stream<Item = Result<Vec<u8>, Status>> + use<>> {
     let (engine, pinged) = (dispatcher.authenticator.engine_for_caller(&request), Arc::new(Notify::new()));
     // An unreadable request ends the stream: the client has disconnected, or the request is malformed.
-    let read = |request: Result<Bytes, Status>| v1::ControlRequest::decode(request.ok()?).ok();
-    let ping = Arc::clone(&pinged);
-    let renewals = request.into_inner().scan((), move |(), request| ready(read(request))).flat_map(move |request| {
+    let decode = |request: Result<Bytes, Status>| v1::ControlRequest::decode(request.ok()?).ok();
+    let pinged_sender = Arc::clone(&pinged);
+    let renewals = request.into_inner().scan((), move |(), request| ready(decode(request))).flat_map(move |request| {
         // A request without renewals is a ping, whose response lists the members.
         if request.renewals.is_empty() {
-            ping.notify_one();
+            pinged_sender.notify_one();
         }
         stream::iter(request.renewals)
     });
     let (mut leader, mut members) = (engine.consensus().leader_changes(), engine.consensus().membership_changes());
     leader.mark_unchanged();
     members.mark_unchanged();
-    // Renews each lease, and batches the results that are ready. A lease that the caller may not renew yields a result
-    // marked as denied, and does not end the stream.
+    // Renews each lease, whether or not it holds a lock, and batches the results that are ready. A lease that the
+    // caller may not renew yields a result marked as denied, and does not end the stream.
     let results = engine.clone().serve_lock_keep_alives(renewals).ready_chunks(KEEP_ALIVES_TOGETHER_MAX).fuse().boxed();
     let (draining, limiter) = (dispatcher.draining.clone(), dispatcher.authenticator.cluster_change_limiter().clone());
     let control = ControlStream { engine, results, pinged, leader, members, draining, limiter };
@@ -62,7 +62,8 @@ struct ControlStream {
     members: watch::Receiver<Membership>,
     /// Becomes true when the server starts to shut down.
     draining: watch::Receiver<bool>,
-    /// Shared by the streams of a port, so that a failover does not make all clients reconnect at the same moment.
+    /// Paces the announcements of leader and membership changes across all streams of a port. Otherwise all clients
+    /// would learn of a failover, and reconnect, at the same moment.
     limiter: ReconnectLimiter,
 }
 
@@ -88,9 +89,8 @@ impl ControlStream {
         if !is_running {
             return Err(self.engine.unavailable("it is shutting down"));
         }
-        // Paces the announcement, because all clients are notified at once. The wait runs in a separate task: this
-        // stream is not polled while its client stops reading, so it would keep the limiter's permit and block the
-        // other streams.
+        // The wait holds one of the limiter's few semaphore permits, so it runs in a separate task. This stream is not
+        // polled while its client stops reading, and would keep the permit and block the other streams.
         let _ = tokio::spawn(self.limiter.clone().wait()).await;
         announcement(&self.engine).map(Some)
     }

@@ -5,9 +5,11 @@
 //! values of a decoded operation are not copied, but share the message's memory. Responses are sent from the buffer
 //! into which they were encoded.
 //!
-//! The limit on the list entries of a request applies to each operation, not to the whole message. An operation that
-//! exceeds it fails, but the stream continues. For an unauthenticated caller, the total size of the operations in
-//! flight must be small, so that such a caller cannot use much memory.
+//! `LIST_ENTRIES_MAX`, the limit on the elements of repeated protobuf fields, applies to each operation, not to the
+//! whole message. An operation that exceeds it fails, but the stream continues.
+//!
+//! For an unauthenticated caller, the total size of the operations in flight must be small, so that such a caller
+//! cannot use much memory.
 //!
 //! The numbers in the patterns of the hand-written decoders are protobuf field numbers.
 
@@ -48,12 +50,12 @@ const OPERATIONS_FIELD: u32 = 1;
 
 /// Serves a pipeline.
 pub(super) fn serve(dispatcher: &Dispatcher, request: Request) -> Response {
-    let caller = request.extensions().get::<ConnectionInfo>().cloned();
+    let connection = request.extensions().get::<ConnectionInfo>().cloned();
     let engine = dispatcher.authenticator.engine_for_caller_from_parts(request.headers(), request.extensions());
     let no_compression = None;
     let requests =
         Streaming::new_request(EncodedCodec, request.into_body(), no_compression, Some(CLIENT_MESSAGE_BYTES_MAX));
-    grpc_response(PipelineStream::new(dispatcher, engine, caller, requests))
+    grpc_response(PipelineStream::new(dispatcher, engine, connection, requests))
 }
 
 /// A gRPC response whose body already includes the message envelopes and the trailers.
@@ -70,7 +72,7 @@ struct PipelineStream {
     pipeline: Pipeline,
     deadlines: DeadlinePolicy,
     metrics: Arc<Metrics>,
-    caller: Option<ConnectionInfo>,
+    connection: Option<ConnectionInfo>,
     requests: Streaming<Bytes>,
     /// Whether the client may still send operations.
     is_input_open: bool,
@@ -90,7 +92,7 @@ impl PipelineStream {
     fn new(
         dispatcher: &Dispatcher,
         engine: Engine,
-        caller: Option<ConnectionInfo>,
+        connection: Option<ConnectionInfo>,
         requests: Streaming<Bytes>,
     ) -> Self {
         let mut draining = dispatcher.draining.clone();
@@ -109,7 +111,7 @@ impl PipelineStream {
             pipeline,
             deadlines: dispatcher.deadlines,
             metrics: dispatcher.metrics.clone(),
-            caller,
+            connection,
             requests,
             is_input_open: true,
             message: Bytes::new(),
@@ -122,7 +124,7 @@ impl PipelineStream {
 
     /// Reads and starts operations until the pipeline's in-flight limit is reached.
     fn start_operations(&mut self, context: &mut Context<'_>) -> Result<(), Status> {
-        let mut messages = 0;
+        let mut messages_read = 0;
         while self.pipeline.has_room() {
             if self.message.has_remaining() {
                 if self.start_next_operation(context)?.is_pending() {
@@ -130,15 +132,16 @@ impl PipelineStream {
                 }
                 continue;
             }
-            if !self.is_input_open || messages == PIPELINE_MESSAGES_PER_TURN {
+            if !self.is_input_open || messages_read == PIPELINE_MESSAGES_PER_TURN {
                 if self.is_input_open {
+                    // Yields to the connection's other streams, and asks to be polled again.
                     context.waker().wake_by_ref();
                 }
                 return Ok(());
             }
             match self.requests.poll_next_unpin(context) {
                 Poll::Ready(Some(Ok(message))) => {
-                    messages += 1;
+                    messages_read += 1;
                     self.message = message;
                     self.authentication = self.engine.check_credentials().is_err().then(|| {
                         let engine = self.engine.clone();
@@ -148,7 +151,7 @@ impl PipelineStream {
                     // its arrival. So the reads of this message must not reuse an earlier barrier.
                     self.pipeline.record_message_arrival();
                 }
-                Poll::Ready(Some(Err(rejection))) => return Err(read_error(&rejection)),
+                Poll::Ready(Some(Err(rejection))) => return Err(receive_error(&rejection)),
                 Poll::Ready(None) => self.is_input_open = false,
                 Poll::Pending => return Ok(()),
             }
@@ -208,18 +211,18 @@ impl PipelineStream {
         for ResponseCount { method, code, began, count } in counts {
             let elapsed = now.duration_since(began);
             self.metrics.requests(method, code, elapsed, count);
-            if let Some(caller) = &self.caller {
-                caller.traffic.count_requests(count);
+            if let Some(connection) = &self.connection {
+                connection.traffic.count_requests(count);
             }
             if elapsed >= SLOW_CALL {
-                SlowRequests { method, code, elapsed, count }.log(self.caller.as_ref());
+                SlowRequests { method, code, elapsed, count }.log(self.connection.as_ref());
             }
         }
         Some(bytes)
     }
 
     /// The next message, which begins with space for gRPC's envelope (the compression flag and the length). An `Err` is
-    /// the status that ends the stream, and may be `Ok`.
+    /// the status that ends the stream: `Status::ok` if it ends normally.
     fn poll_message(&mut self, context: &mut Context<'_>) -> Poll<Result<Vec<u8>, Status>> {
         if let Some(draining) = &mut self.draining
             && draining.poll_unpin(context).is_ready()
@@ -286,14 +289,15 @@ pub(super) fn fill_grpc_envelope(mut message: Vec<u8>) -> Result<Bytes, Status> 
 
 /// Decodes only the ID and the kind of an operation, and leaves its request empty.
 fn without_payload(operation: &[u8]) -> Result<v1::Operation, Status> {
-    let (mut without_payload, mut emptied) = (v1::Operation::default(), Vec::new());
+    let (mut without_payload, mut empty_field) = (v1::Operation::default(), Vec::new());
     for field in Fields::of(operation) {
         match field.map_err(malformed)? {
             (1, Field::Number(id)) => without_payload.id = id,
-            (number, Field::Bytes(_)) => {
-                emptied.clear();
-                put_message(&mut emptied, number, |_| {});
-                without_payload.merge(&emptied[..]).map_err(malformed)?;
+            (field_number, Field::Bytes(_)) => {
+                // Merging an empty message with the same field number sets the kind of the request.
+                empty_field.clear();
+                put_message(&mut empty_field, field_number, |_| {});
+                without_payload.merge(&empty_field[..]).map_err(malformed)?;
             }
             _ => {}
         }
@@ -301,22 +305,22 @@ fn without_payload(operation: &[u8]) -> Result<v1::Operation, Status> {
     Ok(without_payload)
 }
 
-/// Decodes the ID, the timeout and the request of an untraced get; `None` for any other operation. Gets are so frequent
-/// that decoding them by hand pays off.
+/// Decodes the ID, the timeout and the request of a get without a trace context; `None` for any other operation. Gets
+/// are so frequent that decoding them by hand pays off. `operation` must be a slice of `message`.
 pub(super) fn fast_decode_get(message: &Bytes, operation: &[u8]) -> Option<(u64, u64, v1::GetRequest)> {
     let (mut id, mut timeout_us, mut get) = (0, 0, None);
     for field in Fields::of(operation) {
         match field.ok()? {
             (1, Field::Number(number)) => id = number,
             (2, Field::Number(number)) => timeout_us = number,
-            (6, Field::Bytes(request)) if get.is_none() => get = Some(get_request(message, request)?),
+            (6, Field::Bytes(request)) if get.is_none() => get = Some(fast_decode_get_request(message, request)?),
             _ => return None,
         }
     }
     Some((id, timeout_us, get?))
 }
 
-/// As [`fast_decode_get`], for a put without options or a trace.
+/// As [`fast_decode_get`], for a put without options or a trace context.
 pub(super) fn fast_decode_put(message: &Bytes, operation: &[u8]) -> Option<v1::Operation> {
     let mut put = v1::Operation::default();
     for field in Fields::of(operation) {
@@ -332,19 +336,19 @@ pub(super) fn fast_decode_put(message: &Bytes, operation: &[u8]) -> Option<v1::O
     Some(put)
 }
 
-fn get_request(message: &Bytes, request: &[u8]) -> Option<v1::GetRequest> {
+fn fast_decode_get_request(message: &Bytes, request: &[u8]) -> Option<v1::GetRequest> {
     let mut get = v1::GetRequest::default();
     for field in Fields::of(request) {
         match field.ok()? {
             (1, Field::Bytes(key)) => get.key = message.slice_ref(key),
-            (2, Field::Bytes(options)) if get.read.is_none() => get.read = Some(read_options(options)?),
+            (2, Field::Bytes(options)) if get.read.is_none() => get.read = Some(fast_decode_read_options(options)?),
             _ => return None,
         }
     }
     Some(get)
 }
 
-fn read_options(options: &[u8]) -> Option<v1::ReadOptions> {
+fn fast_decode_read_options(options: &[u8]) -> Option<v1::ReadOptions> {
     let mut read = v1::ReadOptions::default();
     for field in Fields::of(options) {
         match field.ok()? {
@@ -367,7 +371,7 @@ fn malformed(error: impl std::fmt::Display) -> Status {
 }
 
 /// The status that ends a stream whose client has disconnected, or has sent an unreadable message.
-fn read_error(rejection: &Status) -> Status {
+fn receive_error(rejection: &Status) -> Status {
     // A status with details comes from the middleware that limits request sizes: it has denied a large compressed
     // message from an unauthenticated caller. Earlier operations on the stream may have been applied.
     if let Some(mut denial) = DetailedStatus::from_status(rejection) {

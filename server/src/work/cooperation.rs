@@ -19,21 +19,21 @@ use tokio::task::coop;
 const READS_PER_UNIT: u8 = 8;
 
 thread_local! {
-    static READS: Cell<u8> = const { Cell::new(0) };
+    static READ_COUNT: Cell<u8> = const { Cell::new(0) };
 }
 
 /// Counts a read from memory. Returns false if the caller has to [`cooperative_yield`].
 #[inline(always)]
 pub(crate) fn read_may_skip_yield() -> bool {
-    let reads = READS.get().wrapping_add(1);
-    READS.set(reads);
+    let reads = READ_COUNT.get().wrapping_add(1);
+    READ_COUNT.set(reads);
     !exclusive::must_stop() && (!reads.is_multiple_of(READS_PER_UNIT) || take_budget())
 }
 
 /// Takes a unit of the task's budget, if there is one.
 #[inline(never)]
 fn take_budget() -> bool {
-    // Dropping the unit would give it back.
+    // `poll_proceed` returns a guard that gives the unit back when dropped, so the guard is forgotten.
     coop::poll_proceed(&mut Context::from_waker(Waker::noop())).map(mem::forget).is_ready()
 }
 

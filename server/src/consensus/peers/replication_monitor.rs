@@ -11,7 +11,8 @@
 //! quorum with hung disks could elect no leader, and this leader at least serves reads.
 //!
 //! After such a transfer, the former leader's network still loses large packets. So this module also detects a follower
-//! that receives heartbeats but no entries, and reports that follower as not ready.
+//! that receives heartbeats but no entries, and reports it as not ready. A member is *stalled* in the leader's view,
+//! and *starved* in its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -52,14 +53,16 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The padding of the large hello: more than a jumbo frame.
 const PROBE_BYTES: usize = 12 << 10;
 
-/// The state of replication to each member, as the senders report it, and the monitor's diagnosis.
+/// The state of replication to each member, as reported by the tasks that send entries and snapshots, and the
+/// monitor's diagnosis.
 #[derive(Debug, Default)]
 pub(crate) struct ReplicationHealth {
     /// When entries or a snapshot last failed to reach each member.
     failed: Mutex<BTreeMap<u32, Moment>>,
     /// The members that are storing or installing a snapshot, which has timeouts of its own.
     receiving_snapshot: Mutex<BTreeSet<u32>>,
-    /// The members to which this node has sent a snapshot, until a consistency check has confirmed their state.
+    /// The members to which this node has sent a snapshot, and which would therefore share any corruption of its state.
+    /// A member is removed once a comparison of the members' state hashes has confirmed its state.
     pub(crate) snapshot_recipients: Mutex<BTreeSet<u32>>,
     /// A description of the problem, and whether a leadership transfer would solve it.
     problem: Mutex<Option<(String, bool)>>,
@@ -167,8 +170,8 @@ enum Verdict {
 }
 
 impl LeaderView {
-    fn is_quorum(&self, counts: impl Fn(u32) -> bool) -> bool {
-        Quorum::is_reached_in(&self.configurations, |id| self.responsive.contains_key(&id) && counts(id))
+    fn is_quorum(&self, is_included: impl Fn(u32) -> bool) -> bool {
+        Quorum::is_reached_in(&self.configurations, |id| self.responsive.contains_key(&id) && is_included(id))
     }
 
     fn verdict(&self, stalled: &BTreeMap<u32, &StallCause>) -> Verdict {
@@ -191,19 +194,19 @@ pub(crate) struct ReplicationMonitor {
 impl ReplicationMonitor {
     /// Runs until openraft stops.
     pub(crate) async fn run(self) {
-        let (mut lags, mut waiting) = (BTreeMap::new(), None);
+        let (mut lags, mut stuck_at) = (BTreeMap::new(), None);
         while self.raft.metrics().borrow_watched().running_state.is_ok() {
             match self.view() {
                 Some(view) => {
-                    waiting = None;
-                    update(&mut lags, &view);
+                    stuck_at = None;
+                    update_lags(&mut lags, &view);
                     self.publish(&view, &lags);
                     self.diagnose_stalled(&view, &mut lags).await;
                 }
                 None => {
                     lags.clear();
                     self.peers.replication.failed.lock().clear();
-                    let is_starved = self.is_starved(&mut waiting);
+                    let is_starved = self.is_starved(&mut stuck_at);
                     let transfer_would_help = false;
                     *self.peers.replication.problem.lock() =
                         is_starved.then(|| (STARVED.to_owned(), transfer_would_help));
@@ -214,8 +217,8 @@ impl ReplicationMonitor {
     }
 
     /// Whether this follower has long been waiting for a committed entry, although it hears from its leader and its
-    /// disk is idle. `waiting` has the follower's last index, and since when that index has not changed.
-    fn is_starved(&self, waiting: &mut Option<(u64, Moment)>) -> bool {
+    /// disk is idle. `stuck_at` has the follower's last index, and since when that index has not changed.
+    fn is_starved(&self, stuck_at: &mut Option<(u64, Moment)>) -> bool {
         let (last, committed) = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
@@ -226,12 +229,12 @@ impl ReplicationMonitor {
         let hears_leader = leadership.leader_silent_for() < self.peers.latency.timings.liveness_timeout();
         // A node that has not caught up since it started is expected to be behind.
         if committed <= last || durable < last || !hears_leader || !leadership.has_caught_up() {
-            *waiting = None;
+            *stuck_at = None;
             return false;
         }
         let now = Moment::now();
-        let since = waiting.filter(|(at, _)| *at == last).map_or(now, |(_, since)| since);
-        *waiting = Some((last, since));
+        let since = stuck_at.filter(|(index, _)| *index == last).map_or(now, |(_, since)| since);
+        *stuck_at = Some((last, since));
         now.since(since) >= STARVED_AFTER_TIMEOUTS * self.peers.links.base_timeout
     }
 
@@ -292,7 +295,7 @@ impl ReplicationMonitor {
         let second = self.probe(id, &address).await;
         let Some(cause) = second.filter(|second| discriminant(second) == discriminant(&first)) else { return };
         // A member that has died or recovered meanwhile says nothing about packets or disks.
-        if self.view().and_then(|view| matched(&view, id)) != Some(lag.matched) {
+        if self.view().and_then(|view| lagging_match_index(&view, id)) != Some(lag.matched) {
             return;
         }
         if lag.cause.as_ref().is_none_or(|(before, _)| *before != cause) {
@@ -319,7 +322,8 @@ impl ReplicationMonitor {
         if let Err(reason) = link.hello(self.peers.hello_request(id), timeout).await {
             return StallCause::NoConnection(reason);
         }
-        // Every release ignores `initial_cluster` in a hello without addresses.
+        // The padding goes into `initial_cluster`, which every release ignores in a hello like this one, whose
+        // `addresses` field is not set.
         let padding = v1::InitialMember { address: " ".repeat(PROBE_BYTES), ..v1::InitialMember::default() };
         let large = v1::HelloRequest { initial_cluster: vec![padding], ..self.peers.hello_request(id) };
         match link.hello(large, timeout).await {
@@ -330,14 +334,14 @@ impl ReplicationMonitor {
 }
 
 /// A member's match index, if it responds to heartbeats and lacks entries.
-fn matched(view: &LeaderView, id: u32) -> Option<u64> {
+fn lagging_match_index(view: &LeaderView, id: u32) -> Option<u64> {
     view.responsive.get(&id).filter(|behind| **behind > 0).map(|behind| view.last_index.saturating_sub(*behind))
 }
 
 /// Restarts the tracking of every member that has accepted entries or has stopped responding.
-fn update(lags: &mut BTreeMap<u32, LaggingMember>, view: &LeaderView) {
-    lags.retain(|id, lag| matched(view, *id) == Some(lag.matched));
-    for (id, matched) in view.responsive.keys().filter_map(|id| Some((*id, matched(view, *id)?))) {
+fn update_lags(lags: &mut BTreeMap<u32, LaggingMember>, view: &LeaderView) {
+    lags.retain(|id, lag| lagging_match_index(view, *id) == Some(lag.matched));
+    for (id, matched) in view.responsive.keys().filter_map(|id| Some((*id, lagging_match_index(view, *id)?))) {
         lags.entry(id).or_insert_with(|| LaggingMember { matched, since: Moment::now(), cause: None });
     }
 }

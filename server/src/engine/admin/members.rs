@@ -33,8 +33,8 @@ impl Engine {
         Ok(v1::ChangeMemberResponse { header, members })
     }
 
-    /// Adds a member whose node has not started yet, or records a member's new peer address: `placement` says which.
-    /// Must be called on the leader.
+    /// Adds a member whose node has not started yet, or records a member's new peer address, depending on
+    /// `placement.is_new`. Must be called on the leader.
     pub(in crate::engine) async fn add_or_update_member(
         &self,
         placement: v1::MemberPlacement,
@@ -63,7 +63,7 @@ impl Engine {
     }
 }
 
-/// [`Engine::change_member`] for any state machine.
+/// Implements [`Engine::change_member`]. Nodes with an application's custom state machine use it too.
 pub(super) async fn change_membership(
     consensus: &Consensus,
     request: v1::ChangeMemberRequest,
@@ -79,14 +79,14 @@ pub(super) async fn change_membership(
         Some(Change::Remove(v1::RemoveMember { id })) if id != 0 => MemberChange::Remove(NodeId(id)),
         _ => return Err(EngineError::NoMemberNamed),
     };
-    let changed = consensus.change_members(change, request.force);
-    match tokio::time::timeout_at(deadline, changed).await {
+    let changing = consensus.change_members(change, request.force);
+    match tokio::time::timeout_at(deadline, changing).await {
         Ok(changed) => changed.map_err(|error| change_error(consensus, error)),
         Err(_) => Err(timeout_with_unknown_outcome("the membership change to be committed")),
     }
 }
 
-/// [`Engine::transfer_leadership`] for any state machine.
+/// Implements [`Engine::transfer_leadership`]. Nodes with an application's custom state machine use it too.
 pub(super) async fn transfer_leadership(
     consensus: &Consensus,
     request: v1::TransferLeadershipRequest,
@@ -94,23 +94,22 @@ pub(super) async fn transfer_leadership(
 ) -> Result<Option<v1::LeaderHint>, EngineError> {
     // With the ID 0, the leader chooses its successor.
     let to = Some(NodeId(request.to)).filter(|to| to.get() != 0);
-    let transferred = consensus.transfer_leadership(to);
-    let info = match tokio::time::timeout_at(deadline, transferred).await {
+    let transferring = consensus.transfer_leadership(to);
+    let new_leader = match tokio::time::timeout_at(deadline, transferring).await {
         Ok(transferred) => transferred.map_err(|error| transfer_error(consensus, &error))?,
         Err(_) => return Err(timeout_with_unknown_outcome("the new leader to take over")),
     };
-    if let Some(to) = to.filter(|to| to.get() != info.leader_id) {
-        // Another node than the requested one was elected. The error is `MembersForbid`, which clients see as
-        // `FailedPrecondition`. It must not be `Unavailable`: clients retry that error, and each attempt would cause
-        // another election.
+    if let Some(to) = to.filter(|to| to.get() != new_leader.leader_id) {
+        // Another node than the requested one was elected. Clients see `MembersForbid` as `FailedPrecondition`.
+        // The error must not be `Unavailable`: clients retry that, and each attempt would cause another election.
         let reason = format!(
             "node {to} did not take over, and node {} is now the leader: check that node {to} and the other voters \
              can reach each other",
-            info.leader_id
+            new_leader.leader_id
         );
         return Err(EngineError::MembersForbid { reason });
     }
-    Ok(leader_hint_for(consensus, info))
+    Ok(leader_hint_for(consensus, new_leader))
 }
 
 /// Converts the error of a membership change. `MembersForbid` means that the state of the cluster forbids it.

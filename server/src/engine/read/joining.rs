@@ -9,8 +9,8 @@ use crate::engine::read::rule::has_applied_nothing;
 use crate::engine::{Engine, EngineError};
 use crate::state_machine::kv::Store;
 
-/// Up to this index, the logs of all new clusters are alike: the initial membership, and the first leader's first
-/// entry.
+/// Up to this index, the logs of all new clusters are alike: the initial membership at index 0, and the first
+/// leader's first entry at index 1.
 const BOOTSTRAP_INDEX: LogIndex = LogIndex(1);
 
 impl Engine {
@@ -20,14 +20,18 @@ impl Engine {
         self.consensus().has_joined_in_view(store.state().position, store.state().membership.as_ref())
     }
 
-    /// Rejects a request that would be served from a store that has not joined, or checked against it.
+    /// Rejects a request that would read keys or permissions from `store` before this member has joined.
     ///
     /// There is one exception. The application that embeds the node (`caller` is `None`) may read while nothing beyond
     /// the bootstrap entries is committed. The empty store is then the correct state, not a stale one.
     #[inline(always)]
     pub(in crate::engine) fn check_has_joined(&self, store: &Store) -> Result<(), EngineError> {
-        let is_new = || has_applied_nothing(store) && self.consensus().progress().committed <= BOOTSTRAP_INDEX;
-        if self.has_joined(store) || self.caller.is_none() && is_new() { Ok(()) } else { Err(self.not_joined_error()) }
+        let is_new_cluster = || has_applied_nothing(store) && self.consensus().progress().committed <= BOOTSTRAP_INDEX;
+        if self.has_joined(store) || self.caller.is_none() && is_new_cluster() {
+            Ok(())
+        } else {
+            Err(self.not_joined_error())
+        }
     }
 
     pub(in crate::engine) fn not_joined_error(&self) -> EngineError {

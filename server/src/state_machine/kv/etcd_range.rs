@@ -42,6 +42,7 @@ impl PastStore {
     /// # Errors
     /// [`ReadError::Storage`]; [`KvError::Compacted`].
     pub fn select(&self, selection: &v1::Selection) -> Result<v1::Selected, ReadError> {
+        // `usize::MAX` disables both size limits. `.0` is the response, without its size.
         Ok(self
             .collect_range(selection, ReadMemoryBudget::with_bytes_max(usize::MAX))?
             .into_selected(selection.keys_only, usize::MAX)?
@@ -65,21 +66,22 @@ impl KeyTree {
     pub(super) fn select(
         &self,
         selection: &v1::Selection,
-        budget: &mut EtcdTxnBudget,
+        txn_budget: &mut EtcdTxnBudget,
     ) -> Result<v1::Selected, KvError> {
-        let collected = self.collect_range(selection, ReadMemoryBudget::with_bytes_max(usize::MAX), budget)?;
-        collected.versions.iter().try_for_each(|version| budget.charge(version, !selection.keys_only))?;
+        let collected = self.collect_range(selection, ReadMemoryBudget::with_bytes_max(usize::MAX), txn_budget)?;
+        // Charges the bytes of the response: the keys, and their values unless only keys are returned.
+        collected.versions.iter().try_for_each(|version| txn_budget.charge(version, !selection.keys_only))?;
         Ok(collected.into_selected(selection.keys_only, usize::MAX)?.0)
     }
 
-    /// Collects the keys of a selection. Charges every key of the range to `budget`, including keys that are only
+    /// Collects the keys of a selection. Charges every key of the range to `txn_budget`, including keys that are only
     /// counted: older releases do so, and all members must reject the same transactions. Only a count of the whole
     /// store is free.
     fn collect_range(
         &self,
         selection: &v1::Selection,
         read_budget: ReadMemoryBudget,
-        budget: &mut EtcdTxnBudget,
+        txn_budget: &mut EtcdTxnBudget,
     ) -> Result<CollectedRange, KvError> {
         let Some(interval) = non_empty_interval(selection.range.as_ref()) else { return Ok(CollectedRange::default()) };
         if selection.count_only && interval.start.is_empty() && interval.end.is_none() {
@@ -88,10 +90,10 @@ impl KeyTree {
         let (mut collector, mut visited) = (RangeCollector::new(selection, read_budget), 0);
         let has_seen_all = collector.add_current_versions(self.in_interval(&interval), || {
             visited += 1;
-            budget.charge_scanned_key()
+            txn_budget.charge_scanned_key()
         })?;
         let count = if has_seen_all { visited } else { self.count(&interval) as u64 };
-        budget.charge_scanned_keys(count - visited)?;
+        txn_budget.charge_scanned_keys(count - visited)?;
         Ok(collector.finish(count))
     }
 
@@ -108,13 +110,18 @@ impl KeyTree {
         &'a self,
         interval: &'a KeyInterval,
     ) -> impl DoubleEndedIterator<Item = &'a [KeyVersion]> {
-        let one = interval.one_key();
-        let range = one.is_none().then(|| self.leaves(interval));
-        one.and_then(|key| self.get(key)).map(std::slice::from_ref).into_iter().chain(range.into_iter().flatten())
+        let single_key = interval.one_key();
+        let scanned_leaves = single_key.is_none().then(|| self.leaves(interval));
+        single_key
+            .and_then(|key| self.get(key))
+            .map(std::slice::from_ref)
+            .into_iter()
+            .chain(scanned_leaves.into_iter().flatten())
     }
 }
 
-/// The interval of a range; `None` if its end is not after its start, so that it is empty.
+/// Converts the protocol's range, in which an empty `end` means unbounded, to the store's `KeyInterval`. `None` if the
+/// range is missing, or is empty because its end is not after its start.
 pub(super) fn non_empty_interval(range: Option<&v1::KeyRange>) -> Option<KeyInterval> {
     let v1::KeyRange { start, end } = range?;
     let end = Some(end).filter(|end| !end.is_empty());

@@ -30,10 +30,10 @@ pub struct Applied {
 impl Store {
     /// Validates the store and calls [`ON_APPLIED`]. Scans the whole store, so only a simulation can afford it for each
     /// entry.
-    pub(super) fn inspect(&self, entry: &CommittedEntry, effects: &ApplyOutput) {
+    pub(super) fn inspect(&self, entry: &CommittedEntry, output: &ApplyOutput) {
         assert_eq!(self.validate(), Ok(()), "after entry {}", entry.position.index);
         if let Some(on_applied) = ON_APPLIED.get() {
-            let (replies, changes) = (effects.answers.clone(), effects.changes.clone());
+            let (replies, changes) = (output.answers.clone(), output.changes.clone());
             on_applied(Applied { entry: entry.clone(), replies, changes, store: self.clone() });
         }
     }

@@ -182,16 +182,16 @@ impl KeyTree {
 
     /// Removes the keys of an interval, and passes their versions to `removed` in ascending order.
     pub(super) fn remove_interval(&mut self, interval: &KeyInterval, mut removed: impl FnMut(KeyVersion)) {
-        // Compute the final totals first, because `remove_inner` does not update them.
+        // Compute the final totals first, because `remove_enclosed_subtrees` does not update them.
         let (mut len, mut bytes, mut key_bytes) = (self.len, self.bytes, self.key_bytes);
         for version in self.scan_interval(interval) {
             (len, bytes, key_bytes) = (len - 1, bytes - memory_bytes_of(version), key_bytes - version.key().len());
             removed(version.clone());
         }
-        // Inner subtrees are removed whole. The keys in the few leaves at both ends are removed one by one, which
-        // rebalances the tree.
+        // Subtrees in the middle of the interval are removed whole. The keys in the few leaves at both ends are
+        // removed one by one, which rebalances the tree.
         if self.len - len > ITEMS_MAX {
-            self.root.remove_inner(&interval.start, interval.end.as_deref());
+            self.root.remove_enclosed_subtrees(&interval.start, interval.end.as_deref());
         }
         let remaining: Vec<_> = self.scan_interval(interval).cloned().collect();
         remaining.iter().for_each(|version| drop(self.remove(version.key())));
@@ -302,17 +302,17 @@ impl Node {
         }
     }
 
-    /// Removes the subtrees that lie between the paths to `start` and to `end`. The first child of a branch stays,
-    /// because the parent holds that child's `start` as the `start` of the whole branch.
-    fn remove_inner(&mut self, start: &[u8], end: Option<&[u8]>) {
+    /// Removes the subtrees that lie between the leaves that cover `start` and `end`. The first child of a branch
+    /// stays, because the parent holds that child's `start` as the `start` of the whole branch.
+    fn remove_enclosed_subtrees(&mut self, start: &[u8], end: Option<&[u8]>) {
         let Self::Branch(children) = self else { return };
         let (first, last) = children_between(children, start, end);
         let children = Arc::make_mut(children);
         if first < last {
-            children[last].node_mut().remove_inner(start, end);
+            children[last].node_mut().remove_enclosed_subtrees(start, end);
             children.remove_all(first + 1..last);
         }
-        children[first].node_mut().remove_inner(start, end);
+        children[first].node_mut().remove_enclosed_subtrees(start, end);
     }
 
     /// Counts the keys from `start` to `end`. `count_whole_child` counts a child that lies entirely between the paths
@@ -416,7 +416,8 @@ mod tests {
 
     #[test]
     fn keys_sort_bytewise_and_are_found_despite_equal_prefixes() {
-        // Keys shorter than the 8-byte prefix, as long, and longer; and keys whose zero-padded prefixes are equal.
+        // A node's search first compares 8-byte, zero-padded prefixes of the keys. These keys are shorter than that, as
+        // long, and longer, and some have equal prefixes.
         let mut expected: Vec<Vec<u8>> = Vec::new();
         for length in 1..=10 {
             for last in [0, 1, b'a', 0xff] {
@@ -435,10 +436,10 @@ mod tests {
         expected.dedup();
         let found: Vec<_> = keys.iter().map(|version| version.key().to_vec()).collect();
         assert_eq!(found, expected);
-        for (number, key) in expected.iter().enumerate() {
+        for (index, key) in expected.iter().enumerate() {
             assert_eq!(keys.get(key).map(KeyVersion::key), Some(&key[..]));
             let interval = KeyInterval { start: Bytes::copy_from_slice(key), end: None };
-            assert_eq!(keys.count(&interval), expected.len() - number);
+            assert_eq!(keys.count(&interval), expected.len() - index);
         }
         for key in &expected {
             assert!(keys.remove(key).is_some() && keys.get(key).is_none());
@@ -501,8 +502,8 @@ mod tests {
     }
 
     /// Realistic keys: numbers, paths with long and short common prefixes, and keys that are prefixes of others.
-    fn any_key(rng: &mut fastrand::Rng, keys: u32) -> Vec<u8> {
-        let number = rng.u32(..keys);
+    fn any_key(rng: &mut fastrand::Rng, key_space: u32) -> Vec<u8> {
+        let number = rng.u32(..key_space);
         match rng.u8(..6) {
             0 => format!("{number:08}").into_bytes(),
             1 => format!("/registry/pods/{}/web-{number}", ["default", "kube-system"][rng.usize(..2)]).into_bytes(),
@@ -567,10 +568,10 @@ mod tests {
             if step % 500 == 0 {
                 copies.push((keys.clone(), expected.clone()));
                 let end = any_key(&mut rng, key_space);
-                let (end, until) = if rng.bool() { (Some(end.clone()), end) } else { (None, vec![0xff; 60]) };
+                let (end, model_end) = if rng.bool() { (Some(end.clone()), end) } else { (None, vec![0xff; 60]) };
                 let interval = KeyInterval { start: probe.clone().into(), end: end.map(Bytes::from) };
-                let within: Vec<_> = if probe < until {
-                    expected.range(probe..until).map(|(_, version)| version).collect()
+                let within: Vec<_> = if probe < model_end {
+                    expected.range(probe..model_end).map(|(_, version)| version).collect()
                 } else {
                     Vec::new()
                 };

@@ -1,5 +1,8 @@
 //! Reads keys from the MVCC history as of one revision: for each key in an interval, the newest version that is not
-//! newer than the revision.
+//! newer than the revision, which is called the *visible* version.
+//!
+//! The RocksDB key of a version is the encoded user key followed by the revision, so the versions of a key are
+//! adjacent, oldest first.
 //!
 //! A key that changed often has many versions. The cursor steps through a few and then seeks, so that its cost depends
 //! on the number of keys, and not on the number of versions.
@@ -80,9 +83,9 @@ struct Scan<'a> {
     encoded_key: Vec<u8>,
     /// The seek target; a scratch buffer.
     target: Vec<u8>,
-    /// The candidate version: its full key and its record.
-    found_key: Vec<u8>,
-    found_record: Vec<u8>,
+    /// The candidate version: its RocksDB key and value.
+    candidate_key: Vec<u8>,
+    candidate_record: Vec<u8>,
 }
 
 impl<'a> Scan<'a> {
@@ -107,8 +110,8 @@ impl<'a> Scan<'a> {
             started: false,
             encoded_key: Vec::new(),
             target: Vec::new(),
-            found_key: Vec::new(),
-            found_record: Vec::new(),
+            candidate_key: Vec::new(),
+            candidate_record: Vec::new(),
         }
     }
 
@@ -120,14 +123,14 @@ impl<'a> Scan<'a> {
                 ScanOrder::Descending => self.iterator.seek_to_last(),
             }
         }
-        while self.enter_key()? {
+        while self.remember_user_key()? {
             let found = match self.order {
                 ScanOrder::Ascending => self.find_visible_forward()?,
                 ScanOrder::Descending => self.find_visible_backward()?,
             };
             if found {
-                let version = encoding::decode_version(&self.found_key, &self.found_record)
-                    .map_err(|malformed| self.database.corrupt_version_error(&self.found_key, &malformed))?;
+                let version = encoding::decode_version(&self.candidate_key, &self.candidate_record)
+                    .map_err(|malformed| self.database.corrupt_version_error(&self.candidate_key, &malformed))?;
                 // `None` is a tombstone: the key does not exist at this revision.
                 if version.is_some() {
                     return Ok(version);
@@ -138,11 +141,11 @@ impl<'a> Scan<'a> {
     }
 
     /// Remembers the user key at the iterator's position; `false` at the end.
-    fn enter_key(&mut self) -> Result<bool, StorageError> {
-        let Some(full) = self.iterator.key() else {
+    fn remember_user_key(&mut self) -> Result<bool, StorageError> {
+        let Some(version_key) = self.iterator.key() else {
             return self.end_of_iterator();
         };
-        let (encoded_key, _) = split(self.database, full)?;
+        let (encoded_key, _) = split_version_key(self.database, version_key)?;
         self.encoded_key.clear();
         self.encoded_key.extend_from_slice(encoded_key);
         Ok(true)
@@ -156,6 +159,7 @@ impl<'a> Scan<'a> {
             match self.current_revision()? {
                 None => return Ok(steps > 0),
                 Some(revision) if revision > self.revision => {
+                    // Skips the key's remaining versions, which are all too new.
                     self.seek_forward(Revision(u64::MAX));
                     return Ok(steps > 0);
                 }
@@ -204,21 +208,21 @@ impl<'a> Scan<'a> {
 
     /// The revision of the version at the iterator's position; `None` once the iterator has left the key.
     fn current_revision(&self) -> Result<Option<Revision>, StorageError> {
-        let Some(full) = self.iterator.key() else {
+        let Some(version_key) = self.iterator.key() else {
             self.end_of_iterator()?;
             return Ok(None);
         };
-        let (encoded_key, revision) = split(self.database, full)?;
+        let (encoded_key, revision) = split_version_key(self.database, version_key)?;
         Ok((encoded_key == self.encoded_key).then_some(revision))
     }
 
     /// Copies the version at the iterator's position, as the newest visible version found so far.
     fn take_candidate(&mut self) {
         if let Some((key, record)) = self.iterator.item() {
-            self.found_key.clear();
-            self.found_key.extend_from_slice(key);
-            self.found_record.clear();
-            self.found_record.extend_from_slice(record);
+            self.candidate_key.clear();
+            self.candidate_key.extend_from_slice(key);
+            self.candidate_record.clear();
+            self.candidate_record.extend_from_slice(record);
         }
     }
 
@@ -240,7 +244,7 @@ impl<'a> Scan<'a> {
         self.target.extend_from_slice(&revision.get().to_be_bytes());
     }
 
-    /// Distinguishes the end of the iterator from an error.
+    /// For an iterator without a current item: returns its error, or `false` (no more keys) if it has reached the end.
     fn end_of_iterator(&self) -> Result<bool, StorageError> {
         match self.iterator.status() {
             Ok(()) => Ok(false),
@@ -249,7 +253,8 @@ impl<'a> Scan<'a> {
     }
 }
 
-/// Splits the RocksDB key of a version into the encoded user key and the revision, which follows that key.
-fn split<'b>(database: &Database, full: &'b [u8]) -> Result<(&'b [u8], Revision), StorageError> {
-    encoding::split_version_key(full).map_err(|malformed| database.corrupt_version_error(full, &malformed))
+/// Splits the RocksDB key of a version into the encoded user key and the revision.
+fn split_version_key<'b>(database: &Database, version_key: &'b [u8]) -> Result<(&'b [u8], Revision), StorageError> {
+    encoding::split_version_key(version_key)
+        .map_err(|malformed| database.corrupt_version_error(version_key, &malformed))
 }
