@@ -31,14 +31,14 @@ pub(super) struct Resources {
     /// The key-value store, which must be closed explicitly, because readers hold references that bypass the proxy.
     /// `None` if the application continues to use the store, or has a custom state machine.
     pub(super) owned_kv_store: Option<Arc<KvStateMachine>>,
-    /// The permission that background work needs in order to use files. Closing it waits for that work.
+    /// Admits the file I/O of background work. Closing it waits for the I/O in progress, and rejects later I/O.
     pub(super) file_access: FileIoGate,
     pub(super) _lock: DirectoryLock,
     /// Dropped last.
     pub(super) _shutdown_guard: ShutdownGuard,
 }
 
-/// The reason why the resources are closed.
+/// Why the resources are closed. Only an orderly stop flushes the state machine; a drop does not.
 #[derive(Clone, Copy)]
 enum CloseReason {
     Stopped,
@@ -49,10 +49,10 @@ impl Resources {
     /// Waits for all file operations and for every call into the components, and closes the components that the
     /// application does not use itself. Blocks.
     fn close(self, request_engine: Option<RequestEngine>, reason: CloseReason) -> Result<(), NodeError> {
-        // Lets the log writer thread finish its writes, and ends all other file access.
+        // Lets the log writer thread finish its writes, and then closes `file_access`.
         let written =
             request_engine.as_ref().map_or(Ok(()), |request_engine| request_engine.consensus().stop_writing());
-        // After a cancelled or failed start, there is no consensus layer that would close the file access.
+        // After a cancelled or failed start, there is no consensus layer that would have closed `file_access`.
         self.file_access.close();
         let flushed = match (&request_engine, reason) {
             (Some(_), CloseReason::Stopped) => self.state_machine.flush_and_revoke(),
@@ -73,6 +73,7 @@ impl Resources {
 
 /// Closes the resources, at the latest when it is dropped: with a cancelled start, or with the runtime.
 pub(super) struct ResourceCloser {
+    /// `None` once closing has begun.
     open: Option<Resources>,
     /// `None` until the node has started.
     request_engine: Option<RequestEngine>,
@@ -121,13 +122,13 @@ impl Drop for ResourceCloser {
             // This simulates a crash: the storage accepts no more writes from the node.
             return drop(open.close(request_engine, CloseReason::Dropped));
         }
-        let (closed, closing) = mpsc::sync_channel(1);
+        let (result_sender, result_receiver) = mpsc::sync_channel(1);
         // A dedicated thread may block for longer than the runtime's shutdown waits for it.
         let thread = std::thread::Builder::new().name("d-engine-close".into()).spawn(move || {
-            let _ = closed.send(open.close(request_engine, CloseReason::Dropped));
+            let _ = result_sender.send(open.close(request_engine, CloseReason::Dropped));
         });
         if thread.is_ok() {
-            let _ = closing.recv_timeout(DROP_WAIT_MAX);
+            let _ = result_receiver.recv_timeout(DROP_WAIT_MAX);
         }
     }
 }

@@ -30,7 +30,7 @@ impl FileIoGate {
         work: F,
     ) -> impl FnOnce() -> Result<T, StorageError> + use<T, F> {
         let gate = self.clone();
-        move || gate.try_acquire().map(|_entered| work())
+        move || gate.try_acquire().map(|_guard| work())
     }
 
     /// Waits for the work in progress, and rejects all later work. Blocks.

@@ -70,9 +70,9 @@ impl AccessFile {
     /// Reloads the file if it has changed. An invalid file changes nothing, and is logged once.
     pub(super) fn reload(&self, metrics: &Metrics) {
         let mut last_failure = self.last_failure.lock();
-        let read = read(&self.path);
-        metrics.tls_reload_failing("access_file", read.is_err());
-        match read {
+        let loaded = read(&self.path);
+        metrics.tls_reload_failing("access_file", loaded.is_err());
+        match loaded {
             Ok(acl) => {
                 *last_failure = None;
                 if acl != **self.current.load() {
@@ -101,9 +101,9 @@ fn read(path: &Path) -> Result<Acl, TlsError> {
         problem,
         remedy,
     };
-    let readable = "name a TOML file that this user can read";
-    let bytes = std::fs::read(path).map_err(|error| invalid(format!("cannot be read: {error}"), readable))?;
-    let content = text::decode(&bytes).map_err(|error| invalid(error.to_string(), readable))?;
+    let read_remedy = "name a TOML file that this user can read";
+    let bytes = std::fs::read(path).map_err(|error| invalid(format!("cannot be read: {error}"), read_remedy))?;
+    let content = text::decode(&bytes).map_err(|error| invalid(error.to_string(), read_remedy))?;
     let remedy = "write a table for each name, such as [\"app.example.org\"], with the prefixes of keys that it may \
                   read = [\"shared/\"] and write = [\"app/\"], or with admin = true";
     let acl: Acl = parse_toml(&content).map_err(|(line, problem)| {
@@ -125,7 +125,7 @@ impl AclEntry {
                     covers(&self.read, keys) || covers(&self.write, keys)
                 }
                 RequiredPermission::Keys(KeyPermission::Write, keys) => covers(&self.write, keys),
-                // The engine checks a lease operation separately, by the keys that are attached to the lease.
+                // No prefix grants a lease as such: the engine checks each of the lease's attached keys instead.
                 RequiredPermission::Lease(..) | RequiredPermission::Admin => false,
             }
     }
@@ -147,8 +147,8 @@ fn is_within_prefix(keys: KeyOrRange<'_>, prefix: &str) -> bool {
 /// Whether `end` is the first key after those with the prefix. A prefix is text, so its last byte is never 0xFF.
 fn is_prefix_end(end: &[u8], prefix: &[u8]) -> bool {
     match (end.split_last(), prefix.split_last()) {
-        (Some((end, before_end)), Some((last, before_last))) => {
-            before_end == before_last && last.checked_add(1) == Some(*end)
+        (Some((end_last, end_head)), Some((prefix_last, prefix_head))) => {
+            end_head == prefix_head && prefix_last.checked_add(1) == Some(*end_last)
         }
         _ => false,
     }
@@ -164,8 +164,7 @@ impl AccessFilePermissions {
         self.file.changes.subscribe()
     }
 
-    /// Whether any name in the caller's certificate has the permission. Peers have every permission. A
-    /// `RequiredPermission` is the permission that a request needs.
+    /// Whether any name in the caller's certificate has the permission. Cluster members have every permission.
     pub(crate) fn allows(&self, requirement: RequiredPermission<'_>) -> bool {
         let Some(identity) = self.identity.as_deref() else { return false };
         let acl = self.file.current.load();

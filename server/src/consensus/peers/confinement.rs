@@ -11,9 +11,10 @@
 //! in the log, which shows that the node is no clone and has only moved.
 //!
 //! To any other address, the node sends only hellos that do not announce its own address. Such a hello changes nothing
-//! at the receiver, but it finds the original members, which keeps the clones from electing a leader while their
-//! originals run. A confined node reports neither the members nor the leader to its clients, which would then write to
-//! the originals.
+//! at the receiver, but the response shows that an original member still runs. A member that responds at its old
+//! address is not accepted at a new one, so the clones cannot elect a leader while their originals run.
+//!
+//! A confined node reports neither the members nor the leader to its clients, which would then write to the originals.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -34,6 +35,7 @@ pub(super) struct Confinement {
 }
 
 impl Confinement {
+    /// Returns `None` only if the simulation has disabled confinement.
     pub(super) fn new(node_id: u32, initial_cluster: &[v1::InitialMember]) -> Option<Self> {
         let own_address = initial_cluster.iter().find(|member| member.id == node_id).map(|own| own.address.clone());
         let listed = initial_cluster.iter().map(|member| member.address.clone()).collect();
@@ -48,8 +50,8 @@ impl Confinement {
         self.listed.iter().any(|listed| listed == address)
     }
 
-    /// Whether the node must be confined: there are other members, and the configuration has no member's recorded
-    /// address, not even this node's.
+    /// Whether the node must be confined: there are other members, and the configuration lists none of the peer
+    /// addresses in `membership`, not even this node's.
     pub(super) fn applies_under(&self, node_id: u32, membership: &StoredMembership) -> bool {
         let Some(own_record) = membership.get_node(&node_id) else { return false };
         membership.nodes().count() > 1
@@ -76,7 +78,8 @@ impl Confinement {
     }
 
     /// Whether an incoming hello ends the confinement. It does for a node without a configured address. No cluster of
-    /// clones can list such a node, so a request can only have come through the member's recorded address.
+    /// clones can list such a node, so the hello came through the member's recorded address. The process that
+    /// responds there is the member, not a clone.
     pub(super) fn ends_on_incoming_hello(&self) -> bool {
         self.own_address.is_none()
     }

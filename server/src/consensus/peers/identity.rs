@@ -1,4 +1,4 @@
-//! Identifies the process that is a member, even if its data directory has been cloned.
+//! Tells a member's process from other processes that run on clones of its data directory.
 //!
 //! A member is known by its node ID and by its *incarnation*, the random ID of its data directory. A clone of the
 //! directory has the same incarnation, votes and log. If the clone and its original both took part, each could complete
@@ -49,8 +49,8 @@ impl LocalIdentity {
     }
 
     /// Whether these IDs belong to another process that runs on a clone of this node's data directory.
-    pub(crate) fn is_clone(&self, node_id: u32, incarnation: u64, process: u64) -> bool {
-        (node_id, incarnation) == (self.node_id, self.incarnation) && process != self.process_id
+    pub(crate) fn is_clone(&self, node_id: u32, incarnation: u64, process_id: u64) -> bool {
+        (node_id, incarnation) == (self.node_id, self.incarnation) && process_id != self.process_id
     }
 
     /// `None` until the node belongs to a cluster.
@@ -69,7 +69,7 @@ impl LocalIdentity {
         self.set_cluster_id(cluster_id);
     }
 
-    /// Whether this process has formed the cluster.
+    /// Whether this process bootstrapped the cluster, rather than joining it or restarting in it.
     pub(crate) fn has_formed_cluster(&self) -> bool {
         self.has_formed_cluster.load(Ordering::Acquire)
     }
@@ -97,7 +97,8 @@ impl CandidateProcessIds {
     }
 
     /// Whether this node may have voted for another process with the candidate's node ID, in the term of `request`.
-    pub(crate) fn has_conflicting_process(&self, request: &VoteRequest<TypeConfig>, process: u64) -> bool {
+    /// Records `process_id` if it is the first for that node ID and term.
+    pub(crate) fn has_conflicting_process(&self, request: &VoteRequest<TypeConfig>, process_id: u64) -> bool {
         let candidate = request.vote.leader_id();
         let candidates = &mut *self.0.lock();
         if candidate.term < candidates.term {
@@ -107,7 +108,7 @@ impl CandidateProcessIds {
         if candidate.term > candidates.term {
             *candidates = TermCandidates { term: candidate.term, processes: BTreeMap::new() };
         }
-        *candidates.processes.entry(candidate.voted_for).or_insert(Some(process)) != Some(process)
+        *candidates.processes.entry(candidate.voted_for).or_insert(Some(process_id)) != Some(process_id)
     }
 }
 

@@ -22,7 +22,7 @@ pub enum ProposeError {
     /// Certainly not applied: the command does not fit into a log entry.
     #[error("the command has {bytes} bytes, the limit is {COMMAND_BYTES_MAX}")]
     TooLarge {
-        /// Its size.
+        /// The size of the command.
         bytes: usize,
     },
     /// Outcome unknown: the next leader may or may not commit the command.

@@ -2,9 +2,9 @@
 //! deletes the keys of a lease that ends.
 //!
 //! A lease expires when the store time of an entry reaches its deadline. After its first renewal, the leader renews a
-//! lease in memory, without log entries (`kept` in the API and on disk). The replicated deadline is then only the
-//! earliest possible expiry, and reaching it expires nothing by itself. Instead the leader proposes a *review*: a
-//! command that, for each such lease, either sets a later deadline or expires the lease.
+//! lease in memory, without log entries. The API and the disk format call such a lease `kept`. Its replicated deadline
+//! is only the earliest possible expiry, and reaching it expires nothing by itself. Instead the leader proposes a
+//! *review*: a command that, for each such lease, either sets a later deadline or expires the lease.
 //!
 //! A put with a TTL creates an *implicit* lease, to which only that key is attached.
 //!
@@ -34,7 +34,7 @@ const LEASE_BYTES: usize = 340;
 /// Memory overhead of an attached key, besides the copy of its bytes in [`Leases`]. Measured as for [`LEASE_BYTES`].
 pub(super) const ATTACHED_BYTES: usize = 100;
 
-/// All leases. Cloning is free, as for [`KeyTree`](super::keys::KeyTree).
+/// All leases. Cloning is cheap, because clones share their trees, as for [`KeyTree`](super::keys::KeyTree).
 #[derive(Clone, Default)]
 pub(super) struct Leases {
     by_id: OrdMap<LeaseId, Lease>,
@@ -84,9 +84,9 @@ pub struct LeaseView<'a> {
 impl fmt::Debug for LeaseView<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { id, ttl, deadline, kept, key_count, .. } = self;
-        let mut shown = f.debug_struct("LeaseView");
-        shown.field("id", id).field("ttl", ttl).field("deadline", deadline).field("kept", kept);
-        shown.field("key_count", key_count).finish_non_exhaustive()
+        let mut builder = f.debug_struct("LeaseView");
+        builder.field("id", id).field("ttl", ttl).field("deadline", deadline).field("kept", kept);
+        builder.field("key_count", key_count).finish_non_exhaustive()
     }
 }
 
@@ -115,7 +115,7 @@ impl Leases {
         self.by_id.get(&id).map(|lease| self.view_of(id, lease))
     }
 
-    /// The leases with an ID greater than `after`, sorted by ID. Skips implicit leases.
+    /// The leases with an ID greater than `after`, sorted by ID. Skips implicit leases, which were never granted.
     pub(super) fn granted_after(&self, after: LeaseId) -> impl Iterator<Item = LeaseView<'_>> {
         let granted =
             self.by_id.range((Bound::Excluded(after), Bound::Unbounded)).filter(|(_, lease)| !lease.is_implicit);
@@ -292,10 +292,10 @@ impl Leases {
         Ok(())
     }
 
-    /// Checks the invariants that hold between entries; an error states the rule that was broken. `last_id` is the
-    /// greatest ID assigned so far.
+    /// Checks the invariants that hold between entries; an error states the rule that should have held. `last_id` is
+    /// the greatest ID assigned so far.
     pub(super) fn validate(&self, now: StoreTime, last_id: LeaseId) -> Result<(), InvariantViolation> {
-        let mut keys = 0;
+        let mut key_count = 0;
         for (id, lease) in &self.by_id {
             let violation =
                 |rule| Err(InvariantViolation::Record { key: RecordKey::Lease(*id), message: String::from(rule) });
@@ -315,11 +315,14 @@ impl Leases {
             if lease.renewed_in_memory && lease.is_implicit {
                 return violation("one made by a put is not left to the leader");
             }
-            keys += lease.key_count;
+            key_count += lease.key_count;
         }
-        let deadlines = self.deadlines.len() + self.in_memory_deadlines.len();
-        let are_counted = self.attached.iter().map(|(_, key)| key.len()).sum::<usize>() == self.attached_bytes;
-        if deadlines != self.by_id.len() || self.attached.len() as u64 != keys || !are_counted || !self.dirty.is_empty()
+        let deadline_count = self.deadlines.len() + self.in_memory_deadlines.len();
+        let bytes_match = self.attached.iter().map(|(_, key)| key.len()).sum::<usize>() == self.attached_bytes;
+        if deadline_count != self.by_id.len()
+            || self.attached.len() as u64 != key_count
+            || !bytes_match
+            || !self.dirty.is_empty()
         {
             return Err(InvariantViolation::LeaseMissing);
         }

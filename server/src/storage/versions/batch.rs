@@ -3,8 +3,8 @@
 //! versions.
 //!
 //! A *submission* holds the effects of one log entry. The *index* lists all changes in revision order. A *mass
-//! deletion* is a log entry that deletes too much to be copied in memory. Its changes are shared instead, and encoded
-//! only when the batch is written.
+//! deletion* is a log entry that deletes too much to be copied in memory. The batch holds a reference to its changes
+//! instead, and encodes them only when it is written.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -35,6 +35,7 @@ pub(super) struct IndexRecord {
 }
 
 impl IndexRecord {
+    /// Encodes `changes` into as many records as they need.
     fn all_of(changes: &[Change], changes_per_record: usize) -> impl Iterator<Item = Self> {
         changes.chunks(changes_per_record).map(|changes| {
             let (mut key, mut record) = (Vec::new(), Vec::new());
@@ -177,7 +178,8 @@ impl BatchEncoder {
                 IndexPart::MassDeletion(changes) => {
                     let longest = changes.iter().map(|change| change.key().len()).fold(1, usize::max);
                     let changes_per_record = (INDEX_RECORD_KEY_BYTES_MAX / longest).clamp(1, INDEX_RECORD_CHANGES_MAX);
-                    IndexRecord::all_of(changes, changes_per_record).try_for_each(|one| sink.put(&one.key, &one.record))
+                    IndexRecord::all_of(changes, changes_per_record)
+                        .try_for_each(|encoded| sink.put(&encoded.key, &encoded.record))
                 }
             })?;
             write_records(batch, ..FIRST_SESSION, sink)?;
@@ -207,22 +209,22 @@ impl BatchEncoder {
         };
         let mut mass_deletions =
             merge_by_key(batch.into_iter().flat_map(Batch::mass_deletions).flat_map(split_by_revision).collect());
-        // `Change::left` is the version or tombstone that a change wrote.
-        let mut next = mass_deletions.next();
+        let mut next_deletion = mass_deletions.next();
         for versions in batch.map(|batch| sorted_by_key(&batch.versions)).unwrap_or_default().chunks(PREFETCHED_AT_ONCE)
         {
             prefetch(versions);
             for version in versions {
-                while let Some(change) = next
+                while let Some(change) = next_deletion
                     && (change.key(), change.revision()) < (version.key(), version.mod_revision)
                 {
+                    // `left` returns the version or tombstone that the change left behind.
                     write(change.key(), change.left())?;
-                    next = mass_deletions.next();
+                    next_deletion = mass_deletions.next();
                 }
                 write(version.key(), version)?;
             }
         }
-        next.into_iter().chain(mass_deletions).try_for_each(|change| write(change.key(), change.left()))?;
+        next_deletion.into_iter().chain(mass_deletions).try_for_each(|change| write(change.key(), change.left()))?;
         removed.try_for_each(|key| sink.delete_single(key))
     }
 }
@@ -230,14 +232,14 @@ impl BatchEncoder {
 /// Merges the changes of ascending revisions, sorted by key and then by revision. Each revision is already sorted, so
 /// this needs no memory for each change.
 fn merge_by_key(mut revisions: Vec<&[Change]>) -> impl Iterator<Item = &Change> {
-    fn heap_entry((number, changes): (usize, &[Change])) -> Option<Reverse<(&[u8], usize)>> {
-        Some(Reverse((changes.first()?.key(), number)))
+    fn heap_entry((position, changes): (usize, &[Change])) -> Option<Reverse<(&[u8], usize)>> {
+        Some(Reverse((changes.first()?.key(), position)))
     }
     let mut heap: BinaryHeap<_> = revisions.iter().copied().enumerate().filter_map(heap_entry).collect();
     std::iter::from_fn(move || {
-        let Reverse((_, number)) = heap.pop()?;
-        let change = revisions[number].split_off_first();
-        heap.extend(heap_entry((number, revisions[number])));
+        let Reverse((_, position)) = heap.pop()?;
+        let change = revisions[position].split_off_first();
+        heap.extend(heap_entry((position, revisions[position])));
         change
     })
 }
@@ -274,9 +276,9 @@ fn sorted_by_key(versions: &[KeyVersion]) -> Vec<&KeyVersion> {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct SortKey {
     /// The eight bytes as a big-endian number, padded with zeros.
-    next: u64,
-    /// The length of the key after the shared prefix. All bytes beyond `next` count as one.
-    bytes: usize,
+    head: u64,
+    /// The length of the key after the shared prefix, capped at 9: keys that do not fit into `head` all tie here.
+    capped_len: usize,
     /// The index of the version, which orders the versions of one key by revision.
     index: usize,
 }
@@ -285,21 +287,21 @@ impl SortKey {
     const PREFIX_BYTES: usize = size_of::<u64>();
 
     fn of(rest: &[u8], index: usize) -> Self {
-        Self { next: prefix(rest), bytes: rest.len().min(Self::PREFIX_BYTES + 1), index }
+        Self { head: prefix(rest), capped_len: rest.len().min(Self::PREFIX_BYTES + 1), index }
     }
 
     /// Whether the abbreviated keys are equal, so that only the full keys decide the order.
     fn ties_with(&self, other: &Self) -> bool {
-        self.next == other.next && self.bytes > Self::PREFIX_BYTES && other.bytes > Self::PREFIX_BYTES
+        self.head == other.head && self.capped_len > Self::PREFIX_BYTES && other.capped_len > Self::PREFIX_BYTES
     }
 }
 
 fn write_records(
     batch: &Batch,
-    kind: impl RangeBounds<RecordKey>,
+    key_range: impl RangeBounds<RecordKey>,
     sink: &mut impl BatchSink,
 ) -> Result<(), rocksdb::Error> {
-    for (key, value) in batch.records.range(kind) {
+    for (key, value) in batch.records.range(key_range) {
         let key = encoding::record_key(*key);
         match value {
             Some(value) => sink.put(&key, &encoding::encode_record(&key, &value.encode()))?,

@@ -8,8 +8,8 @@
 //! and its value. `[..]` is optional, and `[..]*` repeats.
 //!
 //! ```text
-//! e <revision> <key>                   checksum [, revision, length of key, key, change]*, change
-//!                                      a change: kind, revision of the version before or 0, bytes of its value
+//! e <revision> <key>                   checksum [, revision, length of key, key, details]*, details of the last change
+//!                                      details: put or delete, the replaced version's revision (or 0) and value length
 //! l <lease id>                         checksum, the lease
 //! m                                    checksum, the store's state: revision, applied log position, membership, etc.
 //! n                                    checksum, the epoch, which each restore from a backup raises; 0 if missing
@@ -18,7 +18,7 @@
 //! p                                    checksum; exists once a command that increments a counter was applied
 //! s <session id>                       checksum, the session
 //! t <number>                           checksum, a user, a role, or the authentication mode
-//! v <escaped key> 00 01 <revision>     checksum, kind [, create revision, version, lease, value]
+//! v <escaped key> 00 01 <revision>     checksum, put or delete [, create revision, puts since creation, lease, value]
 //! ```
 //!
 //! A zero byte inside a key becomes `00 ff`, and `00 01` ends the key. So no encoded key is a prefix of another, and
@@ -61,7 +61,7 @@ const VERSION_TAG: u8 = b'v';
 pub(super) const VERSIONS_END_KEY: &[u8] = b"w";
 
 const REVISION_BYTES: usize = 8;
-/// Bytes that a version's key has more than the user's key, if that has no zeros.
+/// How much longer a version's key is than a user's key without zero bytes: the tag, `00 01` and the revision.
 pub(super) const VERSION_KEY_OVERHEAD_BYTES: usize = 3 + REVISION_BYTES;
 const ID_BYTES: usize = 8;
 const CHECKSUM_BYTES: usize = 4;
@@ -77,7 +77,7 @@ pub(super) enum DecodeError {
     /// The checksum does not match.
     #[error("the checksum does not match")]
     Checksum,
-    /// A kind that is never written.
+    /// A byte that selects a variant, such as put or delete, has a value that is never written.
     #[error("unknown record kind {0}")]
     Kind(u8),
     /// A key that the encoding cannot produce.
@@ -206,20 +206,20 @@ pub(super) fn encode_index_record<'a>(
     let Some(last) = changes.next_back() else { return };
     // Reserved exactly: many of these may wait in memory until they are written.
     index_key.reserve_exact(1 + REVISION_BYTES + last.key.len());
-    let others =
+    let earlier_sizes =
         changes.clone().map(|change| REVISION_BYTES + size_of::<u32>() + change.key.len() + INDEX_CHANGE_BYTES);
-    out.reserve_exact(CHECKSUM_BYTES + others.sum::<usize>() + INDEX_CHANGE_BYTES);
+    out.reserve_exact(CHECKSUM_BYTES + earlier_sizes.sum::<usize>() + INDEX_CHANGE_BYTES);
     out.put_u32(0);
     for change in changes {
         out.put_u64(change.revision.get());
         // Keys are far shorter: the limit is part of the protocol.
         out.put_u32(u32::try_from(change.key.len()).unwrap_or(u32::MAX));
         out.put_slice(change.key);
-        change.put_change(out);
+        change.put_details(out);
     }
     index_key.extend_from_slice(&index_start_key(last.revision));
     index_key.extend_from_slice(last.key);
-    last.put_change(out);
+    last.put_details(out);
     put_checksum(out, index_key);
 }
 
@@ -238,11 +238,11 @@ pub(super) fn decode_index_record<'a>(
         let key_bytes = record.try_get_u32()? as usize;
         let (key, rest) = record.split_at_checked(key_bytes).ok_or(DecodeError::TooShort)?;
         record = rest;
-        entries.push(IndexEntry::get_change(revision, key, &mut record)?);
+        entries.push(IndexEntry::get_details(revision, key, &mut record)?);
     }
     let rest = index_key.strip_prefix(&[INDEX_TAG]).ok_or(DecodeError::Key)?;
     let (revision, key) = rest.split_first_chunk::<REVISION_BYTES>().ok_or(DecodeError::Key)?;
-    entries.push(IndexEntry::get_change(Revision(u64::from_be_bytes(*revision)), key, &mut record)?);
+    entries.push(IndexEntry::get_details(Revision(u64::from_be_bytes(*revision)), key, &mut record)?);
     Ok(entries)
 }
 
@@ -251,11 +251,11 @@ pub(super) fn decode_index_record<'a>(
 pub(crate) struct IndexEntry<'a> {
     pub(super) revision: Revision,
     pub(crate) key: &'a [u8],
-    /// Whether the revision deleted the key; its version says so too.
+    /// Whether the revision deleted the key, so that the version of that revision is a tombstone.
     pub(crate) deletes: bool,
     /// The revision of the version that the change replaced; `None` if the key did not exist.
     pub(crate) before: Option<Revision>,
-    /// Bytes of the value that the change replaced.
+    /// The length of the value that the change replaced.
     pub(super) prev_value_bytes: u32,
 }
 
@@ -272,14 +272,14 @@ impl<'a> IndexEntry<'a> {
         }
     }
 
-    fn put_change(&self, out: &mut Vec<u8>) {
+    fn put_details(&self, out: &mut Vec<u8>) {
         out.put_u8(if self.deletes { KIND_DELETE } else { KIND_PUT });
-        // No change ever has revision 0.
+        // No change has revision 0, so 0 can mean that the key did not exist.
         out.put_u64(self.before.map_or(0, Revision::get));
         out.put_u32(self.prev_value_bytes);
     }
 
-    fn get_change(revision: Revision, key: &'a [u8], record: &mut &[u8]) -> Result<Self, DecodeError> {
+    fn get_details(revision: Revision, key: &'a [u8], record: &mut &[u8]) -> Result<Self, DecodeError> {
         let deletes = match record.try_get_u8()? {
             KIND_DELETE => true,
             KIND_PUT => false,
@@ -517,6 +517,7 @@ mod tests {
     fn changes_round_trip() {
         let (key, put) = sample_put();
         let mut record = Vec::new();
+        // `left` returns the version or tombstone that a change left behind.
         encode_version(&mut record, &key, put.left());
         assert_eq!(decode_version(&key, &record), Ok(put.after().cloned()));
 
@@ -559,11 +560,11 @@ mod tests {
         assert_eq!((IndexEntry::of(&delete).before, IndexEntry::of(&delete).prev_value_bytes), (Some(Revision(9)), 5));
         let (mut key, mut record) = (Vec::new(), Vec::new());
         let changes = [put, delete, Change::deletion(b"", Revision(11), None)];
-        for run in [&changes[..1], &changes[1..2], &changes[..2], &changes] {
-            encode_index_record(&mut key, &mut record, run.iter().map(IndexEntry::of));
-            let expected: Vec<_> = run.iter().map(IndexEntry::of).collect();
+        for listed in [&changes[..1], &changes[1..2], &changes[..2], &changes] {
+            encode_index_record(&mut key, &mut record, listed.iter().map(IndexEntry::of));
+            let expected: Vec<_> = listed.iter().map(IndexEntry::of).collect();
             assert_eq!(decode_index_record(&key, &record), Ok(expected));
-            let last = run.last().unwrap().revision();
+            let last = listed.last().unwrap().revision();
             assert!(key[..] >= index_start_key(last)[..] && key[..] < index_start_key(last.next())[..]);
             assert_damage_is_detected(&key, &record, |key, record| decode_index_record(key, record).is_err());
         }
@@ -613,7 +614,7 @@ mod tests {
     }
 
     /// The bytes that format 3 has on disk. If this fails, the format changed: give it a new number instead. Format 2
-    /// had a record for each change in its index, which reads the same.
+    /// had one index record for each change, which is a valid format 3 record with a single change.
     #[test]
     fn format_3_encoding_is_stable() {
         let (key, put) = sample_put();
