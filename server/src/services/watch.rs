@@ -29,7 +29,7 @@ use crate::limits::{CLIENT_MESSAGE_BYTES_MAX, WATCHES_PER_STREAM_MAX};
 use crate::watch::{Delivery, Lane, Update, Watch, WatchError};
 
 /// The IDs of all watches of a stream (up to 10 bytes each) and the largest event together fit in the 4 MiB that
-/// generated gRPC clients accept.
+/// generated gRPC clients accept. An event may hold a key twice, with its new value and with its previous value.
 const _: () = assert!(
     10 * WATCHES_PER_STREAM_MAX as u64 + 2 * protocol::REQUEST_BYTES_MAX + 4 * protocol::KEY_BYTES_MAX + 1024 < 4 << 20
 );
@@ -67,6 +67,7 @@ impl EncodedResponse {
 }
 
 fn encode_ids(watches: &[u64]) -> Bytes {
+    // The protocol has the first ID in `watch_id`, and the others in `also`.
     let (watch_id, also) = watches.split_first().map_or((0, Vec::new()), |(first, rest)| (*first, rest.to_vec()));
     v1::WatchResponse { watch_id, also, kind: None }.encode_to_vec().into()
 }
@@ -129,20 +130,20 @@ struct WatchStream {
     requests: Streaming<v1::WatchRequest>,
     /// Whether the client may still send requests.
     is_input_open: bool,
-    /// The open watches, with the group that each belongs to.
-    ids: HashMap<u64, Arc<Mutex<WatchGroup>>>,
+    /// The group of each open watch.
+    group_by_id: HashMap<u64, Arc<Mutex<WatchGroup>>>,
     groups: SelectAll<Abortable<GroupResponseStream>>,
     /// The latest response of a group, held back while another ready group might merge with it.
     merge_candidate: Option<GroupResponse>,
-    /// A queued response, which is sent before any other.
-    next: Option<EncodedResponse>,
+    /// The response to a request, which had to wait for `merge_candidate` to be sent. It is sent before any other.
+    queued_response: Option<EncodedResponse>,
     /// Limits how many watches of this stream read the history on disk at once.
     history_read_limit: Lane,
     /// Resolves when this node can no longer serve any watch.
     terminated: Pin<Box<dyn Future<Output = EngineError> + Send>>,
     /// Resolves when the caller may have lost the permission for some of the watches.
     permissions_changed: Pin<Box<dyn Future<Output = ()> + Send>>,
-    ended: bool,
+    has_ended: bool,
 }
 
 impl WatchStream {
@@ -160,21 +161,21 @@ impl WatchStream {
                 },
             }
         });
-        let (ids, groups, history_read_limit) = (HashMap::new(), SelectAll::new(), Lane::default());
-        let (is_input_open, merge_candidate, next, ended) = (true, None, None, false);
+        let (group_by_id, groups, history_read_limit) = (HashMap::new(), SelectAll::new(), Lane::default());
+        let (is_input_open, merge_candidate, queued_response, has_ended) = (true, None, None, false);
         let permissions_changed = Box::pin(engine.permissions_changed());
         Ok(Self {
             engine,
             requests,
             is_input_open,
-            ids,
+            group_by_id,
             groups,
             merge_candidate,
-            next,
+            queued_response,
             history_read_limit,
             terminated,
             permissions_changed,
-            ended,
+            has_ended,
         })
     }
 
@@ -182,7 +183,7 @@ impl WatchStream {
     fn handle(&mut self, request: v1::WatchRequest) -> Option<EncodedResponse> {
         let id = request.watch_id;
         // Any request with the ID of an open watch ends that watch, even an invalid request.
-        let existing = self.ids.remove(&id);
+        let existing = self.group_by_id.remove(&id);
         if let Some(group) = &existing {
             group.lock().remove(id);
         }
@@ -206,7 +207,7 @@ impl WatchStream {
     }
 
     fn create(&mut self, id: u64, create: &v1::WatchCreate) -> Result<v1::WatchCreated, EngineError> {
-        if self.ids.len() >= WATCHES_PER_STREAM_MAX {
+        if self.group_by_id.len() >= WATCHES_PER_STREAM_MAX {
             let limit = "watches_per_stream_max";
             return Err(WatchError::TooMany { max: WATCHES_PER_STREAM_MAX, limit }.into());
         }
@@ -221,7 +222,7 @@ impl WatchStream {
         let (range, shared) = (create.range.clone(), create.shared);
         let group = WatchGroup { ids: vec![id], encoded_ids: None, range, shared, watch, delivery: None, abort };
         let group = Arc::new(Mutex::new(group));
-        self.ids.insert(id, Arc::clone(&group));
+        self.group_by_id.insert(id, Arc::clone(&group));
         self.groups.push(Abortable::new(GroupResponseStream(group), registration));
         Ok(created)
     }
@@ -235,7 +236,7 @@ impl WatchStream {
                     return self.end(to_status(WatchError::Stopping.into()));
                 }
                 Poll::Ready(Some((group, Err(error)))) => {
-                    group.lock().ids.iter().for_each(|id| drop(self.ids.remove(id)));
+                    group.lock().ids.iter().for_each(|id| drop(self.group_by_id.remove(id)));
                     GroupResponse { group, body: encode_body(ended(&error.into())) }
                 }
                 // No other group is ready, so the candidate cannot be merged.
@@ -266,34 +267,34 @@ impl WatchStream {
         let is_one_larger = one.group.lock().ids.len() >= other.group.lock().ids.len();
         let (target, source) = if is_one_larger { (one, other) } else { (other, one) };
         {
-            let (mut group, mut merged) = (target.group.lock(), source.group.lock());
-            for id in &merged.ids {
-                self.ids.insert(*id, Arc::clone(&target.group));
+            let (mut group, mut absorbed) = (target.group.lock(), source.group.lock());
+            for id in &absorbed.ids {
+                self.group_by_id.insert(*id, Arc::clone(&target.group));
             }
-            group.ids.append(&mut merged.ids);
+            group.ids.append(&mut absorbed.ids);
             group.encoded_ids = None;
             // From now on, the target group's watch delivers the events for both groups.
-            group.watch.join(&mut merged.watch);
-            merged.abort.abort();
+            group.watch.join(&mut absorbed.watch);
+            absorbed.abort.abort();
         }
         target
     }
 
     /// Ends one group for which the caller has lost the permission, if there is any, and returns its final response.
     fn cancel_unauthorized(&mut self) -> Option<EncodedResponse> {
-        let (group, error) = self.ids.values().find_map(|group| {
+        let (group, error) = self.group_by_id.values().find_map(|group| {
             let rejected = self.engine.authorize_watch(group.lock().range.as_ref());
             rejected.err().map(|error| (Arc::clone(group), error))
         })?;
         let mut group = group.lock();
         let ids = std::mem::take(&mut group.ids);
-        ids.iter().for_each(|id| drop(self.ids.remove(id)));
+        ids.iter().for_each(|id| drop(self.group_by_id.remove(id)));
         group.abort.abort();
         Some(EncodedResponse { encoded_ids: encode_ids(&ids), body: encode_body(ended(&error)) })
     }
 
     fn end(&mut self, status: Status) -> Poll<Option<Result<EncodedResponse, Status>>> {
-        self.ended = true;
+        self.has_ended = true;
         Poll::Ready(Some(Err(status)))
     }
 }
@@ -303,13 +304,13 @@ impl Stream for WatchStream {
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
-        if this.ended {
+        if this.has_ended {
             return Poll::Ready(None);
         }
         if let Poll::Ready(error) = this.terminated.as_mut().poll(context) {
             return this.end(to_status(error));
         }
-        if let Some(response) = this.next.take() {
+        if let Some(response) = this.queued_response.take() {
             return Poll::Ready(Some(Ok(response)));
         }
         if this.permissions_changed.as_mut().poll(context).is_ready() {
@@ -334,7 +335,7 @@ impl Stream for WatchStream {
                     let held_back = this.merge_candidate.take().map(GroupResponse::into_encoded);
                     let response = this.handle(request);
                     if held_back.is_some() {
-                        this.next = response;
+                        this.queued_response = response;
                         return Poll::Ready(held_back.map(Ok));
                     }
                     if response.is_some() {
@@ -342,8 +343,8 @@ impl Stream for WatchStream {
                     }
                 }
                 Poll::Ready(Some(Err(rejection))) => {
-                    let detailed = DetailedStatus::from_status(&rejection).is_some();
-                    return this.end(if detailed { rejection } else { add_details_to_tonic_error(&rejection) });
+                    let has_details = DetailedStatus::from_status(&rejection).is_some();
+                    return this.end(if has_details { rejection } else { add_details_to_tonic_error(&rejection) });
                 }
                 Poll::Ready(None) => this.is_input_open = false,
                 Poll::Pending => break,
@@ -413,9 +414,9 @@ impl Stream for GroupResponseStream {
         let mut group = self.0.lock();
         let group = &mut *group;
         let response = loop {
-            if let Some((delivery, sent)) = &mut group.delivery {
+            if let Some((delivery, position)) = &mut group.delivery {
                 // A frame is the encoded body of one response. A large batch of events has several frames.
-                if let Some(body) = delivery.next_frame(sent) {
+                if let Some(body) = delivery.next_frame(position) {
                     break Ok(body);
                 }
                 group.delivery = None;

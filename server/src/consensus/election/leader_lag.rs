@@ -21,25 +21,25 @@ pub(crate) const LAG_SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 const SLOW_ENTRY: Duration = Duration::from_millis(400);
 const LAG_FACTOR: u32 = 3;
 
-/// A single entry may always take this long, even if followers wait less than this for a silent leader.
-const STALL_MIN: Duration = Duration::from_secs(1);
+/// The lower bound of `LeaderLag::entry_age_max`, for clusters with very short election timeouts.
+const ENTRY_AGE_FLOOR: Duration = Duration::from_secs(1);
 
 const SAMPLES_MAX: usize = 1024;
 
 /// The lag of one node.
 #[derive(Debug, Default)]
 pub(crate) struct LeaderLag {
-    /// How long a single entry may lag.
-    stall_max: Duration,
+    /// A transfer is due once a single lagging entry is older than this.
+    entry_age_max: Duration,
     /// The time, counted as one [`LAG_SAMPLE_INTERVAL`] for each round.
     now: Duration,
-    /// The last entry of each round, until it is applied here; the oldest first.
+    /// For each round in which the log grew, its last entry, oldest first. Removed when this node has applied it.
     samples: VecDeque<Sample>,
     /// The end of the log in the previous round.
     last_index: u64,
-    /// The accumulated time during which an entry lagged.
-    lag: Duration,
-    /// The time up to which `lag` has been counted, so that overlapping entries count once.
+    /// The time during which any entry lagged, reduced again by entries without lag.
+    total_lag: Duration,
+    /// The time up to which `total_lag` has been counted, so that overlapping entries count once.
     counted_until: Duration,
     last_entry_was_slow: bool,
     /// Whether the lag has ever called for a transfer.
@@ -73,7 +73,7 @@ impl LeaderLag {
     /// A single entry may lag for about `leader_timeout`, the time for which a follower waits for a silent leader, so
     /// that clients wait no longer for a leader's hung disk than they would for a leader whose whole process hangs.
     pub(crate) fn new(leader_timeout: Duration) -> Self {
-        Self { stall_max: leader_timeout.clamp(STALL_MIN, LOG_STALL_MAX), ..Self::default() }
+        Self { entry_age_max: leader_timeout.clamp(ENTRY_AGE_FLOOR, LOG_STALL_MAX), ..Self::default() }
     }
 
     /// Takes a sample. Call it once in each round.
@@ -91,12 +91,12 @@ impl LeaderLag {
             (any_applied, any_lagged) = (true, any_lagged || sample.lags(self.now));
         }
         if any_applied && !any_lagged {
-            self.lag = self.lag.saturating_sub(SLOW_ENTRY);
+            self.total_lag = self.total_lag.saturating_sub(SLOW_ENTRY);
         }
         self.now += LAG_SAMPLE_INTERVAL;
-        let lags_since = self.lagging().map(|sample| sample.appended.max(self.counted_until));
+        let lags_since = self.oldest_lagging().map(|sample| sample.appended.max(self.counted_until));
         if let Some(since) = lags_since {
-            self.lag += self.now.saturating_sub(since);
+            self.total_lag += self.now.saturating_sub(since);
             self.counted_until = self.now;
         }
         self.was_ever_overdue |= self.overdue_entry().is_some();
@@ -120,15 +120,15 @@ impl LeaderLag {
         }
     }
 
-    /// If the lag calls for a transfer, the entry that a successor must have applied.
+    /// If the lag calls for a transfer, the entry that the next leader must have applied.
     pub(crate) fn overdue_entry(&self) -> Option<u64> {
-        let oldest = self.lagging()?;
-        (oldest.age(self.now) > self.stall_max || self.lag >= LOG_STALL_MAX).then_some(oldest.index)
+        let oldest = self.oldest_lagging()?;
+        (oldest.age(self.now) > self.entry_age_max || self.total_lag >= LOG_STALL_MAX).then_some(oldest.index)
     }
 
     /// Clears the accumulated lag. Call it while this node does not lead.
     pub(crate) fn reset(&mut self) {
-        (self.lag, self.counted_until) = (Duration::ZERO, self.now);
+        (self.total_lag, self.counted_until) = (Duration::ZERO, self.now);
     }
 
     /// Whether this node is too slow to lead, or was too slow and has not shown that it has recovered.
@@ -137,13 +137,13 @@ impl LeaderLag {
     }
 
     /// The oldest entry that lags. An even older entry may have waited for a quorum, and so have been slow everywhere.
-    fn lagging(&self) -> Option<&Sample> {
+    fn oldest_lagging(&self) -> Option<&Sample> {
         self.samples.iter().find(|sample| sample.lags(self.now))
     }
 
     /// Whether an entry that another voter has applied has waited here for at least `LOG_STALL_MAX`.
     pub(crate) fn is_hung(&self) -> bool {
-        self.lagging().is_some_and(|oldest| oldest.age(self.now) >= LOG_STALL_MAX)
+        self.oldest_lagging().is_some_and(|oldest| oldest.age(self.now) >= LOG_STALL_MAX)
     }
 }
 
@@ -154,7 +154,7 @@ mod tests {
     /// The second in which a transfer is first due, within ten minutes. Entry `n` is appended in round `n`, and the
     /// arguments map a round to the applied index of the leader and of another voter.
     fn transfer_due_at(leader: impl Fn(u64) -> u64, other_voter: impl Fn(u64) -> u64) -> Option<u64> {
-        let mut lag = LeaderLag::new(STALL_MIN);
+        let mut lag = LeaderLag::new(ENTRY_AGE_FLOOR);
         let round = (1..6000).find(|round| {
             lag.observe(*round, leader(*round));
             if lag.needs_applied_indexes(*round) {
@@ -180,7 +180,7 @@ mod tests {
 
     #[test]
     fn lag_accumulates_across_sequential_writes() {
-        let mut lag = LeaderLag::new(STALL_MIN);
+        let mut lag = LeaderLag::new(ENTRY_AGE_FLOOR);
         let overdue = (0..60).any(|round| {
             let applied = round / 5;
             lag.observe(applied + 1, applied);
@@ -213,7 +213,7 @@ mod tests {
 
     #[test]
     fn former_leader_counts_as_slow_until_an_entry_is_fast() {
-        let mut lag = LeaderLag::new(STALL_MIN);
+        let mut lag = LeaderLag::new(ENTRY_AGE_FLOOR);
         (0..20).for_each(|_| lag.observe(1, 0));
         lag.observe(1, 1);
         assert!(!lag.is_slow(), "all members may be that slow");

@@ -1,6 +1,6 @@
 //! Log compaction: builds a snapshot and purges the log behind it. A snapshot is due when enough has been applied since
-//! the last snapshot, or when its hard links keep many bytes on disk that the state machine has deleted (*stale
-//! bytes*).
+//! the last snapshot, or when that snapshot has many *stale bytes*: files that the state machine has deleted, but that
+//! stay on disk because the snapshot has hard links to them.
 //!
 //! openraft never triggers a snapshot here, because it would treat a failure, such as a full disk, as fatal. So the
 //! snapshot is built in the background, and registered with openraft when it is complete.
@@ -18,10 +18,12 @@
 //! machine restarts from the snapshot.
 //!
 //! openraft purges nothing that an open append stream may still send. A member that accepts entries more slowly than
-//! they are written would block purging forever, and the disk would fill up. Here are the log indexes at three
-//! successive snapshots:
+//! they are written would block purging forever, and the disk would fill up. In this example, the member
+//! advances, but never reaches the purge target:
 //! ```text
-//! member at 100, to be purged up to 200     member at 250, to be purged up to 400     member at 400, up to 600, ...
+//! snapshot                   1st   2nd   3rd
+//! the member's last index    100   250   400
+//! purge requested up to      200   400   600
 //! ```
 //! So when purging has been blocked for long, the blocking streams are closed, and their members get a snapshot.
 
@@ -147,7 +149,7 @@ impl Compactor {
         *self.phase.borrow()
     }
 
-    /// Payload bytes applied since the start.
+    /// Payload bytes applied since startup.
     pub(crate) fn applied_bytes(&self) -> u64 {
         self.snapshots.applied_bytes()
     }
@@ -199,21 +201,21 @@ struct SnapshotPoint {
 #[derive(Default)]
 struct PurgeProgress {
     /// The index up to which purging was last requested.
-    upto: u64,
+    requested_upto: u64,
     /// The last snapshot at which the requested purge was complete.
-    done: SnapshotPoint,
+    last_complete: SnapshotPoint,
 }
 
 impl PurgeProgress {
     /// Records how far the log is purged when another snapshot is built. If purging has been blocked for
     /// `HELD_LOG_FACTOR` times the snapshot threshold and for at least `HELD_LOG_TIME_MIN`, returns the index up to
     /// which the log must be purged even if a member still needs it.
-    fn overdue(&mut self, purged: u64, now: SnapshotPoint, policy: &SnapshotPolicy) -> Option<u64> {
-        if purged >= self.upto {
-            self.done = now;
+    fn forced_purge_index(&mut self, purged: u64, built: SnapshotPoint, policy: &SnapshotPolicy) -> Option<u64> {
+        if purged >= self.requested_upto {
+            self.last_complete = built;
         }
-        let is_overdue = policy.threshold_is_reached(self.done, now, HELD_LOG_FACTOR);
-        (is_overdue && now.at.since(self.done.at) >= HELD_LOG_TIME_MIN).then_some(self.upto)
+        let is_log_too_long = policy.threshold_is_reached(self.last_complete, built, HELD_LOG_FACTOR);
+        (is_log_too_long && built.at.since(self.last_complete.at) >= HELD_LOG_TIME_MIN).then_some(self.requested_upto)
     }
 }
 
@@ -221,9 +223,9 @@ impl CompactionTask {
     pub(crate) fn start(self, poison: &Poison) -> Compactor {
         let (requests, incoming) = mpsc::channel(1);
         let snapshots = Arc::clone(&self.snapshots);
-        let (publish, phase) = watch::channel(SnapshotPhase::Unspecified);
+        let (phase_tx, phase) = watch::channel(SnapshotPhase::Unspecified);
         // The guard turns a panic of the task into a fatal error of the node.
-        let task = tokio::spawn(poison.guard("log compaction", self.run(incoming, publish, poison.failure())));
+        let task = tokio::spawn(poison.guard("log compaction", self.run(incoming, phase_tx, poison.failure())));
         Compactor { requests, snapshots, phase, task: Mutex::new(Some(task)) }
     }
 
@@ -256,7 +258,7 @@ impl CompactionTask {
             let may_be_due = request.is_none() && Moment::now() >= retry_at;
             let is_due = may_be_due
                 && (self.is_due(last, member_needs_log).await
-                    || (!member_needs_log && self.pins_freed_space(&mut stale_checked_at).await));
+                    || (!member_needs_log && self.is_due_by_stale_bytes(&mut stale_checked_at).await));
             phase.send_replace(if is_due { SnapshotPhase::Due } else { SnapshotPhase::Unspecified });
             if request.is_none() && (!is_due || self.waits_for_turn(last).await) {
                 self.remove_unused().await;
@@ -264,7 +266,7 @@ impl CompactionTask {
             }
             let reclaim = request.as_ref().and_then(|request| request.reclaim);
             if let Some(reclaim) = reclaim
-                && !self.may_free(reclaim, last, purging.upto, member_needs_log).await
+                && !self.may_free(reclaim, last, purging.requested_upto, member_needs_log).await
             {
                 if let Some(request) = request {
                     let _ = request.done.send(Ok(LogIndex(last.index)));
@@ -282,12 +284,12 @@ impl CompactionTask {
                         return;
                     }
                     let purged = self.raft.metrics().borrow_watched().purged.as_ref().map_or(0, LogId::index);
-                    if let Some(upto) = purging.overdue(purged, now, &self.policy) {
+                    if let Some(upto) = purging.forced_purge_index(purged, now, &self.policy) {
                         // Slow members have blocked purging for too long, so they get a snapshot instead.
                         self.force_snapshot_below.store(upto, Ordering::Relaxed);
                     }
                     let kept = if reclaim.is_some() { 0 } else { self.policy.retained(last, now) };
-                    purging.upto = purging.upto.max(self.purge(now, kept).await.unwrap_or(0));
+                    purging.requested_upto = purging.requested_upto.max(self.purge(now, kept).await.unwrap_or(0));
                     last = now;
                 }
                 Err(error) => {
@@ -352,23 +354,23 @@ impl CompactionTask {
         matches!(free, Ok(Ok(free)) if log_bytes < free) && !without!("catch-up-log")
     }
 
-    /// Whether a snapshot after `last` may free enough space, given that purging was requested up to `purged_upto`.
-    async fn may_free(&self, reclaim: Reclaim, last: SnapshotPoint, purged_upto: u64, member_needs_log: bool) -> bool {
+    /// Whether a snapshot after `last` may free enough space. Purging has been requested up to `purge_target`.
+    async fn may_free(&self, reclaim: Reclaim, last: SnapshotPoint, purge_target: u64, member_needs_log: bool) -> bool {
         let Reclaim { bytes_min, is_disk_full } = reclaim;
         if member_needs_log && !is_disk_full && !self.is_overdue(last) {
             return false;
         }
         // The size of entries that were retained, or applied before this process started, is unknown, so purging them
         // is assumed to free enough.
-        let has_old_entries = last.index == 0 || purged_upto < last.index;
+        let has_old_entries = last.index == 0 || purge_target < last.index;
         has_old_entries
             || self.snapshots.applied_bytes().saturating_sub(last.bytes) >= bytes_min
             || (!member_needs_log && self.holds_stale_bytes(bytes_min).await)
     }
 
-    /// Whether the last snapshot pins much disk space that the state machine has freed. Checked only periodically:
+    /// Whether the last snapshot has so many stale bytes that a new one is due. Checked only periodically:
     /// `checked_at` is the time of the last check.
-    async fn pins_freed_space(&self, checked_at: &mut Moment) -> bool {
+    async fn is_due_by_stale_bytes(&self, checked_at: &mut Moment) -> bool {
         if !self.policy.enabled || Moment::now().since(*checked_at) < SNAPSHOT_REVIEW_PERIOD {
             return false;
         }
@@ -388,6 +390,7 @@ impl CompactionTask {
             return;
         }
         let snapshots = self.snapshots.clone();
+        // Does nothing once the node has stopped and closed access to its files.
         let remove_unused = self.snapshots.file_access.unless_closed(move || snapshots.remove_unused());
         if let Ok(Ok(Err(error))) = crate::work::spawn_blocking(remove_unused).await {
             tracing::warn!(%error, "cannot remove an obsolete snapshot; the next start tries again");
@@ -432,10 +435,10 @@ impl CompactionTask {
         }
     }
 
-    /// Asks openraft to purge the log behind the snapshot `now`, except for `kept` entries. Returns the last index to
+    /// Asks openraft to purge the log behind the snapshot `built`, except for `kept` entries. Returns the last index to
     /// purge.
-    async fn purge(&self, now: SnapshotPoint, kept: u64) -> Option<u64> {
-        let upto = now.index.saturating_sub(kept).min(self.durable_at(now.index).await?);
+    async fn purge(&self, built: SnapshotPoint, kept: u64) -> Option<u64> {
+        let upto = built.index.saturating_sub(kept).min(self.durable_at(built.index).await?);
         if upto > 0
             && let Err(error) = self.raft.trigger().purge_log(upto).await
         {
@@ -502,9 +505,9 @@ mod tests {
     fn purge_is_forced_when_lagging_member_blocks_it_too_long() {
         let mut purging = PurgeProgress::default();
         let mut next = |number: u64, purged: u64| {
-            let overdue = purging.overdue(purged, point(number), &POLICY);
-            purging.upto = point(number).index;
-            overdue
+            let forced = purging.forced_purge_index(purged, point(number), &POLICY);
+            purging.requested_upto = point(number).index;
+            forced
         };
         // By the next snapshot, every member has the entries to purge.
         for number in 1..100 {

@@ -26,20 +26,20 @@ pub(crate) struct StallMonitor {
     applied: watch::Receiver<ApplyProgress>,
     /// The last log entry on this node's disk.
     durable: watch::Receiver<Option<LogPosition>>,
-    writes: Arc<Mutex<LogWriteTimes>>,
+    log_write_times: Arc<Mutex<LogWriteTimes>>,
     /// The index of the last entry that the state machine did not apply within `LOG_STALL_MAX`.
-    hung: Arc<Mutex<Option<u64>>>,
+    hung_index: Arc<Mutex<Option<u64>>>,
 }
 
 impl StallMonitor {
     pub(crate) fn new(log: &Log, applied: watch::Receiver<ApplyProgress>) -> Self {
-        let (durable, writes) = (log.watch_durable_position(), Arc::clone(&log.write_times));
-        Self { applied, durable, writes, hung: Arc::default() }
+        let (durable, log_write_times) = (log.watch_durable_position(), Arc::clone(&log.write_times));
+        Self { applied, durable, log_write_times, hung_index: Arc::default() }
     }
 
     /// Describes a hung state machine; `None` as soon as it makes progress again.
     pub(crate) fn apply_problem(&self) -> Option<String> {
-        let index = self.hung.lock().filter(|index| *index == self.applied_index() + 1)?;
+        let index = self.hung_index.lock().filter(|index| *index == self.applied_index() + 1)?;
         Some(format!(
             "the state machine is hung: it has not applied log entry {index} within {LOG_STALL_MAX:?}; check its \
              disk, or the application's StateMachine::apply"
@@ -58,8 +58,9 @@ impl StallMonitor {
     pub(crate) async fn run(self, raft: Raft) {
         // Time is counted in check intervals, so that a pause of the whole process does not count.
         let (mut previously_pending, mut waited, mut disk_was_hung) = (None, Duration::ZERO, false);
+        // `has_changed` fails once the log is closed.
         while self.durable.has_changed().is_ok() {
-            let disk_is_hung = self.writes.lock().pending_write_duration() >= LOG_STALL_MAX;
+            let disk_is_hung = self.log_write_times.lock().pending_write_duration() >= LOG_STALL_MAX;
             if disk_is_hung && !disk_was_hung {
                 tracing::warn!(
                     "the disk of the Raft log is hung: a write has been pending for {LOG_STALL_MAX:?}, and this node \
@@ -75,7 +76,7 @@ impl StallMonitor {
             waited = if pending == previously_pending { waited + CHECK_INTERVAL } else { Duration::ZERO };
             previously_pending = pending;
             if let Some(index) = pending.filter(|_| waited >= LOG_STALL_MAX) {
-                let is_new = self.hung.lock().replace(index) != Some(index);
+                let is_new = self.hung_index.lock().replace(index) != Some(index);
                 if let Some(problem) = self.apply_problem().filter(|_| is_new) {
                     reached!("log/hung-state-machine");
                     tracing::warn!("{problem}");

@@ -13,7 +13,7 @@ use super::links::{ConnectionClass, Links, root_cause_text};
 use super::wire::log_id_from_wire;
 use crate::tls::Tls;
 
-/// How long a member may take to respond, unless its link turns out to be slow.
+/// How long a member may take to respond. `Links` raises this for an address whose connection it measures as slow.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A client that sends hello requests to a cluster's nodes, without being a member.
@@ -31,8 +31,8 @@ impl DiscoveryClient {
         let newest = responses.iter().flatten().max_by_key(|hello| hello.membership.map(log_id_from_wire));
         newest.map(|hello| hello.members.clone()).ok_or_else(|| {
             let failed =
-                addresses.iter().zip(&responses).filter_map(|(at, response)| Some((at, response.as_ref().err()?)));
-            failed.map(|(at, reason)| format!("{at}: {reason}")).collect::<Vec<_>>().join("; ")
+                addresses.iter().zip(&responses).filter_map(|(addr, response)| Some((addr, response.as_ref().err()?)));
+            failed.map(|(addr, reason)| format!("{addr}: {reason}")).collect::<Vec<_>>().join("; ")
         })
     }
 
@@ -70,6 +70,7 @@ impl DiscoveryClient {
         quorum.is_reached_by(voters.len()).then(|| voters.into_iter().map(|voter| voter.address).collect())
     }
 
+    /// Fails unless the node at `address` knows a leader and reports the members.
     async fn hello_with_members(&self, address: &str) -> Result<v1::HelloResponse, String> {
         match self.hello(address).await? {
             hello if hello.leader_id == 0 => Err("it knows no leader".to_owned()),

@@ -8,10 +8,11 @@
 //! resumes, heartbeat ──────────► "my vote is for 1, in term 3"
 //! leads in term 3, too ◄─────────╯
 //! ```
-//! A clone of the data directory has the same incarnation, so no check of incarnations can prevent this. Instead, a
-//! node learns of votes for itself only by casting them. The node rejects a request whose vote has its own ID. If a
-//! peer's rejection carries such a vote, the node adopts only the term of that vote. The sender and the receiver of a
-//! rejection both [remove the ID](clear_vote_if_for), because either may run an earlier release.
+//! No check of incarnations can prevent this: 1' may run on a copy of the data directory, with the same incarnation.
+//! Instead, a node learns of votes for itself only by casting them. It rejects a request whose vote has its own ID.
+//!
+//! A peer that rejects a request returns its own vote. If that vote is for the requesting node, the node adopts only
+//! the term. Both nodes [remove the ID](clear_vote_if_for), because either may run an earlier release.
 //!
 //! The rejection must still carry the term, so a plain error would not do. Without the term, a leader that was rolled
 //! back and then elected in an earlier term would not step down. It would keep leading without the rejecting member,
@@ -42,7 +43,8 @@ pub(crate) fn clear_vote_if_for(vote: RaftVote, id: u32) -> RaftVote {
     }
 }
 
-/// The vote to return to a leader that sent a snapshot with the vote `sent`. The same vote means success.
+/// The vote to return to a leader that sent a snapshot with the vote `sent`. Returning `sent` means success, so it
+/// keeps its ID. Any other vote is a rejection, which must not carry that leader's ID.
 pub(crate) fn snapshot_response_vote(sent: RaftVote, receiver_vote: RaftVote) -> RaftVote {
     if receiver_vote == sent { sent } else { clear_vote_if_for(receiver_vote, sent.leader_id().voted_for) }
 }
@@ -52,8 +54,10 @@ pub(crate) fn snapshot_response_vote(sent: RaftVote, receiver_vote: RaftVote) ->
 /// Incarnations have no order, so to a lagging member, the *successor* that has taken over an ID looks like a
 /// predecessor. `term` tells them apart: it is the sender's term if the sender leads, and the last term in its log if
 /// it campaigns. A successor has every committed entry, so its term is at least the term of the `committed` membership.
-/// A request without such a term is treated as coming from a predecessor. That is harmless, because such requests, like
-/// ReadIndex or a forwarded request, are of no use when sent to a lagging member.
+/// If `term` is `None`, the request is treated as coming from a predecessor. That is harmless, because such requests,
+/// like ReadIndex or a forwarded request, are of no use when sent to a lagging member.
+///
+/// `effective` is the latest membership in this node's log, which may not be committed yet.
 pub(crate) fn is_sender_replaced(
     route: &v1::Route,
     term: Option<u64>,

@@ -16,7 +16,8 @@ use tokio::time::Instant;
 
 use crate::limits::{BATCH_BYTES_MAX, ENTRIES_IN_FLIGHT_MAX};
 
-/// The smallest window, and the cost that an entry may always hold: the overhead of smaller entries reduces throughput.
+/// The smallest window. Also the lowest limit on the cost of the commands that are batched into one log entry, because
+/// the overhead of smaller entries reduces throughput.
 pub(super) const WINDOW_COST_MIN: usize = 64 << 10;
 const WINDOW_COST_INITIAL: usize = BATCH_BYTES_MAX;
 const WINDOW_COST_MAX: usize = ENTRIES_IN_FLIGHT_MAX * BATCH_BYTES_MAX;
@@ -26,30 +27,30 @@ const UNUSED_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// The cost that may be in flight, in the unit of [`ProposalLoad::cost`](super::proposal::ProposalLoad::cost).
 pub(super) struct FlowControlWindow {
-    cost: usize,
+    cost_limit: usize,
     /// The estimated latency of an entry with nothing ahead of it; `None` before the first entry.
-    base: Option<Duration>,
+    base_latency: Option<Duration>,
     /// When at least `WINDOW_COST_INITIAL` was last in flight, so that a larger window was of use.
-    last_full: Option<Instant>,
+    last_needed: Option<Instant>,
 }
 
 impl Default for FlowControlWindow {
     fn default() -> Self {
-        Self { cost: WINDOW_COST_INITIAL, base: None, last_full: None }
+        Self { cost_limit: WINDOW_COST_INITIAL, base_latency: None, last_needed: None }
     }
 }
 
 impl FlowControlWindow {
     pub(super) fn cost_limit(&self) -> usize {
-        self.cost
+        self.cost_limit
     }
 
     /// Records the cost that has been in flight until `now`. Call it before that cost changes.
     pub(super) fn record_usage(&mut self, in_flight: usize, now: Instant) {
         if in_flight >= WINDOW_COST_INITIAL {
-            self.last_full = Some(now);
-        } else if self.last_full.is_none_or(|last_full| now >= last_full + UNUSED_TIME_MAX) {
-            self.cost = self.cost.min(WINDOW_COST_INITIAL);
+            self.last_needed = Some(now);
+        } else if self.last_needed.is_none_or(|last_needed| now >= last_needed + UNUSED_TIME_MAX) {
+            self.cost_limit = self.cost_limit.min(WINDOW_COST_INITIAL);
         }
     }
 
@@ -57,23 +58,28 @@ impl FlowControlWindow {
     /// flight when the entry was proposed, including its own. `queueing` is the time that entries may spend behind
     /// others.
     pub(super) fn adapt_to_latency(&mut self, in_flight: usize, latency: Duration, queueing: Duration) {
-        let base = match self.base {
+        // The base latency and the window move only part of the way to each new value, which smooths out outliers.
+        let base = match self.base_latency {
             None => latency,
             Some(base) if latency < base => base - (base - latency) / 4,
             // The latency has risen. With a window this small, the cause is a slower disk or network, so the base
             // follows. With a larger window, the cause may be queueing, and raising the base would let the window grow
             // without bound.
-            Some(base) if self.cost < 2 * WINDOW_COST_MIN => base + (latency - base) / 8,
+            Some(base) if self.cost_limit < 2 * WINDOW_COST_MIN => base + (latency - base) / 8,
             Some(base) => base,
         };
-        self.base = Some(base);
+        self.base_latency = Some(base);
         let target = base + queueing.max(base / 2);
         // The cost that would have taken exactly the target time, at the rate that this entry saw.
         let fitting = in_flight as u128 * target.as_nanos() / latency.as_nanos().max(1);
         let fitting = usize::try_from(fitting).unwrap_or(usize::MAX);
         // A fast entry is no reason to shrink: clients may just have sent little.
-        let desired = if latency > target { fitting.min(self.cost) } else { fitting.clamp(self.cost, 2 * self.cost) };
-        self.cost = ((3 * self.cost + desired) / 4).clamp(WINDOW_COST_MIN, WINDOW_COST_MAX);
+        let desired = if latency > target {
+            fitting.min(self.cost_limit)
+        } else {
+            fitting.clamp(self.cost_limit, 2 * self.cost_limit)
+        };
+        self.cost_limit = ((3 * self.cost_limit + desired) / 4).clamp(WINDOW_COST_MIN, WINDOW_COST_MAX);
     }
 }
 
@@ -88,6 +94,7 @@ mod tests {
     fn saturate(window: &mut FlowControlWindow, round_trip_ms: u64, bytes_per_ms: u64) -> (Duration, u64) {
         let latency_us =
             |window: &FlowControlWindow| (1000 * round_trip_ms).max(1000 * window.cost_limit() as u64 / bytes_per_ms);
+        // A small entry on an empty log shows the base latency.
         window.adapt_to_latency(300, Duration::from_millis(round_trip_ms), QUEUEING);
         for _ in 0..1000 {
             window.adapt_to_latency(window.cost_limit(), Duration::from_micros(latency_us(window)), QUEUEING);

@@ -2,9 +2,9 @@
 //! besides applying its commands.
 //!
 //! ```text
-//! version        rolling upgrades: commits the highest version of the state machine that all members support
+//! version        rolling upgrades: agrees on the highest version of the state machine that all members support
 //! submitter      accepts a command (a `Submission`) or a read on any member, and forwards, retries and deduplicates
-//! leader_tasks   on the leader: raises that version, and proposes the commands that the state machine has scheduled
+//! leader_tasks   on the leader: raises the agreed version, and proposes the state machine's scheduled commands
 //! ```
 
 mod leader_tasks;

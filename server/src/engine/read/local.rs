@@ -3,8 +3,8 @@
 //! A read that does not have to wait is served in the caller's own task: a lease read costs one clock read and one
 //! lookup in memory, and an eventual read only the lookup.
 //!
-//! A *lease read* relies on the leader lease. Its `read_time` is a store time: the read must show nothing that had
-//! expired by then. An eventual read has `None`.
+//! A *lease read* relies on the leader lease. It must show nothing that had expired by the store time of the read,
+//! which the code calls `read_time`. An eventual read does not promise that, so its `read_time` is `None`.
 
 use bytes::Bytes;
 use d_engine_proto::{Revision, v1};
@@ -69,17 +69,17 @@ impl Engine {
         loop {
             match self.read_now(read_time, &read) {
                 Ok(found) => return Ok(found),
-                // Overdue leases or sessions have to expire first.
+                // A lease or client session is past its deadline, so the read waits until the expiry is applied.
                 Err(ReadAction::Wait(blocker)) => self.wait_for(blocker, deadline).await?,
-                // This node has not received the cluster's data. That is an error, unless the cluster itself is new and
-                // empty.
+                // `NotJoined`: this node has not received the cluster's data. That is an error, unless the cluster
+                // itself is new and empty.
                 Err(_) => return self.inner.kv.with_store(|store| self.check_has_joined(store).map(|()| read(store))),
             }
         }
     }
 
     /// Reads from memory, or returns why that is not possible yet: the read has to wait, or this node has not applied
-    /// everything that was committed when it joined.
+    /// everything that was committed when it joined the cluster.
     fn read_now<T>(&self, read_time: ReadTime, read: impl FnOnce(&Store) -> T) -> Result<T, ReadAction> {
         self.inner.kv.with_store(|store| match next_read_action(store, v1::ReadOptions::default(), read_time) {
             ReadAction::Serve if self.has_joined(store) => Ok(read(store)),

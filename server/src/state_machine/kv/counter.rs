@@ -1,8 +1,8 @@
 //! Counters: keys whose value is a signed 64-bit integer in decimal text.
 //!
-//! Every member must compute the same result, whatever its version. So the accepted number syntax must never change.
-//! Neither may the texts of [`CounterError`], because client sessions cache error responses, and the consistency check
-//! compares the sessions of all members.
+//! Every member must compute the same result, whatever release it runs. So the accepted number syntax must never
+//! change. Neither may the texts of [`CounterError`], because client sessions cache error responses, and the
+//! consistency check compares the sessions of all members.
 
 use std::num::IntErrorKind;
 
@@ -41,7 +41,7 @@ pub(super) enum CounterError {
 }
 
 impl Increment {
-    /// The new value of a key that holds `stored`; `None`: the key does not exist.
+    /// The new value of a key that holds `stored`. A key that does not exist (`None`) counts as 0.
     pub(super) fn add_to(&self, stored: Option<&[u8]>) -> Result<i64, CounterError> {
         let (delta, key) = (self.delta, || KeyText::new(&self.key));
         if let Some((min, max)) = self.min.zip(self.max).filter(|(min, max)| min > max) {
@@ -88,6 +88,7 @@ fn parse(value: &[u8]) -> Result<i64, &'static str> {
     if value.starts_with(b"\xff\xfe") || value.starts_with(b"\xfe\xff") {
         return Err("is UTF-16 text, but must be ASCII or UTF-8");
     }
+    // These three bytes are the byte-order mark of UTF-8.
     let digits = value.strip_prefix(b"\xef\xbb\xbf").unwrap_or(value).trim_ascii();
     str::from_utf8(digits).map_err(|_| NOT_DECIMAL)?.parse::<i64>().map_err(|error| match error.kind() {
         IntErrorKind::Empty => "is empty",

@@ -37,14 +37,15 @@ impl Store {
             return Err(InvariantViolation::CompactedAhead);
         }
         let mut previous: Option<&KeyVersion> = None;
-        let mut leased = 0;
+        let mut leased_key_count = 0;
         for version in self.keys.iter() {
             let violation = |rule| Err(InvariantViolation::Key { key: version.to_bytes().0, rule });
             let ordered = version.create_revision <= version.mod_revision && version.mod_revision <= self.revision();
             if version.create_revision == Revision(0) || !ordered {
                 return violation("0 < create revision <= mod revision <= the store's revision");
             }
-            // A revision changes a key at most once.
+            // `version.version` is 1 at creation and grows with each change. A revision changes a key at most once, so
+            // there cannot be more changes than revisions since the creation.
             if version.version == 0 || version.version - 1 > version.mod_revision.get() - version.create_revision.get()
             {
                 return violation("1 <= version <= mod revision - create revision + 1");
@@ -60,14 +61,15 @@ impl Store {
                 if !self.leases.contains(version.lease) || !self.leases.is_attached(version.lease, version.key()) {
                     return violation("a leased key is known to its lease");
                 }
-                leased += 1;
+                leased_key_count += 1;
             }
             previous = Some(version);
         }
-        if self.leases.attached_count() != leased {
+        if self.leases.attached_count() != leased_key_count {
             return Err(InvariantViolation::LeaseMissing);
         }
         let now = StoreTime(self.state.store_time);
+        // `last_lease` and `last_session` are the greatest IDs used so far.
         self.leases.validate(now, self.state.last_lease)?;
         self.sessions.validate(now, self.state.last_session)?;
         self.auth_store.validate()

@@ -38,8 +38,8 @@ impl RangePage {
 impl From<RangePage> for v1::RangeResponse {
     fn from(page: RangePage) -> Self {
         let RangePage { versions, with_values, count, next } = page;
-        let kv = if with_values { key_value } else { key_only };
-        let kvs = versions.iter().map(kv).collect();
+        let to_message = if with_values { key_value } else { key_only };
+        let kvs = versions.iter().map(to_message).collect();
         Self { header: None, kvs, count, more: next.is_some(), next: next.unwrap_or_default() }
     }
 }
@@ -72,16 +72,16 @@ impl KeyTree {
     }
 }
 
-/// Fills a page with the versions that `next` yields in the query's order. Fetches only one version more than the page
+/// Fills a page with the versions that `fetch` yields in the query's order. Fetches only one version more than the page
 /// holds, so reading an interval page by page costs no more than reading it at once.
 pub(super) fn fill_page<E: From<KvError>>(
     query: &RangeQuery,
     budget: &mut ResponseBudget,
-    mut next: impl FnMut() -> Result<Option<KeyVersion>, E>,
+    mut fetch: impl FnMut() -> Result<Option<KeyVersion>, E>,
 ) -> Result<RangePage, E> {
     let with_values = query.projection == Projection::KeysAndValues;
     let (mut versions, mut count) = (Vec::new(), 0);
-    while let Some(version) = next()? {
+    while let Some(version) = fetch()? {
         if query.limit == Some(count) || !budget.try_charge_to_page(&version, with_values)? {
             let next = bound_of_next_page(query, versions.last(), &version);
             budget.charge(next.len() as u64)?;
@@ -95,6 +95,7 @@ pub(super) fn fill_page<E: From<KvError>>(
 
 /// The value of `RangePage::next`. `last` is the last version on this page, and `left_out` is the first after it.
 fn bound_of_next_page(query: &RangeQuery, last: Option<&KeyVersion>, left_out: &KeyVersion) -> Bytes {
+    // `to_bytes().0` is the key.
     match (query.order, last) {
         (ScanOrder::Ascending, _) => left_out.to_bytes().0,
         (ScanOrder::Descending, Some(last)) => last.to_bytes().0,

@@ -38,10 +38,10 @@ struct Run {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct SparseIndex(VecDeque<Run>);
 
-/// Entries that can be read sequentially from one segment: `indices`, starting at the frame at `from`.
+/// Entries that can be read sequentially from one segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ReadSpan {
-    /// The segment.
+    /// The number of the segment file.
     pub(super) segment: u64,
     /// The frame at which reading begins; not after the first of `indices`.
     pub(super) from: IndexPoint,
@@ -52,12 +52,12 @@ pub(super) struct ReadSpan {
 impl SparseIndex {
     /// Adds an entry after the last one.
     pub(super) fn append(&mut self, segment: u64, point: IndexPoint) {
-        let last = self.0.back_mut();
-        match last.filter(|run| run.segment == segment && !run.is_closed && run.last + 1 == point.index) {
+        let last_run = self.0.back_mut();
+        match last_run.filter(|run| run.segment == segment && !run.is_closed && run.last + 1 == point.index) {
             Some(run) => {
                 run.last = point.index;
-                let needs_new_point = |known: &IndexPoint| {
-                    point.index - known.index >= ENTRIES_PER_POINT || point.offset - known.offset >= BYTES_PER_POINT
+                let needs_new_point = |latest: &IndexPoint| {
+                    point.index - latest.index >= ENTRIES_PER_POINT || point.offset - latest.offset >= BYTES_PER_POINT
                 };
                 if run.points.last().is_none_or(needs_new_point) {
                     run.points.push(point);
@@ -83,6 +83,7 @@ impl SparseIndex {
     pub(super) fn drop_entries(&mut self, dropped: &RangeInclusive<u64>) {
         let (start, end) = (*dropped.start(), *dropped.end());
         if self.0.back().is_some_and(|run| run.last <= end) {
+            // A suffix, or all entries.
             while self.0.back().is_some_and(|run| run.first >= start) {
                 self.0.pop_back();
             }
@@ -92,14 +93,15 @@ impl SparseIndex {
                 run.points.retain(|point| point.index <= run.last);
             }
         } else {
+            // A prefix.
             while self.0.front().is_some_and(|run| run.last <= end) {
                 self.0.pop_front();
             }
             if let Some(run) = self.0.front_mut() {
                 run.first = run.first.max(end.saturating_add(1));
                 // Keep the last point at or before the new first entry, because a read of that entry begins there.
-                let needed = run.points.partition_point(|point| point.index <= run.first).saturating_sub(1);
-                run.points.drain(..needed);
+                let obsolete = run.points.partition_point(|point| point.index <= run.first).saturating_sub(1);
+                run.points.drain(..obsolete);
             }
         }
     }
@@ -114,8 +116,8 @@ impl SparseIndex {
         let skipped = self.0.partition_point(|run| run.last < start);
         self.0.iter().skip(skipped).take_while(move |run| run.first < end).filter_map(move |run| {
             let (first, last) = (run.first.max(start), run.last.min(end.saturating_sub(1)));
-            let point = run.points.partition_point(|point| point.index <= first).checked_sub(1)?;
-            Some(ReadSpan { segment: run.segment, from: *run.points.get(point)?, indices: first..=last })
+            let position = run.points.partition_point(|point| point.index <= first).checked_sub(1)?;
+            Some(ReadSpan { segment: run.segment, from: *run.points.get(position)?, indices: first..=last })
         })
     }
 }

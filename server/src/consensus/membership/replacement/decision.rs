@@ -20,7 +20,8 @@ pub(super) struct ReplacementEvidence<'a> {
     pub(super) has_waited_for_responses: bool,
     /// The hello response from the successor's address.
     pub(super) successor: &'a v1::HelloResponse,
-    /// Whether that address is the member's, according to the membership or to the leader's configuration.
+    /// Whether the successor is at the member's *known address*, at which the leader contacts that member, or at the
+    /// address that the leader's configuration lists for the member.
     pub(super) is_at_member_address: bool,
     /// The hello response from the member's known address, where its old process may still run.
     pub(super) hello_at_known_address: Option<&'a v1::HelloResponse>,
@@ -74,11 +75,12 @@ pub(super) enum Rejection {
 pub(super) fn decide(evidence: &ReplacementEvidence<'_>) -> Result<(), Rejection> {
     let ReplacementEvidence { id, view, successor, .. } = *evidence;
     let member = view.members.get(&id).filter(|member| member.has_started()).ok_or(Rejection::NotRequested)?;
-    // An empty node has cluster ID 0. But the successor already has this cluster's ID if an earlier leader recorded the
-    // successor, and was deposed before that entry was committed.
+    // An empty node has cluster ID 0. But the successor already has this cluster's ID if an earlier leader began the
+    // replacement, and was deposed before its membership entry was committed.
     let is_of_this_cluster = [0, evidence.cluster_id].contains(&successor.cluster_id);
+    // The successor needs an incarnation of its own; 0 means none.
     let is_successor = successor.node_id == id && ![0, member.incarnation].contains(&successor.incarnation);
-    // Incarnation 0 means none. `replaces` is the incarnation that the successor asks to replace.
+    // `replaces` is the incarnation that the successor asks to replace.
     if !is_successor || !is_of_this_cluster || successor.replaces != member.incarnation {
         return Err(Rejection::NotRequested);
     }
@@ -94,6 +96,7 @@ pub(super) fn decide(evidence: &ReplacementEvidence<'_>) -> Result<(), Rejection
         reached!("replacement/still-responds");
         return Err(Rejection::StillResponds);
     }
+    // The keys of `responsive_member_lags` are the members that respond to heartbeats.
     if view.responsive_member_lags.contains_key(&id) && !without!("replace-silent") {
         return Err(Rejection::RecentlyHeard);
     }
@@ -102,8 +105,8 @@ pub(super) fn decide(evidence: &ReplacementEvidence<'_>) -> Result<(), Rejection
         check_no_other_change(id, view)?;
     }
     // Each voter counts recent replacements in memory, and lists the members that have reached the limit.
-    let lists_at_limit = evidence.voters.iter().map(|hello| &hello.replaced_too_often[..]);
-    let is_at_limit = lists_at_limit.chain([evidence.replaced_too_often]).any(|at_limit| at_limit.contains(&id));
+    let voter_reports = evidence.voters.iter().map(|hello| &hello.replaced_too_often[..]);
+    let is_at_limit = voter_reports.chain([evidence.replaced_too_often]).any(|at_limit| at_limit.contains(&id));
     if is_at_limit && !without!("replace-limit") {
         reached!("replacement/too-often");
         return Err(Rejection::TooOften);

@@ -1,9 +1,9 @@
 //! The defragmenter thread: reclaims the disk space of removed versions with a full RocksDB compaction.
 //!
-//! Garbage collection (GC) of the versions before the compacted revision only writes deletion markers. The space is
-//! free once RocksDB compacts the markers with the tables (SST files) that hold the versions, which it does after 16
-//! new tables. A store with few writes may take days to write that many tables, so this thread defragments when a large
-//! share of them is garbage, or when a caller requests it.
+//! An *MVCC compaction* discards the history before a revision. Garbage collection (GC) then removes those versions,
+//! but only by writing deletion markers. The space is free once a *RocksDB compaction* merges the markers with the
+//! tables (SST files) that hold the versions, which happens after 16 new tables. A store with few writes may take days
+//! to write that many tables, so this thread defragments when a large share of them is garbage, or on request.
 //!
 //! The defragmenter shares `Progress`, under one lock, with the writer thread, which writes the history and does the
 //! GC, and with the flusher thread, which flushes memtables. A *submission* holds the effects of one log entry.
@@ -21,9 +21,9 @@ use crate::storage::{disk_bytes, disk_space};
 
 /// How often the thread decides whether a defragmentation is worth its cost.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// An automatic defragmentation requires one part in this many to be garbage. It then writes at most three bytes for
-/// each byte that it frees.
-const GARBAGE_SHARE: u64 = 4;
+/// An automatic defragmentation requires a quarter of the tables' bytes to be garbage. It then writes at most three
+/// bytes for each byte that it frees.
+const GARBAGE_DIVISOR: u64 = 4;
 
 /// The state that the defragmenter shares with the writer and with callers.
 #[derive(Default)]
@@ -32,7 +32,8 @@ pub(super) struct DefragState {
     pub(super) garbage_bytes: u64,
     /// Whether an earlier process may have left garbage, which `garbage_bytes` only estimates.
     has_old_garbage: bool,
-    /// A lower bound on the live bytes in the tables, and `garbage_bytes` when it was measured. Avoids counting again.
+    /// The last count of the live bytes in the tables, and `garbage_bytes` at that time. Avoids counting again. The
+    /// count is a lower bound, because counting may stop early.
     last_live_count: Option<(u64, u64)>,
     /// Tables written since the defragmenter last decided whether to run, which it does every `CHECK_INTERVAL`.
     pub(super) tables_since_check: u32,
@@ -45,7 +46,7 @@ pub(super) struct DefragState {
 }
 
 impl DefragState {
-    /// `is_compacted` says whether the history was ever compacted. `deleted_bytes` estimates the garbage that an
+    /// `is_compacted` says whether there was ever an MVCC compaction. `deleted_bytes` estimates the garbage that an
     /// earlier process left. Until that garbage is reclaimed, every start reads it again.
     pub(super) fn new(is_compacted: bool, deleted_bytes: u64) -> Self {
         let garbage_bytes = if is_compacted { deleted_bytes } else { 0 };
@@ -113,15 +114,15 @@ impl Shared {
     }
 
     fn is_worth_defragmenting(&self, progress: &mut MutexGuard<'_, Progress>) -> bool {
-        // A defragmentation needs two amounts of garbage: a quarter of the size of one new table
-        // (`limits.table_bytes`), and a share of all tables (`database.table_bytes()`).
+        // The garbage must reach both a quarter of one new table (`limits.table_bytes`) and a quarter of all tables
+        // (`database.table_bytes()`).
         let DefragState { garbage_bytes, is_gc_pending, .. } = progress.defrag;
-        // At this rate of writes, RocksDB soon compacts by itself.
+        // With more than two new tables since the last check, RocksDB soon compacts by itself.
         let is_busy = mem::take(&mut progress.defrag.tables_since_check) > 2;
         !is_busy
             && !is_gc_pending
             && garbage_bytes >= self.limits.table_bytes as u64 / 4
-            && garbage_bytes >= MutexGuard::unlocked(progress, || self.database.table_bytes()) / GARBAGE_SHARE
+            && garbage_bytes >= MutexGuard::unlocked(progress, || self.database.table_bytes()) / GARBAGE_DIVISOR
     }
 
     /// Waits for GC up to the last MVCC compaction that was submitted, and defragments if there is enough garbage then.
@@ -161,9 +162,9 @@ impl Shared {
         progress.defrag.last_live_count = None;
         progress.defrag.is_running = true;
         let compacted = MutexGuard::unlocked(progress, || {
-            // `live_bytes` reads all tables, and is called only to find corruption first. A RocksDB compaction that
-            // meets a corrupt block stops the node, whose memory may have the only intact copy. A read only raises a
-            // corruption alarm.
+            // A RocksDB compaction that meets a corrupt block stops the node, whose memory may have the only intact
+            // copy, whereas a read only raises an alarm. So `live_bytes` is called first, just to read all tables. It
+            // ends early if the node is stopping.
             self.database
                 .live_bytes(|_| !self.progress.lock().stopping)
                 .and_then(|_| self.database.compact_all_tables())
@@ -228,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn merge_needs_disk_space_only_for_live_records() {
+    fn defragmentation_needs_disk_space_only_for_live_records() {
         let directory = tempfile::tempdir().unwrap();
         let history = with_garbage(&directory);
         assert!(history.usage().table_bytes > 4 * MIB);
@@ -258,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn garbage_from_before_restart_triggers_automatic_merge() {
+    fn garbage_from_before_restart_triggers_automatic_defragmentation() {
         let directory = tempfile::tempdir().unwrap();
         let (database, _) = Database::open(directory.path()).unwrap();
         let (mut puts, mut removals) = (WriteBatch::default(), WriteBatch::default());
