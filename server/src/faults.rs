@@ -11,10 +11,11 @@
 //! | [`BEFORE_REPLY`] | by an operation when its response exists, before any of it is sent |
 //! | [`IN_TASK`] | by an essential task or thread, in every iteration of its loop |
 //!
-//! A test *arms* a point by assigning a fault to it. A point is armed for one key-value operation, by the name of its
-//! method: `before-propose/Put`. The fault is given as text: see [`Action`]. A task's point is armed by the task's name
-//! with dashes, `in-task/the-proposer`, and makes the task panic. The points are in async code, and delay only the
-//! request that reached them.
+//! A test *arms* a point by assigning a fault to it. A suffix on the name selects where the fault occurs:
+//!
+//! - `before-propose/Put`: in one key-value method. The fault is given as text: see [`Action`]. These points are in
+//!   async code, so they delay only the request that reached them.
+//! - `in-task/the-proposer`: in one task, whose name is written with dashes for spaces. The task panics.
 
 use std::str::FromStr;
 use std::sync::OnceLock;
@@ -38,8 +39,8 @@ pub const BEFORE_REPLY: &str = "before-reply";
 /// The point that an essential task or thread reaches in every iteration of its loop.
 pub const IN_TASK: &str = "in-task";
 
-/// The prefixes, before a slash, of the crash points in building, receiving and installing a snapshot. Their only
-/// action is `die`.
+/// The prefixes, before a slash, of the *crash points*: the points in building, receiving and installing a snapshot,
+/// whose only action is `die`.
 pub const SNAPSHOT_CRASH_POINTS: [&str; 3] = ["build", "receive", "install"];
 
 const POINTS: [&str; 5] = [RECEIVED, BEFORE_PROPOSE, AFTER_COMMIT, BEFORE_REPLY, IN_TASK];
@@ -174,8 +175,8 @@ async fn apply_action(engine: &Engine, Action { step_down, effect }: Action) -> 
         Effect::Continue => Ok(()),
         Effect::Reject(code, outcome) => Err(injected_error(engine, code, outcome)),
         Effect::Silence => std::future::pending().await,
-        Effect::Delay(time) => {
-            tokio::time::sleep(time).await;
+        Effect::Delay(delay) => {
+            tokio::time::sleep(delay).await;
             Ok(())
         }
         Effect::Die => {
@@ -200,11 +201,11 @@ pub(crate) fn panic_if_armed(task: &str) {
 
 /// Passes a crash point, and kills the process if the point is armed. This also works before [`enable`], because
 /// startup passes some of these points. Unlike the other points, it can be called from blocking code.
-pub(crate) fn kill_process_if_armed(step: &str) {
+pub(crate) fn kill_process_if_armed(point: &str) {
     if let Some(Injector { on_reached, .. }) = INJECTOR.get() {
-        on_reached(step);
+        on_reached(point);
     }
-    if fail::eval(step, |_| ()).is_some() {
+    if fail::eval(point, |_| ()).is_some() {
         let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
         loop {
             std::thread::park();

@@ -78,7 +78,7 @@ pub struct Backup {
     /// The corruption flag of the live store, which shares its SST files with the copy.
     corruption: CorruptionFlag,
     manifest: v1::ArchiveManifest,
-    /// The name of the state machine, unless that is the key-value store.
+    /// The name of a custom state machine; `None` for the key-value store.
     custom: Option<&'static str>,
 }
 
@@ -90,7 +90,7 @@ impl Backup {
     /// [`BackupError`].
     pub fn begin(kv: &KvStateMachine, into: &Path, origin: Origin) -> Result<Self, BackupError> {
         // The counts in the manifest are approximate: the checkpoint may include a few later entries.
-        let counted = kv.current();
+        let store_for_counts = kv.current();
         let history = kv.history();
         check_space(history.path(), history.usage())?;
         let (directory, source) = (into.to_owned(), history.path().to_owned());
@@ -105,9 +105,9 @@ impl Backup {
             epoch: state.epoch.get(),
             revision: state.revision.get(),
             compacted_revision: state.compacted.get(),
-            keys: counted.key_count(),
-            leases: counted.lease_count(),
-            sessions: counted.session_count(),
+            keys: store_for_counts.key_count(),
+            leases: store_for_counts.lease_count(),
+            sessions: store_for_counts.session_count(),
             ..origin.manifest(state.position, StoreTime(state.store_time), files)
         };
         Ok(backup)
@@ -117,6 +117,7 @@ impl Backup {
     pub(crate) fn begin_custom(machine: &dyn StateMachine, into: &Path, origin: Origin) -> Result<Self, BackupError> {
         fs::create_dir(into).map_err(io_error("create", into))?;
         let (directory, source, custom) = (into.to_owned(), into.to_owned(), Some(machine.state_machine_name()));
+        // Only the key-value store uses `store` and `corruption`. The manifest is filled in below.
         let (store, corruption, manifest) = Default::default();
         let mut backup = Self { directory, source, store, corruption, manifest, custom };
         let saved = machine.save(into)?;
@@ -157,19 +158,20 @@ impl Backup {
         archive::encoded_length(&self.manifest, self.custom)
     }
 
-    /// Writes the archive, and verifies the whole copy. After an error, the output is not a complete archive.
+    /// Writes the archive, and verifies all of a key-value store's copy. After an error, the archive is incomplete.
     ///
     /// # Errors
     /// [`BackupError::Io`], or [`BackupError::Storage`] if the store is corrupt.
     pub fn write(&self, out: &mut impl Write) -> Result<(), BackupError> {
         if self.custom.is_some() {
+            // A custom state machine's files are not verified, so the closure accepts each one.
             return archive::write(&self.manifest, self.custom, &self.directory, out, |_, _, _| Ok(()));
         }
         let is_table = |name: &str| Path::new(name).extension().is_some_and(|extension| extension == "sst");
         // The length and checksum that were stored with a file in an extended attribute, if any.
         let stored_checksum = |name: &str| file_checksum::load_from_xattr(&self.directory.join(name));
-        // An SST file from a RocksDB compaction has no saved checksum. Only RocksDB can verify such a file, and only by
-        // reading all files.
+        // An SST file from a RocksDB compaction has no stored checksum. Only RocksDB can verify such a file, and only
+        // by reading all files.
         let has_unchecksummed_table =
             self.manifest.files.iter().any(|file| is_table(&file.name) && stored_checksum(&file.name).is_none());
         if has_unchecksummed_table || self.corruption.is_set() {
@@ -209,8 +211,9 @@ fn check_space(history: &Path, usage: HistoryUsage) -> Result<(), BackupError> {
     // A file system that reports a size of 0 cannot be checked.
     let disk = disk_space(history).ok().filter(|disk| disk.size_bytes > 0);
     let was_full = false;
-    let full = disk.filter(|disk| !SpaceBudget::for_disk(disk, usage, was_full).can_flush);
-    let shortage = full.map(|disk| format!("the node's disk has only {} bytes free: free some space", disk.free_bytes));
+    let full_disk = disk.filter(|disk| !SpaceBudget::for_disk(disk, usage, was_full).can_flush);
+    let shortage =
+        full_disk.map(|disk| format!("the node's disk has only {} bytes free: free some space", disk.free_bytes));
     let Some(shortage) = shortage.or_else(|| inode_shortage(history)) else { return Ok(()) };
     let error =
         io::Error::new(io::ErrorKind::StorageFull, format!("{shortage}, or take the backup from another member"));

@@ -22,8 +22,8 @@ use super::handle::{Consensus, JoinIndex};
 use crate::limits::FORWARD_RETRY_PAUSE;
 use crate::storage::LogPosition;
 
-/// The value of `JoinIndex`, the cached index of a membership entry that lists this member, until such an entry is
-/// known to be applied.
+/// `JoinIndex` caches the index of an applied membership entry that lists this member. It has this value until such an
+/// entry is known.
 const NOT_YET: u64 = u64::MAX;
 
 impl Default for JoinIndex {
@@ -40,15 +40,15 @@ impl Consensus {
     }
 
     /// As [`has_joined`](Self::has_joined), for a read view of the state, which may be older. `applied` is the view's
-    /// last entry, and `members` is its encoded membership with the position of that entry.
+    /// last entry, and `membership` is the view's last membership entry: its position and its encoded members.
     #[inline(always)] // Every read passes here.
     pub(crate) fn has_joined_in_view(
         &self,
         applied: Option<LogPosition>,
-        members: Option<&(LogPosition, Bytes)>,
+        membership: Option<&(LogPosition, Bytes)>,
     ) -> bool {
-        let joined = self.inner.join_index.0.load(Ordering::Acquire);
-        applied.is_some_and(|applied| applied.index.get() >= joined) || self.is_listed_in(members)
+        let join_index = self.inner.join_index.0.load(Ordering::Acquire);
+        applied.is_some_and(|applied| applied.index.get() >= join_index) || self.is_listed_in(membership)
     }
 
     /// Whether the encoded membership lists this node with its current incarnation. If so, caches the entry's index.

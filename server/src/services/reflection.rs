@@ -10,13 +10,13 @@ use super::error::ServeError;
 
 /// Built once per process, because decoding the descriptors takes most of the CPU time of an engine's start.
 static SERVICES: LazyLock<Result<Routes, Error>> = LazyLock::new(|| {
-    let services = || {
+    let builder = || {
         Builder::configure()
             .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
     // `v1alpha` is for tools that predate the stable version.
-    Ok(Routes::new(services().build_v1()?).add_service(services().build_v1alpha()?))
+    Ok(Routes::new(builder().build_v1()?).add_service(builder().build_v1alpha()?))
 });
 
 /// The routes of the reflection services.

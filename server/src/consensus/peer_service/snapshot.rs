@@ -39,7 +39,7 @@ impl PeerService {
         use v1::snapshot_request::Part;
         use v1::snapshot_response::Result as ResponseKind;
 
-        let gone = |_| Status::cancelled("the leader has disconnected");
+        let disconnected = |_| Status::cancelled("the leader has disconnected");
         let to_response = |result| Ok(v1::SnapshotResponse { result: Some(result) });
         let Some(Part::Begin(begin)) = requests.message().await?.and_then(|request| request.part) else {
             return Err(Status::invalid_argument("a snapshot transfer must begin with a manifest"));
@@ -73,14 +73,14 @@ impl PeerService {
             return Ok(snapshot_response_vote(vote, self.record_leader_heartbeat(vote).await?));
         }
         let snapshots = self.snapshots.clone();
-        // `transfer` is the ID of this transfer, and `resume` is the file and offset at which the leader continues.
-        let (transfer, resume) = run_blocking(move || snapshots.begin_transfer(manifest)).await?;
-        let index = self.node.applied.borrow().position.map_or(0, |position| position.index.get());
-        tracing::info!(applied = index, file = resume.file, offset = resume.offset, "receiving a snapshot");
-        responses.send(to_response(ResponseKind::Resume(resume))).await.map_err(gone)?;
-        self.store_chunks(transfer, requests, responses).await?;
+        // `resume` is the file and offset at which the leader continues.
+        let (transfer_id, resume) = run_blocking(move || snapshots.begin_transfer(manifest)).await?;
+        let applied_index = self.node.applied.borrow().position.map_or(0, |position| position.index.get());
+        tracing::info!(applied = applied_index, file = resume.file, offset = resume.offset, "receiving a snapshot");
+        responses.send(to_response(ResponseKind::Resume(resume))).await.map_err(disconnected)?;
+        self.store_chunks(transfer_id, requests, responses).await?;
         let snapshots = self.snapshots.clone();
-        let snapshot = run_blocking(move || snapshots.complete_transfer(transfer)).await?;
+        let snapshot = run_blocking(move || snapshots.complete_transfer(transfer_id)).await?;
         let raft_snapshot = to_raft_snapshot(snapshot.clone()).map_err(|error| Status::data_loss(error.to_string()))?;
         let response = self.node.raft.install_full_snapshot(vote, raft_snapshot).await.map_err(unavailable_status)?;
         let snapshots = self.snapshots.clone();
@@ -91,7 +91,7 @@ impl PeerService {
                 snapshots.mark_for_removal(snapshot);
             }
             // Fails once the node has stopped and must no longer touch its data directory.
-            let _access = snapshots.file_access.try_acquire()?;
+            let _io_guard = snapshots.file_access.try_acquire()?;
             Ok(snapshots.remove_unused()?)
         })
         .await?;
@@ -101,33 +101,33 @@ impl PeerService {
     /// Writes the chunks of a transfer until the snapshot is complete. Chunks keep arriving while the disk is busy.
     async fn store_chunks(
         &self,
-        transfer: u64,
+        transfer_id: u64,
         mut requests: Streaming<v1::SnapshotRequest>,
         responses: &mpsc::Sender<Result<v1::SnapshotResponse, Status>>,
     ) -> Result<(), Status> {
         use v1::snapshot_request::Part;
         use v1::snapshot_response::{Result as ResponseKind, Written};
 
-        let (arrived, mut waiting) = mpsc::channel(SNAPSHOT_CHUNKS_IN_FLIGHT_MAX);
+        let (chunk_sender, mut chunk_receiver) = mpsc::channel(SNAPSHOT_CHUNKS_IN_FLIGHT_MAX);
         let reading = async move {
             while let Ok(Some(v1::SnapshotRequest { part: Some(Part::Chunk(chunk)) })) = requests.message().await
-                && arrived.send(chunk).await.is_ok()
+                && chunk_sender.send(chunk).await.is_ok()
             {}
-            // The chunks that have arrived are still written.
-            drop(arrived);
+            // Closes the channel but never finishes, so that `writing` still stores the chunks that have arrived.
+            drop(chunk_sender);
             std::future::pending().await
         };
         let writing = async {
-            while !self.snapshots.is_transfer_complete(transfer) {
+            while !self.snapshots.is_transfer_complete(transfer_id) {
                 let mut chunks = Vec::new();
-                // Takes half of the chunks in flight, so that the leader sends more while the other half is written.
-                let count = waiting.recv_many(&mut chunks, SNAPSHOT_CHUNKS_IN_FLIGHT_MAX / 2).await;
+                // Takes at most half of the in-flight limit, so that the leader can send more during the next write.
+                let count = chunk_receiver.recv_many(&mut chunks, SNAPSHOT_CHUNKS_IN_FLIGHT_MAX / 2).await;
                 if count == 0 {
                     reached!("snapshot/interrupted");
                     return Err(Status::aborted("the snapshot transfer ended early"));
                 }
                 let (snapshots, bytes) = (self.snapshots.clone(), chunks.iter().map(|chunk| chunk.data.len()).sum());
-                run_blocking(move || chunks.iter().try_for_each(|chunk| snapshots.write_chunk(transfer, chunk)))
+                run_blocking(move || chunks.iter().try_for_each(|chunk| snapshots.write_chunk(transfer_id, chunk)))
                     .await?;
                 self.metrics.snapshot_received(bytes);
                 for _ in 0..count {

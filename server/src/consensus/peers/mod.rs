@@ -14,7 +14,8 @@
 //!
 //! Replication and reads:
 //! - `appends`: the pipelined stream of `AppendEntries` requests to one peer.
-//! - `acknowledged`: the last entry that each member has acknowledged, by which a member detects a rolled-back disk.
+//! - `acknowledged`: the last entry that each member has acknowledged. Heartbeats name it, so a member that lacks it
+//!   detects that its disk was rolled back.
 //! - `lease_heartbeats`: openraft's heartbeats, which renew the leader lease.
 //! - `extension`: lets a follower withhold its vote for longer, so that the leader lease works over a slow link.
 //! - `heartbeats`: the separate, pipelined heartbeats that confirm `ReadIndex` reads.
@@ -28,7 +29,7 @@
 //! - `address_book`: a saved cache of the members' IP addresses, for a restart while DNS is down.
 //! - `discovery`: finds the members of a running cluster before this node has an ID or can open its data.
 //! - `identity`: tells a member's process from its clone. `CandidateProcessIds` does so for the candidates of a term.
-//! - `confinement`: keeps a possible clone away from the original's cluster.
+//! - `confinement`: quarantines a node that starts at an unexpected address, because it may be a clone.
 //! - `predecessor`: fences a process that returns after another process has taken over its node ID.
 //! - `levels`: the feature level (the set of supported commands) that each member last reported.
 //!

@@ -105,7 +105,7 @@ pub(super) fn append_result_from_wire(
     })
 }
 
-/// The peer address that a candidate's own log records for it. The address is sent as gRPC metadata under this key,
+/// The gRPC metadata key for the peer address that a candidate's own log records for it. The address is metadata
 /// because `v1::VoteRequest` was released as `Copy`, and so cannot get a string field.
 pub(crate) const CANDIDATE_ADDRESS: &str = "d-engine-candidate-address-bin";
 
@@ -130,20 +130,20 @@ pub(crate) fn candidate_address_from_wire(request: &Request<v1::VoteRequest>) ->
     Some(String::from_utf8_lossy(&address).into_owned())
 }
 
-/// Decodes a vote request. The message does not name the leader that requested a transfer. A successor campaigns in the
-/// term after that leader's, and a term has one leader. So if `own_vote` is for the leader of the previous term, that
-/// leader requested the transfer. Any other transfer counts as an ordinary election: it must not override the lease of
-/// another leader.
+/// Decodes a vote request. The message does not name the leader that requested a leadership transfer. A successor
+/// campaigns in the term after that leader's, and a term has one leader. So if `own_vote` is for the leader of the
+/// previous term, that leader requested the transfer. Any other transfer counts as an ordinary election: it must not
+/// override the lease of another leader.
 pub(crate) fn vote_request_from_wire(
     request: &v1::VoteRequest,
     own_vote: RaftVote,
 ) -> Result<VoteRequest<TypeConfig>, Status> {
-    let mut vote =
+    let mut decoded =
         VoteRequest::<TypeConfig>::new(vote_from_wire(request.vote)?, request.last_log.map(log_id_from_wire));
-    let is_next_term = own_vote.leader_id().term.checked_add(1) == Some(vote.vote.leader_id().term);
-    vote.leadership_transfer_from =
+    let is_next_term = own_vote.leader_id().term.checked_add(1) == Some(decoded.vote.leader_id().term);
+    decoded.leadership_transfer_from =
         (request.leadership_transfer && own_vote.is_committed() && is_next_term).then_some(own_vote);
-    Ok(vote)
+    Ok(decoded)
 }
 
 /// Encodes a vote response. If a denial carries a vote for the candidate's ID, only its term is sent: that vote may be

@@ -5,8 +5,8 @@
 //! - `flow`: the source of a proposal, usually a client connection. Flows get equal shares of the log's throughput.
 //! - `forwarding`: sends leader-only requests from a follower to the leader, whose `ForwardHandler` serves them.
 //! - `gathering`: a completion queue for one caller's proposals, each identified by a `Ticket`.
-//! - `proposal`: one caller's queued commands, their memory and cost (`ProposalLoad`), and their constraints on the log
-//!   entry that carries them, such as its term (`EntryRequirements`).
+//! - `proposal`: one caller's queued commands, and their memory and cost (`ProposalLoad`). `EntryRequirements` are
+//!   their constraints on the log entry that carries them, such as its term.
 //! - `proposer`: batches commands into log entries, and delivers the responses. A `PendingProposal` awaits one.
 //! - `queue`: selects the commands for the next entry, by fair queueing between flows.
 //! - `read_index`: confirms linearizable reads. A `ReadIndexRequester` is a member that asks the leader to do so.

@@ -30,7 +30,7 @@ pub(in crate::engine) struct Backups {
     /// Notified every second while a backup waits for the slot. The running backup then checks whether its client has
     /// stopped reading, and aborts if so. Its thread cannot use a timer for that, because the thread may outlive the
     /// runtime.
-    waiting: Arc<Notify>,
+    slot_wanted: Arc<Notify>,
     /// The directory for a backup's temporary files; `None` if this engine has no data directory.
     directory: Option<PathBuf>,
     metrics: Arc<Metrics>,
@@ -42,7 +42,7 @@ impl Backups {
         let directory = data_directory.map(|data| data.join(BACKUP_STAGING_DIRECTORY));
         Self {
             slot: Arc::new(Semaphore::new(1)),
-            waiting: Arc::new(Notify::new()),
+            slot_wanted: Arc::new(Notify::new()),
             directory,
             metrics,
             stopped: CancellationToken::new(),
@@ -70,7 +70,7 @@ impl Engine {
 
     /// As [`backup`](Self::backup), in any format. It waits for earlier backups, because etcd's clients do not retry.
     pub(crate) async fn backup_queued(&self, format: WriteBackupFn) -> Result<BackupChunkStream, EngineError> {
-        let Backups { slot, waiting, stopped, .. } = &self.inner.backups;
+        let Backups { slot, slot_wanted, stopped, .. } = &self.inner.backups;
         let slot = async {
             if slot.available_permits() == 0 {
                 tracing::info!("a backup waits until the client of an earlier one has received all of it");
@@ -79,7 +79,7 @@ impl Engine {
             let slot = loop {
                 match tokio::time::timeout(Duration::from_secs(1), acquiring.as_mut()).await {
                     Ok(slot) => break slot,
-                    Err(_) => waiting.notify_waiters(),
+                    Err(_) => slot_wanted.notify_waiters(),
                 }
             };
             let slot = slot.and_then(Result::ok).ok_or(EngineError::Stopped)?;
@@ -128,42 +128,42 @@ impl Backups {
         let (Some(directory), Some(cluster_id)) = (self.directory.clone(), consensus.cluster_id()) else {
             return Err(unavailable(consensus, "it has no data to back up yet"));
         };
-        let now = unix_time();
-        let unix_ms = milliseconds(now);
+        let start_unix_time = unix_time();
+        let unix_ms = milliseconds(start_unix_time);
         let origin = Origin { cluster_id, node_id: consensus.node_id(), unix_ms };
         let metrics = self.metrics.clone();
-        let access = consensus.file_access().clone();
-        let (stopped, waiting, runtime) = (self.stopped.clone(), self.waiting.clone(), Handle::current());
-        let (begin, begun) = oneshot::channel();
+        let io_gate = consensus.file_access().clone();
+        let (stopped, slot_wanted, runtime) = (self.stopped.clone(), self.slot_wanted.clone(), Handle::current());
+        let (copy_result_sender, copy_result) = oneshot::channel();
         // The backup runs on a dedicated thread. On Tokio's blocking pool, it would keep the runtime from shutting down
-        // while a receiver holds the stream and reads nothing.
+        // while a receiver holds the stream and reads nothing. The channel's extra place is reserved for an error.
         let sending =
-            crate::work::spawn_producer_thread("d-engine-backup", BACKUP_PIECES_WAITING_MAX + 1, move |pieces| {
+            crate::work::spawn_producer_thread("d-engine-backup", BACKUP_PIECES_WAITING_MAX + 1, move |chunks| {
                 // The slot is released only after the backup is dropped: the next backup uses the same directory.
                 let _slot = slot;
-                // The node's shutdown waits for this guard. There is none once the node has closed its files.
-                let Ok(_access) = access.try_acquire() else { return };
+                // The node's shutdown waits for this guard. Acquiring it fails once the node has closed its files.
+                let Ok(_io_guard) = io_gate.try_acquire() else { return };
                 // A killed process may have left files. This backup holds the slot, so no other one uses the directory.
                 let backup = match remove_leftover_backup_copy(&directory).and_then(|()| copy(&directory, origin)) {
                     Ok(backup) => backup,
-                    Err(error) => return drop(begin.send(Err(error))),
+                    Err(error) => return drop(copy_result_sender.send(Err(error))),
                 };
-                let _ = begin.send(Ok(()));
+                let _ = copy_result_sender.send(Ok(()));
                 let sender = Sender {
-                    pieces,
+                    chunks,
                     stopped,
-                    waiting,
+                    slot_wanted,
                     runtime,
                     blocked_since: None,
                     buffer: BytesMut::new(),
                     total_bytes: 0,
                 };
-                send(&backup, format, sender, &metrics, now);
+                send(&backup, format, sender, &metrics, start_unix_time);
             });
-        let pieces = sending
+        let chunks = sending
             .map_err(|error| unavailable(consensus, format!("it cannot start a thread for the backup: {error}")))?;
-        begun.await.map_err(|_| EngineError::Stopped)?.map_err(backup_error)?;
-        Ok(ReceiverStream::new(pieces))
+        copy_result.await.map_err(|_| EngineError::Stopped)?.map_err(backup_error)?;
+        Ok(ReceiverStream::new(chunks))
     }
 }
 
@@ -180,14 +180,14 @@ fn backup_error(error: crate::backup::BackupError) -> EngineError {
 pub(super) type BackupChunkStream = ReceiverStream<Result<v1::SnapshotPiece, EngineError>>;
 type ChunkSender = mpsc::Sender<Result<v1::SnapshotPiece, EngineError>>;
 
-fn send(backup: &Backup, format: WriteBackupFn, mut sender: Sender, metrics: &Metrics, now: Duration) {
+fn send(backup: &Backup, format: WriteBackupFn, mut sender: Sender, metrics: &Metrics, start_unix_time: Duration) {
     // Reserves space in the channel for an error, which must not wait for the receiver.
-    let Ok(error_slot) = sender.pieces.clone().try_reserve_owned() else { return };
+    let Ok(error_slot) = sender.chunks.clone().try_reserve_owned() else { return };
     match backup.write_as(format, &mut sender) {
-        Ok(()) => metrics.snapshot_saved(now),
+        Ok(()) => metrics.snapshot_saved(start_unix_time),
         Err(_) if sender.stopped.is_cancelled() => drop(error_slot.send(Err(EngineError::Stopped))),
         // A receiver that is gone is no failure.
-        Err(error) if !sender.pieces.is_closed() => {
+        Err(error) if !sender.chunks.is_closed() => {
             tracing::warn!(%error, "a backup failed");
             error_slot.send(Err(EngineError::Backup(Arc::new(error))));
         }
@@ -197,38 +197,38 @@ fn send(backup: &Backup, format: WriteBackupFn, mut sender: Sender, metrics: &Me
 
 /// Splits the written bytes into chunks, and blocks while the receiver is behind.
 struct Sender {
-    pieces: ChunkSender,
+    chunks: ChunkSender,
     stopped: CancellationToken,
-    waiting: Arc<Notify>,
-    /// Used only to block on `pieces`, `stopped` and `waiting`, which also works after the runtime has shut down.
+    slot_wanted: Arc<Notify>,
+    /// Used only to block on `chunks`, `stopped` and `slot_wanted`, which also works after the runtime has shut down.
     runtime: Handle,
     /// When the current send began. Stays set after a failure, so that a writer that flushes when it is dropped does
     /// not wait again.
     blocked_since: Option<Instant>,
     buffer: BytesMut,
-    /// Size of the archive; 0 once the first piece has carried it.
+    /// Size of the archive; 0 once the first chunk has carried it.
     total_bytes: u64,
 }
 
 impl Sender {
     fn send(&mut self, data: Bytes) -> io::Result<()> {
-        let piece = v1::SnapshotPiece { data, total_bytes: std::mem::take(&mut self.total_bytes) };
+        let chunk = v1::SnapshotPiece { data, total_bytes: std::mem::take(&mut self.total_bytes) };
         let since = *self.blocked_since.get_or_insert_with(Instant::now);
-        self.runtime.block_on(self.send_unless_stalled(piece, since))?;
+        self.runtime.block_on(self.send_unless_stalled(chunk, since))?;
         self.blocked_since = None;
         Ok(())
     }
 
     /// Sends a chunk. Fails if the send has been blocked for `BACKUP_STALL_TIMEOUT` and another backup is waiting.
-    async fn send_unless_stalled(&self, piece: v1::SnapshotPiece, since: Instant) -> io::Result<()> {
+    async fn send_unless_stalled(&self, chunk: v1::SnapshotPiece, since: Instant) -> io::Result<()> {
         let stalled = async {
             while since.elapsed() < BACKUP_STALL_TIMEOUT {
-                self.waiting.notified().await;
+                self.slot_wanted.notified().await;
             }
         };
         tokio::select! {
             biased;
-            sent = self.stopped.run_until_cancelled(self.pieces.send(Ok(piece))) => {
+            sent = self.stopped.run_until_cancelled(self.chunks.send(Ok(chunk))) => {
                 sent.and_then(Result::ok).ok_or_else(|| io::Error::from(io::ErrorKind::BrokenPipe))
             }
             () = stalled => {
@@ -245,20 +245,20 @@ impl BackupOutput for Sender {
     }
 
     fn check_open(&self) -> io::Result<()> {
-        let is_closed = self.stopped.is_cancelled() || self.pieces.is_closed();
+        let is_closed = self.stopped.is_cancelled() || self.chunks.is_closed();
         if is_closed { Err(io::ErrorKind::BrokenPipe.into()) } else { Ok(()) }
     }
 }
 
 impl Write for Sender {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let part = bytes.len().min(BACKUP_PIECE_BYTES - self.buffer.len());
-        self.buffer.extend_from_slice(&bytes[..part]);
+        let taken_bytes = bytes.len().min(BACKUP_PIECE_BYTES - self.buffer.len());
+        self.buffer.extend_from_slice(&bytes[..taken_bytes]);
         if self.buffer.len() == BACKUP_PIECE_BYTES {
             let data = self.buffer.split().freeze();
             self.send(data)?;
         }
-        Ok(part)
+        Ok(taken_bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {

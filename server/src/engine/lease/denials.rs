@@ -27,11 +27,11 @@ impl KeepAliveDenials {
     /// Wraps a stream of lease IDs to notice when a second lease appears. The returned stream must still be polled
     /// while `ends_stream` waits, or that lease would not be seen.
     pub(super) fn track_leases(leases: impl Stream<Item = u64>) -> (Self, impl Stream<Item = u64>) {
-        let (mut first, several) = (None, watch::Sender::new(false));
-        let denials = Self { has_several_leases: several.subscribe() };
+        let (mut first_lease, has_several) = (None, watch::Sender::new(false));
+        let denials = Self { has_several_leases: has_several.subscribe() };
         let leases = leases.inspect(move |lease| {
-            if *first.get_or_insert(*lease) != *lease && !*several.borrow() {
-                several.send_replace(true);
+            if *first_lease.get_or_insert(*lease) != *lease && !*has_several.borrow() {
+                has_several.send_replace(true);
             }
         });
         (denials, leases)
@@ -39,8 +39,9 @@ impl KeepAliveDenials {
 
     /// Whether the error of one lease's renewal ends the stream. If not, that lease gets the TTL 0.
     pub(super) async fn ends_stream(&self, engine: &Engine, error: &EngineError) -> bool {
-        let others = async { self.has_several_leases.clone().wait_for(|several| *several).await.is_ok() };
-        !is_per_lease_denial(engine, error) || tokio::time::timeout(OTHER_LEASES_TIMEOUT, others).await != Ok(true)
+        let second_lease = async { self.has_several_leases.clone().wait_for(|has_several| *has_several).await.is_ok() };
+        !is_per_lease_denial(engine, error)
+            || tokio::time::timeout(OTHER_LEASES_TIMEOUT, second_lease).await != Ok(true)
     }
 }
 

@@ -19,7 +19,7 @@ pub(in crate::engine) type ReadTime = Option<StoreTime>;
 pub(in crate::engine) enum ReadAction {
     /// Serve the read from the store that was checked.
     Serve,
-    /// Check the store again once this no longer blocks the read.
+    /// Check the store again once the blocker is gone.
     Wait(ReadBlocker),
     /// Serve the read from the MVCC history, because it asks for a revision other than the current one.
     ReadHistory,

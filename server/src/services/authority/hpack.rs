@@ -25,7 +25,7 @@ impl HpackRewriter {
         while let [first_byte, ..] = *rest.0 {
             let field = rest.0;
             // The bytes of this field that have been read so far.
-            let read = |rest: &Reader<'_>| &field[..field.len() - rest.0.len()];
+            let consumed = |rest: &Reader<'_>| &field[..field.len() - rest.0.len()];
             // The first byte selects the field's representation (section 6). In order: a reference to a table entry, a
             // literal that is added to the dynamic table, a table size update, and a literal that is not added. `bits`
             // is the width of the integer in that byte.
@@ -37,7 +37,7 @@ impl HpackRewriter {
             };
             let index = rest.integer(bits)?;
             if !is_literal {
-                repaired.extend_from_slice(read(&rest));
+                repaired.extend_from_slice(consumed(&rest));
                 continue;
             }
             // Index 0 means that the name follows as a string.
@@ -49,13 +49,13 @@ impl HpackRewriter {
             if is_added_to_table {
                 self.authorities = self.authorities << 1 | u128::from(is_authority);
             }
-            let name = read(&rest);
+            let bytes_before_value = consumed(&rest);
             let value = rest.string()?;
             let authority = if is_authority { value.decoded()? } else { Vec::new() };
             if authority.is_empty() || Authority::try_from(&authority[..]).is_ok() {
-                repaired.extend_from_slice(read(&rest));
+                repaired.extend_from_slice(consumed(&rest));
             } else {
-                repaired.extend_from_slice(name);
+                repaired.extend_from_slice(bytes_before_value);
                 put_placeholder(&mut repaired, authority.len());
             }
         }
@@ -97,12 +97,12 @@ impl<'a> Reader<'a> {
 fn put_placeholder(block: &mut Vec<u8>, length: usize) {
     let low_byte = |number: usize| number.to_le_bytes()[0];
     block.push(low_byte(length.min(0x7f)));
-    if let Some(mut more) = length.checked_sub(0x7f) {
-        while more >= 0x80 {
-            block.push(low_byte(more) | 0x80);
-            more >>= 7;
+    if let Some(mut remainder) = length.checked_sub(0x7f) {
+        while remainder >= 0x80 {
+            block.push(low_byte(remainder) | 0x80);
+            remainder >>= 7;
         }
-        block.push(low_byte(more));
+        block.push(low_byte(remainder));
     }
     block.resize(block.len() + length, b'x');
 }
@@ -112,7 +112,7 @@ struct Literal<'a> {
     bytes: &'a [u8],
 }
 
-/// The characters with a Huffman code of each length, in the order of their codes (appendix B).
+/// Indexed by a Huffman code's length in bits: the characters with such a code, in the order of the codes (appendix B).
 const SHORT_CODES: [&[u8]; 16] = [
     b"",
     b"",
@@ -132,7 +132,7 @@ const SHORT_CODES: [&[u8]; 16] = [
     b"<`{",
 ];
 
-/// The number of codes of each greater length. No character with such a long code is valid in an authority.
+/// The number of codes of 16 bits, 17 bits, and so on. No character with such a long code is valid in an authority.
 const LONG_CODES: [usize; 15] = [0, 0, 0, 3, 8, 13, 26, 29, 12, 4, 15, 19, 29, 0, 4];
 
 impl Literal<'_> {
@@ -148,13 +148,14 @@ impl Literal<'_> {
         for bit in self.bytes.iter().flat_map(|byte| (0..8).rev().map(move |shift| usize::from(byte >> shift & 1))) {
             length += 1;
             offset = 2 * offset + bit;
-            let short = SHORT_CODES.get(length).copied();
-            let codes = short.map(<[u8]>::len).or_else(|| LONG_CODES.get(length - SHORT_CODES.len()).copied())?;
-            if offset < codes {
-                characters.push(short.map_or(0, |characters| characters[offset]));
+            let short_codes = SHORT_CODES.get(length).copied();
+            let code_count =
+                short_codes.map(<[u8]>::len).or_else(|| LONG_CODES.get(length - SHORT_CODES.len()).copied())?;
+            if offset < code_count {
+                characters.push(short_codes.map_or(0, |characters| characters[offset]));
                 (length, offset) = (0, 0);
             } else {
-                offset -= codes;
+                offset -= code_count;
             }
         }
         // The remaining bits are padding.
@@ -182,10 +183,10 @@ mod tests {
 
     #[test]
     fn authority_header_is_found_through_dynamic_table() {
-        let mut blocks = HpackRewriter::default();
+        let mut rewriter = HpackRewriter::default();
         // Afterwards `te` has the index 62, and `:authority` 63.
-        blocks.repair(b"\x41\x01#\x40\x02te\x01#").unwrap();
-        assert_eq!(blocks.repair(b"\x0f\x2f\x01#\x0f\x30\x01#").unwrap(), b"\x0f\x2f\x01#\x0f\x30\x01x");
+        rewriter.repair(b"\x41\x01#\x40\x02te\x01#").unwrap();
+        assert_eq!(rewriter.repair(b"\x0f\x2f\x01#\x0f\x30\x01#").unwrap(), b"\x0f\x2f\x01#\x0f\x30\x01x");
     }
 
     #[test]

@@ -20,7 +20,7 @@ use crate::storage::versions::{Change, KeyVersion};
 const CACHE_BYTES_MAX: usize = 32 << 20;
 /// The limit while the store is idle. It is not zero, so that a watch that reconnects needs no disk read.
 const IDLE_BYTES_MAX: usize = 1 << 20;
-/// A store is idle while fewer bytes are added and read between two calls of [`ChangeCache::evict_if_idle`].
+/// The store is idle unless this many bytes are added or read between two calls of [`ChangeCache::evict_if_idle`].
 const BUSY_BYTES_MIN: usize = IDLE_BYTES_MAX / 4;
 /// Memory overhead of a change, besides its key and values.
 const CHANGE_OVERHEAD_BYTES: usize = 256;
@@ -36,7 +36,7 @@ struct State {
     entries: VecDeque<Entry>,
     bytes: usize,
     /// The cache has every change after this revision, except for oversized entries.
-    after: Revision,
+    start_revision: Revision,
     /// Owns the last entry if it is oversized, so that a reader that keeps up never needs the history.
     oversized: Option<Arc<Vec<Change>>>,
     /// Bytes added or read since the last call of [`ChangeCache::evict_if_idle`].
@@ -45,13 +45,13 @@ struct State {
 
 impl State {
     fn empty_at(revision: Revision) -> Self {
-        Self { entries: VecDeque::new(), bytes: 0, after: revision, oversized: None, busy_bytes: 0 }
+        Self { entries: VecDeque::new(), bytes: 0, start_revision: revision, oversized: None, busy_bytes: 0 }
     }
 
     fn pop_oldest(&mut self) -> Option<Entry> {
         let oldest = self.entries.pop_front()?;
         self.bytes -= oldest.owned_bytes();
-        self.after = oldest.last;
+        self.start_revision = oldest.last_revision;
         Some(oldest)
     }
 }
@@ -59,8 +59,7 @@ impl State {
 /// The changes of one log entry.
 struct Entry {
     changes: Retained,
-    /// The revision of the last change.
-    last: Revision,
+    last_revision: Revision,
     bytes: usize,
 }
 
@@ -98,7 +97,7 @@ impl ChangeCache {
             Some(_) => Retained::Oversized(Arc::downgrade(changes)),
             None => Retained::Owned(Arc::clone(changes)),
         };
-        let entry = Entry { changes, last: last.revision(), bytes };
+        let entry = Entry { changes, last_revision: last.revision(), bytes };
         let mut state = self.state.lock();
         state.bytes += entry.owned_bytes();
         state.busy_bytes = state.busy_bytes.saturating_add(bytes);
@@ -136,6 +135,7 @@ impl ChangeCache {
             {
                 evicted.extend(oldest.changes());
             }
+            // Keeps capacity for twice as many entries as fit within the idle limit.
             state.entries.shrink_to(2 * IDLE_BYTES_MAX / CHANGE_OVERHEAD_BYTES);
         }
         evicted
@@ -160,10 +160,10 @@ impl ChangeCache {
         bytes_max: usize,
     ) -> Option<Vec<Arc<Vec<Change>>>> {
         let mut state = self.state.lock();
-        if revision < state.after {
+        if revision < state.start_revision {
             return None;
         }
-        let first = state.entries.partition_point(|entry| entry.last <= revision);
+        let first = state.entries.partition_point(|entry| entry.last_revision <= revision);
         let mut bytes = 0;
         let is_within_limit = |entry: &&Entry| {
             let more = bytes < bytes_max;
@@ -177,16 +177,17 @@ impl ChangeCache {
 
     /// The revision after which the cached changes begin.
     pub(super) fn start_revision(&self) -> Revision {
-        self.state.lock().after
+        self.state.lock().start_revision
     }
 
     /// The version that the put of `version` replaced, if that put is cached and replaced a version.
     pub(super) fn previous_version_of(&self, version: &KeyVersion) -> Option<KeyVersion> {
-        let (state, put) = (self.state.lock(), (version.mod_revision, version.key()));
-        let entry = state.entries.get(state.entries.partition_point(|entry| entry.last < version.mod_revision))?;
+        let (state, revision_and_key) = (self.state.lock(), (version.mod_revision, version.key()));
+        let entry =
+            state.entries.get(state.entries.partition_point(|entry| entry.last_revision < version.mod_revision))?;
         let changes = entry.changes()?;
         drop(state);
-        let index = changes.binary_search_by(|change| (change.revision(), change.key()).cmp(&put)).ok()?;
+        let index = changes.binary_search_by(|change| (change.revision(), change.key()).cmp(&revision_and_key)).ok()?;
         changes[index].before.clone()
     }
 

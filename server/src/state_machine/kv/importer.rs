@@ -41,8 +41,8 @@ impl StoreImporter {
     pub(crate) fn create(path: &Path) -> Result<Self, StorageError> {
         let versions = VersionStore::open(path)?;
         let mut store = Store::default();
-        // Marks etcd's transactions as already in use. The first one would otherwise wait for every member to confirm
-        // that it supports them, which is unnecessary because this version creates all members.
+        // Marks the commands of etcd's API as already in use. The first such command would otherwise wait for every
+        // member to confirm that it supports them, which is unnecessary because this release creates all members.
         store.state.newer_commands = true;
         Ok(Self { store, versions, changes: Vec::new(), changes_bytes: 0, records: BTreeMap::new() })
     }
@@ -70,7 +70,8 @@ impl StoreImporter {
         Ok(())
     }
 
-    /// Sets the current revision, which no change may exceed, the oldest readable revision, and the restore epoch.
+    /// Sets the current revision, which no change may exceed, the oldest readable revision, and the epoch, which
+    /// grows with each restore from a backup.
     pub(crate) fn set_revisions_and_epoch(
         &mut self,
         revision: Revision,
@@ -102,9 +103,9 @@ impl StoreImporter {
     pub(crate) fn apply_auth_change(&mut self, change: access_change::Change) -> Result<(), AccessError> {
         // Records that the cluster uses users and roles, which every member must therefore support.
         self.store.state.knows_users = true;
-        let access = Arc::make_mut(&mut self.store.auth_store);
-        access.apply_change(&v1::AccessChange { change: Some(change) })?;
-        self.records.extend(access.take_dirty_records().map(|record| (record.key, record)));
+        let auth_store = Arc::make_mut(&mut self.store.auth_store);
+        auth_store.apply_change(&v1::AccessChange { change: Some(change) })?;
+        self.records.extend(auth_store.take_dirty_records().map(|record| (record.key, record)));
         Ok(())
     }
 
@@ -112,7 +113,7 @@ impl StoreImporter {
     /// feature level (the newest set of commands that the cluster has used).
     pub(crate) fn import_backup_metadata(
         &mut self,
-        access: &BTreeMap<u64, Vec<u8>>,
+        auth_records: &BTreeMap<u64, Vec<u8>>,
         last_session: SessionId,
         feature_level: u32,
     ) -> Result<(), StorageError> {
@@ -122,9 +123,9 @@ impl StoreImporter {
             .iter()
             .filter(|level| level.number() <= feature_level)
             .for_each(|level| state.raise_feature_level(*level));
-        for (number, record) in access {
-            let (key, record) = (RecordKey::Access(*number), Bytes::copy_from_slice(record));
-            let restored = Arc::make_mut(&mut self.store.auth_store).restore(*number, &record);
+        for (record_id, record) in auth_records {
+            let (key, record) = (RecordKey::Access(*record_id), Bytes::copy_from_slice(record));
+            let restored = Arc::make_mut(&mut self.store.auth_store).restore(*record_id, &record);
             // `contradiction` builds the error for corrupt data.
             restored.map_err(|violation| self.versions.contradiction(violation.to_string()))?;
             self.records.insert(key, Record { key, value: Some(Arc::new(Verbatim(record))) });
@@ -147,6 +148,7 @@ impl StoreImporter {
         self.versions.flush()
     }
 
+    /// Submits the pending changes, `records` and the store's state to the history on disk.
     fn submit(&mut self, records: Vec<Record>) -> Result<(), StorageError> {
         let mut changes = mem::take(&mut self.changes);
         self.changes_bytes = 0;

@@ -28,7 +28,7 @@ const PROVISIONAL_PREFIX: &str = "p";
 
 /// A token that a request carries.
 pub(in crate::engine) struct Token {
-    /// The password ID.
+    /// The ID of the stored password for which the token was issued.
     pub(in crate::engine) password_id: u64,
     /// The issue time, as Unix time in milliseconds; `None` if the issuing member has no token expiry configured.
     pub(super) issued_ms: Option<u64>,
@@ -49,23 +49,24 @@ impl Token {
     /// Parses `<password ID>[-<issue time>].<token secret in hexadecimal>`. A provisional token has the prefix `p`.
     pub(in crate::engine) fn parse(text: &str) -> Option<Self> {
         let provisional = text.strip_prefix(PROVISIONAL_PREFIX);
-        let (number, digits) = provisional.unwrap_or(text).split_once('.')?;
+        let (id_and_time, secret_hex) = provisional.unwrap_or(text).split_once('.')?;
         let byte = |digits: &[u8]| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok();
-        let bytes: TokenSecret = digits.as_bytes().chunks(2).map(byte).collect::<Option<Vec<u8>>>()?.try_into().ok()?;
-        let (number, issued_ms) = match number.split_once('-') {
-            Some((number, time)) => (number, Some(time.parse().ok()?)),
-            None => (number, None),
+        let bytes: TokenSecret =
+            secret_hex.as_bytes().chunks(2).map(byte).collect::<Option<Vec<u8>>>()?.try_into().ok()?;
+        let (password_id, issued_ms) = match id_and_time.split_once('-') {
+            Some((password_id, time)) => (password_id, Some(time.parse().ok()?)),
+            None => (id_and_time, None),
         };
         let is_provisional = provisional.is_some();
         let is_masked = is_provisional || issued_ms.is_some();
         let proof = if is_masked { Proof::Masked(bytes) } else { Proof::Verifier(sha256(&bytes)) };
-        Some(Self { password_id: number.parse().ok()?, issued_ms, is_provisional, proof })
+        Some(Self { password_id: password_id.parse().ok()?, issued_ms, is_provisional, proof })
     }
 
-    /// Whether the token was issued for a password that is still valid. `access` is the table of users and roles, whose
-    /// `user_by_id` finds the user that has a password ID.
-    pub(in crate::engine) fn matches_stored_password(&self, access: &AuthStore) -> bool {
-        access
+    /// Whether the token was issued for a password that is still valid.
+    pub(in crate::engine) fn matches_stored_password(&self, auth_store: &AuthStore) -> bool {
+        // `user_by_id` accepts a password ID as well as a user ID.
+        auth_store
             .user_by_id(self.password_id)
             .is_some_and(|user| user.passwords.iter().any(|password| self.matches(password)))
     }
@@ -89,18 +90,18 @@ impl Token {
 pub(super) fn issue_ordinary(password: &StoredPassword, secret: &TokenSecret, issued_ms: Option<u64>) -> String {
     let is_provisional = false;
     let bytes = if issued_ms.is_some() { toggle_mask(secret, password, is_provisional, issued_ms) } else { *secret };
-    text(password, &bytes, issued_ms)
+    format_token(password, &bytes, issued_ms)
 }
 
 pub(super) fn issue_provisional(password: &StoredPassword, secret: &TokenSecret, issued_ms: Option<u64>) -> String {
     let is_provisional = true;
     format!(
         "{PROVISIONAL_PREFIX}{}",
-        text(password, &toggle_mask(secret, password, is_provisional, issued_ms), issued_ms)
+        format_token(password, &toggle_mask(secret, password, is_provisional, issued_ms), issued_ms)
     )
 }
 
-fn text(password: &StoredPassword, bytes: &TokenSecret, issued_ms: Option<u64>) -> String {
+fn format_token(password: &StoredPassword, bytes: &TokenSecret, issued_ms: Option<u64>) -> String {
     let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     format!("{}{}.{digits}", password.number, issued_ms.map(|time| format!("-{time}")).unwrap_or_default())
 }
@@ -130,13 +131,14 @@ mod tests {
     fn a_provisional_token_cannot_be_turned_into_an_ordinary_one() {
         let secret = [7; 32];
         let password = StoredPassword { number: 3, verifier: sha256(&secret).to_vec().into(), ..Default::default() };
-        let read = |text: &str| Token::parse(text).map(|token| (token.matches(&password), token.is_provisional()));
+        let valid_and_provisional =
+            |text: &str| Token::parse(text).map(|token| (token.matches(&password), token.is_provisional()));
         let provisional = issue_provisional(&password, &secret, None);
-        assert_eq!(read(&issue_ordinary(&password, &secret, None)), Some((true, false)));
-        assert_eq!(read(&provisional), Some((true, true)));
-        assert_eq!(read(&provisional[1..]), Some((false, false)));
-        assert_eq!(read(&super::issue_provisional(&password, &[8; 32], None)), Some((false, true)));
-        assert_eq!(read("p3.07"), None);
+        assert_eq!(valid_and_provisional(&issue_ordinary(&password, &secret, None)), Some((true, false)));
+        assert_eq!(valid_and_provisional(&provisional), Some((true, true)));
+        assert_eq!(valid_and_provisional(&provisional[1..]), Some((false, false)));
+        assert_eq!(valid_and_provisional(&super::issue_provisional(&password, &[8; 32], None)), Some((false, true)));
+        assert_eq!(valid_and_provisional("p3.07"), None);
     }
 
     #[test]
