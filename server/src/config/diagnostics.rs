@@ -23,8 +23,8 @@ pub(super) fn describe_parse_error(message: &str, content: &str, span: Option<Ra
         excerpt => format!(" in `{}`", text::visible(&secret::hidden(excerpt))),
     };
     // An empty span refers to the character at its start.
-    let unexpected = rest.char_indices().take_while(|(at, _)| *at == 0 || *at < span.len());
-    for (at, character) in unexpected {
+    let span_characters = rest.char_indices().take_while(|(at, _)| *at == 0 || *at < span.len());
+    for (at, character) in span_characters {
         let Some((name, intended)) = text::look_alike(character) else { continue };
         let column = content[line_start..span.start + at].chars().count() + 1;
         let remedy = match intended {
@@ -43,14 +43,15 @@ pub(super) fn describe_parse_error(message: &str, content: &str, span: Option<Ra
 /// number, such as a duration with a unit.
 pub(super) fn redact_and_hint(message: &str) -> String {
     let message = text::visible(&secret::hidden(message));
-    let is_text = message.starts_with("invalid type: string ");
-    if is_text && [", expected u32", ", expected u64", ", expected usize"].iter().any(|end| message.ends_with(end)) {
+    let got_string = message.starts_with("invalid type: string ");
+    if got_string && [", expected u32", ", expected u64", ", expected usize"].iter().any(|end| message.ends_with(end)) {
         return format!("{message} (a plain number, without a unit)");
     }
     message
 }
 
-/// Suggests a replacement for a value that is not valid TOML. `at` is the offset in `line` at which parsing failed.
+/// Suggests a replacement for a value that is not valid TOML. `at` is the offset in `line` at which parsing failed. The
+/// caller appends "in" and the line, which is why some suggestions end with a comma.
 fn suggest_value(line: &str, at: usize) -> Option<String> {
     let is_single_value = !line.contains(['{', ',']);
     let value_start = if is_single_value { line.find('=')? } else { line.get(..at)?.rfind(['=', ',', '[', '{'])? } + 1;

@@ -21,7 +21,7 @@ use crate::feature_level::FeatureLevel;
 
 pub(super) const BUCKET: &str = "d-engine";
 pub(super) const KEY: &str = "backup";
-/// The record's format version. Raise it for any change that an older version must not ignore.
+/// The record's format version. Raise it for any change that an older release must not ignore.
 pub(super) const FORMAT: u32 = 1;
 /// The largest valid restore epoch (a number that grows when a cluster is restored), lease ID or session ID. It is far
 /// above any real value, and far enough from an overflow for the restored cluster to keep counting.
@@ -80,15 +80,15 @@ impl BackupExtension {
         Ok(Some(extension))
     }
 
-    /// Whether the file still matches the fingerprint. `changes` is the number of key changes in the file's history,
-    /// and `last` is the history's last revision.
+    /// Whether the file still matches the fingerprint. `change_count` and `last_revision` describe the file's history
+    /// of key changes.
     pub(super) fn matches_fingerprint(
         &self,
         bolt: &BoltDb,
-        changes: u64,
-        last: Revision,
+        change_count: u64,
+        last_revision: Revision,
     ) -> Result<bool, MigrationError> {
-        let mut fingerprint = Fingerprint::new(changes, last);
+        let mut fingerprint = Fingerprint::new(change_count, last_revision);
         for bucket in ["lease", "auth", "authRoles", "authUsers"] {
             bolt.for_each(bucket, |key, value, _| {
                 fingerprint.add(&key, &value);
@@ -104,13 +104,14 @@ impl BackupExtension {
 pub(super) struct Fingerprint(Context);
 
 impl Fingerprint {
-    pub(super) fn new(changes: u64, last: Revision) -> Self {
+    pub(super) fn new(change_count: u64, last_revision: Revision) -> Self {
         let mut fingerprint = Self(Context::new(&SHA256));
-        fingerprint.add(&changes.to_be_bytes(), &last.get().to_be_bytes());
+        fingerprint.add(&change_count.to_be_bytes(), &last_revision.get().to_be_bytes());
         fingerprint
     }
 
-    /// Adds an entry, in the order in which [`BackupExtension::matches_fingerprint`] reads them.
+    /// Hashes one key and value of a bucket. The calls must be in the order in which
+    /// [`BackupExtension::matches_fingerprint`] reads the buckets.
     pub(super) fn add(&mut self, key: &[u8], value: &[u8]) {
         for part in [key, value] {
             self.0.update(&(part.len() as u64).to_be_bytes());

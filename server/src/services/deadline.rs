@@ -17,19 +17,19 @@ const MARGIN_MAX: Duration = Duration::from_millis(5);
 /// Computes the deadlines of requests.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DeadlinePolicy {
-    default: Duration,
+    default_timeout: Duration,
 }
 
 impl DeadlinePolicy {
-    pub(super) fn new(default: Duration) -> Self {
-        Self { default }
+    pub(super) fn new(default_timeout: Duration) -> Self {
+        Self { default_timeout }
     }
 
     /// The time by which the response to `request` must be ready.
     pub(super) fn for_request<T>(self, request: &Request<T>) -> Result<Deadline, Status> {
         let timeout = match request.metadata().get("grpc-timeout") {
-            None => self.default,
-            Some(header) => parse(header.as_bytes()).ok_or_else(|| {
+            None => self.default_timeout,
+            Some(header) => parse_timeout(header.as_bytes()).ok_or_else(|| {
                 let message = format!(
                     "the grpc-timeout header is {header:?}: it must be up to 8 digits followed by one of the units H, \
                      M, S, m, u, n"
@@ -43,7 +43,7 @@ impl DeadlinePolicy {
     /// The time allowed for one operation on a pipeline, which is a stream that carries many operations, each with its
     /// own timeout. 0 selects the server's default.
     pub(super) fn operation_timeout(self, timeout_us: u64) -> Duration {
-        minus_margin(if timeout_us == 0 { self.default } else { Duration::from_micros(timeout_us) })
+        minus_margin(if timeout_us == 0 { self.default_timeout } else { Duration::from_micros(timeout_us) })
     }
 }
 
@@ -54,8 +54,8 @@ fn minus_margin(timeout: Duration) -> Duration {
     timeout - if timeout >= 10 * MARGIN_MAX { MARGIN_MAX } else { timeout / 10 }
 }
 
-/// `TimeoutValue TimeoutUnit` of the gRPC specification.
-fn parse(header: &[u8]) -> Option<Duration> {
+/// Parses a `grpc-timeout` header: up to 8 digits and a unit, as the gRPC specification defines.
+fn parse_timeout(header: &[u8]) -> Option<Duration> {
     let (unit, digits) = header.split_last()?;
     if digits.is_empty() || digits.len() > 8 || !digits.iter().all(u8::is_ascii_digit) {
         return None;
@@ -87,14 +87,14 @@ mod tests {
             ("99999999n", Duration::from_nanos(99_999_999)),
             ("99999999H", Duration::from_secs(99_999_999 * 3600)),
         ] {
-            assert_eq!(parse(header.as_bytes()), Some(expected), "{header}");
+            assert_eq!(parse_timeout(header.as_bytes()), Some(expected), "{header}");
         }
     }
 
     #[test]
     fn malformed_grpc_timeout_is_rejected() {
         for header in ["", "S", "5", "5s", "5 S", "-5S", "+5S", "1.5S", "123456789S", "S5"] {
-            assert_eq!(parse(header.as_bytes()), None, "{header}");
+            assert_eq!(parse_timeout(header.as_bytes()), None, "{header}");
             let mut request = Request::new(());
             if let Ok(value) = header.parse() {
                 request.metadata_mut().insert("grpc-timeout", value);

@@ -7,8 +7,8 @@ use rocksdb::{BlockBasedOptions, DBPath, Error, LogLevel, Options};
 /// The size limit of RocksDB's info log, `LOG`, and the number of such files that are kept.
 const INFO_LOG_BYTES_MAX: usize = 1 << 20;
 const INFO_LOGS_MAX: usize = 2;
-/// The size at which RocksDB rewrites its `MANIFEST`, the list of tables with every change to it. The file is larger
-/// only if the list itself is. By default it grows to 1 GiB, and each snapshot has a copy.
+/// RocksDB's `MANIFEST` lists the tables (SST files), and logs every change to that list. At this size, RocksDB
+/// rewrites the file with only the current list. The default of 1 GiB is too much, because each snapshot has a copy.
 const MANIFEST_BYTES_MAX: usize = 1 << 20;
 
 /// The format of tables (SST files) that every release writes. It is pinned because a newer RocksDB may default to a
@@ -26,15 +26,16 @@ pub(super) fn table_defaults() -> BlockBasedOptions {
 #[cfg(not(simulation))]
 pub(super) fn defaults() -> Options {
     let mut options = Options::default();
-    // Each Raft snapshot opens a copy of the database. By default, opening starts 15 threads, whose stacks count 120
-    // MiB against the process's resource limits, and RocksDB aborts the process if one of them cannot start.
+    // Each Raft snapshot opens a copy of the database. By default, opening starts 15 threads. Their stacks take 120 MiB
+    // of the process's resource limits, and RocksDB aborts the process if a thread cannot start.
     options.set_max_file_opening_threads(1);
     options
 }
 
-/// In a simulation, the size of a snapshot must depend neither on compactions by other threads nor on the host name.
-/// Only a simulated crash closes a store that is not flushed, so closing must not flush. Simulated nodes restart about
-/// every second, so opening has to be cheap.
+/// The base options in a simulation:
+/// - No automatic compactions and a fixed host ID, so that a snapshot's size depends on no other thread or host name.
+/// - No flush on close, because only a simulated crash closes a store that has unflushed data.
+/// - Opening is cheap, because simulated nodes restart about every second.
 #[cfg(simulation)]
 #[expect(clippy::expect_used, reason = "the text is constant")]
 pub(super) fn defaults() -> Options {
@@ -55,6 +56,7 @@ pub(super) fn limit_info_log_and_manifest_size(options: &mut Options) {
     options.set_max_log_file_size(INFO_LOG_BYTES_MAX);
     options.set_keep_log_file_num(INFO_LOGS_MAX);
     options.set_max_manifest_file_size(MANIFEST_BYTES_MAX);
+    // 0 turns off the periodic statistics.
     options.set_stats_dump_period_sec(0);
     options.set_stats_persist_period_sec(0);
 }

@@ -21,11 +21,12 @@ use crate::storage::versions::Change;
 /// The memory that an event takes besides its keys and values.
 const EVENT_OVERHEAD_BYTES: usize = 256;
 
-/// Protobuf field numbers: `events` in `WatchResponse`, and inside that field, one event and the flag that says that
-/// the revision continues in the next frame. These messages are encoded by hand, since watches share everything but the
-/// `watch_id`.
+/// The protobuf field number of `events` in `WatchResponse`. That message is encoded by hand, so that watches can share
+/// everything but the `watch_id`.
 const RESPONSE_EVENTS: u32 = 3;
+/// The field number of the repeated event in `WatchEvents`, which is the type of `events`.
 const EVENTS_EVENT: u32 = 1;
+/// The field number of the flag in `WatchEvents` that says that the last revision continues in the next frame.
 const EVENTS_INCOMPLETE: u32 = 2;
 
 /// Space for the tag and the length of a frame. The length is known only at the frame's end.
@@ -36,8 +37,8 @@ const FRAME_HEADER_BYTES_MAX: usize = 11;
 pub struct Delivery {
     changes: SelectedChanges,
     options: WatchOptions,
-    first: Revision,
-    last: Revision,
+    first_revision: Revision,
+    last_revision: Revision,
     bytes: usize,
     /// Whether several watches may send this delivery, so that its frames are worth caching.
     is_for_group: bool,
@@ -52,21 +53,29 @@ impl Delivery {
 
     /// Creates a delivery for one watch that catches up. Returns `None` if there are no changes.
     pub(super) fn for_one_watch(changes: SelectedChanges, options: WatchOptions) -> Option<Self> {
-        let (first, last) = (changes.get(0)?.revision(), changes.get(changes.len() - 1)?.revision());
-        let bytes = changes.iter().map(|change| cost(change, options)).sum();
-        Some(Self { changes, options, first, last, bytes, is_for_group: false, frames: OnceLock::new() })
+        let (first_revision, last_revision) = (changes.get(0)?.revision(), changes.get(changes.len() - 1)?.revision());
+        let bytes = changes.iter().map(|change| event_memory_bytes(change, options)).sum();
+        Some(Self {
+            changes,
+            options,
+            first_revision,
+            last_revision,
+            bytes,
+            is_for_group: false,
+            frames: OnceLock::new(),
+        })
     }
 
     /// Revision of the first event.
     #[must_use]
     pub fn first_revision(&self) -> Revision {
-        self.first
+        self.first_revision
     }
 
     /// Revision of the last event. The delivery has all events of that revision.
     #[must_use]
     pub fn last_revision(&self) -> Revision {
-        self.last
+        self.last_revision
     }
 
     /// Number of events.
@@ -83,7 +92,7 @@ impl Delivery {
 
     /// The events, as protocol messages. Skipping events costs nothing.
     pub fn events(&self) -> impl Iterator<Item = v1::WatchEvent> + '_ {
-        Events { delivery: self, numbers: 0..self.changes.len() }
+        Events { delivery: self, indexes: 0..self.changes.len() }
     }
 
     /// The `events` field of a `WatchResponse`, encoded once for all watches: a `watch_id` before it completes the
@@ -107,8 +116,8 @@ impl Delivery {
             *position += 1;
             return self.frames().get(*position - 1).cloned();
         }
-        let left = self.changes.len() - *position;
-        block_in_place_if_many(left, || encode_frame(&self.changes, position, self.options, WATCH_FRAME_BYTES_MAX))
+        let remaining = self.changes.len() - *position;
+        block_in_place_if_many(remaining, || encode_frame(&self.changes, position, self.options, WATCH_FRAME_BYTES_MAX))
     }
 
     /// The memory that its events take at most, encoded form included.
@@ -118,7 +127,7 @@ impl Delivery {
 
     /// The part that follows a revision.
     pub(super) fn after(self: &Arc<Self>, revision: Revision) -> Option<Arc<Self>> {
-        if self.first > revision {
+        if self.first_revision > revision {
             return Some(Arc::clone(self));
         }
         let rest = self.changes.iter().filter(|change| change.revision() > revision).cloned().collect();
@@ -128,23 +137,23 @@ impl Delivery {
 
 struct Events<'a> {
     delivery: &'a Delivery,
-    numbers: Range<usize>,
+    indexes: Range<usize>,
 }
 
 impl Iterator for Events<'_> {
     type Item = v1::WatchEvent;
 
     fn next(&mut self) -> Option<v1::WatchEvent> {
-        Some(event(self.delivery.changes.get(self.numbers.next()?)?, self.delivery.options))
+        Some(event(self.delivery.changes.get(self.indexes.next()?)?, self.delivery.options))
     }
 
     fn nth(&mut self, skipped: usize) -> Option<v1::WatchEvent> {
-        self.numbers.start = self.numbers.start.saturating_add(skipped);
+        self.indexes.start = self.indexes.start.saturating_add(skipped);
         self.next()
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        self.numbers.size_hint()
+        self.indexes.size_hint()
     }
 }
 
@@ -158,16 +167,16 @@ fn encode(changes: &SelectedChanges, options: WatchOptions, frame_bytes_max: usi
 fn encode_frame(changes: &SelectedChanges, next: &mut usize, options: WatchOptions, bytes_max: usize) -> Option<Bytes> {
     let (first, mut revision) = (*next, changes.get(*next)?.revision());
     let mut buffer = vec![0; FRAME_HEADER_BYTES_MAX];
-    // Where the last complete revision ends, in the changes and in the buffer.
-    let mut complete = None;
+    // Where the frame's last complete revision ends: an index into `changes`, and a length of `buffer`.
+    let mut revision_end = None;
     while let Some(change) = changes.get(*next) {
         if change.revision() != revision {
-            (revision, complete) = (change.revision(), Some((*next, buffer.len())));
+            (revision, revision_end) = (change.revision(), Some((*next, buffer.len())));
         }
         let event = event(change, options);
-        let bytes = message::encoded_len(EVENTS_EVENT, &event);
-        if *next > first && buffer.len() - FRAME_HEADER_BYTES_MAX + bytes > bytes_max {
-            if let Some((end, length)) = complete {
+        let event_bytes = message::encoded_len(EVENTS_EVENT, &event);
+        if *next > first && buffer.len() - FRAME_HEADER_BYTES_MAX + event_bytes > bytes_max {
+            if let Some((end, length)) = revision_end {
                 *next = end;
                 buffer.truncate(length);
             } else {
@@ -176,7 +185,7 @@ fn encode_frame(changes: &SelectedChanges, next: &mut usize, options: WatchOptio
             }
             break;
         }
-        buffer.reserve(bytes);
+        buffer.reserve(event_bytes);
         message::encode(EVENTS_EVENT, &event, &mut buffer);
         *next += 1;
     }
@@ -192,24 +201,25 @@ fn encode_frame(changes: &SelectedChanges, next: &mut usize, options: WatchOptio
 }
 
 fn event(change: &Change, options: WatchOptions) -> v1::WatchEvent {
-    let message = if options.keys_only { key_only } else { key_value };
+    let to_key_value = if options.keys_only { key_only } else { key_value };
     let (kind, kv) = match change.after() {
-        Some(after) => (v1::watch_event::Kind::Put, message(after)),
+        Some(after) => (v1::watch_event::Kind::Put, to_key_value(after)),
         None => {
             let (key, mod_revision) = (Bytes::copy_from_slice(change.key()), change.revision().get());
             (v1::watch_event::Kind::Delete, v1::KeyValue { key, mod_revision, ..v1::KeyValue::default() })
         }
     };
-    let previous = change.before.as_ref().filter(|_| options.previous).map(message);
+    let previous = change.before.as_ref().filter(|_| options.previous).map(to_key_value);
     v1::WatchEvent { kind: kind as i32, kv: Some(kv), previous }
 }
 
 /// The memory that the event of a change takes. Keys and values count twice: as they are, and encoded.
-fn cost(change: &Change, options: WatchOptions) -> usize {
-    let key = change.key().len();
-    let before = change.before.as_ref().filter(|_| options.previous).map_or(0, |before| key + before.value().len());
+fn event_memory_bytes(change: &Change, options: WatchOptions) -> usize {
+    let key_bytes = change.key().len();
+    let previous_bytes =
+        change.before.as_ref().filter(|_| options.previous).map_or(0, |before| key_bytes + before.value().len());
     // `left()` is the version or tombstone that the change wrote.
-    EVENT_OVERHEAD_BYTES + 2 * (key + change.left().value().len() + before)
+    EVENT_OVERHEAD_BYTES + 2 * (key_bytes + change.left().value().len() + previous_bytes)
 }
 
 #[cfg(test)]

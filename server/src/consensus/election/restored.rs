@@ -19,9 +19,9 @@
 //!   the member's restore time, unless the candidate too has received no entry since being restored.
 //!
 //! The members are not all restored in the same second. If the new cluster's entries had a term below one member's
-//! restore time, the second rule would make that member deny legitimate candidates. So when the server is started as
-//! `d-engine etcd`, its first start saves the restore time in a file, and raises the term to the current time, which is
-//! after the restores. Without that file, the member's current term stands in for its restore time.
+//! restore time, the second rule would make that member deny legitimate candidates. So under the command `d-engine
+//! etcd`, a member's first start raises its term to the current time, which is after the restores. The term then no
+//! longer tells the restore time, so the member first saves that time in a file.
 //!
 //! A member that is restored after the others have started has a higher term than they do, which forces an election.
 //! Its log has no new entry, so it cannot be elected by members that have newer writes.
@@ -60,10 +60,11 @@ pub(crate) fn candidate_may_predate_restore(
 ) -> bool {
     let restored = Some(to_log_id(RESTORED_POSITION));
     // This node has received no entry since its restore.
-    let is_as_restored = log.last_purged_log_id == restored && log.last_log_id == restored;
+    let has_no_new_entry = log.last_purged_log_id == restored && log.last_log_id == restored;
+    // Without a saved restore time, this node's current term stands in for it.
     let restore_term = own_vote.leader_id().term.min(restored_at.map_or(u64::MAX, Term::get));
     let ends_before_restore = request.last_log_id.is_some_and(|last| to_log_position(&last).term.get() < restore_term);
-    is_as_restored && request.last_log_id > restored && ends_before_restore
+    has_no_new_entry && request.last_log_id > restored && ends_before_restore
 }
 
 #[cfg(test)]

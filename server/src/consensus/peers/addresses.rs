@@ -24,9 +24,9 @@ use crate::consensus::types::{LogId, Member, StoredMembership, TypeConfig, watch
 
 /// The peer addresses of the members, for one node.
 pub(crate) struct Addresses {
-    /// openraft's channel with the latest membership. No caller borrows this channel, so a lookup cannot deadlock with
-    /// the metrics that its caller holds.
-    source: OnceLock<WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>>,
+    /// openraft's watch channel with the latest membership. A lookup takes the channel's read lock. No caller borrows
+    /// from this channel, so a lookup cannot deadlock with a caller that holds other metrics of openraft.
+    server_metrics: OnceLock<WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>>,
     known: Mutex<KnownAddresses>,
 }
 
@@ -35,7 +35,7 @@ impl Addresses {
         let configured = initial_cluster.iter().map(|member| (member.id, member.address.clone())).collect();
         let confinement = Confinement::new(node_id, initial_cluster);
         let known = KnownAddresses { node_id, configured, confinement, ..KnownAddresses::default() };
-        Self { source: OnceLock::new(), known: Mutex::new(known) }
+        Self { server_metrics: OnceLock::new(), known: Mutex::new(known) }
     }
 
     /// Starts following the membership in this node's log. A separate step, because openraft needs the network before
@@ -54,14 +54,14 @@ impl Addresses {
         // lags. Otherwise streams would rarely lead to a former address, and the simulation would not notice the
         // missing guard.
         #[expect(clippy::disallowed_methods, reason = "`watch_server_state` lags behind by a task")]
-        self.source
+        self.server_metrics
             .get_or_init(|| if without!("stream-address") { watch_server_state(raft) } else { raft.server_metrics() });
     }
 
     /// The addresses under the latest membership. Blocks all other lookups until it is dropped.
     pub(crate) fn current(&self) -> MutexGuard<'_, KnownAddresses> {
         let mut known = self.known.lock();
-        if let Some(source) = self.source.get() {
+        if let Some(server_metrics) = self.server_metrics.get() {
             let state = source.borrow_watched();
             known.update(&state.membership_config, &state.committed_membership_config);
         }
@@ -87,7 +87,8 @@ pub(crate) struct KnownAddresses {
 }
 
 impl KnownAddresses {
-    /// The address of a member. `member` may be an outdated record, and is used only if the log has no such member.
+    /// The address of a member. `member` may be an outdated record, so its address is used only if the latest
+    /// membership has no member with this ID and incarnation.
     pub(crate) fn address_of<'a>(&'a self, id: u32, member: &'a Member) -> &'a str {
         let latest = self.member_record(id).filter(|latest| latest.incarnation == member.incarnation);
         latest.map_or(&member.peer_address, |latest| self.moves.get(&id).unwrap_or(&latest.peer_address))
@@ -148,9 +149,9 @@ impl KnownAddresses {
         // move.
         let may_return =
             latest != self.committed && are_the_only_two_voters(self.membership.get_joint_config(), self.node_id, id);
-        // Second exception: the other members all moved while this member was down, and their leader erased its
-        // addresses from the membership (so `client_address` is empty). This node's configuration says that the member
-        // has stayed at `address`.
+        // Second exception: the other members all moved while this member was down. Their leader then erased this
+        // member's addresses from the membership, which shows as an empty `client_address`. But this node's
+        // configuration says that the member has stayed at `address`.
         let has_stayed = self.member_record(id).is_some_and(|member| member.client_address.is_empty())
             && self.configured_new_address(id) == Some(address);
         // `in_place_at` is the position of the responder's latest membership, if that membership has it at the address
@@ -162,10 +163,11 @@ impl KnownAddresses {
             && !without!("left-behind")
     }
 
-    /// Uses `address` for a member until the member's record changes. The address is accepted if it is the recorded
-    /// address, or if this node may accept the move without the leader. Returns whether the address was accepted. The
-    /// caller has found that the member does not respond at its known address, according to the record `member`. The
-    /// move is rejected if the log has moved the member since, because a clone may run at `address`.
+    /// Uses `address` for a member until the member's record changes, and returns whether the address was accepted.
+    /// `member` is the record under which the caller found that the member does not respond at its known address.
+    ///
+    /// The address is accepted if it is the recorded one, or if this node may accept the move without the leader. It is
+    /// rejected if the log has moved or replaced the member since that record, because a clone may run at `address`.
     pub(super) fn accept_new_address(&mut self, id: u32, member: &Member, address: &str) -> bool {
         let is_same =
             |latest: &Member| latest.incarnation == member.incarnation && latest.peer_address == member.peer_address;
@@ -176,11 +178,11 @@ impl KnownAddresses {
             self.moves.remove(&id);
             return true;
         }
-        let may_decide = self.may_accept_move_alone(self.membership.get_joint_config(), id, address);
-        if may_decide {
+        let may_accept = self.may_accept_move_alone(self.membership.get_joint_config(), id, address);
+        if may_accept {
             self.moves.insert(id, address.to_owned());
         }
-        may_decide
+        may_accept
     }
 
     /// Whether this node may decide alone that a member that no longer responds at its old address has moved to
@@ -209,6 +211,8 @@ impl KnownAddresses {
             self.configured.retain(|configured, address| (configured, &*address) != (id, &member.peer_address));
         }
         let mut moves = std::mem::take(&mut self.moves);
+        // An accepted move ends if the member's record changes, or if the new voters no longer let this node accept it
+        // alone.
         moves.retain(|id, address| {
             latest.membership().get_node(id) == self.member_record(*id)
                 && self.may_accept_move_alone(latest.get_joint_config(), *id, address)

@@ -1,5 +1,5 @@
-//! The HTTP/2 connections to other nodes, by address. There are several to each node, so that heartbeats and votes
-//! never wait behind data. This module knows nothing of members or of the requests.
+//! The HTTP/2 connections (*links*) to other nodes, by address. There are several to each node, so that heartbeats and
+//! votes never wait behind data. This module knows nothing of members or of the requests.
 //!
 //! A connection that carries log entries, a snapshot or forwarded requests is broken when it makes no progress, not
 //! when it is slow. An HTTP/2 ping cannot tell a stuck connection from a slow connection, since the ping waits behind
@@ -42,9 +42,9 @@ const RESPONSE_WINDOW_BYTES: u32 = 8 << 20;
 /// few retransmissions in a row are normal.
 const UNACKNOWLEDGED_TIMEOUT_FACTOR: u32 = 5;
 
-/// By how much a link's timeout exceeds the *leader timeout*, for which a follower waits for a silent leader. A process
-/// pause that is too short to cause an election must not break a connection. With the default settings, a round trip
-/// that jumps to a second breaks no connection either.
+/// By how much a link's timeout exceeds the *leader timeout*: the time that a follower waits for a silent leader before
+/// it campaigns. A process pause that is too short to cause an election must not break a connection. With the default
+/// settings, a round trip that jumps to a second breaks no connection either.
 const TIMEOUT_MARGIN: Duration = Duration::from_millis(500);
 
 /// The kind of traffic on a connection.
@@ -66,7 +66,7 @@ pub(super) struct Link {
     /// Resolves the host name, and falls back to the last known IP address while DNS fails.
     pub(super) dialer: Dialer,
     /// The endpoints of the latest connection, and whether it used a cached address that DNS had not confirmed.
-    latest: Arc<Mutex<Option<(Endpoints, bool)>>>,
+    last_dial: Arc<Mutex<Option<(Endpoints, bool)>>>,
     pinned: PinnedAddress,
     aborted: CancellationToken,
     /// How long a small request may go without a response.
@@ -118,7 +118,7 @@ impl Link {
     }
 
     pub(super) fn endpoints(&self) -> Option<Endpoints> {
-        self.latest.lock().map(|(endpoints, _)| endpoints)
+        self.last_dial.lock().map(|(endpoints, _)| endpoints)
     }
 
     /// Makes new connections of all classes use this connection's IP address.
@@ -134,7 +134,7 @@ impl Link {
 
     /// Whether the connection uses a last known address that DNS had not confirmed.
     pub(super) fn uses_unconfirmed_address(&self) -> bool {
-        self.latest.lock().is_some_and(|(_, is_unconfirmed)| is_unconfirmed)
+        self.last_dial.lock().is_some_and(|(_, is_unconfirmed)| is_unconfirmed)
     }
 }
 
@@ -205,8 +205,8 @@ impl Links {
     }
 
     /// As [`get`](Self::get), but to any address. A node that may run on a copy of a member's data directory is
-    /// *confined* to the addresses in its configuration. To other addresses, it may send only a hello that announces
-    /// nothing.
+    /// *confined* to the addresses in its configuration. To other addresses, it may send only a hello that omits its
+    /// own addresses.
     pub(super) fn get_for_any_address(&self, address: &str, class: ConnectionClass) -> Result<Link, Status> {
         if address.is_empty() {
             return Err(Status::unavailable("its address is unknown: start it with the other members' addresses"));
@@ -252,16 +252,16 @@ impl Links {
         let response = link.hello(request, link.timeout).await;
         let now = Moment::now();
         if let Some(destination) = self.destinations.lock().get_mut(address) {
-            let is_due = destination.timeout.lock().begin_measurement(now, now.since(began));
-            if is_due {
+            let should_measure = destination.timeout.lock().begin_measurement(now, now.since(began));
+            if should_measure {
                 self.measure(address, destination, v1::HelloRequest { protocol_version, route, ..Default::default() });
             }
         }
         response
     }
 
-    /// Measures the link for its [`LinkTimeout`]: times two hellos in turn, each on a new connection with the longest
-    /// timeout.
+    /// Times two hellos in turn, each on a new connection with the longest timeout, to adapt the [`LinkTimeout`]. One
+    /// would not do, because the first hello may only have waited for the end of an outage.
     fn measure(&self, address: &str, destination: &mut Destination, request: v1::HelloRequest) {
         let longest = TIMEOUT_GROWTH_MAX * self.shortest_timeout;
         let [first, second] = [request.clone(), request].map(|request| {
@@ -269,13 +269,13 @@ impl Links {
             let link = self.open(address, ConnectionClass::Control, destination.dialer.clone(), pinned, longest);
             async move {
                 let (link, began) = (link.ok()?, Moment::now());
-                let _closes = link.aborted.clone().drop_guard();
+                let _abort_on_drop = link.aborted.clone().drop_guard();
                 link.hello(request, longest).await.ok().map(|_| Moment::now().since(began))
             }
         });
-        let (timeout, ended) = (Arc::clone(&destination.timeout), CancellationToken::new());
-        destination.measurement.replace(ended.clone().drop_guard());
-        tokio::spawn(ended.run_until_cancelled_owned(async move {
+        let (timeout, cancellation) = (Arc::clone(&destination.timeout), CancellationToken::new());
+        destination.measurement.replace(cancellation.clone().drop_guard());
+        tokio::spawn(cancellation.run_until_cancelled_owned(async move {
             let took = async { Some((first.await?, second.await?)) }.await;
             timeout.lock().end_measurement(Moment::now(), took);
         }));
@@ -314,8 +314,8 @@ impl Links {
         timeout: Duration,
     ) -> Result<Link, Status> {
         // A simulated network has no bandwidth limit, and no TCP to notice a partition.
-        let is_bulk = class != ConnectionClass::Control && !cfg!(simulation);
-        let queued_bytes = if is_bulk { STREAM_WINDOW_BYTES as usize } else { 0 };
+        let carries_bulk_data = class != ConnectionClass::Control && !cfg!(simulation);
+        let queued_bytes = if carries_bulk_data { STREAM_WINDOW_BYTES as usize } else { 0 };
         let ping_timeout = timeout + max_transfer_time(queued_bytes, self.peer_count());
         let aborted = CancellationToken::new();
         let scheme = if self.tls.is_some() { "https" } else { "http" };
@@ -329,14 +329,14 @@ impl Links {
             .keep_alive_while_idle(true)
             .initial_stream_window_size(RESPONSE_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-        let latest = Arc::default();
+        let last_dial = Arc::default();
         let connector = Connector {
             address: address.into(),
             dialer: dialer.clone(),
             pinned: Arc::clone(&pinned),
             tls: self.tls.clone(),
             timeout,
-            latest: Arc::clone(&latest),
+            last_dial: Arc::clone(&last_dial),
         };
         let channel = endpoint.connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
             let connector = connector.clone();
@@ -348,7 +348,7 @@ impl Links {
                 io::Result::Ok(TokioIo::new(stream))
             }
         }));
-        Ok(Link { channel, dialer, latest, pinned, aborted, timeout })
+        Ok(Link { channel, dialer, last_dial, pinned, aborted, timeout })
     }
 }
 
@@ -388,7 +388,7 @@ struct Connector {
     pinned: PinnedAddress,
     tls: Option<Arc<Tls>>,
     timeout: Duration,
-    latest: Arc<Mutex<Option<(Endpoints, bool)>>>,
+    last_dial: Arc<Mutex<Option<(Endpoints, bool)>>>,
 }
 
 impl Connector {
@@ -397,7 +397,7 @@ impl Connector {
         // If this fails, the longer timeouts of requests and pings apply.
         let _ = require_progress(&stream, UNACKNOWLEDGED_TIMEOUT_FACTOR * self.timeout);
         let endpoints = Endpoints { remote: stream.peer_addr()?, local: stream.local_addr()?.ip() };
-        *self.latest.lock() = Some((endpoints, is_unconfirmed));
+        *self.last_dial.lock() = Some((endpoints, is_unconfirmed));
         Ok(stream)
     }
 

@@ -42,27 +42,27 @@ pub(super) async fn send_snapshot(
         manifest: manifest.into(),
         state_machine: peers.local.state_machine_name.to_owned(),
     };
-    let (requests, outgoing) = mpsc::channel(1 + SNAPSHOT_CHUNKS_IN_FLIGHT_MAX);
-    // The receiver returns this leader's vote on success, and otherwise its own higher vote. If that higher vote is for
-    // this node's ID, `snapshot_response_vote` keeps only its term: the vote may be for a node that has replaced this
-    // one.
-    let done = |returned| vote_from_wire(Some(returned)).map(|returned| snapshot_response_vote(vote, returned));
-    let ended = || Status::unavailable("the peer ended the snapshot transfer");
-    requests.send(v1::SnapshotRequest { part: Some(Part::Begin(begin)) }).await.map_err(|_| ended())?;
+    let (requests, request_queue) = mpsc::channel(1 + SNAPSHOT_CHUNKS_IN_FLIGHT_MAX);
+    // The receiver returns this leader's vote on success, and otherwise its own higher vote. A higher vote for this
+    // node's ID may be meant for a node that has replaced this one under the same ID. So `snapshot_response_vote` keeps
+    // only the term of such a vote.
+    let final_vote = |returned| vote_from_wire(Some(returned)).map(|returned| snapshot_response_vote(vote, returned));
+    let peer_ended = || Status::unavailable("the peer ended the snapshot transfer");
+    requests.send(v1::SnapshotRequest { part: Some(Part::Begin(begin)) }).await.map_err(|_| peer_ended())?;
     // A separate connection, which closes with the transfer: an idle connection would be pinged forever.
     let mut client = peers.links.open_dedicated(address, ConnectionClass::Snapshot)?.client();
     let mut responses =
-        with_timeout(OPEN_TIMEOUT_FACTOR * base_timeout, client.snapshot(ReceiverStream::new(outgoing)))
+        with_timeout(OPEN_TIMEOUT_FACTOR * base_timeout, client.snapshot(ReceiverStream::new(request_queue)))
             .await?
             .into_inner();
-    // Tracks how far the member has caught up.
+    // Tracks how much of the snapshot the member has received.
     let mut progress = peers.catch_ups.begin_transfer(route.to, snapshot.position().index.get());
     // No timeout: the receiver may have to checksum the files that it already has.
     let resume = match responses.message().await?.and_then(|response| response.result) {
         Some(ResponseKind::Resume(resume)) => resume,
         Some(ResponseKind::Done(vote)) => {
             progress.record_installed();
-            return done(vote);
+            return final_vote(vote);
         }
         _ => {
             return Err(Status::internal("the peer did not send the position at which to start the snapshot transfer"));
@@ -71,17 +71,17 @@ pub(super) async fn send_snapshot(
     tracing::info!(to = route.to, file = resume.file, offset = resume.offset, "sending a snapshot");
     let mut unsent = Some(OutgoingSnapshot::new(Arc::clone(&snapshot), resume));
     progress.record_received_up_to(resume.file, resume.offset);
-    // Where each unacknowledged chunk ends.
+    // The file of each unacknowledged chunk, and the offset at which the chunk ends.
     let mut in_flight = VecDeque::new();
     loop {
         while in_flight.len() < SNAPSHOT_CHUNKS_IN_FLIGHT_MAX
             && let Some(mut outgoing) = unsent.take()
         {
             // `unless_closed` skips the read once the node has stopped and released its data directory.
-            let read =
+            let read_task =
                 crate::work::spawn_blocking(peers.file_access.unless_closed(move || (outgoing.next_chunk(), outgoing)));
-            let read = read.await.map_err(|error| Status::internal(error.to_string()))?;
-            let (chunk, outgoing) = read.map_err(|stopped| Status::unavailable(stopped.to_string()))?;
+            let read_result = read_task.await.map_err(|error| Status::internal(error.to_string()))?;
+            let (chunk, outgoing) = read_result.map_err(|stopped| Status::unavailable(stopped.to_string()))?;
             let unreadable =
                 |error| Status::data_loss(format!("the sender, member {}, has a problem: {error}", route.from));
             let Some(chunk) = chunk.map_err(unreadable)? else { break };
@@ -108,9 +108,9 @@ pub(super) async fn send_snapshot(
             }
             Some(ResponseKind::Done(vote)) => {
                 progress.record_installed();
-                return done(vote);
+                return final_vote(vote);
             }
-            _ => return Err(ended()),
+            _ => return Err(peer_ended()),
         }
     }
 }

@@ -21,7 +21,7 @@ use crate::consensus::peers::{ForwardError, Forwarder};
 use crate::feature_level::FeatureLevel;
 use crate::limits::PROPOSAL_OVERHEAD_BYTES;
 
-/// Serves a forwarded request within a timeout, and returns the response.
+/// Serves a forwarded request within the timeout that it is given, and returns the response.
 pub type ForwardHandler = Arc<dyn Fn(Bytes, Duration) -> BoxFuture<'static, Bytes> + Send + Sync>;
 
 /// The stream that carries a request: one for lease requests, one for flows (client connections) with few outstanding
@@ -38,7 +38,7 @@ enum StreamClass {
 pub(crate) struct Forwarding {
     handler: OnceLock<ForwardHandler>,
     /// Returns the cluster's feature level: which kinds of log entry its members must be able to apply.
-    level: OnceLock<Box<dyn Fn() -> FeatureLevel + Send + Sync>>,
+    feature_level: OnceLock<Box<dyn Fn() -> FeatureLevel + Send + Sync>>,
     /// The streams to the last leader that requests were forwarded to, by [`StreamClass`].
     forwarders: [Mutex<Option<(LeaderInfo, Forwarder)>>; 3],
     /// The cost of each flow's requests that wait for their responses: their bytes, plus a fixed overhead for each.
@@ -65,10 +65,10 @@ impl Forwarding {
     pub(crate) fn set_handler(
         &self,
         handler: ForwardHandler,
-        level: impl Fn() -> FeatureLevel + Send + Sync + 'static,
+        feature_level: impl Fn() -> FeatureLevel + Send + Sync + 'static,
     ) {
         let _ = self.handler.set(handler);
-        let _ = self.level.set(Box::new(level));
+        let _ = self.feature_level.set(Box::new(feature_level));
     }
 
     pub(crate) fn handler(&self) -> Option<&ForwardHandler> {
@@ -89,7 +89,7 @@ impl Forwarding {
 
     /// The cluster's feature level, which a new member must support.
     pub(crate) fn cluster_feature_level(&self) -> FeatureLevel {
-        self.level.get().map_or(FeatureLevel::Base, |level| level())
+        self.feature_level.get().map_or(FeatureLevel::Base, |feature_level| feature_level())
     }
 }
 
@@ -100,15 +100,15 @@ impl OutstandingRequest<'_> {
         leader: LeaderInfo,
         open: impl FnOnce() -> Result<Forwarder, ForwardError>,
     ) -> Result<Forwarder, ForwardError> {
-        let mut known = self.forwarding.forwarders[self.stream_class as usize].lock();
-        if let Some((to, forwarder)) = &*known
+        let mut cached = self.forwarding.forwarders[self.stream_class as usize].lock();
+        if let Some((to, forwarder)) = &*cached
             && *to == leader
             && !forwarder.has_ended()
         {
             return Ok(forwarder.clone());
         }
         let forwarder = open()?;
-        *known = Some((leader, forwarder.clone()));
+        *cached = Some((leader, forwarder.clone()));
         Ok(forwarder)
     }
 }

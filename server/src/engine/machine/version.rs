@@ -37,10 +37,12 @@ pub(super) async fn raise_agreed_version(
     if consensus.machine_versions().agreed >= needed {
         return Ok(Bytes::new());
     }
-    let members = consensus.membership();
-    let request = Request::agree_on_version(supported_by_all(consensus, &members, needed, deadline).await?).to_bytes();
-    // The entry is proposed only if the membership is still the one whose members were asked.
-    let proposed = timeout_at(deadline, consensus.propose_if_membership_unchanged(members, request)).await;
+    let membership = consensus.membership();
+    let request =
+        Request::agree_on_version(supported_by_all(consensus, &membership, needed, deadline).await?).to_bytes();
+    // The entry is proposed only if the membership is still the one whose members were asked. Otherwise `reply` is
+    // `None`.
+    let proposed = timeout_at(deadline, consensus.propose_if_membership_unchanged(membership, request)).await;
     let reply =
         proposed.map_err(|_| write::commit_timeout_error())?.map_err(|error| propose_error(consensus, error))?;
     reply.ok_or_else(|| unavailable(consensus, "the members are changing"))

@@ -50,6 +50,7 @@ impl Engine {
     }
 
     /// Rejects a command that would grow a store at its quota, or for which a member has no disk space or memory.
+    /// Accepts a write without a command (`None`).
     pub(in crate::engine) fn check_quota_and_headroom(&self, command: Option<&Command>) -> Result<(), EngineError> {
         let Some(command) = command else { return Ok(()) };
         self.check_quota(command)?;
@@ -87,6 +88,6 @@ pub(in crate::engine) fn may_grow_store(store: &Store, command: &Command) -> boo
 
 fn put_grows_store(store: &Store, key: &[u8], value: &[u8], lease: u64) -> bool {
     // Lease ID 0 means no lease.
-    let grows = |held: &KeyVersion| value.len() > held.value().len() || (lease != 0 && held.lease == LeaseId(0));
+    let grows = |old: &KeyVersion| value.len() > old.value().len() || (lease != 0 && old.lease == LeaseId(0));
     store.current_version(key).is_none_or(grows)
 }
