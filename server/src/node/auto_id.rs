@@ -63,13 +63,14 @@ pub(super) async fn assign_node_ids(
                 || recorded.get(NodeId(id)).is_some_and(|member| member.peer_address == own.address);
             // Each listed node gets the ID of the recorded member with the same name. If there is no such member, the
             // node gets an unused ID, counted down from `u32::MAX`, and is only asked which cluster it belongs to.
-            let identify = |(other, unused): (InitialMember, u32)| {
+            let identify = |(other, unused_id): (InitialMember, u32)| {
                 let name = config.etcd.mode.as_ref().and_then(|mode| mode.peer_names.get(&other.address));
-                let known = name.and_then(|name| id_by_name(recorded, name)).filter(|known| *known != id);
-                InitialMember { id: known.unwrap_or(unused), status: MemberStatus::Joining, ..other }
+                let known_id = name.and_then(|name| id_by_name(recorded, name)).filter(|known_id| *known_id != id);
+                InitialMember { id: known_id.unwrap_or(unused_id), status: MemberStatus::Joining, ..other }
             };
             (id, others.into_iter().zip((0..=u32::MAX).rev()).map(identify).collect())
         }
+        // A node of a new cluster keeps the IDs from its configuration.
         _ if is_new && !marker.exists() => return,
         _ => {
             let discovery = DiscoveryClient::new(AddressBook::load(&cluster.db_root_dir).await, tls);
@@ -85,6 +86,7 @@ pub(super) async fn assign_node_ids(
             };
             let Some((member, members)) = wait_for_own_member(&discovery, &addresses, &own.address, remedy).await
             else {
+                // No cluster responds, so the marked node starts as `new`, with the IDs from its configuration.
                 return;
             };
             let voters = members.into_iter().filter(|other| !other.learner && other.id != member.id);
@@ -107,17 +109,17 @@ fn id_by_name(recorded: &Membership, name: &str) -> Option<u32> {
 }
 
 /// Marks the data directory if the node has stopped because its cluster knows it with another data directory.
-pub(super) async fn mark_if_former_member(failure: &NodeError, data_directory: PathBuf, access: &FileIoGate) {
+pub(super) async fn mark_if_former_member(failure: &NodeError, data_directory: PathBuf, file_io_gate: &FileIoGate) {
     let NodeError::Consensus(StartError::Refused(MembershipRefused::LostDirectory { cluster_id, .. })) = failure else {
         return;
     };
     let content = format!("This node was a member of cluster {cluster_id:016x}. It forms no cluster alone.\n");
     let path = data_directory.join(FORMER_MEMBER_FILE);
     let mark = move || durable_file::overwrite(&path, content);
-    let shown = text::path(&data_directory);
+    let directory = text::path(&data_directory);
     // `unless_closed` skips the write if the node has already given up its files.
-    if let Ok(Ok(Err(error))) = crate::work::spawn_blocking(access.unless_closed(mark)).await {
-        tracing::error!(%error, "cannot write to {shown}: do not restart this node before it is configured to join");
+    if let Ok(Ok(Err(error))) = crate::work::spawn_blocking(file_io_gate.unless_closed(mark)).await {
+        tracing::error!(%error, "cannot write to {directory}: do not restart this node before it is configured to join");
     }
 }
 

@@ -129,11 +129,12 @@ struct Writer {
     /// The sequence number of the next frame.
     next_sequence: u64,
     /// Every frame with a smaller sequence number is synced.
-    synced: u64,
+    synced_below: u64,
     /// The error of the first failed write. From then on, the disk may hold more than this state says.
     failure: Option<String>,
     /// Reused for encoding.
     buffer: Vec<u8>,
+    /// The next segment, once its preallocation has begun.
     next: Option<NextSegment>,
     /// The threads that close deleted segments.
     closing: Vec<JoinHandle<()>>,
@@ -147,7 +148,7 @@ struct NextSegment {
     permits: mpsc::SyncSender<()>,
     /// The number of permits sent.
     steps: u64,
-    file: JoinHandle<Result<SegmentFile, StorageError>>,
+    fill_thread: JoinHandle<Result<SegmentFile, StorageError>>,
 }
 
 /// The effect of an operation on the sparse index.
@@ -170,8 +171,8 @@ impl SegmentStorageEngine {
         let mut directory = LockedDirectory::open_locked(path, LOG_FORMAT)?;
         // If the directory's creation was interrupted, it holds no acknowledged write, so complete segments are removed
         // too.
-        let also_complete = !directory.is_initialized();
-        recovery::remove_unfinished_segments(directory.path(), also_complete)?;
+        let remove_complete_too = !directory.is_initialized();
+        recovery::remove_unfinished_segments(directory.path(), remove_complete_too)?;
         let mut recovered =
             if directory.is_initialized() { recovery::recover(directory.path())? } else { RecoveredLog::empty() };
         // The last writes of a killed process may be only in the page cache. Sync them, because they count as durable
@@ -208,7 +209,7 @@ impl SegmentStorageEngine {
             filled,
             small_write_bytes: FIRST_FRAME_OFFSET,
             next_sequence,
-            synced: next_sequence,
+            synced_below: next_sequence,
             failure: None,
             buffer: Vec::new(),
             next: None,
@@ -236,18 +237,18 @@ impl SegmentStorageEngine {
         let mut changes = Vec::with_capacity(operations.len());
         let mut sequence = writer.next_sequence;
         writer.buffer.clear();
-        for (step, operation) in operations.iter().enumerate() {
+        for (at, operation) in operations.iter().enumerate() {
             // `apply` validates the operation, updates `log`, and returns the indexes that a truncation or a purge
             // drops.
-            let dropped = log.apply(operation, self.path(), |index| self.position_of(index, &operations[..step]))?;
+            let dropped = log.apply(operation, self.path(), |index| self.position_of(index, &operations[..at]))?;
             changes.extend(dropped.map(IndexChange::Drop));
             if let StorageOperation::Append(record) = operation {
                 let offset = writer.end + writer.buffer.len() as u64;
                 changes.push(IndexChange::Append(IndexPoint { index: record.position.index.get(), offset }));
             }
-            let is_last = step + 1 == operations.len();
-            let (salt, synced) = (writer.segment.salt, writer.synced);
-            frame::encode(operation, log.state.last, salt, sequence, synced, is_last, &mut writer.buffer);
+            let is_last = at + 1 == operations.len();
+            let (salt, synced_below) = (writer.segment.salt, writer.synced_below);
+            frame::encode(operation, log.state.last, salt, sequence, synced_below, is_last, &mut writer.buffer);
             sequence += 1;
         }
         writer.write_buffer(self.sizes)?;
@@ -265,7 +266,7 @@ impl SegmentStorageEngine {
         }
         if durability == Durability::Fsync {
             writer.segment.file.sync()?;
-            writer.synced = writer.next_sequence;
+            writer.synced_below = writer.next_sequence;
             self.remove_purged_segments(writer);
         }
         Ok(())
@@ -275,7 +276,7 @@ impl SegmentStorageEngine {
     fn begin_segment(&self, writer: &mut Writer) -> Result<(), StorageError> {
         // Sync first, because the next segment's header declares this segment complete.
         writer.segment.file.sync()?;
-        writer.synced = writer.next_sequence;
+        writer.synced_below = writer.next_sequence;
         let header = SegmentHeader {
             number: writer.number + 1,
             salt: fastrand::u64(..),
@@ -284,7 +285,7 @@ impl SegmentStorageEngine {
             log: self.contents.read().log.clone(),
         };
         let file = match writer.next.take().map(NextSegment::finish) {
-            Some(Ok(Ok(filled))) => filled,
+            Some(Ok(Ok(preallocated))) => preallocated,
             // If the thread has failed, perhaps because the disk was full, creating the file here reports the error,
             // unless its cause is gone.
             _ => descriptors::retry_on_fd_exhaustion(|| {
@@ -331,13 +332,13 @@ impl SegmentStorageEngine {
         #[cfg(test)]
         if disk::record::is_recording() {
             // Crash tests record the file operations of only this thread, so fill the file here.
-            let filled = file.fill_with_zeros(step_bytes, std::iter::repeat_n((), steps));
-            return Ok(NextSegment { permits, steps: 0, file: thread::spawn(|| filled) });
+            let preallocated = file.fill_with_zeros(step_bytes, std::iter::repeat_n((), steps));
+            return Ok(NextSegment { permits, steps: 0, fill_thread: thread::spawn(|| preallocated) });
         }
         let fill = move || file.fill_with_zeros(step_bytes, steps_to_fill);
         let spawned = thread::Builder::new().name("d-engine-zeros".to_owned()).spawn(fill);
-        let file = spawned.map_err(|error| io_error("start a thread for", self.path(), &error))?;
-        Ok(NextSegment { permits, steps: 0, file })
+        let fill_thread = spawned.map_err(|error| io_error("start a thread for", self.path(), &error))?;
+        Ok(NextSegment { permits, steps: 0, fill_thread })
     }
 
     /// Deletes the oldest segments as long as they hold no live entry. Must be called only when all writes, including
@@ -421,7 +422,7 @@ impl StorageEngine for SegmentStorageEngine {
     }
 
     fn sync(&self) -> Result<(), StorageError> {
-        let (segment, written) = {
+        let (segment, next_sequence) = {
             let writer = self.writer.lock();
             writer.check_no_failure(self.path())?;
             (writer.segment.clone(), writer.next_sequence)
@@ -431,8 +432,8 @@ impl StorageEngine for SegmentStorageEngine {
         let mut writer = self.writer.lock();
         match &synced {
             Ok(()) => {
-                writer.synced = writer.synced.max(written);
-                if writer.synced == writer.next_sequence {
+                writer.synced_below = writer.synced_below.max(next_sequence);
+                if writer.synced_below == writer.next_sequence {
                     self.remove_purged_segments(&mut writer);
                 }
             }
@@ -458,7 +459,7 @@ impl NextSegment {
     fn finish(self) -> thread::Result<Result<SegmentFile, StorageError>> {
         // This ends the thread.
         drop(self.permits);
-        self.file.join()
+        self.fill_thread.join()
     }
 }
 
@@ -501,44 +502,45 @@ impl Segment {
         bytes: &mut usize,
         records: &mut Vec<LogRecord>,
     ) -> Result<(), StorageError> {
-        let mut next = span.from.index;
+        let mut next_index = span.from.index;
         let mut offset = span.from.offset;
-        let mut wanted = READ_BYTES;
-        while next <= *span.indices.end() {
-            let mut chunk = vec![0; wanted];
-            let length = self.file.read(&mut chunk, offset)?;
-            let mut rest = &chunk[..length];
-            wanted = READ_BYTES;
+        let mut chunk_bytes = READ_BYTES;
+        while next_index <= *span.indices.end() {
+            let mut chunk = vec![0; chunk_bytes];
+            let bytes_read = self.file.read(&mut chunk, offset)?;
+            let mut rest = &chunk[..bytes_read];
+            chunk_bytes = READ_BYTES;
             loop {
                 match frame::parse(rest, self.salt) {
                     ParsedFrame::Frame(header, body) => {
                         offset += header.frame_bytes() as u64;
                         rest = &rest[header.frame_bytes()..];
                         let Some((position, payload)) = frame::log_entry(&header, body) else { continue };
-                        if position.index.get() != next {
+                        if position.index.get() != next_index {
                             let message = format!("found entry {} instead", position.index);
-                            return Err(corrupt_entry(next, self.file.path(), message));
+                            return Err(corrupt_entry(next_index, self.file.path(), message));
                         }
-                        if span.indices.contains(&next) {
+                        if span.indices.contains(&next_index) {
                             *bytes = bytes.saturating_add(payload.len());
                             records.push(LogRecord { position, payload: Bytes::copy_from_slice(payload) });
                         }
                         let is_enough = *bytes >= bytes_max && !records.is_empty();
-                        if is_enough || next == *span.indices.end() {
+                        if is_enough || next_index == *span.indices.end() {
                             return Ok(());
                         }
-                        next += 1;
+                        next_index += 1;
                     }
                     // The chunk ends within the frame: read again from the frame's start, with a large enough buffer.
-                    ParsedFrame::Partial(frame_bytes) if length == chunk.len() && frame_bytes > rest.len() => {
-                        wanted = wanted.max(frame_bytes);
+                    ParsedFrame::Partial(frame_bytes) if bytes_read == chunk.len() && frame_bytes > rest.len() => {
+                        chunk_bytes = chunk_bytes.max(frame_bytes);
                         break;
                     }
                     // Not even the whole header was read, but there is more in the file.
-                    ParsedFrame::Invalid if length == chunk.len() && rest.len() < frame::FRAME_HEADER_BYTES => break,
+                    ParsedFrame::Invalid if bytes_read == chunk.len() && rest.len() < frame::FRAME_HEADER_BYTES =>
+                        break,
                     _ => {
                         let message = format!("the frame at byte {offset} is corrupt");
-                        return Err(corrupt_entry(next, self.file.path(), message));
+                        return Err(corrupt_entry(next_index, self.file.path(), message));
                     }
                 }
             }

@@ -29,8 +29,8 @@ impl CertificateIdentity {
     /// Parses a certificate without verifying it. `None` if it is malformed.
     pub(super) fn from_certificate(certificate: &CertificateDer<'_>) -> Option<Self> {
         let certificate = Certificate::from_der(certificate).ok()?.tbs_certificate;
-        let alternative = certificate.get::<SubjectAltName>().ok()?.map(|(_, SubjectAltName(names))| names);
-        let names = alternative.unwrap_or_default().into_iter().filter_map(|name| match name {
+        let alternative_names = certificate.get::<SubjectAltName>().ok()?.map(|(_, SubjectAltName(names))| names);
+        let names = alternative_names.unwrap_or_default().into_iter().filter_map(|name| match name {
             GeneralName::DnsName(name) | GeneralName::UniformResourceIdentifier(name) => Some(name.to_string()),
             _ => None,
         });
@@ -41,7 +41,7 @@ impl CertificateIdentity {
         Some(Self { subject, common_name, alt_names: names.collect(), is_peer: false })
     }
 
-    /// Whether the alternative names contain exactly `name`. Wildcards do not match.
+    /// Whether one of the alternative names equals `name`, ignoring ASCII case. Wildcards do not match.
     pub(super) fn has_name(&self, name: &str) -> bool {
         self.alt_names.iter().any(|alternative_name| alternative_name.eq_ignore_ascii_case(name))
     }

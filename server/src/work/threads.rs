@@ -24,10 +24,10 @@ pub(crate) struct DedicatedThread(JoinHandle<()>);
 impl DedicatedThread {
     /// Starts a thread that runs `work`, which may block between its awaits, and may await time and messages.
     pub(crate) fn start(name: &str, work: impl Future<Output = ()> + Send + 'static) -> io::Result<Self> {
-        let timer = TimerRuntime(Some(Builder::new_current_thread().enable_time().build()?));
+        let runtime = TimerRuntime(Some(Builder::new_current_thread().enable_time().build()?));
         let run = move || {
-            if let Some(timer) = &timer.0 {
-                timer.block_on(work);
+            if let Some(runtime) = &runtime.0 {
+                runtime.block_on(work);
             }
         };
         Ok(Self(std::thread::Builder::new().name(name.into()).spawn(run)?))
@@ -38,7 +38,7 @@ impl DedicatedThread {
         let _ = self.0.join();
     }
 
-    /// As [`join`](Self::join), to be awaited by the work of another [`DedicatedThread`], which may block.
+    /// As [`join`](Self::join), and it blocks too, so only the work of another [`DedicatedThread`] may await it.
     pub(crate) async fn join_async(self) {
         self.join();
     }

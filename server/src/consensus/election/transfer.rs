@@ -79,7 +79,7 @@ struct Voters {
     /// The voters; during joint consensus, those of the new configuration.
     ids: BTreeSet<u32>,
     /// The other voters that respond, each as (number of log entries that it lacks, ID).
-    ready: Vec<(u64, u32)>,
+    responding: Vec<(u64, u32)>,
     /// The leader priorities of the other healthy voters; empty if priority and health are to be ignored.
     priorities: BTreeMap<u32, u32>,
 }
@@ -91,14 +91,14 @@ impl Voters {
         // limit is the same as for promoting a learner.
         let has_caught_up = |behind: u64| behind <= LEARNER_LAG_ENTRIES_MAX;
         let Some(to) = to else {
-            let caught_up = self.ready.iter().filter(|(behind, _)| has_caught_up(*behind));
+            let caught_up = self.responding.iter().filter(|(behind, _)| has_caught_up(*behind));
             let best = caught_up.min_by_key(|(behind, id)| (Reverse(self.priorities.get(id)), *behind, *id));
             return best.map(|(_, id)| *id).ok_or(TransferError::Nobody);
         };
         if !self.ids.contains(&to) {
             return Err(TransferError::NoVoter { id: NodeId(to) });
         }
-        let behind = self.ready.iter().find(|(_, id)| *id == to).map(|(behind, _)| *behind);
+        let behind = self.responding.iter().find(|(_, id)| *id == to).map(|(behind, _)| *behind);
         if to == me || behind.is_some_and(has_caught_up) {
             return Ok(to);
         }
@@ -122,7 +122,9 @@ pub(crate) struct LeadershipTransfer {
 /// The initiator of a transfer.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Initiator {
+    /// This node, because no voter can connect to it.
     UnreachableNode,
+    /// This node, for any other reason.
     Node,
     Operator,
 }
@@ -134,13 +136,14 @@ impl LeadershipTransfer {
         self.run_for(Initiator::Node, to).await
     }
 
-    /// As [`run`](Self::run), for an operator: the successor ignores leader priorities for a while.
+    /// As [`run`](Self::run), for an operator. For a while, the successor does not pass leadership on to a voter with a
+    /// higher leader priority.
     pub(crate) async fn run_for_operator(&self, to: Option<u32>) -> Result<LeaderInfo, TransferError> {
         self.run_for(Initiator::Operator, to).await
     }
 
-    /// As [`run`](Self::run), for a leader to which no voter can connect. Until it is replaced, the other members
-    /// serve nothing, so it pauses writes for as long as a successor with a slow disk may need.
+    /// As [`run`](Self::run), for a leader to which no voter can connect. The other members serve nothing until that
+    /// leader is replaced, so this transfer may pause writes for as long as a successor with a slow disk needs.
     pub(crate) async fn run_while_unreachable(&self, to: u32) -> Result<LeaderInfo, TransferError> {
         self.run_for(Initiator::UnreachableNode, Some(to)).await
     }
@@ -207,6 +210,7 @@ impl LeadershipTransfer {
             self.priorities.note_manual_transfer(term, successor);
         }
         tracing::info!(successor, "transferring leadership");
+        // The lease of `term` stays suspended for good. The guard also suspends the lease of any later term.
         let _no_lease_meanwhile = (!without!("transfer")).then(|| self.leadership.suspend_lease(term));
         self.wait_for_successor_to_catch_up(initiator, term, successor).await?;
         let mut leader_changes = self.leadership.subscribe();
@@ -220,8 +224,8 @@ impl LeadershipTransfer {
         }
     }
 
-    /// How long a voter with a disk like this node's needs to store an entry that has just missed an fsync: twice the
-    /// duration of this node's last write. `None` if the minimum election timeout suffices.
+    /// How long a voter with a disk like this node's needs to store an entry that arrives just after an fsync has
+    /// begun: twice the duration of this node's last write. `None` if the minimum election timeout suffices.
     pub(crate) fn slow_disk_append_time(&self) -> Option<Duration> {
         let time = 2 * self.latency.log_write_times.lock().last_write_duration.min(SYNC_AND_ROUND_TRIP_MAX);
         (time > self.timings.election_min && !without!("slow-successor")).then_some(time)
@@ -246,7 +250,7 @@ impl LeadershipTransfer {
             // The transfer must not continue in a later term, because it has given up only the lease of `term`.
             let voters = self.voters().filter(|voters| voters.term == term).ok_or(TransferError::NotLeader)?;
             // A lag of 0 entries: the successor has the whole log.
-            if voters.ready.contains(&(0, successor)) || Moment::now() >= deadline {
+            if voters.responding.contains(&(0, successor)) || Moment::now() >= deadline {
                 return Ok(());
             }
             tokio::time::sleep(self.timings.heartbeat).await;
@@ -271,17 +275,17 @@ impl LeadershipTransfer {
         // heartbeat or hello must have had a response too.
         let others =
             live.iter().filter(|(id, _)| **id != metrics.id && ids.contains(id) && self.latency.is_responding(**id));
-        let ready: Vec<(u64, u32)> = others.map(|(id, behind)| (*behind, *id)).collect();
+        let responding: Vec<(u64, u32)> = others.map(|(id, behind)| (*behind, *id)).collect();
         let term = metrics.current_term;
         drop(metrics);
         // After a failed transfer, writes are paused until any voter takes over, so priority and health are ignored.
         let priorities = match self.leadership.transfer_has_failed(term) {
             true => BTreeMap::new(),
             false => {
-                ready.iter().filter_map(|(_, id)| Some((*id, self.priorities.priority_if_healthy(*id)?))).collect()
+                responding.iter().filter_map(|(_, id)| Some((*id, self.priorities.priority_if_healthy(*id)?))).collect()
             }
         };
-        Some(Voters { term, ids, ready, priorities })
+        Some(Voters { term, ids, responding, priorities })
     }
 }
 
@@ -289,9 +293,14 @@ impl LeadershipTransfer {
 mod tests {
     use super::*;
 
-    /// Voters 1 to 3, led by 1. `ready` has (entries behind, ID), and `priorities` has (ID, priority) if healthy.
-    fn voters(ready: [(u64, u32); 2], priorities: &[(u32, u32)]) -> Voters {
-        Voters { term: 1, ids: [1, 2, 3].into(), ready: ready.into(), priorities: priorities.iter().copied().collect() }
+    /// Voters 1 to 3, led by 1. `responding` has (entries behind, ID), and `priorities` has (ID, priority) if healthy.
+    fn voters(responding: [(u64, u32); 2], priorities: &[(u32, u32)]) -> Voters {
+        Voters {
+            term: 1,
+            ids: [1, 2, 3].into(),
+            responding: responding.into(),
+            priorities: priorities.iter().copied().collect()
+        }
     }
 
     #[test]

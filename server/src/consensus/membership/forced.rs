@@ -3,8 +3,9 @@
 //!
 //! The recovered node has a new cluster ID, so the old members would treat it as an unrelated node, and a quorum of
 //! them would keep serving beside it. The recovered node therefore remembers the incarnation of the surviving member,
-//! and reports it in its hello responses. An old member that finds the recovered node at the survivor's address stops.
-//! The old member also stays stopped, because its supervisor may restart it while the recovered node is down.
+//! and reports it in its hello responses. An old member stops if it gets such a response from the survivor's address.
+//! It also records the reason and stays stopped, because its supervisor may restart it while the recovered node is
+//! down.
 //!
 //! A copy that is recovered for a disaster recovery drill must not stop the cluster. Two rules ensure that. An old
 //! member stops only if it finds the recovered node at the survivor's address. And the recovered node refuses to start
@@ -34,7 +35,7 @@ pub(crate) struct FormerCluster {
 impl FormerCluster {
     /// Reads the former clusters, latest first. The members of each of them stop if they find this node.
     pub(crate) fn read_all(directory: &Path) -> Vec<Self> {
-        read(directory).lines().filter_map(Self::parse).take(FORMER_INCARNATIONS_MAX).collect()
+        read_file(directory).lines().filter_map(Self::parse).take(FORMER_INCARNATIONS_MAX).collect()
     }
 
     fn parse(line: &str) -> Option<Self> {
@@ -56,12 +57,12 @@ pub(crate) fn record_recovery_source(
     for incarnation in [identity.incarnation].into_iter().chain(former_incarnations(survivor)) {
         writeln!(content, "{incarnation:016x}")?;
     }
-    if let Some((cluster_id, own)) = identity.cluster_id.zip(membership.members.remove(&identity.node_id)) {
-        let members = [own].into_iter().chain(membership.members.into_values());
+    if let Some((cluster_id, survivor_member)) = identity.cluster_id.zip(membership.members.remove(&identity.node_id)) {
+        let members = [survivor_member].into_iter().chain(membership.members.into_values());
         let addresses: Vec<_> = members.map(|(member, _)| member.peer_address).collect();
         writeln!(content, "cluster {cluster_id:016x} {}", addresses.join(" "))?;
     }
-    for line in read(survivor).lines().filter(|line| line.starts_with("cluster ")).take(FORMER_INCARNATIONS_MAX) {
+    for line in read_file(survivor).lines().filter(|line| line.starts_with("cluster ")).take(FORMER_INCARNATIONS_MAX) {
         writeln!(content, "{line}")?;
     }
     durable_file::overwrite(&recovered.join(FORMER_INCARNATIONS_FILE), content)
@@ -69,14 +70,15 @@ pub(crate) fn record_recovery_source(
 
 /// The incarnations from which this directory was recovered, latest first.
 pub(crate) fn former_incarnations(directory: &Path) -> Vec<u64> {
-    read(directory)
+    read_file(directory)
         .lines()
         .filter_map(|line| u64::from_str_radix(line, 16).ok())
         .take(FORMER_INCARNATIONS_MAX)
         .collect()
 }
 
-/// The node can run without the file, so read errors are ignored.
-fn read(directory: &Path) -> String {
+/// The content of `FORMER_INCARNATIONS_FILE`. The node can run without the file, so a read error yields an empty
+/// string.
+fn read_file(directory: &Path) -> String {
     fs::read_to_string(directory.join(FORMER_INCARNATIONS_FILE)).unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! The requests that this node sends to its peers. `links` has a connection to each peer for each `ConnectionClass`:
+//! The requests that this node sends to its peers. Each peer has a connection for each `ConnectionClass`. For example,
 //! `Data` carries log entries, and `Control` carries heartbeats, votes and other small requests.
 //!
 //! Every request or stream begins with a [`v1::Route`], which identifies the sender and the incarnation of the intended
@@ -83,7 +83,7 @@ pub(crate) struct ConfirmedReadIndex {
     pub(crate) store_time: StoreTime,
 }
 
-/// Connections to the peers. Clones share them.
+/// Connections to the peers. All copies of this value share them.
 #[derive(Clone)]
 pub(crate) struct Peers {
     pub(super) local: Arc<LocalIdentity>,
@@ -94,8 +94,8 @@ pub(crate) struct Peers {
     processes: Arc<Mutex<HashMap<u32, (String, u64)>>>,
     /// The reason for the last failed request to each member.
     failures: Arc<Mutex<HashMap<u32, String>>>,
-    /// Each member's last response to the periodic hello, and when it arrived. The response gives the member's clock
-    /// even while the member is down.
+    /// Each member's last response to the periodic hello, and when it arrived. The response has the member's wall-clock
+    /// time, from which its current time is estimated even while the member is down.
     pub(crate) last_hellos: Arc<Mutex<HashMap<u32, (v1::HelloResponse, Moment)>>>,
     pub(crate) feature_levels: Arc<PeerFeatureLevels>,
     /// The progress of the members that are catching up.
@@ -110,7 +110,7 @@ pub(crate) struct Peers {
     pub(crate) priorities: Arc<LeaderPriorities>,
     /// The measured round trips and disk latency, and the timeouts that follow from them.
     pub(crate) latency: Arc<LatencyTracker>,
-    /// The longer promises that peers on slow links have made.
+    /// Until when peers on slow links have extended their promise not to vote, so that the leader can keep its lease.
     pub(crate) lease_extensions: Arc<LeaseExtensions>,
     /// Decides when this node may campaign, grant a pre-vote, and send as a leader.
     pub(crate) failover: Arc<Failover>,
@@ -214,7 +214,7 @@ impl Peers {
         if (hello.node_id, hello.incarnation) != (id, incarnation) {
             return Err(format!("node {} responds at that address with another data directory", hello.node_id));
         }
-        // Cached only for the member's own address, which `persistent_connections` checks regularly.
+        // Cached only for the member's own address, where the periodic hello notices if the process changes.
         if self.address_of_id(id).is_some_and(|known| known == address) {
             self.processes.lock().insert(id, (address.to_owned(), hello.process));
         }
@@ -311,8 +311,8 @@ impl Peers {
         initial_cluster: Vec<v1::InitialMember>,
         addresses: Option<v1::Addresses>,
     ) -> Result<v1::HelloResponse, String> {
-        // A node that may be a clone announces its addresses only to the nodes in its own configuration. It may still
-        // ask any other address for its identity, so `get_for_any_address` skips that restriction.
+        // A node that may be a clone is restricted to the addresses in its own configuration. Any other address gets
+        // only a hello that announces no addresses, and `get_for_any_address` provides the link even for those.
         let addresses = addresses.filter(|_| self.addresses.current().may_contact(address));
         let request = v1::HelloRequest { initial_cluster, addresses, ..self.hello_request(to) };
         let link = self
@@ -383,14 +383,15 @@ impl Peers {
         let link = self.links.get(&self.address_of(to, member), ConnectionClass::Control)?;
         // The leader may have to ask members that are further away.
         let timeout = link.timeout + self.latency.quorum_round_trip();
-        // `latest` watches the latest known leader, so that the request ends as soon as a later term has a leader.
-        let (mut client, mut latest) = (link.client(), self.leadership.subscribe());
+        // The request ends as soon as a later term has a leader.
+        let (mut client, mut leader_changes) = (link.client(), self.leadership.subscribe());
         let is_replaced =
             |leader: &Option<LeaderInfo>| leader.is_some_and(|leader| leader.term > vote.leader_id().term);
         let response = tokio::select! {
             biased;
             response = with_timeout(timeout, client.read_index(request)) => response?.into_inner(),
-            true = latest.wait_for(is_replaced).map(|it| it.is_ok()) => return Err(Status::unavailable("it was replaced")),
+            true = leader_changes.wait_for(is_replaced).map(|it| it.is_ok()) =>
+                return Err(Status::unavailable("it was replaced")),
         };
         let store_time = StoreTime(Duration::from_nanos(response.store_time_ns));
         Ok(ConfirmedReadIndex { index: LogIndex(response.index), store_time })
@@ -431,7 +432,8 @@ impl Peers {
         let (forwarding, control) = (link(ConnectionClass::Forwarding)?, link(ConnectionClass::Control)?);
         let client = forwarding.client().max_decoding_message_size(FORWARDED_ANSWER_BYTES_MAX);
         let forwarder = Forwarder::start(client, self.route(to, member.incarnation), leader.clone());
-        // In a simulation, pings have a short timeout on every connection.
+        // Keepalive pings on the forwarding connection have a long timeout, so this check detects a silent leader
+        // sooner. A simulation needs no check: there, pings have a short timeout on every connection.
         if !cfg!(simulation) {
             let (forwarder, hello, response_timeout) = (forwarder.clone(), self.hello_request(to), control.timeout);
             tokio::spawn(SilentLeaderCheck { forwarder, forwarding, control, hello, response_timeout }.run(leader));
@@ -439,7 +441,7 @@ impl Peers {
         Ok(forwarder)
     }
 
-    /// Asks a member for the hash of its state after an entry.
+    /// Asks a member for the hash of its state after the entry at `index`. `kind` is the version of the hash function.
     pub(crate) async fn fetch_state_hash(
         &self,
         to: u32,
@@ -557,7 +559,8 @@ impl RaftClient {
         if bytes < LARGE_PACKET_BYTES {
             return Ok(None);
         }
-        // The last entry of an earlier term is the last entry that the member can have received from another leader.
+        // First, probe the latest entry that the member may already have. From another leader, it can have received
+        // only entries of earlier terms. If the request has none of those and is very large, probe its last entry.
         let mut latest_first = request.entries.iter().rev().map(|entry| entry.log_id);
         let last = latest_first.clone().next().filter(|_| bytes >= PROBE_FIRST_BYTES);
         let last_of_earlier_term =
@@ -602,6 +605,7 @@ impl RaftClient {
 }
 
 impl NetBackoff<TypeConfig> for RaftClient {
+    /// `None` makes openraft use the backoff from its configuration.
     fn backoff(&self) -> Option<Backoff> {
         None
     }
@@ -762,13 +766,13 @@ impl NetSnapshot<TypeConfig> for RaftClient {
                 // Logged once per reason: openraft retries several times a second, and behind a proxy the reasons
                 // alternate.
                 if !self.snapshot_failures.contains(&reason) {
-                    let failed = match status.code() {
+                    let summary = match status.code() {
                         Code::ResourceExhausted => {
                             "the receiver's disk cannot store the snapshot; the transfer will be retried"
                         }
                         _ => "sending a snapshot was interrupted; it resumes where it stopped",
                     };
-                    tracing::warn!(to = self.target, index, reason, "{failed}");
+                    tracing::warn!(to = self.target, index, reason, "{summary}");
                     self.snapshot_failures.truncate(SNAPSHOT_FAILURES_MAX - 1);
                     self.snapshot_failures.insert(0, reason);
                 }

@@ -46,13 +46,14 @@ pub(crate) struct PendingProposal {
 
 struct Shared {
     state: Mutex<State>,
-    /// Wakes the batcher when there are new commands, or when more entries may be in flight.
+    /// Wakes the batcher when there are new commands, when an entry is no longer in flight, or when the proposer
+    /// closes.
     changed: Notify,
 }
 
 struct State {
     queue: Queue,
-    /// The entries that were proposed and are not applied yet, by [`InFlight::number`].
+    /// The entries that were proposed and are not applied yet, by [`InFlight::id`].
     unapplied: BTreeMap<u64, CommandBatch>,
     /// Whether the proposer or its batcher is gone.
     is_closed: bool,
@@ -99,8 +100,8 @@ impl Proposer {
         PendingProposal { committed, answer }
     }
 
-    /// Proposes many commands in the order of their tickets' serial numbers; all responses, rejections included, go to
-    /// the completion queue `gathering`. All commands of a gathering must be in the same flow.
+    /// Proposes many commands, in the order of `Ticket::serial`. All responses, rejections included, go to the
+    /// completion queue `gathering`. All commands of a gathering must be in the same flow.
     pub(crate) fn propose_all(
         &self,
         flow: ProposalFlow,
@@ -157,7 +158,7 @@ impl Proposer {
         self.shared.state.lock().queue.bytes()
     }
 
-    /// Calls `visit` with every command that this node has put into the log and has not applied yet.
+    /// Calls `visit` with every command that this node has submitted to openraft and has not applied yet.
     pub(crate) fn for_each_unapplied_command(&self, visit: impl FnMut(&[u8])) {
         let batches: Vec<CommandBatch> = self.shared.state.lock().unapplied.values().cloned().collect();
         batches.iter().flat_map(CommandBatch::commands).for_each(visit);
@@ -172,26 +173,28 @@ impl Drop for Proposer {
 }
 
 /// An entry in flight. Dropping it releases its reservation in the queue, also if openraft drops the entry without a
-/// response. `reservation` is the entry's share of the queue's limits. `applied` is when the entry was applied, if it
-/// was.
+/// response.
 struct InFlight {
     shared: Arc<Shared>,
-    number: u64,
+    /// The entry's key in `State::unapplied`. It is not a log index.
+    id: u64,
+    /// The entry's share of the queue's limits.
     reservation: Reservation,
-    applied: Option<Instant>,
+    applied_at: Option<Instant>,
 }
 
 impl InFlight {
     fn end(mut self, is_applied: bool) {
-        self.applied = is_applied.then(Instant::now);
+        self.applied_at = is_applied.then(Instant::now);
     }
 }
 
 impl Drop for InFlight {
     fn drop(&mut self) {
         let mut state = self.shared.state.lock();
-        state.queue.finish(&self.reservation, self.applied);
-        let (_batch, has_queued_commands) = (state.unapplied.remove(&self.number), state.queue.has_queued());
+        state.queue.finish(&self.reservation, self.applied_at);
+        // `_batch` outlives the lock, so that its memory is not freed while the lock is held.
+        let (_batch, has_queued_commands) = (state.unapplied.remove(&self.id), state.queue.has_queued());
         drop(state);
         if has_queued_commands {
             self.shared.changed.notify_one();
@@ -210,9 +213,9 @@ struct Batcher {
 
 impl Batcher {
     async fn run(mut self) {
-        for number in 0.. {
+        for id in 0.. {
             let Some((proposals, reservation)) = self.next_entry().await else { return };
-            let in_flight = InFlight { shared: self.shared.clone(), number, reservation, applied: None };
+            let in_flight = InFlight { shared: self.shared.clone(), id, reservation, applied_at: None };
             // The leader lease is suspended while leadership is being transferred. openraft would then reject the
             // entry, or never respond.
             if self.leadership.is_lease_suspended(self.leadership.term().get()) {
@@ -228,7 +231,7 @@ impl Batcher {
     async fn next_entry(&mut self) -> Option<(Vec<Proposal>, Reservation)> {
         loop {
             let is_leaderless = self.leader.borrow_and_update().is_none();
-            let (blocked, has_queued) = {
+            let (rejected, has_queued) = {
                 let mut state = self.shared.state.lock();
                 if state.is_closed {
                     return None;
@@ -243,7 +246,7 @@ impl Batcher {
                 // applied.
                 (if is_leaderless { state.queue.drain() } else { Vec::new() }, state.queue.has_queued())
             };
-            blocked.into_iter().for_each(|proposal| proposal.fail_unless_withdrawn(&ProposeError::NotLeader));
+            rejected.into_iter().for_each(|proposal| proposal.fail_unless_withdrawn(&ProposeError::NotLeader));
             tokio::select! {
                 biased;
                 () = self.shared.changed.notified() => {}
@@ -279,7 +282,7 @@ impl Batcher {
         self.metrics.batch(commands.len());
         let level = proposals.iter().map(|proposal| proposal.requirements.level).max().unwrap_or(FeatureLevel::Base);
         let encoded = CommandBatch::encode_for_level(level, store_time, commands.into_iter());
-        self.shared.state.lock().unapplied.insert(in_flight.number, encoded.clone());
+        self.shared.state.lock().unapplied.insert(in_flight.id, encoded.clone());
         let committed = proposals.iter_mut().filter_map(|proposal| proposal.committed.take()).collect();
         let respond_to_all = move |result: WriteResult| {
             in_flight.end(result.is_ok());
@@ -310,7 +313,7 @@ impl Batcher {
 }
 
 impl Drop for Batcher {
-    /// Fails what is queued with `Stopped`.
+    /// Drops the queued proposals, each of which then responds with `Stopped`.
     fn drop(&mut self) {
         let mut state = self.shared.state.lock();
         state.is_closed = true;

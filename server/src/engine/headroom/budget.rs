@@ -1,7 +1,8 @@
 //! The write budget: how many more bytes of commands the disks of all members can take.
 //!
-//! A fast client writes much between two measurements. So each measurement is turned into a limit on the running count
-//! of accepted bytes, and writes stop at the lowest limit until a new measurement raises it.
+//! Members measure their free disk space at intervals, and a fast client can write a lot in between. So each
+//! measurement is turned into a limit on the running count of accepted bytes, and writes stop at the lowest limit until
+//! a new measurement raises it.
 //!
 //! *Headroom* is the disk space that writes may still take. *Accepted bytes* are the bytes of all commands that this
 //! node has applied or has in flight. A member's limit is the applied bytes at its measurement, plus the bytes of
@@ -45,11 +46,13 @@ impl MemberBudget {
     /// The store size at which the member runs out of memory; `None` for this node, whose memory is measured separately
     /// from its disk.
     fn capacity(&self) -> Option<u64> {
+        // Only a follower's report has an expiry time.
         self.expires.and(self.report.store_capacity_bytes)
     }
 
     /// The count of accepted bytes at which this member takes no more commands. A command that adds no data, such as a
-    /// delete, may also use part of the disk's reserve, which `spare_bytes` includes.
+    /// delete, may use `spare_bytes`: the headroom plus part of the *reserve*, the space kept for deletes and
+    /// compactions.
     fn limit(&self, adds_data: bool) -> u64 {
         let bytes = if adds_data { self.report.headroom_bytes } else { self.report.spare_bytes };
         if bytes == 0 { 0 } else { self.applied_bytes.saturating_add(bytes.div_ceil(COST_PER_BYTE)) }
@@ -97,11 +100,11 @@ impl WriteBudget {
     /// The store sizes at which the followers run out of memory, each with the follower's ID.
     pub(super) fn capacities(&self) -> Vec<(u64, u32)> {
         self.with_members(|members| {
-            members.iter().filter_map(|(node, known)| Some((known.capacity()?, *node))).collect()
+            members.iter().filter_map(|(node, member)| Some((member.capacity()?, *node))).collect()
         })
     }
 
-    /// At most the lowest of the [`capacities`](Self::capacities). Takes no lock.
+    /// The lowest of the [`capacities`](Self::capacities), or less if a report has just expired. Takes no lock.
     pub(super) fn lowest_capacity(&self) -> u64 {
         self.capacity.load(Ordering::Relaxed)
     }
@@ -111,7 +114,8 @@ impl WriteBudget {
         let (mut members, now) = (self.members.lock(), Moment::now());
         members.retain(|_, member| member.expires.is_none_or(|expires| now < expires));
         let result = action(&mut members);
-        // Above this threshold a follower sends no reports, and a member's headroom counts as plenty.
+        // Above this threshold, a follower does not report each measurement, so the headroom counts as plenty and sets
+        // no limit.
         let tight = members.values().filter(|member| member.report.headroom_bytes < REPORT_BELOW_BYTES);
         let adds_data = true;
         self.limit.store(tight.map(|member| member.limit(adds_data)).min().unwrap_or(u64::MAX), Ordering::Relaxed);
@@ -129,6 +133,7 @@ mod tests {
         DiskReport { node, headroom_bytes, spare_bytes: headroom_bytes + 300, ..DiskReport::default() }
     }
 
+    /// The boolean argument of `exhausted_member` is `adds_data`: `true` for a put, `false` for a delete.
     #[test]
     fn member_with_least_headroom_limits_writes_until_its_next_report() {
         let budget = WriteBudget::default();

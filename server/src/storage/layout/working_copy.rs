@@ -1,5 +1,5 @@
-//! A copy of the log and the state of a stopped node. Opening either of them writes to it, so a data directory that
-//! must not change is read through a copy.
+//! A copy of a stopped node's Raft log and of its *state*, the state machine's files. Opening either of them writes to
+//! it, so a data directory that must not change is read through a copy.
 
 use std::path::{Path, PathBuf};
 
@@ -48,7 +48,7 @@ impl WorkingCopy {
         | StorageError::NewerFormat { path, .. }
         | StorageError::OlderFormat { path, .. }
         | StorageError::Foreign { path, .. } = &mut error
-            && let Ok(original) = path.strip_prefix(&self.copy).map(|below| self.original.join(below))
+            && let Ok(original) = path.strip_prefix(&self.copy).map(|relative| self.original.join(relative))
         {
             *path = original;
         }

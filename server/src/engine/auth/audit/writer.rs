@@ -19,7 +19,7 @@ use crate::metrics::Metrics;
 /// The file's permissions: other users of the host must not read the audit log.
 const MODE: u32 = 0o640;
 
-/// How soon the count of lost lines is written again after a failure, if no other line arrives.
+/// After a failed write, how long the writer waits for another line before it retries writing the count of lost lines.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Counts lost lines, for the metric and for the file.
@@ -57,7 +57,7 @@ impl Writer {
         Ok(Self { path: path.to_owned(), file: open(path)?, is_torn: is_torn(path), is_failing: false, lost_lines })
     }
 
-    /// Writes lines until an empty line arrives, which is the signal to stop, or until the channel closes.
+    /// Writes lines until an empty message arrives, which is the signal to stop, or until the channel closes.
     pub(super) fn run(mut self, lines: &Receiver<Vec<u8>>) {
         loop {
             let first = lines.recv_timeout(if self.is_failing { RETRY_PAUSE } else { AUDIT_CHECK_PAUSE });
@@ -121,8 +121,9 @@ impl Writer {
                 Err(error) => error,
             };
             // Remove the written part of the last line, so that the file ends with a whole line.
-            let partial = all[..all.len() - lines.len()].iter().rev().take_while(|byte| **byte != b'\n').count();
-            self.is_torn = partial > 0 && self.truncate_tail(partial as u64).is_err();
+            let torn_bytes =
+                all[..all.len() - lines.len()].iter().rev().take_while(|byte| **byte != b'\n').count();
+            self.is_torn = torn_bytes > 0 && self.truncate_tail(torn_bytes as u64).is_err();
             return Err(error);
         }
         Ok(())

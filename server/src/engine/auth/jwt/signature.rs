@@ -36,8 +36,8 @@ impl PublicKey {
         if block.contains("PRIVATE KEY-----") {
             return None;
         }
-        let subject_key = subject_key(block);
-        let block = subject_key.as_deref().unwrap_or(block);
+        let certificate_key = certificate_key(block);
+        let block = certificate_key.as_deref().unwrap_or(block);
         let readers = [DecodingKey::from_rsa_pem, DecodingKey::from_ec_pem, DecodingKey::from_ed_pem];
         readers.into_iter().find_map(|read| read(block.as_bytes()).ok()).map(Self)
     }
@@ -46,7 +46,7 @@ impl PublicKey {
 /// The public key of a certificate, as a PEM block. Given the whole certificate, `jsonwebtoken` assumes that the first
 /// algorithm identifier that it recognizes is the key's. If the CA signs with Ed25519, that identifier is the CA's
 /// signature algorithm instead.
-fn subject_key(block: &str) -> Option<String> {
+fn certificate_key(block: &str) -> Option<String> {
     // Strict PEM parsers reject an indented block, which `jsonwebtoken` accepts.
     let (body, _) = block.strip_prefix("-----BEGIN CERTIFICATE-----")?.split_once("-----END")?;
     let der = BASE64_STANDARD.decode(body.split_whitespace().collect::<String>()).ok()?;
@@ -72,6 +72,7 @@ pub(super) struct UnverifiedJwt<'a> {
 impl<'a> UnverifiedJwt<'a> {
     pub(super) fn parse(token: &'a str) -> Result<Self, JwtRejection> {
         let header = token.split('.').next().and_then(|header| BASE64_URL_SAFE_NO_PAD.decode(header).ok());
+        // The header is a JSON object, as the claims are, so it is parsed into the same type.
         let header: Claims =
             header.and_then(|header| serde_json::from_slice(&header).ok()).ok_or(JwtRejection::Malformed)?;
         // `crit` lists extensions that the recipient must understand, and none is supported: RFC 7515, section 4.1.11.
@@ -99,6 +100,7 @@ impl<'a> UnverifiedJwt<'a> {
                 Err(ErrorKind::InvalidToken | ErrorKind::Base64(_) | ErrorKind::Json(_) | ErrorKind::Utf8(_)) => {
                     return Err(JwtRejection::Malformed);
                 }
+                // This key did not sign the token: try the next one.
                 Err(_) => {}
             }
         }
@@ -124,6 +126,7 @@ fn decode_es512(token: &str, key: &DecodingKey) -> Result<Claims, Error> {
     let verified = p521::ecdsa::VerifyingKey::from_sec1_bytes(key.try_get_as_bytes()?)
         .and_then(|key| key.verify(message.as_bytes(), &p521::ecdsa::Signature::from_slice(&signature)?));
     verified.map_err(|_| ErrorKind::InvalidSignature)?;
+    // This call skips the signature check, which was done above.
     jsonwebtoken::dangerous::insecure_decode_claims(token)
 }
 
