@@ -5,7 +5,8 @@
 //! turns it into the data directory of a single new node, which is its own cluster: it has a new cluster ID, a later
 //! restore epoch (a number that increases with every restore), itself as the only voter, and a log that is empty after
 //! the restored entry. [`recover`] does the same from the data directory of a *survivor*, a member that is left of a
-//! lost cluster. Other nodes then join the new cluster as usual. `custom` does both for an application's state machine.
+//! lost cluster. Other nodes then join the new cluster as usual. The module `custom` restores and recovers an
+//! application's own state machine.
 //!
 //! Nothing here uses the network, only files and directories. Among the re-exports:
 //!

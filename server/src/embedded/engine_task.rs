@@ -18,11 +18,11 @@ pub(super) type NodeExitResult = Result<(), EmbeddedError>;
 /// `Drop` does the same if the Tokio runtime shuts down and drops the task first.
 pub(super) struct EngineTask {
     client: Arc<EmbeddedClient>,
-    /// Cancelled when the node stops or fails. That closes the in-process gRPC clients, and stops the `leader` thread.
+    /// Cancelled when the node stops or fails. That closes the in-process gRPC clients, and stops `leader_publisher`.
     stopped: CancellationToken,
     /// The thread that tells the application, through a watch channel, which node is the leader. Setting this field to
     /// `None` joins the thread, which leaves the channel closed.
-    leader: Option<LeaderPublisher>,
+    leader_publisher: Option<LeaderPublisher>,
     /// Sends the exit result to the application, which awaits it in `EmbeddedEngine::stop` or `EmbeddedEngine::ended`.
     /// The value is `None` until the result is known.
     exit_sender: watch::Sender<Option<NodeExitResult>>,
@@ -32,10 +32,10 @@ impl EngineTask {
     pub(super) fn new(
         client: Arc<EmbeddedClient>,
         stopped: CancellationToken,
-        leader: LeaderPublisher,
+        leader_publisher: LeaderPublisher,
         exit_sender: watch::Sender<Option<NodeExitResult>>,
     ) -> Self {
-        Self { client, stopped, leader: Some(leader), exit_sender }
+        Self { client, stopped, leader_publisher: Some(leader_publisher), exit_sender }
     }
 
     /// Runs the node until it is asked to stop, or fails.
@@ -47,10 +47,10 @@ impl EngineTask {
         };
         // Watches the node's first fatal error. Despite its name, the error type `StartError` also covers the failures
         // of a running node.
-        let mut failure = node.request_engine().consensus().failure();
+        let mut failure_receiver = node.request_engine().consensus().failure();
         // A node that has failed must not serve anything while it shuts down.
         let close_on_failure = async {
-            let failure = failure.wait_for(Option::is_some).await.ok().and_then(|failure| failure.clone());
+            let failure = failure_receiver.wait_for(Option::is_some).await.ok().and_then(|failure| failure.clone());
             self.stopped.cancel();
             // A failed node shuts itself down, and `run_until` then returns the error, which drops this future. If that
             // shutdown hangs, publish the error here after `ABANDON_TIMEOUT` (10 seconds), so that the application
@@ -74,7 +74,7 @@ impl EngineTask {
             }
         });
         self.stopped.cancel();
-        self.leader = None;
+        self.leader_publisher = None;
         self.exit_sender.send_replace(Some(result.map_err(EmbeddedError::from)));
     }
 }
@@ -83,11 +83,11 @@ impl Drop for EngineTask {
     fn drop(&mut self) {
         self.client.close(LocalClientError::Stopped);
         self.stopped.cancel();
-        self.leader = None;
+        self.leader_publisher = None;
         // If no exit result was published, the task was dropped while the node ran: report `Stopped`.
-        self.exit_sender.send_if_modified(|ended| {
-            let had_no_result = ended.is_none();
-            ended.get_or_insert(Err(EmbeddedError::Stopped));
+        self.exit_sender.send_if_modified(|exit_result| {
+            let had_no_result = exit_result.is_none();
+            exit_result.get_or_insert(Err(EmbeddedError::Stopped));
             had_no_result
         });
     }

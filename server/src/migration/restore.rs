@@ -35,7 +35,7 @@ use crate::storage::versions::{KeyVersion, VersionNumbers};
 /// etcd's shortest TTL with its default election timeout.
 const TTL_SECONDS_MIN: i64 = 2;
 /// A shorter `cluster_token` is assumed to be a guessable name, which does not keep the derived auth tokens secret.
-const SECRET_BYTES_MIN: usize = 20;
+const SECRET_TOKEN_BYTES_MIN: usize = 20;
 
 /// The node to create from etcd's data, and its cluster.
 #[derive(Clone, Debug)]
@@ -119,41 +119,41 @@ impl EtcdData {
                 format!("the revision would be {revision}, but at most {} is allowed", StoreImporter::REVISION_MAX);
             return Err(self.unsupported(what, "choose a smaller --bump-revision, or use another snapshot"));
         }
-        create_data_directory(&options.data_directory, options.log_engine, |state| {
-            self.import_state(state, revision, options, progress)
+        create_data_directory(&options.data_directory, options.log_engine, |state_directory| {
+            self.import_state(state_directory, revision, options, progress)
         })
     }
 
-    /// Builds the store in the directory `state`. Returns the initial writes to the node's Raft log, and the result.
+    /// Builds the store in `state_directory`. Returns the initial writes to the node's Raft log, and the result.
     fn import_state(
         &self,
-        state: &Path,
+        state_directory: &Path,
         revision: Revision,
         options: &RestoreOptions,
         progress: Progress<'_>,
     ) -> Result<(Vec<StorageOperation>, Migrated), MigrationError> {
-        let mut importer = StoreImporter::create(state)?;
+        let mut importer = StoreImporter::create(state_directory)?;
         // etcd allows negative lease IDs, which d-engine does not, so those leases get new IDs.
         let (renumbered, last_lease) = self.lease_ids();
         let lease_id = |id: i64| renumbered.get(&id).copied().unwrap_or(LeaseId(id.cast_unsigned()));
-        let mut large = LargeValues::default();
+        let mut large_values = LargeValues::default();
         for_each_history_event(&self.bolt, Pass::Restore, progress, |revision, event| match event {
             HistoryEvent::Put(kv) => {
                 check_key_length(&self.bolt, &kv.key)?;
-                large.record(&kv.key, kv.value.len());
+                large_values.record(&kv.key, kv.value.len());
                 // A current key whose lease does not exist never expires in etcd, so it is restored without a lease.
                 let is_orphan = self.keys_with_missing_lease.get(&kv.key[..]) == Some(&kv.mod_revision);
-                let numbers = VersionNumbers {
+                let metadata = VersionNumbers {
                     create_revision: Revision(kv.create_revision.unsigned_abs()),
                     mod_revision: revision,
                     version: kv.version.unsigned_abs(),
                     lease: if is_orphan { LeaseId(0) } else { lease_id(kv.lease) },
                 };
-                Ok(importer.put(KeyVersion::new(&kv.key, &kv.value, numbers))?)
+                Ok(importer.put(KeyVersion::new(&kv.key, &kv.value, metadata))?)
             }
             HistoryEvent::Delete(key) => {
                 check_key_length(&self.bolt, &key)?;
-                large.record(&key, 0); // A deleted key has a value length of 0.
+                large_values.record(&key, 0); // A deleted key has a value length of 0.
                 Ok(importer.delete(&key, revision)?)
             }
         })?;
@@ -174,9 +174,10 @@ impl EtcdData {
             // that it also skips the IDs that an earlier restore of this backup has assigned.
             let gap = REVISION_GAP + revision.get().saturating_sub(backup.manifest.revision);
             let skip_ids = |last: u64| if begins_epoch { last } else { after_gap(last, gap) };
-            // `of_one_key` marks a lease that a put with a TTL has created for its key. etcd has no such leases.
+            // `of_one_key` marks a lease that a put with a TTL has created for its key.
             let leases = self.leases.values().map(|lease| (lease_id(lease.id), lease.ttl_ms, lease.of_one_key));
             importer.add_leases(leases, LeaseId(skip_ids(backup.last_lease)));
+            // `access` holds the records of users and roles.
             importer.import_backup_metadata(
                 &backup.access,
                 SessionId(skip_ids(backup.last_session)),
@@ -186,6 +187,7 @@ impl EtcdData {
             let ttl_ms = |seconds: i64| {
                 seconds.max(TTL_SECONDS_MIN).unsigned_abs().saturating_mul(1000).min(limits::LEASE_TTL_MS_MAX)
             };
+            // `of_one_key` is always false here, because etcd has no such leases.
             let leases = self.leases.values().map(|lease| (lease_id(lease.id), ttl_ms(lease.ttl), false));
             importer.add_leases(leases, last_lease);
         }
@@ -221,13 +223,16 @@ impl EtcdData {
         importer.finish(bootstrap.position, bootstrap.membership.clone())?;
         let warnings = self.warnings(options, renumbered.len());
         let mut migrated = Migrated { cluster_id: bootstrap.cluster_id, revision, compacted, epoch, warnings };
-        migrated.warnings.extend(large.warning());
+        migrated.warnings.extend(large_values.warning());
         if backup.is_some() && options.without_users {
-            KvStateMachine::open(state)?.clear_users()?;
+            KvStateMachine::open(state_directory)?.clear_users()?;
         }
         if begins_epoch {
-            let jumped =
-                KvStateMachine::open(state)?.begin_epoch_at(unix_time(), bootstrap.position, bootstrap.membership)?;
+            let jumped = KvStateMachine::open(state_directory)?.begin_epoch_at(
+                unix_time(),
+                bootstrap.position,
+                bootstrap.membership,
+            )?;
             (migrated.revision, migrated.compacted, migrated.epoch) = (jumped.revision, jumped.compacted, jumped.epoch);
         } else if backup.is_some() && !is_revision_bumped {
             migrated.warnings.push(
@@ -242,6 +247,7 @@ impl EtcdData {
     /// Returns new IDs for the leases with negative IDs, and the ID after which the new cluster assigns lease IDs.
     fn lease_ids(&self) -> (BTreeMap<i64, LeaseId>, LeaseId) {
         let free = (1..).filter(|id| !self.leases.contains_key(id)).map(|id: i64| LeaseId(id.unsigned_abs()));
+        // A d-engine backup, which has an extension, keeps all of its lease IDs.
         let negative = self.leases.range(..0).filter(|_| self.extension.is_none());
         let renumbered: BTreeMap<i64, LeaseId> = negative.map(|(id, _)| *id).zip(free).collect();
         let kept = self.leases.range(1..).map(|(id, _)| id.unsigned_abs());
@@ -271,14 +277,14 @@ impl EtcdData {
         Ok(hmac::Key::new(hmac::HMAC_SHA256, digest.finish().as_ref()))
     }
 
-    fn warnings(&self, options: &RestoreOptions, renamed_leases: usize) -> Vec<String> {
+    fn warnings(&self, options: &RestoreOptions, renumbered_count: usize) -> Vec<String> {
         let mut warnings = Vec::new();
         if self.summary.corruption_alarm {
             warnings.push("etcd had raised a CORRUPT alarm: check that this data is from an intact member".to_owned());
         }
-        if renamed_leases > 0 {
+        if renumbered_count > 0 {
             warnings.push(format!(
-                "leases with negative IDs got new IDs, so their clients cannot renew them ({renamed_leases} in all)"
+                "leases with negative IDs got new IDs, so their clients cannot renew them ({renumbered_count} in all)"
             ));
         }
         let is_too_long =
@@ -294,11 +300,11 @@ impl EtcdData {
             warnings.extend(self.auth.missing_passwords_warning());
         }
         let has_passwords = !options.without_users && self.auth.has_passwords();
-        if has_passwords && options.members.len() > 1 && options.cluster_token.len() < SECRET_BYTES_MIN {
+        if has_passwords && options.members.len() > 1 && options.cluster_token.len() < SECRET_TOKEN_BYTES_MIN {
             warnings.push(format!(
                 "anyone who has etcd's data can compute a user's login token until that user's password is set again: \
                  to prevent that, restore all members with `d-engine snapshot restore` and the same secret \
-                 --initial-cluster-token of at least {SECRET_BYTES_MIN} random characters"
+                 --initial-cluster-token of at least {SECRET_TOKEN_BYTES_MIN} random characters"
             ));
         }
         warnings

@@ -59,10 +59,10 @@ impl NodeError {
         let key = match self {
             Self::Serve(ServeError::AddressInUse { address } | ServeError::Bind { address, .. }) => {
                 let is_monitoring = config.monitoring.listen_address.as_ref() == Some(address);
-                let list =
+                let extra_list =
                     config.extra_listen_address_lists().into_iter().find(|(_, addresses)| addresses.contains(address));
                 let main_key = if is_monitoring { "monitoring.listen_address" } else { "cluster.listen_address" };
-                list.map_or(main_key, |(key, _)| key)
+                extra_list.map_or(main_key, |(key, _)| key)
             }
             Self::Storage(_) | Self::Backup(_) => "cluster.db_root_dir",
             Self::Tls(error) => error.key,
@@ -72,6 +72,7 @@ impl NodeError {
             }
         };
         let origin = config.origin(key);
+        // `origin` includes the key, so a message that begins with the key must not repeat it.
         match message.strip_prefix(key) {
             Some(rest) => format!("{origin}{rest}"),
             None => format!("{origin}: {message}"),

@@ -53,13 +53,13 @@ impl ElectionBackoff {
         round_trip: Duration,
         timings: Timings,
     ) -> Moment {
-        let deferred = if self.deferred.0 == term { self.deferred.1 } else { Moment::default() };
+        let deferred_until = if self.deferred.0 == term { self.deferred.1 } else { Moment::default() };
         // Only a vote in a term that has produced no known leader causes a pause.
-        let Some(vote) = vote.filter(|vote| vote.term > last_leader_term) else { return deferred };
+        let Some(vote) = vote.filter(|vote| vote.term > last_leader_term) else { return deferred_until };
         // The pause is chosen once for each stored vote. A vote in a new term counts as one more election, unless a
         // leader was known in between.
         match self.pause {
-            Some((last, until)) if last == vote => return until.max(deferred),
+            Some((last, until)) if last == vote => return until.max(deferred_until),
             Some((last, _)) if last.term == vote.term => {}
             Some((last, _)) if last.term > last_leader_term => self.elections = self.elections.saturating_add(1),
             _ => self.elections = 1,
@@ -76,7 +76,7 @@ impl ElectionBackoff {
             }
         }
         self.pause = Some((vote, vote.at + pause));
-        (vote.at + pause).max(deferred)
+        (vote.at + pause).max(deferred_until)
     }
 
     /// Lets another candidate go first. Over slow links, all voters request pre-votes before any response arrives, and
@@ -92,15 +92,16 @@ impl ElectionBackoff {
 /// vote took.
 fn pause(elections: u32, sync: Duration, round_trip: Duration, timings: Timings) -> Duration {
     let doubling_timeout = timings.election_max.saturating_mul(2_u32.saturating_pow(elections.saturating_sub(1)));
-    let for_unmeasured = if elections > 1 { doubling_timeout / 2 } else { Duration::ZERO };
+    let unmeasured_delay_pause = if elections > 1 { doubling_timeout / 2 } else { Duration::ZERO };
+    // A fast disk and network fit into the normal election timeout, so they add nothing to the pause.
     if sync + round_trip < timings.election_min / 2 {
-        return for_unmeasured.min(PAUSE_MAX);
+        return unmeasured_delay_pause.min(PAUSE_MAX);
     }
     // The election needs the fsync and the round trips that were measured. The winner also has to store the result of
-    // the election, and to open its replication streams.
-    let measured = sync + 2 * round_trip + 4 * timings.election_max;
-    // The measured time is capped, because a disk that hung once may be fast by now.
-    measured.min(doubling_timeout.saturating_mul(12)).max(for_unmeasured).min(PAUSE_MAX)
+    // the election, and to open its replication streams, for which four election timeouts are allowed.
+    let estimate = sync + 2 * round_trip + 4 * timings.election_max;
+    // The estimate is capped, because a disk that hung once may be fast by now.
+    estimate.min(doubling_timeout.saturating_mul(12)).max(unmeasured_delay_pause).min(PAUSE_MAX)
 }
 
 /// The likely reason why the election is slow, for the log message.

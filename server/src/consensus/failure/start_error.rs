@@ -14,7 +14,7 @@ use crate::storage::owner_file::OWNER_FILE;
 /// Why a node does not start, or had to stop.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum StartError {
-    /// The directory belongs to another node.
+    /// The data directory belongs to another node.
     #[error(
         "the data directory belongs to node {found}, but the configuration says node {expected}: correct \
          cluster.node_id or cluster.db_root_dir; if this is node {expected}, move the directory aside, because \
@@ -54,7 +54,7 @@ pub enum StartError {
         /// Its term in the log.
         found: Term,
     },
-    /// The directory cannot be used, or the disk failed.
+    /// The data directory cannot be used, or the disk failed.
     #[error(transparent)]
     Storage(#[from] Arc<StorageError>),
     /// The peers' responses show that this node must not run as a member, for example because it was removed.

@@ -19,9 +19,8 @@ use crate::work::spawn_blocking;
 pub(crate) enum StopReason {
     /// A consistency check has found that its state differs from the cluster's. Holds a description of the mismatch.
     Diverged(String),
-    /// The other members have lost committed entries. `committed` is this node's last committed entry, and `leaders`
-    /// (read "the leader's") is the leader's entry that conflicts with it. This node may have the only copy of the lost
-    /// entries.
+    /// The other members have lost committed entries. This node may have the only copy of them. `committed` is this
+    /// node's last committed entry, and `leaders` is the leader's entry that conflicts with it.
     LogConflict { committed: LogPosition, leaders: LogPosition },
     /// An operator has forced another member to form a new cluster, which replaces this node's cluster.
     ClusterReplaced,
@@ -33,7 +32,7 @@ pub(crate) struct StopRecord {
     pub(crate) directory: PathBuf,
     pub(crate) node_id: u32,
     pub(crate) incarnation: u64,
-    /// Rejects file operations once the node has stopped.
+    /// The gate through which the record is written. It rejects file operations once the node has stopped.
     pub(crate) access: FileIoGate,
 }
 
@@ -88,9 +87,9 @@ impl StopRecord {
                 self.file(LOG_CONFLICT_FILE)?.save(Some([committed, leaders]))
             }
             StopReason::ClusterReplaced => self.file(CLUSTER_REPLACED_FILE)?.save(Some([])),
-            StopReason::Diverged(found) => {
+            StopReason::Diverged(description) => {
                 let path = self.directory.join(DIVERGED_FILE);
-                durable_file::overwrite(&path, found + "\n").map_err(|error| io_error("write", &path, &error))
+                durable_file::overwrite(&path, description + "\n").map_err(|error| io_error("write", &path, &error))
             }
         }
     }

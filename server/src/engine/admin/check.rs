@@ -60,10 +60,10 @@ impl ConsistencyChecker {
     /// The alarm text of this node's last check; empty if the states were equal, or if a later leader has checked
     /// since.
     pub(in crate::engine) fn divergence_alarm(&self) -> String {
-        let (term, hashed) = (self.consensus.term(), self.consensus.state_hash().map(|state| state.index));
+        let (term, last_hashed_index) = (self.consensus.term(), self.consensus.state_hash().map(|state| state.index));
         let alarm = self.alarm.lock();
         // If the term has changed and this node has hashed its state at a later index, a later leader has checked.
-        let latest = alarm.as_ref().filter(|alarm| alarm.term == term || hashed <= Some(alarm.index));
+        let latest = alarm.as_ref().filter(|alarm| alarm.term == term || last_hashed_index <= Some(alarm.index));
         latest.map(|alarm| alarm.text.clone()).unwrap_or_default()
     }
 }
@@ -104,25 +104,25 @@ impl ConsistencyChecker {
         let hashes = consensus.state_hashes(index, timeout).await;
         let is_quorum = |holders: &[NodeId]| consensus.is_quorum(holders);
         let result = CheckResult::of(&hashes, consensus.node_id(), &consensus.snapshot_recipients(), is_quorum);
-        let different = result.found(CheckFinding::Different);
+        let different = result.members_with(CheckFinding::Different);
         self.metrics.state_checked(result.outcome(), different.len());
-        let response = v1::CheckResponse { header, index: index.get(), members: result.report(&hashes) };
+        let response = v1::CheckResponse { header, index: index.get(), members: result.to_member_checks(&hashes) };
         if different.is_empty() {
             *self.alarm.lock() = None;
-            let same = result.found(CheckFinding::Same);
+            let same = result.members_with(CheckFinding::Same);
             if members.voters().all(|voter| same.contains(&voter)) {
                 // All voters are equal, so these members no longer count as copies.
                 consensus.clear_verified_snapshot_recipients(&same);
             }
             return Ok(response);
         }
-        let raise = |text: String| {
+        let raise_alarm = |text: String| {
             tracing::error!(index = index.get(), alarm = text, "the consistency check found that the states differ");
             *self.alarm.lock() = Some(Alarm { term, index, text });
         };
         let nodes = different.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         let Some(reference) = result.reference else {
-            raise(format!(
+            raise_alarm(format!(
                 "after log entry {index} the states of nodes {nodes} differed, and no majority agrees on a state, so \
                  no member stops by itself (a member that has just copied the leader's snapshot does not count): \
                  compare the members with a backup and replace those that are wrong, or start any member that is \
@@ -132,18 +132,21 @@ impl ConsistencyChecker {
         };
         let diverged = format!("after log entry {index} the state of node {nodes} diverged from the cluster's");
         // Hashing takes long. The hashes stay valid under another leader, but this node may have missed membership
-        // changes since, and the holders of the reference state may no longer be a quorum.
+        // changes since, and the holders of the reference state may no longer be a quorum. So catch up with the
+        // current leader, under the same timeout as for hashing, and check both again.
         let confirmed = tokio::time::timeout(CHECK_PATIENCE, consensus.confirm_read()).await;
         let is_current = matches!(confirmed, Ok(Ok(_))) && consensus.membership() == members;
-        if !is_current || !guard!("check-majority", consensus.is_quorum(&result.found(CheckFinding::Same))) {
+        if !is_current || !guard!("check-majority", consensus.is_quorum(&result.members_with(CheckFinding::Same))) {
             let text = format!(
                 "{diverged}, but the quorum was lost or the members changed during the check, so no member was \
                  stopped: run `d-engine check` again"
             );
-            raise(text.clone());
+            raise_alarm(text.clone());
             return Err(availability::unavailable(consensus, text));
         }
-        raise(format!("{diverged}; a diverged member stops: remove the member, move its data aside and add it again"));
+        raise_alarm(format!(
+            "{diverged}; a diverged member stops: remove the member, move its data aside and add it again"
+        ));
         // If this node has diverged too, it is notified last: once it stops, it cannot notify the other members.
         let (local, others): (Vec<_>, Vec<_>) = different.into_iter().partition(|id| *id == consensus.node_id());
         for id in others.into_iter().chain(local) {
@@ -172,11 +175,12 @@ impl CheckResult {
         let states = || hashes.values().flatten().copied();
         let leader_hash = hashes.get(&leader).copied().flatten();
         let holders = |state: StateHash| -> Vec<NodeId> {
-            let counts = |id: &NodeId| {
+            // A copy does not count for the leader's state, or for any state if the leader's hash is unknown.
+            let is_independent = |id: &NodeId| {
                 guard!("check-copy", !copies.contains(id))
                     || leader_hash.is_some_and(|leader_state| leader_state != state)
             };
-            hashes.iter().filter(|(_, hash)| **hash == Some(state)).map(|(id, _)| *id).filter(counts).collect()
+            hashes.iter().filter(|(_, hash)| **hash == Some(state)).map(|(id, _)| *id).filter(is_independent).collect()
         };
         // Two hashes contradict each other if they come from the same version of the hash function, and differ.
         let rivals = |state: StateHash| states().filter(move |other| other.contradicts(state));
@@ -199,24 +203,27 @@ impl CheckResult {
         Self { reference, findings: hashes.iter().map(|(id, hash)| (*id, finding(*hash))).collect() }
     }
 
-    fn found(&self, finding: CheckFinding) -> Vec<NodeId> {
+    fn members_with(&self, finding: CheckFinding) -> Vec<NodeId> {
         self.findings.iter().filter(|(_, found)| **found == finding).map(|(id, _)| *id).collect()
     }
 
     fn outcome(&self) -> CheckOutcome {
-        match (self.found(CheckFinding::Different).is_empty(), self.found(CheckFinding::Unknown).is_empty()) {
+        match (
+            self.members_with(CheckFinding::Different).is_empty(),
+            self.members_with(CheckFinding::Unknown).is_empty(),
+        ) {
             (false, _) => CheckOutcome::Different,
             (true, false) => CheckOutcome::Incomplete,
             (true, true) => CheckOutcome::Same,
         }
     }
 
-    fn report(&self, hashes: &Hashes) -> Vec<v1::MemberCheck> {
-        let report = |(id, finding): (&NodeId, &CheckFinding)| {
+    fn to_member_checks(&self, hashes: &Hashes) -> Vec<v1::MemberCheck> {
+        let member_check = |(id, finding): (&NodeId, &CheckFinding)| {
             let hash = hashes.get(id).copied().flatten().map_or(0, |state| state.hash);
             v1::MemberCheck { node_id: id.get(), finding: *finding as i32, hash }
         };
-        self.findings.iter().map(report).collect()
+        self.findings.iter().map(member_check).collect()
     }
 }
 
@@ -241,8 +248,9 @@ pub(in crate::engine) async fn hash_states(kv: Arc<KvStateMachine>, consensus: C
         let (index, store) = kv.next_check().await;
         let hash = crate::work::spawn_blocking(move || store.hash()).await;
         match hash {
+            // `kind` is the version of the hash function.
             Ok(hash) => consensus.publish_state_hash(StateHash { index, kind: STATE_HASH_KIND, hash }),
-            Err(ended) if ended.is_panic() => std::panic::resume_unwind(ended.into_panic()),
+            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
             // The runtime is shutting down.
             Err(_) => return,
         }
@@ -314,7 +322,7 @@ mod tests {
 
     #[test]
     fn member_restored_from_leader_snapshot_cannot_confirm_leader_state() {
-        for (states, voters, is_decided, findings) in [
+        for (states, voters, has_reference, findings) in [
             ("aba", 3, false, "!!!"),
             ("-ba", 3, false, "?!!"),
             ("a-a", 3, false, "=?="),
@@ -325,7 +333,7 @@ mod tests {
         ] {
             assert_eq!(
                 classify_with_copies(states, voters, &[NodeId(3)]),
-                (is_decided, findings.to_owned()),
+                (has_reference, findings.to_owned()),
                 "{states}"
             );
         }

@@ -30,7 +30,7 @@ use result::RangeResult;
 #[derive(Clone, Default)]
 pub(super) struct GatewayRequest(pub(super) Arc<Mutex<Option<RangeResult>>>);
 
-/// The route of this method. It takes precedence over the generated `KV` service.
+/// The HTTP handler for the path of this method. It takes precedence over the generated `KV` service.
 pub(super) fn route(etcd: Arc<EtcdService>) -> MethodRouter {
     any(move |request: axum::extract::Request| {
         let etcd = Arc::clone(&etcd);
@@ -49,12 +49,12 @@ async fn read(
     let message = messages.message().await?.ok_or_else(|| Status::internal("the request contains no message"))?;
     let range = etcd::RangeRequest::decode(message).map_err(|error| Status::internal(error.to_string()))?;
     let request = Request::from_parts(MetadataMap::from_headers(parts.headers), parts.extensions, range);
-    let gateway = request.extensions().get::<GatewayRequest>().cloned();
+    let gateway_request = request.extensions().get::<GatewayRequest>().cloned();
     let (result, permit) = etcd.read_range(request).await?;
-    let mut response = match gateway {
+    let mut response = match gateway_request {
         _ if result.is_small() => {
-            // A small response is encoded at once. Until then, the result references the stored versions, so even a few
-            // short keys that are read without their values may keep large values in memory.
+            // Encode a small response now instead of while it is sent. That drops the result's references to the stored
+            // versions, which keep large values in memory even if only their keys were requested.
             let message = result.into_protobuf()?.next().await;
             grpc_response(ChunkedBody::new(stream::iter(message)))
         }

@@ -110,9 +110,9 @@ impl Store {
     /// delayed for long; the next entry continues.
     fn expire(&mut self, changes: &mut Vec<Change>) {
         while self.expired_in_entry < EXPIRIES_PER_ENTRY_MAX
-            && let Some((_, owner)) = self.next_to_expire().filter(|(deadline, _)| *deadline <= self.now())
+            && let Some((_, expiring)) = self.next_to_expire().filter(|(deadline, _)| *deadline <= self.now())
         {
-            match owner {
+            match expiring {
                 // Cannot fail: a lease that is due exists.
                 RecordKey::Lease(lease) => {
                     drop(self.at_next_revision(changes, |writer| writer.end_lease_and_delete_keys(lease)));
@@ -168,9 +168,9 @@ impl Store {
             Ok(command) => command,
             Err(rejection) => return (self.encode_reply(Err(rejection), buffer), None),
         };
-        // Record the feature level even if the command fails, because the command is in the log. The levels that are
-        // older than `Counters` are the exception: released versions record those only while they execute the command,
-        // and this version must do the same, or the members' states would differ.
+        // Record the feature level even if the command fails, because the command is in the log. Levels below
+        // `FeatureLevel::Counters` are the exception: released versions record those only while they execute the
+        // command, and this version must do the same, or the members' states would differ.
         if let Some(level) =
             command.command.as_ref().map(required_feature_level).filter(|level| *level >= FeatureLevel::Counters)
         {
@@ -185,13 +185,14 @@ impl Store {
             }
             (Ok(Proposal { session_request, command, trace }), Ok(())) => {
                 let user = self.session_user(author);
-                let returns_keys = matches!(command, Command::Write(_) | Command::CompareAndSwap(_) | Command::Txn(_));
+                let may_return_key_values =
+                    matches!(command, Command::Write(_) | Command::CompareAndSwap(_) | Command::Txn(_));
                 let compares = match &command {
                     Command::CompareAndSwap(_) => true,
                     Command::Txn(txn) => !txn.compare.is_empty(),
                     _ => false,
                 };
-                let before = self.revision();
+                let revision_before = self.revision();
                 let apply = |store: &mut Self, buffer: &mut BytesMut| {
                     let reply = store.apply_command(command, user, session_owner, changes);
                     store.encode_reply(reply, buffer)
@@ -210,8 +211,8 @@ impl Store {
                 // bound it, and a retry would receive it from the cache anyway.
                 let exempt_bytes_max =
                     if session_request.is_some() { limits::SESSION_ANSWER_BYTES_MAX } else { SMALL_ANSWER_BYTES_MAX };
-                if returns_keys && response.len() as u64 > exempt_bytes_max {
-                    response = self.enforce_entry_response_budget(response, before, buffer);
+                if may_return_key_values && response.len() as u64 > exempt_bytes_max {
+                    response = self.enforce_entry_response_budget(response, revision_before, buffer);
                 }
                 (response, trace)
             }
@@ -269,7 +270,8 @@ impl Store {
     }
 
     /// Deduplicates a command: returns the cached response for a retry, and otherwise calls `apply`, which also encodes
-    /// the response. `user` is the result of `session_user`. Fails if the session rejects the request.
+    /// the response. Fails if the session rejects the request. `user` is the ID of the user whose sessions the author
+    /// may use; 0 allows any session.
     fn apply_exactly_once(
         &mut self,
         session_request: Option<SessionRequest>,
@@ -302,8 +304,8 @@ impl Store {
     }
 
     /// Returns a large response, or an error in its place if the entry has used up its budget for large responses.
-    /// `before` is the revision before the command. Only clients see a difference: the state, sessions included, is the
-    /// same either way.
+    /// `before` is the revision before the command, which shows whether the command changed keys. Only clients see the
+    /// replacement: the state, sessions included, is the same either way.
     fn enforce_entry_response_budget(&mut self, response: Bytes, before: Revision, buffer: &mut BytesMut) -> Bytes {
         let bytes = response.len() as u64;
         if self.large_response_bytes + bytes <= ENTRY_ANSWERS_BYTES_MAX {
@@ -329,8 +331,11 @@ impl Store {
         buffer.split().freeze()
     }
 
-    /// Applies one command. An error, whether returned as `Err` or in the reply, means that nothing changed. `user` is
-    /// the result of `session_user`, and `session_owner` identifies the caller to store with a new session.
+    /// Applies one command. An error, whether returned as `Err` or in the reply, means that nothing changed. A command
+    /// that has no result replies with the empty message `Ticked`.
+    ///
+    /// `user` is the ID of the user whose sessions the author may use; 0 allows any session. `session_owner` identifies
+    /// the caller to store with a new session.
     fn apply_command(
         &mut self,
         command: Command,
@@ -428,9 +433,9 @@ impl Store {
         changes: &mut Vec<Change>,
         change: impl FnOnce(&mut RevisionWriter<'_>) -> T,
     ) -> T {
-        let (revision, changed_before) = (self.state.revision.next(), changes.len());
+        let (revision, change_count_before) = (self.state.revision.next(), changes.len());
         let result = change(&mut RevisionWriter { store: self, revision, changes });
-        if changes.len() > changed_before {
+        if changes.len() > change_count_before {
             self.state.revision = revision;
         }
         result

@@ -22,22 +22,24 @@ const FAST_ENTRY_COST_MAX: u64 = 200_000;
 const KEY_DELETION_BYTES: u64 = 48;
 /// Temporary memory for deleting one key that is attached to a lease. A slow entry is applied to a clone of the store,
 /// and the keys of a lease are scattered over the store's trees, so at worst all tree nodes are copied.
-const ATTACHED_DELETION_BYTES: u64 = 128;
-/// As [`ATTACHED_DELETION_BYTES`], for each lease, including the removal of its record from the disk.
+const LEASED_KEY_DELETION_BYTES: u64 = 128;
+/// As [`LEASED_KEY_DELETION_BYTES`], for each lease, including the removal of its record from the disk.
 const LEASE_DELETION_BYTES: u64 = 256;
 
 impl Store {
     /// The additional memory that one log entry needs to delete all keys. Takes constant time.
     pub(crate) fn memory_to_delete_all_keys(&self) -> u64 {
-        let attached = self.leases.attached_count() as u64;
+        let leased_keys = self.leases.attached_count() as u64;
+        // A lease counts only if it has a key, so the number of leased keys caps the number of leases.
         KEY_DELETION_BYTES * self.key_count()
-            + ATTACHED_DELETION_BYTES * attached
-            + LEASE_DELETION_BYTES * self.lease_count().min(attached)
+            + LEASED_KEY_DELETION_BYTES * leased_keys
+            + LEASE_DELETION_BYTES * self.lease_count().min(leased_keys)
     }
 
     /// Estimates the share of [`memory_to_delete_all_keys`](Self::memory_to_delete_all_keys) that the next entry needs.
     pub(super) fn memory_for_deletions_in(&self, entry: &CommittedEntry) -> u64 {
         let keys = self.key_count().max(1);
+        // The average memory per key, times the number of deletions that the entry's whole cost would amount to.
         self.memory_to_delete_all_keys().div_ceil(keys) * keys.min(self.cost_of(entry) / DELETED_KEY_COST)
     }
 
@@ -54,7 +56,7 @@ impl Store {
         for command in commands {
             cost += match may_cost_extra(command) {
                 true => self.extra_cost(command),
-                false => DELETED_KEY_COST * self.keys_ended_by_review(command),
+                false => DELETED_KEY_COST * self.keys_deleted_by_lease_review(command),
             };
         }
         cost
@@ -62,16 +64,16 @@ impl Store {
 
     /// The number of keys that an encoded lease review deletes; 0 for any other command. A review is the command by
     /// which the leader extends or expires the leases that it renews in memory.
-    fn keys_ended_by_review(&self, command: &[u8]) -> u64 {
+    fn keys_deleted_by_lease_review(&self, command: &[u8]) -> u64 {
         /// The protobuf tag of `Command.lease_review`: field 15, length-delimited.
-        const REVIEW: u8 = 15 << 3 | 2;
-        if command.first() != Some(&REVIEW) {
+        const LEASE_REVIEW_TAG: u8 = 15 << 3 | 2;
+        if command.first() != Some(&LEASE_REVIEW_TAG) {
             return 0;
         }
         let Some(Ok((_, Field::Bytes(review)))) = Fields::of(command).next() else { return 0 };
-        let leases = v1::LeaseReview::decode(review).unwrap_or_default().leases;
+        let decisions = v1::LeaseReview::decode(review).unwrap_or_default().leases;
         // A new deadline of 0 means that the review expires the lease.
-        let expired = leases.iter().filter(|reviewed| reviewed.renewed_deadline_ns == 0);
+        let expired = decisions.iter().filter(|reviewed| reviewed.renewed_deadline_ns == 0);
         expired.filter_map(|reviewed| self.lease(LeaseId(reviewed.lease))).map(|lease| lease.key_count).sum()
     }
 }

@@ -109,7 +109,8 @@ pub trait Machine: Serialize + DeserializeOwned + Send + Sync + 'static {
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Context {
-    /// The store time (the cluster's logical clock) at which the leader accepted the command. It never decreases.
+    /// The store time at which the leader accepted the command: the total time for which the cluster had had a leader.
+    /// It never decreases.
     pub time: StoreTime,
     /// The highest [`Machine::VERSION`] that all members supported at this entry. It never decreases.
     pub version: u32,
