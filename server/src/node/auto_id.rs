@@ -119,7 +119,10 @@ pub(super) async fn mark_if_former_member(failure: &NodeError, data_directory: P
     let directory = text::path(&data_directory);
     // `unless_closed` skips the write if the node has already given up its files.
     if let Ok(Ok(Err(error))) = crate::work::spawn_blocking(file_io_gate.unless_closed(mark)).await {
-        tracing::error!(%error, "cannot write to {directory}: do not restart this node before it is configured to join");
+        tracing::error!(
+            %error,
+            "cannot write to {directory}: do not restart this node before it is configured to join"
+        );
     }
 }
 
