@@ -14,9 +14,10 @@ use crate::limits;
 pub(super) const ADDRESS_REMEDY: &str =
     "write host:port, such as \"127.0.0.1:9081\", \"node1.example.org:9081\" or \"[::1]:9081\"";
 
-const PORT_UNKNOWN: &str = "port 0 leaves the port to the system, but the members of a cluster must know each other's \
-                            ports before they start";
-const PORT_REMEDY: &str = "choose a port; port 0 works only in a single-node cluster";
+const PORT_ZERO_PROBLEM: &str =
+    "port 0 leaves the port to the system, but the members of a cluster must know each other's \
+     ports before they start";
+const PORT_ZERO_REMEDY: &str = "choose a port; port 0 works only in a single-node cluster";
 
 /// Far more workers than a node can keep busy. Tokio panics if it cannot start a worker.
 const WORKER_THREADS_MAX: usize = 256;
@@ -99,7 +100,7 @@ fn resolve_addresses(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
     if listen.is_ephemeral_port() {
         if config.cluster.initial_cluster.len() > 1 && !config.peer.is_separate() {
             let key = key_for_address_error(config, "cluster.listen_address");
-            return Err(invalid_setting(config, key, PORT_UNKNOWN.into(), PORT_REMEDY));
+            return Err(invalid_setting(config, key, PORT_ZERO_PROBLEM.into(), PORT_ZERO_REMEDY));
         }
         if !advertised.is_ephemeral_port() {
             let key = key_for_address_error(config, "cluster.advertise_address");
@@ -174,7 +175,7 @@ fn resolve_members(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
         let address = Address::parse(&members[index].address)
             .map_err(|problem| invalid_setting(config, KEY, format!("member {id}: {problem}"), ADDRESS_REMEDY))?;
         if members.len() > 1 && address.is_ephemeral_port() {
-            return Err(invalid_setting(config, KEY, format!("member {id}: {PORT_UNKNOWN}"), PORT_REMEDY));
+            return Err(invalid_setting(config, KEY, format!("member {id}: {PORT_ZERO_PROBLEM}"), PORT_ZERO_REMEDY));
         }
         let address = advertised_address(config, KEY, address.with_default_port_from(&listen)).to_string();
         let earlier = &members[..index];
@@ -228,30 +229,33 @@ fn check_timings(config: &RaftNodeConfig) -> Result<(), ConfigError> {
         return Err(invalid_setting(config, LEASE, format!("{lease} ms is out of range"), remedy));
     }
     // The general range of a timing, in milliseconds. `election_timeout_min` has its own, narrower range.
-    let (start, end) = (limits::HEARTBEAT_MS_MIN, 2 * limits::RAFT_TIME_MS_MAX);
+    let (timing_min, timing_max) = (limits::HEARTBEAT_MS_MIN, 2 * limits::RAFT_TIME_MS_MAX);
     // An unset `election_timeout_max` is derived as 1.5 times `election_timeout_min`. In that case, limit the minimum
     // to two thirds of the range, so that the derived maximum is valid too. Otherwise the error would name a value that
     // the user did not set.
-    let min_lowest = start * limits::HEARTBEATS_PER_ELECTION_MIN;
-    let min_highest = if config.raft.election.timeout_max.is_some() { end } else { end * 2 / 3 };
-    for (key, value, start, end) in
-        [(MIN, min, min_lowest, min_highest), (MAX, max, start, end), (HEARTBEAT, heartbeat, start, end)]
-    {
+    let min_lowest = timing_min * limits::HEARTBEATS_PER_ELECTION_MIN;
+    let min_highest = if config.raft.election.timeout_max.is_some() { timing_max } else { timing_max * 2 / 3 };
+    for (key, value, start, end) in [
+        (MIN, min, min_lowest, min_highest),
+        (MAX, max, timing_min, timing_max),
+        (HEARTBEAT, heartbeat, timing_min, timing_max),
+    ] {
         if !(start..=end).contains(&value) {
             let remedy = format!("choose {start} to {end}, or remove it to derive it from the lease");
             return Err(invalid_setting(config, key, format!("{value} ms is out of range"), remedy));
         }
     }
-    // The leader lease plus the allowed clock drift. After hearing from a leader, a voter grants no vote for
-    // `election_timeout_max`. That must outlast the leader lease, or a new leader could be elected during the lease.
-    let bound = limits::election_timeout_max_ms_above(lease);
-    if max <= bound {
+    // After hearing from a leader, a voter grants no vote for `election_timeout_max`. That must outlast the leader
+    // lease plus the allowed clock drift, or a new leader could be elected during the lease.
+    let lease_with_drift = limits::election_timeout_max_ms_above(lease);
+    if max <= lease_with_drift {
         let problem = format!(
             "{max} ms does not exceed the lease of {lease} ms by more than the allowed clock drift ({} %), so a \
              deposed leader could serve stale reads",
             limits::CLOCK_DRIFT_PERCENT_MAX
         );
-        let remedy = format!("choose more than {bound}, or a shorter {LEASE}, or remove the election timeouts");
+        let remedy =
+            format!("choose more than {lease_with_drift}, or a shorter {LEASE}, or remove the election timeouts");
         return Err(invalid_setting(config, MAX, problem, remedy));
     }
     if min >= max {
@@ -260,8 +264,8 @@ fn check_timings(config: &RaftNodeConfig) -> Result<(), ConfigError> {
         );
         return Err(invalid_setting(config, MIN, problem, format!("choose less than {max}, or remove both")));
     }
-    // The leader timeout is how long a follower waits for a silent leader before it campaigns.
-    let (leader_timeout, leader_timeout_max) = (milliseconds(config.effective_leader_timeout()), 2 * end);
+    // The leader timeout is how long a follower waits for an unresponsive leader before it campaigns.
+    let (leader_timeout, leader_timeout_max) = (milliseconds(config.effective_leader_timeout()), 2 * timing_max);
     if !(min + max..=leader_timeout_max).contains(&leader_timeout) {
         let remedy =
             format!("choose {}, the sum of the election timeouts, to {leader_timeout_max}, or remove it", min + max);
@@ -298,9 +302,9 @@ fn check_persistence(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
         return Err(invalid_setting(config, KEY, "threshold or interval_ms is 0".into(), remedy));
     }
     if batch.threshold > limits::FLUSH_ENTRIES_MAX || batch.interval_ms > limits::FLUSH_INTERVAL_MS_MAX {
-        let (threshold, interval_ms) = (limits::FLUSH_ENTRIES_MAX, limits::FLUSH_INTERVAL_MS_MAX);
+        let (threshold_max, interval_ms_max) = (limits::FLUSH_ENTRIES_MAX, limits::FLUSH_INTERVAL_MS_MAX);
         let problem = format!("{} entries or {} ms are out of range", batch.threshold, batch.interval_ms);
-        let remedy = format!("choose at most {threshold} for threshold and {interval_ms} for interval_ms");
+        let remedy = format!("choose at most {threshold_max} for threshold and {interval_ms_max} for interval_ms");
         return Err(invalid_setting(config, KEY, problem, remedy));
     }
     if config.raft.persistence.strategy == PersistenceStrategy::MemFirst {
@@ -318,7 +322,7 @@ fn check_persistence(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
 fn check_tls(config: &RaftNodeConfig) -> Result<(), ConfigError> {
     let tls = &config.tls;
     if !tls.is_on() {
-        let others = [
+        let dependent_keys = [
             ("tls.allow_plain", tls.allow_plain),
             ("tls.key_file", tls.key_file.is_some()),
             ("tls.client_ca_file", tls.client_ca_file.is_some()),
@@ -330,7 +334,7 @@ fn check_tls(config: &RaftNodeConfig) -> Result<(), ConfigError> {
             ("tls.self_signed", config.tls_policy.self_signed),
         ];
         // Leftover TLS keys are an error, unless TLS was disabled explicitly.
-        return match others.into_iter().find(|(_, set)| *set && tls.enabled.is_none()) {
+        return match dependent_keys.into_iter().find(|(_, set)| *set && tls.enabled.is_none()) {
             Some((key, _)) => {
                 let remedy = "set tls.cert_file too, or set tls.enabled = false to run without TLS";
                 Err(invalid_setting(config, key, "tls.cert_file is not set, so TLS would be disabled".into(), remedy))
@@ -388,7 +392,7 @@ fn check_tls(config: &RaftNodeConfig) -> Result<(), ConfigError> {
     let is_single_node = config.cluster.initial_cluster.len() == 1;
     match (&tls.peer_ca_file, &tls.peer_name) {
         (None, None) if is_single_node => {}
-        // `ports` checks the keys of a separate peer port.
+        // `ports::validate` checks the TLS settings of a separate peer port.
         _ if config.peer.is_separate() => {}
         (None, _) => {
             let remedy = "name the PEM file with the CA that issues peer certificates";
@@ -425,7 +429,7 @@ fn check_tls(config: &RaftNodeConfig) -> Result<(), ConfigError> {
 
 fn check_jwt(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
     let (audience, issuer) = (config.jwt.audience.clone(), config.jwt.issuer.clone());
-    for (key, value, claim, otherwise) in [
+    for (key, value, claim, risk_if_unset) in [
         ("access.jwt_audience", audience, "aud", "a JWT that was issued for any other application is accepted"),
         ("access.jwt_issuer", issuer, "iss", "a JWT from any issuer that shares a signing key is accepted"),
     ] {
@@ -434,7 +438,7 @@ fn check_jwt(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
             // Probably an unset variable in a template, which must not disable the check.
             (Some(""), _) => return Err(invalid_setting(config, key, "the value is empty".into(), remedy)),
             (Some(_), false) => config.warnings.push(format!("{key} has no effect without access.jwt_key_file")),
-            (None, true) => config.warnings.push(format!("{key} is not set, so {otherwise}; {remedy}")),
+            (None, true) => config.warnings.push(format!("{key} is not set, so {risk_if_unset}; {remedy}")),
             (Some(_), true) | (None, false) => {}
         }
     }

@@ -28,7 +28,7 @@ pub(super) fn not_leader(consensus: &Consensus) -> EngineError {
     EngineError::NotLeader { node, hint: leader_hint(consensus).filter(|hint| hint.node_id != node.get()) }
 }
 
-/// The error for a request that only a leader can serve whose leadership a quorum has confirmed.
+/// The error for a leader-only request if this node is not the leader, or if no quorum has confirmed its leadership.
 pub(super) fn not_confirmed_leader_error(consensus: &Consensus) -> EngineError {
     match consensus.role() {
         Role::Leader => unavailable(consensus, "its leadership is not confirmed by a quorum"),
@@ -100,21 +100,21 @@ pub(super) fn readiness_problem(consensus: &Consensus) -> Option<String> {
 
 /// The reason why this node's state may be stale. The state of a leader that cannot replicate is still current.
 pub(super) fn staleness_reason(consensus: &Consensus) -> Option<String> {
-    let replication_problem = None;
-    first_problem(consensus, replication_problem)
+    let progress_problem = None;
+    first_problem(consensus, progress_problem)
 }
 
-/// The most fundamental reason why this node is not ready. `replication_problem` is the caller's finding that entries
+/// The most fundamental reason why this node is not ready. `progress_problem` is the caller's finding that entries
 /// are not being replicated or applied, if that matters to the caller.
-fn first_problem(consensus: &Consensus, replication_problem: Option<String>) -> Option<String> {
+fn first_problem(consensus: &Consensus, progress_problem: Option<String>) -> Option<String> {
     if let Some(failure) = &*consensus.failure().borrow() {
         return Some(failure.to_string());
     }
     if let Some(problem) = consensus.membership_problem() {
         return Some(problem);
     }
-    if replication_problem.is_some() {
-        return replication_problem;
+    if progress_problem.is_some() {
+        return progress_problem;
     }
     if consensus.may_be_clone() {
         return Some("no leader is known: this node may be a copy, because it lists no member's address".to_owned());

@@ -40,7 +40,7 @@ const STATE_RECORD: i64 = 3;
 const CHECKSUM_RECORD: i64 = 4;
 pub(super) const SNAPSHOT_RECORD: i64 = 5;
 const NORMAL_ENTRY: i32 = 0;
-/// etcd advises against requests above 10 MiB.
+/// A longer record counts as corrupt. This is far above 10 MiB, the largest request size that etcd advises.
 const RECORD_BYTES_MAX: u64 = 128 << 20;
 const SECTOR_BYTES: usize = 512;
 
@@ -142,8 +142,8 @@ pub(super) fn count_unapplied_writes(
         let what = format!("it begins at log entry {first_index}, but the database ends at entry {applied}");
         return Err(incomplete(directory, what));
     }
-    for (number, (_, path)) in files.iter().enumerate() {
-        let read = read_records(path, checksum, number + 1 == files.len(), |record| {
+    for (position, (_, path)) in files.iter().enumerate() {
+        let end_checksum = read_records(path, checksum, position + 1 == files.len(), |record| {
             match record.kind {
                 ENTRY_RECORD => {
                     let entry = Entry::decode(record.data)?;
@@ -164,7 +164,7 @@ pub(super) fn count_unapplied_writes(
             }
             Ok(())
         });
-        checksum = Some(read?);
+        checksum = Some(end_checksum?);
     }
     if last_index < applied {
         let what = format!("it ends at log entry {last_index}, but the database has applied entry {applied}");
@@ -185,11 +185,11 @@ fn decode_write(data: Bytes) -> Option<Write> {
     let request = Request::decode(data).ok()?;
     let granted = request.grant.map(|grant| Write::Lease { id: grant.id, exists: true });
     let revoked = request.revoke.map(|revoke| Write::Lease { id: revoke.id, exists: false });
-    let writes = request.put.is_some()
+    let is_other_write = request.put.is_some()
         || request.delete.is_some()
         || request.auth.is_some()
         || request.txn.is_some_and(|txn| etcd::TxnRequest::decode(txn).ok().as_ref().is_none_or(may_write));
-    granted.or(revoked).or(writes.then_some(Write::Other))
+    granted.or(revoked).or(is_other_write.then_some(Write::Other))
 }
 
 /// Whether a transaction contains a write. The decoder limits the nesting, and so this recursion.
@@ -210,12 +210,12 @@ pub(super) fn files_with_entries_after(directory: &Path, applied: u64) -> Result
     let mut files = BTreeMap::new();
     for entry in fs::read_dir(directory).map_err(io_error("list", directory))? {
         let path = entry.map_err(io_error("list", directory))?.path();
-        let numbers = || {
+        let parse_name = || {
             let (sequence, index) = path.file_name()?.to_str()?.strip_suffix(".wal")?.split_once('-')?;
             u64::from_str_radix(sequence, 16).ok().zip(u64::from_str_radix(index, 16).ok())
         };
-        if let Some(numbers) = numbers().filter(|_| path.is_file()) {
-            files.insert(numbers, path);
+        if let Some(sequence_and_index) = parse_name().filter(|_| path.is_file()) {
+            files.insert(sequence_and_index, path);
         }
     }
     if files.is_empty() {
@@ -253,13 +253,14 @@ pub(super) fn read_records(
             Err(_) if !is_last && offset > 0 => break,
             Err(_) => return Err(truncated()),
         };
-        let (bytes, padding) = (length & (u64::MAX >> 8), if length >> 63 == 1 { (length >> 56) & 7 } else { 0 });
-        if bytes > RECORD_BYTES_MAX || !(bytes + padding).is_multiple_of(8) {
+        let (record_bytes, padding) =
+            (length & (u64::MAX >> 8), if length >> 63 == 1 { (length >> 56) & 7 } else { 0 });
+        if record_bytes > RECORD_BYTES_MAX || !(record_bytes + padding).is_multiple_of(8) {
             return Err(corrupt(offset));
         }
-        let data = take(bytes)?;
+        let data = take(record_bytes)?;
         let frame_bytes = 8 + data.len() + take(padding)?.len();
-        if (frame_bytes as u64) < 8 + bytes + padding {
+        if (frame_bytes as u64) < 8 + record_bytes + padding {
             return Err(truncated());
         }
         let Some(record) = decode_verified(data.clone(), checksum) else {
@@ -300,7 +301,8 @@ fn decode_verified(data: Bytes, checksum: u32) -> Option<Record> {
 fn has_valid_kind(record: &Record) -> bool {
     match record.kind {
         CHECKSUM_RECORD => record.data.is_empty(),
-        // None of these record kinds has a field with the tag of an entry's data.
+        // None of these kinds has a field with the protobuf tag of `Entry::data`. So a record that decodes as an entry
+        // with data is an entry whose kind is corrupt.
         METADATA_RECORD | STATE_RECORD | SNAPSHOT_RECORD => {
             !Entry::decode(record.data.clone()).is_ok_and(|entry| !entry.data.is_empty())
         }
@@ -312,7 +314,7 @@ fn has_valid_kind(record: &Record) -> bool {
 /// a length that is too large extends over the later records into the zeros, like a torn write.
 fn declared_record(data: &Bytes) -> Option<Bytes> {
     let mut rest = &data[..];
-    // Skips the kind and the checksum with their tags, and the tag of the last field.
+    // Skips five varints: the tag and value of `kind`, the tag and value of `checksum`, and the tag of `data`.
     for _ in 0..5 {
         decode_varint(&mut rest).ok()?;
     }
@@ -324,11 +326,11 @@ fn is_all_zeros(mut input: impl BufRead) -> io::Result<bool> {
     const ZEROS: [u8; SECTOR_BYTES] = [0; SECTOR_BYTES];
     loop {
         let buffer = input.fill_buf()?;
-        let bytes = buffer.len();
-        if bytes == 0 || buffer.chunks(SECTOR_BYTES).any(|chunk| chunk != &ZEROS[..chunk.len()]) {
-            return Ok(bytes == 0);
+        let buffered_bytes = buffer.len();
+        if buffered_bytes == 0 || buffer.chunks(SECTOR_BYTES).any(|chunk| chunk != &ZEROS[..chunk.len()]) {
+            return Ok(buffered_bytes == 0);
         }
-        input.consume(bytes);
+        input.consume(buffered_bytes);
     }
 }
 
@@ -378,9 +380,9 @@ mod tests {
     }
 
     #[track_caller]
-    fn assert_rejected(counted: Result<u64, String>, words: &str) {
+    fn assert_rejected(counted: Result<u64, String>, expected_text: &str) {
         let message = counted.unwrap_err();
-        assert!(message.contains(words), "{message}");
+        assert!(message.contains(expected_text), "{message}");
     }
 
     #[test]

@@ -26,7 +26,8 @@ use crate::tls::NodeTls;
 
 /// Pause between two rounds of asking the members.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-const TASK: &str = "moving corrupt data aside";
+/// Names the blocking work in the error for a panic.
+const TASK_NAME: &str = "moving corrupt data aside";
 
 /// Whether a node that has failed with this configuration found its data corrupt, and will replace itself if it is
 /// started again: see `cluster.self_replacement`. Reads a small file.
@@ -89,14 +90,14 @@ pub(super) fn start_or_quarantine(
     })
 }
 
-/// Runs blocking work that locks the data before the node has opened it. The work holds `shutdown_guard`, so the next
-/// start of the node waits for it, even if the async runtime ends first.
+/// Runs blocking work that locks the data directory before the node has opened it. The work holds `shutdown_guard`, so
+/// the next start of the node waits for the work to finish, even if the async runtime ends first.
 async fn blocking_with_guard<T: Send + 'static>(
     shutdown_guard: &ShutdownGuard,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, NodeError> {
     let shutdown_guard = shutdown_guard.clone();
-    run_blocking(TASK, move || {
+    run_blocking(TASK_NAME, move || {
         let _shutdown_guard = shutdown_guard;
         work()
     })
@@ -104,13 +105,14 @@ async fn blocking_with_guard<T: Send + 'static>(
 }
 
 /// Marks the data directory if the node has stopped because of its data.
-pub(super) async fn mark_if_corrupt(failure: &NodeError, root: PathBuf, access: &FileIoGate) {
+pub(super) async fn mark_if_corrupt(failure: &NodeError, root: PathBuf, io_gate: &FileIoGate) {
     if !is_corruption(failure, &root) {
         return;
     }
     let reason = failure.to_string();
     if let Ok(Ok(Err(error))) =
-        run_blocking(TASK, access.unless_closed(move || quarantine::write_corruption_marker(&root, &reason))).await
+        run_blocking(TASK_NAME, io_gate.unless_closed(move || quarantine::write_corruption_marker(&root, &reason)))
+            .await
     {
         tracing::error!(%error, "self-replacement: cannot mark the data directory as corrupt");
     }
@@ -215,15 +217,16 @@ fn check_expendable(
         return Err(format!("the cluster has no member {id} at {address}"));
     }
     let voters = || leader.members.iter().filter(|member| !member.learner);
-    let follows = |voter: &&v1::InitialMember| {
+    let follows_leader = |voter: &&v1::InitialMember| {
         others().any(|hello| {
             (hello.node_id, hello.cluster_id, hello.leader_id) == (voter.id, leader.cluster_id, leader.node_id)
         })
     };
-    let (responding, voters) = (voters().filter(follows).count(), voters().count());
-    if !Quorum::of(voters).is_reached_by(responding) {
+    // Only a voter that names this leader counts as responding.
+    let (responding, voter_count) = (voters().filter(follows_leader).count(), voters().count());
+    if !Quorum::of(voter_count).is_reached_by(responding) {
         return Err(format!(
-            "the cluster may need it: {responding} of the {voters} voters respond, which is no quorum"
+            "the cluster may need it: {responding} of the {voter_count} voters respond, which is no quorum"
         ));
     }
     if !leader.allows_self_replacement {

@@ -169,18 +169,19 @@ impl Failover {
         let Timings { election_min, election_max, heartbeat, .. } = self.latency.timings;
         let (mut raft_state, mut streams) = (watch_server_state(&raft), self.streams.subscribe());
         loop {
-            let (now, step) = (Moment::now(), heartbeat / CHECKS_PER_HEARTBEAT);
-            let sleep_for = match self.leader_timer().and_then(|wait| Some((wait.heard + election_max, wait.turn?))) {
+            let (now, check_interval) = (Moment::now(), heartbeat / CHECKS_PER_HEARTBEAT);
+            let sleep_for = match self.leader_timer().and_then(|timer| Some((timer.heard + election_max, timer.turn?)))
+            {
                 // openraft enforces the promise too, until just after `promise_ends`, so this node cannot campaign
                 // before then.
                 Some((promise_ends, _)) if now <= promise_ends => promise_ends.since(now) + Duration::from_millis(1),
-                Some((_, turn)) if now < turn => turn.since(now).min(step),
+                Some((_, turn)) if now < turn => turn.since(now).min(check_interval),
                 Some((_, turn)) if now < turn + election_min => {
                     let with_pre_vote = true;
                     if self.may_campaign() && raft.trigger().elect(with_pre_vote).await.is_err() {
                         return;
                     }
-                    step
+                    check_interval
                 }
                 // This node has no turn, or its turn is over. If a leader makes contact during the sleep, that leader
                 // cannot time out before the sleep ends.
@@ -217,42 +218,44 @@ impl Failover {
         let paused = self.pauses.lock().since(heard, Moment::now()).min(self.latency.leader_timeout);
         // The promise may end later: a leader on a slow link can have it lengthened, and a restart renews it.
         let ends = (heard + timeout + paused).max(self.leadership.vote_promise.ends_at());
-        let before = voters_before(leader.voted_for, me, membership.voter_ids(), |id| self.priorities.priority_of(id));
-        Some(LeaderTimer { term: leader.term, heard, ends, turn: before.map(|before| ends + heartbeat * before) })
+        let turns_before =
+            voters_before(leader.voted_for, me, membership.voter_ids(), |id| self.priorities.priority_of(id));
+        Some(LeaderTimer { term: leader.term, heard, ends, turn: turns_before.map(|turns| ends + heartbeat * turns) })
     }
 
     /// Whether this node must neither send this pre-vote request now, nor count a granted response.
     pub(crate) fn must_delay_campaign(&self, request: &VoteRequest<TypeConfig>) -> bool {
         let (now, term) = (Moment::now(), request.vote.leader_id().term);
         if self.leadership.vote_promise.forbids_vote(now, request)
-            || self.leader_timer().is_some_and(|wait| now < wait.turn.unwrap_or(wait.ends))
+            || self.leader_timer().is_some_and(|timer| now < timer.turn.unwrap_or(timer.ends))
         {
             return true;
         }
-        // The last vote that this node has stored, with the duration of its fsync.
-        let (vote, round_trip) =
+        // The backoff after an election that produced no leader depends on how slow the disk and the links are.
+        let (last_vote_write, round_trip) =
             (self.latency.log_write_times.lock().last_vote_write, self.latency.quorum_round_trip());
-        let ends = self.backoff.lock().earliest_campaign(
+        let backoff_ends = self.backoff.lock().earliest_campaign(
             term,
-            vote,
+            last_vote_write,
             self.leadership.last_leader_term(),
             round_trip,
             self.latency.timings,
         );
-        now < ends && !without!("election-backoff")
+        now < backoff_ends && !without!("election-backoff")
     }
 
     /// Whether this node denies a pre-vote because its leader has not timed out, or because it still leads itself.
     pub(crate) fn still_trusts_leader(&self, request: &VoteRequest<TypeConfig>) -> bool {
         let (now, own_term) = (Moment::now(), self.leadership.term().get());
-        let term = match self.leader_timer() {
-            Some(wait) => (now < wait.ends).then_some(wait.term),
+        let trusted_term = match self.leader_timer() {
+            Some(timer) => (now < timer.ends).then_some(timer.term),
             // A leader suspends its lease while it transfers leadership, and then grants pre-votes.
             None if self.leadership.role() != Role::Leader || self.leadership.is_lease_suspended(own_term) => None,
             None => self.silence_begins().is_none_or(|begins| now < begins).then_some(own_term),
         };
-        // A candidate that is already in a later term deposes the leader at their first contact anyway.
-        term.is_some_and(|term| request.vote.leader_id().term <= term.saturating_add(1))
+        // A pre-vote request names the term after the candidate's own. A candidate that is already in a later term than
+        // the leader is not denied, because it deposes the leader at their first contact anyway.
+        trusted_term.is_some_and(|term| request.vote.leader_id().term <= term.saturating_add(1))
     }
 
     /// Records that this node, `me`, has granted a pre-vote. Over a slow link, the lower ID campaigns first: this node

@@ -18,8 +18,8 @@ use parking_lot::Mutex;
 use super::wire::log_id_from_wire;
 use crate::consensus::types::{LogId, RaftVote};
 
-/// A member's data directory, and the vote of the leader to which it responds. The vote is included because a later
-/// leader may replace uncommitted entries.
+/// The scope in which an acknowledgement holds: one data directory of a member, under one leader. `leader_vote` is that
+/// leader's term and ID. It is included because a later leader may replace uncommitted entries.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct FollowerSession {
     pub(super) id: u32,
@@ -27,6 +27,7 @@ pub(super) struct FollowerSession {
     pub(super) leader_vote: RaftVote,
 }
 
+/// The last acknowledged entry of each follower, by node ID.
 #[derive(Debug, Default)]
 pub(super) struct AcknowledgedEntries(Mutex<HashMap<u32, (FollowerSession, LogId)>>);
 
@@ -36,8 +37,8 @@ impl AcknowledgedEntries {
         let Some(ResponseKind::Matched(v1::append_response::Matched { last: Some(last) })) = response.result else {
             return;
         };
-        let last = self.last_log_id(follower).max(Some(log_id_from_wire(last)));
-        self.0.lock().extend(last.map(|last| (follower.id, (follower, last))));
+        let highest = self.last_log_id(follower).max(Some(log_id_from_wire(last)));
+        self.0.lock().extend(highest.map(|log_id| (follower.id, (follower, log_id))));
     }
 
     /// The last entry that the follower has acknowledged.

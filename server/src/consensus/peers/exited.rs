@@ -23,9 +23,9 @@ pub(crate) async fn until_quorum_has_exited(peers: &Peers, membership: Membershi
                 checks.push(has_exited(peers, id.get(), member));
             }
         }
-        let exited = join_all(checks).await.into_iter().filter(|exited| *exited).count();
-        let voters = membership.voters().count();
-        if !Quorum::of(voters).is_reached_by(voters - exited) {
+        let exited_count = join_all(checks).await.into_iter().filter(|exited| *exited).count();
+        let voter_count = membership.voters().count();
+        if !Quorum::of(voter_count).is_reached_by(voter_count - exited_count) {
             return;
         }
     }

@@ -45,7 +45,7 @@ impl Engine {
         let load = v1::NodeLoad {
             history_retention_ms: config.history_retention.map_or(0, milliseconds),
             alarms: self.alarms(),
-            // A feature level is a set of commands: first the cluster's level, then the level that this node supports.
+            // A feature level is a set of commands. `feature_level` is the cluster's; this node may support more.
             feature_level: self.feature_level().number(),
             supported_feature_level: FeatureLevel::advertised().number(),
             ..metrics.load(&self.figures(), &reads, &writes)
@@ -99,7 +99,7 @@ impl Engine {
         availability::staleness_reason(&self.inner.consensus)
     }
 
-    /// The values for a scrape of the metrics.
+    /// The values for a scrape of the metrics. Also updates the etcd-compatible metrics, which `Figures` does not hold.
     #[must_use]
     #[doc(hidden)]
     pub fn figures(&self) -> Figures {
@@ -150,8 +150,8 @@ pub(super) fn common_status(
     let leader = availability::leader_hint(consensus);
     let leads = leader.as_ref().is_some_and(|leader| leader.node_id == consensus.node_id().get());
     let sizes = config.data_directories.iter().map(|directory| disk_bytes(directory));
-    let messages = load.alarms.iter().filter(|alarm| !alarm.is_warning).map(|alarm| alarm.message.as_str());
-    let alarm = messages.collect::<Vec<_>>().join("; ");
+    let alarm_messages = load.alarms.iter().filter(|alarm| !alarm.is_warning).map(|alarm| alarm.message.as_str());
+    let alarm = alarm_messages.collect::<Vec<_>>().join("; ");
     v1::StatusResponse {
         role: match consensus.role() {
             _ if leads => v1::NodeRole::Leader,
@@ -164,8 +164,8 @@ pub(super) fn common_status(
         last_log_index: progress.last_log.get(),
         committed_index: progress.committed.get(),
         applied_index: progress.applied.get(),
-        // 0 once the node has closed its files for the shutdown.
-        disk_bytes: consensus.file_access().try_acquire().map_or(0, |_access| sizes.sum()),
+        // `sizes` is lazy, so the disk is read under the guard. 0 once the node has closed its files for the shutdown.
+        disk_bytes: consensus.file_access().try_acquire().map_or(0, |_file_io_guard| sizes.sum()),
         version: VERSION.to_owned(),
         ready: problem.is_none(),
         problem: problem.unwrap_or_default(),

@@ -18,10 +18,10 @@ use d_engine_proto::v1::{self, SelectionOrder, plan_step::Step};
 pub(super) fn key_range(key: &Bytes, range_end: &Bytes) -> v1::KeyRange {
     match &range_end[..] {
         [] => {
-            let mut next = BytesMut::with_capacity(key.len() + 1);
-            next.put_slice(key);
-            next.put_u8(0);
-            v1::KeyRange { start: key.clone(), end: next.freeze() }
+            let mut successor = BytesMut::with_capacity(key.len() + 1);
+            successor.put_slice(key);
+            successor.put_u8(0);
+            v1::KeyRange { start: key.clone(), end: successor.freeze() }
         }
         // The range from the smallest key to the end covers all keys. It becomes the default range, for which the store
         // knows the key count without a scan.
@@ -31,8 +31,8 @@ pub(super) fn key_range(key: &Bytes, range_end: &Bytes) -> v1::KeyRange {
     }
 }
 
-/// As [`key_range`], for a permission. The start is never normalized, so that the permission can be shown as it was
-/// granted.
+/// As [`key_range`], for a permission. The start is always `key`, even in the range of all keys, so that the
+/// permission can be shown as it was granted.
 pub(super) fn permission_key_range(key: &Bytes, range_end: &Bytes) -> v1::KeyRange {
     v1::KeyRange { start: key.clone(), ..key_range(key, range_end) }
 }
@@ -47,7 +47,7 @@ pub(super) fn range_to_selection(range: &etcd::RangeRequest) -> v1::Selection {
     };
     v1::Selection {
         range: Some(key_range(&range.key, &range.range_end)),
-        // As in etcd, 0 or a negative number means the current revision here, and no limit below.
+        // As in etcd, a `revision` of 0 or less means the current revision, and a `limit` of 0 or less means no limit.
         revision: u64::try_from(range.revision).unwrap_or(0),
         order: order.into(),
         descending: range.sort_order() == SortOrder::Descend,
@@ -78,15 +78,15 @@ pub(super) fn delete_to_step(delete: &etcd::DeleteRangeRequest) -> v1::PlanDelet
 
 /// Translates a validated transaction.
 pub(super) fn txn_to_plan(txn: etcd::TxnRequest) -> v1::Plan {
-    let steps = |branch: Vec<etcd::RequestOp>| branch.into_iter().map(step).collect();
+    let steps = |branch: Vec<etcd::RequestOp>| branch.into_iter().map(op_to_step).collect();
     v1::Plan {
-        checks: txn.compare.into_iter().map(check).collect(),
+        checks: txn.compare.into_iter().map(compare_to_check).collect(),
         then: steps(txn.success),
         otherwise: steps(txn.failure),
     }
 }
 
-fn step(operation: etcd::RequestOp) -> v1::PlanStep {
+fn op_to_step(operation: etcd::RequestOp) -> v1::PlanStep {
     let step = operation.request.map(|operation| match operation {
         Op::RequestRange(range) => Step::Select(range_to_selection(&range)),
         Op::RequestPut(request) => Step::Put(put_to_step(request)),
@@ -97,15 +97,15 @@ fn step(operation: etcd::RequestOp) -> v1::PlanStep {
 }
 
 /// Translates a comparison. `target` selects the field. An operand of another type, or none, counts as 0 or empty.
-fn check(compare: etcd::Compare) -> v1::PlanCheck {
+fn compare_to_check(compare: etcd::Compare) -> v1::PlanCheck {
     let relation = match compare.result() {
         CompareResult::Equal => Relation::Equal,
         CompareResult::NotEqual => Relation::NotEqual,
         CompareResult::Greater => Relation::Greater,
         CompareResult::Less => Relation::Less,
     };
-    let given = compare.target_union.as_ref();
-    let target = match (compare.target(), given) {
+    let operand = compare.target_union.as_ref();
+    let target = match (compare.target(), operand) {
         (CompareTarget::Version, Some(TargetUnion::Version(version))) => Target::Version(*version),
         (CompareTarget::Version, _) => Target::Version(0),
         (CompareTarget::Create, Some(TargetUnion::CreateRevision(revision))) => Target::CreateRevision(*revision),

@@ -51,12 +51,15 @@ pub fn revision_at(unix_time: Duration) -> Revision {
 /// members that are restored separately get the same epoch.
 pub(crate) fn epoch_after_revision_bump(revision: Revision) -> Epoch {
     let equivalent_unix_time = START_OF_2020 + Duration::from_micros(revision.get().saturating_mul(10));
+    // Below the gap, any epoch above 0 marks the store as bumped. From the gap on, the epoch is the time at which
+    // `revision_at` reaches `revision`, so that the bump looks like a restore at that time.
     Epoch(if revision.get() < REVISION_GAP { 1 } else { equivalent_unix_time.as_secs() })
 }
 
 impl KvStateMachine {
     /// Begins the next restore epoch, for a cluster with this membership whose log begins after `position`. Durable on
-    /// return. Must not run while entries are applied.
+    /// return. Must not run while entries are applied. Reads no clock, so the revision and the IDs jump by
+    /// `REVISION_GAP`.
     ///
     /// # Errors
     /// If a disk operation fails.
@@ -86,10 +89,10 @@ impl KvStateMachine {
     /// If a disk operation fails.
     pub(crate) fn clear_users(&self) -> Result<(), StorageError> {
         self.modify_without_log_entry(|store| {
-            let access = Arc::make_mut(&mut store.auth_store);
-            access.clear();
+            let auth_store = Arc::make_mut(&mut store.auth_store);
+            auth_store.clear();
             Submission {
-                records: access.take_dirty_records().collect(),
+                records: auth_store.take_dirty_records().collect(),
                 state: store.state.clone(),
                 ..Submission::default()
             }
@@ -105,20 +108,20 @@ impl Store {
         let (current, epoch) = (self.state.revision.get(), self.state.epoch);
         // A restored store whose revision is below the gap was restored from etcd's data, with a revision bump that the
         // operator chose. That bump may be too small to tell the old revisions from the new ones.
-        let was_bumped = epoch.get() > 0 && current < REVISION_GAP;
+        let has_ambiguous_bump = epoch.get() > 0 && current < REVISION_GAP;
         // Otherwise, a restore since `revision` has left one of two traces between `revision` and the current revision:
         // the clock-derived revision at which the epoch began, or a distance so large that only a jump by
         // `REVISION_GAP` explains it.
         let jumped_to_clock = (revision.get()..=current).contains(&revision_at_epoch_start(epoch));
         let jumped_by_gap = current.saturating_sub(revision.get()) >= REVISION_GAP / 2;
-        !was_bumped && guard!("restore-watch", !jumped_to_clock) && !jumped_by_gap
+        !has_ambiguous_bump && guard!("restore-watch", !jumped_to_clock) && !jumped_by_gap
     }
 
     fn begin_epoch(&mut self, unix_time: Duration, position: LogPosition, membership: Bytes) -> Submission {
         let now = StoreTime(self.state.store_time);
         let leases: Vec<LeaseId> = self.leases.records().map(|(id, _)| id).collect();
         for lease in leases {
-            // `true` would make the leader handle the lease's later renewals in memory, without log entries.
+            // Only restart the TTL. Do not switch the lease to renewals in the leader's memory, which bypass the log.
             let move_renewals_to_leader = false;
             self.leases.renew(lease, now, move_renewals_to_leader);
         }
@@ -128,21 +131,24 @@ impl Store {
                 self.sessions.close(session);
             }
         }
-        let clock = if without!("restore-clock") { 0 } else { revision_at(unix_time).get() };
-        let seconds = if without!("restore-epoch") { 0 } else { unix_time.as_secs() };
-        let epoch = self.state.epoch;
+        let clock_revision = if without!("restore-clock") { 0 } else { revision_at(unix_time).get() };
+        let unix_seconds = if without!("restore-epoch") { 0 } else { unix_time.as_secs() };
+        let backup_epoch = self.state.epoch;
         self.state.position = Some(position);
         self.state.membership = Some((position, membership));
-        self.state.epoch = Epoch(seconds.max(epoch.get() + 1));
+        self.state.epoch = Epoch(unix_seconds.max(backup_epoch.get() + 1));
         if !without!("restore-revision") {
-            self.state.revision = Revision(counter_after_restore(self.state.revision.get(), epoch, clock));
+            self.state.revision =
+                Revision(counter_after_restore(self.state.revision.get(), backup_epoch, clock_revision));
         }
         if !without!("restore-compaction") {
             self.state.compacted = self.state.revision;
         }
         if !without!("restore-ids") {
-            self.state.last_lease = LeaseId(counter_after_restore(self.state.last_lease.get(), epoch, clock));
-            self.state.last_session = SessionId(counter_after_restore(self.state.last_session.get(), epoch, clock));
+            self.state.last_lease =
+                LeaseId(counter_after_restore(self.state.last_lease.get(), backup_epoch, clock_revision));
+            self.state.last_session =
+                SessionId(counter_after_restore(self.state.last_session.get(), backup_epoch, clock_revision));
         }
         let records = self.leases.take_dirty_records().chain(self.sessions.take_dirty_records()).collect();
         Submission { changes: Default::default(), records, state: self.state.clone() }
@@ -150,12 +156,13 @@ impl Store {
 }
 
 /// The value from which a counter (the revision, or the last lease or session ID) continues after a restore. `last` is
-/// the counter's value in the backup, and `epoch` is the backup's restore epoch. `clock` is the result of
-/// [`revision_at`] for the time of the restore.
-fn counter_after_restore(last: u64, epoch: Epoch, clock: u64) -> u64 {
-    // A clock that was never set starts in 1970, and must not be used.
-    if clock > last.max(REVISION_GAP) {
-        return clock;
+/// the counter's value in the backup, and `backup_epoch` is the backup's restore epoch. `clock_revision` is the result
+/// of [`revision_at`] for the time of the restore.
+fn counter_after_restore(last: u64, backup_epoch: Epoch, clock_revision: u64) -> u64 {
+    // Use the clock only if it is ahead of the counter, and plausible: a clock that was never set starts in 1970, and
+    // gives a value below the gap.
+    if clock_revision > last.max(REVISION_GAP) {
+        return clock_revision;
     }
     reached!("restore/clock-behind");
     if without!("restore-gap") {
@@ -165,7 +172,8 @@ fn counter_after_restore(last: u64, epoch: Epoch, clock: u64) -> u64 {
     // the time since the backup's epoch began, so that a later restore of a backup of that epoch still ends up above an
     // earlier restore. The time is added only if the result stays well within etcd's signed IDs.
     let with_gap = last.saturating_add(REVISION_GAP);
-    let with_gap_and_epoch_age = with_gap.saturating_add(clock.saturating_sub(revision_at_epoch_start(epoch)));
+    let with_gap_and_epoch_age =
+        with_gap.saturating_add(clock_revision.saturating_sub(revision_at_epoch_start(backup_epoch)));
     if with_gap_and_epoch_age < CLIENT_CHOSEN_LEASE_ID_MAX - REVISION_GAP { with_gap_and_epoch_age } else { with_gap }
 }
 

@@ -16,8 +16,8 @@ use crate::limits::BATCH_COMMANDS_MAX;
 use crate::state_machine::StoreTime;
 use crate::storage::versions::{Change, KeyVersion, StoreState, VersionNumbers};
 
-/// Changes the store at one revision. Keys and leases always change together: a key is attached to a lease exactly if
-/// its version says so.
+/// Changes the store at one revision. Keys and leases always change together: a lease lists a key exactly if the
+/// key's current `KeyVersion` names that lease.
 pub(super) struct RevisionWriter<'a> {
     pub(super) store: &'a mut Store,
     pub(super) revision: Revision,
@@ -66,7 +66,8 @@ impl RevisionWriter<'_> {
     /// Adds to a counter, and returns its new value. An error leaves the store unchanged.
     fn increment(&mut self, increment: &Increment) -> Result<i64, v1::CommandError> {
         let stored = self.store.keys.get(&increment.key).map(KeyVersion::value);
-        // An existing counter keeps its lease. A new one gets a lease of its own if `ttl_ms` is not 0.
+        // An existing counter keeps its lease. A new one names no lease (ID 0), so it gets an implicit lease, which
+        // exists only for this key's TTL, unless `ttl_ms` is 0.
         let attachment =
             if stored.is_some() { LeaseAttachment::Unchanged } else { LeaseAttachment::new(0, increment.ttl_ms) };
         let value = increment.add_to(stored)?;
@@ -82,6 +83,7 @@ impl RevisionWriter<'_> {
         true
     }
 
+    /// Deletes the keys in `interval`, and returns their number.
     pub(super) fn delete_range(&mut self, interval: &KeyInterval) -> u64 {
         let count = self.store.keys.count(interval);
         let tombstone = self.prepare_deletions(count);
@@ -123,14 +125,14 @@ impl RevisionWriter<'_> {
 
     /// Executes a transaction. If it fails after a write, the store is rolled back to a copy-on-write clone.
     pub(super) fn txn(&mut self, txn: Txn, budget: &mut ResponseBudget) -> Result<v1::TxnResponse, v1::CommandError> {
-        let changed_before = self.changes.len();
+        let first_txn_change = self.changes.len();
         let store_before = (txn.may_need_rollback() && !without!("txn-rollback")).then(|| self.store.clone());
         let result = read::execute_txn(self, txn, budget);
         if let (Err(_), Some(store)) = (&result, store_before) {
             *self.store = store;
-            self.changes.truncate(changed_before);
+            self.changes.truncate(first_txn_change);
         }
-        self.keep_last_change_per_key(changed_before);
+        self.keep_last_change_per_key(first_txn_change);
         result
     }
 
@@ -144,18 +146,18 @@ impl RevisionWriter<'_> {
             return;
         }
         changes.sort_by(|a, b| a.key().cmp(b.key()));
-        let mut last = 0;
+        let mut last_kept = 0;
         for next in 1..changes.len() {
-            if changes[next].key() == changes[last].key() {
+            if changes[next].key() == changes[last_kept].key() {
                 let later = changes[next].clone();
                 // Keep the first change's previous version, and take the later change's new version.
-                changes[last].end_as(&later);
+                changes[last_kept].end_as(&later);
             } else {
-                last += 1;
-                changes.swap(last, next);
+                last_kept += 1;
+                changes.swap(last_kept, next);
             }
         }
-        self.changes.truncate(since + last + 1);
+        self.changes.truncate(since + last_kept + 1);
     }
 
     pub(super) fn grant_lease(&mut self, ttl_ms: u64, requested_id: Option<LeaseId>) -> Result<LeaseId, KvError> {
@@ -182,7 +184,7 @@ impl RevisionWriter<'_> {
     }
 }
 
-/// Creates a lease with the next ID.
+/// Creates a lease with the next ID. An implicit lease is one that a put creates for its key's TTL.
 fn open_lease(leases: &mut Leases, state: &mut StoreState, ttl_ms: u64, is_implicit: bool) -> LeaseId {
     state.last_lease = LeaseId(state.last_lease.get() + 1);
     leases.open(state.last_lease, ttl_ms, StoreTime(state.store_time), is_implicit);
@@ -230,9 +232,9 @@ impl KeySource for RevisionWriter<'_> {
                 WriteResponse::DeleteRange(v1::DeleteRangeResponse { header: None, deleted, previous })
             }
             Write::Increment(increment) => {
-                // `remaining_ms`, the counter's remaining TTL, is filled in outside the state machine. Client sessions
-                // cache this reply for retries as part of the replicated state, so its encoding must be the same in
-                // every release.
+                // `remaining_ms`, the counter's remaining TTL, stays `None` here, and the engine fills it in. Client
+                // sessions cache this reply for retries as part of the replicated state, so its encoding must be the
+                // same in every release.
                 let value = self.increment(&increment)?;
                 WriteResponse::Increment(v1::IncrementResponse { header: None, value, remaining_ms: None })
             }
