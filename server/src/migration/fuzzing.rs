@@ -30,19 +30,20 @@ pub fn database(buckets: &[Bucket]) -> io::Result<Vec<u8>> {
 }
 
 /// The hash by which d-engine detects that etcd has changed a backup. `buckets` hold the leases, users and roles, and
-/// the history has `changes` entries, up to the revision `last`.
-pub fn fingerprint(buckets: &[Bucket], changes: u64, last: Revision) -> Vec<u8> {
-    let mut fingerprint = Fingerprint::new(changes, last);
+/// the other arguments describe the history of the keys.
+pub fn fingerprint(buckets: &[Bucket], change_count: u64, last_revision: Revision) -> Vec<u8> {
+    let mut fingerprint = Fingerprint::new(change_count, last_revision);
     buckets.iter().flat_map(|(_, entries)| entries).for_each(|(key, value)| fingerprint.add(key, value));
     fingerprint.finish()
 }
 
-/// Counts the writes after the entry `applied` in the WAL in `directory`.
-pub fn unapplied_writes(directory: &Path, applied: u64) -> Result<u64, MigrationError> {
-    wal::count_unapplied_writes(directory, applied, &BTreeSet::new())
+/// Counts the writes after `applied_index` in the WAL in `directory`, for a database whose set of leases is empty.
+pub fn unapplied_writes(directory: &Path, applied_index: u64) -> Result<u64, MigrationError> {
+    wal::count_unapplied_writes(directory, applied_index, &BTreeSet::new())
 }
 
 /// Whether the WAL in `directory` is as `etcdutl snapshot restore` leaves it.
 pub fn is_from_etcdutl(directory: &Path) -> Result<bool, MigrationError> {
+    // `directory` serves as both etcd's `member` directory and its WAL directory.
     Ok(EtcdutlRestore::find(directory, Some(directory))?.is_some())
 }

@@ -28,16 +28,17 @@ pub(super) fn reject_overlooked_data(
 ) -> Result<(), NodeError> {
     // The owner file in the snapshot directory names the node and the state machine that have run here.
     let owner = SnapshotOwner::read(&root.join(SNAPSHOT_DIRECTORY));
+    // A log without a cluster ID counts as empty.
     let log_is_empty = !log.map(StorageEngine::state).transpose()?.as_ref().is_some_and(has_cluster_id);
     // The owner file normally keeps a custom state machine from starting on a key-value store's directory. A store that
     // was just restored has no owner file yet, so this case is detected by the data in `state`.
-    let may_be_restored = owner.is_none() && matches!(machine, Some(StateMachineKind::Custom(_)));
+    let may_ignore_restored_store = owner.is_none() && matches!(machine, Some(StateMachineKind::Custom(_)));
     let found = if log_is_empty {
         // The built-in store will open `state`, or a numbered directory such as `state.2` after a snapshot was
         // installed. Neither is overlooked, so both are skipped.
         find_unopened_data(root, |path| machine.is_none() && path.with_extension("") == root.join(STATE_DIRECTORY))
     } else {
-        Some(root.join(STATE_DIRECTORY)).filter(|state| may_be_restored && has_unopened_data(state))
+        Some(root.join(STATE_DIRECTORY)).filter(|state| may_ignore_restored_store && has_unopened_data(state))
     };
     let problem = match (found, owner) {
         (Some(found), _) => format!("has a node's data in {}, which this start does not use", text::path(&found)),
@@ -59,18 +60,19 @@ pub(super) fn reject_overlooked_data(
 
 /// A log or a store with data, at or directly below `root`, that is neither open nor `skipped`. Blocks.
 pub(super) fn find_unopened_data(root: &Path, skipped: impl Fn(&Path) -> bool) -> Option<PathBuf> {
-    let below = root.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
+    let children = root.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
     let mut paths: Vec<_> =
-        below.filter(|path| !path.ends_with(BACKUP_STAGING_DIRECTORY)).chain([root.to_owned()]).collect();
+        children.filter(|path| !path.ends_with(BACKUP_STAGING_DIRECTORY)).chain([root.to_owned()]).collect();
     paths.sort();
     paths.into_iter().find(|path| !skipped(path) && has_unopened_data(path))
 }
 
-/// Whether `path` holds a log or a key-value store that has data and is not open. A rejected start leaves empty
-/// directories behind, so only their content counts. A locked directory is open. A directory that is unreadable for any
-/// other reason counts as having data.
+/// Whether `path` holds a log or a key-value store that has data and is not open. A start that failed may leave an
+/// empty log or store behind, so the directory is opened to see its content. If it is locked, it is already open. If it
+/// is unreadable for any other reason, it counts as having data.
 fn has_unopened_data(path: &Path) -> bool {
     let has_data = if is_log_directory(path) {
+        // `None`: no log engine is preferred, so the log is opened with the one that created it.
         open_log(None, path).and_then(|log| log.state()).map(|state| has_cluster_id(&state))
     } else if is_history_directory(path) {
         VersionStore::open(path).map(|store| store.recovered().position.is_some())

@@ -1,7 +1,7 @@
 //! Repairs requests with an invalid `:authority`. gRPC's C core sends all of a client's endpoints in that header, as
-//! `10.0.0.1:2379,10.0.0.2:2379`, and clientv3 3.5.0 sends `#initially=[10.0.0.1:2379]`. The server never reads the
-//! authority, but h2 resets such a request before any service sees it, and has no option to allow it. So this module
-//! rewrites the value in the byte stream that h2 reads:
+//! `10.0.0.1:2379,10.0.0.2:2379`, and etcd's Go client 3.5.0 sends `#initially=[10.0.0.1:2379]`. The server never reads
+//! the authority, but its HTTP/2 library, h2, resets such a request before any service sees it, and has no option to
+//! allow it. So this module rewrites the value in the byte stream that h2 reads:
 //!
 //! ```text
 //! preface, frame, …, HEADERS, CONTINUATION, …, frame, …
@@ -99,7 +99,7 @@ impl AuthorityRewriter {
     fn process_frames(&mut self) -> Option<()> {
         if self.stage == Stage::Preface {
             let length = self.input.len().min(PREFACE.len());
-            // Not HTTP/2. The HTTP/1.1 server accepts any authority.
+            // Without the preface this is not HTTP/2, and needs no repair: the HTTP/1.1 server accepts any authority.
             self.input.starts_with(&PREFACE[..length]).then_some(())?;
             if length < PREFACE.len() {
                 return Some(());
@@ -130,6 +130,7 @@ impl AuthorityRewriter {
         let (frames, block) = self.partial_block.get_or_insert_default();
         let expected = if frames.is_empty() { HEADERS } else { CONTINUATION };
         frames.extend_from_slice(frame);
+        // The size limit keeps a header block that never ends from being buffered without bound.
         let is_in_order = frame[3] == expected && stream_id(frame) == stream_id(frames);
         (is_in_order && frames.len() <= 2 * FRAME_BYTES_MAX as usize).then_some(())?;
         block.extend_from_slice(fragment(frame)?);
@@ -165,17 +166,17 @@ fn fragment(frame: &[u8]) -> Option<&[u8]> {
     if flags & WITH_PRIORITY != 0 { payload.get(PRIORITY_BYTES..) } else { Some(payload) }
 }
 
-/// Appends `block` as frames that replace the original ones, which begin at `headers`. Drops their padding and
+/// Appends the header block `block` to `output`, as frames that replace `original_frames`. Drops their padding and
 /// priority, which h2 ignores.
-fn put_block(frames: &mut BytesMut, headers: &[u8], block: &[u8]) {
-    let (mut kind, mut flags) = (HEADERS, headers[4] & END_STREAM);
+fn put_block(output: &mut BytesMut, original_frames: &[u8], block: &[u8]) {
+    let (mut frame_type, mut flags) = (HEADERS, original_frames[4] & END_STREAM);
     let mut fragments = block.chunks(DEFAULT_MAX_FRAME_BYTES).peekable();
     while let Some(fragment) = fragments.next() {
-        frames.put_uint(fragment.len() as u64, 3);
-        frames.put_slice(&[kind, if fragments.peek().is_some() { flags } else { flags | END_HEADERS }]);
-        frames.put_slice(stream_id(headers));
-        frames.put_slice(fragment);
-        (kind, flags) = (CONTINUATION, 0);
+        output.put_uint(fragment.len() as u64, 3);
+        output.put_slice(&[frame_type, if fragments.peek().is_some() { flags } else { flags | END_HEADERS }]);
+        output.put_slice(stream_id(original_frames));
+        output.put_slice(fragment);
+        (frame_type, flags) = (CONTINUATION, 0);
     }
 }
 
@@ -187,9 +188,9 @@ impl<C: AsyncRead + Unpin> AsyncRead for AuthorityRewritingStream<C> {
                 return Pin::new(connection).poll_read(cx, buffer);
             }
             let mut bytes = [0; READ_BYTES];
-            let mut read = ReadBuf::new(&mut bytes);
-            ready!(Pin::new(&mut *connection).poll_read(cx, &mut read))?;
-            if read.filled().is_empty() { rewriter.pass_through() } else { rewriter.receive(read.filled()) }
+            let mut received = ReadBuf::new(&mut bytes);
+            ready!(Pin::new(&mut *connection).poll_read(cx, &mut received))?;
+            if received.filled().is_empty() { rewriter.pass_through() } else { rewriter.receive(received.filled()) }
         }
         let length = rewriter.output.len().min(buffer.remaining());
         buffer.put_slice(&rewriter.output[..length]);
@@ -238,9 +239,9 @@ mod tests {
 
     use super::*;
 
-    fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
+    fn frame(frame_type: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
         let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
-        [&length[1..], &[kind, flags, 0, 0, 0, 1], payload].concat()
+        [&length[1..], &[frame_type, flags, 0, 0, 0, 1], payload].concat()
     }
 
     /// An HPACK header block: `:method POST`, `:authority` with this length-prefixed value, and `:scheme http`.
@@ -249,17 +250,17 @@ mod tests {
     }
 
     /// The bytes that h2 reads if the client sends `sent` one byte at a time.
-    async fn read(sent: &[u8]) -> Vec<u8> {
+    async fn rewritten(sent: &[u8]) -> Vec<u8> {
         let (mut client, connection) = tokio::io::duplex(1);
-        let mut read = Vec::new();
+        let mut received = Vec::new();
         let mut connection = AuthorityRewritingStream::new(connection);
         let writing = async {
             client.write_all(sent).await.unwrap();
             drop(client);
         };
-        let (_, result) = tokio::join!(writing, connection.read_to_end(&mut read));
+        let (_, result) = tokio::join!(writing, connection.read_to_end(&mut received));
         result.unwrap();
-        read
+        received
     }
 
     #[tokio::test]
@@ -273,7 +274,7 @@ mod tests {
             frame(HEADERS, END_HEADERS | PADDED | WITH_PRIORITY, &padded),
             [frame(HEADERS, 0, &invalid[..4]), frame(CONTINUATION, END_HEADERS, &invalid[4..])].concat(),
         ] {
-            assert_eq!(read(&connection(&request)).await, connection(&frame(HEADERS, END_HEADERS, &valid)));
+            assert_eq!(rewritten(&connection(&request)).await, connection(&frame(HEADERS, END_HEADERS, &valid)));
         }
     }
 
@@ -284,7 +285,7 @@ mod tests {
         let repaired = long(b"\x01x");
         let (first, second) = repaired.split_at(DEFAULT_MAX_FRAME_BYTES);
         let expected = [PREFACE, &frame(HEADERS, END_STREAM, first), &frame(CONTINUATION, END_HEADERS, second)];
-        assert_eq!(read(&sent).await, expected.concat());
+        assert_eq!(rewritten(&sent).await, expected.concat());
     }
 
     #[tokio::test]
@@ -299,10 +300,10 @@ mod tests {
             [frame(HEADERS, 0, &[0x83]), frame(0, 0, b"data"), invalid.clone()].concat(),
         ] {
             let sent = [PREFACE, &frames].concat();
-            assert_eq!(read(&sent).await, sent);
+            assert_eq!(rewritten(&sent).await, sent);
         }
         for sent in [b"GET / HTTP/1.1\r\nHost: #a,#b\r\n\r\n", &b"PRI"[..], b""] {
-            assert_eq!(read(sent).await, sent);
+            assert_eq!(rewritten(sent).await, sent);
         }
     }
 

@@ -26,61 +26,61 @@ const RETAINED_CAPACITY: usize = 256;
 pub(crate) struct Telemetry {
     /// The name of the equivalent unary gRPC method, such as `Kv/Get`.
     pub(crate) method: &'static str,
-    /// When the operation began.
+    /// When the operation began. `Deadline` is only an alias of `Instant`.
     pub(crate) began: Deadline,
     /// Set only if the operation is traced or audited, which is rare.
-    records: Option<Box<TraceAndAudit>>,
+    trace_and_audit: Option<Box<TraceAndAudit>>,
 }
 
 /// The spans and the audit event of an operation.
 struct TraceAndAudit {
     request_span: Span,
-    proposal: Span,
+    proposal_span: Span,
     event: Option<Box<AuditEvent>>,
 }
 
 impl Default for TraceAndAudit {
     fn default() -> Self {
-        Self { request_span: Span::none(), proposal: Span::none(), event: None }
+        Self { request_span: Span::none(), proposal_span: Span::none(), event: None }
     }
 }
 
 impl Telemetry {
     pub(super) fn new(method: &'static str, began: Deadline, parent: Option<&v1::TraceContext>) -> Self {
         let request_span = trace::call(method, parent);
-        let records =
+        let trace_and_audit =
             (!request_span.is_disabled()).then(|| Box::new(TraceAndAudit { request_span, ..TraceAndAudit::default() }));
-        Self { method, began, records }
+        Self { method, began, trace_and_audit }
     }
 
     /// Stores the operation's audit event until the operation completes.
     pub(super) fn set_audit_event(&mut self, event: Box<AuditEvent>) {
-        self.records.get_or_insert_default().event = Some(event);
+        self.trace_and_audit.get_or_insert_default().event = Some(event);
     }
 
     /// Takes the audit event, so that it is written only once.
     pub(super) fn take_audit_event(&mut self) -> Option<Box<AuditEvent>> {
-        self.records.as_mut()?.event.take()
+        self.trace_and_audit.as_mut()?.event.take()
     }
 
     /// The span of the whole operation.
     pub(super) fn span(&self) -> Span {
-        self.records.as_ref().map_or_else(Span::none, |records| records.request_span.clone())
+        self.trace_and_audit.as_ref().map_or_else(Span::none, |trace_and_audit| trace_and_audit.request_span.clone())
     }
 
     /// Begins the span of the proposal, and returns its context if it is recorded.
     pub(super) fn begin_proposal(mut self) -> (Self, Option<v1::TraceContext>) {
-        let context = self.records.as_mut().and_then(|records| {
-            records.proposal = records.request_span.in_scope(trace::propose);
-            trace::context(&records.proposal)
+        let context = self.trace_and_audit.as_mut().and_then(|trace_and_audit| {
+            trace_and_audit.proposal_span = trace_and_audit.request_span.in_scope(trace::propose);
+            trace::context(&trace_and_audit.proposal_span)
         });
         (self, context)
     }
 
     /// Records the operation's result code in its span.
     pub(super) fn record_result(&self, code: &'static str) {
-        if let Some(records) = &self.records {
-            trace::ended(&records.request_span, code);
+        if let Some(trace_and_audit) = &self.trace_and_audit {
+            trace::ended(&trace_and_audit.request_span, code);
         }
     }
 }
@@ -109,12 +109,12 @@ impl PendingOperation {
 /// The stage of an operation in flight.
 #[derive(Default)]
 pub(super) enum Stage {
-    /// A read that waits for its read barrier, for the store or for memory.
+    /// A read that waits for its read barrier, for the store to apply more entries, or for memory for its response.
     Read(Query),
     /// A write that waits to be proposed, or for the state machine's reply.
     #[default]
     Write,
-    /// A call that waits for a free slot.
+    /// A call that waits for running calls to finish, because their number is limited.
     Queued(Box<SlowPathCall>),
     /// A running call, which enforces its own deadline.
     Running {
@@ -218,7 +218,7 @@ impl OperationTable {
 
     pub(super) fn remove(&mut self, id: u64) -> Option<PendingOperation> {
         let pending = self.operations.remove(&id)?;
-        Some(self.removed(pending))
+        Some(self.subtract_from_totals(pending))
     }
 
     /// Removes an operation, if it is still in flight.
@@ -228,38 +228,38 @@ impl OperationTable {
             return None;
         }
         let pending = entry.remove();
-        Some(self.removed(pending))
+        Some(self.subtract_from_totals(pending))
     }
 
-    /// Subtracts a removed operation from the totals.
-    fn removed(&mut self, pending: PendingOperation) -> PendingOperation {
+    fn subtract_from_totals(&mut self, pending: PendingOperation) -> PendingOperation {
         self.bytes -= pending.bytes;
         self.returning_values -= usize::from(pending.returns_values);
         pending
     }
 
     /// Removes the operations whose deadline has passed, and returns them with the next deadline. Running calls enforce
-    /// their own deadlines.
+    /// their own deadlines. Also shrinks a table that has much unused capacity.
     pub(super) fn take_timed_out(&mut self, now: Deadline) -> (Vec<(u64, PendingOperation)>, Option<Deadline>) {
-        let mut earliest = None;
-        let is_due = |_: &u64, pending: &mut PendingOperation| {
+        let mut next_deadline = None;
+        let is_timed_out = |_: &u64, pending: &mut PendingOperation| {
             if matches!(pending.stage, Stage::Running { .. }) {
                 return false;
             }
             if pending.deadline > now {
-                earliest = Some(earliest.map_or(pending.deadline, |earliest: Deadline| earliest.min(pending.deadline)));
+                next_deadline =
+                    Some(next_deadline.map_or(pending.deadline, |next: Deadline| next.min(pending.deadline)));
             }
             pending.deadline <= now
         };
-        let due: Vec<_> = self.operations.extract_if(is_due).collect();
-        for (_, pending) in &due {
+        let timed_out: Vec<_> = self.operations.extract_if(is_timed_out).collect();
+        for (_, pending) in &timed_out {
             self.bytes -= pending.bytes;
             self.returning_values -= usize::from(pending.returns_values);
         }
         if self.operations.capacity() > RETAINED_CAPACITY.max(4 * self.operations.len()) {
             self.operations.shrink_to(RETAINED_CAPACITY);
         }
-        (due, earliest)
+        (timed_out, next_deadline)
     }
 }
 
@@ -295,8 +295,8 @@ mod tests {
         for (id, deadline) in [(1, now), (2, later), (3, later + Duration::from_secs(1))] {
             table.insert(id, pending(deadline));
         }
-        let (due, next) = table.take_timed_out(now);
-        assert_eq!((due.iter().map(|(id, _)| *id).collect::<Vec<_>>(), next), (vec![1], Some(later)));
+        let (timed_out, next) = table.take_timed_out(now);
+        assert_eq!((timed_out.iter().map(|(id, _)| *id).collect::<Vec<_>>(), next), (vec![1], Some(later)));
         assert_eq!((table.len(), table.bytes, table.returning_values), (2, 20, 2));
     }
 }

@@ -2,7 +2,7 @@
 //! proposed to Raft or forwarded to the leader.
 //!
 //! ```text
-//! unary, etcd's API, embedded ──► Engine::propose ──┐               ┌──► proposal ──► the proposer
+//! unary gRPC, etcd, embedded ───► Engine::propose ──┐               ┌──► proposal ──► the proposer
 //! a pipeline ──────────────► Pipeline::begin_write ─┼──► admission ─┤
 //! a follower ───────────► Engine::commit_forwarded ─┘               └──► forwarding ──► the leader
 //! ```
@@ -61,9 +61,9 @@ impl Engine {
         deadline: Deadline,
     ) -> Result<answer::Reply, EngineError> {
         // The response to an increment also reports the remaining TTL of its key.
-        let counter = incremented_key(&command);
+        let counter_key = incremented_key(&command);
         let (header, reply) = self.propose(command, on_follower, deadline).await?;
-        command_reply_to_response(header, self.with_remaining_ttl(reply, header, counter.as_deref()))
+        command_reply_to_response(header, self.with_remaining_ttl(reply, header, counter_key.as_deref()))
     }
 
     /// Proposes a command, and waits for the reply of the state machine.
@@ -86,8 +86,8 @@ impl Engine {
             }
         };
         self.write_audit_event(audit.into_inner(), replied.as_ref().map(|(header, _)| revision_of(header.as_ref())));
-        // The client retries a write that was forwarded once. If no leader has accepted the write, the error becomes
-        // `NotLeader` instead of `Unavailable`, because this node itself is healthy.
+        // With `Forward`, retrying is left to the client, so the error must not suggest that this node is unhealthy: if
+        // no leader has accepted the write, `Unavailable` becomes `NotLeader`.
         replied.map_err(|error| {
             if on_follower == OnFollower::Forward { self.forwarding_attempt_error(error, deadline) } else { error }
         })
@@ -108,7 +108,7 @@ impl Engine {
             // Boxed, to keep the futures of other writes small.
             return Box::pin(self.commit_on_leader(&write, on_follower, deadline)).instrument(span).await;
         }
-        // The flow identifies the caller's connection: the leader shares the log fairly between connections.
+        // The leader shares the log fairly between connections. `fair_queue_flow` identifies the caller's connection.
         self.decode_command_reply(self.commit(self.fair_queue_flow(), &write, deadline).instrument(span).await?)
     }
 
@@ -129,6 +129,7 @@ impl Engine {
         if let Some(denied) = Denied::from_wire(error.denial()) {
             return denied.into();
         }
+        // The state machine encodes `NotApplied` by leaving the field unset.
         let outcome = match error.outcome() {
             v1::Outcome::Unspecified => v1::Outcome::NotApplied,
             outcome => outcome,

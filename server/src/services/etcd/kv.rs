@@ -1,9 +1,10 @@
 //! `etcdserverpb.KV`: puts, deletes, transactions and compaction. Range reads are in `range`.
 //!
 //! A transaction runs as a `Plan`, whose `Step`s are its operations. `Engine::forget` compacts the history. An engine
-//! method whose name ends in `_anywhere` works on any member, because a follower forwards it to the leader. Large
-//! responses are charged to the node's memory budget for responses (`response_pools`): each holds a `MemoryPermit`
-//! until it is sent. The gateway is the front end that serves the same methods as JSON over HTTP.
+//! method whose name ends in `_anywhere` works on any member, because a follower forwards it to the leader.
+//!
+//! Large responses are charged to the node's memory budget for responses (`response_pools`): each holds a
+//! `MemoryPermit` until it is sent.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -44,10 +45,10 @@ impl Kv for EtcdService {
         if !is_in_key_order {
             return Err(Status::unimplemented("RangeStream does not support custom sort orders"));
         }
-        let bounds =
+        let revision_bounds =
             [range.min_mod_revision, range.max_mod_revision, range.min_create_revision, range.max_create_revision];
         // A bound of 0 means no filter.
-        if bounds != [0; 4] {
+        if revision_bounds != [0; 4] {
             return Err(Status::unimplemented("RangeStream does not support revision filters"));
         }
         let (result, permit) = self.read_range(request).await?;
@@ -121,8 +122,8 @@ impl Kv for EtcdService {
         request: Request<etcd::CompactionRequest>,
     ) -> Result<Response<etcd::CompactionResponse>, Status> {
         let RequestContext { engine, deadline } = self.request_context(&request).await?;
-        let before = u64::try_from(request.get_ref().revision).unwrap_or(0);
-        let header = engine.forget(before.into(), deadline).await.map_err(to_status)?;
+        let compact_revision = u64::try_from(request.get_ref().revision).unwrap_or(0);
+        let header = engine.forget(compact_revision.into(), deadline).await.map_err(to_status)?;
         Ok(Response::new(etcd::CompactionResponse { header: to_etcd_header(header) }))
     }
 }
@@ -142,7 +143,7 @@ fn delete_status(error: EngineError) -> Status {
 }
 
 /// The response to a write, which may hold previous values. The response is charged to the memory budget for responses,
-/// but never waits for that memory.
+/// but does not wait for that memory, because the response already exists.
 fn write_response<T: Message>(engine: &Engine, message: T, copies: usize) -> Response<T> {
     let permit = memory_cost(&message, copies).map(|cost| engine.response_pools().charge(cost));
     with_permit(message, permit)
@@ -160,7 +161,8 @@ fn memory_cost(message: &impl Message, copies: usize) -> Option<ResponseMemory> 
         .map(|cost| ResponseMemory { own_bytes: copies * cost.own_bytes, ..cost })
 }
 
-/// The number of copies of a response in memory: the gateway also holds it decoded, and as JSON.
+/// The memory that a response takes, in multiples of its encoded size. The gateway, which serves these methods as JSON
+/// over HTTP, also holds the response decoded and as JSON.
 fn response_copies<T>(request: &Request<T>) -> usize {
     if request.extensions().get::<GatewayRequest>().is_some() { 4 } else { 1 }
 }

@@ -8,7 +8,7 @@
 //! kv ── rules (etcd's validation) ── translate ──► Engine::plan, select
 //! watch ─────────────────────────────────────────► Engine::watch_in
 //! lease, cluster, maintenance, auth ─────────────► Engine
-//! lock, election ── queue ───────────────────────► Engine
+//! lock, election ── queue (of waiting clients) ──► Engine
 //!
 //! gateway: all of these as JSON over HTTP/1.1
 //! scrape, probes: the metrics and the health checks
@@ -60,7 +60,7 @@ pub(super) use gateway::is_gateway_path;
 
 /// The etcd version whose API is served. Clients use it to detect features.
 pub const VERSION: &str = crate::config::ETCD_VERSION;
-/// The storage version that is reported to clients.
+/// The version that is reported to clients as etcd's storage schema version and cluster version.
 const STORAGE_VERSION: &str = "3.7.0";
 
 /// The configuration of etcd's API.
@@ -84,7 +84,7 @@ impl Settings {
         self.config.request_bytes_max.max(REQUEST_BYTES_MAX) + (512 << 10)
     }
 
-    /// The most list entries in a message from a client: enough for every valid transaction.
+    /// The most entries in all repeated fields of a message from a client: enough for every valid transaction.
     pub(super) fn entries_max(&self) -> usize {
         LIST_ENTRIES_MAX.max(rules::txn_entries_max(self.config.txn_operations_max))
     }

@@ -63,7 +63,8 @@ pub struct KvStateMachine {
     replaced_bytes: AtomicU64,
     /// A clone of the corruption flag of `versions`, so that readers need not load `versions` for the flag either.
     corruption: Mutex<CorruptionFlag>,
-    /// The directory of the history. After a snapshot is installed, `versions` may temporarily be in another directory.
+    /// The directory of the history. From the installation of a snapshot until the next start, `versions` is in a
+    /// numbered sibling directory, such as `state.1`.
     path: PathBuf,
     /// The most recent changes to `current`, for watches and for reads at a past revision.
     change_cache: Arc<ChangeCache>,
@@ -78,7 +79,8 @@ pub struct KvStateMachine {
     /// Publishes the authentication mode and the auth revision of `current`: a counter that changes with the users,
     /// roles and permissions.
     auth_state: watch::Sender<(AccessMode, u64)>,
-    /// Whether authentication is enabled or in dry-run mode. Checked before every write.
+    /// Whether authentication is enabled, or in dry-run mode, which logs and counts denials without enforcing them.
+    /// Copied here because it is read before every write.
     checks_permissions: AtomicBool,
     /// The number of leases and sessions that expired since the node started.
     expired: AtomicU64,
@@ -261,8 +263,8 @@ impl KvStateMachine {
         self.corruption.lock().clone()
     }
 
-    /// Whether there is enough free memory for a watch to read more of a large revision from the history. Measures the
-    /// memory.
+    /// Measures the free memory, and returns whether a watch may read more of a large revision from the history. Enough
+    /// memory must remain to delete all keys.
     pub(crate) fn has_memory_for_history(&self) -> bool {
         let deletion_bytes = self.with_store(Store::memory_to_delete_all_keys);
         self.memory.measure().iter().all(|usage| usage.can_read_history(deletion_bytes))
@@ -332,7 +334,7 @@ impl KvStateMachine {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether authentication is enabled or in dry-run mode. Very cheap.
+    /// Whether permissions are checked, even if denials are only logged and counted. Very cheap.
     pub(crate) fn checks_permissions(&self) -> bool {
         self.checks_permissions.load(Ordering::Relaxed)
     }
@@ -410,14 +412,14 @@ impl StateMachine for KvStateMachine {
     fn apply(&self, entry: &CommittedEntry) -> Result<Vec<Bytes>, StorageError> {
         let _applying = self.applying.lock();
         let apply = |store: &mut Store| {
-            let effects = store.apply(entry);
+            let output = store.apply(entry);
             #[cfg(simulation)]
             // Checks the store's invariants, and reports the entry to the simulation.
-            store.inspect(entry, &effects);
+            store.inspect(entry, &output);
             // If this entry requests a consistency check, keep a clone of the store for hashing.
             let state_to_check = (store.checked() == Some(entry.position.index)).then(|| Arc::new(store.clone()));
             (
-                effects,
+                output,
                 store.state().clone(),
                 store.due(),
                 store.bytes(),
@@ -425,7 +427,7 @@ impl StateMachine for KvStateMachine {
                 state_to_check,
             )
         };
-        let (effects, state, next_deadline, bytes, auth_state, state_to_check) =
+        let (output, state, next_deadline, bytes, auth_state, state_to_check) =
             if self.with_store(|store| store.is_slow_to_apply(entry)) {
                 let mut next = self.with_store(Store::clone);
                 self.memory.warn_unless_deletion_fits(next.memory_for_deletions_in(entry));
@@ -437,7 +439,7 @@ impl StateMachine for KvStateMachine {
             } else {
                 apply(&mut self.current.write())
             };
-        let ApplyOutput { answers, changes, records, expired, traced } = effects;
+        let ApplyOutput { answers, changes, records, expired, traced } = output;
         let revision = state.revision;
         self.bytes.store(bytes, Ordering::Relaxed);
         let changes_permissions = *self.auth_state.borrow() != auth_state;
@@ -471,8 +473,8 @@ impl StateMachine for KvStateMachine {
         self.deletes.fetch_add(deletes, Ordering::Relaxed);
         self.submit_to_history(Submission { changes, records, state })?;
         // After a crash, only a leader can tell this node that its last entries were committed. Until then the node
-        // serves eventual reads with the permissions on its disk, so permission changes must not stay in the write
-        // buffer.
+        // authorizes eventually consistent reads with the permissions on its disk, so permission changes must not stay
+        // in the write buffer.
         if changes_permissions && !without!("access-flush") {
             self.versions.load().begin_flush();
         }
@@ -567,21 +569,21 @@ fn load_store(versions: &VersionStore, memory: MemoryLimit) -> Result<Store, Sto
     let restored = Store::restore(versions.recovered().clone(), &versions.recovered_records()?);
     let mut store = restored.map_err(|violation| versions.contradiction(violation.to_string()))?;
     // The first closure runs on the threads that read the disk, and decides whether a key is kept; the second adds the
-    // key to the store. Once memory is short, the guard only counts the remaining keys, and `finish` fails with the
-    // memory that the whole store needs.
-    let (guard, mut restored_bytes) = (LoadMemoryGuard::new(memory), 0);
+    // key to the store. Once memory is short, `memory_guard` only counts the remaining keys, so that the error from
+    // `finish` can state how much memory the whole store needs.
+    let (memory_guard, mut restored_bytes) = (LoadMemoryGuard::new(memory), 0);
     versions.load(
-        |version| guard.admit(Store::bytes_of_key(version)),
+        |version| memory_guard.admit(Store::bytes_of_key(version)),
         |version| {
             // The tree and the leases also take memory, and may be built only after all keys have been read.
             let bytes = Store::bytes_of_key(&version);
-            if guard.may_continue(restored_bytes, bytes) {
+            if memory_guard.may_continue(restored_bytes, bytes) {
                 restored_bytes += bytes;
                 store.restore_key(version);
             }
         },
     )?;
-    guard.finish(versions.path())?;
+    memory_guard.finish(versions.path())?;
     store.validate().map_err(|violation| versions.contradiction(violation.to_string()))?;
     Ok(store)
 }

@@ -12,8 +12,8 @@ use serde::de::{
     Deserialize, DeserializeSeed, Deserializer, EnumAccess, Error, MapAccess, SeqAccess, VariantAccess, Visitor,
 };
 
-/// The last string that was read is remembered, to name an unknown field in the error. A string longer than this is
-/// assumed to be data instead of a field name, and is not copied.
+/// The longest field name that the error for an unknown field shows. A longer string is assumed to be data instead of a
+/// field name, and is not copied.
 const NAME_BYTES_MAX: usize = 128;
 
 pub(super) fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(input: D) -> Result<T, D::Error> {
@@ -86,7 +86,7 @@ impl<'de, T: Visitor<'de>> Visitor<'de> for Strict<'_, T> {
         self.0.visit_str(text)
     }
 
-    // By default, owned and borrowed strings and bytes arrive at `visit_str` and `visit_bytes`.
+    // Owned and borrowed strings and bytes need no methods here: serde's defaults call `visit_str` and `visit_bytes`.
     forward_value! {
         visit_none() visit_unit() visit_bool(value: bool) visit_char(value: char) visit_bytes(value: &[u8])
         visit_i8(value: i8) visit_i16(value: i16) visit_i32(value: i32) visit_i64(value: i64) visit_i128(value: i128)
